@@ -109,6 +109,8 @@ pub struct ClusterView {
     table_age: Duration,
     nodes: BTreeMap<NodeId, NodeView>,
     tables: BTreeMap<NodeId, Table>,
+    /// The newest process of each node that any observer heard, and since when it has not said hello to this one.
+    awaited: BTreeMap<NodeId, (Incarnation, BootTime)>,
     /// When each partition was last known to be served.
     served: BTreeMap<GroupId, BootTime>,
     /// Leaderships that ended because a flush hung: in which term, and since when (B4).
@@ -131,6 +133,7 @@ impl ClusterView {
             table_age: timing.arbiter_tick * TABLE_TICKS,
             nodes: BTreeMap::new(),
             tables: BTreeMap::new(),
+            awaited: BTreeMap::new(),
             served: BTreeMap::new(),
             hung: BTreeMap::new(),
             faults: BTreeMap::new(),
@@ -174,6 +177,11 @@ impl ClusterView {
         view.incarnation = incarnation;
         view.broken = None;
         view.heard = now;
+    }
+
+    /// A process of this node said hello: it reaches this observer, whether it is taken in or turned away.
+    pub fn reached_by(&mut self, node: NodeId, now: BootTime) {
+        self.awaited.entry(node).and_modify(|(_, since)| *since = now);
     }
 
     /// A session broke.
@@ -268,6 +276,11 @@ impl ClusterView {
 
     /// Another observer's table came.
     pub fn table(&mut self, table: LastHeard, now: BootTime) {
+        for (node, incarnation, _) in &table.nodes {
+            if self.awaited.get(node).is_none_or(|(known, _)| known < incarnation) {
+                self.awaited.insert(*node, (*incarnation, now));
+            }
+        }
         let nodes = table.nodes.into_iter().map(|(node, incarnation, age)| (node, (incarnation, age))).collect();
         self.tables.insert(table.observer.node, Table { info: table.observer, received: now, nodes });
     }
@@ -313,9 +326,9 @@ impl ClusterView {
         mine + others.count() > self.observers / 2
     }
 
-    /// Whether more data nodes are heard by another observer alone (`Greater`) or by this one alone. Only processes that are
-    /// registered and not known to be dead count. Two observers notice a death nearly at once, so one that is silent here for half a
-    /// second longer than there is alive, and out of reach.
+    /// Whether more data nodes are heard by another observer alone (`Greater`) or by this one alone. Processes count that are
+    /// registered and not known to be dead, and their successors, which only a leader that they reach can register. Two observers
+    /// notice a death nearly at once, so one that is silent here for half a second longer than there is alive, and out of reach.
     #[must_use]
     pub fn compare_reach(&self, directory: &Directory, other: NodeId, now: BootTime) -> Ordering {
         let Some(table) = self.tables.get(&other).filter(|table| now.since(table.received) <= self.table_age) else {
@@ -323,13 +336,18 @@ impl ClusterView {
         };
         let alone = |here: Duration, there: Duration| here < self.suspicion && there >= self.suspicion + APART;
         let (mut theirs, mut mine) = (0, 0);
-        for (id, node) in directory.nodes().iter().filter(|(_, node)| node.is_live()) {
-            let heard = table.nodes.get(id).filter(|(incarnation, _)| *incarnation == node.incarnation());
-            let Some(there) = heard.map(|(_, age)| *age + now.since(table.received)) else { continue };
-            let known = self.nodes.get(id).filter(|view| view.incarnation >= node.incarnation());
+        for (id, node) in directory.nodes() {
+            let Some((heard, age)) = table.nodes.get(id) else { continue };
+            let there = *age + now.since(table.received);
+            let known = self.nodes.get(id).filter(|view| view.incarnation >= *heard);
             let here = now.since(known.map_or(self.started, |view| view.heard));
-            theirs += u32::from(alone(there, here));
-            mine += u32::from(alone(here, there));
+            if *heard > node.incarnation().max(node.dead) {
+                let awaited = self.awaited.get(id).map_or(Duration::ZERO, |(_, since)| now.since(*since));
+                theirs += u32::from(alone(there, here.min(awaited)));
+            } else if *heard == node.incarnation() && node.is_live() {
+                theirs += u32::from(alone(there, here));
+                mine += u32::from(alone(here, there));
+            }
         }
         theirs.cmp(&mine)
     }

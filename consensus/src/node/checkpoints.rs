@@ -10,9 +10,14 @@ use quorate_proto::time::BootTime;
 /// What an applied entry costs in the log beside its payload; lets idle terms (no-ops) count as well.
 const ENTRY_OVERHEAD: u64 = 64;
 
-/// So many bytes of the log are kept at most for a follower that is being served out of it. Where more is published while a snapshot is on
-/// its way, the next one brings what is missing, which is less each time.
-const SERVED: u64 = 1 << 30;
+/// A follower that is being served out of the log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Served {
+    /// It needs what comes after this.
+    pub(super) from: LogIndex,
+    /// About so many bytes are kept for it at most.
+    pub(super) most: u64,
+}
 
 /// Bookkeeping of one partition's checkpoints.
 #[derive(Debug)]
@@ -52,6 +57,11 @@ impl Checkpoints {
         self.tail
     }
 
+    /// Bytes of the log that the durable checkpoint covers.
+    pub(super) fn kept(&self) -> u64 {
+        self.log_bytes.saturating_sub(self.tail)
+    }
+
     /// Newest durable checkpoint.
     pub(super) fn durable(&self) -> LogIndex {
         self.durable
@@ -75,8 +85,8 @@ impl Checkpoints {
     }
 
     /// The one at `index` is durable in storage. Tells through which index the log may go, `retain` bytes of it being
-    /// kept for followers, and more for one that is served from `served` on; `None` if the checkpoint is not the one that was asked for.
-    pub(super) fn done(&mut self, index: LogIndex, retain: u64, served: Option<LogIndex>) -> Option<LogIndex> {
+    /// kept for followers, and more for one that is `served`; `None` if the checkpoint is not the one that was asked for.
+    pub(super) fn done(&mut self, index: LogIndex, retain: u64, served: Option<Served>) -> Option<LogIndex> {
         let (asked, bytes) = self.asked.filter(|(asked, _)| *asked == index)?;
         self.asked = None;
         self.tail = self.tail.saturating_sub(bytes);
@@ -86,19 +96,19 @@ impl Checkpoints {
 
     /// Nothing that the durable checkpoint covers is kept any more, but for a follower that is being served. Tells through which index the
     /// log may go.
-    pub(super) fn give_up(&mut self, served: Option<LogIndex>) -> LogIndex {
+    pub(super) fn give_up(&mut self, served: Option<Served>) -> LogIndex {
         let through = self.let_go(0, served);
-        match served.filter(|served| *served < self.durable) {
+        match served.map(|served| served.from).filter(|from| *from < self.durable) {
             Some(served) => through.max(served),
             None => self.durable,
         }
     }
 
     /// The oldest entries that the durable checkpoint covers go, as long as `retain` bytes are left.
-    fn let_go(&mut self, retain: u64, served: Option<LogIndex>) -> LogIndex {
+    fn let_go(&mut self, retain: u64, served: Option<Served>) -> LogIndex {
         let mut through = LogIndex::ZERO;
         while let Some((first, cost)) = self.log.front().copied() {
-            let needed = served.is_some_and(|served| first > served) && self.log_bytes - cost < SERVED;
+            let needed = served.is_some_and(|served| first > served.from && self.log_bytes - cost < served.most);
             if first > self.durable || self.log_bytes - cost < retain || needed {
                 break;
             }
@@ -171,16 +181,18 @@ mod tests {
 
     #[test]
     fn a_follower_that_is_served_out_of_the_log_finds_what_it_needs() {
+        let served = |from| Some(Served { from: LogIndex(from), most: 20_000 });
         let mut points = Checkpoints::new(LogIndex(5), BootTime(1));
         for index in 6..=15 {
             points.applied(LogIndex(index), 1_000);
         }
         points.ask(LogIndex(15), BootTime(1));
-        assert_eq!(points.done(LogIndex(15), 0, Some(LogIndex(9))), Some(LogIndex(9)), "it got a snapshot at 9");
-        assert_eq!(points.give_up(Some(LogIndex(11))), LogIndex(11));
-        points.applied(LogIndex(16), SERVED as usize);
+        assert_eq!(points.done(LogIndex(15), 0, served(9)), Some(LogIndex(9)), "it got a snapshot at 9");
+        assert_eq!(points.give_up(served(11)), LogIndex(11));
+        points.applied(LogIndex(16), 20_000);
+        assert_eq!(points.kept(), 4 * (1_000 + ENTRY_OVERHEAD), "what counts for the node's bound");
         points.ask(LogIndex(16), BootTime(2));
-        assert_eq!(points.done(LogIndex(16), 0, Some(LogIndex(11))), Some(LogIndex(15)), "too much is too much");
+        assert_eq!(points.done(LogIndex(16), 0, served(11)), Some(LogIndex(15)), "too much is too much");
         assert_eq!(points.give_up(None), LogIndex(16));
     }
 }

@@ -46,7 +46,8 @@ pub struct NodeConfig {
 pub struct NodeLimits {
     /// Publishes admitted and undecided, per partition; beyond it `BUSY`.
     pub partition_pending_bytes: u64,
-    /// The same for the whole node: one budget, lowest priority refused first.
+    /// The same for the whole node: one budget, lowest priority refused first. Its last quarter is for partitions that have little
+    /// in it.
     pub node_pending_bytes: u64,
     /// Publishes admitted and undecided, per partition, as a count.
     pub partition_pending_requests: usize,
@@ -65,6 +66,9 @@ pub struct NodeLimits {
     pub retain_bytes: u64,
     /// The same summed over the node: of many partitions each keeps its fair share.
     pub node_retain_bytes: u64,
+    /// More is kept for followers that are being served out of the log, until the node keeps so much in all. Where more is published
+    /// while a snapshot is on its way, the next one brings what is missing, which is less each time.
+    pub node_served_bytes: u64,
     /// A partition that applied anything gets a checkpoint at least this often.
     pub checkpoint_every: Duration,
     /// What lies on a partition's disk is looked at this often, if its records are not kept for ever.
@@ -102,6 +106,7 @@ impl Default for NodeLimits {
             node_checkpoint_bytes: 128 * MIB,
             retain_bytes: 4 * MIB,
             node_retain_bytes: 512 * MIB,
+            node_served_bytes: 1_024 * MIB,
             checkpoint_every: Duration::from_secs(30),
             survey_every: Duration::from_secs(10),
             storage_backlog_bytes: 32 * MIB,

@@ -327,7 +327,7 @@ impl<P: Policy> NodeCore<P> {
         out: &mut Vec<NodeEffect>,
         act: impl FnOnce(&mut PartitionReplica<P>, &mut Turn<'_>),
     ) -> bool {
-        let (bound, keys, retain) = (self.checkpoint_bound(), self.keys_in_memory_max(), self.retain());
+        let (bound, keys, partitions) = (self.checkpoint_bound(), self.keys_in_memory_max(), self.partitions_here());
         let Some(Hosted::Live(partition)) = self.partitions.get_mut(&group) else {
             return false;
         };
@@ -337,13 +337,13 @@ impl<P: Policy> NodeCore<P> {
             now,
             config: &self.config,
             cluster: &self.cluster,
-            node_pending: self.totals.pending,
+            totals: self.totals,
             storage_queue: self.storage_queue,
             node_drain: &self.drain,
             closing: self.closing.is_some(),
             room: self.space.room(),
             refuses_records: self.space.refuses_records(now),
-            retain,
+            partitions,
             level: self.level,
             counters: &mut self.counters,
             out,

@@ -27,6 +27,7 @@ use super::event::Publish;
 use super::partition_replica::{PartitionReplica, Turn};
 use super::pipeline::Request;
 use super::refuse;
+use super::shares::open_to;
 use crate::effect::Note;
 use crate::envelope::{Envelope, Forwarded, ForwardedAnswer, ForwardedPublish, Lane};
 use crate::policy::{Policy, Rule};
@@ -161,9 +162,10 @@ impl<P: Policy> PartitionReplica<P> {
         }
         let Some(leaving) = self.handoff.leaving.as_mut() else { return Err(publish) };
         let (size, limits) = (publish.batch.len() as u64, &turn.config.limits);
+        let node = open_to(limits.node_pending_bytes, leaving.held_bytes + size, turn.partitions);
         let bounds = [
             ("publishes held for the next leader", leaving.held_bytes, limits.partition_pending_bytes),
-            ("publishes of this node wait", turn.node_pending, limits.node_pending_bytes),
+            ("publishes of this node wait", turn.totals.pending, node),
         ];
         let full = bounds.into_iter().find(|(_, used, limit)| leaving.held_bytes > 0 && used + size > *limit);
         if let Some((what, used, limit)) = full {
@@ -218,7 +220,7 @@ impl<P: Policy> PartitionReplica<P> {
             }
             let held = std::mem::take(&mut leaving.held);
             // What was held is not in the way of itself.
-            turn.node_pending = turn.node_pending.saturating_sub(std::mem::take(&mut leaving.held_bytes));
+            turn.totals.pending = turn.totals.pending.saturating_sub(std::mem::take(&mut leaving.held_bytes));
             self.end_handoff(turn);
             for publish in held {
                 self.publish(publish, turn);

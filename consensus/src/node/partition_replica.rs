@@ -14,7 +14,7 @@ use quorate_proto::time::BootTime;
 use raft::eraftpb::Entry;
 
 use super::applying::Applying;
-use super::checkpoints::Checkpoints;
+use super::checkpoints::{Checkpoints, Served};
 use super::cluster_time::ClusterTime;
 use super::config::{MachineImage, NodeConfig};
 use super::early_keys::EarlyKeys;
@@ -27,6 +27,7 @@ use super::pipeline::{DrainRate, Pipeline};
 use super::reads::Reads;
 use super::resolves::Resolves;
 use super::retention::Keeping;
+use super::shares::Totals;
 use super::status::{NodeCounters, PartitionStatus};
 use super::stored::restore_machine;
 use crate::effect::{ReplicaEffect, Restored};
@@ -40,8 +41,8 @@ pub(super) struct Turn<'a> {
     pub(super) now: BootTime,
     pub(super) config: &'a NodeConfig,
     pub(super) cluster: &'a ClusterTime,
-    /// Publishes admitted and undecided on the whole node, bytes.
-    pub(super) node_pending: u64,
+    /// What all replicas of the node took before this event.
+    pub(super) totals: Totals,
     /// Bytes that wait for the node's storage thread.
     pub(super) storage_queue: u64,
     /// How fast the node decides them.
@@ -52,8 +53,8 @@ pub(super) struct Turn<'a> {
     pub(super) room: Room,
     /// They are full for so long that nothing that carries records is appended any more.
     pub(super) refuses_records: bool,
-    /// Log that this partition keeps for followers, bytes.
-    pub(super) retain: u64,
+    /// Replicas that share the node's bounds; at least one.
+    pub(super) partitions: usize,
     /// Nothing above it goes into the log.
     pub(super) level: FeatureLevel,
     pub(super) counters: &'a mut NodeCounters,
@@ -333,16 +334,25 @@ impl<P: Policy> PartitionReplica<P> {
 
     /// The storage's checkpoint at `index` is durable: the log before it may go.
     pub(super) fn checkpointed(&mut self, index: LogIndex, puts: Vec<(&'static str, Bytes)>, turn: &Turn<'_>) {
-        let served = self.replica.served_from(turn.now);
-        if let Some(through) = self.checkpoints.done(index, turn.retain, served) {
+        let limits = &turn.config.limits;
+        let retain = limits.retain_bytes.min(limits.node_retain_bytes / turn.partitions as u64);
+        if let Some(through) = self.checkpoints.done(index, retain, self.served(turn)) {
             self.replica.compact_through(turn.now, index, through, puts, &mut self.effects);
         }
+    }
+
+    /// A follower that is served out of the log has what the node's other partitions leave.
+    fn served(&self, turn: &Turn<'_>) -> Option<Served> {
+        let limits = &turn.config.limits;
+        let others = turn.totals.kept.saturating_sub(self.checkpoints.kept());
+        let most = limits.node_served_bytes.saturating_sub(others);
+        self.replica.served_from(turn.now).map(|from| Served { from, most })
     }
 
     /// The node's log needs room: what is kept for followers goes; one that is that far behind gets a snapshot. What
     /// must stay while a snapshot is on its way goes when the log asks again.
     pub(super) fn give_up_old_log(&mut self, turn: &Turn<'_>) {
-        let through = self.checkpoints.give_up(self.replica.served_from(turn.now));
+        let through = self.checkpoints.give_up(self.served(turn));
         let durable = self.checkpoints.durable();
         if self.replica.log_start() < through {
             self.replica.compact_through(turn.now, durable, through, Vec::new(), &mut self.effects);

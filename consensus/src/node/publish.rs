@@ -13,6 +13,7 @@ use super::event::Publish;
 use super::partition_replica::{PartitionReplica, Turn};
 use super::pipeline::{share, Request};
 use super::refuse;
+use super::shares::open_to;
 use crate::partition::Admission;
 use crate::policy::{Policy, Rule};
 
@@ -111,12 +112,13 @@ impl<P: Policy> PartitionReplica<P> {
         let limits = &turn.config.limits;
         let size = batch.len() as u64;
         let own = share(limits.partition_pending_bytes, header.priority);
-        let node = share(limits.node_pending_bytes, header.priority);
+        let of_node = |limit, own: u64| share(open_to(limit, own + size, turn.partitions), header.priority);
+        let node = of_node(limits.node_pending_bytes, self.pipeline.bytes());
         let storage = share(limits.storage_backlog_bytes, header.priority);
-        let storages = share(limits.node_storage_backlog_bytes, header.priority);
+        let storages = of_node(limits.node_storage_backlog_bytes, self.backlog);
         let bounds = [
             ("publishes of this partition wait", self.pipeline.bytes(), own, self.pipeline.busy_delay()),
-            ("publishes of this node wait", turn.node_pending, node, turn.node_drain.time_for(turn.node_pending)),
+            ("publishes of this node wait", turn.totals.pending, node, turn.node_drain.time_for(turn.totals.pending)),
             // What is applied here is written there: it gains on it at this rate at most.
             ("its storage is behind", self.backlog, storage, self.pipeline.time_for(self.backlog)),
             (

@@ -16,6 +16,23 @@ pub(super) struct Totals {
     pub(super) keys: usize,
     /// Log entries in memory, bytes.
     pub(super) log: usize,
+    /// Log that checkpoints cover and that is kept for followers, bytes.
+    pub(super) kept: u64,
+}
+
+/// This part of each queue of the node is kept for partitions that have little in it.
+const RESERVED: u64 = 4;
+
+/// How far one of so many `partitions`, which would have `own` bytes in a queue of the whole node, may fill that queue. Partitions that are
+/// stuck or flooded so leave room for the others (case 29): sharing with a minimum allocation (Kamoun and Kleinrock, *Analysis of
+/// Shared Finite Storage in a Computer Network Node Environment*, 1980).
+pub(super) fn open_to(limit: u64, own: u64, partitions: usize) -> u64 {
+    let reserved = limit / RESERVED;
+    if own <= reserved / partitions as u64 {
+        limit
+    } else {
+        limit - reserved
+    }
 }
 
 impl Totals {
@@ -25,6 +42,7 @@ impl Totals {
             unchecked: partition.checkpoints.tail(),
             keys: partition.machine.keys_in_memory(),
             log: partition.replica.cached_bytes(),
+            kept: partition.checkpoints.kept(),
         }
     }
 
@@ -34,11 +52,12 @@ impl Totals {
         self.unchecked = self.unchecked - before.unchecked + now.unchecked;
         self.keys = self.keys - before.keys + now.keys;
         self.log = self.log - before.log + now.log;
+        self.kept = self.kept - before.kept + now.kept;
     }
 }
 
 impl<P: Policy> NodeCore<P> {
-    fn partitions_here(&self) -> usize {
+    pub(super) fn partitions_here(&self) -> usize {
         self.partitions.len().max(1)
     }
 
@@ -50,12 +69,6 @@ impl<P: Policy> NodeCore<P> {
             return limits.checkpoint_bytes;
         }
         limits.checkpoint_bytes.min(limits.node_checkpoint_bytes / self.partitions_here() as u64)
-    }
-
-    /// Log that one partition keeps for followers.
-    pub(super) fn retain(&self) -> u64 {
-        let limits = &self.config.limits;
-        limits.retain_bytes.min(limits.node_retain_bytes / self.partitions_here() as u64)
     }
 
     /// Keys of one partition that may stay in memory. While the node holds more than its bound, each has its fair share.
@@ -87,5 +100,26 @@ impl<P: Policy> NodeCore<P> {
     /// So many bytes wait for the storage thread, of all partitions.
     pub fn storage_waits(&mut self, bytes: u64) {
         self.storage_queue = bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whatever_all_others_take_the_last_partition_has_its_share() {
+        const LIMIT: u64 = 64 << 20;
+        for (partitions, batch) in [(2, 1 << 20), (100, 1 << 20), (100, 50_000), (1_000, 3 << 20), (1_000, 999)] {
+            let mut used = 0;
+            for _ in 1..partitions {
+                let mut own = 0;
+                while used + batch <= open_to(LIMIT, own + batch, partitions) {
+                    (used, own) = (used + batch, own + batch);
+                }
+            }
+            let share = LIMIT / 4 / partitions as u64;
+            assert!(used + share <= open_to(LIMIT, share, partitions), "{partitions} with batches of {batch}");
+        }
     }
 }

@@ -92,6 +92,7 @@ impl<P: Policy> ObserverCore<P> {
             return;
         }
         hello.cluster = ClusterId::NONE;
+        self.view.reached_by(hello.node, now);
         let (knows, born) = (std::mem::take(&mut hello.knows), std::mem::take(&mut hello.knows_born));
         let ahead = self.leading && knows > self.directory.version();
         if self.turned_away(now, session, &hello, out) {

@@ -163,6 +163,28 @@ fn a_full_partition_is_busy_lowest_priority_first() {
     assert_eq!(cluster.answer(1, core), None, "core comes last");
 }
 
+/// Case 29.
+#[test]
+fn a_partition_that_is_stuck_leaves_a_part_of_the_nodes_budget_to_the_others() {
+    let stuck = |others: u64| {
+        let mut cluster = Cluster::led_with(&NodeLimits { node_pending_bytes: 100_000, ..NodeLimits::default() });
+        for id in [2, 3] {
+            cluster.nodes.get_mut(&id).expect("a node").hang = true;
+        }
+        cluster.nodes.get_mut(&1).expect("a node").core.totals.pending += others;
+        let mut last = cluster.publish(1, anonymous(Priority::Core, 1_000));
+        while cluster.answer(1, last).is_none() {
+            last = cluster.publish(1, anonymous(Priority::Core, 1_000));
+        }
+        assert_eq!(cluster.refusal(1, last).reason, Reason::Busy);
+        cluster.nodes[&1].core.status(cluster.now).pending_bytes
+    };
+    let first = stuck(0);
+    assert!((73_000..76_000).contains(&first), "{first}");
+    let both = stuck(first);
+    assert!((96_000..101_000).contains(&both), "{both}");
+}
+
 #[test]
 fn a_leader_whose_log_is_behind_refuses_low_priority_first_until_it_has_caught_up() {
     let mut cluster = Cluster::led();

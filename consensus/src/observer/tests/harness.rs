@@ -204,7 +204,7 @@ impl World {
         data.up = true;
         data.next_beat = self.now;
         let hello = data.hello.clone();
-        let observers: Vec<NodeId> = self.cores.keys().copied().collect();
+        let observers: Vec<NodeId> = self.cores.keys().copied().filter(|id| !self.unreachable.contains(id)).collect();
         for observer in observers {
             let session = self.ticket();
             self.sessions.insert((observer, session), node);

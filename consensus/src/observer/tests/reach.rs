@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_proto::control::LeaseVerdict;
+use quorate_proto::control::{LeaseVerdict, Role};
 use quorate_proto::ids::NodeId;
 
-use super::harness::World;
+use super::harness::{hello, World};
 use super::{group, led_by};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -25,6 +25,33 @@ fn a_leader_that_data_nodes_do_not_reach_passes_its_leadership_on_before_any_lea
     assert!(world.permits(since).is_empty(), "no partition noticed");
     let verdicts = world.verdicts(since);
     assert!(verdicts.len() > 20 && verdicts.iter().all(|(_, verdict)| *verdict == LeaseVerdict::Granted));
+}
+
+/// Case 23. Only the leader registers a process.
+#[test]
+fn data_nodes_that_all_start_again_out_of_the_leaders_reach_get_another_one() {
+    let mut world = World::serving(3);
+    let apart = world.leader().expect("one leads");
+    let nodes: Vec<NodeId> = world.nodes.keys().copied().collect();
+    let before = world.nodes.clone();
+    nodes.iter().for_each(|node| world.silence(*node, true));
+    world.run(MS(5_000));
+    world.unreachable.insert(apart);
+    let since = world.now;
+    for node in &nodes {
+        let again = world.nodes.get_mut(node).expect("there");
+        (again.hello, again.reports) = (hello(node.get(), 2), before[node].reports.clone());
+        for report in again.reports.values_mut() {
+            (report.role, report.leader, report.serving) = (Role::Follower, None, false);
+        }
+        world.connect(*node);
+    }
+    world.run(MS(1_500));
+    assert_eq!(world.leader(), Some(apart), "a process may reach one observer a little before the other");
+    world.until("another leader", |w| w.leader().is_some_and(|leader| leader != apart));
+    assert!(world.now.since(since) <= MS(2_500), "took {:?}", world.now.since(since));
+    world.until("leaders", |w| w.nodes.values().flat_map(|n| n.reports.values()).filter(|r| r.serving).count() == 3);
+    assert!(world.now.since(since) <= MS(4_000), "took {:?}", world.now.since(since));
 }
 
 #[test]
