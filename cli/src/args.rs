@@ -16,7 +16,7 @@ use crate::produce::fields::Selector;
 use crate::produce::rows::Format;
 use crate::span::parse_span;
 
-pub use bench::{BenchArgs, BenchCommon, BenchVerb, BurdenName, FailoverCommon, FaultName, HandoffArgs};
+pub use bench::{BenchArgs, BenchCommon, BenchVerb, BurdenName, FailoverCommon, FaultName, HandoffArgs, TargetFault};
 pub use key::{Ages, ClusterVerb, KeyArgs};
 pub use topic::{RetentionArgs, TopicVerb};
 pub use verify::VerifyArgs;

@@ -15,7 +15,9 @@ use quorate_client::Client;
 use quorate_host::space::allow_open_files;
 use tokio::signal::unix::{signal, SignalKind};
 
-use crate::args::{BenchArgs, BenchCommon, BenchVerb, BurdenName, FailoverCommon, FaultName, Global, HandoffArgs};
+use crate::args::{
+    BenchArgs, BenchCommon, BenchVerb, BurdenName, FailoverCommon, FaultName, Global, HandoffArgs, TargetFault,
+};
 use crate::connect::{named_by_hand, observers};
 use crate::fail::{Exit, Fail};
 use crate::output::Output;
@@ -129,11 +131,12 @@ async fn measure(verb: BenchVerb, target: Target, tell: &(dyn Fn(&str) + Sync)) 
             };
             steady(target, &settings, tell).await?
         }
-        BenchVerb::CatchUp { backlog, rate, readers, cached, size: bytes, seconds } => {
+        BenchVerb::CatchUp { backlog, rate, readers, uneven, cached, size: bytes, seconds } => {
             let settings = CatchUpSettings {
                 backlog: backlog as u64,
                 rate: positive("--rate", rate)?,
                 readers,
+                uneven,
                 cached,
                 size: size(bytes)?,
                 beside: Duration::from_secs_f64(positive("--seconds", seconds)?),
@@ -179,11 +182,11 @@ async fn measure(verb: BenchVerb, target: Target, tell: &(dyn Fn(&str) + Sync)) 
         BenchVerb::Failover { fault, repeat, common } => {
             failover(target, &settings(fault.into(), repeat, &common)?, tell).await?
         }
-        BenchVerb::Handoff(HandoffArgs { repeat, target_dies, target_stops, common }) => {
-            let fault = match (target_dies, target_stops) {
-                (true, _) => Fault::HandoffTargetDies,
-                (_, true) => Fault::HandoffTargetStops,
-                _ => Fault::Handoff,
+        BenchVerb::Handoff(HandoffArgs { repeat, target_fault, common }) => {
+            let fault = match target_fault {
+                Some(TargetFault::Kill) => Fault::HandoffTargetDies,
+                Some(TargetFault::Pause) => Fault::HandoffTargetStops,
+                None => Fault::Handoff,
             };
             failover(target, &settings(fault, repeat, &common)?, tell).await?
         }

@@ -1,23 +1,30 @@
 //! `bench catch-up`: a backlog is read while publishing goes on; how fast, and what publishing notices of it.
 
 use std::fs::File;
+use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use futures::future::try_join_all;
 use quorate_client::{Client, Offset, PartitionNo, StartAt};
 use rustix::fs::{fadvise, sync, Advice};
 use serde::Serialize;
 
-use super::beside::{Beside, PublishFigures};
+use super::beside::{apart, Beside, PublishFigures};
 use super::{Bench, Report, Target, Tell};
 use crate::cluster::connect;
 use crate::load::{OpenLoop, Progress, Shape};
+use crate::measure::Gap;
+use crate::metrics::{sample, scrape};
 use crate::proc::ProcessId;
+use crate::pulse::Pulse;
 use crate::reader::{ends, read_between, Positions};
 use crate::Error;
 
 /// Records a second while the backlog is filled: more than any cluster takes, so that the producer is always full.
 const AS_FAST_AS_IT_GOES: f64 = 1e6;
+/// More readers than this share threads.
+const THREADS: u32 = 4;
 
 /// What to measure.
 #[derive(Clone, Debug)]
@@ -28,6 +35,8 @@ pub struct CatchUpSettings {
     pub rate: f64,
     /// Readers; each reads a part of the backlog of its own.
     pub readers: u32,
+    /// They read at different speeds: from as fast as they can down to a MiB a second.
+    pub uneven: bool,
     /// The backlog is in the system's page cache; else it is read from the disk.
     pub cached: bool,
     /// Bytes of a payload.
@@ -45,6 +54,10 @@ pub struct CatchUpFigures {
     pub page_cache: &'static str,
     /// What the leader's node read from the disk meanwhile, 10⁶ bytes.
     pub disk_read_mb: f64,
+    /// Blocks that were pushed out of memory before their reader came to them, 10⁶ bytes; of a private cluster only.
+    pub evicted_mb: Option<f64>,
+    /// Most memory that a data node ever had, 10⁶ bytes.
+    pub node_memory_mb: f64,
     /// Publishing before anything was read, …
     pub publish_before: PublishFigures,
     /// … meanwhile, …
@@ -77,6 +90,7 @@ pub async fn catch_up(target: Target, settings: &CatchUpSettings, tell: Tell<'_>
     report.set("backlog", settings.backlog);
     report.set("rate", settings.rate);
     report.set("readers", settings.readers);
+    report.set("uneven", settings.uneven);
     report.set("cached", settings.cached);
     report.set("size", settings.size);
     report.set("seconds", settings.beside.as_secs_f64());
@@ -100,14 +114,25 @@ async fn measure(
     tell: Tell<'_>,
 ) -> Result<CatchUpFigures, Error> {
     let rate = settings.rate;
+    settle(bench, settings.beside, tell).await?;
+    beside.stretch();
     let before =
         beside.alone(settings.beside, &format!("publishing {rate} records a second; nobody reads"), tell).await;
 
+    let node = bench.view.leader(&bench.topic, 0).await?;
+    if let (true, Some(cluster)) = (settings.cached, &bench.cluster) {
+        // Some systems give up within seconds what was only written.
+        let data = cluster.files().data(&format!("node-{node}"));
+        let read = |mut file: File| std::io::copy(&mut file, &mut std::io::sink()).map(drop);
+        apart(move || async move { each_segment(&data, read).map_err(|e| Error::new(format!("{}: {e}", data.display()))) })
+            .await?;
+    }
     tell("reading the backlog meanwhile");
-    let leader = bench.view.pid("server", bench.view.leader(&bench.topic, 0).await?).await?;
+    let leader = bench.view.pid("server", node).await?;
     let (meter, read) = (bench.meter().await?, read_from_disk(leader));
+    beside.stretch();
     let started = Instant::now();
-    let bytes = read_all(bench, settings.readers, from, to).await?;
+    let bytes = read_all(bench, settings, from, to).await?;
     let took = started.elapsed().as_secs_f64();
     let (during, spent) = (beside.stretch(), meter.read());
     let read = read_from_disk(leader).saturating_sub(read);
@@ -115,7 +140,11 @@ async fn measure(
     let after = beside.alone(settings.beside, "publishing goes on; nobody reads any more", tell).await;
     let share = |cpu: Duration| (cpu.as_secs_f64() / took * 100.0).round() / 100.0;
     let threads = spent.threads.into_iter().map(|(name, cpu)| (name, share(cpu)));
+    let page = bench.cluster.as_ref().map(|cluster| scrape(cluster.ports().node_metrics(node))).transpose();
+    let page = page.map_err(|e| Error::new(format!("cannot read the metrics of node {node}: {e}")))?;
     Ok(CatchUpFigures {
+        evicted_mb: page.and_then(|page| sample(&page, "quorate_catch_up_evicted_bytes_total")).map(megabytes),
+        node_memory_mb: bench.node_memory().await?,
         catch_up_mb_s: megabytes(bytes as f64 / took),
         disk_read_mb: megabytes(read as f64),
         publish_before: before,
@@ -126,36 +155,61 @@ async fn measure(
     })
 }
 
+/// Waits until the disk has held no flush up, and no node has removed old files, for half of `span`, but for ten times `span` at most. It is busy with the backlog long
+/// after that was written, and beside such a disk no reader would be noticed.
+async fn settle(bench: &Bench, span: Duration, tell: Tell<'_>) -> Result<(), Error> {
+    tell("waiting until the disk is at rest");
+    let began = Instant::now();
+    let pulse = Pulse::start(bench.place(), began)?;
+    while began.elapsed() < span * 10 {
+        let (from, meter) = (began.elapsed(), bench.meter().await?);
+        tokio::time::sleep(span / 2).await;
+        let removes = meter.read().threads.get("server/remover").is_some_and(|cpu| !cpu.is_zero());
+        if !removes && pulse.within(Gap { from, to: began.elapsed() }).disk.is_zero() {
+            return Ok(());
+        }
+    }
+    tell("the disk does not come to rest: publishing is slow without any reader");
+    Ok(())
+}
+
 fn megabytes(bytes: f64) -> f64 {
     (bytes / 1e5).round() / 10.0
 }
 
-/// All readers at once, each with a client and a thread of its own, as applications are. Yields the payload bytes read.
-async fn read_all(bench: &Bench, readers: u32, from: &Positions, to: &Positions) -> Result<u64, Error> {
+/// All readers at once, each with a connection of its own, as applications are. Yields the payload bytes read.
+async fn read_all(bench: &Bench, settings: &CatchUpSettings, from: &Positions, to: &Positions) -> Result<u64, Error> {
     let (Some((partition, first)), Some((_, end))) = (from.first().copied(), to.first().copied()) else {
         return Err(Error::new("the topic has no partition"));
     };
-    let cut = |reader: u32| Offset(first.0 + (end.0 - first.0) * u64::from(reader) / u64::from(readers));
-    let mut reading = Vec::new();
-    for reader in 0..readers {
+    let (readers, uneven) = (settings.readers, settings.uneven);
+    let cut = move |reader: u32| Offset(first.0 + (end.0 - first.0) * u64::from(reader) / u64::from(readers));
+    let pause = move |reader: u32| Duration::from_secs(uneven.into()) * reader / readers;
+    let thread = |thread: u32| {
         let (observers, topic) = (bench.observers.clone(), bench.topic.clone());
-        let (start, end) = (cut(reader), cut(reader + 1));
-        reading.push(tokio::task::spawn_blocking(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.map_err(|e| Error::new(format!("cannot start a reader: {e}")))?;
-            runtime.block_on(async { read(&connect(&observers).await?, &topic, partition, start, end).await })
-        }));
-    }
-    let mut bytes = 0;
-    for reader in reading {
-        bytes += reader.await.map_err(|e| Error::new(format!("a reader broke off: {e}")))??;
-    }
-    Ok(bytes)
+        apart(move || async move {
+            let client = connect(&observers).await?;
+            let one = |reader| read(&client, &topic, partition, cut(reader)..cut(reader + 1), pause(reader));
+            try_join_all((thread..readers).step_by(THREADS as usize).map(one)).await
+        })
+    };
+    Ok(try_join_all((0..readers.min(THREADS)).map(thread)).await?.into_iter().flatten().sum())
 }
 
-async fn read(client: &Client, topic: &str, partition: PartitionNo, start: Offset, end: Offset) -> Result<u64, Error> {
+/// `pause` follows each MiB.
+async fn read(
+    client: &Client,
+    topic: &str,
+    partition: PartitionNo,
+    Range { start, end }: Range<Offset>,
+    pause: Duration,
+) -> Result<u64, Error> {
     let failed = |refusal| Error::new(format!("cannot read {topic}: {refusal}"));
-    let consumer = client.consumer(topic).from(StartAt::Offset(start)).partitions([partition]);
+    let mut consumer = client.consumer(topic).from(StartAt::Offset(start)).partitions([partition]);
+    if !pause.is_zero() {
+        // The node shall see its speed.
+        consumer = consumer.prefetch_bytes(0);
+    }
     let mut consumer = consumer.build().await.map_err(failed)?;
     let (mut next, mut bytes) = (start, 0);
     while next < end {
@@ -164,7 +218,11 @@ async fn read(client: &Client, topic: &str, partition: PartitionNo, start: Offse
         if record.offset != next {
             return Err(Error::new(format!("{topic}: offset {} came where {next} was due", record.offset)));
         }
+        let before = bytes;
         bytes += record.value.len() as u64;
+        if !pause.is_zero() && before >> 20 != bytes >> 20 {
+            tokio::time::sleep(pause).await;
+        }
         next = next.next();
     }
     Ok(bytes)
@@ -209,12 +267,16 @@ fn forget(place: &Path, private: bool) -> Result<&'static str, Error> {
 }
 
 fn advise(directory: &Path) -> std::io::Result<()> {
+    each_segment(directory, |file| Ok(fadvise(file, 0, None, Advice::DontNeed)?))
+}
+
+fn each_segment(directory: &Path, act: fn(File) -> std::io::Result<()>) -> std::io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
-            advise(&entry.path())?;
+            each_segment(&entry.path(), act)?;
         } else if entry.path().extension().is_some_and(|extension| extension == "segment") {
-            fadvise(File::open(entry.path())?, 0, None, Advice::DontNeed)?;
+            act(File::open(entry.path())?)?;
         }
     }
     Ok(())

@@ -237,6 +237,17 @@ impl Bench {
         Ok(())
     }
 
+    /// Most memory that a data node ever had, 10⁶ bytes.
+    async fn node_memory(&self) -> Result<f64, Error> {
+        let most = |pid: ProcessId| -> Option<f64> {
+            let text = std::fs::read_to_string(format!("/proc/{}/status", pid.0)).ok()?;
+            let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+            line.trim().trim_end_matches(" kB").parse::<f64>().ok().map(|kib| (kib * 1.024 / 100.0).round() / 10.0)
+        };
+        let nodes = self.view.processes().await?;
+        Ok(nodes.into_iter().filter(|(role, _)| *role == "server").filter_map(|(_, pid)| most(pid)).fold(0.0, f64::max))
+    }
+
     /// Starts to count what all processes spend.
     ///
     /// # Errors

@@ -22,7 +22,6 @@ use super::beside::{apart, Beside, PublishFigures};
 use super::{create_topic, Bench, Report, Target, Tell};
 use crate::cluster::{connect, connect_all};
 use crate::load::{closed_loop, Closed, Shape};
-use crate::proc::ProcessId;
 use crate::reader::{ends, read_back};
 use crate::Error;
 
@@ -157,7 +156,7 @@ async fn measure(
         stuck_p99_ms: stuck.iter().map(|turn| turn.p99_ms).collect(),
         flood_msgs_per_s: (flood.progress.ledger.acknowledged() as f64 / seconds).round(),
         behind_mb_s: (read as f64 / seconds / 1e5).round() / 10.0,
-        node_memory_mb: node_memory(bench).await?,
+        node_memory_mb: bench.node_memory().await?,
     };
     Ok((figures, flood))
 }
@@ -277,14 +276,4 @@ async fn read_nothing(address: &str, topic: &str, count: u32) -> Result<Vec<Unre
         unread.push(pushed.into_inner());
     }
     Ok(unread)
-}
-
-async fn node_memory(bench: &Bench) -> Result<f64, Error> {
-    let most = |pid: ProcessId| -> Option<f64> {
-        let text = std::fs::read_to_string(format!("/proc/{}/status", pid.0)).ok()?;
-        let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-        line.trim().trim_end_matches(" kB").parse::<f64>().ok().map(|kib| (kib * 1.024 / 100.0).round() / 10.0)
-    };
-    let nodes = bench.view.processes().await?;
-    Ok(nodes.into_iter().filter(|(role, _)| *role == "server").filter_map(|(_, pid)| most(pid)).fold(0.0, f64::max))
 }

@@ -40,6 +40,12 @@ impl Report {
         if let Some(figures) = &self.catch_up {
             let least = if figures.page_cache == "cached" { 300.0 } else { 150.0 };
             missed.at_least("MB/s read from the beginning", figures.catch_up_mb_s, least);
+            missed.at_most(
+                "MB that readers pushed out of memory for each other",
+                figures.evicted_mb.unwrap_or(0.0),
+                0.0,
+            );
+            missed.at_most("memory of a data node, MB", figures.node_memory_mb, NeighboursFigures::MEMORY_MB.round());
             let (before, during) = (figures.publish_before.p99_ms, figures.publish_during.p99_ms);
             missed.at_most("publish p99 meanwhile, ms", during, (before * 2.0 * 100.0).round() / 100.0);
         }

@@ -54,8 +54,11 @@ pub enum BenchVerb {
         #[arg(long, default_value_t = 1_000.0)]
         rate: f64,
         /// Readers; each reads a part of the backlog of its own
-        #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=256))]
+        #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=1_000))]
         readers: u32,
+        /// They read at different speeds, the slowest a MiB a second
+        #[arg(long)]
+        uneven: bool,
         /// Leave the backlog in the system's page cache
         #[arg(long)]
         cached: bool,
@@ -238,12 +241,9 @@ pub struct HandoffArgs {
     /// How often
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub repeat: u32,
-    /// Kill the target with -9 right after the handoff is asked for
-    #[arg(long)]
-    pub target_dies: bool,
-    /// Stop the target (SIGSTOP, with its supervisor) right after the handoff is asked for; it goes on after the gap
-    #[arg(long, conflicts_with = "target_dies")]
-    pub target_stops: bool,
+    /// What is done to the target right after the handoff is asked for
+    #[arg(long, value_enum)]
+    pub target_fault: Option<TargetFault>,
     #[command(flatten)]
     pub common: FailoverCommon,
 }
@@ -262,6 +262,14 @@ pub struct BenchCommon {
     /// Records without idempotency keys
     #[arg(long)]
     pub no_idempotency_keys: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum TargetFault {
+    /// kill -9 its node process
+    Kill,
+    /// SIGSTOP its node process and supervisor; SIGCONT after the gap
+    Pause,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -7,7 +7,9 @@ use std::time::Duration;
 use quorate_proto::time::BootTime;
 
 /// What was not spent can be spent later, but not more than of so long: timers wake late.
-const SAVED: Duration = Duration::from_millis(20);
+const SAVED: Duration = Duration::from_millis(3);
+/// One answer has the bytes of so long: a publish that comes meanwhile waits until it is written.
+const BURST: Duration = Duration::from_millis(1);
 /// Whoever waits looks again after this long: the rate may have changed.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
@@ -26,6 +28,7 @@ struct Line {
     /// Bytes whose time has come.
     served: u64,
     at: BootTime,
+    last_asked: BootTime,
 }
 
 /// See the module. Asked from any thread; nobody holds it for longer than a few instructions.
@@ -40,7 +43,10 @@ impl Budget {
     /// At most so many bytes a second; 0 = no bound of its own.
     pub fn new(most: u64) -> Self {
         let most = if most == 0 { UNBOUNDED } else { most };
-        Self { most, line: Mutex::new(Line { rate: most, asked: 0, served: 0, at: BootTime::ZERO }) }
+        Self {
+            most,
+            line: Mutex::new(Line { rate: most, asked: 0, served: 0, at: BootTime::ZERO, last_asked: BootTime::ZERO }),
+        }
     }
 
     fn line(&self, now: BootTime) -> MutexGuard<'_, Line> {
@@ -66,6 +72,7 @@ impl Budget {
     pub fn ask(&self, now: BootTime, bytes: u64) -> Turn {
         let mut line = self.line(now);
         let turn = Turn(line.asked);
+        line.last_asked = now;
         line.asked = line.asked.saturating_add(bytes);
         turn
     }
@@ -82,6 +89,13 @@ impl Budget {
     pub fn give_up(&self, now: BootTime, bytes: u64) {
         let mut line = self.line(now);
         line.served = line.served.saturating_add(bytes).min(line.asked);
+    }
+
+    /// So many bytes at once are no burst at the present rate. Readers that are far away ask seldom, and need more at once to come near it.
+    pub fn burst(&self, now: BootTime) -> usize {
+        let line = self.line(now);
+        let span = BURST.max(now.since(line.last_asked) / 4 * 3);
+        usize::try_from(bytes_in(line.rate, span)).unwrap_or(usize::MAX)
     }
 
     /// Bytes asked for since the start.
@@ -121,6 +135,21 @@ mod tests {
         budget.ask(now, 1_000_000);
         let turn = budget.ask(now, 1);
         assert!(budget.wait(now, turn).is_some(), "the user's bound holds");
+    }
+
+    #[test]
+    fn a_reader_near_by_gets_short_answers_and_one_far_away_still_most_of_the_rate() {
+        let read = |round_trip: Duration| {
+            let (budget, start) = (Budget::new(20_000_000), BootTime(5_000_000_000));
+            let (mut now, mut answer) = (start, 0);
+            while now.since(start) < Duration::from_secs(5) {
+                answer = budget.burst(now).min(1 << 20) as u64;
+                now = passed(&budget, now, budget.ask(now, answer)) + round_trip;
+            }
+            (answer, budget.asked() / 5)
+        };
+        assert_eq!(read(Duration::from_micros(100)).0, 20_000);
+        assert!(read(Duration::from_millis(30)).1 >= 14_000_000);
     }
 
     #[test]

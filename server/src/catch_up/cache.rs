@@ -27,6 +27,7 @@ struct Slot<V> {
 pub(super) struct Cache<K, V> {
     limit: u64,
     used: u64,
+    evicted: u64,
     slots: HashMap<K, Slot<V>>,
     turns: BTreeMap<Turn, K>,
     newest: Turn,
@@ -36,12 +37,17 @@ pub(super) struct Cache<K, V> {
 impl<K: Copy + Eq + Hash, V> Cache<K, V> {
     /// An empty one for so many bytes.
     pub fn new(limit: u64) -> Self {
-        Self { limit, used: 0, slots: HashMap::new(), turns: BTreeMap::new(), newest: 0, farthest: 0 }
+        Self { limit, used: 0, evicted: 0, slots: HashMap::new(), turns: BTreeMap::new(), newest: 0, farthest: 0 }
     }
 
     /// Bytes held.
     pub fn used(&self) -> u64 {
         self.used
+    }
+
+    /// Bytes that were pushed out while a reader was interested in them.
+    pub fn evicted(&self) -> u64 {
+        self.evicted
     }
 
     /// Room for what is read ahead. A quarter stays free for those who wait: they push out nobody's blocks.
@@ -85,10 +91,12 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
         if bytes > self.limit || !self.slots.contains_key(&key) {
             return;
         }
+        let before = self.used;
         while self.used + bytes > self.limit {
             let Some(first) = self.turns.first_key_value().map(|(_, key)| *key) else { break };
             self.give_up(first);
         }
+        self.evicted += before - self.used;
         let turn = if ahead {
             self.farthest -= 1;
             self.farthest
@@ -219,5 +227,6 @@ mod tests {
         assert_eq!(held(&cache), "aef");
         cache.hold('b', (), 60, false);
         assert_eq!((held(&cache).as_str(), cache.used()), ("aef", 50), "what never fits pushes nobody out");
+        assert_eq!(cache.evicted(), 40);
     }
 }

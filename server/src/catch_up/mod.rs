@@ -17,6 +17,7 @@ mod budget;
 mod cache;
 mod pace;
 mod readers;
+mod slowest;
 mod threads;
 
 #[cfg(test)]
@@ -31,7 +32,7 @@ use quorate_proto::time::BootTime;
 use tokio::sync::oneshot;
 
 pub use pace::{Beside, Pace, Waits};
-pub use readers::Found;
+pub use readers::{Found, Length};
 
 use crate::storage::{StorageError, StorageHandle};
 use budget::{Budget, Turn};
@@ -71,12 +72,13 @@ impl CatchUp {
         Ok(catch_up)
     }
 
-    /// Stored batches from the one that holds `offset` on: about `max` bytes, at least one batch. `None`: there is none yet.
+    /// Stored batches from the one that holds `offset` on, within `max`. `None`: there is none yet.
     /// Waits for its turn in the network's budget, so whether they may be served is to be tested afterwards (F2).
     ///
     /// # Errors
     /// `Corrupt` for damage (never served), `BelowFirst`, or what the disk says.
-    pub async fn read(&self, group: GroupId, offset: Offset, max: usize) -> Result<Option<Found>, StorageError> {
+    pub async fn read(&self, group: GroupId, offset: Offset, max: Length) -> Result<Option<Found>, StorageError> {
+        let max = Length { room: max.room.min(self.shared.network.burst(self.clock.now())), ..max };
         let found = match self.shared.at_hand(group, offset, max) {
             Some(found) => found,
             None => match self.demand(group, offset, max, false).await? {
@@ -101,14 +103,14 @@ impl CatchUp {
     /// # Errors
     /// As [`Self::read`].
     pub async fn look(&self, group: GroupId, offset: Offset) -> Result<Option<Found>, StorageError> {
-        self.demand(group, offset, 1, true).await
+        self.demand(group, offset, 1.into(), true).await
     }
 
     async fn demand(
         &self,
         group: GroupId,
         offset: Offset,
-        max: usize,
+        max: Length,
         once: bool,
     ) -> Result<Option<Found>, StorageError> {
         let (reply, answer) = oneshot::channel();

@@ -1,7 +1,8 @@
 //! How fast catching up may go: as fast as publishing leaves room for. Pure; the shell looks several times a second.
 //!
 //! Publishing tells by two waits how it does: how long a flush of the write-ahead log takes, and how long a publish takes until it
-//! is committed. While hardly anything is read behind the tail, both are *calm*. When one of them grows well beyond that while
+//! is committed, in the mean and at its slowest (`slowest.rs`).
+//! While hardly anything is read behind the tail, both are *calm*. When one of them grows well beyond that while
 //! readers catch up, these slow down, and come back to speed step by step; never below a floor, at which calm is learned anew:
 //! what is slow then is not their doing. Snapshots for other nodes yield first: they get what readers leave. Readers of the tail yield
 //! last, and before any publish is refused: when a commit takes half as long as makes a leader refuse low priority (mission, Q29).
@@ -11,11 +12,18 @@ use std::time::Duration;
 use quorate_proto::time::BootTime;
 
 use super::budget::UNBOUNDED;
+use super::slowest::Slowest;
 
 /// From one look to the next.
 const EVERY: Duration = Duration::from_millis(200);
 /// Waits this much longer than calm ones are strained. Below twice, which is what publishing may lose to readers at all.
 const STRAINED: f64 = 1.75;
+/// So are those that are so many seconds longer: publishing that is slow already has nothing to spare (case 29).
+const ADDED: f64 = 0.004;
+/// Readers get no faster once the slowest commits take this part of what they may.
+const NEAR: f64 = 0.7;
+/// Bytes a second at which readers begin beside publishing: nobody knows yet what they will cost.
+const FIRST: u64 = 256 << 20;
 /// What one look leaves of the speed at least: a disk that others keep busy hiccups too, and one look hardly tells who did it.
 const LEFT: f64 = 0.75;
 /// Bytes a second for copies, however much readers take: a lost replica is made anew.
@@ -76,6 +84,9 @@ pub struct Pace {
     looked: BootTime,
     moved: Beside,
     felt: [Felt; 2],
+    slowest: Slowest,
+    /// Hardly anything was moved before the last look.
+    quiet: bool,
     /// A commit takes so long when the tail's readers yield.
     patience: Duration,
     behind: bool,
@@ -93,10 +104,17 @@ impl Pace {
             looked: BootTime::ZERO,
             moved: Beside::default(),
             felt: Default::default(),
+            slowest: Slowest::default(),
+            quiet: true,
             patience: bound / 2,
             behind: false,
             stuck: Duration::ZERO,
         }
+    }
+
+    /// A publish was committed after so long.
+    pub fn committed(&mut self, took: Duration) {
+        self.slowest.add(took);
     }
 
     /// Readers of the tail are to wait: they get the same with fewer calls.
@@ -129,20 +147,26 @@ impl Pace {
             if quiet {
                 felt.is_calm(mean);
             }
-            strain = strain.max(felt.calm.map_or(f64::INFINITY, |calm| mean / (calm * STRAINED)));
+            strain = strain.max(felt.calm.map_or(f64::INFINITY, |calm| mean / (calm * STRAINED).min(calm + ADDED)));
         }
+        let slowest = self.slowest.strain(quiet);
+        let strain = strain.max(slowest);
         self.stuck = if pending && !committed { self.stuck + span } else { Duration::ZERO };
         // Back only when it is twice as good.
         let longest = longest.max(self.stuck.as_secs_f64()) * if self.behind { 2.0 } else { 1.0 };
         self.behind = longest >= self.patience.as_secs_f64();
+        // Readers that began during this look were faster than it says.
+        let began = std::mem::replace(&mut self.quiet, quiet) && self.rate != UNBOUNDED;
+        let had = if began { self.rate } else { self.rate.min(speed) };
         self.rate = match (publishing, strain > 1.0) {
             (false, _) if pending => self.rate,
             (false, _) => UNBOUNDED,
+            (true, _) if quiet && committed && self.rate > FIRST.max(self.floor) => FIRST.max(self.floor),
             (true, true) if quiet => self.rate,
             // By as much as publishing is slower than it may be.
-            (true, true) => ((self.rate.min(speed) as f64 / strain.min(1.0 / LEFT)) as u64).max(self.floor),
+            (true, true) => ((had as f64 / strain.min(1.0 / LEFT)) as u64).max(self.floor),
             // Only who came near the bound gets a higher one.
-            (true, false) if speed >= self.rate / 2 => self.rate.saturating_add(self.rate / 5),
+            (true, false) if speed >= self.rate / 2 && slowest < NEAR => self.rate.saturating_add(self.rate / 10),
             (true, false) => self.rate,
         };
         let copies = match self.rate {
@@ -227,7 +251,10 @@ mod tests {
         node.run(20, 50, 0, disk);
         let slow = |_: u64| Duration::from_millis(50);
         let speeds: Vec<u64> = (0..200).map(|_| node.run(1, 50, 900 * MIB, slow) / MIB).collect();
-        assert_eq!(speeds.iter().min(), Some(&16));
+        assert!(
+            speeds.iter().min().is_some_and(|least| (16..=20).contains(least)),
+            "the floor, or so near it that calm is learned"
+        );
         assert_eq!(speeds.last(), Some(&900), "{speeds:?}");
     }
 
@@ -264,6 +291,32 @@ mod tests {
         node.pending = false;
         node.run(1, 0, 0, disk);
         assert!(!node.pace.tail_yields(), "nobody publishes");
+    }
+
+    #[test]
+    fn readers_begin_gently_and_yield_to_the_slowest_commits_but_not_to_one_hiccup() {
+        let mut node = Node::new();
+        // One commit of twenty takes so long; the mean stays what it is.
+        let mut look = |wanted: u64, slow: u64| {
+            (0..200).for_each(|n| node.pace.committed(Duration::from_millis(if n % 20 == 0 { slow } else { 1 })));
+            node.run(1, 200, wanted * MIB, |_| Duration::from_millis(1));
+            node.rate.readers
+        };
+        assert_eq!([look(0, 2), look(0, 2)], [FIRST; 2]);
+        let [calm, hiccup, after] = [2, 50, 2].map(|slow| look(900, slow));
+        assert!(FIRST < calm && calm < hiccup && hiccup < after);
+        let [_, near, still] = [3; 3].map(|slow| look(900, slow));
+        assert_eq!(near, still);
+        let [.., strained] = [6; 4].map(|slow| look(900, slow));
+        assert!(strained < near / 2, "{strained} after {near}");
+    }
+
+    #[test]
+    fn readers_add_a_few_milliseconds_at_most_where_publishing_is_slow_already() {
+        let (mut node, flooded) = (Node::new(), |speed| disk(speed * 4) + Duration::from_millis(30));
+        node.run(20, 50, 0, flooded);
+        let speed = node.run(50, 50, 900 * MIB, flooded) / MIB;
+        assert!((80..=115).contains(&speed), "{speed} MiB/s; 4 ms more at 100");
     }
 
     #[test]

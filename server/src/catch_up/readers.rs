@@ -30,6 +30,25 @@ pub struct Found {
     pub next: Offset,
 }
 
+/// How long an answer may be, in bytes; it has one batch at least.
+///
+/// A slice keeps its whole block in memory. So the block that a reader stands in is given to its end whatever the room, and further
+/// ones whole or not at all: nothing has to be held for a reader between its fetches, unless it asks for less than a block.
+#[derive(Clone, Copy, Debug)]
+pub struct Length {
+    /// What the reader takes at most.
+    pub asked: usize,
+    /// What the node has room for.
+    pub room: usize,
+}
+
+impl From<usize> for Length {
+    /// There is room for all that is asked for.
+    fn from(asked: usize) -> Self {
+        Self { asked, room: asked }
+    }
+}
+
 /// What a reader needs before it can go on.
 #[derive(Debug)]
 pub(super) enum Need {
@@ -112,6 +131,11 @@ impl Readers {
         self.cache.used()
     }
 
+    /// Bytes of blocks that had to go although a reader was still to come to them, since the start.
+    pub fn evicted_bytes(&self) -> u64 {
+        self.cache.evicted()
+    }
+
     pub fn count(&self) -> usize {
         self.readers.len()
     }
@@ -126,7 +150,7 @@ impl Readers {
         &mut self,
         group: GroupId,
         offset: Offset,
-        max: usize,
+        max: Length,
         now: BootTime,
     ) -> Option<(Found, Option<ReaderId>)> {
         let place = self.place(group, offset)?;
@@ -199,17 +223,26 @@ impl Readers {
         reader.way.push_back(step);
     }
 
-    /// What is in memory from `offset` on, about `max` bytes but at least one batch; `at_hand` is the block that the reader
+    /// What is in memory from `offset` on, within `max`; `at_hand` is the block that the reader
     /// waited for, whether the cache has room for it or not.
-    pub fn read(&mut self, id: ReaderId, offset: Offset, max: usize, mut at_hand: Option<Arc<Block>>) -> Option<Found> {
+    pub fn read(
+        &mut self,
+        id: ReaderId,
+        offset: Offset,
+        max: Length,
+        mut at_hand: Option<Arc<Block>>,
+    ) -> Option<Found> {
         let mut found = Found { next: offset, ..Found::default() };
         while let Some(step) = self.readers.get(&id)?.way.front() {
             if !step.segment.valid() {
                 self.stray(id);
                 break;
             }
+            if found.length > 0 && found.length as u64 + step.id.length() > max.room as u64 {
+                break;
+            }
             let Some(block) = at_hand.take().or_else(|| self.cache.get(step.id).cloned()) else { break };
-            let room = max.saturating_sub(found.length);
+            let room = max.asked.saturating_sub(found.length);
             if let Some((bytes, next)) = block.batches(found.next, room, found.pieces.is_empty()) {
                 found.length += bytes.len();
                 found.next = next;

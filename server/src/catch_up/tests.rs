@@ -62,7 +62,7 @@ fn catch_up(disk: &Disk, cache_bytes: u64) -> CatchUp {
 /// Reads to the end and checks every byte; yields the offset there.
 async fn follow(reads: &CatchUp, from: u64, max: usize) -> u64 {
     let mut at = from;
-    while let Some(found) = reads.read(GROUP, Offset(at), max).await.unwrap() {
+    while let Some(found) = reads.read(GROUP, Offset(at), max.into()).await.unwrap() {
         let bytes = found.pieces.concat();
         assert!(bytes.len() == found.length && (found.length <= max || found.length == BATCH));
         for batch in bytes.chunks(BATCH) {
@@ -82,7 +82,7 @@ async fn readers_at_any_place_with_answers_of_any_size_get_every_record_once_wit
         let readers = [(0, 1), (0, 250_000), (0, 1 << 20), (17, 1 << 20), (17, 1 << 20), (90, 3 << 20)];
         let ends = futures::future::join_all(readers.map(|(from, max)| follow(&reads, from, max))).await;
         assert_eq!(ends, [120; 6], "{cache_bytes} bytes of memory");
-        assert!(reads.read(GROUP, Offset(120), 1).await.unwrap().is_none());
+        assert!(reads.read(GROUP, Offset(120), 1.into()).await.unwrap().is_none());
     }
 }
 
@@ -98,15 +98,15 @@ fn segments(partitions: &Path) -> Vec<PathBuf> {
 async fn damage_is_never_served_and_ends_every_reader_of_the_partition_also_those_with_blocks_in_memory() {
     let disk = disk(60, 64 << 20);
     let reads = catch_up(&disk, 64 << 20);
-    let first = reads.read(GROUP, Offset(0), BATCH).await.unwrap().unwrap();
+    let first = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
     let path = segments(&disk.partitions).remove(0);
     let mut bytes = std::fs::read(&path).unwrap();
     let last = bytes.len() - 1;
     bytes[last] ^= 1;
     std::fs::write(&path, bytes).unwrap();
-    let damaged = reads.read(GROUP, Offset(59), BATCH).await.unwrap_err();
+    let damaged = reads.read(GROUP, Offset(59), BATCH.into()).await.unwrap_err();
     assert!(matches!(damaged, StorageError::Corrupt { .. }), "{damaged}");
-    let other = reads.read(GROUP, first.next, BATCH).await.unwrap_err();
+    let other = reads.read(GROUP, first.next, BATCH.into()).await.unwrap_err();
     assert!(matches!(other, StorageError::Corrupt { .. }), "its block was in memory: {other}");
 }
 
@@ -116,12 +116,12 @@ async fn a_partition_that_is_removed_while_it_is_read_has_a_typed_answer() {
     let reads = catch_up(&disk, 64 << 20);
     let mut at = Offset(0);
     for _ in 0..4 {
-        at = reads.read(GROUP, at, BATCH).await.unwrap().unwrap().next;
+        at = reads.read(GROUP, at, BATCH.into()).await.unwrap().unwrap().next;
     }
     disk.storage.remove(GROUP);
     // Until the storage comes to it, what is read is right.
     let error = loop {
-        match reads.read(GROUP, at, BATCH).await {
+        match reads.read(GROUP, at, BATCH.into()).await {
             Ok(found) => at = found.map_or(Offset(0), |found| found.next),
             Err(error) => break error,
         }
@@ -155,11 +155,11 @@ fn read_ahead_begins_with_a_block_doubles_when_the_reader_waits_and_takes_free_s
     let mut windows = Vec::new();
     for _ in 0..7 {
         // A reader that is always a little faster: it comes when all that was read ahead is used up.
-        while let Some((found, _)) = readers.at_hand(GROUP, at, 1 << 20, now) {
+        while let Some((found, _)) = readers.at_hand(GROUP, at, (1 << 20).into(), now) {
             at = found.next;
         }
         let id = readers.come(GROUP, at, now);
-        assert!(readers.read(id, at, 1 << 20, None).is_none());
+        assert!(readers.read(id, at, (1 << 20).into(), None).is_none());
         readers.missed(id);
         if at == Offset(0) {
             assert!(matches!(readers.need(id, at), Need::Segment(Offset(0))));
@@ -167,7 +167,7 @@ fn read_ahead_begins_with_a_block_doubles_when_the_reader_waits_and_takes_free_s
         }
         let need = readers.need(id, at);
         let block = load(&mut readers, need, false);
-        at = readers.read(id, at, 1 << 20, Some(block)).expect("it is here").next;
+        at = readers.read(id, at, (1 << 20).into(), Some(block)).expect("it is here").next;
         readers.stay(id, at, now);
         windows.push(load_ahead(&mut readers, id) / (MIB / 2));
     }
@@ -183,6 +183,42 @@ fn read_ahead_begins_with_a_block_doubles_when_the_reader_waits_and_takes_free_s
     assert_eq!((readers.count(), readers.cached_bytes()), (0, 0), "whoever is gone leaves nothing");
 }
 
+/// A busy partition's entries, and so its blocks, are too long for the cache to hold one for each reader.
+#[test]
+fn more_readers_than_blocks_fit_into_memory_evict_nothing_however_little_room_answers_have() {
+    const READERS: u64 = 24;
+    const EACH: u64 = 20;
+    let disk = disk(0, 64 << 20);
+    for (index, five) in (6..).zip(entries(READERS * EACH).chunks(5)) {
+        let batches = five.iter().flat_map(|entry| entry.batches.clone()).collect();
+        let entry = AppliedEntry { index: LogIndex(index), batches, ..five[0].clone() };
+        disk.storage.append(GROUP, vec![entry], &Arc::default());
+    }
+    let segment = Arc::new(disk.storage.segment(GROUP, Offset(0)).unwrap().unwrap());
+    let evicted = |max: Length| {
+        let mut readers = Readers::new(3 * MIB);
+        let mut all: Vec<_> = (0..READERS).map(|n| (n, readers.enter(GROUP, BootTime(1)), Offset(n * EACH))).collect();
+        all.iter().for_each(|(_, id, at)| readers.set_out(*id, &segment, *at));
+        for turn in 0..EACH * 7 {
+            for (_, id, at) in all.iter_mut().filter(|(n, _, at)| turn % (1 + n % 7) == 0 && at.0 < (n + 1) * EACH) {
+                let found = readers.read(*id, *at, max, None).or_else(|| {
+                    readers.missed(*id);
+                    let need = readers.need(*id, *at);
+                    let block = load(&mut readers, need, false);
+                    readers.read(*id, *at, max, Some(block))
+                });
+                *at = found.expect("its block is at hand").next;
+                load_ahead(&mut readers, *id);
+            }
+        }
+        assert!(all.iter().all(|(n, _, at)| at.0 >= (n + 1) * EACH));
+        readers.evicted_bytes()
+    };
+    assert_eq!(evicted(Length { asked: 1 << 20, room: 64 << 10 }), 0);
+    assert_eq!(evicted(800_000.into()), 0);
+    assert!(evicted(BATCH.into()) > 0, "who asks for less than a block needs memory for the rest of it");
+}
+
 #[tokio::test]
 async fn an_answer_waits_for_its_turn_in_the_budget() {
     let disk = disk(20, 64 << 20);
@@ -191,9 +227,9 @@ async fn an_answer_waits_for_its_turn_in_the_budget() {
     let clock = Arc::new(ManualClock::new(BootTime(1_000_000_000), LogTime(0)));
     let reads = CatchUp::start(disk.storage.clone(), Arc::clone(&clock) as Arc<dyn Clock>, &bounds).unwrap();
     reads.set_pace(clock.now(), BATCH as u64);
-    let first = reads.read(GROUP, Offset(0), BATCH).await.unwrap().unwrap();
+    let first = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
     assert_eq!(reads.moved(), BATCH as u64);
-    let second = reads.read(GROUP, first.next, BATCH);
+    let second = reads.read(GROUP, first.next, BATCH.into());
     tokio::pin!(second);
     // The clock stands still: its turn does not come.
     let early = tokio::time::timeout(Duration::from_millis(50), second.as_mut()).await;

@@ -11,7 +11,7 @@ use quorate_proto::time::BootTime;
 use tokio::sync::oneshot;
 
 use super::budget::Budget;
-use super::readers::{Found, Need, ReaderId, Readers};
+use super::readers::{Found, Length, Need, ReaderId, Readers};
 use super::CatchUpSettings;
 use crate::storage::{Block, BlockId, Buffers, SegmentView, StorageError, StorageHandle};
 
@@ -20,11 +20,14 @@ const IDLE: Duration = Duration::from_secs(30);
 /// Idle readers are looked for this often.
 const SWEEP: Duration = Duration::from_secs(10);
 
+/// Where processors are short these threads get a tenth of what one gets that publishes (mission, Q29).
+const NICE: i32 = 10;
+
 /// One fetch that waits. Those whose callers are gone are passed over.
 pub(super) struct Demand {
     pub group: GroupId,
     pub offset: Offset,
-    pub max: usize,
+    pub max: Length,
     /// Who asks does not go on from there.
     pub once: bool,
     pub reply: oneshot::Sender<Result<Option<Found>, StorageError>>,
@@ -49,6 +52,7 @@ pub(super) struct Counts {
     hits: Counter,
     misses: Counter,
     ahead: Counter,
+    evicted: Counter,
     pub paced: Counter,
     cached: Gauge,
     readers: Gauge,
@@ -74,6 +78,7 @@ impl Shared {
             hits: counter!("quorate_catch_up_hits_total"),
             misses: counter!("quorate_catch_up_misses_total"),
             ahead: counter!("quorate_catch_up_ahead_bytes_total"),
+            evicted: counter!("quorate_catch_up_evicted_bytes_total"),
             paced: counter!("quorate_catch_up_paced_bytes_total"),
             cached: gauge!("quorate_catch_up_cache_bytes"),
             readers: gauge!("quorate_catch_up_readers"),
@@ -101,7 +106,7 @@ impl Shared {
     }
 
     /// What is in memory already. Called on the thread that owns the sockets: it never waits for the others.
-    pub fn at_hand(&self, group: GroupId, offset: Offset, max: usize) -> Option<Found> {
+    pub fn at_hand(&self, group: GroupId, offset: Offset, max: Length) -> Option<Found> {
         let (found, ahead) = self.readers.try_lock().ok()?.at_hand(group, offset, max, self.clock.now())?;
         self.counts.hits.increment(1);
         self.read_ahead(ahead);
@@ -134,6 +139,8 @@ impl Shared {
 
     /// A thread's life.
     pub fn work(&self) {
+        // Of this thread alone, on Linux. Where it is not allowed, the pace holds readers back all the same.
+        let _ = rustix::process::nice(NICE);
         while let Some(job) = self.next_job() {
             match job {
                 Job::Answer(demand) => {
@@ -197,6 +204,7 @@ impl Shared {
             return found;
         };
         let hungry = readers.stay(id, stopped.next, self.clock.now());
+        self.counts.evicted.absolute(readers.evicted_bytes());
         self.counts.cached.set(readers.cached_bytes() as f64);
         self.counts.readers.set(readers.count() as f64);
         drop(readers);

@@ -211,6 +211,7 @@ impl Shell {
         let took = self.clock.now().since(waiting.since);
         if result.is_ok() {
             self.commits.add(took);
+            self.pace.committed(took);
         }
         if let Some(hosted) = self.hosted.get(&waiting.group) {
             hosted.metrics.answered(&result, took, waiting.bytes);

@@ -66,6 +66,7 @@ pub(super) const METRICS: &[Metric] = &[
     metric("quorate_reads_yield", G, Unit::Count, "1 while fetches wait so that publishing gets on"),
     metric("quorate_catch_up_paced_bytes_total", C, Unit::Bytes, "Bytes for such readers that waited for their turn"),
     metric("quorate_catch_up_cache_bytes", G, Unit::Bytes, "Bytes held in memory for them"),
+    metric("quorate_catch_up_evicted_bytes_total", C, Unit::Bytes, "Bytes of that which went before they were read"),
     metric("quorate_catch_up_readers", G, Unit::Count, "How many of them there are"),
     metric("quorate_leaders", G, Unit::Count, "Replicas of this node that lead"),
     metric("quorate_replicas", G, Unit::Count, "Replicas of this node"),

@@ -14,7 +14,7 @@ use quorate_proto::v1::{self, fetch_response::Payload};
 use tokio::time::Instant;
 
 use super::{records, Shared};
-use crate::catch_up::Found;
+use crate::catch_up::{Found, Length};
 use crate::flow::{Connection, Share};
 use crate::storage::StorageError;
 use crate::view::{PartitionView, Tail};
@@ -43,6 +43,7 @@ pub(super) struct Fetched {
     pub share: Share,
 }
 
+#[cfg(test)]
 impl Fetched {
     /// As one message: several pieces are copied together.
     pub fn message(self) -> (v1::FetchResponse, Share) {
@@ -60,7 +61,7 @@ fn join(mut pieces: Vec<Bytes>) -> Bytes {
 }
 
 /// While publishing is behind, whoever reads waits a little (mission, Q29).
-pub(super) async fn yield_to_publishing<E>(shared: &Shared<E>) {
+async fn yield_to_publishing<E>(shared: &Shared<E>) {
     if shared.reads_yield.load(Ordering::Relaxed) {
         let mut closing = shared.closing.clone();
         tokio::select! {
@@ -70,22 +71,13 @@ pub(super) async fn yield_to_publishing<E>(shared: &Shared<E>) {
     }
 }
 
-/// Answers one fetch of `consumer`, after publishing.
+/// Answers one fetch of `consumer`: after publishing, and once it is due by the consumer's rate.
 pub(super) async fn fetch<E>(
     shared: &Shared<E>,
     consumer: &Connection,
     request: v1::FetchRequest,
 ) -> Result<Fetched, Refusal> {
     yield_to_publishing(shared).await;
-    fetch_now(shared, consumer, request).await
-}
-
-/// Answers one fetch of `consumer`, once that is due by its rate.
-pub(super) async fn fetch_now<E>(
-    shared: &Shared<E>,
-    consumer: &Connection,
-    request: v1::FetchRequest,
-) -> Result<Fetched, Refusal> {
     shared.check_cluster(&request.cluster_id)?;
     let view = shared.find(request.partition.as_ref())?;
     shared.check_serving(&view)?;
@@ -116,7 +108,9 @@ pub(super) async fn fetch_now<E>(
         let late = Instant::now() >= until || *closing.borrow();
         // A share may be smaller than what is asked for.
         let least = if late { 0 } else { min.min(share.bytes()) };
-        let (seen, found) = read(shared, &view, offset, (share.bytes(), least)).await?;
+        // Records in the clear are copies: they keep no block in memory, only themselves.
+        let asked = if request.as_records { share.bytes() } else { max };
+        let (seen, found) = read(shared, &view, offset, Length { asked, room: share.bytes() }, least).await?;
         // Where there is more already, waiting adds nothing: the answer is bounded by something else.
         let enough = |found: &Found| found.length >= least || found.next < seen.high_watermark;
         if late || found.as_ref().is_some_and(enough) {
@@ -150,9 +144,10 @@ async fn read<E>(
     shared: &Shared<E>,
     view: &Arc<PartitionView>,
     offset: Offset,
-    (max, min): (usize, usize),
+    max: Length,
+    min: usize,
 ) -> Result<(View, Option<Found>), Refusal> {
-    let (seen, tail) = view.read(offset, max, min);
+    let (seen, tail) = view.read(offset, max.room, min);
     if offset > seen.high_watermark || offset < seen.low_watermark {
         return Err(out_of_range(view, offset, seen));
     }

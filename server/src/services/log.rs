@@ -1,6 +1,5 @@
 //! The gRPC face: every method is a few lines over its own file.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,14 +8,12 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::log_server::{Log, LogServer};
 use quorate_proto::v1::{self, list_offsets_request::At};
 use tokio::sync::oneshot;
-use tokio_stream::wrappers::ReceiverStream;
-use tokio_stream::Stream;
 use tonic::{Request as Call, Response, Status, Streaming};
 
 use super::direct::DirectFetch;
 use super::outbox::{Answers, Outbox};
 use super::status::status;
-use super::{fetch, outcome, producer, publish, subscribe, Request, Shared};
+use super::{fetch, outcome, producer, publish, Request, Shared};
 use crate::view::PartitionView;
 
 /// Public messages are at most this long.
@@ -38,7 +35,7 @@ impl<E: From<Request> + Send + 'static> LogService<E> {
 #[tonic::async_trait]
 impl<E: From<Request> + Send + 'static> Log for LogService<E> {
     type PublishStream = Answers;
-    type SubscribeStream = Pin<Box<dyn Stream<Item = Result<v1::SubscribeResponse, Status>> + Send>>;
+    type SubscribeStream = tokio_stream::Empty<Result<v1::SubscribeResponse, Status>>;
 
     async fn publish(&self, call: Call<Streaming<v1::PublishRequest>>) -> Result<Response<Answers>, Status> {
         let principal = super::principal(call.remote_addr());
@@ -53,21 +50,15 @@ impl<E: From<Request> + Send + 'static> Log for LogService<E> {
         publish::once(&self.shared, &connection, principal, call.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    /// Calls over the network are answered by `DirectFetch`, which copies nothing.
-    async fn fetch(&self, call: Call<v1::FetchRequest>) -> Result<Response<v1::FetchResponse>, Status> {
-        let consumer = self.shared.connection(call.remote_addr());
-        let fetched = fetch::fetch(&self.shared, &consumer, call.into_inner()).await.map_err(status)?;
-        Ok(Response::new(fetched.message().0))
+    async fn fetch(&self, _: Call<v1::FetchRequest>) -> Result<Response<v1::FetchResponse>, Status> {
+        Err(Status::internal("`DirectFetch` stands before this service and answers `Fetch`"))
     }
 
     async fn subscribe(
         &self,
-        call: Call<Streaming<v1::SubscribeRequest>>,
+        _: Call<Streaming<v1::SubscribeRequest>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
-        let (out, pushes) = subscribe::channel();
-        let consumer = self.shared.connection(call.remote_addr());
-        tokio::spawn(subscribe::pump(Arc::clone(&self.shared), consumer, call.into_inner(), out));
-        Ok(Response::new(Box::pin(ReceiverStream::new(pushes))))
+        Err(Status::internal("`DirectFetch` stands before this service and answers `Subscribe`"))
     }
 
     async fn list_offsets(

@@ -2,6 +2,7 @@
 
 mod direct;
 mod fetch;
+mod frames;
 mod log;
 mod outbox;
 mod outcome;

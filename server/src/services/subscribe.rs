@@ -1,34 +1,39 @@
 //! `Subscribe`: pushed records, as far as the client's credits go. Each push is a fetch, with all its tests.
+//!
+//! The next one begins when the last has gone to the socket: a client that reads nothing keeps one answer in memory (case 29).
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use prost::Message;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::{self, subscribe_request, subscribe_response};
 use tokio::sync::mpsc;
-use tonic::{Status, Streaming};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
 
-use super::fetch;
+use super::fetch::{self, Fetched};
+use super::frames::{self, Pieces, Written};
 use super::{Request, Shared};
-use crate::flow::{Connection, Share};
+use crate::flow::Connection;
 
-/// One push waits for the connection at most; the next fetch begins when it is taken.
-const PUSHES_WAITING: usize = 1;
 /// A fetch with nothing to say is repeated this often, so that a node about to close is noticed.
 const POLL_MS: u32 = 30_000;
 
-type Out = mpsc::Sender<Result<v1::SubscribeResponse, Status>>;
-type Push = Result<(v1::FetchResponse, Share), Refusal>;
+type Push = Result<Fetched, Refusal>;
 
-/// Makes the channel that a subscription pushes into.
-pub(super) fn channel() -> (Out, mpsc::Receiver<Result<v1::SubscribeResponse, Status>>) {
-    mpsc::channel(PUSHES_WAITING)
+/// The messages of one subscription. It ends when they are dropped.
+pub(super) fn subscribe<E: From<Request> + Send + 'static>(
+    shared: Arc<Shared<E>>,
+    consumer: Arc<Connection>,
+    requests: Streaming<v1::SubscribeRequest>,
+) -> ReceiverStream<Pieces> {
+    let (out, messages) = mpsc::channel(1);
+    tokio::spawn(pump(shared, consumer, requests, out));
+    ReceiverStream::new(messages)
 }
 
-fn said(kind: subscribe_response::Kind) -> Result<v1::SubscribeResponse, Status> {
-    Ok(v1::SubscribeResponse { kind: Some(kind) })
+fn said(kind: subscribe_response::Kind) -> Pieces {
+    frames::plain(&v1::SubscribeResponse { kind: Some(kind) })
 }
 
 /// The next push: as much as the credits allow.
@@ -42,19 +47,19 @@ fn next<E: From<Request> + Send + 'static>(
     let max_bytes = if fetch.max_bytes == 0 { credit.min(1 << 20) } else { fetch.max_bytes.min(credit) };
     let poll = v1::FetchRequest { max_bytes, max_wait_ms: POLL_MS, min_bytes: 1, ..fetch.clone() };
     let (shared, consumer) = (Arc::clone(shared), Arc::clone(consumer));
-    Box::pin(async move { fetch::fetch_now(&shared, &consumer, poll).await.map(fetch::Fetched::message) })
+    Box::pin(async move { fetch::fetch(&shared, &consumer, poll).await })
 }
 
 /// Serves one subscription to its end.
-pub(super) async fn pump<E: From<Request> + Send + 'static>(
+async fn pump<E: From<Request> + Send + 'static>(
     shared: Arc<Shared<E>>,
     consumer: Arc<Connection>,
     mut requests: Streaming<v1::SubscribeRequest>,
-    out: Out,
+    out: mpsc::Sender<Pieces>,
 ) {
     let mut start: Option<v1::FetchRequest> = None;
     let mut credit = 0_u64;
-    let mut unread = VecDeque::new();
+    let mut unwritten: Option<Written> = None;
     let mut closing = shared.closing.clone();
     // The client has said all that it will, and may still read.
     let mut asked_all = false;
@@ -73,6 +78,10 @@ pub(super) async fn pump<E: From<Request> + Send + 'static>(
             return;
         }
         let pushed = async {
+            if let Some(written) = &mut unwritten {
+                let _ = written.await;
+                unwritten = None;
+            }
             match &mut fetching {
                 Some(fetching) => fetching.await,
                 None => std::future::pending().await,
@@ -100,25 +109,19 @@ pub(super) async fn pump<E: From<Request> + Send + 'static>(
                 Err(_) => return,
             },
             pushed = pushed => match pushed {
-                Ok((data, share)) => {
+                Ok(fetched) => {
                     fetching = None;
                     let Some(fetch) = start.as_mut() else { return };
-                    if data.next_offset == fetch.offset {
-                        // It has had all this time to take what was pushed.
-                        unread.clear();
+                    if fetched.rest.next_offset == fetch.offset {
                         continue;
                     }
-                    fetch.offset = data.next_offset;
-                    credit = credit.saturating_sub(data.encoded_len() as u64);
-                    if out.send(said(subscribe_response::Kind::Data(data))).await.is_err() {
+                    fetch.offset = fetched.rest.next_offset;
+                    credit = credit.saturating_sub(frames::length(&fetched) as u64);
+                    let (pieces, written) = frames::push(fetched);
+                    if out.send(pieces).await.is_err() {
                         return;
                     }
-                    // The one before it was taken, and is on its way to the socket at most.
-                    unread.push_back(share);
-                    if unread.len() > PUSHES_WAITING + 1 {
-                        unread.pop_front();
-                    }
-                    fetch::yield_to_publishing(&shared).await;
+                    unwritten = Some(written);
                 }
                 Err(refusal) => {
                     let _ = out.send(said(subscribe_response::Kind::Error(refusal.into()))).await;

@@ -8,6 +8,8 @@ use bytes::Bytes;
 const KEPT: usize = 32;
 /// A block of one long entry needs more; such memory is given back.
 const USUAL: usize = 1 << 20;
+/// A buffer is larger than its block by this part at most.
+const SPARE: usize = 8;
 
 /// Buffers that nobody uses at the moment.
 #[derive(Clone, Debug, Default)]
@@ -18,7 +20,12 @@ pub struct Buffers {
 impl Buffers {
     /// One of this length, to be written over: it still holds what was in it.
     pub(super) fn take(&self, length: usize) -> Vec<u8> {
-        let mut buffer = self.free.lock().unwrap_or_else(PoisonError::into_inner).pop().unwrap_or_default();
+        // Blocks count by their length: none may take much more than that.
+        let fits = |buffer: &Vec<u8>| (length..=length + length / SPARE).contains(&buffer.capacity());
+        let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
+        let used = free.iter().rposition(fits).map(|at| free.remove(at));
+        drop(free);
+        let mut buffer = used.unwrap_or_else(|| Vec::with_capacity(length + length / SPARE / 2));
         // Only what it grows by is set to zero.
         buffer.resize(length, 0);
         buffer
@@ -50,8 +57,11 @@ impl Drop for Lent {
     fn drop(&mut self) {
         let bytes = std::mem::take(&mut self.bytes);
         let mut free = self.home.free.lock().unwrap_or_else(PoisonError::into_inner);
-        if free.len() < KEPT && bytes.capacity() <= USUAL {
+        if bytes.capacity() <= USUAL {
             free.push(bytes);
+        }
+        if free.len() > KEPT {
+            free.remove(0);
         }
     }
 }
@@ -71,8 +81,9 @@ mod tests {
         drop(lent);
         assert_eq!((&slice[..], buffers.free.lock().unwrap().len()), (&b"lo"[..], 0));
         drop(slice);
-        let again = buffers.take(50);
-        assert_eq!((again.as_ptr(), again.len()), (place, 50));
+        assert!(buffers.take(50).capacity() < 60, "a short block does not take the memory of a long one");
+        let again = buffers.take(98);
+        assert_eq!((again.as_ptr(), again.len()), (place, 98));
         drop(buffers.lend(vec![0; USUAL + 1]));
         assert!(buffers.free.lock().unwrap().is_empty(), "not what is seldom needed");
     }
