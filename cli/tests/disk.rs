@@ -203,6 +203,43 @@ fn one_full_disk_is_passed_by_all_full_disks_refuse_and_room_lets_it_go_on() {
     read_all(&cluster, 250);
 }
 
+/// B5 on observers: elections need their log, so it must take permits and leases whatever else fills the disk.
+#[test]
+fn observers_with_full_disks_pass_their_office_on_add_no_topics_and_still_elect() {
+    if !mounts() {
+        return;
+    }
+    let mount = |files: &Files| {
+        let place = |id| files.data(&format!("observer-{id}"));
+        (1..=NODES).map(|id| Volume::in_memory(&place(id), DATA, 4_000).map(Arc::new)).collect()
+    };
+    let mut cluster = Cluster::start_on(common::binary(), "never", mount).unwrap_or_else(|e| panic!("{e}"));
+    quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
+    publish(&cluster, 0, 50);
+    let ballasts: Vec<PathBuf> = cluster.volumes().iter().map(|volume| volume.path().join("ballast/bytes")).collect();
+    until("the ballasts", || ballasts.iter().all(|path| path.exists()));
+    let leads = |node: &&Value| node["role"] == "observer" && node["state"] == "leader";
+    let in_office = || nodes(&cluster)["nodes"].as_array()?.iter().find(leads)?["id"].as_u64();
+    let first = common::until("an observer leader", in_office);
+    fill(&cluster.volumes()[first as usize - 1]);
+    until("another observer leader", || in_office().is_some_and(|now| now != first));
+    until("its ballast is released", || !ballasts[first as usize - 1].exists());
+    std::fs::remove_file(cluster.volumes()[first as usize - 1].path().join("filler")).expect("removable");
+    until("its ballast again", || ballasts.iter().all(|path| path.exists()));
+
+    cluster.kill_all();
+    let fillers: Vec<PathBuf> = cluster.volumes().iter().map(|volume| fill(volume)).collect();
+    for (id, kind) in (1..=NODES).flat_map(|id| [(id, "observer"), (id, "server")]) {
+        cluster.start_alone(kind, id).unwrap_or_else(|e| panic!("{e}"));
+    }
+    publish(&cluster, 50, 100);
+    let another = || quorate(&cluster, &["topic", "create", "another", "--output", "json"]);
+    assert_eq!(another().json()["error"]["reason"], "STORAGE_FULL");
+    fillers.iter().for_each(|path| std::fs::remove_file(path).expect("removable"));
+    until("room for a topic", || another().code() == 0);
+    read_all(&cluster, 100);
+}
+
 /// A cluster whose nodes have this folder, `wal` or `partitions`, on a file system of its own, its leader, and that one's number; 50
 /// records are published.
 fn led_on_volumes(folder: &str) -> (Cluster, String, usize) {

@@ -65,6 +65,7 @@ fn a_drained_node_and_one_that_is_told_to_end_hand_their_leaders_over_under_load
     assert_ne!(refused.code(), 0);
     let refused = refused.json();
     assert_eq!(refused["error"]["reason"], "REFUSED_UNSAFE", "{refused}");
+    assert!(refused.to_string().contains("the target is being drained"), "{refused}");
     quorate(&cluster, &["node", "undrain", "node-1"]).ok();
 
     // SIGTERM to the node's process: it hands over and ends in order, and its supervisor starts it again.
@@ -128,7 +129,7 @@ fn wait_for_another(runtime: &tokio::runtime::Runtime, view: &View, old: Process
 }
 
 #[test]
-fn a_pinned_leader_is_shown_and_unpinned() {
+fn a_pinned_leader_is_shown_and_unpinned_and_goes_to_no_sick_node() {
     let cluster = cluster();
     let before = quorate(&cluster, &["partition", "describe", "orders/0", "--output", "json"]).ok().json();
     let to = if before["leader"] == "node-2" { "node-3" } else { "node-2" };
@@ -143,4 +144,19 @@ fn a_pinned_leader_is_shown_and_unpinned() {
     assert_eq!(again.json()["error"]["reason"], "INVALID_ARGUMENT", "it leads already");
     let stays = quorate(&cluster, &["leader", "handoff", "orders/0", "--to", to]).ok();
     assert!(stays.text().contains("leads it already, pinned there"), "{}", stays.text());
+
+    // Case 14: not to one that is dead, nor to one that was a moment ago.
+    let refusal = || {
+        let refused = quorate(&cluster, &["leader", "handoff", "orders/0", "--to", "node-1"]);
+        assert_ne!(refused.code(), 0, "{}", refused.text());
+        refused.stderr
+    };
+    common::take_away(&cluster, &[1]);
+    common::until("node 1 is missed", || {
+        let list = quorate(&cluster, &["node", "list", "--output", "json"]).json();
+        list["nodes"].as_array()?.iter().any(|node| node["name"] == "node-1" && node["health"] != "up").then_some(())
+    });
+    common::until("a refusal of the dead", || refusal().contains("the target is not fit to lead").then_some(()));
+    cluster.dev_pid().expect("runs").signal(quorate_chaos::proc::Signal::CONT).expect("our child");
+    common::until("a refusal of the lately sick", || refusal().contains("the target had a fault").then_some(()));
 }

@@ -154,6 +154,23 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
     verify::a_flipped_bit_is_named_by_partition_offsets_and_node(&mut cluster);
 }
 
+/// M2.
+#[test]
+fn the_replica_of_a_host_that_is_gone_is_made_anew_on_a_fourth_node_after_30_s() {
+    let mut cluster = cluster();
+    quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
+    until("a healthy partition", || healthy(&cluster));
+    add_fourth(&mut cluster);
+    under_load(&mut cluster, 1, |cluster| {
+        let lost = std::time::Instant::now();
+        let _down = kill_host(cluster, 2);
+        let now = until("a replica on node 4", || healthy(cluster).filter(|now| on(now, "node-4").is_some()));
+        assert_eq!(on(&now, "node-2"), None, "{now}");
+        // Counted from its last heartbeat.
+        assert!(lost.elapsed().as_secs() >= 28, "a host that only restarts keeps its replicas: {:?}", lost.elapsed());
+    });
+}
+
 /// A receiver that dies in the middle of a snapshot gets the rest of it, not the whole again; and one that is not wanted any more
 /// in the middle of its snapshot gives its place back.
 #[test]
@@ -223,6 +240,10 @@ fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm(
     let (kept, _) = on(&after, &name).expect("hosted");
     let begun = quorate(&cluster, &["replica", "replace", "safe/0", "--on", &name, "--output", "json"]).ok().json();
     until("its successor to learn", || staged().filter(|bytes| *bytes > 100));
+    until("the task's progress", || {
+        let shown = quorate(&cluster, &["task", "show", &begun["task"].to_string()]).ok().text();
+        shown.contains("MiB of a snapshot are there").then_some(())
+    });
     let pid = |cluster: &Cluster| {
         runtime().block_on(async {
             let client = cluster.client().await.ok()?;

@@ -80,6 +80,19 @@ fn a_leader_host_cut_off_from_the_observers_only() {
 }
 
 #[test]
+fn five_partitions_handed_over_at_once() {
+    assert_eq!(measured(&["handoff", "--partitions", "5"])["failed"], 0);
+}
+
+/// Case 28.
+#[test]
+fn a_handoff_whose_target_dies_or_stops() {
+    for fault in ["kill", "pause"] {
+        assert_eq!(measured(&["handoff", "--target-fault", fault])["failed"], 0, "{fault}");
+    }
+}
+
+#[test]
 fn everything_restarted_at_once() {
     let report = measured(&["failover", "--fault", "restart-all", "--partitions", "5"]);
     assert_eq!(report["failed"], 0, "{report}");
@@ -108,6 +121,13 @@ fn a_flood_beside_a_quiet_partition() {
     let report = loaded(&["neighbours", "--producers", "2", "--in-flight", "64", "--stuck", "3", "--seconds", "1"]);
     assert!(["flood_msgs_per_s", "behind_mb_s"].iter().all(|field| report[field].as_f64() > Some(0.0)), "{report}");
     assert!(report["node_memory_mb"].as_f64() <= Some(NeighboursFigures::MEMORY_MB), "{report}");
+}
+
+#[test]
+fn readers_at_different_speeds() {
+    let report =
+        loaded(&["catch-up", "--backlog", "64MiB", "--readers", "32", "--uneven", "--cached", "--seconds", "0.3"]);
+    assert_eq!(report["evicted_mb"], 0.0, "{report}");
 }
 
 #[test]

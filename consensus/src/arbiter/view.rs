@@ -167,6 +167,12 @@ impl ClusterView {
     ) {
         let view = self.nodes.entry(node).or_default();
         if view.incarnation != incarnation {
+            let noticed = self.deaths.get(&node).is_some_and(|(dead, _)| *dead >= view.incarnation);
+            if view.incarnation != Incarnation::ZERO && !view.draining && !noticed {
+                // H1: the last process went without a word, and its supervisor with it.
+                let fault = self.faults.entry(node).or_default();
+                *fault = view.heard.max(*fault);
+            }
             let before = std::mem::take(view).flushed_before(there);
             *view = NodeView { disk_ok: true, before, ..NodeView::default() };
         } else if now.since(view.heard) >= self.suspicion {

@@ -289,3 +289,22 @@ fn a_leader_that_dies_in_the_middle_of_its_handoff_leaves_one_failover_on_record
     let records: Vec<_> = world.directory().failovers().iter().map(|f| (f.old_leader_node, f.withdrawn)).collect();
     assert_eq!(records, [(old.get(), false)]);
 }
+
+/// Case 14. No supervisor is left to tell of it.
+#[test]
+fn a_host_that_crashed_and_is_back_at_once_had_a_fault() {
+    let mut world = World::serving(1);
+    let (_, to, _) = cast(&world);
+    let reports = world.nodes[&NodeId(to)].reports.clone();
+    world.silence(NodeId(to), true);
+    let again = world.nodes.get_mut(&NodeId(to)).expect("there");
+    (again.hello, again.reports) = (super::harness::hello(to, 2), reports);
+    world.connect(NodeId(to));
+    world.run(Duration::from_secs(1));
+    let ticket = world.ask_admin(&handoff(to, false));
+    let faulty = refused(&world, ticket);
+    assert!(faulty.what.contains("had a fault"), "{faulty}");
+    world.run(Duration::from_secs(30));
+    world.ask_admin(&handoff(to, false));
+    world.until("it leads", |w| led_by(w, group()) == NodeId(to));
+}
