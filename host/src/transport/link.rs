@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::task::AtomicWaker;
+use hyper_util::rt::TokioIo;
 use prost::Message as _;
 use quorate_consensus::envelope::{Envelope, Lane};
 use quorate_proto::control::LastHeard;
@@ -20,6 +21,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tokio_stream::Stream;
 use tonic::transport::{Channel, Endpoint};
 
+use super::socket::Socket;
 use super::{codec, snapshot, LaneStatus, PeerSink, SnapshotPart, TransportConfig};
 use super::{FRAME_BYTES, MESSAGE_LIMIT};
 
@@ -204,15 +206,18 @@ impl Link {
     /// A new connection of our own settings.
     pub(super) async fn connect(&self) -> Result<PeerClient<Channel>, String> {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.address)).map_err(|error| error.to_string())?;
+        let (address, timeout) = (self.address.clone(), self.config.connect_timeout);
+        let connector = tower::service_fn(move |_| {
+            let address = address.clone();
+            async move { Socket::connect(&address, timeout).await.map(TokioIo::new) }
+        });
         let channel = endpoint
-            .connect_timeout(self.config.connect_timeout)
-            .tcp_nodelay(true)
             .initial_stream_window_size(WINDOW)
             .initial_connection_window_size(WINDOW)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
-            .connect()
+            .connect_with_connector(connector)
             .await
             .map_err(|error| chain(&error))?;
         Ok(PeerClient::new(channel).max_encoding_message_size(MESSAGE_LIMIT).max_decoding_message_size(MESSAGE_LIMIT))

@@ -12,12 +12,14 @@
 //! A connection carries frames one way only; the other side opens its own for what it sends. Nothing here blocks:
 //! a lane whose queue is full drops the frame and reports the peer lost, which Raft repairs. Order is kept within
 //! a lane. A connection that is silent for 500 ms is pinged and given up 1 s later, so a half-open one is noticed.
+//! One whose bytes nobody acknowledges takes no more of them after 300 ms (`socket`).
 
 mod codec;
 mod link;
 mod scan;
 mod service;
 mod snapshot;
+mod socket;
 
 #[cfg(test)]
 mod tests;
