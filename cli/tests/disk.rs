@@ -11,6 +11,7 @@ use common::{pipe, quorate};
 use quorate_chaos::bench::{failover, quiet, Burden, FailoverSettings, Fault, QuietSettings, Target};
 use quorate_chaos::cluster::Cluster;
 use quorate_chaos::layout::{Files, NODES};
+use quorate_chaos::metrics::sample;
 use quorate_chaos::volume::{unavailable, Volume};
 use serde_json::Value;
 
@@ -293,6 +294,37 @@ fn a_hanging_disk_of_records_costs_its_node_the_leaders() {
     until("the node well again", || disk_of(&cluster, number as u64).is_empty());
     publish(&cluster, 100, 150);
     read_all(&cluster, 150);
+}
+
+/// Flushes take longer than the bound of degraded mode, 0.5 s, and less than a stall, 1 s.
+#[test]
+fn slow_flushes_show_as_degraded_mode_which_ends_by_itself() {
+    if !mounts() {
+        return;
+    }
+    let (cluster, ..) = led_on_volumes("wal");
+    let metric = |node| sample(&common::scrape(cluster.ports().node_metrics(node)), "quorate_degraded") > Some(0.0);
+    let (mut published, mut described, mut measured) = (50, false, false);
+    until("degraded mode in `partition describe`, the metric and the log", || {
+        // Gauges are set once a second: not in step with that.
+        std::thread::sleep(Duration::from_millis(published as u64 % 4 * 110));
+        cluster.volumes().iter().for_each(|volume| volume.freeze().unwrap_or_else(|e| panic!("{e}")));
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                std::thread::sleep(Duration::from_millis(850));
+                cluster.volumes().iter().for_each(|volume| volume.thaw().unwrap_or_else(|e| panic!("{e}")));
+            });
+            let publisher = scope.spawn(|| publish(&cluster, published, published + 1));
+            while !publisher.is_finished() {
+                described |= leader(&cluster)["refused"] == "low priority";
+                measured |= (1..=NODES).any(metric);
+            }
+        });
+        published += 1;
+        described && measured && cluster.logs().contains("degraded mode")
+    });
+    until("its end", || leader(&cluster)["refused"].is_null() && !(1..=NODES).any(metric));
+    read_all(&cluster, published);
 }
 
 /// Case 13.

@@ -40,6 +40,7 @@ const NODE: &[Wanted] = &[
     // what the runbooks alarm on
     ("quorate_snapshots_installed_total", "counter", ""),
     ("quorate_ageing_stopped", "gauge", ""),
+    ("quorate_key_cuts_total", "counter", ""),
     ("quorate_keys_short", "gauge", ""),
     ("quorate_degraded", "gauge", ""),
     ("quorate_key_window_seconds", "gauge", "seconds"),

@@ -373,3 +373,26 @@ fn without_a_majority_nothing_is_known(cluster: &Cluster) {
     let done = until("no answer", || Some(quorate(cluster, &args)).filter(|done| done.code() != 0));
     assert_eq!((done.code(), &done.json()["outcome"]), (3, &"indeterminate".into()), "{}", done.stderr);
 }
+
+#[test]
+fn a_node_remembers_no_more_keys_than_it_may_and_says_so() {
+    let cluster = configured("node_keys_max = 64000");
+    quorate(&cluster, &["topic", "alter", "orders", "--keys", "10000"]).ok();
+    let refused = quorate(&cluster, &["topic", "create", "more", "--keys", "40000"]);
+    assert!(refused.stderr.contains("node_keys_max"), "{}", refused.stderr);
+    let publish = |numbers: std::ops::Range<u32>| {
+        let rows: String = numbers.map(|n| format!("{n}\n")).collect();
+        let args = ["produce", "orders", "--format", "csv", "--idempotency-field", "1", "--output", "json"];
+        pipe(cluster.command().args(args), rows.as_bytes()).ok().json()["duplicates"].clone()
+    };
+    assert_eq!(publish(0..120_000), 0);
+    for node in 1..=quorate_chaos::layout::NODES {
+        until("fewer keys, and the alarm of all three partitions", || {
+            let page = scrape(cluster.ports().node_metrics(node));
+            (sample(&page, "quorate_keys")? <= 64_000.0 && sample(&page, "quorate_keys_short")? >= 3.0).then_some(())
+        });
+    }
+    assert_eq!(publish(90_000..120_000), 30_000);
+    assert_eq!(publish(0..10), 0, "forgotten, so new again");
+    quorate(&cluster, &["verify"]).ok();
+}

@@ -90,6 +90,8 @@ pub struct Envelope {
     pub stale: bool,
     /// Room on the sender's disks (B5).
     pub room: Room,
+    /// To a leader, with an empty `MsgHup`: the sender has room for so many keys of this partition only (I7). Never zero.
+    pub cut_keys_to: Option<u32>,
     /// The message itself.
     pub message: Message,
 }
@@ -113,6 +115,7 @@ impl Envelope {
             forwarded: None,
             stale: false,
             room: Room::Ample,
+            cut_keys_to: None,
             message,
         }
     }

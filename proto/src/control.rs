@@ -4,9 +4,8 @@
 mod members;
 mod observers;
 mod retention;
+mod room;
 mod strain;
-
-use std::fmt;
 
 use bytes::Bytes;
 
@@ -19,6 +18,7 @@ use crate::time::{BootTime, LogTime};
 pub use members::{Assignment, Assignments, Change, ChangePhase, ChangeReport, PeerInfo};
 pub use observers::{Attendance, LastHeard, Life, Memory, ObserverInfo};
 pub use retention::{KeysKept, Retention, RetentionChange};
+pub use room::Room;
 pub use strain::Strain;
 
 /// A fact that ended the leadership of a replica (P1). Voters take it only from a committed permit, or from
@@ -204,49 +204,6 @@ pub struct KeyHorizon {
     pub short: bool,
 }
 
-/// How much room a node's disks have left (B5).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Room {
-    /// Enough.
-    #[default]
-    Ample,
-    /// Below the soft mark: no publishes are taken, leaders go elsewhere.
-    Scarce,
-    /// Below the hard mark: nothing that carries records is appended.
-    Full,
-}
-
-impl Room {
-    /// All of them, by number.
-    pub const ALL: [Self; 3] = [Self::Ample, Self::Scarce, Self::Full];
-
-    /// Its number on the wire and in metrics.
-    #[must_use]
-    pub const fn number(self) -> u32 {
-        match self {
-            Self::Ample => 0,
-            Self::Scarce => 1,
-            Self::Full => 2,
-        }
-    }
-
-    /// The room of this number; what is not known is the worst.
-    #[must_use]
-    pub fn from_number(number: u32) -> Self {
-        Self::ALL.into_iter().find(|room| room.number() == number).unwrap_or(Self::Full)
-    }
-}
-
-impl fmt::Display for Room {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Ample => "ample",
-            Self::Scarce => "nearly full",
-            Self::Full => "full",
-        })
-    }
-}
-
 /// A data node's beat to every observer. Travels through shard and WAL queue as a token first (B4).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heartbeat {
@@ -270,6 +227,10 @@ pub struct Heartbeat {
     pub room: Room,
     /// Free bytes where its records and keys lie; 0 = not known.
     pub free_bytes: u64,
+    /// Idempotency keys that the node remembers at most; 0 = not known.
+    pub keys_max: u64,
+    /// So many of the keys that its topics promise are on its disk already.
+    pub promised_keys_held: u64,
     /// Snapshots that come in, with the bytes that are there.
     pub receiving: Vec<(GroupId, u64)>,
 }

@@ -22,7 +22,7 @@ pub use resolve::KeyToResolve;
 /// Format version.
 pub const ENTRY_VERSION: u8 = 1;
 /// Highest feature level that this software understands.
-pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(8);
+pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(9);
 /// What every version understands, also those that do not name their level.
 pub const FIRST_LEVEL: FeatureLevel = FeatureLevel(1);
 /// From here on every replica knows that a later run of a producer fences the older ones (I4).
@@ -40,6 +40,8 @@ pub const COPIES_LEVEL: FeatureLevel = FeatureLevel(6);
 pub const LINKS_LEVEL: FeatureLevel = FeatureLevel(7);
 /// From here on every observer keeps the record of more failovers: one node may lead a thousand partitions.
 pub const HISTORY_LEVEL: FeatureLevel = FeatureLevel(8);
+/// From here on a `config` entry may cut the key window, for a node that remembers too many keys (I7).
+pub const CUTS_LEVEL: FeatureLevel = FeatureLevel(9);
 /// Bytes before the metadata.
 pub const ENTRY_HEADER_LEN: usize = 32;
 /// Bytes of one batch's metadata before principal and client id.
@@ -194,11 +196,13 @@ impl EntryBuilder {
         Bytes::from(out)
     }
 
-    /// An entry after which every replica remembers at least so many keys (I7).
+    /// An entry after which every replica remembers at least so many keys (I7). `cut`: beyond those it forgets, once, all but so many.
     #[must_use]
-    pub fn config(keys_min: u32, time: impl Into<EntryTime>) -> Bytes {
-        let mut out = header(EntryKind::Config, time.into(), KEYS_LEVEL, 0, 8, ENTRY_HEADER_LEN + 8);
-        out.extend_from_slice(&u64::from(keys_min).to_le_bytes());
+    pub fn config(keys_min: u32, cut: Option<u32>, time: impl Into<EntryTime>) -> Bytes {
+        let level = if cut.is_some() { CUTS_LEVEL } else { KEYS_LEVEL };
+        let mut out = header(EntryKind::Config, time.into(), level, 0, 8, ENTRY_HEADER_LEN + 8);
+        out.extend_from_slice(&keys_min.to_le_bytes());
+        out.extend_from_slice(&cut.unwrap_or_default().to_le_bytes());
         seal(&mut out);
         Bytes::from(out)
     }
@@ -336,7 +340,11 @@ impl EntryView {
             EntryKind::Config if self.bytes.len() != ENTRY_HEADER_LEN + 8 || self.count != 0 => {
                 Err(BadEntry::Malformed("length of a config entry"))
             }
-            EntryKind::Config if self.keys_min().is_none() => Err(BadEntry::Malformed("number of keys")),
+            EntryKind::Config
+                if self.keys_min().is_none() || (self.keys_cut().is_some() && self.level < CUTS_LEVEL) =>
+            {
+                Err(BadEntry::Malformed("number of keys"))
+            }
             _ => Ok(()),
         }
     }
@@ -427,8 +435,13 @@ impl EntryView {
     /// `Config`: how many keys are remembered at least.
     #[must_use]
     pub fn keys_min(&self) -> Option<u32> {
-        let number = (self.kind == EntryKind::Config).then(|| u64_at(&self.bytes, ENTRY_HEADER_LEN))?;
-        u32::try_from(number).ok().filter(|keys| *keys > 0)
+        (self.kind == EntryKind::Config).then(|| u32_at(&self.bytes, ENTRY_HEADER_LEN)).filter(|keys| *keys > 0)
+    }
+
+    /// `Config`: the length to which the key window is cut, if it is.
+    #[must_use]
+    pub fn keys_cut(&self) -> Option<u32> {
+        (self.kind == EntryKind::Config).then(|| u32_at(&self.bytes, ENTRY_HEADER_LEN + 4)).filter(|keys| *keys > 0)
     }
 
     /// The batches in order, as slices of this entry. Empty for other kinds.

@@ -73,7 +73,7 @@ pub const KEYS_MAX: usize = 10_000_000;
 /// Fewest keys that a topic may have its partitions remember: a producer that sends again has some thousand in flight.
 pub const KEYS_FEWEST: u32 = 10_000;
 
-/// Keys that all partitions of one node may promise to remember.
+/// Keys that all partitions of one node remember together, unless its configuration says otherwise.
 pub const NODE_KEYS_MAX: u64 = 200_000_000;
 
 /// Shortest age for which a topic may keep its records. A number without its unit would else delete nearly everything.

@@ -136,6 +136,9 @@ pub struct ServerConfig {
     /// Idempotency keys that a partition keeps in memory; older ones of its window are looked up on the disk. A node whose
     /// partitions keep more than four times as many together gives each its fair share.
     pub keys_in_memory: usize,
+    /// Idempotency keys that all partitions here remember together; each takes about 7 bytes of memory and 100 of disk. Topics that
+    /// promise more are refused, and beyond it the longest windows are cut, on all their replicas.
+    pub node_keys_max: u64,
     /// Bytes that may wait for the storage thread before publishes are refused `BUSY`.
     pub storage_queue_bytes: u64,
     /// A segment is closed and a new one begun at this length.
@@ -202,6 +205,7 @@ impl Default for ServerConfig {
             catch_up_disk_bytes_per_second: 0,
             catch_up_network_bytes_per_second: 0,
             keys_in_memory: NodeLimits::default().partition_keys_in_memory,
+            node_keys_max: NodeLimits::default().node_keys_max,
             storage_queue_bytes: NodeLimits::default().node_storage_backlog_bytes,
             segment_bytes: 64 << 20,
             disk_soft_bytes: marks.soft_bytes,
@@ -234,6 +238,9 @@ impl ServerConfig {
         }
         if self.keys_in_memory == 0 {
             faults.push("keys_in_memory must be at least 1".to_owned());
+        }
+        if self.node_keys_max == 0 {
+            faults.push("node_keys_max must be at least 1".to_owned());
         }
         if self.name.is_empty() {
             faults.push("name must not be empty".to_owned());
@@ -318,6 +325,7 @@ impl ServerConfig {
             marks: self.marks(),
             degraded_after: Duration::from_millis(self.degraded_after_ms),
             partition_keys_in_memory: self.keys_in_memory,
+            node_keys_max: self.node_keys_max,
             node_storage_backlog_bytes: self.storage_queue_bytes,
             node_keys_in_memory: self.keys_in_memory.saturating_mul(PARTITIONS_WITH_ALL_KEYS),
             node_retain_bytes: match self.wal_size {

@@ -60,6 +60,10 @@ pub struct NodeView {
     pub room: Room,
     /// Free bytes where its records and keys lie; 0 = not known.
     pub free_bytes: u64,
+    /// Idempotency keys that the node remembers at most; 0 = not known.
+    pub keys_max: u64,
+    /// So many of the keys that its topics promise are on its disk already.
+    pub promised_keys_held: u64,
     /// Snapshots that come in, with the bytes that are there.
     pub receiving: Vec<(GroupId, u64)>,
     /// Its replicas.
@@ -213,6 +217,7 @@ impl ClusterView {
         view.draining = beat.draining;
         view.room = beat.room;
         view.free_bytes = beat.free_bytes;
+        (view.keys_max, view.promised_keys_held) = (beat.keys_max, beat.promised_keys_held);
         view.receiving = beat.receiving;
         if !beat.partial && !beat.rest_as_before {
             let hosted: BTreeSet<GroupId> = beat.reports.iter().map(|report| report.group).collect();

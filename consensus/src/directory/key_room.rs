@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use quorate_proto::control::KeysKept;
 use quorate_proto::ids::{NodeId, TopicId};
-use quorate_proto::limits::{KEYS_FEWEST, NODE_KEYS_MAX};
+use quorate_proto::limits::KEYS_FEWEST;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Reason;
 
@@ -18,7 +19,7 @@ pub(crate) fn per_node(holders: impl IntoIterator<Item = NodeId>) -> BTreeMap<No
 
 impl Directory {
     /// Whether every node can remember `least` keys for each replica that it holds of a topic. `holders` names a node once per
-    /// replica. What other topics were promised counts, also of deleted ones: they may be restored.
+    /// replica. What other topics were promised counts, also of deleted ones: they may be restored. `most`: keys that a node remembers.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, with the number that would fit.
@@ -27,23 +28,29 @@ impl Directory {
         name: &str,
         holders: impl IntoIterator<Item = NodeId>,
         least: u32,
+        most: impl Fn(NodeId) -> u64,
     ) -> Result<(), Refusal> {
         let replicas = per_node(holders);
         let own = self.topic_named(name).map(|topic| topic.id);
         let others = self.keys_promised(own);
         let promised = |node: &NodeId| others.get(node).copied().unwrap_or_default();
         let total = |node: &NodeId, count: u64| promised(node) + count * u64::from(least);
-        let fits = replicas.iter().map(|(node, count)| NODE_KEYS_MAX.saturating_sub(promised(node)) / count).min();
-        let fullest = replicas.into_iter().max_by_key(|(node, count)| total(node, *count));
-        let Some((node, count)) = fullest.filter(|(node, count)| total(node, *count) > NODE_KEYS_MAX) else {
+        let fits = replicas.iter().map(|(node, count)| most(*node).saturating_sub(promised(node)) / count).min();
+        let fullest = replicas
+            .into_iter()
+            .filter(|(node, count)| total(node, *count) > most(*node))
+            .max_by_key(|(node, count)| total(node, *count));
+        let Some((node, count)) = fullest else {
             return Ok(());
         };
         let host = self.node(node).map_or_else(|| node.to_string(), |known| known.registered.name.clone());
         let what = format!(
             "{host} would have to remember {} idempotency keys: {count} partitions of this topic with {least} each, and {} of \
-             other topics; a node promises {NODE_KEYS_MAX} at most",
+             other topics; its `node_keys_max` is {}, for {} MiB of memory",
             total(&node, count),
             promised(&node),
+most(node),
+KeysKept::memory_bytes(most(node)).div_ceil(1 << 20),
         );
         let fewer = if own.is_some() { "" } else { "make fewer partitions, " };
         let others = format!("{fewer}let other topics remember fewer keys (`topic alter --keys`), or add nodes");
@@ -55,7 +62,7 @@ impl Directory {
     }
 
     /// Keys that each node promised to remember, but for those of one topic.
-    fn keys_promised(&self, without: Option<TopicId>) -> BTreeMap<NodeId, u64> {
+    pub(crate) fn keys_promised(&self, without: Option<TopicId>) -> BTreeMap<NodeId, u64> {
         let mut promised = BTreeMap::new();
         for partition in self.partitions.values().filter(|partition| Some(partition.topic) != without) {
             let Some(topic) = self.topics.get(&partition.topic) else { continue };

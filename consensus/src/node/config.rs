@@ -88,6 +88,8 @@ pub struct NodeLimits {
     pub partition_keys_in_memory: usize,
     /// The same for the whole node; beyond it each partition has its fair share.
     pub node_keys_in_memory: usize,
+    /// Keys that all windows of the node remember together, in memory or in the key index; beyond it the longest are cut.
+    pub node_keys_max: u64,
     /// Free space at which the node changes what it does (B5).
     pub marks: Marks,
 }
@@ -116,6 +118,7 @@ impl Default for NodeLimits {
             partition_reads: 4_096,
             partition_keys_in_memory: 1 << 20,
             node_keys_in_memory: 4 << 20,
+            node_keys_max: quorate_proto::limits::NODE_KEYS_MAX,
             marks: Marks::default(),
         }
     }

@@ -54,6 +54,8 @@ pub struct NodeCore<P: Policy = Production> {
     pub(super) told: Told,
     /// When leases that are due soon were looked for last (L3).
     pub(super) renewed: BootTime,
+    /// When it last asked that key windows be cut.
+    pub(super) cuts_asked: BootTime,
     pub(super) cluster: ClusterTime,
     pub(super) disk: Disk,
     pub(super) space: Space,
@@ -103,6 +105,7 @@ impl<P: Policy> NodeCore<P> {
             agenda: Agenda::default(),
             told: Told::default(),
             renewed: BootTime::ZERO,
+            cuts_asked: BootTime::ZERO,
             cluster: ClusterTime::default(),
             disk: Disk::default(),
             space: Space::default(),
@@ -251,6 +254,7 @@ impl<P: Policy> NodeCore<P> {
         }
         self.last_tick = now;
         self.index_idle_keys(now, out);
+        self.bound_key_windows(now, out);
         self.shed_entries();
         if let Some(since) = self.closing {
             let patient = now.since(since) < CLOSE_PATIENCE;

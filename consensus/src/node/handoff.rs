@@ -322,13 +322,18 @@ impl<P: Policy> PartitionReplica<P> {
         }
     }
 
-    /// Carried by an envelope without a Raft message, as a release is.
-    fn pass(&mut self, to: ReplicaId, forwarded: Forwarded, turn: &mut Turn<'_>) {
-        let Some(node) = self.nodes.get(&to).copied() else { return };
+    /// An envelope without a Raft message, as for a release, and the node that it goes to.
+    pub(super) fn carrier_to(&self, to: ReplicaId) -> Option<(NodeId, Envelope)> {
+        let node = *self.nodes.get(&to)?;
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgHup);
         (message.from, message.to) = (self.assignment.replica.0, to.0);
-        let envelope = Envelope { forwarded: Some(Box::new(forwarded)), ..self.replica.carrier(message) };
+        Some((node, self.replica.carrier(message)))
+    }
+
+    fn pass(&mut self, to: ReplicaId, forwarded: Forwarded, turn: &mut Turn<'_>) {
+        let Some((node, carrier)) = self.carrier_to(to) else { return };
+        let envelope = Envelope { forwarded: Some(Box::new(forwarded)), ..carrier };
         turn.out.push(NodeEffect::Send { node, lane: Lane::Bulk, envelope: Box::new(envelope) });
     }
 

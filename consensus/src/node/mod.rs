@@ -16,6 +16,7 @@ mod handoff;
 mod hosting;
 mod inspect;
 mod key_index;
+mod key_room;
 mod known;
 mod log_clock;
 mod marks;

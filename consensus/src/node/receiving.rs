@@ -57,7 +57,11 @@ impl<P: Policy> PartitionReplica<P> {
             self.marks.log_whole(turn.now);
         }
         let (from, to, forwarded) = (envelope.from, envelope.to, envelope.forwarded.take());
+        let cut = envelope.cut_keys_to;
         self.replica.receive(turn.now, envelope, &mut self.effects);
+        if let Some(length) = cut {
+            self.cut_keys(length, turn);
+        }
         if let Some(forwarded) = forwarded.filter(|_| to == self.assignment.replica) {
             self.receive_forwarded(from, *forwarded, turn);
         }

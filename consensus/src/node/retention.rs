@@ -249,14 +249,19 @@ impl<P: Policy> PartitionReplica<P> {
     /// I7: every replica must forget the same keys, so how many are remembered stands in the log.
     fn note_keys(&mut self, turn: &mut Turn<'_>) {
         let wanted = self.assignment.retention.keys_kept().least;
-        if self.machine.keys_min() == wanted as usize || turn.level < KEYS_LEVEL || self.handoff.holds() {
-            return;
+        let proposed = self.leading.is_some_and(|term| self.keeping.keys == Some((term, wanted)));
+        if self.machine.keys_min() != wanted as usize && turn.level >= KEYS_LEVEL && !proposed {
+            self.propose_keys(None, turn);
         }
-        let Some(term) = self.leading.filter(|_| self.replica.serving(turn.now)) else { return };
-        if self.keeping.keys == Some((term, wanted)) {
+    }
+
+    /// The serving leader proposes the topic's number of keys, and with it that the window be cut to a length.
+    pub(super) fn propose_keys(&mut self, cut: Option<u32>, turn: &mut Turn<'_>) {
+        let Some(term) = self.leading.filter(|_| self.replica.serving(turn.now) && !self.handoff.holds()) else {
             return;
-        }
-        let entry = EntryBuilder::config(wanted, self.stamp(turn));
+        };
+        let wanted = self.assignment.retention.keys_kept().least;
+        let entry = EntryBuilder::config(wanted, cut, self.stamp(turn));
         if self.replica.propose(turn.now, entry, &mut self.effects).is_ok() {
             self.keeping.keys = Some((term, wanted));
         }

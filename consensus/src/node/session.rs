@@ -134,6 +134,8 @@ impl<P: Policy> NodeCore<P> {
             reports,
             room: self.space.room(),
             free_bytes: self.free_bytes,
+            keys_max: self.config.limits.node_keys_max,
+            promised_keys_held: self.totals.promised,
             receiving: self.receiving.clone(),
             ..Heartbeat::default()
         }

@@ -14,6 +14,10 @@ pub(super) struct Totals {
     pub(super) unchecked: u64,
     /// Idempotency keys in memory.
     pub(super) keys: usize,
+    /// Keys in the windows, wherever they lie.
+    pub(super) remembered: u64,
+    /// Those of them that are kept whatever their age.
+    pub(super) promised: u64,
     /// Log entries in memory, bytes.
     pub(super) log: usize,
     /// Log that checkpoints cover and that is kept for followers, bytes.
@@ -41,6 +45,8 @@ impl Totals {
             pending: partition.waiting_bytes(),
             unchecked: partition.checkpoints.tail(),
             keys: partition.machine.keys_in_memory(),
+            remembered: partition.machine.key_count() as u64,
+            promised: partition.machine.key_count().min(partition.machine.keys_min()) as u64,
             log: partition.replica.cached_bytes(),
             kept: partition.checkpoints.kept(),
         }
@@ -51,6 +57,8 @@ impl Totals {
         self.pending = self.pending - before.pending + now.pending;
         self.unchecked = self.unchecked - before.unchecked + now.unchecked;
         self.keys = self.keys - before.keys + now.keys;
+        self.remembered = self.remembered - before.remembered + now.remembered;
+        self.promised = self.promised - before.promised + now.promised;
         self.log = self.log - before.log + now.log;
         self.kept = self.kept - before.kept + now.kept;
     }

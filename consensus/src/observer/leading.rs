@@ -284,8 +284,7 @@ impl<P: Policy> ObserverCore<P> {
             if self.keys_are_known(now, &subject).is_ok() {
                 let holders = placements.iter().flatten().copied();
                 let keys = retention.keys_kept().least;
-                self.directory.check_key_room(&name, holders.clone(), keys)?;
-                self.check_disk_room(&name, holders, (0, keys))?;
+                self.check_room(&name, holders, (0, keys))?;
             }
             placements
         };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_proto::control::{KeysKept, RetentionChange};
 use quorate_proto::ids::{NodeId, OperationId, Ticket, TopicId};
-use quorate_proto::limits::KEYS_FEWEST;
+use quorate_proto::limits::{KEYS_FEWEST, NODE_KEYS_MAX};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 
@@ -71,21 +71,34 @@ impl<P: Policy> ObserverCore<P> {
         })
     }
 
-    /// Whether the nodes' disks have room now for `least` idempotency keys of each replica, which has `before` of them already.
+    /// Whether the nodes have memory and disk for `least` idempotency keys of each replica, which was promised `before` already.
     /// `holders` names a node once per replica; one that did not say what it has free is not asked.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, with the number that would fit.
-    pub(super) fn check_disk_room(
+    pub(super) fn check_room(
         &self,
         name: &str,
-        holders: impl IntoIterator<Item = NodeId>,
+        holders: impl IntoIterator<Item = NodeId> + Clone,
         (before, least): (u32, u32),
     ) -> Result<(), Refusal> {
+        let told = |node| self.view.node(node).filter(|view| view.keys_max > 0);
+        let most = |node| told(node).map_or(NODE_KEYS_MAX, |view| view.keys_max);
+        self.directory.check_key_room(name, holders.clone(), least, most)?;
+        let promised = self.directory.keys_promised(None);
+        // Keys that were promised and have not come yet will want their room too.
+        let owed = |node| {
+            let keys =
+                told(node).zip(promised.get(&node)).map(|(view, all)| all.saturating_sub(view.promised_keys_held));
+            KeysKept::disk_bytes(keys.unwrap_or_default())
+        };
         let keys = least.saturating_sub(before);
         let free = |node| self.view.node(node).map_or(0, |view| view.free_bytes);
         let known = per_node(holders).into_iter().map(|(node, count)| (node, count, free(node)));
-        let fewest = known.filter(|(.., free)| *free > 0).min_by_key(|(_, count, free)| free / count);
+        let left = known
+            .filter(|(.., free)| *free > 0)
+            .map(|(node, count, free)| (node, count, free.saturating_sub(owed(node))));
+        let fewest = left.min_by_key(|(_, count, free)| free / count);
         let Some((node, count, free)) = fewest else { return Ok(()) };
         let needed = KeysKept::disk_bytes(count * u64::from(keys));
         if needed <= free {
@@ -93,9 +106,11 @@ impl<P: Policy> ObserverCore<P> {
         }
         let host = self.directory.node(node).map_or_else(|| node.to_string(), |known| known.registered.name.clone());
         let what = format!(
-            "{keys} more idempotency keys in each of {count} partitions take {} MiB on {host}, which has {} MiB free",
+            "{keys} more idempotency keys in each of {count} partitions take {} MiB on {host}, which has {} MiB free \
+             beside {} MiB for keys promised before",
             needed >> 20,
             free >> 20,
+            owed(node) >> 20,
         );
         let fits = free / count / KeysKept::disk_bytes(1) + u64::from(before);
         let others = format!("make fewer partitions, or give {host} more room");
@@ -154,8 +169,7 @@ impl<P: Policy> ObserverCore<P> {
             if least > topic.retention.keys_kept().least {
                 let partitions = topic.groups.iter().filter_map(|group| self.directory.partition(*group));
                 let holders = partitions.flat_map(|partition| partition.replicas.iter().map(|(_, node)| *node));
-                self.directory.check_key_room(name, holders.clone(), least)?;
-                self.check_disk_room(name, holders, (topic.retention.keys_kept().least, least))?;
+                self.check_room(name, holders, (topic.retention.keys_kept().least, least))?;
             }
         }
         let topic = topic.id;

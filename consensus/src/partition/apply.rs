@@ -87,7 +87,11 @@ impl Partition {
         applied.entry.digest = self.digest;
         applied.entry.keys = key_run::encode(index, self.log_time, &new_keys);
         self.keys.push_run(index, self.log_time, new_keys.len());
-        self.keys.evict(&self.ageing, &self.limits);
+        let mut limits = self.limits;
+        if let Some(length) = entry.keys_cut() {
+            limits.keys_max = limits.keys_max.min(limits.keys_min.max(length as usize));
+        }
+        self.keys.evict(&self.ageing, &limits);
         Ok(applied)
     }
 
@@ -170,6 +174,7 @@ impl Partition {
                     if !descriptor.key.is_none() {
                         let item = KeyItem { key: descriptor.key, payload: descriptor.payload, offset: next };
                         self.keys.insert(&item);
+                        new_keys.reserve((batch.count() - index) as usize);
                         new_keys.push(item);
                     }
                     next = next.next();

@@ -199,11 +199,20 @@ impl KeyWindow {
         }
     }
 
-    /// Reads for each of these keys what says that it is new, and where it will stand. Close after each other these reads wait
-    /// for memory together; what is done with each key afterwards would keep them apart.
-    pub(super) fn touch(&self, keys: &[KeyHash]) {
+    /// Leaves of `keys` those that the index may hold. Reads on the way what says that each is new, and where it will stand: close
+    /// after each other these reads wait for memory together; what is done with each key afterwards would keep them apart.
+    pub(super) fn sift(&self, keys: &mut Vec<KeyHash>) {
         let hashes: Vec<u64> = keys.iter().map(|key| spread(*key, self.seed)).collect();
-        std::hint::black_box(self.seen.touch(&hashes) | self.recent.touch(&hashes));
+        let (held, _) = std::hint::black_box((self.seen.may_hold_each(&hashes), self.recent.touch(&hashes)));
+        match self.blocks().next() {
+            None => keys.clear(),
+            // Older than the filters.
+            Some((first, _)) if first < self.seen.from() => {}
+            Some(_) => {
+                let mut held = held.into_iter();
+                keys.retain(|_| held.next() == Some(true));
+            }
+        }
     }
 
     /// Remembers a key that the window does not hold. Its entry must be closed with [`Self::push_run`].

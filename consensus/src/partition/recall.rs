@@ -23,14 +23,12 @@ impl Partition {
         for part in entry.batches() {
             // Damage is for apply to find.
             let Ok(batch) = BatchView::parse_verified(part.batch) else { continue };
+            keys.reserve(batch.count() as usize);
             keys.extend(batch.descriptors().map(|record| record.key).filter(|key| !key.is_none()));
         }
         keys.extend(entry.resolves().map(|(_, asked)| asked.key));
-        self.keys.touch(&keys);
+        self.keys.sift(&mut keys);
         let (mut old, mut asks) = (OldKeys::default(), Vec::new());
-        if !self.keys.has_blocks() {
-            return Ok(old);
-        }
         for key in keys {
             self.keys.recall(key, found, &mut old, &mut asks);
         }

@@ -57,6 +57,7 @@ pub fn encode(envelope: &Envelope) -> internal::Envelope {
         answers,
         stale_incarnation: envelope.stale,
         room: envelope.room.number(),
+        cut_keys_to: envelope.cut_keys_to.unwrap_or_default(),
         stood_down: envelope.stood_down.get(),
     }
 }
@@ -146,6 +147,7 @@ pub fn decode(wire: internal::Envelope) -> Result<Envelope, CodecError> {
         forwarded: forwarded_from_wire(wire.publishes, wire.answers)?,
         stale: wire.stale_incarnation,
         room: Room::from_number(wire.room),
+        cut_keys_to: (wire.cut_keys_to != 0).then_some(wire.cut_keys_to),
         stood_down: PermitEpoch(wire.stood_down),
         message,
     })

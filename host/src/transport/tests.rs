@@ -227,6 +227,7 @@ fn full_envelope() -> Envelope {
         ended,
         veto_wait: Some(Duration::from_micros(5)),
         stood_down: PermitEpoch(6),
+        cut_keys_to: Some(70_000),
         forwarded: Some(Box::new(Forwarded { publishes: vec![publish, endless], answers })),
         room: quorate_proto::control::Room::Scarce,
         ..*append(9, 100)

@@ -117,6 +117,8 @@ impl From<Heartbeat> for wire::Heartbeat {
             rest_as_before: beat.rest_as_before,
             room: beat.room.number(),
             free_bytes: beat.free_bytes,
+            keys_max: beat.keys_max,
+            promised_keys_held: beat.promised_keys_held,
             receiving: beat
                 .receiving
                 .into_iter()
@@ -141,6 +143,8 @@ impl TryFrom<wire::Heartbeat> for Heartbeat {
             rest_as_before: raw.rest_as_before,
             room: Room::from_number(raw.room),
             free_bytes: raw.free_bytes,
+            keys_max: raw.keys_max,
+            promised_keys_held: raw.promised_keys_held,
             receiving: raw.receiving.into_iter().map(|one| (GroupId(one.group_id), one.bytes)).collect(),
         })
     }

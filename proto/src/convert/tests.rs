@@ -146,6 +146,8 @@ fn up() -> impl Strategy<Value = SessionUp> {
             rest_as_before: n.0 % 2 == 0,
             room: Room::from_number(u32::try_from(n.0 % 3).expect("small")),
             free_bytes: n.0,
+            keys_max: n.0 / 2,
+            promised_keys_held: n.0 / 3,
             receiving: vec![(GroupId(n.1), n.0)],
         },
     );

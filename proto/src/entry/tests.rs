@@ -87,8 +87,8 @@ fn unknown_versions_kinds_and_levels_are_errors_by_name() {
     assert_eq!(EntryView::parse(resealed(&entry, 0, &[2])), Err(BadEntry::UnknownVersion(2)));
     assert_eq!(EntryView::parse(resealed(&entry, 1, &[9])), Err(BadEntry::UnknownKind(9)));
     assert_eq!(EntryView::parse(resealed(&entry, 1, &[0])), Err(BadEntry::UnknownKind(0)));
-    let level = EntryView::parse(resealed(&entry, 8, &9u32.to_le_bytes()));
-    assert_eq!(level, Err(BadEntry::FeatureLevel(FeatureLevel(9))));
+    let level = EntryView::parse(resealed(&entry, 8, &99u32.to_le_bytes()));
+    assert_eq!(level, Err(BadEntry::FeatureLevel(FeatureLevel(99))));
     assert!(matches!(EntryView::parse(resealed(&entry, 2, &[4])), Err(BadEntry::Malformed(_))));
     assert!(matches!(EntryView::parse(Bytes::new()), Err(BadEntry::Truncated { .. })));
 }
@@ -111,12 +111,17 @@ fn a_trim_entry_carries_the_low_watermark() {
 
 #[test]
 fn a_config_entry_carries_the_number_of_keys() {
-    let entry = EntryBuilder::config(70_000, LogTime(3));
+    let entry = EntryBuilder::config(70_000, None, LogTime(3));
     let view = EntryView::parse(entry.clone()).unwrap();
     assert_eq!((view.kind(), view.level(), view.keys_min()), (EntryKind::Config, KEYS_LEVEL, Some(70_000)));
     assert_eq!((view.low_watermark(), view.batches().len()), (None, 0));
     assert_eq!(EntryView::parse(small()).unwrap().keys_min(), None);
-    for keys in [0, 1 << 32] {
+    let cut = EntryView::parse(EntryBuilder::config(70_000, Some(90_000), LogTime(3))).unwrap();
+    assert_eq!(
+        (cut.level(), cut.keys_min(), cut.keys_cut(), view.keys_cut()),
+        (CUTS_LEVEL, Some(70_000), Some(90_000), None)
+    );
+    for keys in [0, 1 << 32, 1 << 32 | 1] {
         let found = EntryView::parse(resealed(&entry, ENTRY_HEADER_LEN, &u64::to_le_bytes(keys)));
         assert_eq!(found, Err(BadEntry::Malformed("number of keys")));
     }

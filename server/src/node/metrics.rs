@@ -53,6 +53,7 @@ pub(super) const METRICS: &[Metric] = &[
     ),
     metric("quorate_degraded", G, Unit::Count, "Degraded mode: 1 low, 2 normal, 3 core priority is refused too"),
     metric("quorate_keys_short", G, Unit::Count, "1 while that is less than the 24 h promised"),
+    metric("quorate_key_cuts_total", C, Unit::Count, "Cuts of key windows asked for, beyond node_keys_max"),
     metric("quorate_keys_indexed_total", C, Unit::Count, "Keys that went from memory into the key index"),
     metric("quorate_keys_looked_up_total", C, Unit::Count, "Keys read there before their entries were applied"),
     metric("quorate_key_blocks_rebuilt_total", C, Unit::Count, "Blocks of the index made again out of key runs"),
@@ -112,6 +113,7 @@ pub(super) struct NodeMetrics {
     pub vetoes: Counter,
     pub quarantined: Counter,
     strangers: Counter,
+    key_cuts: Counter,
     stale_answers: Counter,
     pub snapshots_sent: Counter,
     pub snapshots_installed: Counter,
@@ -133,6 +135,7 @@ impl NodeMetrics {
             fences: counter!("quorate_fences_total"),
             vetoes: counter!("quorate_vetoes_total"),
             quarantined: counter!("quorate_quarantined_total"),
+            key_cuts: counter!("quorate_key_cuts_total"),
             strangers: counter!("quorate_stale_messages_total"),
             stale_answers: counter!("quorate_stale_answers_total"),
             snapshots_sent: counter!("quorate_snapshots_sent_total"),
@@ -159,6 +162,7 @@ impl NodeMetrics {
 
     /// Gauges.
     pub fn refresh(&self, status: &NodeStatus, wal_queue: u64, storage_queue: u64, tail_cache: u64) {
+        self.key_cuts.absolute(status.counters.key_cuts);
         self.strangers.absolute(status.counters.strangers);
         self.stale_answers.absolute(status.counters.stale_answers);
         self.wal_queue.set(wal_queue as f64);

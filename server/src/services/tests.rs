@@ -24,6 +24,8 @@ use crate::flow::{Arriving, Quota, Room};
 use crate::storage::{Storage, StorageSettings};
 use crate::view::TailBudget;
 
+mod quotas;
+
 const CLUSTER: ClusterId = ClusterId(0xc1);
 /// Room for three small publishes.
 const ARRIVING: u64 = 3 << 10;
@@ -40,6 +42,10 @@ struct Node {
 }
 
 fn node() -> Node {
+    node_with(Quota { bytes_per_second: 4_000, max_bytes: 0 })
+}
+
+fn node_with(quota: Quota) -> Node {
     let dir = tempfile::tempdir().unwrap();
     let storage = Storage::open(StorageSettings { partitions: dir.path().join("p"), segment_bytes: 1 << 20 }).unwrap();
     let (storage, _) = storage.start(|_| {}).unwrap();
@@ -74,7 +80,7 @@ fn node() -> Node {
         core: post,
         clock: Arc::clone(&clock) as Arc<dyn Clock>,
         limits: ServiceLimits { client_stall: Duration::from_secs(30) },
-        principals: Clients::new(|| Account::new(Quota { bytes_per_second: 4_000, max_bytes: 0 })),
+        principals: Clients::new(move || Account::new(quota)),
         clients: Clients::new(|| connection(Quota::default())),
         arriving: Arriving::new(ARRIVING),
         reads_yield: Arc::default(),
@@ -320,23 +326,6 @@ async fn damaged_truncated_and_empty_batches_are_refused_before_the_core_sees_th
         Reason::InvalidArgument
     );
     assert!(node.shared.core.is_empty());
-}
-
-#[tokio::test]
-async fn a_principal_beyond_its_rate_is_refused_with_a_delay_and_nobody_else_is() {
-    let node = node();
-    let batch = batch(&[&[7; 2_400]]).bytes().clone();
-    let publish = |who: &'static str| {
-        publish::once(&node.shared, &node.consumer, who.into(), publish_of(Payload::Batch(batch.clone())))
-    };
-    let take = || async { drop(node.next_request().await) };
-    assert_ne!(tokio::join!(publish("a"), take()).0.unwrap_err().reason, Reason::Quota);
-    let refused = publish("a").await.unwrap_err();
-    assert_eq!((refused.reason, refused.subject.as_str()), (Reason::Quota, "principal a"));
-    assert!(refused.decisive() && refused.retry_after > Some(Duration::from_millis(300)), "{refused:?}");
-    assert_ne!(tokio::join!(publish("b"), take()).0.unwrap_err().reason, Reason::Quota);
-    node.clock.advance(refused.retry_after.unwrap_or_default());
-    assert_ne!(tokio::join!(publish("a"), take()).0.unwrap_err().reason, Reason::Quota);
 }
 
 #[tokio::test]

@@ -56,7 +56,7 @@ fn a_node_promises_to_remember_so_many_keys_and_no_more() {
     machine.cluster();
     let check = |machine: &Machine, name: &str, partitions: usize, least: u32| {
         let holders = [1, 2, 3].map(NodeId).repeat(partitions);
-        machine.0.check_key_room(name, holders, least)
+        machine.0.check_key_room(name, holders, least, |_| 200_000_000)
     };
     assert_eq!(check(&machine, "default/t", 200, 1_000_000), Ok(()));
     let refusal = check(&machine, "default/t", 201, 1_000_000).expect_err("one too many");
@@ -72,7 +72,8 @@ fn a_node_promises_to_remember_so_many_keys_and_no_more() {
     assert_eq!(check(&machine, "default/t", 150, 1_333_333), Ok(()), "its own promise is the one that changes");
     // What is advised fits on every node, not only on the fullest.
     let holders = [1, 2, 3].map(NodeId).into_iter().chain([9; 3].map(NodeId));
-    let refusal = machine.0.check_key_room("default/other", holders, 80_000_000).expect_err("far too many");
+    let refusal =
+        machine.0.check_key_room("default/other", holders, 80_000_000, |_| 200_000_000).expect_err("far too many");
     assert!(refusal.action.contains("--keys 50000000"), "{refusal}");
     let refusal = check(&machine, "default/other", 6_000, 1_000_000).expect_err("far too many");
     assert!(refusal.action.contains("fewer partitions") && !refusal.action.contains("fits"), "{refusal}");

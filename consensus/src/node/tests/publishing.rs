@@ -214,6 +214,25 @@ fn a_leader_whose_log_is_behind_refuses_low_priority_first_until_it_has_caught_u
 }
 
 #[test]
+fn slow_followers_or_a_slow_flush_of_its_own_make_a_leader_refuse_one_priority_after_the_other() {
+    for slow in [&[1][..], &[2, 3]] {
+        let degraded_after = super::harness::ms(150);
+        let mut cluster = Cluster::led_with(&NodeLimits { degraded_after, ..NodeLimits::default() });
+        slow.iter().for_each(|id| cluster.nodes.get_mut(id).expect("a node").hang = true);
+        for (wait, refused) in
+            [(0, [false; 3]), (200, [true, false, false]), (200, [true, true, false]), (300, [true; 3])]
+        {
+            cluster.advance(wait);
+            let found = [Priority::Low, Priority::Normal, Priority::Core].map(|priority| {
+                let ticket = cluster.publish(1, anonymous(priority, 100));
+                matches!(cluster.answer(1, ticket), Some(Err(refusal)) if refusal.reason == Reason::Degraded)
+            });
+            assert_eq!(found, refused, "{slow:?}");
+        }
+    }
+}
+
+#[test]
 fn the_nodes_budget_is_given_back_with_the_answers() {
     let mut cluster = Cluster::led();
     cluster.publish(1, batch(0, 0, 3));

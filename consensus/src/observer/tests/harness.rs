@@ -95,6 +95,8 @@ impl World {
                 disk_ok: true,
                 room: Room::Ample,
                 free_bytes: 0,
+                keys_max: 0,
+                promised_keys_held: 0,
                 reports: BTreeMap::new(),
                 kept: bytes::Bytes::new(),
                 members: BTreeMap::new(),
@@ -278,6 +280,8 @@ impl World {
             disk_ok: data.disk_ok,
             room: data.room,
             free_bytes: data.free_bytes,
+            keys_max: data.keys_max,
+            promised_keys_held: data.promised_keys_held,
             reports: data.reports.values().cloned().collect(),
             ..Heartbeat::default()
         };

@@ -54,29 +54,58 @@ fn a_topic_is_deleted_by_a_plan_and_audited() {
     assert_eq!(delete(&mut world, &shown.token, 9).expect_err("another topic").reason, Reason::PlanStale);
 }
 
+/// Asks for a topic of 300 partitions.
+fn create_wide(world: &mut World, operation: u128, keys: Option<u32>) -> Result<(), quorate_proto::refusal::Refusal> {
+    let ticket = world.ask_admin(&AdminRequest::CreateTopic {
+        name: "default/wide".to_owned(),
+        partitions: 300,
+        operation: OperationId(operation),
+        topic_id: TopicId(operation),
+        retention: Retention { keys, ..Retention::default() },
+    });
+    world.until("an answer", |w| w.admin.contains_key(&ticket));
+    world.admin[&ticket].clone().map(drop)
+}
+
+fn finalized() -> World {
+    let mut world = World::new();
+    world.cores.values_mut().for_each(|core| core.cfg.me.level = FEATURE_LEVEL);
+    world.nodes.values_mut().for_each(|node| node.hello.level = FEATURE_LEVEL);
+    world.start(1);
+    world
+}
+
+#[test]
+fn keys_must_fit_the_smallest_node_and_the_disk_beside_those_that_are_still_to_come() {
+    let mut world = finalized();
+    let tell = |world: &mut World, keys_max, held| {
+        let node = world.nodes.get_mut(&NodeId(2)).expect("known");
+        (node.free_bytes, node.keys_max, node.promised_keys_held) = (650_000_000, keys_max, held);
+        world.beat(NodeId(2));
+    };
+    tell(&mut world, 4_000_000, 1_000_000);
+    let refusal = create_wide(&mut world, 51, Some(20_000)).expect_err("six million beside one");
+    assert!(
+        refusal.what.contains("`node_keys_max` is 4000000") && refusal.action.contains("--keys 10000`"),
+        "{refusal}"
+    );
+    tell(&mut world, 7_000_000, 0);
+    let refusal = create_wide(&mut world, 52, Some(20_000)).expect_err("600 MB beside 100");
+    assert!(refusal.what.contains("beside 95 MiB"), "{refusal}");
+    tell(&mut world, 7_000_000, 1_000_000);
+    create_wide(&mut world, 53, Some(20_000)).expect("the others have their room already");
+}
+
 #[test]
 fn a_topic_whose_keys_do_not_fit_is_refused_and_one_that_says_how_many_is_made() {
-    let ask = |world: &mut World, operation: u128, keys| {
-        let ticket = world.ask_admin(&AdminRequest::CreateTopic {
-            name: "default/wide".to_owned(),
-            partitions: 300,
-            operation: OperationId(operation),
-            topic_id: TopicId(operation),
-            retention: Retention { keys, ..Retention::default() },
-        });
-        world.until("an answer", |w| w.admin.contains_key(&ticket));
-        world.admin[&ticket].clone()
-    };
+    let ask = create_wide;
     let mut world = World::serving(1);
     let refusal = ask(&mut world, 51, Some(100_000)).expect_err("not every member knows of that");
     assert_eq!(refusal.reason, Reason::UnsupportedVersion);
     assert!(world.directory().topic_named("default/wide").is_none());
     ask(&mut world, 52, None).expect("as before: nobody could ask for fewer keys");
 
-    let mut world = World::new();
-    world.cores.values_mut().for_each(|core| core.cfg.me.level = FEATURE_LEVEL);
-    world.nodes.values_mut().for_each(|node| node.hello.level = FEATURE_LEVEL);
-    world.start(1);
+    let mut world = finalized();
     let refusal = ask(&mut world, 53, None).expect_err("300 million keys on every node");
     assert!(refusal.action.contains("--keys 663333"), "{refusal}");
     let free = |world: &mut World, bytes| {

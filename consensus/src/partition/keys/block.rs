@@ -277,10 +277,36 @@ fn sorted(table: &KeyTable) -> Vec<[u8; KEY_LEN]> {
     // Each part begins now where the next one began.
     let mut from = 0;
     for end in &starts[..SORTED_APART] {
-        keys[from..*end].sort_by_cached_key(|key| spread(key_of(key), table.seed));
+        sort_part(&mut keys[from..*end], table.seed);
         from = *end;
     }
     keys
+}
+
+/// Stable. Hashes are even, so counting by their next bits puts nearly every key in its place, and few are left to compare (bucket sort:
+/// Cormen et al., *Introduction to Algorithms*, 8.4).
+fn sort_part(keys: &mut [[u8; KEY_LEN]], seed: u64) {
+    let slots = 4 * keys.len();
+    let slot_of = |hash: u64| bucket(hash.wrapping_mul(SORTED_APART as u64), slots);
+    let hashes: Vec<u64> = keys.iter().map(|key| spread(key_of(key), seed)).collect();
+    let mut starts = vec![0_u32; slots];
+    hashes.iter().for_each(|hash| starts[slot_of(*hash)] += 1);
+    let mut before = 0;
+    starts.iter_mut().for_each(|count| before += std::mem::replace(count, before));
+    let mut order = vec![(0, 0); keys.len()];
+    for (at, hash) in hashes.into_iter().enumerate() {
+        let next = &mut starts[slot_of(hash)];
+        order[*next as usize] = (hash, at);
+        *next += 1;
+    }
+    for mut at in 1..order.len() {
+        while at > 0 && order[at - 1].0 > order[at].0 {
+            order.swap(at - 1, at);
+            at -= 1;
+        }
+    }
+    let unsorted = keys.to_vec();
+    keys.iter_mut().zip(order).for_each(|(key, (_, at))| *key = unsorted[at]);
 }
 
 fn key_of(stored: &[u8; KEY_LEN]) -> KeyHash {
@@ -340,5 +366,26 @@ impl From<&StoredName> for BlockName {
     fn from(name: &StoredName) -> Self {
         let (from, through) = (LogIndex(name.from), LogIndex(name.through));
         Self { from, through, keys: name.keys, id: BlockId(name.id) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A block that is made again must have the places that any version gave it.
+    #[test]
+    fn keys_lie_in_the_order_of_their_hashes_and_copies_in_the_order_applied() {
+        for count in [0, 1, 300, 50_000] {
+            let mut table = KeyTable::new(7, 0);
+            for number in 0..count {
+                let key = KeyHash(u128::from(number % 40_000) + 1);
+                table.insert(&KeyItem { key, payload: PayloadHash(1), offset: Offset(number) });
+            }
+            let mut expected: Vec<_> =
+                (0..).zip(table.items()).map(|(number, &item)| IndexedKey { item, number }).collect();
+            expected.sort_by_key(|key| spread(key.item.key, 7));
+            assert!(sorted(&table).into_iter().eq(expected.iter().map(IndexedKey::to_bytes)), "{count}");
+        }
     }
 }

@@ -46,7 +46,10 @@ impl Places {
     fn put(&mut self, hash: u64, position: u32) {
         let mut at = self.home(hash);
         loop {
-            if let Some(free) = self.lines[at].0.iter_mut().find(|slot| **slot == 0) {
+            // A line fills from its start. Counted, not searched: where a search ends no processor foresees.
+            let line = &mut self.lines[at].0;
+            let taken: u32 = line.iter().map(|slot| u32::from(*slot != 0)).sum();
+            if let Some(free) = line.get_mut(taken as usize) {
                 *free = tag(hash) | (position + 1);
                 return;
             }

@@ -133,10 +133,16 @@ impl Seen {
         holds(&self.newest) || self.filters.iter().any(holds)
     }
 
-    /// Reads what [`Self::may_hold`] will look at.
-    pub(super) fn touch(&self, hashes: &[u64]) -> u64 {
-        let read = |filter: &Filter| hashes.iter().fold(0, |all, hash| all | filter.words[filter.place(*hash)]);
-        self.filters.iter().map(read).fold(read(&self.newest), |all, words| all | words)
+    /// [`Self::may_hold`] of many keys, by their hashes. Nothing here branches on what is read, so the reads wait for memory together.
+    pub(super) fn may_hold_each(&self, hashes: &[u64]) -> Vec<bool> {
+        let wanted: Vec<u64> = hashes.iter().copied().map(bits).collect();
+        let mut held = vec![false; hashes.len()];
+        for filter in self.filters.iter().chain([&self.newest]) {
+            for ((held, hash), bits) in held.iter_mut().zip(hashes).zip(&wanted) {
+                *held |= filter.words[filter.place(*hash)] & bits == *bits;
+            }
+        }
+        held
     }
 
     /// Keys with smaller numbers need not be found any more.
@@ -178,6 +184,9 @@ mod tests {
         assert!((keys - window..keys).all(|number| seen.may_hold(key(number))));
         let wrong = (keys..keys + 100_000).filter(|number| seen.may_hold(key(*number))).count();
         assert!(wrong < 3_000, "{wrong} of 100 000 new keys look like old ones");
+        let some = (0..keys + 100_000).step_by(97).map(key);
+        let hashes: Vec<u64> = some.clone().map(|key| spread(key, seen.seed)).collect();
+        assert!(seen.may_hold_each(&hashes).into_iter().eq(some.map(|key| seen.may_hold(key))));
     }
 
     #[test]

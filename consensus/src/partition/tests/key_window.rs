@@ -132,7 +132,7 @@ fn keys_leave_by_age_but_a_minimum_stays_and_a_maximum_is_kept() {
 fn a_config_entry_sets_how_many_keys_stay_and_a_restored_machine_goes_on_so() {
     let mut machine = small(1, 2, 10);
     let configure = |machine: &mut Partition, keys| {
-        let entry = EntryView::parse(EntryBuilder::config(keys, machine.log_time())).unwrap();
+        let entry = EntryView::parse(EntryBuilder::config(keys, None, machine.log_time())).unwrap();
         let applied = machine.apply(machine.applied().0.next(), Term(3), &entry).unwrap();
         assert!(applied.outcomes.is_empty() && applied.entry.batches.is_empty() && applied.entry.keys.is_empty());
     };

@@ -20,6 +20,8 @@ pub struct DataNode {
     pub disk_ok: bool,
     pub room: Room,
     pub free_bytes: u64,
+    pub keys_max: u64,
+    pub promised_keys_held: u64,
     pub reports: BTreeMap<GroupId, ReplicaReport>,
     /// The directory that it keeps (M5).
     pub kept: bytes::Bytes,

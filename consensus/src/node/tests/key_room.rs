@@ -1,0 +1,76 @@
+//! A node that remembers too many keys has its windows cut, alike on every replica.
+
+use quorate_proto::control::{Assignment, Assignments, Retention, SessionDown};
+use quorate_proto::entry::{CUTS_LEVEL, HISTORY_LEVEL};
+use quorate_proto::ids::FeatureLevel;
+
+use super::harness::{assignment, assignments, Cluster, GROUP};
+use super::keys::keyed;
+use crate::node::NodeLimits;
+
+const PROMISED: u32 = 10;
+
+fn tell(cluster: &mut Cluster, version: u64, level: FeatureLevel) {
+    let retention = Retention { keys: Some(PROMISED), ..Retention::default() };
+    for id in 1..=3 {
+        let replicas = vec![Assignment { retention, ..assignment(id) }];
+        cluster.down(id, SessionDown::Assignments(Assignments { replicas, level, ..assignments(id, version) }));
+    }
+    cluster.advance(1_500);
+}
+
+/// Whether the key was new.
+fn publish(cluster: &mut Cluster, leader: u64, producer: u128, key: u128) -> bool {
+    let ticket = cluster.publish(leader, keyed(producer, key.to_string().leak()));
+    cluster.settle();
+    cluster.receipt(leader, ticket).exceptions.is_empty()
+}
+
+/// Fifty keys, of which node `small` has room for `most`.
+fn fill(cluster: &mut Cluster, small: u64, most: u64) {
+    assert!((1..=50).all(|key| publish(cluster, 1, key, key)));
+    cluster.nodes.get_mut(&small).expect("a node").core.config.limits.node_keys_max = most;
+    cluster.advance(1_500);
+}
+
+fn keys(cluster: &Cluster) -> [usize; 3] {
+    [1, 2, 3].map(|id| cluster.nodes[&id].core.partitions[&GROUP].live().expect("hosted").machine.key_count())
+}
+
+#[test]
+fn whichever_replica_lacks_room_all_forget_the_same_keys_for_good_and_raise_the_alarm() {
+    for (small, partition_keys_in_memory) in [(1, 1_000), (3, 1_000), (3, 8)] {
+        let mut cluster = Cluster::led_with(&NodeLimits { partition_keys_in_memory, ..NodeLimits::default() });
+        tell(&mut cluster, 2, CUTS_LEVEL);
+        fill(&mut cluster, small, 32);
+        assert_eq!(keys(&cluster), [30; 3]);
+        assert!(cluster.report(1).keys.short);
+
+        cluster.kill(1);
+        cluster.restart(1);
+        cluster.advance(1_600);
+        cluster.elect(2);
+        cluster.advance(500);
+        assert!(!publish(&mut cluster, 2, 100, 21), "the oldest that is left");
+        assert!(publish(&mut cluster, 2, 101, 20), "the newest that went");
+        cluster.advance(1_500);
+        assert_eq!(keys(&cluster), [31; 3], "a cut is no new bound");
+        assert!((2..=3).all(|id| cluster.digest(id) == cluster.digest(1)));
+    }
+}
+
+#[test]
+fn nothing_is_cut_that_was_promised_nor_before_every_version_knows_of_cuts() {
+    let mut cluster = Cluster::not_finalized();
+    cluster.elect(1);
+    tell(&mut cluster, 3, HISTORY_LEVEL);
+    fill(&mut cluster, 2, 1);
+    assert_eq!(keys(&cluster), [50; 3]);
+    tell(&mut cluster, 4, CUTS_LEVEL);
+    assert_eq!(keys(&cluster), [PROMISED as usize; 3]);
+    let last = cluster.report(1).last_index;
+    cluster.advance(3_000);
+    assert_eq!(cluster.report(1).last_index, last, "nothing more is to be had");
+    let beat = cluster.heartbeats(2).pop().expect("it beats");
+    assert_eq!((beat.keys_max, beat.promised_keys_held), (1, PROMISED.into()));
+}
