@@ -85,7 +85,8 @@ fn tell_keys(output: &Output, topic: &TopicDescription) {
     };
     let (disk, memory) = (span(KeysKept::disk_bytes), span(KeysKept::memory_bytes));
     output.line(&format!("idempotency keys: those of 24 h, {least} to {most} of each partition;"));
-    output.line(&format!("  {disk} of disk and {memory} of memory on a node"));
+    output.line(&format!("  {disk} of disk and {memory} of memory on a node,"));
+    output.line("  within its `node_keys_max`");
 }
 
 fn done(output: &Output, topic: &TopicDescription, line: &str) {

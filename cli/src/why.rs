@@ -37,11 +37,16 @@ pub async fn run(args: WhyArgs, global: &Global, output: &Output) -> Result<Exit
     } else {
         show(&answer, number.is_some(), output);
     }
-    Ok(if answer.serving == answer.partitions && !answer.directory_lost {
+    Ok(if answer.serving == answer.partitions && !answer.directory_lost && !knows_nothing(&answer) {
         Exit::Ok.into()
     } else {
         Exit::Unhealthy.into()
     })
+}
+
+/// That there is no partition only the observers' leader can say: another one may just have started.
+fn knows_nothing(answer: &ExplainResponse) -> bool {
+    answer.partitions == 0 && !answer.authoritative
 }
 
 /// `orders/0`, `orders`, `bank/orders/0`, `bank/orders` or nothing.
@@ -122,6 +127,7 @@ fn show_all(answer: &ExplainResponse, output: &Output) {
     }
     let (all, serving) = (answer.partitions, answer.serving);
     output.line(&match (serving == all, answer.explanations.len()) {
+        _ if knows_nothing(answer) => "Nothing is known of any partition until an observer leads.".to_owned(),
         (true, 0) => format!("All {all} partitions serve. Nothing to do."),
         (true, left) => format!("All {all} partitions serve; {left} of them not with everything in order."),
         (false, _) => format!("{} of {all} partitions are not served.", all - serving),

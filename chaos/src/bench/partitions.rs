@@ -1,7 +1,7 @@
 //! `bench partitions`: what many partitions cost while nobody uses them, and what happens when the node that leads them dies.
 //!
 //! ```text
-//!   one partition, busy ─► so many more are made ─► at rest ─► busy again, among them ─► node dies ─► everything starts again
+//!   so many are made ─► at rest ─► one is busy, in turn among them and in a cluster of its own ─► node dies ─► everything starts again
 //! ```
 
 use std::collections::BTreeMap;
@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use super::{create_topic, Bench, Report, Target, Tell};
-use crate::cluster::connect;
+use crate::cluster::{connect, Cluster};
 use crate::load::{closed_loop, OpenLoop, Progress, Shape, KEYS};
 use crate::measure::{ms, Repeats};
-use crate::proc::ProcessId;
+use crate::proc::{signal_all, ProcessId, Signal};
 use crate::reader::{ends, read_back};
 use crate::Error;
 
@@ -32,7 +32,7 @@ const SIZE: usize = 1_024;
 pub struct PartitionsSettings {
     /// Partitions that are made beside the busy one.
     pub partitions: u32,
-    /// How often the busy one is measured, before and after.
+    /// How often the busy one is measured, among them and alone.
     pub rounds: u32,
     /// How long each round lasts.
     pub round: Duration,
@@ -73,22 +73,25 @@ pub struct PartitionsFigures {
 /// The cluster cannot be used at all, or does not come back.
 pub async fn partitions(target: Target, settings: &PartitionsSettings, tell: Tell<'_>) -> Result<Report, Error> {
     target.private("nodes are killed and everything is started again")?;
-    let mut many =
-        Many { bench: Bench::prepare(target, 1, tell).await?, settings, tell, report: Report::new("partitions") };
+    let mut many = Many {
+        bench: Bench::prepare(target.clone(), 1, tell).await?,
+        settings,
+        tell,
+        report: Report::new("partitions"),
+    };
     let mut figures = PartitionsFigures::default();
     for (name, value) in [("partitions", settings.partitions), ("rounds", settings.rounds), ("kills", settings.kills)] {
         many.report.set(name, value);
     }
     many.report.set("rate", settings.rate);
 
-    figures.alone_msgs_per_s = many.busy("alone").await?;
     tell(&format!("creating {} partitions", settings.partitions));
     let started = Instant::now();
     create_topic(&many.bench.client, &many.topic(), settings.partitions).await?;
     many.served().await?;
     figures.created_s = seconds(started.elapsed());
     (figures.rest_processors, figures.rest_by_thread) = many.rest().await?;
-    figures.among_msgs_per_s = many.busy("among the others").await?;
+    (figures.among_msgs_per_s, figures.alone_msgs_per_s) = many.busy_in_turn(target).await?;
     figures.among_to_alone = ratio(&figures.among_msgs_per_s, &figures.alone_msgs_per_s);
 
     let (mut waits, mut served) = (Vec::new(), Vec::new());
@@ -125,22 +128,54 @@ impl Many<'_> {
         format!("{}-many", self.bench.topic)
     }
 
-    /// Throughput of the one partition, round by round, each audited.
-    async fn busy(&mut self, how: &str) -> Result<Vec<f64>, Error> {
-        let mut rates = Vec::new();
+    /// Throughput of one partition among the others, and alone in a second cluster, round by round in turn: the machine changes by the
+    /// minute, and so does a partition whose key window fills.
+    async fn busy_in_turn(&mut self, target: Target) -> Result<(Vec<f64>, Vec<f64>), Error> {
+        let bench = Bench::prepare(target, 1, self.tell).await?;
+        let mut twin = Many { bench, settings: self.settings, tell: self.tell, report: Report::new("partitions") };
+        let (mut among, mut alone) = (Vec::new(), Vec::new());
         for round in 1..=self.settings.rounds {
-            (self.tell)(&format!("one busy partition {how}, {round} of {}", self.settings.rounds));
-            let from = ends(&self.bench.client, &self.bench.topic).await?;
-            let shape = Shape::one_producer(&self.bench.topic, rand::random(), SIZE);
-            let closed =
-                closed_loop(std::slice::from_ref(&self.bench.client), shape, IN_FLIGHT, self.settings.round).await?;
-            let mut one = Report::new("publish");
-            one.rates(closed.progress.ledger.acknowledged(), SIZE, closed.took, None);
-            self.bench.audit(&from, closed.progress, &mut one).await?;
-            self.account(&one);
-            rates.push(one.msgs_per_s);
+            (self.tell)(&format!(
+                "one busy partition among the others, and alone, {round} of {}",
+                self.settings.rounds
+            ));
+            among.push(self.busy_without(&twin).await?);
+            alone.push(twin.busy_without(self).await?);
         }
-        Ok(rates)
+        self.account(&twin.report);
+        self.woken().await?;
+        Ok((among, alone))
+    }
+
+    /// One round, while the other cluster stands still: what it takes at rest is not to slow this one.
+    async fn busy_without(&mut self, other: &Self) -> Result<f64, Error> {
+        let processes = other.bench.cluster.as_ref().map(Cluster::pids).unwrap_or_default();
+        let rate = match signal_all(&processes, Signal::STOP) {
+            Ok(()) => self.busy().await,
+            Err(error) => Err(error),
+        };
+        signal_all(&processes, Signal::CONT)?;
+        rate
+    }
+
+    /// A cluster that stood still elects all its leaders anew.
+    async fn woken(&self) -> Result<(), Error> {
+        tokio::time::sleep(SETTLE).await;
+        self.served().await
+    }
+
+    /// Records a second through the one partition, audited.
+    async fn busy(&mut self) -> Result<f64, Error> {
+        self.woken().await?;
+        let from = ends(&self.bench.client, &self.bench.topic).await?;
+        let shape = Shape::one_producer(&self.bench.topic, rand::random(), SIZE);
+        let closed =
+            closed_loop(std::slice::from_ref(&self.bench.client), shape, IN_FLIGHT, self.settings.round).await?;
+        let mut one = Report::new("publish");
+        one.rates(closed.progress.ledger.acknowledged(), SIZE, closed.took, None);
+        self.bench.audit(&from, closed.progress, &mut one).await?;
+        self.account(&one);
+        Ok(one.msgs_per_s)
     }
 
     fn account(&mut self, one: &Report) {

@@ -99,7 +99,9 @@ pub fn of_observers(observers: &Observers) -> Vec<Remark> {
         let text = format!("{} does not hear {}", observers.asked, observers.unheard.join(" and "));
         all.push(Remark::with_page(text, Runbook::ObserversLost));
     }
-    if !observers.know_more.is_empty() {
+    if observers.blank && !observers.know_more.is_empty() && !observers.lost_directory() {
+        all.push(Remark::plain(format!("{} has not caught up with the directory yet: ask again", observers.asked)));
+    } else if !observers.know_more.is_empty() {
         let by = observers.know_more.join(" and ");
         let text = if observers.blank {
             format!(

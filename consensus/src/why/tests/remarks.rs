@@ -152,6 +152,13 @@ fn an_old_directory_is_not_called_a_lost_one() {
     let lost = of_observers(&observers);
     assert!(lost[0].text.contains("lost their directory") && lost[0].text.contains("--from-nodes"), "{lost:?}");
     assert_eq!((old[0].runbook, lost[0].runbook), (Some(Runbook::ObserversRebuild), Some(Runbook::ObserversRebuild)));
+    // Just started: its log has the directory, and nobody has said yet that it is committed.
+    observers.leads = false;
+    let early = of_observers(&observers);
+    assert!(
+        early[0].text.contains("not caught up") && early.iter().all(|one| !one.text.contains("rebuild")),
+        "{early:?}"
+    );
 }
 
 #[test]
