@@ -149,7 +149,7 @@ fn one_full_disk_is_passed_by_all_full_disks_refuse_and_room_lets_it_go_on() {
         return;
     }
     let mut cluster = on_small_disks();
-    quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
+    quorate(&cluster, &["topic", "create", "safe", "--keys", "10000", "--partitions", "1"]).ok();
     publish(&cluster, 0, 50);
     let pids = node_pids(&cluster);
     let ballast = |node: u64| cluster_dir(&cluster, node).join("ballast").join("bytes");
@@ -351,7 +351,7 @@ fn inodes_count_as_bytes_do() {
         return;
     }
     let cluster = on_small_disks();
-    quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
+    quorate(&cluster, &["topic", "create", "safe", "--keys", "10000", "--partitions", "1"]).ok();
     publish(&cluster, 0, 10);
     let first = leader(&cluster)["leader"].as_str().expect("it is led").to_owned();
     let number: u64 = first.trim_start_matches("node-").parse().expect("node-<number>");
