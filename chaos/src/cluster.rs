@@ -325,6 +325,22 @@ impl Cluster {
         all
     }
 
+    /// Starts one more data node, like the third and in a fault domain of its own; `id` is 4 to 9.
+    ///
+    /// # Errors
+    /// Its configuration cannot be written, or it cannot be started.
+    pub fn add_node(&mut self, id: u64) -> Result<(), Error> {
+        let (ports, name) = (self.ports(), format!("node-{id}"));
+        let failed = |e: std::io::Error| Error::new(format!("no configuration for {name}: {e}"));
+        let text = std::fs::read_to_string(self.files.config("node-3")).map_err(failed)?;
+        let mut text = text.replace("node-3", &name).replace("node_id = 3", &format!("node_id = {id}"));
+        for address in [Ports::node, Ports::node_peer, Ports::node_metrics] {
+            text = text.replace(&address(ports, 3).to_string(), &address(ports, id).to_string());
+        }
+        std::fs::write(self.files.config(&name), text).map_err(failed)?;
+        self.start_alone("server", id)
+    }
+
     /// Starts one process by itself, from its configuration file, as an operator would: `kind` is `observer` or
     /// `server`, `id` its number.
     ///

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use quorate_chaos::bench::{
-    catch_up, failover, keys, neighbours, outage, outcome, partitions, publish, quiet, steady, Burden, CatchUpSettings,
-    FailoverSettings, Fault, Ground, KeysSettings, NeighboursSettings, OutageSettings, PartitionsSettings,
-    PublishSettings, QuietSettings, Report, SteadySettings, Strike, Target,
+    catch_up, failover, keys, neighbours, outage, outcome, partitions, publish, quiet, steady, stuck, Burden,
+    CatchUpSettings, FailoverSettings, Fault, Ground, KeysSettings, NeighboursSettings, OutageSettings,
+    PartitionsSettings, PublishSettings, QuietSettings, Report, SteadySettings, Strike, StuckSettings, Target,
 };
 use quorate_chaos::network;
 use quorate_client::Client;
@@ -131,13 +131,14 @@ async fn measure(verb: BenchVerb, target: Target, tell: &(dyn Fn(&str) + Sync)) 
             };
             steady(target, &settings, tell).await?
         }
-        BenchVerb::CatchUp { backlog, rate, readers, uneven, cached, size: bytes, seconds } => {
+        BenchVerb::CatchUp { backlog, rate, readers, uneven, cached, size: bytes, seconds, rounds } => {
             let settings = CatchUpSettings {
                 backlog: backlog as u64,
                 rate: positive("--rate", rate)?,
                 readers,
                 uneven,
                 cached,
+                rounds,
                 size: size(bytes)?,
                 beside: Duration::from_secs_f64(positive("--seconds", seconds)?),
             };
@@ -154,6 +155,10 @@ async fn measure(verb: BenchVerb, target: Target, tell: &(dyn Fn(&str) + Sync)) 
                 time: Duration::from_secs_f64(positive("--seconds", seconds)?),
             };
             neighbours(target, &settings, tell).await?
+        }
+        BenchVerb::Stuck { rate, in_flight, size: bytes, rounds, seconds } => {
+            let (rate, time) = (positive("--rate", rate)?, Duration::from_secs_f64(positive("--seconds", seconds)?));
+            stuck(target, &StuckSettings { rate, in_flight, size: size(bytes)?, rounds, time }, tell).await?
         }
         BenchVerb::Outage { producers, in_flight, size: bytes, outage: time, seconds } => {
             let settings = OutageSettings {

@@ -140,7 +140,7 @@ fn all_replicas_hold_the_same(cluster: &Cluster) {
 /// A backlog that has left the tail cache, read by several while publishing goes on. From the disk where root runs the tests.
 fn a_backlog_is_read_while_publishing_goes_on(cluster: &Cluster) {
     let mut args = vec!["bench", "catch-up", "--backlog", "32MiB", "--readers", "3", "--rate", "300", "--seconds", "1"];
-    args.extend(["--output", "json"]);
+    args.extend(["--rounds", "1", "--output", "json"]);
     if !rustix::process::geteuid().is_root() {
         args.push("--cached");
     }

@@ -46,21 +46,6 @@ fn kill_host(cluster: &Cluster, id: u64) -> HeldRestarts {
     held
 }
 
-/// A fourth data node, in a fault domain of its own.
-fn add_fourth(cluster: &mut Cluster) {
-    let text = std::fs::read_to_string(cluster.files().config("node-3")).expect("node 3's configuration");
-    let (ports, mut text) = (cluster.ports(), text.replace("node-3", "node-4").replace("node_id = 3", "node_id = 4"));
-    for (third, fourth) in [
-        (ports.node(3), ports.node(4)),
-        (ports.node_peer(3), ports.node_peer(4)),
-        (ports.node_metrics(3), ports.node_metrics(4)),
-    ] {
-        text = text.replace(&third.to_string(), &fourth.to_string());
-    }
-    std::fs::write(cluster.files().config("node-4"), text).expect("writable");
-    cluster.start_alone("server", 4).unwrap_or_else(|e| panic!("{e}"));
-}
-
 /// Publishes while `act` runs, and counts every record afterwards.
 fn under_load(cluster: &mut Cluster, run: u64, act: impl FnOnce(&mut Cluster)) {
     let runtime = runtime();
@@ -127,7 +112,7 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
     });
 
     // A move to a fourth node: the leader itself goes, after it has handed over.
-    add_fourth(&mut cluster);
+    cluster.add_node(4).unwrap_or_else(|e| panic!("{e}"));
     until("node 4", || {
         let list = quorate(&cluster, &["node", "list", "--output", "json"]).json();
         let up = |n: &Value| n["name"] == "node-4" && n["health"] == "up";
@@ -160,7 +145,7 @@ fn the_replica_of_a_host_that_is_gone_is_made_anew_on_a_fourth_node_after_30_s()
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     until("a healthy partition", || healthy(&cluster));
-    add_fourth(&mut cluster);
+    cluster.add_node(4).unwrap_or_else(|e| panic!("{e}"));
     under_load(&mut cluster, 1, |cluster| {
         let lost = std::time::Instant::now();
         let _down = kill_host(cluster, 2);

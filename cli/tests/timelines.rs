@@ -123,10 +123,27 @@ fn a_flood_beside_a_quiet_partition() {
     assert!(report["node_memory_mb"].as_f64() <= Some(NeighboursFigures::MEMORY_MB), "{report}");
 }
 
+/// Case 29.
+#[test]
+fn a_partition_is_served_while_another_one_of_its_node_is_stuck() {
+    let report = loaded(&["stuck", "--rate", "100", "--in-flight", "512", "--rounds", "1", "--seconds", "3"]);
+    let [stuck, quiet] = ["stuck_for_ms", "longest_gap_ms"].map(|field| report[field].as_f64().expect("a number"));
+    assert!(stuck > 2_000.0 && quiet < stuck / 2.0, "{report}");
+}
+
 #[test]
 fn readers_at_different_speeds() {
-    let report =
-        loaded(&["catch-up", "--backlog", "64MiB", "--readers", "32", "--uneven", "--cached", "--seconds", "0.3"]);
+    let report = loaded(&[
+        "catch-up",
+        "--backlog",
+        "64MiB",
+        "--readers",
+        "32",
+        "--uneven",
+        "--cached",
+        "--seconds=0.3",
+        "--rounds=2",
+    ]);
     assert_eq!(report["evicted_mb"], 0.0, "{report}");
 }
 

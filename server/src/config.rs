@@ -16,7 +16,7 @@ use crate::error::ServerError;
 use crate::flow::{Account, Clients, Connection, Quota, Room};
 
 /// So many partitions may keep `keys_in_memory` at once.
-const PARTITIONS_WITH_ALL_KEYS: usize = 4;
+const PARTITIONS_WITH_ALL_KEYS: usize = 3;
 
 /// One observer: where its session service listens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,7 +134,7 @@ pub struct ServerConfig {
     /// What they are sent at most. 0 = what publishing leaves.
     pub catch_up_network_bytes_per_second: u64,
     /// Idempotency keys that a partition keeps in memory; older ones of its window are looked up on the disk. A node whose
-    /// partitions keep more than four times as many together gives each its fair share.
+    /// partitions keep more than three times as many together gives each its fair share.
     pub keys_in_memory: usize,
     /// Idempotency keys that all partitions here remember together; each takes about 7 bytes of memory and 100 of disk. Topics that
     /// promise more are refused, and beyond it the longest windows are cut, on all their replicas.

@@ -13,12 +13,12 @@ use serde::Serialize;
 use super::beside::{apart, Beside, PublishFigures};
 use super::{Bench, Report, Target, Tell};
 use crate::cluster::connect;
-use crate::load::{OpenLoop, Progress, Shape};
-use crate::measure::Gap;
+use crate::load::{OpenLoop, Shape};
+use crate::measure::{Gap, Repeats};
 use crate::metrics::{sample, scrape};
 use crate::proc::ProcessId;
 use crate::pulse::Pulse;
-use crate::reader::{ends, read_between, Positions};
+use crate::reader::{ends, Positions};
 use crate::Error;
 
 /// Records a second while the backlog is filled: more than any cluster takes, so that the producer is always full.
@@ -43,13 +43,19 @@ pub struct CatchUpSettings {
     pub size: usize,
     /// How long publishing is measured before and after.
     pub beside: Duration,
+    /// How often the backlog is read.
+    pub rounds: u32,
 }
 
-/// What `bench catch-up` adds to a report.
+/// What `bench catch-up` adds to a report. Publishing is that of the round with the median of `publish_slowed`.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct CatchUpFigures {
-    /// Payload bytes that all readers got in a second, 10⁶ bytes.
+    /// Payload bytes that all readers got in a second, 10⁶ bytes: the median …
     pub catch_up_mb_s: f64,
+    /// … of these rounds.
+    pub rounds_mb_s: Vec<f64>,
+    /// Publish p99 meanwhile over the one before, of each round.
+    pub publish_slowed: Vec<f64>,
     /// How the system was made to forget the backlog: `dropped`, `advised`; `cached`: it was not.
     pub page_cache: &'static str,
     /// What the leader's node read from the disk meanwhile, 10⁶ bytes.
@@ -81,27 +87,52 @@ pub async fn catch_up(target: Target, settings: &CatchUpSettings, tell: Tell<'_>
     let filling = OpenLoop::start(&bench.client, shape(!bench.run), AS_FAST_AS_IT_GOES, Some(records)).await?;
     let backlog = filling.wait().await?;
     let filled = ends(&bench.client, &bench.topic).await?;
-    // What the disk still has to write of the backlog is not what publishing shall be compared with; and only what is written can
-    // be forgotten.
-    sync();
-    let page_cache = if settings.cached { "cached" } else { forget(bench.place(), bench.cluster.is_some())? };
 
     let mut report = Report::new("catch-up");
     report.set("backlog", settings.backlog);
     report.set("rate", settings.rate);
     report.set("readers", settings.readers);
+    report.set("rounds", settings.rounds);
     report.set("uneven", settings.uneven);
     report.set("cached", settings.cached);
     report.set("size", settings.size);
     report.set("seconds", settings.beside.as_secs_f64());
     let mut beside = Beside::start(&bench, shape(bench.run), settings.rate).await?;
-    let measured = measure(&bench, settings, &mut beside, &from, &filled, tell).await;
+    let measured = rounds(&bench, settings, &mut beside, &from, &filled, tell).await;
     let progress = beside.stop(&mut report).await?;
-    report.catch_up = Some(CatchUpFigures { page_cache, ..measured? });
+    report.catch_up = Some(measured?);
     tell("reading everything back");
     bench.audit(&filled, progress, &mut report).await?;
-    audit_backlog(&bench, backlog, &from, &filled, &mut report).await?;
+    bench.audit_also(&bench.topic, &from, &filled, backlog, &mut report).await?;
     Ok(report)
+}
+
+async fn rounds(
+    bench: &Bench,
+    settings: &CatchUpSettings,
+    beside: &mut Beside,
+    from: &Positions,
+    to: &Positions,
+    tell: Tell<'_>,
+) -> Result<CatchUpFigures, Error> {
+    let mut all = Vec::new();
+    for round in 1..=settings.rounds {
+        let tell = |what: &str| tell(&format!("{round}/{}: {what}", settings.rounds));
+        all.push(measure(bench, settings, beside, from, to, &tell).await?);
+    }
+    together(all).ok_or_else(|| Error::new("at least one round must be measured"))
+}
+
+/// Medians, as one hiccup of a disk decides the p99 of a few seconds; of what nodes count since their start, the last.
+fn together(mut rounds: Vec<CatchUpFigures>) -> Option<CatchUpFigures> {
+    let slowed = |round: &CatchUpFigures| round.publish_during.p99_ms / round.publish_before.p99_ms;
+    let publish_slowed = rounds.iter().map(|round| (slowed(round) * 100.0).round() / 100.0).collect();
+    let rounds_mb_s: Vec<f64> = rounds.iter().map(|round| round.catch_up_mb_s).collect();
+    let catch_up_mb_s = Repeats::new(rounds_mb_s.clone()).p50;
+    let CatchUpFigures { evicted_mb, node_memory_mb, .. } = *rounds.last()?;
+    rounds.sort_by(|one, other| slowed(one).total_cmp(&slowed(other)));
+    let middle = rounds.swap_remove(rounds.len() / 2);
+    Some(CatchUpFigures { catch_up_mb_s, rounds_mb_s, publish_slowed, evicted_mb, node_memory_mb, ..middle })
 }
 
 /// Before, during, after.
@@ -114,6 +145,10 @@ async fn measure(
     tell: Tell<'_>,
 ) -> Result<CatchUpFigures, Error> {
     let rate = settings.rate;
+    // What the disk still has to write of the backlog is not what publishing shall be compared with; and only what is written can
+    // be forgotten.
+    sync();
+    let page_cache = if settings.cached { "cached" } else { forget(bench.place(), bench.cluster.is_some())? };
     settle(bench, settings.beside, tell).await?;
     beside.stretch();
     let before =
@@ -151,7 +186,8 @@ async fn measure(
         publish_during: during,
         publish_after: after,
         processors: threads.filter(|(_, share)| *share >= 0.01).collect(),
-        page_cache: "",
+        page_cache,
+        ..CatchUpFigures::default()
     })
 }
 
@@ -228,23 +264,6 @@ async fn read(
     Ok(bytes)
 }
 
-async fn audit_backlog(
-    bench: &Bench,
-    backlog: Progress,
-    from: &Positions,
-    to: &Positions,
-    report: &mut Report,
-) -> Result<(), Error> {
-    let mut ledger = backlog.ledger;
-    let reader = connect(&bench.observers).await?;
-    let whole = read_between(&reader, &bench.topic, from, to, &mut ledger).await?;
-    let (audit, complaints) = ledger.close(whole);
-    report.audit.add(&audit);
-    report.findings.extend(backlog.failures);
-    report.findings.extend(complaints);
-    Ok(())
-}
-
 /// Bytes that a process had read from storage.
 fn read_from_disk(pid: ProcessId) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{}/io", pid.0)).unwrap_or_default();
@@ -285,6 +304,21 @@ fn each_segment(directory: &Path, act: fn(File) -> std::io::Result<()>) -> std::
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rounds_give_medians_and_no_eviction_of_any_is_hidden() {
+        let round = |(catch_up_mb_s, before, during, evicted)| CatchUpFigures {
+            catch_up_mb_s,
+            publish_before: PublishFigures { p99_ms: before, ..PublishFigures::default() },
+            publish_during: PublishFigures { p99_ms: during, ..PublishFigures::default() },
+            evicted_mb: Some(evicted),
+            ..CatchUpFigures::default()
+        };
+        let rounds = [(400.0, 1.0, 3.0, 0.0), (100.0, 50.0, 5.0, 0.0), (200.0, 1.0, 9.0, 7.0)].map(round);
+        let all = together(rounds.into()).expect("rounds");
+        assert_eq!(all.publish_slowed, [3.0, 0.1, 9.0]);
+        assert_eq!((all.catch_up_mb_s, all.publish_during.p99_ms, all.evicted_mb), (200.0, 3.0, Some(7.0)));
+    }
 
     #[test]
     fn segments_below_a_directory_are_forgotten_and_everything_else_is_left_alone() {

@@ -15,12 +15,13 @@ mod publish;
 mod quiet;
 mod report;
 mod steady;
+mod stuck;
 pub mod timelines;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reason, Retention};
 use rand::Rng;
@@ -37,14 +38,15 @@ pub use publish::{publish, PublishSettings};
 pub use quiet::{quiet, Burden, QuietFigures, QuietSettings};
 pub use report::{FailoverFigures, Report};
 pub use steady::{steady, SteadySettings};
+pub use stuck::{stuck, StuckFigures, StuckSettings};
 
 use crate::cluster::{connect, Cluster, View};
 use crate::layout::{Files, NODES};
 use crate::load::Progress;
 use crate::network::Networks;
 use crate::probe::{machine, Machine};
-use crate::proc::{cpu_by_thread, cpu_of, ProcessId};
-use crate::reader::{read_back, Positions};
+use crate::proc::{cpu_by_thread, cpu_of, signal_all, ProcessId, Signal};
+use crate::reader::{read_back, read_between, Positions};
 use crate::volume::{unavailable, Volume};
 use crate::Error;
 
@@ -235,6 +237,41 @@ impl Bench {
         report.timeline = timeline.seconds().to_vec();
         report.machine = self.machine;
         Ok(())
+    }
+
+    /// Adds the account of one more load to a report that has its own.
+    async fn audit_also(
+        &self,
+        topic: &str,
+        from: &Positions,
+        to: &Positions,
+        progress: Progress,
+        report: &mut Report,
+    ) -> Result<(), Error> {
+        let Progress { mut ledger, failures, .. } = progress;
+        let whole = read_between(&connect(&self.observers).await?, topic, from, to, &mut ledger).await?;
+        let (audit, complaints) = ledger.close(whole);
+        report.audit.add(&audit);
+        report.findings.extend(failures.into_iter().chain(complaints));
+        Ok(())
+    }
+
+    /// Stops the hosts of these data nodes for so long: when that began, and when it ended.
+    async fn stand_still(&self, nodes: &[u64], time: Duration) -> Result<(Instant, Instant), Error> {
+        let mut processes = Vec::new();
+        for id in nodes {
+            processes.extend([self.view.supervisor(*id).await?, self.view.pid("server", *id).await?]);
+        }
+        let began = Instant::now();
+        let stopped = signal_all(&processes, Signal::STOP);
+        if stopped.is_ok() {
+            tokio::time::sleep(time).await;
+        }
+        let ended = Instant::now();
+        // The nodes first: their supervisors would take stopped ones for alive all the same.
+        processes.reverse();
+        signal_all(&processes, Signal::CONT)?;
+        stopped.map(|()| (began, ended))
     }
 
     /// Most memory that a data node ever had, 10⁶ bytes.

@@ -22,7 +22,7 @@ use super::beside::{apart, Beside, PublishFigures};
 use super::{create_topic, Bench, Report, Target, Tell};
 use crate::cluster::{connect, connect_all};
 use crate::load::{closed_loop, Closed, Shape};
-use crate::reader::{ends, read_back};
+use crate::reader::ends;
 use crate::Error;
 
 /// What a client that reads nothing allows to be sent.
@@ -108,13 +108,7 @@ pub async fn neighbours(target: Target, settings: &NeighboursSettings, tell: Tel
     report.neighbours = Some(figures);
     tell("reading everything back");
     bench.audit(&from, progress, &mut report).await?;
-    let mut ledger = flood.progress.ledger;
-    let reader = connect(&bench.observers).await?;
-    let whole = read_back(&reader, &loud, &from, &mut ledger).await?;
-    let (audit, complaints) = ledger.close(whole);
-    report.audit.add(&audit);
-    report.findings.extend(flood.progress.failures);
-    report.findings.extend(complaints);
+    bench.audit_also(&loud, &from, &ends(&bench.client, &loud).await?, flood.progress, &mut report).await?;
     Ok(report)
 }
 

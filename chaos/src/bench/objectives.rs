@@ -37,6 +37,14 @@ impl Report {
             let added = figures.stuck_adds_ms;
             missed.at_most("ms that consumers that read nothing add for others", added, NeighboursFigures::STUCK_MS);
         }
+        if let Some(figures) = &self.stuck {
+            missed.at_most("memory of a data node, MB", figures.node_memory_mb, NeighboursFigures::MEMORY_MB.round());
+            missed.at_most(
+                "ms that a stuck partition adds for others",
+                figures.stuck_adds_ms,
+                NeighboursFigures::STUCK_MS,
+            );
+        }
         if let Some(figures) = &self.catch_up {
             let least = if figures.page_cache == "cached" { 300.0 } else { 150.0 };
             missed.at_least("MB/s read from the beginning", figures.catch_up_mb_s, least);
@@ -80,14 +88,15 @@ fn count(count: usize) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{CatchUpFigures, KeysFigures, OutcomeFigures, PartitionsFigures, QuietFigures};
+    use super::super::{CatchUpFigures, KeysFigures, OutcomeFigures, PartitionsFigures, QuietFigures, StuckFigures};
     use super::*;
     use crate::measure::Repeats;
 
     #[test]
     fn each_figure_that_misses_its_objective_is_named() {
         type Change = fn(&mut Report);
-        let cases: [(Change, &str); 6] = [
+        let cases: [(Change, &str); 7] = [
+            (|r| r.stuck = Some(StuckFigures { stuck_adds_ms: 10.2, ..StuckFigures::default() }), "10.2"),
             (|r| r.quiet = Some(QuietFigures { failovers: 1, ..QuietFigures::default() }), "failovers: 1"),
             (|r| r.keys = Some(KeysFigures { cost_of_keys: 1.16, ..KeysFigures::default() }), "1.15"),
             (|r| r.catch_up = Some(CatchUpFigures { catch_up_mb_s: 149.0, ..CatchUpFigures::default() }), "149"),

@@ -19,7 +19,6 @@ use crate::layout::NODES;
 use crate::load::{closed_loop, Closed, Shape};
 use crate::measure::ms;
 use crate::metrics::{sample, scrape};
-use crate::proc::{signal_all, ProcessId, Signal};
 use crate::reader::ends;
 use crate::Error;
 
@@ -102,10 +101,7 @@ async fn stand_still(
     tell: Tell<'_>,
 ) -> Result<(Instant, Instant), Error> {
     let leader = bench.view.leader(&bench.topic, 0).await?;
-    let mut processes: Vec<ProcessId> = Vec::new();
-    for id in (1..=NODES).filter(|id| *id != leader) {
-        processes.extend([bench.view.supervisor(id).await?, bench.view.pid("server", id).await?]);
-    }
+    let followers: Vec<u64> = (1..=NODES).filter(|id| *id != leader).collect();
     tell("the producers begin");
     let started = Instant::now();
     while !counting.acknowledged.load(Ordering::Relaxed) {
@@ -116,17 +112,9 @@ async fn stand_still(
     }
     tokio::time::sleep(settings.beside).await;
     tell("both followers stand still");
-    let began = Instant::now();
-    let stopped = signal_all(&processes, Signal::STOP);
-    if stopped.is_ok() {
-        tokio::time::sleep(settings.outage).await;
-    }
-    let ended = Instant::now();
-    // The nodes first: their supervisors would take stopped ones for alive all the same.
-    processes.reverse();
-    signal_all(&processes, Signal::CONT)?;
+    let stood = bench.stand_still(&followers, settings.outage).await;
     tell("they go on");
-    stopped.map(|()| (began, ended))
+    stood
 }
 
 fn figures(flood: &Closed, began: Instant, ended: Instant, refusals: &[(Instant, f64)]) -> OutageFigures {

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::{
     CatchUpFigures, KeysFigures, NeighboursFigures, OutageFigures, OutcomeFigures, PartitionsFigures, QuietFigures,
-    Spent,
+    Spent, StuckFigures,
 };
 use crate::ledger::Audit;
 use crate::measure::{LatencyMs, Repeats, Second};
@@ -18,7 +18,7 @@ use crate::probe::Machine;
 pub struct Report {
     /// Version of this form.
     pub schema: &'static str,
-    /// `publish`, `steady`, `failover`, `handoff`, `quiet`, `catch-up`, `neighbours`, `outage`, `outcome`, `keys`, `partitions`.
+    /// `publish`, `steady`, `failover`, `handoff`, `quiet`, `catch-up`, `neighbours`, `stuck`, `outage`, `outcome`, `keys`, `partitions`.
     pub benchmark: &'static str,
     /// What was asked for.
     pub settings: BTreeMap<&'static str, serde_json::Value>,
@@ -57,6 +57,9 @@ pub struct Report {
     /// `neighbours` only.
     #[serde(flatten)]
     pub neighbours: Option<NeighboursFigures>,
+    /// `stuck` only.
+    #[serde(flatten)]
+    pub stuck: Option<StuckFigures>,
     /// `outage` only.
     #[serde(flatten)]
     pub outage: Option<OutageFigures>,
@@ -186,6 +189,15 @@ impl Report {
                 NeighboursFigures::STUCK_MS,
                 figures.node_memory_mb,
                 NeighboursFigures::MEMORY_MB
+            );
+        }
+        if let Some(figures) = &self.stuck {
+            text = format!(
+                "{}: a partition that is stuck for {} ms adds {} ms to the p99 of another one, {} are allowed",
+                self.benchmark,
+                figures.stuck_for_ms,
+                figures.stuck_adds_ms,
+                NeighboursFigures::STUCK_MS
             );
         }
         if let Some(figures) = &self.outage {

@@ -66,8 +66,11 @@ pub enum BenchVerb {
         #[arg(long, default_value = "1KiB", value_parser = parse_size)]
         size: usize,
         /// Seconds of publishing that are measured before and after
-        #[arg(long, default_value_t = 10.0)]
+        #[arg(long, default_value_t = 4.0)]
         seconds: f64,
+        /// How often the backlog is read; the median counts
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
+        rounds: u32,
     },
     /// One partition is flooded and its consumers read nothing: does another one notice?
     #[command(
@@ -97,6 +100,25 @@ pub enum BenchVerb {
         #[arg(long, default_value_t = 5.0)]
         seconds: f64,
     },
+    /// One partition commits nothing while its producer goes on: does another one notice?
+    #[command(after_help = "Example:\n  quorate bench stuck --in-flight 4096 --size 4KiB")]
+    Stuck {
+        /// Records a second to the partition that must not notice
+        #[arg(long, default_value_t = 500.0)]
+        rate: f64,
+        /// Records that wait for the stuck one
+        #[arg(long, default_value_t = 4_096, value_parser = clap::value_parser!(u32).range(1..=65_536))]
+        in_flight: u32,
+        /// Bytes of each of them
+        #[arg(long, default_value = "4KiB", value_parser = parse_size)]
+        size: usize,
+        /// How often it gets stuck; the median counts
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
+        rounds: u32,
+        /// Seconds for which it is stuck, and that are measured before and after
+        #[arg(long, default_value_t = 3.0)]
+        seconds: f64,
+    },
     /// A partition has no majority for a while: do its producers ask in step?
     #[command(after_help = "Example:\n  quorate bench outage --producers 1000 --outage 5")]
     Outage {
@@ -119,8 +141,8 @@ pub enum BenchVerb {
     /// What do idempotency keys cost, on a partition that remembers many?
     #[command(after_help = "Example:\n  quorate bench keys --remembered 1000000")]
     Keys {
-        /// Keys that are remembered before anything is measured
-        #[arg(long, default_value_t = 1_000_000)]
+        /// Keys that are remembered; for each new one an old one leaves
+        #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(..=10_000_000))]
         remembered: u64,
         /// How often it is measured, without and with keys
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]

@@ -49,8 +49,8 @@ impl Directory {
              other topics; its `node_keys_max` is {}, for {} MiB of memory",
             total(&node, count),
             promised(&node),
-most(node),
-KeysKept::memory_bytes(most(node)).div_ceil(1 << 20),
+            most(node),
+            KeysKept::memory_bytes(most(node)).div_ceil(1 << 20),
         );
         let fewer = if own.is_some() { "" } else { "make fewer partitions, " };
         let others = format!("{fewer}let other topics remember fewer keys (`topic alter --keys`), or add nodes");

@@ -84,7 +84,8 @@ pub struct NodeLimits {
     pub degraded_after: Duration,
     /// Linearizable reads waiting, per partition.
     pub partition_reads: usize,
-    /// Idempotency keys that a partition keeps in memory; older ones of its window are looked up in the key index.
+    /// Idempotency keys that a partition keeps in memory; older ones of its window are looked up in the key index. By default
+    /// the million that every window holds fit, with the table of which some have left already.
     pub partition_keys_in_memory: usize,
     /// The same for the whole node; beyond it each partition has its fair share.
     pub node_keys_in_memory: usize,
@@ -116,8 +117,8 @@ impl Default for NodeLimits {
             node_cache_bytes: 96 << 20,
             degraded_after: Duration::from_millis(500),
             partition_reads: 4_096,
-            partition_keys_in_memory: 1 << 20,
-            node_keys_in_memory: 4 << 20,
+            partition_keys_in_memory: 3 << 19,
+            node_keys_in_memory: 9 << 19,
             node_keys_max: quorate_proto::limits::NODE_KEYS_MAX,
             marks: Marks::default(),
         }
