@@ -37,11 +37,11 @@ pub async fn run(args: WhyArgs, global: &Global, output: &Output) -> Result<Exit
     } else {
         show(&answer, number.is_some(), output);
     }
-    Ok(if answer.serving == answer.partitions && !answer.directory_lost && !knows_nothing(&answer) {
-        Exit::Ok.into()
-    } else {
-        Exit::Unhealthy.into()
-    })
+    Ok(if all_is_served(&answer) { Exit::Ok } else { Exit::Unhealthy }.into())
+}
+
+fn all_is_served(answer: &ExplainResponse) -> bool {
+    answer.serving == answer.partitions && !answer.directory_lost && !knows_nothing(answer)
 }
 
 /// That there is no partition only the observers' leader can say: another one may just have started.
@@ -182,6 +182,13 @@ fn show_one(e: &Explanation, output: &Output) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_observer_that_knows_of_no_partition_is_believed_only_if_it_leads() {
+        for authoritative in [false, true] {
+            assert_eq!(all_is_served(&ExplainResponse { authoritative, ..ExplainResponse::default() }), authoritative);
+        }
+    }
 
     #[test]
     fn a_partition_a_topic_or_everything_can_be_asked_about() {

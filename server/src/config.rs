@@ -136,7 +136,7 @@ pub struct ServerConfig {
     /// Idempotency keys that a partition keeps in memory; older ones of its window are looked up on the disk. A node whose
     /// partitions keep more than three times as many together gives each its fair share.
     pub keys_in_memory: usize,
-    /// Idempotency keys that all partitions here remember together; each takes about 7 bytes of memory and 100 of disk. Topics that
+    /// Idempotency keys that all partitions here remember together; each takes about 9 bytes of memory and 100 of disk. Topics that
     /// promise more are refused, and beyond it the longest windows are cut, on all their replicas.
     pub node_keys_max: u64,
     /// Bytes that may wait for the storage thread before publishes are refused `BUSY`.

@@ -54,7 +54,9 @@ pub struct CatchUpFigures {
     pub catch_up_mb_s: f64,
     /// … of these rounds.
     pub rounds_mb_s: Vec<f64>,
-    /// Publish p99 meanwhile over the one before, of each round.
+    /// Publish p99 before, of each round: beside a disk that hiccups by itself no reader is noticed.
+    pub rounds_before_ms: Vec<f64>,
+    /// Publish p99 meanwhile over that.
     pub publish_slowed: Vec<f64>,
     /// How the system was made to forget the backlog: `dropped`, `advised`; `cached`: it was not.
     pub page_cache: &'static str,
@@ -127,12 +129,21 @@ async fn rounds(
 fn together(mut rounds: Vec<CatchUpFigures>) -> Option<CatchUpFigures> {
     let slowed = |round: &CatchUpFigures| round.publish_during.p99_ms / round.publish_before.p99_ms;
     let publish_slowed = rounds.iter().map(|round| (slowed(round) * 100.0).round() / 100.0).collect();
+    let rounds_before_ms = rounds.iter().map(|round| round.publish_before.p99_ms).collect();
     let rounds_mb_s: Vec<f64> = rounds.iter().map(|round| round.catch_up_mb_s).collect();
     let catch_up_mb_s = Repeats::new(rounds_mb_s.clone()).p50;
     let CatchUpFigures { evicted_mb, node_memory_mb, .. } = *rounds.last()?;
     rounds.sort_by(|one, other| slowed(one).total_cmp(&slowed(other)));
     let middle = rounds.swap_remove(rounds.len() / 2);
-    Some(CatchUpFigures { catch_up_mb_s, rounds_mb_s, publish_slowed, evicted_mb, node_memory_mb, ..middle })
+    Some(CatchUpFigures {
+        catch_up_mb_s,
+        rounds_mb_s,
+        rounds_before_ms,
+        publish_slowed,
+        evicted_mb,
+        node_memory_mb,
+        ..middle
+    })
 }
 
 /// Before, during, after.

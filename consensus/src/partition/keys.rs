@@ -13,17 +13,19 @@
 
 mod ages;
 mod block;
-mod places;
 mod seen;
 mod table;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use quorate_proto::hash::{KeyHash, PayloadHash};
 use quorate_proto::ids::{LogIndex, Offset};
 use quorate_proto::key_run::{KeyItem, KeyRun, VOID};
-use quorate_proto::limits::{ENTRY_MAX, KEY_WINDOW};
+use quorate_proto::limits::KEY_WINDOW;
 use quorate_proto::time::LogTime;
 
 use super::ageing::Ageing;
@@ -31,13 +33,11 @@ use super::PartitionLimits;
 use ages::{Age, Ages, Reading};
 pub use block::{BlockId, BlockName, IndexedKey, KeyBlock, KeyPlace, SortedKeys};
 use seen::Seen;
-use table::spread;
 pub use table::KeyTable;
+use table::Link;
 
 /// A table is closed at this many keys, so that none takes long to be sorted, written, or freed.
 const TABLE_KEYS: usize = 1 << 19;
-/// Also with those of the entry that fills it.
-const _: () = assert!(TABLE_KEYS + ENTRY_MAX / size_of::<KeyHash>() < places::POSITIONS as usize);
 
 /// What the window knows of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,11 +161,22 @@ impl KeyWindow {
     }
 
     fn in_memory(&self, key: KeyHash) -> Option<&KeyItem> {
-        if !self.seen.may_hold(key) {
-            return None;
+        self.seen.search(key, |among, chain| self.follow(chain, key, among.start.max(self.first)..among.end))
+    }
+
+    /// Looks for `key` along a chain, among those of these numbers that are in memory.
+    #[cold]
+    fn follow(&self, mut link: Link, key: KeyHash, among: Range<u64>) -> Option<&KeyItem> {
+        let mut number = self.next();
+        loop {
+            number = link.before(number).filter(|number| *number >= among.start)?;
+            let older = || self.tables().find_map(|table| table.numbered(number));
+            let (item, earlier) = self.recent.numbered(number).or_else(older)?;
+            if number < among.end && item.key == key {
+                return Some(item);
+            }
+            link = earlier;
         }
-        let live = |(number, item): (u64, _)| (number >= self.first).then_some(item);
-        self.recent.find(key).and_then(live).or_else(|| self.tables().find_map(|table| table.find(key).and_then(live)))
     }
 
     /// What the window knows of a key about which the index was asked: `old` is what that gave.
@@ -181,44 +192,41 @@ impl KeyWindow {
     /// Adds `key` to `old` if the index holds it, by what it answered so far; what it must still be asked goes to `asks`.
     pub(super) fn recall(&self, key: KeyHash, found: &KeysFound, old: &mut OldKeys, asks: &mut Vec<KeyPlace>) {
         let before = asks.len();
-        let asked = if self.seen.may_hold(key) { u64::MAX } else { self.seen.from() };
-        for (first, block) in self.blocks().take_while(|(first, _)| *first < asked) {
-            for place in block.places(key) {
-                match found.get(&place) {
-                    None => asks.push(place),
-                    Some(there) if there.item.key == key && first + u64::from(there.number) >= self.first => {
-                        old.0.insert(key, there.item);
+        let mut ask = |among: Range<u64>| {
+            let blocks = self.blocks().take_while(|(first, _)| *first < among.end);
+            for (first, block) in blocks.filter(|(first, block)| first + u64::from(block.name().keys) > among.start) {
+                for place in block.places(key) {
+                    match found.get(&place) {
+                        None if !asks[before..].contains(&place) => asks.push(place),
+                        Some(there) if there.item.key == key && first + u64::from(there.number) >= self.first => {
+                            old.0.insert(key, there.item);
+                        }
+                        _ => {}
                     }
-                    Some(_) => {}
                 }
             }
-        }
+        };
+        // Older than the filters.
+        ask(0..self.seen.from());
+        self.seen.search(key, |among, _| {
+            ask(among);
+            None::<()>
+        });
         if asks.len() > before && self.in_memory(key).is_some() {
             // An older copy was forgotten before this one was applied.
             asks.truncate(before);
         }
     }
 
-    /// Leaves of `keys` those that the index may hold. Reads on the way what says that each is new, and where it will stand: close
-    /// after each other these reads wait for memory together; what is done with each key afterwards would keep them apart.
-    pub(super) fn sift(&self, keys: &mut Vec<KeyHash>) {
-        let hashes: Vec<u64> = keys.iter().map(|key| spread(*key, self.seed)).collect();
-        let (held, _) = std::hint::black_box((self.seen.may_hold_each(&hashes), self.recent.touch(&hashes)));
-        match self.blocks().next() {
-            None => keys.clear(),
-            // Older than the filters.
-            Some((first, _)) if first < self.seen.from() => {}
-            Some(_) => {
-                let mut held = held.into_iter();
-                keys.retain(|_| held.next() == Some(true));
-            }
-        }
+    /// Has at hand what is needed for these keys: see [`Seen::touch`].
+    pub(super) fn touch(&self, keys: &[KeyHash]) {
+        self.seen.touch(keys);
     }
 
     /// Remembers a key that the window does not hold. Its entry must be closed with [`Self::push_run`].
     pub(super) fn insert(&mut self, item: &KeyItem) {
-        self.seen.insert(item.key);
-        self.recent.insert(item);
+        let link = self.seen.insert(item.key, self.next());
+        self.recent.insert(item, link);
     }
 
     /// Takes back the last keys that [`Self::insert`] put in, before their entry was closed.
@@ -234,8 +242,7 @@ impl KeyWindow {
         }
         let keys = u32::try_from(keys).expect("an entry has fewer keys");
         self.recent.close_run(Age { index, log_time, keys });
-        let all = (self.recent.first == self.seen.from()).then(|| self.recent.keys());
-        self.seen.close(self.next(), self.len(), all);
+        self.seen.close(self.first, &mut self.recent);
         if self.oldest.is_none() {
             self.advance();
         }
@@ -246,7 +253,7 @@ impl KeyWindow {
         if self.recent.len() < keys.max(1) {
             return;
         }
-        let next = self.recent.next();
+        let next = KeyTable::new(self.seed, self.next());
         let mut recent = std::mem::replace(&mut self.recent, next);
         if let (true, Some(Oldest { age, end })) = (self.parts.is_empty(), self.oldest) {
             // Key runs before it may be gone already: nobody could make the block again.

@@ -27,10 +27,10 @@ impl Partition {
             keys.extend(batch.descriptors().map(|record| record.key).filter(|key| !key.is_none()));
         }
         keys.extend(entry.resolves().map(|(_, asked)| asked.key));
-        self.keys.sift(&mut keys);
+        self.keys.touch(&keys);
         let (mut old, mut asks) = (OldKeys::default(), Vec::new());
-        for key in keys {
-            self.keys.recall(key, found, &mut old, &mut asks);
+        if self.keys.has_blocks() {
+            keys.into_iter().for_each(|key| self.keys.recall(key, found, &mut old, &mut asks));
         }
         if asks.is_empty() {
             return Ok(old);

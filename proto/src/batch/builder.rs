@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 
-use super::descriptor::DESCRIPTOR_LEN;
+use super::descriptor::{Descriptor, DESCRIPTOR_LEN};
 use super::error::{BadBatch, BadRecord};
 use super::header::{
     seal, total_length, write_identity, BatchHeader, BatchIdentity, ClientTime, Codec, Priority, SchemaId, TraceParent,
     HEADER_LEN,
 };
 use super::record::Record;
+use crate::hash::RecordHashes;
 use crate::le::len_u32;
 use crate::limits::{BATCH_MAX, BATCH_RECORDS_MAX, COMPRESSION_RATIO_MAX, UNCOMPRESSED_MAX};
 
@@ -35,7 +36,10 @@ pub struct BatchOptions {
 pub struct BatchBuilder {
     options: BatchOptions,
     base_time: ClientTime,
-    table: Vec<u8>,
+    /// Without their hashes, …
+    table: Vec<Descriptor>,
+    /// … which are these.
+    hashes: RecordHashes,
     section: Vec<u8>,
 }
 
@@ -49,7 +53,7 @@ impl BatchBuilder {
     /// Records so far.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.table.len() / DESCRIPTOR_LEN
+        self.table.len()
     }
 
     /// No record yet.
@@ -61,7 +65,7 @@ impl BatchBuilder {
     /// Bytes of the batch if it were closed now, before compression.
     #[must_use]
     pub fn size(&self) -> usize {
-        HEADER_LEN + self.table.len() + self.section.len()
+        HEADER_LEN + self.count() * DESCRIPTOR_LEN + self.section.len()
     }
 
     /// True if `record` fits below the format's limits.
@@ -87,8 +91,10 @@ impl BatchBuilder {
         }
         let start = self.section.len();
         record.encode(self.base_time, &mut self.section);
-        let descriptor = record.descriptor(self.section.len() - start);
-        self.table.extend_from_slice(&descriptor.encode());
+        let Record { key_created_at, not_after, .. } = *record;
+        let size = len_u32(self.section.len() - start);
+        self.table.push(Descriptor { key_created_at, not_after, size, ..Descriptor::default() });
+        self.hashes.push(record.idempotency_key().map(Bytes::as_ref), record.key.as_deref(), &record.value);
         Ok(())
     }
 
@@ -119,7 +125,9 @@ impl BatchBuilder {
         let mut out = Vec::with_capacity(header.length as usize);
         out.resize(HEADER_LEN, 0);
         header.write(&mut out);
-        out.extend_from_slice(&self.table);
+        for (rest, (key, record_key, payload)) in self.table.into_iter().zip(self.hashes.finish()) {
+            out.extend_from_slice(&Descriptor { key, record_key, payload, ..rest }.encode());
+        }
         out.extend_from_slice(section);
         seal(&mut out);
         Bytes::from(out)

@@ -5,8 +5,6 @@ use bytes::Bytes;
 use super::descriptor::{Descriptor, DESCRIPTOR_LEN};
 use super::error::{BadBatch, BadRecord};
 use super::header::ClientTime;
-use crate::hash::{key_hash, payload_hash, record_key_hash, PayloadHash};
-use crate::le::len_u32;
 use crate::limits::{HEADERS_MAX, KEY_MAX, RECORD_MAX};
 use crate::time::LogTime;
 use crate::v1::Header;
@@ -69,20 +67,6 @@ impl Record {
 
     pub(super) fn idempotency_key(&self) -> Option<&Bytes> {
         self.idempotency_key.as_ref().filter(|key| !key.is_empty())
-    }
-
-    /// Its descriptor, `size` bytes long in the section.
-    pub(super) fn descriptor(&self, size: usize) -> Descriptor {
-        let key = self.idempotency_key();
-        Descriptor {
-            key: key.map(|key| key_hash(key)).unwrap_or_default(),
-            record_key: self.key.as_ref().map(|key| record_key_hash(key)).unwrap_or_default(),
-            // Only needed to tell a repeated key from a conflict.
-            payload: key.map_or(PayloadHash::NONE, |_| payload_hash(self.key.as_deref(), &self.value)),
-            key_created_at: self.key_created_at,
-            not_after: self.not_after,
-            size: len_u32(size),
-        }
     }
 
     fn section_len(&self, delta: i64) -> usize {

@@ -299,3 +299,24 @@ fn the_format_is_what_was_released() {
     let hex: String = batch.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, include_str!("released_v1.hex").split_whitespace().collect::<String>());
 }
+
+proptest! {
+    #[test]
+    fn a_record_has_the_same_hashes_in_whatever_batch(
+        shapes in prop::collection::vec((0_usize..3, prop::option::of(0_usize..90), 0_usize..1_200), 1..60),
+    ) {
+        use crate::hash::{key_hash, payload_hash, record_key_hash};
+        let records = (0_u8..).zip(shapes).map(|(n, (id, key, value))| {
+            let bytes = |length| Bytes::from(vec![n; length]);
+            Record { idempotency_key: Some(bytes(id)), key: key.map(bytes), value: bytes(value), ..Record::default() }
+        });
+        let records: Vec<Record> = records.collect();
+        let batch = BatchView::parse(batch_of(&records, BatchOptions::default())).unwrap();
+        for (record, found) in records.iter().zip(batch.descriptors()) {
+            let key = record.key.as_deref();
+            let keyed = record.idempotency_key().map(|id| (key_hash(id), payload_hash(key, &record.value)));
+            prop_assert_eq!((found.key, found.payload), keyed.unwrap_or_default());
+            prop_assert_eq!(found.record_key, key.map(record_key_hash).unwrap_or_default());
+        }
+    }
+}

@@ -55,7 +55,7 @@ impl KeysKept {
     /// Bytes of memory that they take up there once they are in the key index: where each lies, and the filters before it.
     #[must_use]
     pub fn memory_bytes(keys: u64) -> u64 {
-        keys * 7
+        keys * 9
     }
 }
 

@@ -21,7 +21,7 @@ const STRAINED: f64 = 1.75;
 /// So are those that are so many seconds longer: publishing that is slow already has nothing to spare (case 29).
 const ADDED: f64 = 0.004;
 /// Readers get no faster once the slowest commits take this part of what they may.
-const NEAR: f64 = 0.7;
+const NEAR: f64 = 0.82;
 /// Bytes a second at which readers begin beside publishing: nobody knows yet what they will cost.
 const FIRST: u64 = 256 << 20;
 /// What one look leaves of the speed at least: a disk that others keep busy hiccups too, and one look hardly tells who did it.

@@ -6,8 +6,9 @@ use std::time::Duration;
 const ONE_OF: usize = 50;
 /// Commits kept from one look to the next.
 const KEPT: usize = 16_384;
-/// So many times as long they may take beside readers (case 15).
-const ALLOWED: f64 = 2.0;
+/// So many times as long they may take beside readers. Case 15 allows twice, of fewer and as clients see them: who steers for the
+/// limit itself is beyond it half of the time.
+const ALLOWED: f64 = 1.7;
 /// Weight of the newest look in what is calm.
 const NEWEST: f64 = 0.1;
 /// What a look with too few commits leaves of the last verdict.

@@ -11,7 +11,7 @@ use quorate_proto::internal::KeyBlock as StoredName;
 use quorate_proto::key_run::{KeyItem, KeyRun};
 
 use super::ages::{Age, Ages};
-use super::table::{spread, KeyTable};
+use super::table::{spread, KeyTable, Link};
 
 /// Keys of one bucket, on average.
 const BUCKET: usize = 16;
@@ -348,9 +348,9 @@ fn first_word(hash: &blake3::Hash) -> u64 {
 }
 
 impl KeyTable {
-    /// Adds the keys of a stored run.
+    /// Adds the keys of a stored run, to be sorted: no chain leads to them.
     pub(super) fn push_run(&mut self, run: &KeyRun) {
-        run.items().for_each(|item| self.insert(&item));
+        run.items().for_each(|item| self.insert(&item, Link::default()));
         let keys = u32::try_from(run.count()).expect("a run has fewer keys");
         self.close_run(Age { index: run.index, log_time: run.log_time, keys });
     }
@@ -380,7 +380,7 @@ mod tests {
             let mut table = KeyTable::new(7, 0);
             for number in 0..count {
                 let key = KeyHash(u128::from(number % 40_000) + 1);
-                table.insert(&KeyItem { key, payload: PayloadHash(1), offset: Offset(number) });
+                table.insert(&KeyItem { key, payload: PayloadHash(1), offset: Offset(number) }, Link::default());
             }
             let mut expected: Vec<_> =
                 (0..).zip(table.items()).map(|(number, &item)| IndexedKey { item, number }).collect();

@@ -1,65 +1,96 @@
-//! Which keys the window may hold: of a new key a word or two say that it is new, however many keys, tables and blocks there
-//! are.
+//! Which keys the window may hold, and where in memory: one look into memory says of a new key that it is new, and takes it in.
 //!
 //! ```text
 //!   numbers    ─ gone ─│ first ───────────── the window ───────────────── next
-//!   filters        [      262 144      ][            1 048 576           ][ …
+//!   a filter       [       earlier keys       │       later keys       ] …
+//!   a bucket       48 bits for the earlier │ its last key │ 48 bits for the later
+//!                                                └─► link ─► link ─► …   beside the keys, in their tables
 //! ```
-//! Blocked Bloom filters (Putze, Sanders, Singler: *Cache-, Hash- and Space-Efficient Bloom Filters*, 2007) with blocks of one word, each
-//! filter for as many keys as the window held when it was begun, and while nothing has left yet for four times as many: each costs a
-//! new key a look into memory. Small ones are therefore not kept: their keys go into the next one. A filter goes when all its keys left the
-//! window. So little is computed for a key that a processor goes on to the next ones while memory answers.
+//! Blocked Bloom filters (Putze, Sanders, Singler: *Cache-, Hash- and Space-Efficient Bloom Filters*, 2007) of two generations, with
+//! the heads of hash chains as in DEFLATE (RFC 1951, 4): a chain leads to ever older keys, and nothing is deleted from it. A window
+//! that keeps its length has one filter, whose earlier generation has left when the later one is full. One that grows gets more, and
+//! each costs a new key a look. Small ones are therefore not kept: their keys go into the next one.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use quorate_proto::hash::KeyHash;
 
-use super::table::spread;
+use super::table::{spread, KeyTable, Link};
 
-/// Fewest keys of a filter.
-const SMALLEST: usize = 1 << 12;
-/// Most: 6 MiB.
-const LARGEST: usize = 1 << 22;
-/// Keys of one word: 13 bits for each. To a full filter one new key of a hundred looks like an old one.
-const WORD_KEYS: usize = 5;
-const GROWTH: usize = 4;
+/// Fewest keys of a generation.
+const SMALLEST: usize = BUCKET_KEYS << 9;
+/// Most: a filter of 8 MiB.
+const LARGEST: usize = BUCKET_KEYS << 19;
+/// Keys of one generation in a bucket: 16 bits for each. To a full one, one new key of two hundred looks like an old one.
+const BUCKET_KEYS: usize = 3;
+/// Bits of a generation, the lowest of a bucket being those of the later one.
+const BITS: u32 = 48;
+/// Where those of the earlier one begin.
+const EARLIER: u32 = u128::BITS - BITS;
+const HEAD: u128 = (u32::MAX as u128) << BITS;
+/// While no key has left, a generation is for so many times the keys that there are.
+const GROWTH: usize = 2;
 /// Most keys that are put into another filter at once: it takes about a millisecond.
 const MOVED: u64 = 100_000;
 
 #[derive(Clone)]
 struct Filter {
-    /// Number of its first key.
-    first: u64,
-    words: Vec<u64>,
+    /// Numbers of the earlier generation. The later one follows it, …
+    earlier: Range<u64>,
+    /// … and has none from this one on.
+    end: u64,
+    buckets: Vec<u128>,
 }
 
 impl Filter {
     fn new(first: u64, keys: usize) -> Self {
-        Self { first, words: vec![0; keys.clamp(SMALLEST, LARGEST).div_ceil(WORD_KEYS)] }
+        let buckets = vec![0; keys.clamp(SMALLEST, LARGEST).div_ceil(BUCKET_KEYS)];
+        Self { earlier: first..first, end: u64::MAX, buckets }
     }
 
-    /// It holds all the keys that it was made for, once the next one has this number.
-    fn is_full(&self, next: u64) -> bool {
-        next - self.first >= (self.words.len() * WORD_KEYS) as u64
+    /// Keys of one generation.
+    fn capacity(&self) -> usize {
+        self.buckets.len() * BUCKET_KEYS
     }
 
-    /// Which word a key is in, by the high bits of its hash.
+    /// Which bucket a key is in, by the high bits of its hash.
     fn place(&self, hash: u64) -> usize {
-        ((u128::from(hash) * self.words.len() as u128) >> 64) as usize
+        ((u128::from(hash) * self.buckets.len() as u128) >> 64) as usize
     }
 
-    /// Adds a key. Returns which word that changed, and what this was.
-    fn insert(&mut self, hash: u64) -> (usize, u64) {
+    /// Adds a key. Returns which bucket that changed, and what this was.
+    fn insert(&mut self, hash: u64, number: u64) -> (usize, u128) {
         let place = self.place(hash);
-        let before = self.words[place];
-        self.words[place] |= bits(hash);
+        let before = self.buckets[place];
+        self.buckets[place] = before & !HEAD | u128::from(Link::to(number).0) << BITS | u128::from(bits(hash));
         (place, before)
+    }
+
+    /// Among which numbers a key may be, and the chain that leads there.
+    fn look(&self, hash: u64, bits: u64) -> Option<(Range<u64>, Link)> {
+        let bucket = self.buckets[self.place(hash)];
+        let [earlier, later] = [bucket >> EARLIER, bucket].map(|word| word as u64 & bits == bits);
+        (earlier || later).then(|| {
+            let start = if earlier { self.earlier.start } else { self.earlier.end };
+            (start..if later { self.end } else { self.earlier.end }, head(bucket))
+        })
+    }
+
+    /// The earlier generation is forgotten, the later one takes its place, and a new one begins with `next`.
+    fn turn(&mut self, next: u64) {
+        self.buckets.iter_mut().for_each(|bucket| *bucket = *bucket << EARLIER | *bucket & HEAD);
+        self.earlier = self.earlier.end..next;
     }
 }
 
-/// Four bits of a word, by the low bits of a hash.
+fn head(bucket: u128) -> Link {
+    Link((bucket >> BITS) as u32)
+}
+
+/// Four of a generation's bits, by the low bytes of a hash.
 fn bits(hash: u64) -> u64 {
-    1 << (hash & 63) | 1 << (hash >> 6 & 63) | 1 << (hash >> 12 & 63) | 1 << (hash >> 18 & 63)
+    (hash as u32).to_le_bytes().iter().fold(0, |all, byte| all | 1 << ((u32::from(*byte) * BITS) >> 8))
 }
 
 /// Keys from the number [`Self::from`] on.
@@ -69,8 +100,8 @@ pub(super) struct Seen {
     from: u64,
     filters: VecDeque<Filter>,
     newest: Filter,
-    /// Words that the keys of an entry changed, which is not closed yet, and what these were.
-    changed: Vec<(usize, u64)>,
+    /// Buckets that the keys of an entry changed, which is not closed yet, and what these were.
+    changed: Vec<(usize, u128)>,
 }
 
 impl std::fmt::Debug for Seen {
@@ -90,65 +121,67 @@ impl Seen {
         self.from
     }
 
-    /// Adds the next key.
-    pub(super) fn insert(&mut self, key: KeyHash) {
-        self.changed.push(self.newest.insert(spread(key, self.seed)));
+    /// Adds the next key. What this returns is to be kept beside it.
+    pub(super) fn insert(&mut self, key: KeyHash, number: u64) -> Link {
+        let (place, before) = self.newest.insert(spread(key, self.seed), number);
+        self.changed.push((place, before));
+        head(before)
     }
 
     /// Takes back the last `count` keys of an entry that is not closed yet: nothing of them stays.
     pub(super) fn take_back(&mut self, count: usize) {
         for (place, before) in self.changed.drain(self.changed.len() - count..).rev() {
-            self.newest.words[place] = before;
+            self.newest.buckets[place] = before;
         }
     }
 
-    /// Closes an entry. The window holds `held` keys by now, and the next one has the number `next`. `all`: the keys from
-    /// [`Self::from`] on, if they are at hand.
-    pub(super) fn close(&mut self, next: u64, held: usize, all: Option<impl Iterator<Item = KeyHash>>) {
+    /// Closes an entry. The window reaches from `first` to the end of `recent`.
+    pub(super) fn close(&mut self, first: u64, recent: &mut KeyTable) {
         self.changed.clear();
-        if !self.newest.is_full(next) {
+        let (next, earlier, capacity) = (recent.end(), &self.newest.earlier, self.newest.capacity());
+        if next - earlier.end < capacity as u64 {
             return;
         }
-        let grows = self.filters.front().unwrap_or(&self.newest).first == self.from;
-        match all {
-            Some(all) if grows && next - self.from <= MOVED.min(held as u64) => {
-                self.filters.clear();
-                self.newest = Filter::new(self.from, held * GROWTH);
-                for key in all {
-                    self.newest.insert(spread(key, self.seed));
-                }
-            }
-            _ => {
-                let keys = if grows { held * GROWTH } else { held };
-                self.filters.push_back(std::mem::replace(&mut self.newest, Filter::new(next, keys)));
-            }
+        let (held, grows) = ((next - first) as usize, first <= self.from);
+        // A little more: entries differ in length.
+        let needed = if grows { held * GROWTH } else { held + held / 16 };
+        if grows && recent.first == self.from && next - self.from <= MOVED {
+            self.filters.clear();
+            self.newest = Filter::new(self.from, needed);
+            recent.link_anew(|key, number| head(self.newest.insert(spread(key, self.seed), number).1));
+        } else if (earlier.is_empty() || earlier.end <= first) && capacity <= SMALLEST.max(needed + needed / 4) {
+            self.newest.turn(next);
+        } else {
+            self.newest.end = next;
+            self.filters.push_back(std::mem::replace(&mut self.newest, Filter::new(next, needed)));
         }
     }
 
-    /// False: no key from the number [`Self::from`] on is this one.
-    pub(super) fn may_hold(&self, key: KeyHash) -> bool {
+    /// The first that `find` gives. It is told among which numbers `key` may be, and a chain that has it if it is there; nearly always
+    /// nothing. No other key from the number [`Self::from`] on is this one.
+    pub(super) fn search<T>(&self, key: KeyHash, mut find: impl FnMut(Range<u64>, Link) -> Option<T>) -> Option<T> {
         let hash = spread(key, self.seed);
         let bits = bits(hash);
-        let holds = |filter: &Filter| filter.words[filter.place(hash)] & bits == bits;
-        holds(&self.newest) || self.filters.iter().any(holds)
-    }
-
-    /// [`Self::may_hold`] of many keys, by their hashes. Nothing here branches on what is read, so the reads wait for memory together.
-    pub(super) fn may_hold_each(&self, hashes: &[u64]) -> Vec<bool> {
-        let wanted: Vec<u64> = hashes.iter().copied().map(bits).collect();
-        let mut held = vec![false; hashes.len()];
-        for filter in self.filters.iter().chain([&self.newest]) {
-            for ((held, hash), bits) in held.iter_mut().zip(hashes).zip(&wanted) {
-                *held |= filter.words[filter.place(*hash)] & bits == *bits;
+        for filter in &self.filters {
+            if let Some(found) = filter.look(hash, bits).and_then(|(among, chain)| find(among, chain)) {
+                return Some(found);
             }
         }
-        held
+        self.newest.look(hash, bits).and_then(|(among, chain)| find(among, chain))
+    }
+
+    /// Reads the buckets of these keys. Close after each other the reads wait for memory together; what is done with each key
+    /// afterwards would keep them apart.
+    pub(super) fn touch(&self, keys: &[KeyHash]) {
+        for filter in self.filters.iter().chain([&self.newest]) {
+            let bucket = |key: &KeyHash| filter.buckets[filter.place(spread(*key, self.seed))] as u64;
+            std::hint::black_box(keys.iter().fold(0, |all, key| all | bucket(key)));
+        }
     }
 
     /// Keys with smaller numbers need not be found any more.
     pub(super) fn forget_before(&mut self, first: u64) {
-        // What stands in a filter ends where the next one begins.
-        while !self.filters.is_empty() && self.filters.get(1).unwrap_or(&self.newest).first <= first {
+        while self.filters.front().is_some_and(|filter| filter.end <= first) {
             self.filters.pop_front();
         }
     }
@@ -156,76 +189,40 @@ impl Seen {
 
 #[cfg(test)]
 mod tests {
+    use super::super::tests::{item, Filling};
     use super::*;
 
-    fn key(number: u64) -> KeyHash {
-        KeyHash(u128::from(spread(KeyHash(u128::from(number)), 1)) << 64 | u128::from(number))
-    }
-
-    /// Entries of 100 keys, of which the window keeps the last `window`.
-    fn filled(keys: u64, window: u64) -> Seen {
-        let mut seen = Seen::starting(7, 0);
-        for number in 0..keys {
-            seen.insert(key(number));
-            if number % 100 == 99 {
-                let all = (number < 500_000).then(|| (0..=number).map(key));
-                seen.close(number + 1, (number + 1).min(window) as usize, all);
-                assert!(!seen.newest.is_full(number + 1), "it would be made anew after every entry");
-                seen.forget_before((number + 1).saturating_sub(window));
-            }
-        }
-        seen
-    }
-
     #[test]
-    fn every_key_of_the_window_is_found_and_few_others_are() {
-        let (keys, window) = (3_000_000, 400_000);
-        let seen = filled(keys, window);
-        assert!((keys - window..keys).all(|number| seen.may_hold(key(number))));
-        let wrong = (keys..keys + 100_000).filter(|number| seen.may_hold(key(*number))).count();
-        assert!(wrong < 3_000, "{wrong} of 100 000 new keys look like old ones");
-        let some = (0..keys + 100_000).step_by(97).map(key);
-        let hashes: Vec<u64> = some.clone().map(|key| spread(key, seen.seed)).collect();
-        assert!(seen.may_hold_each(&hashes).into_iter().eq(some.map(|key| seen.may_hold(key))));
-    }
-
-    #[test]
-    fn filters_take_as_much_as_the_window_needs() {
-        for window in [10_000, 100_000, 1_000_000] {
-            let seen = filled(12 * window, window);
-            let words: usize = seen.filters.iter().chain([&seen.newest]).map(|filter| filter.words.len()).sum();
-            assert!(words * WORD_KEYS <= 3 * window as usize, "{words} words for {window} keys");
+    fn a_window_that_keeps_its_length_has_one_filter_of_that_size_which_few_new_keys_pass() {
+        let mut filling = Filling::starting(0);
+        for length in [10_000, 100_000, 5_000] {
+            (0..5_000).for_each(|_| filling.apply((0..100).map(|_| None), length));
+            let seen = &filling.window.seen;
+            assert!(seen.filters.is_empty() && seen.newest.capacity() <= length * 3 / 2, "{seen:?} for {length}");
+            let passed = (0..100_000).filter_map(|n| seen.search(item(!n).key, |_, _| Some(()))).count();
+            assert!(passed < 1_500, "{passed} of 100 000 new keys look like old ones");
         }
     }
 
     #[test]
     fn few_filters_hold_the_keys_of_a_window_that_grows() {
-        let (moved, mut left) = (filled(1_000_000, 1_000_000), Seen::starting(7, 0));
-        assert_eq!(moved.filters.len() + 1, 2);
-        assert!((0..1_000_000).all(|number| moved.may_hold(key(number))));
-        // Without the keys there are more of them, and nothing is missing either.
-        for number in 0..100_000 {
-            left.insert(key(number));
-            left.close(number + 1, number as usize + 1, None::<std::iter::Empty<KeyHash>>);
-        }
-        assert_eq!(left.filters.len() + 1, 3);
-        assert!((0..100_000).all(|number| left.may_hold(key(number))));
+        let mut filling = Filling::starting(0);
+        (0..10_000).for_each(|_| filling.apply((0..100).map(|_| None), usize::MAX));
+        assert_eq!(filling.window.seen.filters.len() + 1, 2);
     }
 
     #[test]
     fn what_is_taken_back_leaves_nothing() {
-        let mut seen = filled(10_000, 10_000);
-        let before = seen.newest.words.clone();
-        for attempt in 1..1_000 {
-            (0..100).for_each(|number| seen.insert(key(attempt << 32 | number)));
-            assert!((0..100).all(|number| seen.may_hold(key(attempt << 32 | number))));
-            seen.take_back(100);
-            seen.close(10_000, 10_000, None::<std::iter::Empty<KeyHash>>);
-        }
-        assert_eq!(seen.newest.words, before);
-        seen.insert(key(10_000));
-        seen.insert(key(10_001));
-        seen.take_back(1);
-        assert!(seen.may_hold(key(10_000)));
+        let mut seen = Seen::starting(7, 0);
+        let mut insert = |numbers: Range<u64>| {
+            for number in numbers {
+                seen.insert(item(number).key, number);
+            }
+            seen.newest.buckets.clone()
+        };
+        let before = insert(0..1_000);
+        assert_ne!(insert(1_000..2_000), before);
+        seen.take_back(1_000);
+        assert_eq!(seen.newest.buckets, before);
     }
 }

@@ -1,4 +1,4 @@
-//! Keys in memory: items in the order applied, and small hash tables of their positions. Whole tables come and go; nothing
+//! Keys in memory: items in the order applied, each with a link to an earlier one (`seen.rs`). Whole tables come and go; nothing
 //! is ever deleted from one but what its own entry takes back.
 
 use std::fmt;
@@ -8,12 +8,9 @@ use quorate_proto::ids::LogIndex;
 use quorate_proto::key_run::KeyItem;
 
 use super::ages::{Age, Ages, Reading};
-use super::places::Places;
 
 /// Items are kept in pieces, so that growing copies little.
 const PIECE: usize = 4_096;
-/// The hash is cut into so many tables, so that no growth takes long.
-const PARTS: usize = 64;
 
 /// A number as good as random for anybody who does not know `seed`: keys are hashes that clients send, and one who chose
 /// them to meet in one place would make every look-up long.
@@ -22,6 +19,22 @@ pub(super) fn spread(key: KeyHash, seed: u64) -> u64 {
     let product = u128::from(low) * u128::from(high);
     let mixed = (product as u64 ^ (product >> 64) as u64).wrapping_mul(0xd6e8_feb8_6659_fd93);
     mixed ^ (mixed >> 32)
+}
+
+/// Leads to a key: the low bits of the number after its own. One that was never set, or 2³² keys ago, leads to any earlier key or
+/// to none, which costs a search some steps and changes no answer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Link(pub u32);
+
+impl Link {
+    pub(super) fn to(number: u64) -> Self {
+        Self((number + 1) as u32)
+    }
+
+    /// The number of its key, which is a smaller one than `end`.
+    pub(super) fn before(self, end: u64) -> Option<u64> {
+        end.checked_sub(u64::from((end as u32).wrapping_sub(self.0)) + 1)
+    }
 }
 
 /// Keys that were applied one after the other, with all that the window knows of them.
@@ -39,10 +52,8 @@ pub struct KeyTable {
     len: u32,
     /// So many had left the window when the table was closed, and are no part of what goes into the index.
     gone: u32,
-    /// Each is made for so many keys at once: growing it reads them all again.
-    expected: usize,
-    /// Positions of items.
-    parts: Vec<Places>,
+    /// Of each item, in pieces like theirs.
+    links: Vec<Vec<Link>>,
 }
 
 impl fmt::Debug for KeyTable {
@@ -63,14 +74,8 @@ impl KeyTable {
             pieces: Vec::new(),
             len: 0,
             gone: 0,
-            expected: 0,
-            parts: Vec::new(),
+            links: Vec::new(),
         }
-    }
-
-    /// For the keys after those of this one; there will be as many.
-    pub(super) fn next(&self) -> Self {
-        Self { expected: self.len() / PARTS, ..Self::new(self.seed, self.end()) }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -86,9 +91,10 @@ impl KeyTable {
         &self.pieces[at as usize / PIECE][at as usize % PIECE]
     }
 
-    /// All keys, in the order applied.
-    pub(super) fn keys(&self) -> impl Iterator<Item = KeyHash> + '_ {
-        self.pieces.iter().flatten().map(|item| item.key)
+    /// Gives every key, in the order applied, the link that `link` says for it and its number.
+    pub(super) fn link_anew(&mut self, mut link: impl FnMut(KeyHash, u64) -> Link) {
+        let all = self.pieces.iter().flatten().zip(self.links.iter_mut().flatten());
+        all.zip(self.first..).for_each(|((item, kept), number)| *kept = link(item.key, number));
     }
 
     /// Number of the first key that is to go into the index.
@@ -126,53 +132,33 @@ impl KeyTable {
         (self.from, self.ages, *reading) = (oldest.index, ages, behind);
     }
 
-    /// Number and item of a key; of its last copy, if an earlier one was forgotten.
-    pub(super) fn find(&self, key: KeyHash) -> Option<(u64, &KeyItem)> {
-        let hash = spread(key, self.seed);
-        let at = self.parts.get(part_of(hash))?.find(hash, |at| self.item(at).key == key)?;
-        Some((self.first + u64::from(at), self.item(at)))
-    }
-
-    /// Reads what searches for these keys begin with.
-    pub(super) fn touch(&self, hashes: &[u64]) -> u64 {
-        if self.parts.is_empty() {
-            return 0;
-        }
-        hashes.iter().fold(0, |all, hash| all | self.parts[part_of(*hash)].touch(*hash))
+    /// The key with this number, if it is here.
+    pub(super) fn numbered(&self, number: u64) -> Option<(&KeyItem, Link)> {
+        let at = number.checked_sub(self.first)? as usize;
+        Some((self.pieces.get(at / PIECE)?.get(at % PIECE)?, self.links[at / PIECE][at % PIECE]))
     }
 
     /// Adds a key. One that stands here already was forgotten since.
-    pub(super) fn insert(&mut self, item: &KeyItem) {
-        if self.parts.is_empty() {
-            // Some part gets more than its share.
-            let room = self.expected + self.expected / 8;
-            self.parts = (0..PARTS).map(|_| Places::for_keys(room)).collect();
-        }
-        if self.len().is_multiple_of(PIECE) {
+    pub(super) fn insert(&mut self, item: &KeyItem, link: Link) {
+        let piece = self.len() / PIECE;
+        if piece == self.pieces.len() {
             // Small tables stay small; later pieces are filled.
-            self.pieces.push(Vec::with_capacity(if self.pieces.is_empty() { 0 } else { PIECE }));
+            let room = if piece == 0 { 0 } else { PIECE };
+            self.pieces.push(Vec::with_capacity(room));
+            self.links.push(Vec::with_capacity(room));
         }
-        let at = self.len;
-        self.pieces.last_mut().expect("one was made for the first item").push(*item);
+        self.pieces[piece].push(*item);
+        self.links[piece].push(link);
         self.len += 1;
-        let hash = spread(item.key, self.seed);
-        let (pieces, seed) = (&self.pieces, self.seed);
-        let hash_at = |at: u32| spread(pieces[at as usize / PIECE][at as usize % PIECE].key, seed);
-        self.parts[part_of(hash)].insert(hash, at, hash_at);
     }
 
     /// Takes back the last `count` keys.
     pub(super) fn take_back(&mut self, count: usize) {
         for _ in 0..count {
-            let at = self.len - 1;
-            let hash = spread(self.item(at).key, self.seed);
-            self.parts[part_of(hash)].take_back(hash, at);
-            self.len = at;
-            let piece = self.pieces.last_mut().expect("it holds the last item");
-            piece.pop();
-            if piece.is_empty() {
-                self.pieces.pop();
-            }
+            self.len -= 1;
+            let piece = self.len() / PIECE;
+            self.pieces[piece].pop();
+            self.links[piece].pop();
         }
     }
 
@@ -184,9 +170,4 @@ impl KeyTable {
         self.through = age.index;
         self.ages.push(age);
     }
-}
-
-/// By bits at which the parts themselves hardly look.
-fn part_of(hash: u64) -> usize {
-    hash as usize % PARTS
 }
