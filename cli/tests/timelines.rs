@@ -126,9 +126,9 @@ fn a_flood_beside_a_quiet_partition() {
 /// Case 29.
 #[test]
 fn a_partition_is_served_while_another_one_of_its_node_is_stuck() {
-    let report = loaded(&["stuck", "--rate", "100", "--in-flight", "512", "--rounds", "1", "--seconds", "3"]);
-    let [stuck, quiet] = ["stuck_for_ms", "longest_gap_ms"].map(|field| report[field].as_f64().expect("a number"));
-    assert!(stuck > 2_000.0 && quiet < stuck / 2.0, "{report}");
+    let report = loaded(&["stuck", "--rate", "100", "--in-flight", "512", "--rounds", "1", "--seconds", "6"]);
+    let [stuck, quiet] = [&report["stuck_for_ms"], &report["stuck_p99_ms"][0]].map(|ms| ms.as_f64().expect("a number"));
+    assert!(stuck > 5_000.0 && quiet < 5_000.0, "{report}");
 }
 
 #[test]

@@ -30,6 +30,13 @@ impl From<LatencyMs> for PublishFigures {
     }
 }
 
+/// The one with the median of the slowest hundredth.
+pub(super) fn middle(turns: &[PublishFigures]) -> PublishFigures {
+    let mut sorted = turns.to_vec();
+    sorted.sort_by(|one, other| one.p99_ms.total_cmp(&other.p99_ms));
+    sorted.get(turns.len() / 2).copied().unwrap_or_default()
+}
+
 /// Does `work` as another application would, on a thread of its own.
 pub(super) async fn apart<T, F>(work: impl FnOnce() -> F + Send + 'static) -> Result<T, Error>
 where
@@ -47,6 +54,7 @@ where
 pub(super) struct Beside {
     load: OpenLoop,
     size: usize,
+    rate: f64,
     stretches: Vec<Latency>,
 }
 
@@ -56,7 +64,7 @@ impl Beside {
         let load = OpenLoop::start(&bench.client, shape, rate, None).await?;
         tokio::time::sleep(WARM_UP).await;
         drop(std::mem::take(&mut load.run.look().latency));
-        Ok(Self { load, size, stretches: Vec::new() })
+        Ok(Self { load, size, rate, stretches: Vec::new() })
     }
 
     /// Lets it run for so long with nothing beside it.
@@ -66,10 +74,13 @@ impl Beside {
         self.stretch()
     }
 
-    /// What was published since the last stretch.
+    /// What was published since the last stretch. Records that are due and not acknowledged count with their age.
     pub(super) fn stretch(&mut self) -> PublishFigures {
-        let latency = std::mem::take(&mut self.load.run.look().latency);
-        let figures = latency.summary().into();
+        let due = (self.load.run.now().as_secs_f64() * self.rate) as u64;
+        let mut progress = self.load.run.look();
+        let (latency, acknowledged) = (std::mem::take(&mut progress.latency), progress.ledger.acknowledged());
+        drop(progress);
+        let figures = with_overdue(&latency, due.saturating_sub(acknowledged), self.rate);
         self.stretches.push(latency);
         figures
     }
@@ -81,5 +92,24 @@ impl Beside {
         self.stretches.iter().for_each(|latency| progress.latency.add(latency));
         report.rates(progress.ledger.acknowledged(), self.size, took, None);
         Ok(progress)
+    }
+}
+
+/// A partition that answers nothing is not a fast one.
+fn with_overdue(acknowledged: &Latency, overdue: u64, rate: f64) -> PublishFigures {
+    let mut all = Latency::default();
+    all.add(acknowledged);
+    (0..overdue).for_each(|later| all.record(Duration::from_secs_f64(later as f64 / rate)));
+    all.summary().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_that_still_wait_count_with_their_age() {
+        let figures = with_overdue(&Latency::default(), 1_500, 500.0);
+        assert!((2_900.0..3_000.0).contains(&figures.p99_ms), "{figures:?}");
     }
 }

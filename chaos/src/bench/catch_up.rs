@@ -10,7 +10,7 @@ use quorate_client::{Client, Offset, PartitionNo, StartAt};
 use rustix::fs::{fadvise, sync, Advice};
 use serde::Serialize;
 
-use super::beside::{apart, Beside, PublishFigures};
+use super::beside::{apart, middle, Beside, PublishFigures};
 use super::{Bench, Report, Target, Tell};
 use crate::cluster::connect;
 use crate::load::{OpenLoop, Shape};
@@ -56,7 +56,7 @@ pub struct CatchUpFigures {
     pub rounds_mb_s: Vec<f64>,
     /// Publish p99 before, of each round: beside a disk that hiccups by itself no reader is noticed.
     pub rounds_before_ms: Vec<f64>,
-    /// Publish p99 meanwhile over that.
+    /// Publish p99 meanwhile over that, or over the median of those if it is less.
     pub publish_slowed: Vec<f64>,
     /// How the system was made to forget the backlog: `dropped`, `advised`; `cached`: it was not.
     pub page_cache: &'static str,
@@ -127,9 +127,14 @@ async fn rounds(
 
 /// Medians, as one hiccup of a disk decides the p99 of a few seconds; of what nodes count since their start, the last.
 fn together(mut rounds: Vec<CatchUpFigures>) -> Option<CatchUpFigures> {
+    let rounds_before_ms = rounds.iter().map(|round| round.publish_before.p99_ms).collect();
+    // A hiccup before excuses nothing meanwhile.
+    let usual = middle(&rounds.iter().map(|round| round.publish_before).collect::<Vec<_>>());
+    for round in rounds.iter_mut().filter(|round| round.publish_before.p99_ms > usual.p99_ms) {
+        round.publish_before = usual;
+    }
     let slowed = |round: &CatchUpFigures| round.publish_during.p99_ms / round.publish_before.p99_ms;
     let publish_slowed = rounds.iter().map(|round| (slowed(round) * 100.0).round() / 100.0).collect();
-    let rounds_before_ms = rounds.iter().map(|round| round.publish_before.p99_ms).collect();
     let rounds_mb_s: Vec<f64> = rounds.iter().map(|round| round.catch_up_mb_s).collect();
     let catch_up_mb_s = Repeats::new(rounds_mb_s.clone()).p50;
     let CatchUpFigures { evicted_mb, node_memory_mb, .. } = *rounds.last()?;
@@ -327,8 +332,8 @@ mod tests {
         };
         let rounds = [(400.0, 1.0, 3.0, 0.0), (100.0, 50.0, 5.0, 0.0), (200.0, 1.0, 9.0, 7.0)].map(round);
         let all = together(rounds.into()).expect("rounds");
-        assert_eq!(all.publish_slowed, [3.0, 0.1, 9.0]);
-        assert_eq!((all.catch_up_mb_s, all.publish_during.p99_ms, all.evicted_mb), (200.0, 3.0, Some(7.0)));
+        assert_eq!(all.publish_slowed, [3.0, 5.0, 9.0]);
+        assert_eq!((all.catch_up_mb_s, all.publish_during.p99_ms, all.evicted_mb), (200.0, 5.0, Some(7.0)));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use serde::Serialize;
 use tokio::sync::{oneshot, watch};
 use tonic::transport::{Channel, Endpoint};
 
-use super::beside::{apart, Beside, PublishFigures};
+use super::beside::{apart, middle, Beside, PublishFigures};
 use super::{create_topic, Bench, Report, Target, Tell};
 use crate::cluster::{connect, connect_all};
 use crate::load::{closed_loop, Closed, Shape};
@@ -153,13 +153,6 @@ async fn measure(
         node_memory_mb: bench.node_memory().await?,
     };
     Ok((figures, flood))
-}
-
-/// The one with the median of the slowest hundredth.
-fn middle(turns: &[PublishFigures]) -> PublishFigures {
-    let mut sorted = turns.to_vec();
-    sorted.sort_by(|one, other| one.p99_ms.total_cmp(&other.p99_ms));
-    sorted.get(turns.len() / 2).copied().unwrap_or_default()
 }
 
 /// The quiet partition beside the flood alone, and while consumers of the flooded one read nothing: so neither the flood nor the

@@ -48,6 +48,14 @@ impl Report {
         if let Some(figures) = &self.catch_up {
             let least = if figures.page_cache == "cached" { 300.0 } else { 150.0 };
             missed.at_least("MB/s read from the beginning", figures.catch_up_mb_s, least);
+            if figures.page_cache != "cached" {
+                let backlog = self.settings.get("backlog").and_then(serde_json::Value::as_f64).unwrap_or_default();
+                missed.at_least(
+                    "MB of a cold backlog that came from a disk",
+                    figures.disk_read_mb,
+                    (backlog / 2e6).round(),
+                );
+            }
             missed.at_most(
                 "MB that readers pushed out of memory for each other",
                 figures.evicted_mb.unwrap_or(0.0),

@@ -141,7 +141,7 @@ pub enum BenchVerb {
     /// What do idempotency keys cost, on a partition that remembers many?
     #[command(after_help = "Example:\n  quorate bench keys --remembered 1000000")]
     Keys {
-        /// Keys that are remembered; for each new one an old one leaves
+        /// Keys that are remembered; from 100000 on, for each new one an old one leaves
         #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(..=10_000_000))]
         remembered: u64,
         /// How often it is measured, without and with keys

@@ -130,7 +130,7 @@ impl KeyWindow {
             first,
             parts: VecDeque::new(),
             recent: KeyTable::new(seed, first),
-            seen: Seen::starting(seed, first),
+            seen: Seen::starting(seed, first, 0),
             oldest: None,
             reading: Reading::default(),
             evicted_through,
@@ -389,7 +389,7 @@ impl KeyWindow {
             window.parts.push_back((number, Part::Indexed(block)));
             number += keys;
         }
-        (window.recent, window.seen) = (KeyTable::new(seed, number), Seen::starting(seed, number));
+        (window.recent, window.seen) = (KeyTable::new(seed, number), Seen::starting(seed, number, kept.count as usize));
         for run in runs {
             number += run.count() as u64;
             if number <= first {

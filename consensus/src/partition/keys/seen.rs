@@ -84,6 +84,11 @@ impl Filter {
     }
 }
 
+/// A generation for a window of this length. A little more: entries differ in length.
+fn room_for(held: usize) -> usize {
+    held + held / 16
+}
+
 fn head(bucket: u128) -> Link {
     Link((bucket >> BITS) as u32)
 }
@@ -111,9 +116,9 @@ impl std::fmt::Debug for Seen {
 }
 
 impl Seen {
-    /// Nothing yet; the next key has the number `from`.
-    pub(super) fn starting(seed: u64, from: u64) -> Self {
-        Self { seed, from, filters: VecDeque::new(), newest: Filter::new(from, 0), changed: Vec::new() }
+    /// Nothing yet; the next key has the number `from`, and the window is known to hold `held`.
+    pub(super) fn starting(seed: u64, from: u64, held: usize) -> Self {
+        Self { seed, from, filters: VecDeque::new(), newest: Filter::new(from, room_for(held)), changed: Vec::new() }
     }
 
     /// Of keys with smaller numbers it says nothing.
@@ -142,9 +147,8 @@ impl Seen {
         if next - earlier.end < capacity as u64 {
             return;
         }
-        let (held, grows) = ((next - first) as usize, first <= self.from);
-        // A little more: entries differ in length.
-        let needed = if grows { held * GROWTH } else { held + held / 16 };
+        let (held, grows) = ((next - first) as usize, first == self.from);
+        let needed = if grows { held * GROWTH } else { room_for(held) };
         if grows && recent.first == self.from && next - self.from <= MOVED {
             self.filters.clear();
             self.newest = Filter::new(self.from, needed);
@@ -197,6 +201,9 @@ mod tests {
         let mut filling = Filling::starting(0);
         for length in [10_000, 100_000, 5_000] {
             (0..5_000).for_each(|_| filling.apply((0..100).map(|_| None), length));
+            if length == 100_000 {
+                filling.restart();
+            }
             let seen = &filling.window.seen;
             assert!(seen.filters.is_empty() && seen.newest.capacity() <= length * 3 / 2, "{seen:?} for {length}");
             let passed = (0..100_000).filter_map(|n| seen.search(item(!n).key, |_, _| Some(()))).count();
@@ -213,7 +220,7 @@ mod tests {
 
     #[test]
     fn what_is_taken_back_leaves_nothing() {
-        let mut seen = Seen::starting(7, 0);
+        let mut seen = Seen::starting(7, 0, 0);
         let mut insert = |numbers: Range<u64>| {
             for number in numbers {
                 seen.insert(item(number).key, number);

@@ -1,6 +1,7 @@
 //! The window against a plain map, with enough keys for filters to be moved, turned, added and dropped.
 
 use quorate_proto::ids::Term;
+use quorate_proto::key_run::encode;
 
 use super::*;
 use crate::partition::Partition;
@@ -15,23 +16,36 @@ pub(super) struct Filling {
     pub window: KeyWindow,
     ageing: Ageing,
     index: KeysFound,
+    runs: Vec<KeyRun>,
 }
 
 impl Filling {
     pub fn starting(first: u64) -> Self {
         let ageing = Partition::new("t/0", (LogIndex(5), Term(1))).ageing;
-        Self { window: KeyWindow::starting(7, first, LogTime::ZERO), ageing, index: KeysFound::new() }
+        Self { window: KeyWindow::starting(7, first, LogTime::ZERO), ageing, index: KeysFound::new(), runs: Vec::new() }
     }
 
     /// One entry; a key without a name is named by its number. `length` keys stay.
     pub fn apply(&mut self, names: impl Iterator<Item = Option<u64>>, length: usize) {
         let before = self.window.next();
-        for (name, number) in names.zip(before..) {
-            self.window.insert(&KeyItem { offset: Offset(number), ..item(name.unwrap_or(number)) });
-        }
+        let new =
+            |(name, number): (Option<u64>, u64)| KeyItem { offset: Offset(number), ..item(name.unwrap_or(number)) };
+        let items: Vec<KeyItem> = names.zip(before..).map(new).collect();
+        // Its last batch is refused.
+        items.iter().chain(&[item(!0), item(!1)]).for_each(|item| self.window.insert(item));
+        self.window.take_back(2);
+        self.runs.extend(KeyRun::parse(&encode(LogIndex(before + 1), LogTime(1), &items)).map(|(run, _)| run));
         self.window.push_run(LogIndex(before + 1), LogTime(1), (self.window.next() - before) as usize);
         let limits = PartitionLimits { keys_min: length, keys_max: length, ..PartitionLimits::default() };
         self.window.evict(&self.ageing, &limits);
+    }
+
+    pub fn restart(&mut self) {
+        let window = &self.window;
+        let kept = Kept { count: window.len() as u64, applied: window.next(), evicted_through: LogTime::ZERO };
+        let blocks = window.blocks().map(|(_, block)| Arc::clone(block)).collect();
+        self.runs.retain(|run| window.oldest_run().is_some_and(|needed| run.index >= needed));
+        self.window = KeyWindow::restore(7, &kept, blocks, &self.runs).expect("all keys are there");
     }
 
     fn spill(&mut self, most: usize) {
@@ -77,6 +91,9 @@ fn every_key_is_found_while_it_is_in_the_window_and_no_longer() {
             numbers.extend(new.iter().copied().zip(filling.window.next()..));
             filling.apply(new.into_iter().map(Some), length);
             filling.spill(in_memory);
+            if count < 4 {
+                filling.restart();
+            }
         }
     }
 }
