@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use quorate_proto::time::BootTime;
 
-/// What was not spent can be spent later, but not more than of so long: timers wake late.
-const SAVED: Duration = Duration::from_millis(3);
+/// What was not spent can be spent later, but not more than of so long: timers wake a millisecond late. With more, readers that
+/// were held up make up for it just when publishing does.
+const SAVED: Duration = Duration::from_micros(1_200);
 /// One answer has the bytes of so long: a publish that comes meanwhile waits until it is written.
 const BURST: Duration = Duration::from_millis(1);
 /// Whoever waits looks again after this long: the rate may have changed.
