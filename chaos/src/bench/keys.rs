@@ -25,8 +25,11 @@ use crate::Error;
 const FILL: Duration = Duration::from_secs(5);
 /// A round changes between without and with keys so often: a shared machine is faster or slower from one second to the next.
 const TURN: Duration = Duration::from_secs(1);
+
 /// The threads of the key index. They work for keys only, and later: whenever that is, it counts for the records with keys.
-const INDEX: &str = "server/keys-";
+fn is_index(thread: &str) -> bool {
+    thread.starts_with("server/keys-") || thread.starts_with("server/sled-")
+}
 
 /// What to measure.
 #[derive(Clone, Debug)]
@@ -111,7 +114,7 @@ impl Cost {
         self.records += records;
         self.cpu += spent.cpu;
         for (thread, cpu) in spent.threads {
-            match thread.starts_with(INDEX) {
+            match is_index(&thread) {
                 true => self.cpu = self.cpu.saturating_sub(cpu),
                 false => *self.threads.entry(thread).or_default() += cpu,
             }
@@ -120,7 +123,7 @@ impl Cost {
 
     /// The key index alone, of a whole round.
     fn add_index(&mut self, spent: Spent) {
-        for (thread, cpu) in spent.threads.into_iter().filter(|(thread, _)| thread.starts_with(INDEX)) {
+        for (thread, cpu) in spent.threads.into_iter().filter(|(thread, _)| is_index(thread)) {
             self.cpu += cpu;
             self.threads.insert(thread, cpu);
         }
