@@ -76,6 +76,12 @@ pub const KEYS_FEWEST: u32 = 10_000;
 /// Keys that all partitions of one node remember together, unless its configuration says otherwise.
 pub const NODE_KEYS_MAX: u64 = 200_000_000;
 
+/// Keys that a partition keeps whole in memory, unless its node's configuration says otherwise; older ones are in the key index.
+pub const KEYS_IN_MEMORY: usize = 3 << 19;
+
+/// So many partitions of a node may do so at once; more share that.
+pub const PARTITIONS_WITH_ALL_KEYS: usize = 3;
+
 /// Shortest age for which a topic may keep its records. A number without its unit would else delete nearly everything.
 pub const RETENTION_AGE_MIN: Duration = Duration::from_secs(60);
 

@@ -17,6 +17,7 @@ pub fn len(value: u64) -> usize {
 }
 
 /// Reads the number at `*at` and moves past it; `None` if it is cut off or does not fit 64 bits.
+#[inline]
 #[must_use]
 pub fn get(bytes: &[u8], at: &mut usize) -> Option<u64> {
     let mut value = 0u64;

@@ -50,10 +50,10 @@ impl Directory {
             total(&node, count),
             promised(&node),
             most(node),
-            KeysKept::memory_bytes(most(node)).div_ceil(1 << 20),
+            KeysKept::memory_bytes(most(node), u64::MAX).div_ceil(1 << 20),
         );
         let fewer = if own.is_some() { "" } else { "make fewer partitions, " };
-        let others = format!("{fewer}let other topics remember fewer keys (`topic alter --keys`), or add nodes");
+        let others = format!("{fewer}let other topics remember fewer keys (`topic alter --keys`; deleted ones count until their data go, and can be restored for that), or add nodes");
         let action = match fits.filter(|fits| *fits >= u64::from(KEYS_FEWEST)) {
             Some(fits) => format!("`--keys {fits}` fits; or {others}"),
             None => others,

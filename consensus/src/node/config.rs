@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::control::Hello;
 use quorate_proto::ids::{GroupId, NodeId};
+use quorate_proto::limits::{KEYS_IN_MEMORY, NODE_KEYS_MAX, PARTITIONS_WITH_ALL_KEYS};
 
 use crate::partition::KeyBlock;
 use crate::replica::ObserverLoss;
@@ -80,7 +81,7 @@ pub struct NodeLimits {
     /// Log entries that the whole node keeps in memory besides those not yet applied.
     pub node_cache_bytes: usize,
     /// A leader whose oldest entry waits for so long for a flush or a majority refuses low priority; normal after twice and
-    /// core after four times that.
+    /// core after four times that. By default both of the first come before a stalled log costs the leadership (B4).
     pub degraded_after: Duration,
     /// Linearizable reads waiting, per partition.
     pub partition_reads: usize,
@@ -115,11 +116,11 @@ impl Default for NodeLimits {
             storage_backlog_bytes: 32 * MIB,
             node_storage_backlog_bytes: 64 * MIB,
             node_cache_bytes: 96 << 20,
-            degraded_after: Duration::from_millis(500),
+            degraded_after: Duration::from_millis(400),
             partition_reads: 4_096,
-            partition_keys_in_memory: 3 << 19,
-            node_keys_in_memory: 9 << 19,
-            node_keys_max: quorate_proto::limits::NODE_KEYS_MAX,
+            partition_keys_in_memory: KEYS_IN_MEMORY,
+            node_keys_in_memory: KEYS_IN_MEMORY * PARTITIONS_WITH_ALL_KEYS,
+            node_keys_max: NODE_KEYS_MAX,
             marks: Marks::default(),
         }
     }

@@ -428,7 +428,7 @@ impl<P: Policy> PartitionReplica<P> {
             change: self.change_report(now),
             low_watermark: self.machine.low_watermark(),
             oldest: self.keeping.oldest(),
-            keys: self.machine.key_horizon(),
+            keys: self.machine.key_horizon(self.clock.read(now)),
             strain: self.strain,
             ageing_stopped: self.machine.ageing_stopped(),
             ..self.replica.report(now)
@@ -440,7 +440,7 @@ impl<P: Policy> PartitionReplica<P> {
         PartitionStatus {
             keys: self.machine.key_count(),
             keys_in_memory: self.machine.keys_in_memory(),
-            key_age: self.machine.key_age(),
+            key_age: self.machine.key_age(self.clock.read(now)),
             assignment: self.assignment.clone(),
             report: self.report(now),
             serve_until: self.replica.serve_until(),

@@ -12,8 +12,9 @@
 use std::time::Duration;
 
 use quorate_proto::control::Retention;
-use quorate_proto::entry::{EntryBuilder, EntryTime, FIRST_LEVEL, KEYS_LEVEL};
+use quorate_proto::entry::{EntryBuilder, EntryTime, ACCEPTED_LEVEL, FIRST_LEVEL, KEYS_LEVEL};
 use quorate_proto::ids::{Offset, Term};
+use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::time::{BootTime, LogTime};
 
 use super::effect::NodeEffect;
@@ -145,9 +146,20 @@ impl<P: Policy> PartitionReplica<P> {
         turn.out.push(NodeEffect::Survey { group: self.group(), low: self.machine.low_watermark() });
     }
 
+    /// Cluster time as this partition takes it. Clocks that were set back while the node was down show only by the log, which is ahead of
+    /// them; it stays so when an operator accepts that.
+    fn cluster_time(&self, turn: &Turn<'_>) -> EntryTime {
+        let (time, log) = (turn.cluster.entry_time(turn.now), self.machine.log_time());
+        let set_back = time.log_time > LogTime::ZERO
+            && log.since(time.log_time.max(self.machine.ages_from())) > TIME_LEAP
+            && turn.level >= ACCEPTED_LEVEL
+            && !self.machine.ageing_stopped();
+        EntryTime { leapt: time.leapt || set_back, ..time }
+    }
+
     /// The log's clock follows cluster time while nobody doubts that.
     fn follow_time(&mut self, turn: &Turn<'_>) {
-        let time = turn.cluster.entry_time(turn.now);
+        let time = self.cluster_time(turn);
         if time.leapt || self.machine.ageing_stopped() {
             self.clock.begin(self.machine.log_time(), turn.now);
         } else {
@@ -158,7 +170,7 @@ impl<P: Policy> PartitionReplica<P> {
     /// What the next entry is stamped with (W5). While nobody knows whether cluster time is right, the log's own goes on: a clock that
     /// is wrong for a while makes no record expire, and leaves no trace.
     pub(super) fn stamp(&self, turn: &Turn<'_>) -> EntryTime {
-        let time = turn.cluster.entry_time(turn.now);
+        let time = self.cluster_time(turn);
         if !P::keeps(Rule::OldTimeGoesOn) {
             return time.log_time.into();
         }
@@ -173,7 +185,7 @@ impl<P: Policy> PartitionReplica<P> {
     /// What lies on the disk.
     pub(super) fn surveyed(&mut self, held: Held, turn: &mut Turn<'_>) {
         self.keeping.held = held.ageing_from(self.machine.ages_from());
-        let time = turn.cluster.entry_time(turn.now);
+        let time = self.cluster_time(turn);
         if self.assignment.deleted || self.machine.ageing_stopped() || time.leapt {
             return;
         }
@@ -228,7 +240,7 @@ impl<P: Policy> PartitionReplica<P> {
     /// and cluster time came with it: a leap that stopped ageing after the acceptance would be known here.
     fn note_acceptance(&mut self, turn: &mut Turn<'_>) {
         let time = EntryTime { accepted: true, ..turn.cluster.entry_time(turn.now) };
-        if time.leapt {
+        if time.leapt || !self.machine.ageing_stopped() {
             self.keeping.accepted = None;
         }
         if !self.machine.ageing_stopped() || !turn.cluster.is_accepted(turn.now) || self.handoff.holds() {

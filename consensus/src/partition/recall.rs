@@ -40,18 +40,26 @@ impl Partition {
         Err(asks)
     }
 
-    /// How far back the key window reaches.
+    /// How far back the key window reaches at log time `now`: that passes also while nothing is published.
     #[must_use]
-    pub fn key_horizon(&self) -> KeyHorizon {
+    pub fn key_horizon(&self, now: LogTime) -> KeyHorizon {
         let since = self.remembers_since();
-        KeyHorizon { since, short: since > LogTime::ZERO && since.after(KEY_WINDOW) >= self.ageing.now }
+        KeyHorizon { since, short: since > LogTime::ZERO && since.after(KEY_WINDOW) >= self.aged_to(now) }
     }
 
     /// The same as a span of log time; `None`: no key was ever forgotten.
     #[must_use]
-    pub fn key_age(&self) -> Option<Duration> {
+    pub fn key_age(&self, now: LogTime) -> Option<Duration> {
         let since = Some(self.remembers_since()).filter(|since| *since > LogTime::ZERO)?;
-        Some(Duration::from_micros((self.log_time.0 - since.0).max(0).unsigned_abs()))
+        Some(Duration::from_micros((self.log_time.max(now).0 - since.0).max(0).unsigned_abs()))
+    }
+
+    fn aged_to(&self, now: LogTime) -> LogTime {
+        if self.ageing_stopped {
+            self.ageing.now
+        } else {
+            self.ageing.now.max(now)
+        }
     }
 
     /// Keys that take up memory as a whole.

@@ -41,6 +41,7 @@ impl Descriptor {
     }
 
     /// The descriptor at `at`; its place was checked.
+    #[inline]
     pub(super) fn read(bytes: &[u8], at: usize) -> Self {
         Self {
             key: KeyHash(u128_at(bytes, at)),

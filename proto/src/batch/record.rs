@@ -1,5 +1,7 @@
 //! One record: what an application publishes and reads, and its bytes in the records section.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::descriptor::{Descriptor, DESCRIPTOR_LEN};
@@ -98,31 +100,37 @@ impl Record {
         put_bytes(out, &self.value);
     }
 
-    /// Reads the record that is exactly `bytes`; slices share its memory.
-    pub(super) fn decode(bytes: &Bytes, base: ClientTime, descriptor: &Descriptor) -> Result<Self, BadBatch> {
+    /// Reads the record that begins `at` in a records section; slices share its memory.
+    pub(super) fn decode(
+        section: &Bytes,
+        mut at: usize,
+        base: ClientTime,
+        descriptor: &Descriptor,
+    ) -> Result<Self, BadBatch> {
         const CUT: BadBatch = BadBatch::Malformed("a record is cut off");
-        let mut at = 0;
-        let flags = *bytes.first().ok_or(CUT)?;
+        // The table's sizes add up to the section: its end is inside.
+        let bytes = &section[..at + descriptor.size as usize];
+        let take = |at: &mut usize| field(bytes, at).map(|field| section.slice(field)).ok_or(CUT);
+        let flags = *bytes.get(at).ok_or(CUT)?;
         at += 1;
         if flags & !(HAS_KEY | HAS_IDEMPOTENCY_KEY) != 0 {
             return Err(BadBatch::Unsupported("a flag of a record"));
         }
         let delta = unzigzag(varint::get(bytes, &mut at).ok_or(CUT)?);
-        let key = (flags & HAS_KEY != 0).then(|| take(bytes, &mut at).ok_or(CUT)).transpose()?;
-        let idempotency_key =
-            (flags & HAS_IDEMPOTENCY_KEY != 0).then(|| take(bytes, &mut at).ok_or(CUT)).transpose()?;
+        let key = (flags & HAS_KEY != 0).then(|| take(&mut at)).transpose()?;
+        let idempotency_key = (flags & HAS_IDEMPOTENCY_KEY != 0).then(|| take(&mut at)).transpose()?;
         let count = varint::get(bytes, &mut at).ok_or(CUT)?;
         if count > HEADERS_MAX as u64 {
             return Err(BadBatch::Malformed("too many headers"));
         }
         let mut headers = Vec::with_capacity(count as usize);
         for _ in 0..count {
-            let name = take(bytes, &mut at).ok_or(CUT)?;
+            let name = &bytes[field(bytes, &mut at).ok_or(CUT)?];
             let name =
                 String::from_utf8(name.to_vec()).map_err(|_| BadBatch::Malformed("a header name is not UTF-8"))?;
-            headers.push(Header { name, value: take(bytes, &mut at).ok_or(CUT)? });
+            headers.push(Header { name, value: take(&mut at)? });
         }
-        let value = take(bytes, &mut at).ok_or(CUT)?;
+        let value = take(&mut at)?;
         if at != bytes.len() {
             return Err(BadBatch::Malformed("bytes after a record"));
         }
@@ -143,10 +151,9 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-fn take(bytes: &Bytes, at: &mut usize) -> Option<Bytes> {
+/// Where the bytes lie that follow their length at `at`, which moves past them.
+fn field(bytes: &[u8], at: &mut usize) -> Option<Range<usize>> {
     let length = usize::try_from(varint::get(bytes, at)?).ok()?;
     let end = at.checked_add(length).filter(|end| *end <= bytes.len())?;
-    let part = bytes.slice(*at..end);
-    *at = end;
-    Some(part)
+    Some(std::mem::replace(at, end)..end)
 }

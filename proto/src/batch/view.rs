@@ -136,11 +136,10 @@ impl Iterator for Records {
             return None;
         }
         let descriptor = self.batch.descriptor(self.next);
-        // The table's sizes add up to the section: this slice is inside.
-        let bytes = self.section.slice(self.at..self.at + descriptor.size as usize);
-        let record = Record::decode(&bytes, self.batch.header().base_time, &descriptor);
+        let record = Record::decode(&self.section, self.at, self.batch.header().base_time, &descriptor);
         if record.is_ok() {
-            self.skip_record();
+            self.at += descriptor.size as usize;
+            self.next += 1;
         } else {
             self.next = self.batch.count();
         }

@@ -3,7 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::limits::{KEYS_FEWEST, KEYS_MAX, KEYS_MIN, RETENTION_AGE_MIN, RETENTION_BYTES_MIN};
+use crate::limits::{
+    KEYS_FEWEST, KEYS_IN_MEMORY, KEYS_MAX, KEYS_MIN, PARTITIONS_WITH_ALL_KEYS, RETENTION_AGE_MIN, RETENTION_BYTES_MIN,
+};
 
 /// Bounds per partition; records go only when one of them is passed, oldest first, in whole segments. By default there is
 /// none: nothing is deleted that nobody asked to delete.
@@ -52,10 +54,12 @@ impl KeysKept {
         keys * 100
     }
 
-    /// Bytes of memory that they take up there once they are in the key index: where each lies, and the filters before it.
+    /// Bytes of memory that so many keys of so many partitions take up on a node with the usual `keys_in_memory`: 9 for each, for the
+    /// filters and where it lies, and 36 more for the newest ones, which are kept whole.
     #[must_use]
-    pub fn memory_bytes(keys: u64) -> u64 {
-        keys * 9
+    pub fn memory_bytes(keys: u64, partitions: u64) -> u64 {
+        let whole = KEYS_IN_MEMORY as u64 * partitions.min(PARTITIONS_WITH_ALL_KEYS as u64);
+        keys * 9 + keys.min(whole) * 36
     }
 }
 

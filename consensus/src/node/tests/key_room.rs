@@ -38,6 +38,18 @@ fn keys(cluster: &Cluster) -> [usize; 3] {
 }
 
 #[test]
+fn the_alarm_ends_a_day_after_the_last_key_went_although_nobody_publishes() {
+    let mut cluster = Cluster::led();
+    tell(&mut cluster, 2, CUTS_LEVEL);
+    fill(&mut cluster, 1, 32);
+    let short = |hours: u64| {
+        let later = cluster.now + std::time::Duration::from_secs(hours * 3_600);
+        [1, 2, 3].map(|id| cluster.nodes[&id].core.partition(GROUP, later).expect("hosted").report.keys.short)
+    };
+    assert_eq!([0, 23, 25].map(short), [[true; 3], [true; 3], [false; 3]]);
+}
+
+#[test]
 fn whichever_replica_lacks_room_all_forget_the_same_keys_for_good_and_raise_the_alarm() {
     for (small, partition_keys_in_memory) in [(1, 1_000), (3, 1_000), (3, 8)] {
         let mut cluster = Cluster::led_with(&NodeLimits { partition_keys_in_memory, ..NodeLimits::default() });

@@ -233,6 +233,11 @@ fn slow_followers_or_a_slow_flush_of_its_own_make_a_leader_refuse_one_priority_a
 }
 
 #[test]
+fn by_default_a_slow_log_refuses_normal_priority_before_it_costs_the_leadership() {
+    assert!(NodeLimits::default().degraded_after * 2 < crate::timing::Timing::default().wal_stall);
+}
+
+#[test]
 fn the_nodes_budget_is_given_back_with_the_answers() {
     let mut cluster = Cluster::led();
     cluster.publish(1, batch(0, 0, 3));

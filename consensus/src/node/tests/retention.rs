@@ -213,6 +213,28 @@ fn ageing_goes_on_once_an_operator_accepted_the_time_and_stops_again_at_the_next
     }
 }
 
+#[test]
+fn clocks_that_were_set_back_while_every_node_was_down_raise_the_alarm_too() {
+    let mut cluster = Cluster::led();
+    publish(&mut cluster, 0..1);
+    let before = time_of(&cluster);
+    (1..=3).for_each(|id| cluster.kill(id));
+    cluster.clocks_set_us = -26 * 3_600_000_000;
+    (1..=3).for_each(|id| cluster.restart(id));
+    alter(&mut cluster, 2, Retention::default(), false);
+    cluster.advance(1_600);
+    cluster.elect(1);
+    acknowledge(&mut cluster, LogTime::ZERO);
+    assert_eq!(ageing_stopped(&cluster), [true; 3]);
+    publish(&mut cluster, 1..2);
+    assert!(time_of(&cluster) > before, "the log's own time goes on");
+    let accepted = cluster.cluster_time();
+    acknowledge(&mut cluster, accepted);
+    publish(&mut cluster, 2..3);
+    cluster.advance(2_000);
+    assert_eq!(ageing_stopped(&cluster), [false; 3], "the log is still ahead, and that is accepted");
+}
+
 /// A record that is valid for an hour (`not_after`) would else expire at once.
 #[test]
 fn clocks_that_are_wrong_for_a_while_leave_no_trace_in_the_log() {
