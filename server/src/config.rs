@@ -9,14 +9,12 @@ use quorate_consensus::space::Marks;
 use quorate_consensus::timing::Timing;
 use quorate_host::space::Disks;
 use quorate_proto::ids::{ClusterId, NodeId};
+use quorate_proto::limits::PARTITIONS_WITH_ALL_KEYS;
 use serde::{Deserialize, Serialize};
 
 use crate::catch_up::CatchUpSettings;
 use crate::error::ServerError;
 use crate::flow::{Account, Clients, Connection, Quota, Room};
-
-/// So many partitions may keep `keys_in_memory` at once.
-const PARTITIONS_WITH_ALL_KEYS: usize = 3;
 
 /// One observer: where its session service listens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,7 +123,7 @@ pub struct ServerConfig {
     /// Bytes that blocks of segments may take in memory, for readers behind the tail caches. Enough for ten times as many
     /// readers as it has MiB; with more of them, or with records of more than 64 KiB, blocks are read more than once.
     pub catch_up_cache_bytes: u64,
-    /// Threads that read segments for them. 0 = half of the processors, 2 to 8.
+    /// Threads that read segments for them, and as many that send to them. 0 = half of the processors, 2 to 8.
     pub catch_up_threads: usize,
     /// What all of them get together at least, however slow publishing is meanwhile. Above it they get what publishing leaves.
     pub catch_up_least_bytes_per_second: u64,
@@ -197,7 +195,7 @@ impl Default for ServerConfig {
             consumer_bytes_per_second: 0,
             consumer_max_bytes: 32 << 20,
             unread_max_bytes: 64 << 20,
-            degraded_after_ms: 500,
+            degraded_after_ms: 400,
             tail_cache_bytes: 64 << 20,
             catch_up_cache_bytes: 128 << 20,
             catch_up_threads: 0,

@@ -25,6 +25,7 @@ pub mod flow;
 pub mod key_index;
 pub mod keys;
 pub mod known;
+mod listener;
 pub mod node;
 pub mod services;
 pub mod session;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use quorate_consensus::node::effect::{AppliedEntry, StoredBatch, View};
 use quorate_proto::control::{Assignment, Role};
 use quorate_proto::ids::{GroupId, Offset, Term};
@@ -239,18 +239,13 @@ impl PartitionView {
         if bytes < min && last.is_none_or(|last| last.batch.end_offset >= view.high_watermark) {
             return (view, Tail::Empty);
         }
-        let mut found = BytesMut::with_capacity(bytes);
-        let mut next = offset;
-        for Cached { batch, .. } in state.tail.range(first..first + count) {
-            found.extend_from_slice(&batch.prefix);
-            found.extend_from_slice(&batch.body);
-            next = batch.end_offset;
-        }
-        if count == 0 {
-            (view, Tail::Empty)
-        } else {
-            (view, Tail::Found(found.freeze(), next))
-        }
+        let Some(next) = last.map(|last| last.batch.end_offset) else { return (view, Tail::Empty) };
+        let batches = state.tail.range(first..first + count);
+        let pieces: Vec<Bytes> =
+            batches.flat_map(|Cached { batch, .. }| [&batch.prefix, &batch.body]).cloned().collect();
+        // The shard does not wait for the copy, which a thread of low priority may be making.
+        drop(state);
+        (view, Tail::Found(pieces.concat().into(), next))
     }
 
     /// Test of F1 for a read that was made in `term` (F2).

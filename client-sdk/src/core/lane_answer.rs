@@ -147,8 +147,8 @@ impl<T> Lane<T> {
         let Some(batch) = self.window.remove(index) else { return };
         shared.serials.remove(&batch.serial);
         for queued in batch.records {
-            shared.gap(queued.record.record_key());
             if let Some(token) = queued.token {
+                shared.gap(queued.record.record_key());
                 shared.resolve(token, queued.size, Err(SendError::Refused(Arc::clone(refusal))), out);
             }
         }

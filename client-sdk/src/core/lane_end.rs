@@ -17,7 +17,8 @@ impl<T> Lane<T> {
     ///
     /// A record in a batch that may be applied ends as unresolved at its own deadline, but its batch is repeated under
     /// the same identity as long as any record in flight is still worth it: repeating is the only way to learn the
-    /// fate of the others. Only then is the epoch raised.
+    /// fate of the others. Only then is the epoch raised; but at once if one of them is halted by that record, which its application may
+    /// declare void now: the repetition would carry the later one past the gap.
     pub(super) fn expire(&mut self, now: BootTime, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
         let due = |batch: &Batch<T>| batch.next_expiry().is_some_and(|at| at <= now);
         // A batch whose own records have all run out stays for the sake of others; they may be decided by now.
@@ -56,8 +57,12 @@ impl<T> Lane<T> {
             }
         }
         let worth_it = |batch: &&Batch<T>| batch.may_be_applied() && batch.deadline > now;
-        if self.window.iter().find(worth_it).is_none() {
+        let halted = |queued: &Queued<T>| queued.token.is_some() && shared.halted.contains(queued.record.record_key());
+        let overtakes = self.window.iter().flat_map(|batch| &batch.records).any(halted);
+        if overtakes || self.window.iter().find(worth_it).is_none() {
             self.give_up(&refusal, shared, out);
+        } else {
+            self.sweep(shared, out);
         }
     }
 
@@ -67,7 +72,6 @@ impl<T> Lane<T> {
             if self.window[index].may_be_applied() {
                 for at in 0..self.window[index].records.len() {
                     self.unresolved(index, at, why, shared, out);
-                    shared.gap(self.window[index].records[at].record.record_key());
                 }
             }
         }
@@ -90,12 +94,8 @@ impl<T> Lane<T> {
         let by = self.raise_by.take().unwrap_or(1);
         while let Some(batch) = self.window.pop_back() {
             shared.serials.remove(&batch.serial);
-            for queued in batch.records.into_iter().rev() {
-                if queued.token.is_some() {
-                    self.queue.push_front(queued);
-                } else {
-                    shared.gap(queued.record.record_key());
-                }
+            for queued in batch.records.into_iter().rev().filter(|queued| queued.token.is_some()) {
+                self.queue.push_front(queued);
             }
         }
         self.begin_epoch(by);
@@ -135,7 +135,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// Record `at` of batch `index` ends with unknown fate.
+    /// Record `at` of batch `index` ends with unknown fate, and is a gap from then on: once, so that a release holds.
     fn unresolved(
         &mut self,
         index: usize,
@@ -149,6 +149,7 @@ impl<T> Lane<T> {
         let queued = &mut batch.records[at];
         let Some(token) = queued.token.take() else { return };
         let size = queued.size;
+        shared.gap(queued.record.record_key());
         let error = self.of_unknown_fate(&self.window[index].records[at], sequence, Refusal::clone(why), shared);
         shared.resolve(token, size, Err(error), out);
     }

@@ -60,7 +60,11 @@ impl Channels {
 
     /// A data node's log service.
     pub(crate) fn log(&self, purpose: Purpose, address: &str) -> Result<LogClient<Channel>, String> {
-        let client = LogClient::new(self.get(purpose, address)?);
-        Ok(client.max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX))
+        self.get(purpose, address).map(log)
     }
+}
+
+/// The log service at the other end.
+pub(crate) fn log(channel: Channel) -> LogClient<Channel> {
+    LogClient::new(channel).max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX)
 }

@@ -23,8 +23,10 @@ use super::leader::LeaderPath;
 
 /// How long the start positions are looked for.
 pub(crate) const START_LIMIT: Duration = Duration::from_secs(15);
-/// Bytes asked for at once.
+/// Bytes asked for at once, at least …
 pub(crate) const FETCH_BYTES: u32 = 1 << 20;
+/// … and at most.
+const FETCH_BYTES_MAX: u32 = 4 << 20;
 
 /// A position to start from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +85,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Bytes fetched ahead of the application, per partition, rounded to whole MiB. 4 MiB.
+    /// Bytes fetched ahead of the application, per partition; 1 MiB at least. 4 MiB.
     #[must_use]
     pub fn prefetch_bytes(mut self, bytes: u32) -> Self {
         self.prefetch_bytes = bytes;
@@ -108,7 +110,9 @@ impl ConsumerBuilder {
             starts.push(async move { path.list_offset(start, START_LIMIT).await.map(|offset| (path, offset, start)) });
         }
         let starts = futures::future::try_join_all(starts).await?;
-        let ahead = (self.prefetch_bytes / FETCH_BYTES).max(1) as usize;
+        // One half is fetched while the other is read.
+        let bytes = (self.prefetch_bytes / 2).clamp(FETCH_BYTES, FETCH_BYTES_MAX);
+        let ahead = (self.prefetch_bytes / bytes).max(1) as usize;
         let (chunks, fetched) = mpsc::channel(ahead * starts.len().max(1));
         let mut tasks = BTreeMap::new();
         let mut high_watermarks = BTreeMap::new();
@@ -116,7 +120,7 @@ impl ConsumerBuilder {
             let mark = Arc::new(AtomicU64::new(offset.get()));
             high_watermarks.insert(path.partition, Arc::clone(&mark));
             let partition = path.partition;
-            let fetcher = Fetcher::new(path, offset, chunks.clone(), mark, start == StartAt::Earliest);
+            let fetcher = Fetcher::new(path, offset, bytes, chunks.clone(), mark, start == StartAt::Earliest);
             tasks.insert(partition, tokio::spawn(fetcher.run()).abort_handle());
         }
         Ok(Consumer { fetched, current: None, ended: BTreeSet::new(), high_watermarks, tasks })

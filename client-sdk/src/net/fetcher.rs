@@ -9,7 +9,8 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
 use tokio::sync::mpsc;
 
-use super::consumer::{corrupt, StartAt, FETCH_BYTES, START_LIMIT};
+use super::consumer::{corrupt, StartAt, START_LIMIT};
+use super::fetch::{fetch, Fetched};
 use super::leader::LeaderPath;
 
 /// A long poll: the server answers as soon as there is a record.
@@ -27,6 +28,8 @@ pub(crate) struct Chunk {
 pub(crate) struct Fetcher {
     path: LeaderPath,
     offset: Offset,
+    /// Of one answer.
+    max_bytes: u32,
     chunks: mpsc::Sender<Chunk>,
     high_watermark: Arc<AtomicU64>,
     damaged: u32,
@@ -38,11 +41,12 @@ impl Fetcher {
     pub(crate) fn new(
         path: LeaderPath,
         offset: Offset,
+        max_bytes: u32,
         chunks: mpsc::Sender<Chunk>,
         high_watermark: Arc<AtomicU64>,
         earliest: bool,
     ) -> Self {
-        Self { path, offset, chunks, high_watermark, damaged: 0, earliest }
+        Self { path, offset, max_bytes, chunks, high_watermark, damaged: 0, earliest }
     }
 
     /// Runs until the consumer is gone or the partition ends with an error.
@@ -66,29 +70,26 @@ impl Fetcher {
 
     /// One fetch. `None`: nothing new, or it must be tried again.
     async fn fetch(&mut self) -> Result<Option<(Offset, Vec<StoredBatchView>)>, Refusal> {
-        let mut leader = self.path.leader().await?;
+        let leader = self.path.leader().await?;
         let request = v1::FetchRequest {
             partition: Some(self.path.wire_partition()),
             offset: self.offset.get(),
             max_wait_ms: MAX_WAIT_MS,
             min_bytes: 1,
-            max_bytes: FETCH_BYTES,
+            max_bytes: self.max_bytes,
             as_records: false,
             cluster_id: self.path.cluster_id(),
         };
         let answer = tokio::select! {
-            answer = leader.log.fetch(request) => answer,
+            answer = fetch(leader.channel, &request) => answer,
             () = self.path.moved() => return Ok(None),
         };
-        let answer = match answer {
-            Ok(answer) => answer.into_inner(),
+        let Fetched { batches, rest: answer } = match answer {
+            Ok(Ok(fetched)) => fetched,
+            Ok(Err(what)) => return self.damage(leader.node, &what).map(|()| None),
             Err(status) => return self.failed(leader.node, &status).await.map(|()| None),
         };
         self.high_watermark.fetch_max(answer.high_watermark, Ordering::Relaxed);
-        let batches = match parse(answer.payload) {
-            Ok(batches) => batches,
-            Err(what) => return self.damage(leader.node, &what).map(|()| None),
-        };
         self.damaged = 0;
         self.earliest = false;
         self.path.succeeded();
@@ -117,20 +118,4 @@ impl Fetcher {
         self.path.refused(node, Refusal { reason: Reason::Unreachable, ..refusal });
         Ok(())
     }
-}
-
-/// The batches of an answer.
-pub(super) fn parse(payload: Option<v1::fetch_response::Payload>) -> Result<Vec<StoredBatchView>, String> {
-    let mut rest = match payload {
-        None => return Ok(Vec::new()),
-        Some(v1::fetch_response::Payload::Batches(bytes)) => bytes,
-        Some(v1::fetch_response::Payload::Records(_)) => return Err("records came where batches were asked for".into()),
-    };
-    let mut batches = Vec::new();
-    while !rest.is_empty() {
-        let (batch, after) = StoredBatchView::parse(&rest).map_err(|bad| bad.to_string())?;
-        batches.push(batch);
-        rest = after;
-    }
-    Ok(batches)
 }

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::channels::{Channels, Purpose};
+use super::channels::{log, Channels, Purpose};
 use super::client::Inner;
 use super::watch::RouteState;
 use super::{status, StartAt};
@@ -52,7 +52,7 @@ impl Unanswered {
 /// A leader to ask.
 pub(crate) struct Leader {
     pub(crate) node: NodeId,
-    pub(crate) log: LogClient<Channel>,
+    pub(crate) channel: Channel,
 }
 
 impl LeaderPath {
@@ -118,8 +118,8 @@ impl LeaderPath {
             if let Some(node) = self.target.choose(now) {
                 let table = self.inner.table();
                 let address = table.nodes.get(&node).map(|info| info.address.clone());
-                match address.map(|address| self.channels.log(Purpose::Consume, &address)) {
-                    Some(Ok(log)) => return Ok(Leader { node, log }),
+                match address.map(|address| self.channels.get(Purpose::Consume, &address)) {
+                    Some(Ok(channel)) => return Ok(Leader { node, channel }),
                     Some(Err(why)) => self.unreachable(node, &why),
                     None => self.unreachable(node, "the observers give no address for it"),
                 }
@@ -207,7 +207,7 @@ impl LeaderPath {
         let ask = async {
             loop {
                 let leader = self.leader().await.map_err(Unanswered::Refused)?;
-                let attempt = call(leader.log, self.wire_partition());
+                let attempt = call(log(leader.channel), self.wire_partition());
                 let answer = tokio::select! {
                     answer = attempt => answer,
                     () = self.moved() => continue,

@@ -6,6 +6,7 @@ mod channels;
 mod client;
 mod consumer;
 mod driver;
+mod fetch;
 mod fetcher;
 mod key;
 mod leader;

@@ -10,12 +10,12 @@ use std::time::Duration;
 use quorate_proto::batch::StoredBatchView;
 use quorate_proto::ids::{Offset, ProducerEpoch};
 use quorate_proto::refusal::{Reason, Refusal};
-use quorate_proto::v1;
+use quorate_proto::v1::{self, fetch_response::Payload};
 use tokio::time::Instant;
 
 use super::client::Inner;
 use super::consumer::{corrupt, StartAt, FETCH_BYTES};
-use super::fetcher::parse;
+use super::fetch::{batches, NO_BATCHES};
 use super::leader::{LeaderPath, Unanswered};
 use super::resume::ask;
 use crate::core::error::Unresolved;
@@ -165,7 +165,12 @@ async fn read(
         async move { log.fetch(request).await }
     });
     let answer = answer.await?;
-    let batches = parse(answer.payload).map_err(|what| Unanswered::Refused(corrupt(path.partition, &what)))?;
+    let batches = match answer.payload {
+        None => Ok(Vec::new()),
+        Some(Payload::Batches(stored)) => batches(stored),
+        Some(Payload::Records(_)) => Err(NO_BATCHES.to_owned()),
+    };
+    let batches = batches.map_err(|what| Unanswered::Refused(corrupt(path.partition, &what)))?;
     Ok((batches, Offset(answer.next_offset)))
 }
 

@@ -6,11 +6,8 @@ use std::time::Duration;
 
 use quorate_proto::time::BootTime;
 
-/// What was not spent can be spent later, but not more than of so long: timers wake a millisecond late. With more, readers that
-/// were held up make up for it just when publishing does.
-const SAVED: Duration = Duration::from_micros(1_200);
-/// One answer has the bytes of so long: a publish that comes meanwhile waits until it is written.
-const BURST: Duration = Duration::from_millis(1);
+/// One answer has the bytes of so long, unless the pace allows more.
+pub(super) const BURST: Duration = Duration::from_millis(1);
 /// Whoever waits looks again after this long: the rate may have changed.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
@@ -24,6 +21,8 @@ pub(super) struct Turn(u64);
 #[derive(Debug)]
 struct Line {
     rate: u64,
+    /// One answer has the bytes of so long.
+    burst: Duration,
     /// Bytes asked for since the start.
     asked: u64,
     /// Bytes whose time has come.
@@ -44,10 +43,9 @@ impl Budget {
     /// At most so many bytes a second; 0 = no bound of its own.
     pub fn new(most: u64) -> Self {
         let most = if most == 0 { UNBOUNDED } else { most };
-        Self {
-            most,
-            line: Mutex::new(Line { rate: most, asked: 0, served: 0, at: BootTime::ZERO, last_asked: BootTime::ZERO }),
-        }
+        let line =
+            Line { rate: most, burst: BURST, asked: 0, served: 0, at: BootTime::ZERO, last_asked: BootTime::ZERO };
+        Self { most, line: Mutex::new(line) }
     }
 
     fn line(&self, now: BootTime) -> MutexGuard<'_, Line> {
@@ -57,16 +55,19 @@ impl Budget {
             UNBOUNDED => line.asked,
             rate => {
                 let served = line.served.saturating_add(bytes_in(rate, now.since(line.at)));
-                served.min(line.asked.saturating_add(bytes_in(rate, SAVED)))
+                // What was not spent can be spent later, as timers wake late; but hardly more than a burst, or readers that were held up
+                // make up for it just when publishing does.
+                served.min(line.asked.saturating_add(bytes_in(rate, line.burst * 6 / 5)))
             }
         };
         line.at = line.at.max(now);
         line
     }
 
-    /// Bytes a second from now on, within the user's bound.
-    pub fn set(&self, now: BootTime, rate: u64) {
-        self.line(now).rate = rate.min(self.most);
+    /// Bytes a second from now on, within the user's bound, and those of how long at once.
+    pub fn set(&self, now: BootTime, rate: u64, burst: Duration) {
+        let mut line = self.line(now);
+        (line.rate, line.burst) = (rate.min(self.most), burst);
     }
 
     /// Takes a turn for `bytes`.
@@ -95,7 +96,7 @@ impl Budget {
     /// So many bytes at once are no burst at the present rate. Readers that are far away ask seldom, and need more at once to come near it.
     pub fn burst(&self, now: BootTime) -> usize {
         let line = self.line(now);
-        let span = BURST.max(now.since(line.last_asked) / 4 * 3);
+        let span = line.burst.max(now.since(line.last_asked) / 4 * 3);
         usize::try_from(bytes_in(line.rate, span)).unwrap_or(usize::MAX)
     }
 
@@ -132,7 +133,7 @@ mod tests {
         let took = now.since(start);
         assert!((Duration::from_millis(970)..=Duration::from_secs(1)).contains(&took), "{took:?}");
         assert_eq!(budget.asked(), 1_000_000);
-        budget.set(now, UNBOUNDED);
+        budget.set(now, UNBOUNDED, BURST);
         budget.ask(now, 1_000_000);
         let turn = budget.ask(now, 1);
         assert!(budget.wait(now, turn).is_some(), "the user's bound holds");
@@ -172,13 +173,13 @@ mod tests {
         let now = BootTime(1_000_000_000);
         let free = budget.ask(now, u64::MAX / 4);
         assert_eq!(budget.wait(now, free), None);
-        budget.set(now, 1_000);
+        budget.set(now, 1_000, BURST);
         let (first, second) = (budget.ask(now, 10_000), budget.ask(now, 10_000));
         assert_eq!(budget.wait(now, first), None);
         assert_eq!(budget.wait(now, second), Some(LOOK_AGAIN));
         let later = now + Duration::from_secs(1);
         assert!(budget.wait(later, second).is_some());
-        budget.set(later, 10_000);
+        budget.set(later, 10_000, BURST);
         let went = passed(&budget, later, second);
         assert!((Duration::from_millis(880)..=Duration::from_secs(1)).contains(&went.since(later)), "{went}");
     }

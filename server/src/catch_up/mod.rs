@@ -3,9 +3,10 @@
 //!
 //! ```text
 //!   fetch ─► in memory? ─ yes ─► slices of the block ─────────────────────► budget ─► answer
-//!                 └──── no ──► thread: segment from the storage (segment and index, no records)
-//!                                      block: budget, read, verify ─► cache ─► all who wait for it
-//!                                      then ahead of the reader, into free space
+//!                 └─ no ─► in the page cache? ─ yes ─► budget, read, verify ─────┘
+//!                              └─ no ─► thread: segment from the storage (segment and index, no records)
+//!                                               block: budget, read, verify ─► cache ─► all who wait for it
+//!                                               then ahead of the reader, into free space
 //! ```
 //! - `readers.rs`: who reads where, what is read ahead; `cache.rs`: what is held, and for whom;
 //! - `budget.rs`: bytes a second for disk and network; `pace.rs`: how many, by how publishing does.
@@ -29,6 +30,7 @@ use std::time::Duration;
 use quorate_host::clock::Clock;
 use quorate_proto::ids::{GroupId, Offset};
 use quorate_proto::time::BootTime;
+use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
 pub use pace::{Beside, Pace, Waits};
@@ -49,6 +51,19 @@ pub struct CatchUpSettings {
     pub disk_bytes_per_second: u64,
     /// Bytes answered in a second at most; 0 = no bound but publishing's needs.
     pub network_bytes_per_second: u64,
+}
+
+/// The threads that write to readers behind the tail (`listener`): as many as read for them.
+///
+/// # Errors
+/// When the system gives none.
+pub fn runtime(settings: &CatchUpSettings) -> std::io::Result<Runtime> {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(settings.threads.max(1))
+        .thread_name("catch-up-send")
+        .on_thread_start(threads::step_back)
+        .enable_all()
+        .build()
 }
 
 /// Reads behind the tail. Dropping it ends its threads.
@@ -79,23 +94,41 @@ impl CatchUp {
     /// `Corrupt` for damage (never served), `BelowFirst`, or what the disk says.
     pub async fn read(&self, group: GroupId, offset: Offset, max: Length) -> Result<Option<Found>, StorageError> {
         let max = Length { room: max.room.min(self.shared.network.burst(self.clock.now())), ..max };
-        let found = match self.shared.at_hand(group, offset, max) {
-            Some(found) => found,
-            None => match self.demand(group, offset, max, false).await? {
-                Some(found) => found,
-                None => return Ok(None),
-            },
-        };
-        let mut place = Place::new(&self.shared.network, self.clock.as_ref(), found.length as u64);
-        let mut waited = Duration::ZERO;
-        while let Some(wait) = place.wait() {
-            waited += wait;
-            tokio::time::sleep(wait).await;
+        let mut found = self.shared.at_hand(group, offset, max);
+        if found.is_none() {
+            found = self.out_of_page_cache(group, offset, max).await;
         }
-        if !waited.is_zero() {
+        if found.is_none() {
+            found = self.demand(group, offset, max, false).await?;
+        }
+        let Some(found) = found else { return Ok(None) };
+        if self.turn(&self.shared.network, found.length as u64).await {
             self.shared.counts.paced.increment(found.length as u64);
         }
         Ok(Some(found))
+    }
+
+    /// It counts for the disk all the same: the system reads ahead of it.
+    async fn out_of_page_cache(&self, group: GroupId, offset: Offset, max: Length) -> Option<Found> {
+        let bytes = self.shared.lacks(group, offset)?;
+        self.turn(&self.shared.disk, bytes).await;
+        let found = self.shared.out_of_page_cache(group, offset, max);
+        match &found {
+            // Whoever comes next waits for the further blocks.
+            Some(found) => _ = self.shared.disk.ask(self.clock.now(), (found.length as u64).saturating_sub(bytes)),
+            None => self.shared.disk.give_up(self.clock.now(), bytes),
+        }
+        found
+    }
+
+    /// Waits until so many bytes may be spent. True: that was not at once.
+    async fn turn(&self, budget: &Budget, bytes: u64) -> bool {
+        let (mut place, mut waited) = (Place::new(budget, self.clock.as_ref(), bytes), false);
+        while let Some(wait) = place.wait() {
+            waited = true;
+            tokio::time::sleep(wait).await;
+        }
+        waited
     }
 
     /// The stored batch that holds `offset`, for somebody who does not go on from there: nothing is kept for him.
@@ -124,14 +157,14 @@ impl CatchUp {
         self.shared.network.asked()
     }
 
-    /// So many bytes a second from now on, within the settings' bounds.
-    pub fn set_pace(&self, now: BootTime, bytes_per_second: u64) {
-        self.shared.disk.set(now, bytes_per_second);
-        self.shared.network.set(now, bytes_per_second);
+    /// So many bytes a second from now on, within the settings' bounds; an answer has those of one `burst`.
+    pub fn set_pace(&self, now: BootTime, bytes_per_second: u64, burst: Duration) {
+        self.shared.disk.set(now, bytes_per_second, burst);
+        self.shared.network.set(now, bytes_per_second, burst);
     }
 }
 
-/// A reader's place in the network's budget. If he goes before his turn has come, those behind him need not wait for his bytes.
+/// A reader's place in a budget. If he goes before his turn has come, those behind him need not wait for his bytes.
 struct Place<'a> {
     budget: &'a Budget,
     clock: &'a dyn Clock,

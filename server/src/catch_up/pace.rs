@@ -1,8 +1,8 @@
 //! How fast catching up may go: as fast as publishing leaves room for. Pure; the shell looks several times a second.
 //!
-//! Publishing tells by two waits how it does: how long a flush of the write-ahead log takes, and how long a publish takes until it
-//! is committed, in the mean and at its slowest (`slowest.rs`).
-//! While hardly anything is read behind the tail, both are *calm*. When one of them grows well beyond that while
+//! Publishing tells by its slowest commits how it does (`slowest.rs`). Where they are too few, as on a node that only follows, it tells by two
+//! means: how long a flush of the write-ahead log takes, and how long a publish takes until it is committed.
+//! While hardly anything is read behind the tail, these are *calm*. When one of them grows well beyond that while
 //! readers catch up, these slow down, and come back to speed step by step; never below a floor, at which calm is learned anew:
 //! what is slow then is not their doing. Snapshots for other nodes yield first: they get what readers leave. Readers of the tail yield
 //! last, and before any publish is refused: when a commit takes half as long as makes a leader refuse low priority (mission, Q29).
@@ -11,19 +11,21 @@ use std::time::Duration;
 
 use quorate_proto::time::BootTime;
 
-use super::budget::UNBOUNDED;
+use super::budget::{BURST, UNBOUNDED};
 use super::slowest::Slowest;
 
 /// From one look to the next.
 const EVERY: Duration = Duration::from_millis(200);
-/// Waits this much longer than calm ones are strained. Below twice, which is what publishing may lose to readers at all.
+/// Mean waits this much longer than calm ones are strained. Below twice, which is what publishing may lose to readers at all.
 const STRAINED: f64 = 1.75;
 /// So are those that are so many seconds longer: publishing that is slow already has nothing to spare (case 29).
 const ADDED: f64 = 0.004;
 /// Readers get no faster once the slowest commits take this part of what they may.
-const NEAR: f64 = 0.82;
+const NEAR: f64 = 0.92;
 /// Bytes a second at which readers begin beside publishing: nobody knows yet what they will cost.
 const FIRST: u64 = 256 << 20;
+/// While nobody reads, each look takes the rate this part of the way back to that.
+const FORGETS: u64 = 64;
 /// What one look leaves of the speed at least: a disk that others keep busy hiccups too, and one look hardly tells who did it.
 const LEFT: f64 = 0.75;
 /// Bytes a second for copies, however much readers take: a lost replica is made anew.
@@ -117,6 +119,13 @@ impl Pace {
         self.slowest.add(took);
     }
 
+    /// An answer may have the bytes of so long. Long ones cost less for each byte; a publish that meets one waits for it, which it notices
+    /// the less, the slower the slowest are anyway.
+    #[must_use]
+    pub fn burst(&self) -> Duration {
+        self.slowest.calm().map_or(BURST, |calm| (calm / 3).clamp(BURST, BURST * 4))
+    }
+
     /// Readers of the tail are to wait: they get the same with fewer calls.
     #[must_use]
     pub fn tail_yields(&self) -> bool {
@@ -139,34 +148,43 @@ impl Pace {
         let quiet = slow(readers, self.floor) && slow(copies, COPIES_LEAST);
         let speed = readers.saturating_add(copies);
         let committed = waits[1].count > self.felt[1].before.count;
-        let (mut publishing, mut strain, mut longest) = (false, 0.0_f64, 0.0_f64);
-        for (felt, waits) in self.felt.iter_mut().zip(waits) {
+        let slowest = self.slowest.strain(quiet);
+        let (mut publishing, mut strain, mut longest) = (false, slowest.unwrap_or(0.0), 0.0_f64);
+        let told = slowest.is_some() && self.slowest.is_fresh();
+        // The slowest commits tell of all commits. Of flushes they do not: a majority commits without this node's.
+        let allowed = |calm: f64| if told { calm + ADDED } else { (calm * STRAINED).min(calm + ADDED) };
+        for ((felt, waits), counts) in self.felt.iter_mut().zip(waits).zip([true, !told]) {
             let Some(mean) = felt.mean(waits) else { continue };
             publishing = true;
             longest = longest.max(mean);
             if quiet {
                 felt.is_calm(mean);
             }
-            strain = strain.max(felt.calm.map_or(f64::INFINITY, |calm| mean / (calm * STRAINED).min(calm + ADDED)));
+            if counts {
+                strain = strain.max(felt.calm.map_or(f64::INFINITY, |calm| mean / allowed(calm)));
+            }
         }
-        let slowest = self.slowest.strain(quiet);
-        let strain = strain.max(slowest);
         self.stuck = if pending && !committed { self.stuck + span } else { Duration::ZERO };
         // Back only when it is twice as good.
         let longest = longest.max(self.stuck.as_secs_f64()) * if self.behind { 2.0 } else { 1.0 };
         self.behind = longest >= self.patience.as_secs_f64();
-        // Readers that began during this look were faster than it says.
+        // Readers that began during this look were faster than it says; all lose some of their budget while the machine stalls.
         let began = std::mem::replace(&mut self.quiet, quiet) && self.rate != UNBOUNDED;
-        let had = if began { self.rate } else { self.rate.min(speed) };
+        let had = if began { self.rate } else { self.rate.min(speed.saturating_add(speed / 4)) };
+        let first = FIRST.max(self.floor);
         self.rate = match (publishing, strain > 1.0) {
             (false, _) if pending => self.rate,
             (false, _) => UNBOUNDED,
-            (true, _) if quiet && committed && self.rate > FIRST.max(self.floor) => FIRST.max(self.floor),
+            (true, _) if quiet && committed && self.rate == UNBOUNDED => first,
+            // What the last readers were found to cost is forgotten slowly.
+            (true, _) if speed == 0 && committed => {
+                self.rate.min(2 * first) / FORGETS * (FORGETS - 1) + first / FORGETS
+            }
             (true, true) if quiet => self.rate,
             // By as much as publishing is slower than it may be.
             (true, true) => ((had as f64 / strain.min(1.0 / LEFT)) as u64).max(self.floor),
             // Only who came near the bound gets a higher one.
-            (true, false) if speed >= self.rate / 2 && slowest < NEAR => self.rate.saturating_add(self.rate / 10),
+            (true, false) if speed >= self.rate / 2 && slowest < Some(NEAR) => self.rate.saturating_add(self.rate / 10),
             (true, false) => self.rate,
         };
         let copies = match self.rate {
@@ -293,22 +311,86 @@ mod tests {
         assert!(!node.pace.tail_yields(), "nobody publishes");
     }
 
+    impl Node {
+        /// One look with 200 commits, of which one in twenty takes `slow` µs and the others `usual`: the readers' rate after it.
+        fn commit(&mut self, wanted: u64, usual: u64, slow: u64) -> u64 {
+            (0..200).for_each(|n| self.pace.committed(Duration::from_micros(if n % 20 == 0 { slow } else { usual })));
+            let flushed = Waits { count: 200, total: Duration::from_micros(200 * usual / 2) };
+            let committed = Waits { count: 200, total: Duration::from_micros(190 * usual + 10 * slow) };
+            for (waits, more) in self.waits.iter_mut().zip([flushed, committed]) {
+                *waits = Waits { count: waits.count + more.count, total: waits.total + more.total };
+            }
+            self.run(1, 0, wanted * MIB, disk);
+            self.rate.readers
+        }
+
+        fn calm(usual: u64, slow: u64) -> Self {
+            let mut node = Self::new();
+            assert!((0..20).all(|_| node.commit(0, usual, slow) == FIRST));
+            node
+        }
+    }
+
     #[test]
     fn readers_begin_gently_and_yield_to_the_slowest_commits_but_not_to_one_hiccup() {
-        let mut node = Node::new();
-        // One commit of twenty takes so long; the mean stays what it is.
-        let mut look = |wanted: u64, slow: u64| {
-            (0..200).for_each(|n| node.pace.committed(Duration::from_millis(if n % 20 == 0 { slow } else { 1 })));
-            node.run(1, 200, wanted * MIB, |_| Duration::from_millis(1));
-            node.rate.readers
-        };
-        assert_eq!([look(0, 2), look(0, 2)], [FIRST; 2]);
-        let [calm, hiccup, after] = [2, 50, 2].map(|slow| look(900, slow));
+        let mut node = Node::calm(1_000, 2_000);
+        let mut look = |slow: u64| node.commit(900, 1_000, slow);
+        let [calm, hiccup, after] = [2_000, 50_000, 2_000].map(&mut look);
         assert!(FIRST < calm && calm < hiccup && hiccup < after);
-        let [_, near, still] = [3; 3].map(|slow| look(900, slow));
+        let [_, near, still] = [3_300; 3].map(&mut look);
         assert_eq!(near, still);
-        let [.., strained] = [6; 4].map(|slow| look(900, slow));
+        let [.., strained] = [6_000; 6].map(&mut look);
         assert!(strained < near / 2, "{strained} after {near}");
+    }
+
+    #[test]
+    fn where_commits_are_few_their_mean_slows_readers_down_at_once() {
+        let mut node = Node::new();
+        let mut look = |wanted: u64, took: u64| {
+            for took in [Duration::from_millis(took); 6] {
+                node.pace.committed(took);
+                node.waits[1].add(took);
+            }
+            node.run(1, 0, wanted * MIB, disk)
+        };
+        (0..100).for_each(|_| _ = look(0, 1));
+        let speeds: Vec<u64> = (0..9).map(|_| look(900, 10) / MIB).collect();
+        assert!(speeds[0] < 256 && speeds[8] < 40, "{speeds:?}");
+    }
+
+    #[test]
+    fn what_slowed_readers_down_once_does_not_do_it_again() {
+        let mut node = Node::calm(1_000, 2_000);
+        let [_, slowed, then, last] = [9_000, 9_000, 2_000, 2_000].map(|slow| node.commit(900, 1_000, slow));
+        assert!(slowed < FIRST && slowed == then && then < last, "{slowed} {then} {last}");
+    }
+
+    /// Where processors are busy, readers make the usual commit three times as slow before the slowest notice them.
+    #[test]
+    fn the_mean_holds_nobody_back_while_the_slowest_commits_tell_but_flushes_still_do() {
+        let mut node = Node::calm(1_500, 10_000);
+        assert!((0..10).map(|_| node.commit(900, 5_000, 14_000)).last() > Some(2 * FIRST));
+        assert_eq!(node.pace.burst(), Duration::from_millis(10) / 3);
+        assert!((0..10).map(|_| node.commit(900, 12_000, 14_000)).last() < Some(FIRST), "flushes take 5 ms more");
+    }
+
+    #[test]
+    fn readers_stay_within_twice_the_slowest_commits_however_fast_the_machine_is() {
+        for calm in [1_000, 3_000, 10_000] {
+            let mut node = Node::calm(calm / 4, calm);
+            // Twice as slow at 400 MiB/s.
+            let slow = |rate: u64| calm + calm * (rate / MIB) / 400;
+            let rates: Vec<u64> = (0..60).map(|_| node.commit(900, calm / 4, slow(node.rate.readers)) / MIB).collect();
+            assert!(rates[10..].iter().all(|rate| (160..400).contains(rate)), "{calm} µs: {rates:?}");
+        }
+    }
+
+    #[test]
+    fn what_readers_were_found_to_cost_is_forgotten_while_nobody_reads() {
+        let mut node = Node::calm(1_000, 2_000);
+        let slowed = (0..12).map(|_| node.commit(900, 1_000, 9_000)).last().unwrap();
+        let later: Vec<u64> = (0..300).map(|_| node.commit(0, 1_000, 2_000)).collect();
+        assert!(slowed < FIRST / 4 && later[5] < FIRST / 2 && later[299] > FIRST / 20 * 19, "{slowed} {later:?}");
     }
 
     #[test]
@@ -322,7 +404,9 @@ mod tests {
     #[test]
     fn a_node_that_never_was_calm_learns_it_at_the_floor() {
         let mut node = Node::new();
-        assert!(node.run(40, 50, 900 * MIB, disk) < 200 * MIB);
-        assert!(node.run(60, 50, 900 * MIB, disk) > 40 * MIB);
+        let speeds: Vec<u64> = (0..100).map(|_| node.run(1, 50, 900 * MIB, disk) / MIB).collect();
+        assert!(speeds[..20].iter().any(|speed| *speed <= 20), "{speeds:?}");
+        // Calm is 2.2 ms there; three quarters more are reached at 185 MiB/s.
+        assert!(speeds[50..].iter().all(|speed| (150..=210).contains(speed)), "{speeds:?}");
     }
 }

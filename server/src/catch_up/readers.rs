@@ -81,7 +81,7 @@ struct Reader {
     way: VecDeque<Step>,
     /// The segment behind the one in which its way ends.
     following: Option<Arc<SegmentView>>,
-    /// How often it had to wait.
+    /// How often it had to wait for a block. Its first fetch does not count: that may be the only one.
     misses: u32,
     /// Its read-ahead is on the list of work.
     queued: bool,
@@ -89,9 +89,8 @@ struct Reader {
 }
 
 impl Reader {
-    /// The first fetch of all waits in any case, and may be the only one.
     fn window(&self) -> u64 {
-        self.misses.checked_sub(2).map_or(0, |doubled| (WINDOW << doubled.min(10)).min(WINDOW_MAX))
+        self.misses.checked_sub(1).map_or(0, |doubled| (WINDOW << doubled.min(10)).min(WINDOW_MAX))
     }
 
     fn ahead(&self) -> u64 {
@@ -160,6 +159,12 @@ impl Readers {
         Some((found, hungry.then_some(place.2)))
     }
 
+    /// Length of the block that the reader that stopped here needs next, if that is known and nobody is reading it.
+    pub fn lacks(&self, group: GroupId, offset: Offset) -> Option<u64> {
+        let next = self.readers.get(&self.place(group, offset)?.2)?.way.front()?.id;
+        (!self.cache.holds(next) && !self.loading.contains(&next)).then(|| next.length())
+    }
+
     /// The reader that stopped here, else a new one. It is nobody else's until it [stays](Self::stay) or [goes](Self::gone).
     pub fn come(&mut self, group: GroupId, offset: Offset, now: BootTime) -> ReaderId {
         if let Some(place) = self.place(group, offset) {
@@ -225,23 +230,26 @@ impl Readers {
 
     /// What is in memory from `offset` on, within `max`; `at_hand` is the block that the reader
     /// waited for, whether the cache has room for it or not.
-    pub fn read(
-        &mut self,
-        id: ReaderId,
-        offset: Offset,
-        max: Length,
-        mut at_hand: Option<Arc<Block>>,
-    ) -> Option<Found> {
+    pub fn read(&mut self, id: ReaderId, offset: Offset, max: Length, at_hand: Option<Arc<Block>>) -> Option<Found> {
         let mut found = Found { next: offset, ..Found::default() };
-        while let Some(step) = self.readers.get(&id)?.way.front() {
+        self.read_on(id, &mut found, max, at_hand);
+        (!found.pieces.is_empty()).then_some(found)
+    }
+
+    /// The same behind what was `found` so far. True: the next block is not in memory, and the answer could take it.
+    pub fn read_on(&mut self, id: ReaderId, found: &mut Found, max: Length, mut at_hand: Option<Arc<Block>>) -> bool {
+        while let Some(step) = self.readers.get(&id).and_then(|reader| reader.way.front()) {
             if !step.segment.valid() {
                 self.stray(id);
                 break;
             }
-            if found.length > 0 && found.length as u64 + step.id.length() > max.room as u64 {
+            let fits = |most: usize| found.length == 0 || found.length as u64 + step.id.length() <= most as u64;
+            if !fits(max.room) {
                 break;
             }
-            let Some(block) = at_hand.take().or_else(|| self.cache.get(step.id).cloned()) else { break };
+            let Some(block) = at_hand.take().or_else(|| self.cache.get(step.id).cloned()) else {
+                return fits(max.asked);
+            };
             let room = max.asked.saturating_sub(found.length);
             if let Some((bytes, next)) = block.batches(found.next, room, found.pieces.is_empty()) {
                 found.length += bytes.len();
@@ -253,7 +261,7 @@ impl Readers {
             }
             self.advance(id);
         }
-        (!found.pieces.is_empty()).then_some(found)
+        false
     }
 
     /// It has read its block to the end.

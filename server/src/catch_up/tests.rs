@@ -86,6 +86,45 @@ async fn readers_at_any_place_with_answers_of_any_size_get_every_record_once_wit
     }
 }
 
+/// On the threads that send to readers; from the disk, and then out of the page cache.
+#[test]
+fn what_the_system_has_in_memory_is_the_same_and_keeps_to_the_budget_and_its_damage_is_never_served() {
+    let disk = disk(120, 3 << 20);
+    let bounds =
+        CatchUpSettings { threads: 2, cache_bytes: 64 << 20, disk_bytes_per_second: 0, network_bytes_per_second: 0 };
+    let (sending, reads) = (runtime(&bounds).unwrap(), catch_up(&disk, 64 << 20));
+    let last = disk.storage.segment(GROUP, Offset(119)).unwrap().unwrap();
+    let files = segments(&disk.partitions);
+    for file in files.iter().map(|path| std::fs::File::open(path).unwrap()) {
+        file.sync_all().unwrap();
+        rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+    }
+    let reading = sending.spawn(async move {
+        for max in [1 << 20, 1, 250_000, 3 << 20] {
+            let before = reads.shared.disk.asked();
+            assert_eq!(follow(&reads, 0, max).await, 120);
+            assert!(reads.shared.disk.asked() - before >= 120 * BATCH as u64, "all of it counts for the disk");
+        }
+        let tells = last.read_cached(last.block(0).unwrap(), &Buffers::default()).is_some();
+        let first = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
+        let here = reads.out_of_page_cache(GROUP, first.next, (BATCH * 7 / 2).into()).await;
+        // Not every file system can tell.
+        assert_eq!(here.as_ref().map(|found| found.next), tells.then_some(Offset(4)), "as many blocks as fit");
+        let mut bytes = std::fs::read(&files[0]).unwrap();
+        bytes[BATCH * 41 / 2] ^= 1;
+        std::fs::write(&files[0], bytes).unwrap();
+        let mut at = here.unwrap_or(first).next;
+        let error = loop {
+            match reads.read(GROUP, at, (1 << 20).into()).await {
+                Ok(found) => at = found.unwrap().next,
+                Err(error) => break error,
+            }
+        };
+        assert!(at <= Offset(20) && matches!(error, StorageError::Corrupt { .. }), "{at}: {error}");
+    });
+    sending.block_on(reading).unwrap();
+}
+
 fn segments(partitions: &Path) -> Vec<PathBuf> {
     let generation = partitions.join(GROUP.get().to_string()).join(format!("{:020}", 0));
     let files = std::fs::read_dir(generation).unwrap().map(|entry| entry.unwrap().path());
@@ -160,10 +199,11 @@ fn read_ahead_begins_with_a_block_doubles_when_the_reader_waits_and_takes_free_s
         }
         let id = readers.come(GROUP, at, now);
         assert!(readers.read(id, at, (1 << 20).into(), None).is_none());
-        readers.missed(id);
         if at == Offset(0) {
             assert!(matches!(readers.need(id, at), Need::Segment(Offset(0))));
             readers.set_out(id, &segment, at);
+        } else {
+            readers.missed(id);
         }
         let need = readers.need(id, at);
         let block = load(&mut readers, need, false);
@@ -226,7 +266,7 @@ async fn an_answer_waits_for_its_turn_in_the_budget() {
         CatchUpSettings { threads: 1, cache_bytes: 64 << 20, disk_bytes_per_second: 0, network_bytes_per_second: 0 };
     let clock = Arc::new(ManualClock::new(BootTime(1_000_000_000), LogTime(0)));
     let reads = CatchUp::start(disk.storage.clone(), Arc::clone(&clock) as Arc<dyn Clock>, &bounds).unwrap();
-    reads.set_pace(clock.now(), BATCH as u64);
+    reads.set_pace(clock.now(), BATCH as u64, budget::BURST);
     let first = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
     assert_eq!(reads.moved(), BATCH as u64);
     let second = reads.read(GROUP, first.next, BATCH.into());
@@ -237,4 +277,13 @@ async fn an_answer_waits_for_its_turn_in_the_budget() {
     // The disk's budget, then the network's.
     clock.advance(Duration::from_secs(3));
     assert_eq!(second.await.unwrap().unwrap().next, Offset(2));
+}
+
+#[tokio::test]
+async fn a_question_about_one_record_waits_behind_no_reader() {
+    let disk = disk(20, 64 << 20);
+    let reads = catch_up(&disk, 64 << 20);
+    reads.set_pace(SystemClock.now(), 1, budget::BURST);
+    reads.shared.disk.ask(SystemClock.now(), 1 << 40);
+    assert_eq!(reads.look(GROUP, Offset(9)).await.unwrap().unwrap().next, Offset(10));
 }

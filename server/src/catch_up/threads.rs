@@ -1,5 +1,6 @@
 //! The threads that read segments: first for those who wait, then ahead of them.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -22,6 +23,18 @@ const SWEEP: Duration = Duration::from_secs(10);
 
 /// Where processors are short these threads get a tenth of what one gets that publishes (mission, Q29).
 const NICE: i32 = 10;
+
+thread_local! {
+    /// No publish waits for this thread.
+    static BEHIND: Cell<bool> = const { Cell::new(false) };
+}
+
+/// This thread is one of catching up from now on.
+pub(super) fn step_back() {
+    BEHIND.set(true);
+    // Of this thread alone, on Linux. Where it is not allowed, the pace holds readers back all the same.
+    let _ = rustix::process::nice(NICE);
+}
 
 /// One fetch that waits. Those whose callers are gone are passed over.
 pub(super) struct Demand {
@@ -113,6 +126,33 @@ impl Shared {
         Some(found)
     }
 
+    /// Bytes that [`Self::out_of_page_cache`] would read first; `None`: it is not to be tried, or not on this thread.
+    pub fn lacks(&self, group: GroupId, offset: Offset) -> Option<u64> {
+        BEHIND.get().then(|| self.readers().lacks(group, offset))?
+    }
+
+    /// Reads a reader's next blocks on this thread, as far as the system has them in memory: nobody is woken for them, and they are still in
+    /// the processor's cache when they are sent.
+    pub fn out_of_page_cache(&self, group: GroupId, offset: Offset, max: Length) -> Option<Found> {
+        // Its connection may have gone back to the shard since `lacks`.
+        let mut readers = BEHIND.get().then(|| self.readers())?;
+        let id = readers.come(group, offset, self.clock.now());
+        let (mut found, mut block) = (Found { next: offset, ..Found::default() }, None);
+        while readers.read_on(id, &mut found, max, block.take()) {
+            let Need::Block(segment, next) = readers.need(id, found.next) else { break };
+            drop(readers);
+            block = segment.read_cached(next, &self.buffers).filter(|_| segment.valid()).map(Arc::new);
+            readers = self.readers();
+            readers.loaded(next, block.as_ref(), false);
+            self.loaded.notify_all();
+            if block.is_none() {
+                break;
+            }
+        }
+        self.leave(readers, id, found.next);
+        (!found.pieces.is_empty()).then_some(found).inspect(|_| self.counts.hits.increment(1))
+    }
+
     pub fn demand(&self, demand: Demand) {
         let mut jobs = self.jobs();
         // A question about one record is short, and somebody waits to know what became of a payment.
@@ -139,8 +179,7 @@ impl Shared {
 
     /// A thread's life.
     pub fn work(&self) {
-        // Of this thread alone, on Linux. Where it is not allowed, the pace holds readers back all the same.
-        let _ = rustix::process::nice(NICE);
+        step_back();
         while let Some(job) = self.next_job() {
             match job {
                 Job::Answer(demand) => {
@@ -203,13 +242,18 @@ impl Shared {
             readers.gone(id);
             return found;
         };
-        let hungry = readers.stay(id, stopped.next, self.clock.now());
+        self.leave(readers, id, stopped.next);
+        found
+    }
+
+    /// The reader will be back for `next`.
+    fn leave(&self, mut readers: MutexGuard<'_, Readers>, id: ReaderId, next: Offset) {
+        let hungry = readers.stay(id, next, self.clock.now());
         self.counts.evicted.absolute(readers.evicted_bytes());
         self.counts.cached.set(readers.cached_bytes() as f64);
         self.counts.readers.set(readers.count() as f64);
         drop(readers);
         self.read_ahead(hungry.then_some(id));
-        found
     }
 
     /// Reads what the demand needs, and answers it from that.
@@ -223,11 +267,15 @@ impl Shared {
                 }
                 return Ok(Some(found));
             }
+            let need = readers.need(id, demand.offset);
             if !std::mem::replace(&mut waited, true) {
                 self.counts.misses.increment(1);
-                readers.missed(id);
+                // A reader that the page cache keeps up with waits at the beginning of each segment, and needs no read-ahead.
+                if !matches!(need, Need::Segment(_)) {
+                    readers.missed(id);
+                }
             }
-            match readers.need(id, demand.offset) {
+            match need {
                 Need::Patience => readers = self.loaded.wait(readers).unwrap_or_else(PoisonError::into_inner),
                 Need::Segment(offset) => {
                     drop(readers);
@@ -237,10 +285,19 @@ impl Shared {
                 }
                 Need::Block(segment, block) => {
                     drop(readers);
+                    self.pay(block, demand.once);
                     at_hand = self.load(demand.group, &segment, block, false)?;
                     readers = self.readers();
                 }
             }
+        }
+    }
+
+    /// Waits for a block's turn in the disk's budget. What is `urgent` counts there, but waits behind nobody.
+    fn pay(&self, block: BlockId, urgent: bool) {
+        let turn = self.disk.ask(self.clock.now(), block.length());
+        while let Some(wait) = self.disk.wait(self.clock.now(), turn).filter(|_| !urgent) {
+            std::thread::sleep(wait);
         }
     }
 
@@ -252,10 +309,6 @@ impl Shared {
         id: BlockId,
         ahead: bool,
     ) -> Result<Option<Arc<Block>>, StorageError> {
-        let turn = self.disk.ask(self.clock.now(), id.length());
-        while let Some(wait) = self.disk.wait(self.clock.now(), turn) {
-            std::thread::sleep(wait);
-        }
         let block = segment.read(id, &self.buffers).map(Arc::new);
         if let Err(error) = &block {
             self.look_into(group, segment, error);
@@ -286,6 +339,7 @@ impl Shared {
         let on = match need {
             Need::Block(segment, block) => {
                 self.counts.ahead.increment(block.length());
+                self.pay(block, false);
                 // Whoever comes to a block that cannot be read is told why.
                 self.load(group, &segment, block, true).is_ok()
             }

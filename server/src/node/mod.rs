@@ -20,6 +20,7 @@ use quorate_host::space::allow_open_files;
 use quorate_host::telemetry::{self, LogTarget};
 use quorate_host::turn;
 use quorate_host::wal::install_abort_hook;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::config::ServerConfig;
@@ -51,7 +52,11 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
         .max_blocking_threads(8)
         .build()
         .map_err(|e| ServerError::io("cannot start the runtime", e))?;
-    let result = runtime.block_on(run(config));
+    let catch_up = crate::catch_up::runtime(&config.catch_up());
+    let catch_up = catch_up.map_err(|e| ServerError::io("cannot start the threads of catch-up reads", e))?;
+    let result = runtime.block_on(run(config, catch_up.handle().clone()));
+    // First: its connections may have timers of the other one.
+    catch_up.shutdown_timeout(LAST_WORDS);
     // What is left are connections and blocking reads that nobody waits for.
     runtime.shutdown_timeout(LAST_WORDS);
     if let Err(error) = &result {
@@ -60,7 +65,7 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
     result
 }
 
-async fn run(config: ServerConfig) -> Result<(), ServerError> {
+async fn run(config: ServerConfig, catch_up: Handle) -> Result<(), ServerError> {
     let (_, clients) = listen::incoming("client listener", config.listen)?;
     let (_, peers) = listen::incoming("peer listener", config.peer_listen)?;
     if let Some(address) = config.metrics_listen {
@@ -82,6 +87,7 @@ async fn run(config: ServerConfig) -> Result<(), ServerError> {
     let services = serve::Services {
         clients,
         peers,
+        catch_up,
         shell: &shell,
         post: &post,
         closing: closed,

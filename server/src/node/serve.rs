@@ -10,9 +10,10 @@ use quorate_proto::ids::DiskId;
 use quorate_proto::v1::log_server::LogServer;
 use quorate_proto::v1::replica_server::ReplicaServer;
 use quorate_proto::DESCRIPTORS;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tonic::service::Routes;
 use tonic::transport::server::TcpIncoming;
-use tonic::transport::Server;
 
 use super::inlets::ShellEvent;
 use super::shell::Shell;
@@ -21,23 +22,12 @@ use crate::flow::Arriving;
 use crate::services::{LogService, ReplicaService, ServiceLimits, Shared};
 use crate::storage::{Scrubber, Stagings};
 
-/// A client's connection that is silent for this long is pinged …
-const PING_AFTER: Duration = Duration::from_secs(5);
-/// … and given up this much later: half-open ones and those that read nothing do not pile up.
-const PING_LOST: Duration = Duration::from_secs(5);
-/// HTTP/2 window of a stream, for bulk …
-const WINDOW: u32 = 4 << 20;
-/// … and of a connection: a few streams that stand still do not stop the others.
-const CONNECTION_WINDOW: u32 = 4 * WINDOW;
-/// HTTP/2 frames, for bulk.
-const FRAME: u32 = 1 << 20;
-/// Calls at a time on one connection: bounds what one client can have waiting.
-const CLIENT_STREAMS: u32 = 1_024;
-
 /// Everything that the services need.
 pub(super) struct Services<'a> {
     pub clients: TcpIncoming,
     pub peers: TcpIncoming,
+    /// Serves the connections that read behind the tail.
+    pub catch_up: Handle,
     pub shell: &'a Shell,
     pub post: &'a Post<ShellEvent>,
     pub closing: watch::Receiver<bool>,
@@ -81,22 +71,9 @@ impl Services<'_> {
         };
         let v1 = reflection().build_v1().expect("the build made the descriptors");
         let v1alpha = reflection().build_v1alpha().expect("the build made the descriptors");
-        let router = builder()
-            .http2_keepalive_interval(Some(PING_AFTER))
-            .http2_keepalive_timeout(Some(PING_LOST))
-            .max_concurrent_streams(Some(CLIENT_STREAMS))
-            .add_service(log)
-            .add_service(replica)
-            .add_service(health_service)
-            .add_service(v1)
-            .add_service(v1alpha);
-        let ended = ended(self.closing.clone());
-        let clients = self.clients;
-        tokio::spawn(async move {
-            if let Err(error) = router.serve_with_incoming_shutdown(clients, ended).await {
-                tracing::error!(%error, "the client listener ended");
-            }
-        });
+        let routes =
+            Routes::new(log).add_service(replica).add_service(health_service).add_service(v1).add_service(v1alpha);
+        tokio::spawn(crate::listener::serve(self.clients, routes, self.catch_up, self.closing.clone()));
         let mut closing = self.closing;
         tokio::spawn(async move {
             health.set_serving::<LogServer<LogService<ShellEvent>>>().await;
@@ -114,15 +91,4 @@ impl Services<'_> {
             }
         });
     }
-}
-
-fn builder() -> Server {
-    Server::builder()
-        .initial_stream_window_size(Some(WINDOW))
-        .initial_connection_window_size(Some(CONNECTION_WINDOW))
-        .max_frame_size(Some(FRAME))
-}
-
-async fn ended(mut closing: watch::Receiver<bool>) {
-    let _ = closing.wait_for(|closing| *closing).await;
 }

@@ -374,7 +374,7 @@ impl Shell {
         let waits = [Waits { count: flushes.count, total: flushes.total }, self.commits];
         let moved = Beside { readers: self.catch_up.moved(), copies: self.copies.moved() };
         if let Some(rates) = self.pace.look(now, waits, !self.waiting.is_empty(), moved) {
-            self.catch_up.set_pace(now, rates.readers);
+            self.catch_up.set_pace(now, rates.readers, self.pace.burst());
             self.copies.set_pace(rates.copies);
             let yields = self.pace.tail_yields();
             if self.reads_yield.swap(yields, Ordering::Relaxed) != yields {

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use futures::stream;
 use prost::Message;
 use quorate_proto::v1::log_server::LogServer;
+use tokio::runtime::Handle;
 use tonic::body::Body;
 use tonic::codec::{Codec, Streaming};
 use tonic::codegen::{http, BoxFuture, Service};
@@ -21,6 +22,7 @@ use super::log::{LogService, MESSAGE_MAX};
 use super::status::status;
 use super::subscribe::subscribe;
 use super::{frames, Request, Shared};
+use crate::listener::Placement;
 
 /// The methods that are answered here.
 const FETCH: &str = "/quorate.v1.Log/Fetch";
@@ -66,15 +68,18 @@ impl<E: From<Request> + Send + 'static> Service<http::Request<Body>> for DirectF
         };
         let shared = Arc::clone(&self.shared);
         let remote = request.extensions().get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
+        // Under another server than the node's own, calls stay where they are.
+        let placement = request.extensions().get().cloned().unwrap_or_else(|| Placement::new(Handle::current()));
         Box::pin(async move {
             let consumer = shared.connection(remote);
             if subscribes {
-                return Ok(frames::response(subscribe(shared, consumer, messages(request))));
+                return Ok(frames::response(subscribe(shared, consumer, &placement, messages(request))));
             }
             let answered = async {
                 let asked = messages(request).message().await?;
                 let asked = asked.ok_or_else(|| Status::invalid_argument("the request holds no message"))?;
                 let fetched = fetch(&shared, &consumer, asked).await.map_err(status)?;
+                placement.fetched(fetched.behind, shared.clock.now());
                 Ok(frames::response(stream::iter([frames::answer(fetched)])))
             };
             Ok(answered.await.unwrap_or_else(Status::into_http))

@@ -29,6 +29,8 @@ const DEFAULT_BYTES: usize = 1 << 20;
 const MAX_BYTES: usize = (4 << 20) - (64 << 10);
 /// The same for records in the clear, which take a little more room than in a batch.
 const MAX_RECORD_BYTES: usize = 3 << 20;
+/// Most bytes out of the tail cache, unless more are waited for: they are copied on the thread that publishes.
+const TAIL_BYTES: usize = 1 << 20;
 /// By then a leader whose files are damaged has given up (B6).
 const SET_ASIDE: Duration = Duration::from_millis(500);
 
@@ -41,13 +43,15 @@ pub(super) struct Fetched {
     pub rest: v1::FetchResponse,
     /// Room that it takes until it is handed over.
     pub share: Share,
+    /// It comes from the segments.
+    pub behind: bool,
 }
 
 #[cfg(test)]
 impl Fetched {
     /// As one message: several pieces are copied together.
     pub fn message(self) -> (v1::FetchResponse, Share) {
-        let Self { pieces, mut rest, share } = self;
+        let Self { pieces, mut rest, share, .. } = self;
         rest.payload.get_or_insert_with(|| Payload::Batches(join(pieces)));
         (rest, share)
     }
@@ -98,11 +102,13 @@ pub(super) async fn fetch<E>(
         }
         shared.check_serving(&view)?;
     }
-    let (seen, found, mut share) = loop {
+    let (Read { seen, found, behind }, mut share) = loop {
         let changed = view.changed.notified();
         tokio::pin!(changed);
         // From here on no change is missed.
         changed.as_mut().enable();
+        // A deposed or fenced leader lets nobody wait.
+        shared.check_serving(&view)?;
         // While nothing is there, nothing is taken.
         let share = consumer.unread.share(max as u64);
         let late = Instant::now() >= until || *closing.borrow();
@@ -110,11 +116,11 @@ pub(super) async fn fetch<E>(
         let least = if late { 0 } else { min.min(share.bytes()) };
         // Records in the clear are copies: they keep no block in memory, only themselves.
         let asked = if request.as_records { share.bytes() } else { max };
-        let (seen, found) = read(shared, &view, offset, Length { asked, room: share.bytes() }, least).await?;
+        let read = read(shared, &view, offset, Length { asked, room: share.bytes() }, least).await?;
         // Where there is more already, waiting adds nothing: the answer is bounded by something else.
-        let enough = |found: &Found| found.length >= least || found.next < seen.high_watermark;
-        if late || found.as_ref().is_some_and(enough) {
-            break (seen, found, share);
+        let enough = |found: &Found| found.length >= least || found.next < read.seen.high_watermark;
+        if late || read.found.as_ref().is_some_and(enough) {
+            break (read, share);
         }
         drop(share);
         tokio::select! {
@@ -122,8 +128,6 @@ pub(super) async fn fetch<E>(
             () = tokio::time::sleep_until(until) => {}
             _ = closing.wait_for(|closing| *closing) => {}
         }
-        // A deposed or fenced leader lets nobody wait.
-        shared.check_serving(&view)?;
     };
     let stored = found.as_ref().map_or(0, |found| found.length);
     let (pieces, rest) = answer(&view, seen, found, &request, max)?;
@@ -133,27 +137,35 @@ pub(super) async fn fetch<E>(
     consumer.sent.spend(length as u64, shared.clock.now());
     // F2: after the state was read, before the answer leaves.
     if view.serves(shared.clock.now(), seen.term) {
-        Ok(Fetched { pieces, rest, share })
+        Ok(Fetched { pieces, rest, share, behind })
     } else {
         Err(shared.not_serving(&view))
     }
 }
 
-/// What lies at `offset`: from the tail cache, else from the segments; at most and at least so many bytes. `None`: not yet.
+struct Read {
+    seen: View,
+    /// `None`: nothing yet.
+    found: Option<Found>,
+    /// It comes from the segments.
+    behind: bool,
+}
+
+/// What lies at `offset`: from the tail cache, else from the segments; at most and at least so many bytes.
 async fn read<E>(
     shared: &Shared<E>,
     view: &Arc<PartitionView>,
     offset: Offset,
     max: Length,
     min: usize,
-) -> Result<(View, Option<Found>), Refusal> {
-    let (seen, tail) = view.read(offset, max.room, min);
+) -> Result<Read, Refusal> {
+    let (seen, tail) = view.read(offset, max.room.min(TAIL_BYTES.max(min)), min);
     if offset > seen.high_watermark || offset < seen.low_watermark {
         return Err(out_of_range(view, offset, seen));
     }
-    match tail {
-        Tail::Found(bytes, next) => Ok((seen, Some(Found { length: bytes.len(), pieces: vec![bytes], next }))),
-        Tail::Empty => Ok((seen, None)),
+    let (found, behind) = match tail {
+        Tail::Found(bytes, next) => (Some(Found { length: bytes.len(), pieces: vec![bytes], next }), false),
+        Tail::Empty => (None, false),
         Tail::Miss => {
             let found = shared.catch_up.read(view.key, offset, max).await;
             let found = found.map_err(|error| match error {
@@ -163,9 +175,10 @@ async fn read<E>(
             })?;
             // Everything appended is committed and applied, so records beyond `seen` are no less true; the offset
             // after them is what counts.
-            Ok((seen, found))
+            (found, true)
         }
-    }
+    };
+    Ok(Read { seen, found, behind })
 }
 
 fn answer(

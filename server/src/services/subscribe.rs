@@ -15,6 +15,7 @@ use super::fetch::{self, Fetched};
 use super::frames::{self, Pieces, Written};
 use super::{Request, Shared};
 use crate::flow::Connection;
+use crate::listener::Placement;
 
 /// A fetch with nothing to say is repeated this often, so that a node about to close is noticed.
 const POLL_MS: u32 = 30_000;
@@ -25,10 +26,11 @@ type Push = Result<Fetched, Refusal>;
 pub(super) fn subscribe<E: From<Request> + Send + 'static>(
     shared: Arc<Shared<E>>,
     consumer: Arc<Connection>,
+    placement: &Placement,
     requests: Streaming<v1::SubscribeRequest>,
 ) -> ReceiverStream<Pieces> {
     let (out, messages) = mpsc::channel(1);
-    tokio::spawn(pump(shared, consumer, requests, out));
+    placement.spawn(pump(shared, consumer, placement.clone(), requests, out));
     ReceiverStream::new(messages)
 }
 
@@ -54,6 +56,7 @@ fn next<E: From<Request> + Send + 'static>(
 async fn pump<E: From<Request> + Send + 'static>(
     shared: Arc<Shared<E>>,
     consumer: Arc<Connection>,
+    placement: Placement,
     mut requests: Streaming<v1::SubscribeRequest>,
     out: mpsc::Sender<Pieces>,
 ) {
@@ -111,6 +114,7 @@ async fn pump<E: From<Request> + Send + 'static>(
             pushed = pushed => match pushed {
                 Ok(fetched) => {
                     fetching = None;
+                    placement.fetched(fetched.behind, shared.clock.now());
                     let Some(fetch) = start.as_mut() else { return };
                     if fetched.rest.next_offset == fetch.offset {
                         continue;

@@ -7,7 +7,7 @@
 //! ```
 
 use std::fs::File;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, IoSliceMut};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,6 +15,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use quorate_proto::ids::Offset;
+use rustix::io::{preadv2, ReadWriteFlags};
 
 use super::buffers::Buffers;
 use super::error::StorageError;
@@ -49,6 +50,10 @@ impl BlockId {
     #[must_use]
     pub fn length(&self) -> u64 {
         self.end - self.begin
+    }
+
+    fn buffer(&self, buffers: &Buffers) -> Vec<u8> {
+        buffers.take(usize::try_from(self.length()).expect("a block is a little longer than an entry"))
     }
 }
 
@@ -128,8 +133,7 @@ impl SegmentView {
     /// # Errors
     /// `Corrupt` for damage (B6), or what the system says; both also for a segment that was deleted meanwhile.
     pub fn read(&self, block: BlockId, buffers: &Buffers) -> Result<Block, StorageError> {
-        let length = usize::try_from(block.length()).expect("a block is a little longer than an entry");
-        let mut bytes = buffers.take(length);
+        let mut bytes = block.buffer(buffers);
         let file = File::open(&self.path).map_err(StorageError::io("cannot open", &self.path))?;
         file.read_exact_at(&mut bytes, block.begin).map_err(|error| match error.kind() {
             // All of it was written before it was shown to anybody.
@@ -139,6 +143,19 @@ impl SegmentView {
         let (batches, first) = verify(&mut bytes)
             .map_err(|(at, what)| StorageError::corrupt(&self.path, block.begin + at as u64, what))?;
         Ok(Block { bytes: buffers.lend(bytes), first, batches })
+    }
+
+    /// The same without waiting for the disk. `None`: it is not all in the system's page cache, the system cannot tell, or something is
+    /// wrong, which [`Self::read`] names.
+    #[must_use]
+    pub fn read_cached(&self, block: BlockId, buffers: &Buffers) -> Option<Block> {
+        let file = File::open(&self.path).ok()?;
+        let mut bytes = block.buffer(buffers);
+        let read = preadv2(&file, &mut [IoSliceMut::new(&mut bytes)], block.begin, ReadWriteFlags::NOWAIT);
+        let verified = (read == Ok(bytes.len())).then(|| verify(&mut bytes));
+        let bytes = buffers.lend(bytes);
+        let (batches, first) = verified?.ok()?;
+        Some(Block { bytes, first, batches })
     }
 }
 

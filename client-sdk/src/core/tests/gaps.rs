@@ -82,3 +82,45 @@ fn a_batch_refused_for_good_ends_its_records_and_those_behind_it_go_on_in_a_new_
     assert_eq!(bench.outcome(held).expect("ended").expect_err("not sent").reason(), Reason::RefusedUnsafe);
     assert!(bench.outcome(behind).expect("resolved").is_ok());
 }
+
+/// A record of key "k" runs out of time while a younger one, of `key`, is in flight: their tokens.
+fn gap_before(bench: &mut Bench, key: &str) -> (u64, u64) {
+    let lost = bench.send("k", "lost");
+    bench.pump();
+    bench.pass(ms(5_000));
+    let younger = bench.send(key, "younger");
+    bench.pump();
+    assert_eq!(bench.sent().len(), 2);
+    bench.pass(ms(10_000));
+    assert!(bench.outcome(lost).expect("its deadline").expect_err("no answer").maybe_applied());
+    (lost, younger)
+}
+
+#[test]
+fn a_key_is_halted_as_soon_as_its_record_is_unresolved_and_stays_released() {
+    let mut bench = with(OnGap::HaltKey);
+    let (_, younger) = gap_before(&mut bench, "other");
+    assert!(bench.outcome(younger).is_none(), "it has time left");
+    let next = bench.send("k", "too early");
+    bench.pump();
+    assert_eq!(bench.outcome(next).expect("ended").expect_err("not sent").reason(), Reason::RefusedUnsafe);
+    bench.core.release(&"k".into());
+    bench.pass(ms(5_000));
+    assert!(bench.outcome(younger).is_some(), "both are given up");
+    bench.send("k", "released");
+    bench.pump();
+    assert_eq!(values(&bench.sent()[0]), ["released"]);
+}
+
+/// The application may declare the first one void now.
+#[test]
+fn a_record_in_flight_is_not_sent_again_past_a_gap_that_halts_it() {
+    for (on_gap, key) in [(OnGap::HaltKey, "k"), (OnGap::HaltProducer, "other")] {
+        let mut bench = with(on_gap);
+        let (_, younger) = gap_before(&mut bench, key);
+        assert!(bench.outcome(younger).expect("given up with it").expect_err("no answer").maybe_applied());
+        bench.route(2, 9);
+        bench.up(2);
+        assert!(bench.sent().is_empty());
+    }
+}

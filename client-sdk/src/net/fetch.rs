@@ -1,0 +1,171 @@
+//! The call `Fetch`, with its answer left where HTTP/2 received it. The generated client would copy every answer into a buffer of its
+//! own first.
+
+use bytes::{Buf, BufMut, Bytes};
+use http_body_util::{BodyExt, Full, Limited};
+use prost::encoding::{decode_key, decode_varint, DecodeContext, WireType};
+use prost::Message;
+use quorate_proto::batch::{stored_len, StoredBatchView};
+use quorate_proto::v1;
+use tonic::body::Body;
+use tonic::client::GrpcService;
+use tonic::codegen::http;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use super::channels::MESSAGE_MAX;
+
+const METHOD: &str = "/quorate.v1.Log/Fetch";
+/// The field `batches` of a `FetchResponse`.
+const BATCHES: u32 = 1;
+/// What gRPC puts before each message: whether it is compressed, and its length.
+const PREFIX: usize = 5;
+/// What is wrong with an answer in the clear.
+pub(super) const NO_BATCHES: &str = "records came where batches were asked for";
+
+/// An answer with its batches checked.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Fetched {
+    pub batches: Vec<StoredBatchView>,
+    /// Everything else.
+    pub rest: v1::FetchResponse,
+}
+
+/// Fetches stored batches. The inner error says how the answer is damaged.
+///
+/// # Errors
+/// The status of a call that failed, as the generated client gives it.
+pub(super) async fn fetch(mut channel: Channel, asked: &v1::FetchRequest) -> Result<Result<Fetched, String>, Status> {
+    let failed = |error| Status::from_error(Box::new(error));
+    std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(failed)?;
+    let (head, body) = channel.call(request(asked)).await.map_err(failed)?.into_parts();
+    let body = Limited::new(body, PREFIX + MESSAGE_MAX).collect().await.map_err(Status::from_error)?;
+    // A refusal may come without a body, and then stands in the headers.
+    match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {
+        Some(status) if status.code() == Code::Ok => Ok(decode(body.aggregate())),
+        Some(status) => Err(status),
+        None => {
+            // Something stands in between (*HTTP to gRPC Status Code Mapping*).
+            let code = match head.status {
+                http::StatusCode::UNAUTHORIZED => Code::Unauthenticated,
+                http::StatusCode::FORBIDDEN => Code::PermissionDenied,
+                http::StatusCode::NOT_FOUND => Code::Unimplemented,
+                _ => Code::Unavailable,
+            };
+            Err(Status::new(code, format!("the answer ended without a gRPC status (HTTP {})", head.status)))
+        }
+    }
+}
+
+fn request(asked: &v1::FetchRequest) -> http::Request<Body> {
+    let length = asked.encoded_len();
+    let mut message = Vec::with_capacity(PREFIX + length);
+    message.put_u8(0);
+    message.put_u32(u32::try_from(length).expect("a topic's name and some numbers"));
+    asked.encode(&mut message).expect("the buffer grows");
+    http::Request::post(METHOD)
+        .version(http::Version::HTTP_2)
+        .header(http::header::TE, "trailers")
+        .header(http::header::CONTENT_TYPE, "application/grpc")
+        .body(Body::new(Full::new(Bytes::from(message))))
+        .expect("method and headers are constants")
+}
+
+fn decode(mut message: impl Buf) -> Result<Fetched, String> {
+    if message.remaining() < PREFIX || message.get_u8() != 0 || message.get_u32() as usize != message.remaining() {
+        return Err("the answer is not one uncompressed message".to_owned());
+    }
+    let bad = |error: prost::DecodeError| error.to_string();
+    let mut fetched = Fetched::default();
+    while message.has_remaining() {
+        match decode_key(&mut message).map_err(bad)? {
+            (BATCHES, WireType::LengthDelimited) => {
+                let length = usize::try_from(decode_varint(&mut message).map_err(bad)?).ok();
+                let length = length.filter(|length| *length <= message.remaining()).ok_or("the answer is cut off")?;
+                fetched.batches = batches((&mut message).take(length))?;
+            }
+            (field, wire) => {
+                fetched.rest.merge_field(field, wire, &mut message, DecodeContext::default()).map_err(bad)?;
+            }
+        }
+    }
+    match fetched.rest.payload {
+        Some(_) => Err(NO_BATCHES.to_owned()),
+        None => Ok(fetched),
+    }
+}
+
+/// Stored batches, checked. Only one that came in several frames is copied.
+pub(super) fn batches(mut stored: impl Buf) -> Result<Vec<StoredBatchView>, String> {
+    let mut batches = Vec::new();
+    while stored.has_remaining() {
+        // Where a frame ends before it says how long the next batch is, all that is left is taken together.
+        let length = stored_len(stored.chunk()).unwrap_or(usize::MAX).min(stored.remaining());
+        let mut rest = stored.copy_to_bytes(length);
+        while !rest.is_empty() {
+            let (batch, after) = StoredBatchView::parse(&rest).map_err(|bad| bad.to_string())?;
+            batches.push(batch);
+            rest = after;
+        }
+    }
+    Ok(batches)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, Record, StoredPrefix, Suppressed};
+    use quorate_proto::ids::{Offset, Term};
+    use quorate_proto::time::LogTime;
+    use quorate_proto::v1::fetch_response::Payload;
+
+    use super::*;
+
+    fn stored(offset: u64) -> Vec<u8> {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.push(&Record { value: "a payment".into(), ..Record::default() }).unwrap();
+        let batch = builder.finish(BatchIdentity::default());
+        let (base_offset, body_len) = (Offset(offset), u32::try_from(batch.len()).unwrap());
+        let prefix = StoredPrefix { base_offset, epoch: Term(1), log_time: LogTime(1), count: 1, visible: 1, body_len };
+        [prefix.encode(&Suppressed::default()), batch].concat()
+    }
+
+    fn message(payload: Payload) -> Bytes {
+        let body = v1::FetchResponse { payload: Some(payload), next_offset: 9, ..Default::default() }.encode_to_vec();
+        [&[0][..], &u32::try_from(body.len()).unwrap().to_be_bytes(), &body].concat().into()
+    }
+
+    fn two() -> Bytes {
+        message(Payload::Batches([stored(7), stored(8)].concat().into()))
+    }
+
+    #[test]
+    fn an_answer_is_the_same_wherever_its_frames_end() {
+        let whole = decode(two()).unwrap();
+        let offsets: Vec<u64> = whole.batches.iter().map(|batch| batch.base_offset().get()).collect();
+        assert_eq!((offsets, whole.rest.next_offset), (vec![7, 8], 9));
+        for cut in 0..two().len() {
+            assert_eq!(decode(two().slice(..cut).chain(two().slice(cut..))).as_ref(), Ok(&whole), "{cut}");
+        }
+    }
+
+    #[test]
+    fn batches_that_came_whole_are_not_copied() {
+        let frames = [7, 8].map(|offset| Bytes::from(stored(offset)));
+        let found = batches(frames[0].clone().chain(frames[1].clone())).unwrap();
+        for (frame, batch) in frames.iter().zip(found) {
+            assert!(frame.as_ptr_range().contains(&batch.batch().bytes().as_ptr()));
+        }
+    }
+
+    #[test]
+    fn an_answer_that_is_cut_or_changed_or_of_another_kind_is_damaged() {
+        let (whole, sound) = (two(), decode(two()));
+        for at in 0..whole.len() {
+            assert!(decode(whole.slice(..at)).is_err(), "cut at {at}");
+            let mut changed = whole.to_vec();
+            changed[at] ^= 0x40;
+            assert_ne!(decode(&changed[..]), sound, "changed at {at}");
+        }
+        assert!(decode(message(Payload::Records(v1::Records::default()))).is_err());
+    }
+}

@@ -1,0 +1,134 @@
+//! The clients' listener. A connection is served by the thread that publishes until it reads behind the tail, and then by the threads of
+//! catching up: no publish waits while megabytes are written to a socket.
+//!
+//! ```text
+//!   accepted ─► shard's thread ── an answer from the segments ──► catch-up threads
+//!                     ▲◄── it publishes (for good), makes another call, or has read the tail for a second
+//! ```
+//! `placement.rs`: where a connection's tasks run; `socket.rs`: its socket goes along. tonic's own server keeps a connection where it was
+//! accepted, so HTTP/2 is set up here.
+
+mod placement;
+mod socket;
+#[cfg(test)]
+mod tests;
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures::StreamExt;
+use hyper::body::Incoming;
+use hyper::server::conn::http2::Builder;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tonic::body::Body;
+use tonic::codegen::{http, Service};
+use tonic::service::Routes;
+use tonic::transport::server::{Connected, TcpIncoming};
+use tonic::Status;
+
+pub use placement::Placement;
+use socket::Socket;
+
+/// A client's connection that is silent for this long is pinged …
+const PING_AFTER: Duration = Duration::from_secs(5);
+/// … and given up this much later: half-open ones and those that read nothing do not pile up.
+const PING_LOST: Duration = Duration::from_secs(5);
+/// HTTP/2 window of a stream, for bulk …
+const WINDOW: u32 = 4 << 20;
+/// … and of a connection: a few streams that stand still do not stop the others.
+const CONNECTION_WINDOW: u32 = 4 * WINDOW;
+/// HTTP/2 frames, for bulk.
+const FRAME: u32 = 1 << 20;
+/// Calls at a time on one connection: bounds what one client can have waiting.
+const STREAMS: u32 = 1_024;
+/// A listener that cannot accept, for lack of files, would say so again at once.
+const ACCEPT_AGAIN: Duration = Duration::from_millis(10);
+/// What stands before the methods of the log.
+const LOG: &str = "/quorate.v1.Log/";
+
+/// Serves `routes` until the node is `closing`; then connections end with their last calls. Run it on the shard's runtime. Each request
+/// carries its connection's [`Placement`] and its addresses as extensions.
+pub async fn serve(mut incoming: TcpIncoming, routes: Routes, catch_up: Handle, closing: watch::Receiver<bool>) {
+    let routes = routes.prepare();
+    loop {
+        let accepted = tokio::select! {
+            Some(accepted) = incoming.next() => accepted,
+            () = closed(closing.clone()) => return,
+        };
+        match accepted {
+            Ok(stream) => connect(stream, routes.clone(), Placement::new(catch_up.clone()), closing.clone()),
+            Err(error) => {
+                tracing::debug!(%error, "a client cannot be accepted");
+                tokio::time::sleep(ACCEPT_AGAIN).await;
+            }
+        }
+    }
+}
+
+async fn closed(mut closing: watch::Receiver<bool>) {
+    let _ = closing.wait_for(|closing| *closing).await;
+}
+
+fn connect(stream: TcpStream, routes: Routes, placement: Placement, closing: watch::Receiver<bool>) {
+    let (addresses, placed) = (stream.connect_info(), placement.clone());
+    let service = hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
+        // Before the call's task is made: so that one, and those that it makes, begin on the shard.
+        match request.uri().path().strip_prefix(LOG).and_then(|method| method.split('/').next()) {
+            Some("Publish" | "PublishOnce") => placed.publishes(),
+            Some("Fetch" | "Subscribe") => {}
+            _ => placed.asks(),
+        }
+        request.extensions_mut().insert(addresses.clone());
+        request.extensions_mut().insert(placed.clone());
+        call(routes.clone(), request.map(Body::new))
+    });
+    let connection = Builder::new(placement.clone())
+        .timer(TokioTimer::new())
+        .initial_stream_window_size(WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_frame_size(FRAME)
+        .max_concurrent_streams(STREAMS)
+        .keep_alive_interval(PING_AFTER)
+        .keep_alive_timeout(PING_LOST)
+        .auto_date_header(false)
+        .serve_connection(TokioIo::new(Socket::new(stream)), service);
+    placement.spawn(async move {
+        let mut connection = std::pin::pin!(connection);
+        let ended = tokio::select! {
+            ended = &mut connection => ended,
+            () = closed(closing) => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
+        if let Err(error) = ended {
+            tracing::debug!(%error, "a client's connection broke");
+        }
+    });
+}
+
+/// One call, whose answer begins within its deadline or not at all.
+async fn call(mut routes: Routes, request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
+    let Some(limit) = deadline(request.headers()) else { return routes.call(request).await };
+    let late = |_| Ok(Status::deadline_exceeded("the call's deadline has passed").into_http());
+    tokio::time::timeout(limit, routes.call(request)).await.unwrap_or_else(late)
+}
+
+/// The header `grpc-timeout` (*gRPC over HTTP/2*): a number and a unit.
+fn deadline(headers: &http::HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit = match unit {
+        "H" => Duration::from_secs(3_600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(number.parse().ok()?)
+}
