@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use quorate_chaos::bench::{
-    catch_up, failover, keys, neighbours, outage, outcome, partitions, publish, quiet, steady, stuck, Burden,
-    CatchUpSettings, FailoverSettings, Fault, Ground, KeysSettings, NeighboursSettings, OutageSettings,
+    catch_up, failover, keys, neighbours, outage, outcome, partitions, publish, quiet, steady, stuck, write_back,
+    Burden, CatchUpSettings, FailoverSettings, Fault, Ground, KeysSettings, NeighboursSettings, OutageSettings,
     PartitionsSettings, PublishSettings, QuietSettings, Report, SteadySettings, Strike, StuckSettings, Target,
+    WriteBackSettings,
 };
 use quorate_chaos::network;
-use quorate_client::Client;
+use quorate_client::{Client, RetentionChange};
 use quorate_host::space::allow_open_files;
+use quorate_proto::limits::KEYS_FEWEST;
 use tokio::signal::unix::{signal, SignalKind};
 
 use crate::args::{
@@ -99,6 +101,10 @@ async fn tidy(observers: &[String], report: &Report, output: &Output) {
     let deleted = async {
         let client = Client::builder().observers(observers.to_vec()).build().await.map_err(|e| e.to_string())?;
         let admin = client.admin();
+        // A deleted topic keeps the room that its keys were promised.
+        let fewest = RetentionChange { keys: Some(KEYS_FEWEST), ..RetentionChange::default() };
+        // A cluster that is not finalized may refuse that.
+        let _ = admin.alter_topic(topic, fewest).await;
         let plan = admin.delete_topic(topic, None).await.map_err(|e| e.to_string())?.plan;
         admin.delete_topic(topic, Some(&plan)).await.map_err(|e| e.to_string())
     };
@@ -205,11 +211,16 @@ async fn measure(verb: BenchVerb, target: Target, tell: &(dyn Fn(&str) + Sync)) 
             };
             quiet(target, &settings, tell).await?
         }
-        BenchVerb::Partitions { partitions: count, rounds, seconds, kills, rate } => {
+        BenchVerb::Partitions { partitions: count, rounds, seconds, kills, rate, stored } => {
             let round = Duration::from_secs_f64(positive("--seconds", seconds)?);
             let rate = positive("--rate", rate)?;
-            let settings = PartitionsSettings { partitions: count, rounds, round, rest: round * 4, kills, rate };
+            let (rest, stored) = (round * 4, stored as u64);
+            let settings = PartitionsSettings { partitions: count, rounds, round, rest, kills, rate, stored };
             partitions(target, &settings, tell).await?
+        }
+        BenchVerb::WriteBack { rate, size: bytes, rounds, seconds } => {
+            let (rate, round) = (positive("--rate", rate)?, Duration::from_secs_f64(positive("--seconds", seconds)?));
+            write_back(target, &WriteBackSettings { rate, size: size(bytes)?, rounds, round }, tell).await?
         }
         BenchVerb::Timelines { .. } => unreachable!("it measures nothing"),
     })

@@ -68,22 +68,32 @@ fn changed(args: RetentionArgs) -> RetentionChange {
     }
 }
 
-/// How many keys are remembered, and what that takes of the node that holds most of the partitions.
+/// What the fewest and the most keys of a topic take of the node that holds most of its partitions, in bytes.
+struct KeysCost {
+    disk: [u64; 2],
+    memory: [u64; 2],
+}
+
+impl KeysCost {
+    fn of(topic: &TopicDescription) -> Self {
+        let KeysKept { least, most } = KeysKept::at_least(topic.keys_min);
+        let mut held = BTreeMap::<&str, u64>::new();
+        for replica in topic.partition.iter().flat_map(|partition| &partition.replicas) {
+            *held.entry(&replica.node_name).or_default() += 1;
+        }
+        let held = held.into_values().max().unwrap_or_default();
+        let keys = [least, most].map(|each| held * u64::from(each));
+        Self { disk: keys.map(KeysKept::disk_bytes), memory: keys.map(|keys| KeysKept::memory_bytes(keys, held)) }
+    }
+}
+
+/// How many keys are remembered, and what that costs.
 fn tell_keys(output: &Output, topic: &TopicDescription) {
     if output.json || output.quiet || topic.keys_min == 0 {
         return;
     }
-    let KeysKept { least, most } = KeysKept::at_least(topic.keys_min);
-    let mut held = BTreeMap::<&str, u64>::new();
-    for replica in topic.partition.iter().flat_map(|partition| &partition.replicas) {
-        *held.entry(&replica.node_name).or_default() += 1;
-    }
-    let held = held.into_values().max().unwrap_or_default();
-    let span = |bytes: fn(u64) -> u64| {
-        let of = |keys: u32| size(bytes(held * u64::from(keys)));
-        format!("{} to {}", of(least), of(most))
-    };
-    let (disk, memory) = (span(KeysKept::disk_bytes), span(KeysKept::memory_bytes));
+    let (KeysKept { least, most }, cost) = (KeysKept::at_least(topic.keys_min), KeysCost::of(topic));
+    let [disk, memory] = [cost.disk, cost.memory].map(|bytes| bytes.map(size).join(" to "));
     output.line(&format!("idempotency keys: those of 24 h, {least} to {most} of each partition;"));
     output.line(&format!("  {disk} of disk and {memory} of memory on a node,"));
     output.line("  within its `node_keys_max`");
@@ -176,6 +186,11 @@ fn described(schema: &str, topic: &TopicDescription) -> Value {
     let mut value = summary(topic);
     value["schema"] = schema.into();
     value["directory_version"] = topic.directory_version.into();
+    let cost = KeysCost::of(topic);
+    value["keys_max"] = KeysKept::at_least(topic.keys_min).most.into();
+    for (name, [least, most]) in [("keys_disk_bytes", cost.disk), ("keys_memory_bytes", cost.memory)] {
+        value[name] = json!({ "least": least, "most": most });
+    }
     value["partition"] = topic.partition.iter().map(crate::partition::value).collect();
     value
 }

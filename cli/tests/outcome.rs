@@ -14,7 +14,7 @@ use quorate_chaos::metrics::sample;
 use quorate_chaos::proc::{signal_all, Signal};
 use quorate_chaos::reader::ends;
 use quorate_chaos::Error;
-use quorate_client::{Client, KeyOutcome, Offset, OnGap, Record, SendError};
+use quorate_client::{Client, KeyOutcome, Offset, OnGap, Reason, Record, SendError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -52,9 +52,12 @@ fn whoever_wants_to_know_whether_a_payment_went_in_gets_an_answer_that_stays_tru
     the_later_of_two_publishers_with_one_name_goes_on(&cluster);
     questions_go_on_while_leaders_die(&cluster);
     records_without_keys_are_decided(&cluster);
+    a_key_whose_record_was_given_up_waits_until_it_is_settled(&cluster);
+    reading_begins_at_a_time(&cluster);
 
     // Everything dies at once: what was decided is decided.
     cluster.kill_all();
+    damage_the_key_indexes(&cluster);
     cluster.start_again().unwrap_or_else(|e| panic!("{e}"));
     assert_eq!(ask(&cluster, "outcome", "lost", Some("account-7")).1, "void");
     assert_eq!(ask(&cluster, "outcome", "paid", Some("account-7")).1, "committed");
@@ -62,6 +65,16 @@ fn whoever_wants_to_know_whether_a_payment_went_in_gets_an_answer_that_stays_tru
         assert_eq!(ask(&cluster, "outcome", key, Some("account-9")).1, "void", "{key}");
     }
     without_a_majority_nothing_is_known(&cluster);
+}
+
+/// Garbage on one node, cut off on the next, gone on the third: each is made anew from the log.
+fn damage_the_key_indexes(cluster: &Cluster) {
+    let file = |id: u64| cluster.files().data(&format!("node-{id}")).join("index").join("db");
+    let mut bytes = std::fs::read(file(1)).expect("keys were put there");
+    bytes.iter_mut().step_by(97).for_each(|byte| *byte ^= 0x55);
+    std::fs::write(file(1), &bytes).expect("writable");
+    std::fs::File::options().write(true).open(file(2)).and_then(|file| file.set_len(100)).expect("writable");
+    std::fs::remove_file(file(3)).expect("keys were put there");
 }
 
 fn keys_are_asked_for_and_decided(cluster: &Cluster) {
@@ -364,6 +377,52 @@ async fn publish_without_a_majority(client: &Client, view: &View, attempt: u32) 
         fates.insert(Bytes::from(format!("{attempt}/{n}")), place);
     }
     fates
+}
+
+/// `halt_key`, the default: nothing overtakes a record that may be missing.
+fn a_key_whose_record_was_given_up_waits_until_it_is_settled(cluster: &Cluster) {
+    runtime().block_on(async {
+        let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
+        let view = View::new(&client);
+        let leader = view.healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}")).leader_node;
+        let producer = client.producer("keyless").deadline(Duration::from_secs(5)).build().await.expect("known");
+        let publish = async |key: &'static str, value: &'static str| {
+            producer.send(Record::new(value).key(key).idempotency_key(value)).await?.await
+        };
+        publish("account-1", "opened").await.expect("there is a majority");
+        let mut all = Vec::new();
+        for id in 1..=quorate_chaos::layout::NODES {
+            all.push(view.pid("server", id).await.unwrap_or_else(|e| panic!("{e}")));
+        }
+        signal_all(&all, Signal::STOP).unwrap_or_else(|e| panic!("{e}"));
+        let lost = publish("account-1", "debited").await;
+        signal_all(&all, Signal::CONT).unwrap_or_else(|e| panic!("{e}"));
+        let Err(SendError::Unresolved(open)) = lost else { panic!("node-{leader} stood still: {lost:?}") };
+        let early = publish("account-1", "closed").await.expect_err("halted");
+        assert!(early.decisive() && early.reason() == Reason::RefusedUnsafe, "{early}");
+        let fate = open.resolve(Duration::from_secs(60)).await.unwrap_or_else(|e| panic!("{e}"));
+        view.healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}"));
+        publish("account-2", "another").await.expect("other keys go on");
+        producer.release(&"account-1".into());
+        let closed = publish("account-1", "closed").await.expect("released");
+        assert_eq!(closed.duplicate, None);
+        match fate {
+            KeyOutcome::Committed { offset, .. } => assert!(Some(offset) < closed.offset),
+            fate => assert!(matches!(fate, KeyOutcome::Voided { .. }), "{fate:?}"),
+        }
+    });
+}
+
+fn reading_begins_at_a_time(cluster: &Cluster) {
+    quorate(cluster, &["topic", "create", "timed"]).ok();
+    for row in ["first\n", "second\n", "third\n"] {
+        pipe(cluster.command().args(["produce", "timed"]), row.as_bytes()).ok();
+    }
+    let read = |from: &str, count: &str, format: &str| {
+        quorate(cluster, &["consume", "timed", "--from", from, "--count", count, "--format", format]).ok().text()
+    };
+    let found: Vec<String> = read("earliest", "3", "%T").lines().map(|time| read(time, "1", "%o %v")).collect();
+    assert_eq!(found, ["0 first\n", "1 second\n", "2 third\n"]);
 }
 
 fn without_a_majority_nothing_is_known(cluster: &Cluster) {

@@ -148,6 +148,18 @@ fn readers_at_different_speeds() {
 }
 
 #[test]
+fn publishing_with_and_without_segments_on_its_disk() {
+    if let Some(why) = quorate_chaos::volume::unavailable() {
+        return println!("not tested here: {why}");
+    }
+    let report = loaded(&["write-back", "--rate", "100", "--rounds", "1", "--seconds", "1"]);
+    assert!(
+        ["with_segments", "without_segments"].iter().all(|of| report[of]["p99_ms"].as_f64() > Some(0.0)),
+        "{report}"
+    );
+}
+
+#[test]
 fn the_cost_of_keys() {
     let report = loaded(&["keys", "--remembered", "2000", "--rounds", "1", "--seconds", "1"]);
     assert!(
@@ -159,6 +171,6 @@ fn the_cost_of_keys() {
 #[test]
 fn many_partitions_at_rest_and_without_their_leader() {
     let short = ["--partitions", "20", "--rounds", "1", "--seconds", "1", "--kills", "1", "--rate", "100"];
-    let report = loaded(&[&["partitions"], &short[..]].concat());
+    let report = loaded(&[&["partitions", "--stored", "8MiB"], &short[..]].concat());
     assert_eq!(report["dead_node_served_ms"]["all"].as_array().map(Vec::len), Some(1), "{report}");
 }

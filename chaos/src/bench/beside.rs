@@ -10,9 +10,6 @@ use crate::load::{OpenLoop, Progress, Shape};
 use crate::measure::{Latency, LatencyMs};
 use crate::Error;
 
-/// The first publishes of a load open connections: they are no measure.
-const WARM_UP: Duration = Duration::from_secs(2);
-
 /// Acknowledgement latency over one part of the run.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct PublishFigures {
@@ -59,10 +56,13 @@ pub(super) struct Beside {
 }
 
 impl Beside {
+    /// The first publishes of a load open connections: they are no measure.
+    pub(super) const WARM_UP: Duration = Duration::from_secs(2);
+
     pub(super) async fn start(bench: &Bench, shape: Shape, rate: f64) -> Result<Self, Error> {
         let size = shape.size;
         let load = OpenLoop::start(&bench.client, shape, rate, None).await?;
-        tokio::time::sleep(WARM_UP).await;
+        tokio::time::sleep(Self::WARM_UP).await;
         drop(std::mem::take(&mut load.run.look().latency));
         Ok(Self { load, size, rate, stretches: Vec::new() })
     }

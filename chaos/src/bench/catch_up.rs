@@ -1,19 +1,18 @@
 //! `bench catch-up`: a backlog is read while publishing goes on; how fast, and what publishing notices of it.
 
-use std::fs::File;
 use std::ops::Range;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use quorate_client::{Client, Offset, PartitionNo, StartAt};
-use rustix::fs::{fadvise, sync, Advice};
+use rustix::fs::sync;
 use serde::Serialize;
 
 use super::beside::{apart, middle, Beside, PublishFigures};
+use super::page_cache::{forget, warm};
 use super::{Bench, Report, Target, Tell};
 use crate::cluster::connect;
-use crate::load::{OpenLoop, Shape};
+use crate::load::Shape;
 use crate::measure::{Gap, Repeats};
 use crate::metrics::{sample, scrape};
 use crate::proc::ProcessId;
@@ -21,8 +20,6 @@ use crate::pulse::Pulse;
 use crate::reader::{ends, Positions};
 use crate::Error;
 
-/// Records a second while the backlog is filled: more than any cluster takes, so that the producer is always full.
-const AS_FAST_AS_IT_GOES: f64 = 1e6;
 /// More readers than this share threads.
 const THREADS: u32 = 4;
 
@@ -83,11 +80,8 @@ pub struct CatchUpFigures {
 pub async fn catch_up(target: Target, settings: &CatchUpSettings, tell: Tell<'_>) -> Result<Report, Error> {
     let bench = Bench::prepare(target, 1, tell).await?;
     let from = ends(&bench.client, &bench.topic).await?;
-    let records = settings.backlog.div_ceil(settings.size as u64).max(1);
-    tell(&format!("publishing a backlog of {records} records"));
     let shape = |run| Shape { idempotency_keys: false, ..Shape::one_producer(&bench.topic, run, settings.size) };
-    let filling = OpenLoop::start(&bench.client, shape(!bench.run), AS_FAST_AS_IT_GOES, Some(records)).await?;
-    let backlog = filling.wait().await?;
+    let backlog = bench.fill(shape(!bench.run), settings.backlog, tell).await?;
     let filled = ends(&bench.client, &bench.topic).await?;
 
     let mut report = Report::new("catch-up");
@@ -172,11 +166,8 @@ async fn measure(
 
     let node = bench.view.leader(&bench.topic, 0).await?;
     if let (true, Some(cluster)) = (settings.cached, &bench.cluster) {
-        // Some systems give up within seconds what was only written.
         let data = cluster.files().data(&format!("node-{node}"));
-        let read = |mut file: File| std::io::copy(&mut file, &mut std::io::sink()).map(drop);
-        apart(move || async move { each_segment(&data, read).map_err(|e| Error::new(format!("{}: {e}", data.display()))) })
-            .await?;
+        apart(move || async move { warm(&data) }).await?;
     }
     tell("reading the backlog meanwhile");
     let leader = bench.view.pid("server", node).await?;
@@ -287,36 +278,6 @@ fn read_from_disk(pid: ProcessId) -> u64 {
     line.and_then(|bytes| bytes.trim().parse().ok()).unwrap_or_default()
 }
 
-/// Makes the system forget what it holds of the cluster's files: all of its page cache where this process may, else that of the
-/// files of a private cluster.
-fn forget(place: &Path, private: bool) -> Result<&'static str, Error> {
-    if std::fs::write("/proc/sys/vm/drop_caches", "1").is_ok() {
-        return Ok("dropped");
-    }
-    if !private {
-        let what = "only root can make the system forget the files of a running cluster";
-        return Err(Error::new(format!("{what}: read them `--cached`, or name no observers")));
-    }
-    advise(place).map_err(|e| Error::new(format!("{}: {e}", place.display())))?;
-    Ok("advised")
-}
-
-fn advise(directory: &Path) -> std::io::Result<()> {
-    each_segment(directory, |file| Ok(fadvise(file, 0, None, Advice::DontNeed)?))
-}
-
-fn each_segment(directory: &Path, act: fn(File) -> std::io::Result<()>) -> std::io::Result<()> {
-    for entry in std::fs::read_dir(directory)? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            each_segment(&entry.path(), act)?;
-        } else if entry.path().extension().is_some_and(|extension| extension == "segment") {
-            act(File::open(entry.path())?)?;
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -334,16 +295,5 @@ mod tests {
         let all = together(rounds.into()).expect("rounds");
         assert_eq!(all.publish_slowed, [3.0, 5.0, 9.0]);
         assert_eq!((all.catch_up_mb_s, all.publish_during.p99_ms, all.evicted_mb), (200.0, 5.0, Some(7.0)));
-    }
-
-    #[test]
-    fn segments_below_a_directory_are_forgotten_and_everything_else_is_left_alone() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let deep = dir.path().join("node-1/partitions/2/0");
-        std::fs::create_dir_all(&deep).expect("writes");
-        std::fs::write(deep.join("00.segment"), "records").expect("writes");
-        std::os::unix::net::UnixListener::bind(deep.join("socket")).expect("no file to be opened");
-        advise(dir.path()).expect("forgets");
-        assert!(advise(&dir.path().join("nothing")).is_err());
     }
 }

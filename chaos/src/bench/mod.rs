@@ -9,6 +9,7 @@ mod neighbours;
 mod objectives;
 mod outage;
 mod outcome;
+mod page_cache;
 mod partitions;
 pub mod plot;
 mod publish;
@@ -17,6 +18,7 @@ mod report;
 mod steady;
 mod stuck;
 pub mod timelines;
+mod write_back;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -39,10 +41,11 @@ pub use quiet::{quiet, Burden, QuietFigures, QuietSettings};
 pub use report::{FailoverFigures, Report};
 pub use steady::{steady, SteadySettings};
 pub use stuck::{stuck, StuckFigures, StuckSettings};
+pub use write_back::{write_back, WriteBackFigures, WriteBackSettings};
 
 use crate::cluster::{connect, Cluster, View};
 use crate::layout::{Files, NODES};
-use crate::load::Progress;
+use crate::load::{OpenLoop, Progress, Shape};
 use crate::network::Networks;
 use crate::probe::{machine, Machine};
 use crate::proc::{cpu_by_thread, cpu_of, signal_all, ProcessId, Signal};
@@ -60,10 +63,10 @@ pub enum Target {
 }
 
 impl Target {
-    /// `why` names what is done to the cluster that nobody else may use.
-    fn private(&self, why: &str) -> Result<(), Error> {
+    /// The binary of a private one. `why` names what is done to the cluster that nobody else may use.
+    fn private(&self, why: &str) -> Result<&Path, Error> {
         match self {
-            Self::Private(_) => Ok(()),
+            Self::Private(binary) => Ok(binary),
             Self::Running(_) => {
                 let what = "that needs a private cluster; stop the running one, or name no observers";
                 Err(Error::new(format!("{why}: {what}")))
@@ -94,6 +97,9 @@ pub struct Bench {
 /// MiB of a log on a file system of its own: the log itself takes 64 to 96, as much waits for its removal where the disk is slow, and a
 /// node wants 128 to stay free. The image is a sparse file.
 const LOG_VOLUME: u64 = 1_024;
+
+/// Records a second: more than any cluster takes, so that the producer is always full.
+const AS_FAST_AS_IT_GOES: f64 = 1e6;
 
 impl Bench {
     /// Measures the machine, connects or starts a cluster, makes a topic and waits until it is whole.
@@ -256,6 +262,18 @@ impl Bench {
         Ok(())
     }
 
+    /// Publishes so many bytes of payload as fast as it goes.
+    async fn fill(&self, shape: Shape, bytes: u64, tell: Tell<'_>) -> Result<Progress, Error> {
+        let records = bytes.div_ceil(shape.size as u64).max(1);
+        let mut load = OpenLoop::start(&self.client, shape, AS_FAST_AS_IT_GOES, Some(records)).await?;
+        loop {
+            tell(&format!("filling: {} of {records} records", load.run.look().ledger.acknowledged()));
+            if tokio::time::timeout(Duration::from_secs(10), load.settled()).await.is_ok() {
+                return load.wait().await;
+            }
+        }
+    }
+
     /// Stops the hosts of these data nodes for so long: when that began, and when it ended.
     async fn stand_still(&self, nodes: &[u64], time: Duration) -> Result<(Instant, Instant), Error> {
         let mut processes = Vec::new();
@@ -303,10 +321,13 @@ fn place_of(cluster: Option<&Cluster>) -> &Path {
     cluster.map_or_else(|| Path::new("."), |cluster| cluster.files().root.as_path())
 }
 
+/// The keys that each of so many partitions remembers; `None`: the usual million, which a node does not promise to a thousand.
+fn keys_of_each(partitions: u32) -> Option<u32> {
+    (partitions > 100).then(|| 100_000_000 / partitions)
+}
+
 async fn create_topic(client: &Client, topic: &str, partitions: u32) -> Result<(), Error> {
-    // With more partitions than this a node would not promise each of them a million keys.
-    let keys = (partitions > 100).then(|| 100_000_000 / partitions);
-    let kept = Retention { keys, ..Retention::default() };
+    let kept = Retention { keys: keys_of_each(partitions), ..Retention::default() };
     match client.admin().create_topic_keeping(topic, partitions, kept).await {
         Ok(_) => Ok(()),
         Err(refusal) if refusal.reason == Reason::AlreadyExists => Ok(()),

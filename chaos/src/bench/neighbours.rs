@@ -196,7 +196,7 @@ async fn flood(
     ready: oneshot::Sender<()>,
 ) -> Result<Closed, Error> {
     let one = Shape::one_producer(loud, !bench.run, settings.size);
-    let shape = Shape { producers: settings.producers, idempotency_keys: false, ..one };
+    let shape = Shape { producers: settings.producers, ..one };
     let (observers, in_flight) = (bench.observers.clone(), settings.in_flight);
     let turns = if settings.stuck == 0 { TURNS } else { 2 * TURNS };
     let time = settings.time * turns + SUBSCRIBED;

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use super::{create_topic, Bench, Report, Target, Tell};
+use super::page_cache::forget;
+use super::{create_topic, keys_of_each, Bench, Report, Target, Tell};
 use crate::cluster::{connect, Cluster};
 use crate::load::{closed_loop, OpenLoop, Progress, Shape, KEYS};
 use crate::measure::{ms, Repeats};
@@ -26,6 +27,8 @@ const SETTLE: Duration = Duration::from_secs(5);
 const IN_FLIGHT: usize = 256;
 /// Bytes of a payload.
 const SIZE: usize = 1_024;
+/// The same of what is there at the start.
+const STORED_SIZE: usize = 32 << 10;
 
 /// What to measure.
 #[derive(Clone, Debug)]
@@ -42,6 +45,8 @@ pub struct PartitionsSettings {
     pub kills: u32,
     /// Records a second over all partitions meanwhile.
     pub rate: f64,
+    /// Payload bytes that they hold, and so each node, when everything is started again.
+    pub stored: u64,
 }
 
 /// What `bench partitions` adds to a report.
@@ -63,7 +68,7 @@ pub struct PartitionsFigures {
     pub dead_node_wait_ms: Repeats,
     /// From the kill until the observers called every partition served, each kill.
     pub dead_node_served_ms: Repeats,
-    /// From the start of all processes until every partition was served.
+    /// From the start of all processes, with their files on the disk alone, until every partition was served.
     pub restarted_s: f64,
 }
 
@@ -84,6 +89,8 @@ pub async fn partitions(target: Target, settings: &PartitionsSettings, tell: Tel
         many.report.set(name, value);
     }
     many.report.set("rate", settings.rate);
+    many.report.set("stored", settings.stored);
+    many.report.set("keys_of_each", keys_of_each(settings.partitions));
 
     tell(&format!("creating {} partitions", settings.partitions));
     let started = Instant::now();
@@ -224,8 +231,7 @@ impl Many<'_> {
         (self.tell)(&format!("{number} of {}: killing node-{}, which leads all", self.settings.kills, victim.id));
         let topic = self.topic();
         let from = ends(&self.bench.client, &topic).await?;
-        let shape =
-            Shape { keys: KEYS.max(self.settings.partitions), ..Shape::one_producer(&topic, rand::random(), 200) };
+        let shape = Shape { keys: self.keys(), ..Shape::one_producer(&topic, rand::random(), 200) };
         let load = OpenLoop::start(&self.bench.client, shape, self.settings.rate, None).await?;
         // Every partition has had a record: connections are open.
         tokio::time::sleep(Duration::from_secs_f64(f64::from(self.settings.partitions) / self.settings.rate) + SETTLE)
@@ -308,12 +314,18 @@ impl Many<'_> {
         Ok(())
     }
 
-    /// Kills every process and starts all again.
+    /// Fills the partitions, kills every process, starts all again with nothing in memory, and reads everything back.
     async fn restart(&mut self) -> Result<f64, Error> {
+        let topic = self.topic();
+        let from = ends(&self.bench.client, &topic).await?;
+        let shape = Shape { keys: self.keys(), ..Shape::one_producer(&topic, rand::random(), STORED_SIZE) };
+        let stored = self.bench.fill(shape, self.settings.stored, self.tell).await?;
         (self.tell)("killing every process and starting all again");
         let mut cluster = self.bench.take_cluster()?;
         let restarted = tokio::task::spawn_blocking(move || {
             cluster.kill_all();
+            rustix::fs::sync();
+            forget(&cluster.files().root, true)?;
             let started = Instant::now();
             cluster.start_again().map(|()| (cluster, started))
         });
@@ -321,7 +333,16 @@ impl Many<'_> {
         let (cluster, started) = restarted?;
         self.bench.put_cluster(cluster);
         self.served().await?;
-        Ok(seconds(started.elapsed()))
+        let took = seconds(started.elapsed());
+        (self.tell)(&format!("all are served after {took} s; reading everything back"));
+        let to = ends(&self.bench.client, &topic).await?;
+        self.bench.audit_also(&topic, &from, &to, stored, &mut self.report).await?;
+        Ok(took)
+    }
+
+    /// Record keys of a load that reaches every partition.
+    fn keys(&self) -> u32 {
+        KEYS.max(self.settings.partitions)
     }
 }
 

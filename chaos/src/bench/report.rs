@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::{
     CatchUpFigures, KeysFigures, NeighboursFigures, OutageFigures, OutcomeFigures, PartitionsFigures, QuietFigures,
-    Spent, StuckFigures,
+    Spent, StuckFigures, WriteBackFigures,
 };
 use crate::ledger::Audit;
 use crate::measure::{LatencyMs, Repeats, Second};
@@ -18,7 +18,8 @@ use crate::probe::Machine;
 pub struct Report {
     /// Version of this form.
     pub schema: &'static str,
-    /// `publish`, `steady`, `failover`, `handoff`, `quiet`, `catch-up`, `neighbours`, `stuck`, `outage`, `outcome`, `keys`, `partitions`.
+    /// `publish`, `steady`, `failover`, `handoff`, `quiet`, `catch-up`, `neighbours`, `stuck`, `outage`, `outcome`, `keys`, `partitions`,
+    /// `write-back`.
     pub benchmark: &'static str,
     /// What was asked for.
     pub settings: BTreeMap<&'static str, serde_json::Value>,
@@ -72,6 +73,9 @@ pub struct Report {
     /// `partitions` only.
     #[serde(flatten)]
     pub partitions: Option<PartitionsFigures>,
+    /// `write-back` only.
+    #[serde(flatten)]
+    pub write_back: Option<WriteBackFigures>,
     /// First failures and complaints of the audit, for people.
     pub findings: Vec<String>,
     /// Second by second.
@@ -234,6 +238,12 @@ impl Report {
             text = format!(
                 "{}: created in {} s, {} processors at rest, one busy {} times as fast as alone, restarted in {} s",
                 self.benchmark, figures.created_s, figures.rest_processors, figures.among_to_alone, figures.restarted_s
+            );
+        }
+        if let Some(WriteBackFigures { with_segments: with, without_segments: without, .. }) = &self.write_back {
+            text = format!(
+                "{}: publish p50 {} ms, p99 {} ms with segments on the log's disk; {} and {} ms without",
+                self.benchmark, with.p50_ms, with.p99_ms, without.p50_ms, without.p99_ms
             );
         }
         format!(

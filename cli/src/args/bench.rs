@@ -223,6 +223,27 @@ pub enum BenchVerb {
         /// Records a second over all partitions meanwhile
         #[arg(long, default_value_t = 500.0)]
         rate: f64,
+        /// Payload bytes that each node holds when everything is started again
+        #[arg(long, default_value = "5GiB", value_parser = parse_size)]
+        stored: usize,
+    },
+    /// Segments are written to the disk of the log: does publishing notice?
+    #[command(
+        after_help = "Starts two private clusters, one with its segments in memory; needs root. Example:\n  quorate bench write-back --rate 500 --size 16KiB"
+    )]
+    WriteBack {
+        /// Records a second
+        #[arg(long, default_value_t = 500.0)]
+        rate: f64,
+        /// Bytes of a payload
+        #[arg(long, default_value = "16KiB", value_parser = parse_size)]
+        size: usize,
+        /// How often each cluster is measured; the median counts
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
+        rounds: u32,
+        /// Seconds of each round
+        #[arg(long, default_value_t = 5.0)]
+        seconds: f64,
     },
     /// Results of `failover` and `handoff` beside their objectives, as a table and a picture
     #[command(

@@ -1,0 +1,197 @@
+//! Too much of it, with real processes: who is refused first, by which name, and when to come back.
+
+mod common;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use common::{configured, pipe, quorate, runtime, until};
+use futures::channel::mpsc;
+use quorate_chaos::cluster::{Cluster, View};
+use quorate_chaos::layout::NODES;
+use quorate_chaos::proc::{signal_all, ProcessId, Signal};
+use quorate_proto::v1::log_client::LogClient;
+use quorate_proto::v1::publish_request::Payload;
+use quorate_proto::v1::publish_response::Result as Answer;
+use quorate_proto::v1::{self, Priority, Reason};
+use tonic::transport::{Channel, Endpoint};
+use tonic::Streaming;
+
+const TOPIC: &str = "orders";
+
+async fn connect(node: SocketAddr) -> LogClient<Channel> {
+    let endpoint = Endpoint::from_shared(format!("http://{node}")).expect("an address");
+    LogClient::new(endpoint.connect().await.unwrap_or_else(|e| panic!("{node}: {e}")))
+}
+
+/// The first partition, whole.
+struct Scene {
+    leader: SocketAddr,
+    followers: Vec<ProcessId>,
+}
+
+impl Scene {
+    async fn of(cluster: &Cluster) -> Self {
+        let view = View::new(&cluster.client().await.unwrap_or_else(|e| panic!("{e}")));
+        let leader = view.healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}")).leader_node;
+        let mut followers = Vec::new();
+        for id in (1..=NODES).filter(|id| *id != leader) {
+            followers.push(view.pid("server", id).await.unwrap_or_else(|e| panic!("{e}")));
+        }
+        Self { leader: cluster.ports().node(leader), followers }
+    }
+
+    fn followers(&self, signal: Signal) {
+        signal_all(&self.followers, signal).unwrap_or_else(|e| panic!("{e}"));
+    }
+
+    /// A connection of its own; unlike the SDK it sends nothing again.
+    async fn publisher(&self) -> Publisher {
+        let mut log = connect(self.leader).await;
+        let (requests, sent) = mpsc::unbounded();
+        let answers = log.publish(sent).await.unwrap_or_else(|e| panic!("{e}")).into_inner();
+        Publisher { requests, answers, sent: 0, told: BTreeMap::new() }
+    }
+}
+
+struct Publisher {
+    requests: mpsc::UnboundedSender<v1::PublishRequest>,
+    answers: Streaming<v1::PublishResponse>,
+    sent: u64,
+    /// By number; `None`: committed.
+    told: BTreeMap<u64, Option<v1::Error>>,
+}
+
+impl Publisher {
+    fn send(&mut self, priority: Priority, bytes: usize) {
+        let records = vec![v1::Record { value: vec![b'x'; bytes].into(), ..v1::Record::default() }];
+        let request = v1::PublishRequest {
+            tag: self.sent,
+            partition: Some(v1::Partition { topic: TOPIC.to_owned(), partition: 0, group_id: 0 }),
+            payload: Some(Payload::Records(v1::Records { records, priority: priority.into(), ..Default::default() })),
+            ..v1::PublishRequest::default()
+        };
+        self.requests.unbounded_send(request).expect("the stream is open");
+        self.sent += 1;
+    }
+
+    /// The next answer, if it is a refusal.
+    async fn hear(&mut self) -> Option<v1::Error> {
+        let answer = self.answers.message().await.unwrap_or_else(|e| panic!("{e}")).expect("an answer");
+        let refusal = match answer.result {
+            Some(Answer::Receipt(_)) => None,
+            Some(Answer::Error(error)) => Some(error),
+            other => panic!("{other:?}"),
+        };
+        self.told.insert(answer.tag, refusal.clone());
+        refusal
+    }
+
+    /// What became of everything, in the order sent.
+    async fn fates(mut self) -> Vec<Option<v1::Error>> {
+        while (self.told.len() as u64) < self.sent {
+            self.hear().await;
+        }
+        self.told.into_values().collect()
+    }
+}
+
+/// Refused by this name; then it was not applied, and says when to come back.
+fn is(reason: Reason, fate: &Option<v1::Error>) -> bool {
+    let refusal = fate.as_ref().filter(|error| error.reason() == reason);
+    refusal.inspect(|error| assert!(!error.maybe_applied && error.retry_after_ms > 0, "{error:?}")).is_some()
+}
+
+#[test]
+fn while_followers_stand_still_low_priority_is_refused_first_and_core_last_and_that_ends_by_itself() {
+    const ORDER: [Priority; 3] = [Priority::Low, Priority::Normal, Priority::Core];
+    let cluster = configured("degraded_after_ms = 150");
+    let mut steps = BTreeSet::new();
+    // A machine that is slow just then passes a step between two looks.
+    until("each step of degraded mode", || {
+        let fates = runtime().block_on(async {
+            let scene = Scene::of(&cluster).await;
+            let mut publisher = scene.publisher().await;
+            scene.followers(Signal::STOP);
+            // The last of each three has core priority.
+            while !publisher.told.keys().any(|number| number % 3 == 2) {
+                ORDER.into_iter().for_each(|priority| publisher.send(priority, 10));
+                let listening = async {
+                    loop {
+                        publisher.hear().await;
+                    }
+                };
+                let _ = tokio::time::timeout(Duration::from_millis(20), listening).await;
+            }
+            scene.followers(Signal::CONT);
+            publisher.fates().await
+        });
+        for three in fates.chunks(3).filter(|three| three.iter().flatten().all(|e| e.reason() == Reason::Degraded)) {
+            steps.insert(three.iter().map(|fate| is(Reason::Degraded, fate)).collect::<Vec<_>>());
+        }
+        let wanted = [[false; 3], [true, false, false], [true, true, false], [true; 3]];
+        wanted.iter().all(|step| steps.contains(&step[..])).then_some(())
+    });
+    let args = ["produce", TOPIC, "--priority", "low"];
+    pipe(cluster.command().args(args), "wanted again\n".repeat(30).as_bytes()).ok();
+}
+
+#[test]
+fn a_partition_whose_queue_is_full_is_busy_and_takes_everything_again_when_it_has_drained() {
+    let cluster = configured("degraded_after_ms = 60000");
+    until("BUSY", || {
+        runtime().block_on(async {
+            let scene = Scene::of(&cluster).await;
+            let mut publishers = Vec::new();
+            for _ in 0..4 {
+                publishers.push(scene.publisher().await);
+            }
+            scene.followers(Signal::STOP);
+            // 40 MB, where a partition has room for 32 MiB, and low priority for less.
+            for publisher in &mut publishers {
+                (0..10).for_each(|_| publisher.send(Priority::Low, 1_000_000));
+            }
+            let first = futures::future::select_all(publishers.iter_mut().map(|one| Box::pin(one.hear()))).await.0;
+            scene.followers(Signal::CONT);
+            is(Reason::Busy, &first).then_some(())
+        })
+    });
+    pipe(cluster.command().args(["produce", TOPIC, "--priority", "low"]), "room again\n".repeat(30).as_bytes()).ok();
+}
+
+#[test]
+fn a_principal_and_a_consumer_get_their_rates_and_no_more() {
+    const RATE: usize = 200_000;
+    const ROWS: usize = 800;
+    let cluster = configured(&format!("principal_bytes_per_second = {RATE}\nconsumer_bytes_per_second = {RATE}"));
+    let fates = runtime().block_on(async {
+        let mut publisher = Scene::of(&cluster).await.publisher().await;
+        (0..20).for_each(|_| publisher.send(Priority::Core, RATE));
+        publisher.fates().await
+    });
+    assert!(fates[0].is_none() && fates.iter().any(|fate| is(Reason::Quota, fate)), "{fates:?}");
+
+    // The SDK waits as it is told to. Only the last batch, and the last answer, can come before their time.
+    quorate(&cluster, &["topic", "create", "paced"]).ok();
+    let rows: String = (0..ROWS).map(|n| format!("{n:0999}\n")).collect();
+    let began = Instant::now();
+    pipe(cluster.command().args(["produce", "paced"]), rows.as_bytes()).ok();
+    assert!(began.elapsed() > Duration::from_secs(2), "four seconds' worth in {:?}", began.elapsed());
+    let leader = runtime().block_on(async {
+        let view = View::new(&cluster.client().await.unwrap_or_else(|e| panic!("{e}")));
+        cluster.ports().node(view.leader("paced", 0).await.unwrap_or_else(|e| panic!("{e}")))
+    });
+    let began = Instant::now();
+    runtime().block_on(async {
+        let mut log = connect(leader).await;
+        let partition = Some(v1::Partition { topic: "paced".to_owned(), partition: 0, group_id: 0 });
+        let mut fetch = v1::FetchRequest { partition, max_bytes: 10_000, ..v1::FetchRequest::default() };
+        while fetch.offset < ROWS as u64 {
+            fetch.offset = log.fetch(fetch.clone()).await.unwrap_or_else(|e| panic!("{e}")).into_inner().next_offset;
+        }
+    });
+    assert!(began.elapsed() > Duration::from_secs(2), "four seconds' worth in {:?}", began.elapsed());
+    let count = ROWS.to_string();
+    assert_eq!(quorate(&cluster, &["consume", "paced", "--from", "earliest", "--count", &count]).ok().text(), rows);
+}
