@@ -21,6 +21,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // For server reflection.
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     let grpc = std::env::var_os("CARGO_FEATURE_GRPC").is_some();
-    tonic_prost_build::configure().bytes(".").build_client(grpc).build_server(grpc).compile_fds(descriptors)?;
+    // Hardly any envelope has one, and a node with a thousand partitions moves ten thousand of them a second.
+    let configured = tonic_prost_build::configure().bytes(".").boxed(".quorate.internal.v1.Envelope.permit");
+    configured.build_client(grpc).build_server(grpc).compile_fds(descriptors)?;
     Ok(())
 }

@@ -10,17 +10,19 @@ use std::time::{Duration, Instant};
 
 use quorate_consensus::envelope::{Envelope, Lane};
 use quorate_host::listen;
-use quorate_host::transport::{peer_server, server, InMemorySnapshots, PeerSink, Transport, TransportConfig};
+use quorate_host::transport::{
+    peer_server, server, Envelopes, InMemorySnapshots, PeerSink, Transport, TransportConfig,
+};
 use quorate_host::turn::{mailbox, Mailbox, Post};
 use quorate_proto::ids::{ClusterId, GroupId, Incarnation, NodeId};
 use raft::eraftpb::{Entry, Message};
 
 const ROUNDS: usize = 5_000;
 
-struct Inbox(Post<Envelope>);
+struct Inbox(Post<Box<Envelope>>);
 
 impl PeerSink for Inbox {
-    fn deliver(&self, _: NodeId, _: Lane, envelopes: Vec<Envelope>) {
+    fn deliver(&self, _: NodeId, _: Lane, envelopes: Envelopes) {
         self.0.push_all(envelopes);
     }
     fn lost(&self, peer: NodeId) {
@@ -30,7 +32,7 @@ impl PeerSink for Inbox {
 
 struct Node {
     transport: Transport,
-    mailbox: Mailbox<Envelope>,
+    mailbox: Mailbox<Box<Envelope>>,
     address: String,
 }
 
@@ -50,7 +52,7 @@ fn envelope(from: u64, to: u64, bytes: usize) -> Box<Envelope> {
     Box::new(Envelope::bare(GroupId(2), Incarnation(1), message))
 }
 
-async fn received(mailbox: &Mailbox<Envelope>) -> usize {
+async fn received(mailbox: &Mailbox<Box<Envelope>>) -> usize {
     let mut events = Vec::new();
     loop {
         mailbox.drain(&mut events, 100);

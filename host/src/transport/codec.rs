@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use prost::Message as _;
-use protobuf::Message as _;
+use protobuf::{CodedOutputStream, Message as _};
 use quorate_consensus::envelope::{Envelope, Forwarded, ForwardedAnswer, ForwardedPublish};
 use quorate_proto::control::{Ended, Permit, Room};
 use quorate_proto::convert::ConvertError;
@@ -17,6 +17,9 @@ use quorate_proto::v1;
 use raft::eraftpb::Message;
 
 use super::scan::{check_message, ScanError};
+
+/// Bytes of a Raft message without entries, at most: heartbeats, acknowledgements, votes.
+const SHORT: usize = 128;
 
 /// Why a received envelope can't be taken.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +41,12 @@ pub enum CodecError {
 /// To the wire. The entries' bytes are copied once, here.
 #[must_use]
 pub fn encode(envelope: &Envelope) -> internal::Envelope {
-    let message = envelope.message.write_to_bytes().expect("a message without required fields is always complete");
+    encode_in(envelope, &mut BytesMut::new())
+}
+
+/// The same; a short Raft message is cut from `room`, which saves it two allocations of its own.
+pub(super) fn encode_in(envelope: &Envelope, room: &mut BytesMut) -> internal::Envelope {
+    let message = message_in(&envelope.message, room);
     let (publishes, answers) = envelope.forwarded.as_deref().map(forwarded_to_wire).unwrap_or_default();
     internal::Envelope {
         group_id: envelope.group.get(),
@@ -48,11 +56,11 @@ pub fn encode(envelope: &Envelope) -> internal::Envelope {
         stamp: envelope.stamp.unwrap_or_default().0,
         echo: envelope.echo.unwrap_or_default().0,
         won_epoch: envelope.won_epoch.get(),
-        permit: envelope.permit.clone().map(Into::into),
+        permit: envelope.permit.clone().map(|permit| Box::new(permit.into())),
         ended: envelope.ended.iter().copied().map(Into::into).collect(),
         // At least 1: zero stands for "no veto".
         veto_wait_us: envelope.veto_wait.map_or(0, |wait| micros(wait).max(1)),
-        message: Bytes::from(message),
+        message,
         publishes,
         answers,
         stale_incarnation: envelope.stale,
@@ -60,6 +68,20 @@ pub fn encode(envelope: &Envelope) -> internal::Envelope {
         cut_keys_to: envelope.cut_keys_to.unwrap_or_default(),
         stood_down: envelope.stood_down.get(),
     }
+}
+
+fn message_in(message: &Message, room: &mut BytesMut) -> Bytes {
+    const COMPLETE: &str = "a message without required fields is always complete, and as long as was computed";
+    let length = message.compute_size() as usize;
+    if length > SHORT {
+        return message.write_to_bytes().expect(COMPLETE).into();
+    }
+    if room.capacity() < length {
+        *room = BytesMut::with_capacity(SHORT * 16);
+    }
+    room.resize(length, 0);
+    message.write_to_with_cached_sizes(&mut CodedOutputStream::bytes(room)).expect(COMPLETE);
+    room.split().freeze()
 }
 
 fn forwarded_to_wire(forwarded: &Forwarded) -> (Vec<internal::ForwardedPublish>, Vec<internal::ForwardedAnswer>) {
@@ -141,7 +163,7 @@ pub fn decode(wire: internal::Envelope) -> Result<Envelope, CodecError> {
         stamp: stamp(wire.stamp),
         echo: stamp(wire.echo),
         won_epoch: PermitEpoch(wire.won_epoch),
-        permit: wire.permit.map(Permit::try_from).transpose()?,
+        permit: wire.permit.map(|permit| Permit::try_from(*permit)).transpose()?,
         ended: wire.ended.into_iter().map(Ended::try_from).collect::<Result<_, _>>()?,
         veto_wait: (wire.veto_wait_us != 0).then(|| Duration::from_micros(wire.veto_wait_us)),
         forwarded: forwarded_from_wire(wire.publishes, wire.answers)?,

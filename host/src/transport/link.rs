@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::BytesMut;
 use futures::task::AtomicWaker;
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
@@ -134,6 +135,8 @@ struct LaneOut {
     queue: Arc<LaneQueue>,
     pending: Frame,
     pending_bytes: usize,
+    /// Short messages are cut from it.
+    room: BytesMut,
     task: JoinHandle<()>,
 }
 
@@ -141,12 +144,12 @@ impl LaneOut {
     fn start(link: &Arc<Link>, lane: Lane, limit: usize) -> Self {
         let queue = Arc::new(LaneQueue::new(limit));
         let task = tokio::spawn(keep_connected(Arc::clone(link), lane, Arc::clone(&queue)));
-        Self { lane, queue, pending: Frame::default(), pending_bytes: 0, task }
+        Self { lane, queue, pending: Frame::default(), pending_bytes: 0, room: BytesMut::new(), task }
     }
 
     /// Whether all went into the queue.
     fn push(&mut self, envelope: &Envelope) -> bool {
-        let envelope = codec::encode(envelope);
+        let envelope = codec::encode_in(envelope, &mut self.room);
         let bytes = envelope.encoded_len() + 8;
         let sealed = self.pending_bytes == 0 || self.pending_bytes + bytes <= FRAME_BYTES || self.flush();
         self.pending_bytes += bytes;

@@ -93,10 +93,13 @@ impl TransportConfig {
     }
 }
 
+/// Those of one frame. Each is large, and stays where it was decoded until it is handled.
+pub type Envelopes = Vec<Box<Envelope>>;
+
 /// Receives what comes in. Called on the runtime's threads; must not block: post into a mailbox.
 pub trait PeerSink: Send + Sync + 'static {
     /// The envelopes of one frame, in order.
-    fn deliver(&self, from: NodeId, lane: Lane, envelopes: Vec<Envelope>);
+    fn deliver(&self, from: NodeId, lane: Lane, envelopes: Envelopes);
 
     /// An observer's last-heard table.
     fn last_heard(&self, from: NodeId, heard: LastHeard) {

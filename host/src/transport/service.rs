@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_consensus::envelope::{Envelope, Lane};
+use quorate_consensus::envelope::Lane;
 use quorate_proto::convert::{ConvertError, PROTOCOL_VERSION};
 use quorate_proto::ids::{ClusterId, Incarnation, NodeId};
 use quorate_proto::internal::peer_server::{Peer, PeerServer};
@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{codec, snapshot, PeerSink, SnapshotStaging, TransportConfig, MESSAGE_LIMIT};
+use super::{codec, snapshot, Envelopes, PeerSink, SnapshotStaging, TransportConfig, MESSAGE_LIMIT};
 
 /// Pause before the sink is asked again whether it has room.
 const ROOM_PAUSE: Duration = Duration::from_millis(1);
@@ -96,15 +96,16 @@ impl Inner {
         FrameAck { error, node: self.node.get(), incarnation: self.incarnation.get() }
     }
 
-    fn envelopes(&self, frame: Frame, incarnation: Incarnation) -> Result<Vec<Envelope>, Status> {
-        let envelopes = frame.envelopes.into_iter().map(|wire| {
-            let envelope = codec::decode(wire).map_err(|error| error.to_string())?;
+    fn envelopes(&self, frame: Frame, incarnation: Incarnation) -> Result<Envelopes, Status> {
+        let mut envelopes = Vec::with_capacity(frame.envelopes.len());
+        for wire in frame.envelopes {
+            let envelope = Box::new(codec::decode(wire).map_err(|error| Status::invalid_argument(error.to_string()))?);
             if envelope.from_incarnation != incarnation {
-                return Err("an envelope of another incarnation than the hello's".to_owned());
+                return Err(Status::invalid_argument("an envelope of another incarnation than the hello's"));
             }
-            Ok(envelope)
-        });
-        envelopes.collect::<Result<_, _>>().map_err(Status::invalid_argument)
+            envelopes.push(envelope);
+        }
+        Ok(envelopes)
     }
 
     async fn receive(
@@ -197,7 +198,7 @@ impl Peer for PeerService {
                 // A task of its own: what arrived whole is put in place and told also if the sender goes meanwhile.
                 let receiving = tokio::spawn(async move {
                     let staged = snapshot::receive(&inner.staging, peer, incarnation, first, chunks).await;
-                    staged.map(|envelope| inner.sink.deliver(peer, Lane::Snapshot, vec![envelope]))
+                    staged.map(|envelope| inner.sink.deliver(peer, Lane::Snapshot, vec![Box::new(envelope)]))
                 });
                 receiving.await.unwrap_or_else(|error| Err(error.to_string()))
             }

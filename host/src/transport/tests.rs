@@ -56,10 +56,10 @@ impl Inbox {
 }
 
 impl PeerSink for Inbox {
-    fn deliver(&self, from: NodeId, lane: Lane, envelopes: Vec<Envelope>) {
+    fn deliver(&self, from: NodeId, lane: Lane, envelopes: Envelopes) {
         self.with(|state| {
             state.frames += 1;
-            state.envelopes.extend(envelopes.into_iter().map(|envelope| (from, lane, envelope)));
+            state.envelopes.extend(envelopes.into_iter().map(|envelope| (from, lane, *envelope)));
         });
     }
     fn last_heard(&self, _: NodeId, heard: LastHeard) {

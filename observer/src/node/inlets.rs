@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::sync::Weak;
 
-use quorate_consensus::envelope::{Envelope, Lane};
+use quorate_consensus::envelope::Lane;
 use quorate_consensus::observer::ObserverEvent;
-use quorate_host::transport::PeerSink;
+use quorate_host::transport::{Envelopes, PeerSink};
 use quorate_host::turn::Post;
 use quorate_host::wal::{exit_on_hang, exit_on_poison, Wal, WalNotice, WalNotices};
 use quorate_proto::control::LastHeard;
@@ -91,8 +91,8 @@ pub(super) struct FromPeers {
 }
 
 impl PeerSink for FromPeers {
-    fn deliver(&self, _from: NodeId, _lane: Lane, envelopes: Vec<Envelope>) {
-        self.post.push_all(envelopes.into_iter().map(|e| ShellEvent::Core(ObserverEvent::Peer(Box::new(e)))));
+    fn deliver(&self, _from: NodeId, _lane: Lane, envelopes: Envelopes) {
+        self.post.push_all(envelopes.into_iter().map(|e| ShellEvent::Core(ObserverEvent::Peer(e))));
     }
 
     fn last_heard(&self, from: NodeId, heard: LastHeard) {

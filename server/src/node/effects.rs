@@ -15,6 +15,7 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Receipt;
 use tokio::sync::mpsc::error::TrySendError;
 
+use super::gauges::Shown;
 use super::metrics::PartitionMetrics;
 use super::shell::{Hosted, Shell};
 use crate::storage::{checkpoint_index, snapshot_parts, CHECKPOINT_KEY};
@@ -179,6 +180,7 @@ impl Shell {
         let hosted = Hosted {
             view,
             metrics,
+            shown: Shown::default(),
             snapshot: None,
             retire_after: None,
             naming: VecDeque::new(),

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::sync::Weak;
 
-use quorate_consensus::envelope::{Envelope, Lane};
+use quorate_consensus::envelope::Lane;
 use quorate_consensus::node::NodeEvent;
-use quorate_host::transport::PeerSink;
+use quorate_host::transport::{Envelopes, PeerSink};
 use quorate_host::turn::Post;
 use quorate_host::wal::{exit_on_hang, exit_on_poison, Wal, WalNotice, WalNotices};
 use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
@@ -121,8 +121,8 @@ pub(super) struct FromPeers {
 }
 
 impl PeerSink for FromPeers {
-    fn deliver(&self, from: NodeId, _lane: Lane, envelopes: Vec<Envelope>) {
-        let event = |envelope| ShellEvent::Core(NodeEvent::Peer { from, envelope: Box::new(envelope) });
+    fn deliver(&self, from: NodeId, _lane: Lane, envelopes: Envelopes) {
+        let event = |envelope| ShellEvent::Core(NodeEvent::Peer { from, envelope });
         self.post.push_all(envelopes.into_iter().map(event));
     }
 

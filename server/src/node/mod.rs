@@ -3,6 +3,7 @@
 mod boot;
 mod check;
 mod effects;
+mod gauges;
 mod inlets;
 mod metrics;
 mod serve;

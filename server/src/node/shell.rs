@@ -18,7 +18,6 @@ use quorate_host::transport::Transport;
 use quorate_host::turn::Turn;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
 use quorate_proto::control::SessionDown;
-use quorate_proto::entry::LINKS_LEVEL;
 use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Offset, PersistId, Term, Ticket};
 use quorate_proto::internal;
 use quorate_proto::refusal::Refusal;
@@ -27,6 +26,7 @@ use raft::eraftpb::ConfState;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::effects::BACKLOG_TOLD;
+use super::gauges::Shown;
 use super::inlets::ShellEvent;
 use super::metrics::{NodeMetrics, PartitionMetrics};
 use crate::catch_up::{Beside, CatchUp, Pace, Waits};
@@ -40,8 +40,6 @@ use crate::view::{PartitionView, TailBudget, Views};
 
 /// After `Shutdown`, releases and reports get this long to leave before connections close.
 const CLOSE_GRACE: Duration = Duration::from_millis(300);
-/// Gauges are refreshed this often.
-const METRICS_EVERY: Duration = Duration::from_secs(1);
 
 /// A publish that waits for its fate.
 pub(super) struct Waiting {
@@ -55,6 +53,7 @@ pub(super) struct Waiting {
 pub(super) struct Hosted {
     pub view: Arc<PartitionView>,
     pub metrics: PartitionMetrics,
+    pub shown: Shown,
     /// The newest snapshot handed to the core, for when it is sent.
     pub snapshot: Option<(Checkpoint, Vec<SnapshotFile>)>,
     /// The write that makes an installed snapshot durable; older files go after it.
@@ -384,45 +383,6 @@ impl Shell {
                 }
                 metrics::gauge!("quorate_reads_yield").set(f64::from(u8::from(yields)));
             }
-        }
-    }
-
-    fn refresh_metrics(&mut self) {
-        let now = self.clock.now();
-        if now < self.metrics_due {
-            return;
-        }
-        self.metrics_due = now + METRICS_EVERY;
-        // Never taken back.
-        self.sharing.fetch_or(self.core.level() >= LINKS_LEVEL, Ordering::Relaxed);
-        for (group, hosted) in &mut self.hosted {
-            if let Some(status) = self.core.partition(*group, now) {
-                let short = status.report.keys.short;
-                if short && !hosted.keys_short {
-                    tracing::warn!(
-                        %group, keys = status.keys, window = ?status.key_age,
-                        "idempotency keys younger than 24 h are forgotten: there are too many of them"
-                    );
-                }
-                hosted.keys_short = short;
-                // A deleted topic may have a namesake, whose metrics have the same labels.
-                let view = hosted.view.view();
-                if !view.deleted {
-                    hosted.metrics.refresh(&status, now, view);
-                }
-            }
-        }
-        self.metrics.refresh(
-            &self.core.status(now),
-            self.wal.queued_bytes(),
-            self.storage.waiting(),
-            self.budget.used(),
-        );
-        if self.suspect && self.core.trusts_its_log(now) {
-            tracing::info!("every replica caught up: the log is not suspect any more");
-            self.suspect = false;
-            let _ = std::fs::remove_file(self.data_dir.join(super::inlets::SUSPECT));
-            std::mem::take(&mut self.lost_files).into_iter().for_each(|key| self.storage.remove(key));
         }
     }
 }
