@@ -99,7 +99,8 @@ fn connect(stream: TcpStream, routes: Routes, placement: Placement, closing: wat
         let mut connection = std::pin::pin!(connection);
         let ended = tokio::select! {
             ended = &mut connection => ended,
-            () = closed(closing) => {
+            // The receiver is kept until the last call has ended: its sender can wait for that.
+            () = closed(closing.clone()) => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
