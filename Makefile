@@ -35,17 +35,17 @@ timelines:       ## every fault of the design's timelines, often, audited: table
 	@.ci/timelines
 
 sim:             ## simulate a cluster: many seeds, or one with its trace: make sim SEED=42 MODE=amnesia
-	@$(CARGO) run --quiet $(if $(SEED),,--profile sim) -p quorate-sim -- \
+	@$(CARGO) run --quiet $(if $(SEED),,--release) -p quorate-sim -- \
 		$(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(MODE),--mode $(MODE))
 
 sim-mutants:     ## leave out one rule after the other: each must be caught, by the checker that ought to
-	@$(CARGO) run --quiet --profile sim -p quorate-sim -- --mutants
+	@$(CARGO) run --quiet --release -p quorate-sim -- --mutants
 
 sim-long:        ## simulate fresh seeds for HOURS=1
-	@$(CARGO) run --quiet --profile sim -p quorate-sim -- --hours $(HOURS) $(if $(MODE),--mode $(MODE))
+	@$(CARGO) run --quiet --release -p quorate-sim -- --hours $(HOURS) $(if $(MODE),--mode $(MODE))
 
 sim-quiet:       ## simulate quiet hours: HOURS=4 without a fault, and nobody may be suspected
-	@$(CARGO) run --quiet --profile sim -p quorate-sim -- --quiet $(HOURS)
+	@$(CARGO) run --quiet --release -p quorate-sim -- --quiet $(HOURS)
 
 docs:            ## build the API documentation
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps

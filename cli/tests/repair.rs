@@ -7,7 +7,7 @@ mod survivor;
 #[path = "repair/verify.rs"]
 mod verify;
 
-use common::{cluster, quorate, runtime, until};
+use common::{cluster, pipe, quorate, runtime, until, Done};
 use quorate_chaos::cluster::{Cluster, HeldRestarts, View};
 use quorate_chaos::load::{OpenLoop, Shape};
 use quorate_chaos::reader::{ends, read_back};
@@ -70,6 +70,24 @@ fn under_load(cluster: &mut Cluster, run: u64, act: impl FnOnce(&mut Cluster)) {
     assert!(audit.clean() && audit.acknowledged > 0, "{audit:?}\n{complaints:?}");
 }
 
+fn pay(cluster: &Cluster, key: &str, payment: &[u8]) -> Done {
+    pipe(cluster.command().args(["produce", "safe", "--idempotency-key", key, "--output", "json"]), payment)
+}
+
+/// Case 9: a replica that was made after these keys were decided answers as the old ones did.
+fn keys_are_known_to(cluster: &Cluster, node: &str) {
+    until("it to lead", || {
+        (quorate(cluster, &["leader", "handoff", "safe/0", "--to", node]).code() == 0).then_some(())
+    });
+    until("it to be named", || (describe(cluster)["leader"] == node).then_some(()));
+    assert_eq!(pay(cluster, "paid", b"10\n").ok().json()["duplicates"], 1);
+    for (key, reason) in [("paid", "KEY_CONFLICT"), ("lost", "KEY_VOID")] {
+        let refused = pay(cluster, key, b"20\n");
+        assert!(refused.stderr.contains(reason), "{key}: {}", refused.stderr);
+    }
+    quorate(cluster, &["leader", "unpin", "safe/0"]).ok();
+}
+
 #[test]
 fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
     let mut cluster = cluster();
@@ -79,6 +97,8 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
     let victim = (1..=3).find(|id| format!("node-{id}") != leader).expect("a follower");
     let name = format!("node-{victim}");
     let (old, _) = on(&before, &name).expect("hosted");
+    pay(&cluster, "paid", b"10\n").ok();
+    quorate(&cluster, &["resolve", "safe", "lost"]).ok();
 
     // The host burns down and comes back with an empty disk.
     under_load(&mut cluster, 1, |cluster| {
@@ -131,6 +151,8 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
         let group = now["group_id"].to_string();
         until("its data to be gone", || (!partitions.join(&group).exists()).then_some(()));
     });
+
+    keys_are_known_to(&cluster, "node-4");
 
     // Refusals say why.
     let refused = quorate(&cluster, &["replica", "move", "safe/0", "--from", "node-9", "--to", "node-4"]);

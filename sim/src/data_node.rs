@@ -216,6 +216,7 @@ impl<P: Policy> DataNode<P> {
                 survey_every: Duration::from_millis(500),
                 partition_keys_in_memory: self.keys_in_memory,
                 partition_pending_requests: if self.tight { TIGHT } else { 65_536 },
+                node_unflushed_bytes: if self.tight { 1 } else { NodeLimits::default().node_unflushed_bytes },
                 ..NodeLimits::default()
             },
             seed,

@@ -5,7 +5,7 @@
 //!                                    └─► nothing is ─► ticked when time alone gives it something to do
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use quorate_proto::ids::GroupId;
 use quorate_proto::time::BootTime;
@@ -18,6 +18,8 @@ use crate::policy::Policy;
 pub(super) struct Agenda {
     /// Something is left for the end of this turn.
     pub(super) touched: Vec<GroupId>,
+    /// They wait for room in the node's window, each once.
+    pub(super) line: VecDeque<GroupId>,
     /// When each live partition wants its next tick, by group: looked through from end to end a hundred times a second.
     ticks: Vec<(GroupId, BootTime)>,
     /// They have writes that are not flushed yet (B4).
@@ -71,5 +73,6 @@ impl Agenda {
     pub(super) fn forget(&mut self, group: GroupId) {
         self.ticks.retain(|(known, _)| *known != group);
         self.writing.remove(&group);
+        self.line.retain(|waits| *waits != group);
     }
 }

@@ -58,6 +58,8 @@ pub struct NodeLimits {
     pub unflushed_entries: usize,
     /// Entries proposed and not yet committed.
     pub uncommitted_bytes: u64,
+    /// Entries of all partitions that are proposed and not yet flushed locally; what comes meanwhile gathers.
+    pub node_unflushed_bytes: u64,
     /// Applied log that no checkpoint covers, per partition; beyond it one is asked for.
     pub checkpoint_bytes: u64,
     /// The same summed over the node; beyond it the largest tail is asked for.
@@ -106,6 +108,7 @@ impl Default for NodeLimits {
             entry_bytes: 512 * 1024,
             unflushed_entries: 2,
             uncommitted_bytes: 2 * MIB,
+            node_unflushed_bytes: 2 * MIB,
             checkpoint_bytes: 8 * MIB,
             node_checkpoint_bytes: 128 * MIB,
             retain_bytes: 4 * MIB,

@@ -132,7 +132,7 @@ impl<P: Policy> NodeCore<P> {
     pub fn handle(&mut self, now: BootTime, event: NodeEvent, out: &mut Vec<NodeEffect>) {
         match event {
             NodeEvent::Publish(publish) => self.publish(publish, now, out),
-            NodeEvent::Peer { from, envelope } => self.peer(from, *envelope, now, out),
+            NodeEvent::Peer { from, envelope } => self.peer(from, envelope, now, out),
             NodeEvent::Persisted { group, id, at } => {
                 self.disk.flushed(at);
                 self.visit(group, now, out, |partition, turn| partition.persisted(id, turn));
@@ -289,18 +289,21 @@ impl<P: Policy> NodeCore<P> {
     /// Ends a turn: call it after the mailbox was drained. Proposes what gathered, asks for leases, reports changes,
     /// starts the beat.
     pub fn flush(&mut self, now: BootTime, out: &mut Vec<NodeEffect>) {
+        self.serve_line(now, out);
         let mut groups = std::mem::take(&mut self.agenda.touched);
         let bound = self.checkpoint_bound();
         let close = self.closing.is_some();
         for group in &groups {
+            let (allowance, mut joins) = (self.allowance(), false);
             self.visit(*group, now, out, |partition, turn| {
-                partition.propose_gathered(turn);
+                joins = partition.propose_within(allowance, turn);
                 partition.propose_resolves(turn);
                 partition.checkpoint_if_due(bound, turn);
                 if close {
                     partition.close(true, turn);
                 }
             });
+            self.agenda.line.extend(joins.then_some(*group));
         }
         self.ask_leases(&groups, now, out);
         for group in &groups {

@@ -37,6 +37,7 @@ mod status;
 pub mod stored;
 mod strain;
 mod told;
+mod window;
 
 pub use config::{MachineImage, NodeConfig, NodeLimits};
 pub use dispatch::NodeCore;

@@ -138,6 +138,8 @@ pub(super) struct PartitionReplica<P: Policy> {
     pub(super) change_told: Option<ChangeReport>,
     /// Stands in the node's list of those that are looked at when the turn ends.
     pub(super) touched: bool,
+    /// Since when it stands in line for the node's window.
+    pub(super) in_line: Option<BootTime>,
 }
 
 impl<P: Policy> PartitionReplica<P> {
@@ -196,6 +198,7 @@ impl<P: Policy> PartitionReplica<P> {
             early_keys: EarlyKeys::default(),
             change_told: None,
             touched: false,
+            in_line: None,
         })
     }
 

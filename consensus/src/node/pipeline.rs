@@ -72,8 +72,8 @@ pub(super) struct Gathered {
 pub(super) struct Pipeline {
     gathering: VecDeque<Request>,
     proposed: VecDeque<Proposed>,
-    /// Indexes of own entries that are not flushed locally yet.
-    unflushed: VecDeque<LogIndex>,
+    /// Own entries that are not flushed locally yet: index and cost.
+    unflushed: VecDeque<(LogIndex, u64)>,
     in_flight: InFlight,
     bytes: u64,
     uncommitted: u64,
@@ -87,6 +87,11 @@ impl Pipeline {
     /// Bytes admitted and undecided.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Bytes proposed and not flushed here.
+    pub(super) fn unflushed_bytes(&self) -> u64 {
+        self.unflushed.iter().map(|(_, cost)| cost).sum()
     }
 
     /// Bytes decided since the start.
@@ -156,13 +161,13 @@ impl Pipeline {
             })
             .collect();
         self.uncommitted += cost;
-        self.unflushed.push_back(index);
+        self.unflushed.push_back((index, cost));
         self.proposed.push_back(Proposed { term, index, batches, cost, at });
     }
 
     /// Everything up to `index` is flushed here: slots become free.
     pub(super) fn flushed(&mut self, index: LogIndex) {
-        while self.unflushed.front().is_some_and(|first| *first <= index) {
+        while self.unflushed.front().is_some_and(|(first, _)| *first <= index) {
             self.unflushed.pop_front();
         }
     }

@@ -11,7 +11,7 @@ use quorate_proto::v1::Receipt;
 use super::effect::NodeEffect;
 use super::event::Publish;
 use super::partition_replica::{PartitionReplica, Turn};
-use super::pipeline::{share, Request};
+use super::pipeline::{share, Pipeline, Request};
 use super::refuse;
 use super::shares::open_to;
 use crate::partition::Admission;
@@ -142,13 +142,14 @@ impl<P: Policy> PartitionReplica<P> {
         Ok(())
     }
 
-    /// Proposes what gathered, as far as slots are free. While fenced nothing new goes into the log: what waits is
-    /// then still decisively refused if this leader resigns.
-    pub(super) fn propose_gathered(&mut self, turn: &mut Turn<'_>) {
+    /// Proposes what gathered, as far as slots are free and less than `most` bytes are unflushed. While fenced nothing new goes
+    /// into the log: what waits is then still decisively refused if this leader resigns.
+    pub(super) fn propose_gathered(&mut self, most: u64, turn: &mut Turn<'_>) {
         if self.handoff.holds() {
             return;
         }
-        while self.leading.is_some() && self.pipeline.waiting() && self.replica.serving(turn.now) {
+        let goes_on = |pipeline: &Pipeline| pipeline.waiting() && pipeline.unflushed_bytes() < most;
+        while self.leading.is_some() && goes_on(&self.pipeline) && self.replica.serving(turn.now) {
             let time = self.stamp(turn);
             let Some(gathered) = self.pipeline.gather(time, &turn.config.limits) else {
                 return;

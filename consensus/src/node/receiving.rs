@@ -79,7 +79,7 @@ impl<P: Policy> PartitionReplica<P> {
 
 impl<P: Policy> NodeCore<P> {
     /// A message of a peer, for whichever replica.
-    pub(super) fn peer(&mut self, from: NodeId, envelope: Envelope, now: BootTime, out: &mut Vec<NodeEffect>) {
+    pub(super) fn peer(&mut self, from: NodeId, envelope: Box<Envelope>, now: BootTime, out: &mut Vec<NodeEffect>) {
         let (group, message) = (envelope.group, &envelope.message);
         let snapshot = (message.get_msg_type() == MessageType::MsgSnapshot && !envelope.stale)
             .then(|| LogIndex(message.get_snapshot().get_metadata().index));
@@ -95,7 +95,7 @@ impl<P: Policy> NodeCore<P> {
         }
     }
 
-    fn message(&mut self, from: NodeId, envelope: Envelope, now: BootTime, out: &mut Vec<NodeEffect>) {
+    fn message(&mut self, from: NodeId, envelope: Box<Envelope>, now: BootTime, out: &mut Vec<NodeEffect>) {
         let group = envelope.group;
         self.heard.insert(from, now);
         if envelope.stale {
@@ -125,6 +125,6 @@ impl<P: Policy> NodeCore<P> {
             out.push(NodeEffect::Send { node: from, lane: Lane::Control, envelope: answer });
             return;
         }
-        self.visit(group, now, out, |partition, turn| partition.receive(envelope, turn));
+        self.visit(group, now, out, |partition, turn| partition.receive(*envelope, turn));
     }
 }

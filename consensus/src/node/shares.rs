@@ -10,6 +10,8 @@ use crate::policy::Policy;
 pub(super) struct Totals {
     /// Publishes admitted and undecided, bytes.
     pub(super) pending: u64,
+    /// Bytes proposed and not flushed here: they take room in the node's window.
+    pub(super) unflushed: u64,
     /// Applied bytes without checkpoint.
     pub(super) unchecked: u64,
     /// Idempotency keys in memory.
@@ -43,6 +45,7 @@ impl Totals {
     pub(super) fn of<P: Policy>(partition: &PartitionReplica<P>) -> Self {
         Self {
             pending: partition.waiting_bytes(),
+            unflushed: partition.pipeline.unflushed_bytes(),
             unchecked: partition.checkpoints.tail(),
             keys: partition.machine.keys_in_memory(),
             remembered: partition.machine.key_count() as u64,
@@ -55,6 +58,7 @@ impl Totals {
     /// One replica took `before` and takes `now`.
     pub(super) fn change(&mut self, before: Self, now: Self) {
         self.pending = self.pending - before.pending + now.pending;
+        self.unflushed = self.unflushed - before.unflushed + now.unflushed;
         self.unchecked = self.unchecked - before.unchecked + now.unchecked;
         self.keys = self.keys - before.keys + now.keys;
         self.remembered = self.remembered - before.remembered + now.remembered;

@@ -1,6 +1,6 @@
 //! Degraded mode: a leader whose log is behind takes less, lowest priority first (mission, Q29).
 //!
-//! What counts is how long the oldest entry has waited: for its flush here, or for a majority of the replicas.
+//! What counts is how long the oldest entry has waited: for room in the node's window, for its flush here, or for a majority of the replicas.
 //!
 //! ```text
 //!   None ──(bound)──► Low ──(2 ×)──► Normal ──(4 ×)──► Core        a step back once less than half of it is waited for
@@ -48,7 +48,7 @@ impl<P: Policy> PartitionReplica<P> {
         if self.leading.is_none() {
             return Duration::ZERO;
         }
-        since(self.pipeline.oldest_proposed()).max(since(self.oldest_write()))
+        since(self.pipeline.oldest_proposed()).max(since(self.oldest_write())).max(since(self.in_line))
     }
 
     /// What is refused so that the rest is decided in time.

@@ -19,6 +19,8 @@ use super::{codec, snapshot, Envelopes, PeerSink, SnapshotStaging, TransportConf
 
 /// Pause before the sink is asked again whether it has room.
 const ROOM_PAUSE: Duration = Duration::from_millis(1);
+/// After so many bytes the turns get the thread: only what they have handled counts against the room.
+const UNSEEN_BYTES: usize = 1 << 20;
 /// A peer must say hello within this.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -126,6 +128,7 @@ impl Inner {
             }
         };
         let _ = acks.send(Ok(self.ack(String::new()))).await;
+        let mut unseen = 0;
         while let Some(mut frame) = frames.message().await? {
             if self.is_stale(peer, incarnation) {
                 return Err(Status::failed_precondition("STALE_INCARNATION: a newer incarnation said hello"));
@@ -139,9 +142,14 @@ impl Inner {
                     heard.try_into().map_err(|error: ConvertError| Status::invalid_argument(error.to_string()))?;
                 self.sink.last_heard(peer, heard);
             }
+            unseen += frame.envelopes.iter().map(|envelope| envelope.message.len()).sum::<usize>();
             let envelopes = self.envelopes(frame, incarnation)?;
             if !envelopes.is_empty() {
                 self.sink.deliver(peer, lane, envelopes);
+            }
+            if unseen >= UNSEEN_BYTES {
+                unseen = 0;
+                tokio::task::yield_now().await;
             }
         }
         Ok(())

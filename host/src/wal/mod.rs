@@ -79,7 +79,7 @@ pub struct WalConfig {
     /// Most bytes of payload in one flush. 4 MiB: about what a flush interval brings in at full load.
     pub batch_bytes: usize,
     /// Queued bytes at which [`Wal::has_room`] turns false. The queue never refuses a write that a core has
-    /// decided on; the shell stops taking new work instead.
+    /// decided on; the shell stops reading appends instead. Short: votes and heartbeat tokens wait in it, too (B4).
     pub queue_bytes: u64,
     /// Purge of obsolete files at most this often, when nothing waits.
     pub purge_every: Duration,
@@ -97,7 +97,7 @@ impl WalConfig {
             dir: dir.into(),
             profile,
             batch_bytes: 4 << 20,
-            queue_bytes: 64 << 20,
+            queue_bytes: 6 << 20,
             purge_every: Duration::from_secs(5),
             hang_after: Duration::from_secs(30),
             mark: None,

@@ -223,6 +223,21 @@ fn read_ahead_begins_with_a_block_doubles_when_the_reader_waits_and_takes_free_s
     assert_eq!((readers.count(), readers.cached_bytes()), (0, 0), "whoever is gone leaves nothing");
 }
 
+#[test]
+fn a_reader_holds_32_mib_ahead_at_most_and_less_than_two_without_read_ahead() {
+    let disk = disk(450, 64 << 20);
+    let segment: Arc<SegmentView> = Arc::new(disk.storage.segment(GROUP, Offset(0)).unwrap().unwrap());
+    let mut readers = Readers::new(256 * MIB);
+    let id = readers.come(GROUP, Offset(0), BootTime(1));
+    readers.set_out(id, &segment, Offset(0));
+    let need = readers.need(id, Offset(0));
+    load(&mut readers, need, false);
+    assert!(load_ahead(&mut readers, id) == 0 && (1..=2 * MIB).contains(&readers.cached_bytes()));
+    (0..20).for_each(|_| readers.missed(id));
+    let ahead = load_ahead(&mut readers, id);
+    assert!(ahead.abs_diff(32 * MIB) <= BATCH as u64 * 2, "{ahead}: whole blocks");
+}
+
 /// A busy partition's entries, and so its blocks, are too long for the cache to hold one for each reader.
 #[test]
 fn more_readers_than_blocks_fit_into_memory_evict_nothing_however_little_room_answers_have() {

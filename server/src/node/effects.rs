@@ -15,9 +15,9 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Receipt;
 use tokio::sync::mpsc::error::TrySendError;
 
-use super::gauges::Shown;
 use super::metrics::PartitionMetrics;
 use super::shell::{Hosted, Shell};
+use super::shown::Shown;
 use crate::storage::{checkpoint_index, snapshot_parts, CHECKPOINT_KEY};
 use crate::view::PartitionView;
 

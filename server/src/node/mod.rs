@@ -8,6 +8,7 @@ mod inlets;
 mod metrics;
 mod serve;
 mod shell;
+mod shown;
 
 pub use check::{check, CheckedDir, CheckedPartition};
 pub use inlets::ShellEvent;

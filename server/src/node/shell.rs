@@ -26,9 +26,9 @@ use raft::eraftpb::ConfState;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::effects::BACKLOG_TOLD;
-use super::gauges::Shown;
 use super::inlets::ShellEvent;
 use super::metrics::{NodeMetrics, PartitionMetrics};
+use super::shown::Shown;
 use crate::catch_up::{Beside, CatchUp, Pace, Waits};
 use crate::key_index::{KeyIndex, KeyNotice};
 use crate::keys::DataKeys;

@@ -82,6 +82,8 @@ pub(super) struct Cluster {
     pub(super) wire: VecDeque<(u64, u64, Envelope)>,
     /// One-way cuts: from, to.
     pub(super) cuts: BTreeSet<(u64, u64)>,
+    /// Nothing of these groups arrives.
+    pub(super) lost: BTreeSet<GroupId>,
     /// The observers' answer to lease requests; `None` = none.
     pub(super) verdict: Option<LeaseVerdict>,
     pub(super) lease_requests: Vec<(u64, LeaseRequest)>,
@@ -137,6 +139,7 @@ impl Cluster {
             nodes: (1..=3).map(|id| (id, node(id, 1, limits, start))).collect(),
             wire: VecDeque::new(),
             cuts: BTreeSet::new(),
+            lost: BTreeSet::new(),
             verdict: Some(LeaseVerdict::Granted),
             lease_requests: Vec::new(),
             clocks_set_us: 0,
@@ -204,7 +207,7 @@ impl Cluster {
         self.nodes[&id].core.partition(GROUP, self.now).expect("hosted").report
     }
 
-    fn next_permit(&mut self, id: u64, planned: Option<Planned>) -> Permit {
+    pub(super) fn next_permit(&mut self, id: u64, planned: Option<Planned>) -> Permit {
         self.epoch += 1;
         Permit {
             group: GROUP,
@@ -311,7 +314,7 @@ impl Cluster {
     pub(super) fn settle(&mut self) {
         for _ in 0..100_000 {
             if let Some((from, to, envelope)) = self.wire.pop_front() {
-                if !self.cuts.contains(&(from, to)) {
+                if !self.cuts.contains(&(from, to)) && !self.lost.contains(&envelope.group) {
                     self.event(to, NodeEvent::Peer { from: NodeId(from), envelope: Box::new(envelope) });
                 }
                 continue;

@@ -14,3 +14,4 @@ mod publishing;
 mod retention;
 mod space;
 mod storage;
+mod window;
