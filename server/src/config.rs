@@ -115,7 +115,7 @@ pub struct ServerConfig {
     pub consumer_max_bytes: u64,
     /// Bytes of answers that consumers have not taken yet, all of them together. The fuller it is, the smaller answers get.
     pub unread_max_bytes: u64,
-    /// A leader whose oldest entry waits for so long for a flush or a majority refuses low priority; normal priority after
+    /// A leader whose oldest entry waits for so long for room in the log, a flush or a majority refuses low priority; normal priority after
     /// twice and core priority after four times that.
     pub degraded_after_ms: u64,
     /// Bytes that all tail caches of the node may hold together.

@@ -82,7 +82,7 @@ pub struct NodeLimits {
     pub node_storage_backlog_bytes: u64,
     /// Log entries that the whole node keeps in memory besides those not yet applied.
     pub node_cache_bytes: usize,
-    /// A leader whose oldest entry waits for so long for a flush or a majority refuses low priority; normal after twice and
+    /// A leader whose oldest entry waits for so long for room in the log, a flush or a majority refuses low priority; normal after twice and
     /// core after four times that. By default both of the first come before a stalled log costs the leadership (B4).
     pub degraded_after: Duration,
     /// Linearizable reads waiting, per partition.
