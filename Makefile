@@ -9,7 +9,7 @@ MODE ?=
 SEEDS ?= 10000
 HOURS ?= 1
 
-.PHONY: run test check fix bench timelines sim sim-mutants sim-long sim-quiet docs help
+.PHONY: run test check fix bench timelines failovers sim sim-mutants sim-long sim-quiet docs help
 
 help:            ## this list
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
@@ -33,6 +33,10 @@ bench:           ## figures of this machine, audited: publish, steady, failover
 
 timelines:       ## every fault of the design's timelines, often, audited: table, picture, verdict; REPEAT=3 for a short one
 	@.ci/timelines
+
+failovers:       ## one producer gives records up and decides them: 1 000 failovers simulated, 100 with real processes
+	@$(CARGO) run --quiet -p quorate-sim -- --failovers 1000 --impatient
+	@QUORATE_FAILOVERS=100 $(CARGO) test --quiet --workspace --test outcome giving_up -- --nocapture
 
 sim:             ## simulate a cluster: many seeds, or one with its trace: make sim SEED=42 MODE=amnesia
 	@$(CARGO) run --quiet $(if $(SEED),,--release) -p quorate-sim -- \

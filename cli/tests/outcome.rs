@@ -1,6 +1,8 @@
 //! Did the payment go in? Keys asked for and decided, with real processes that die.
 
 mod common;
+#[path = "outcome/giving_up.rs"]
+mod giving_up;
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};

@@ -45,6 +45,8 @@ pub struct Client {
     pub wall_off: i64,
     /// Its batches are closed at this length.
     pub batch_bytes: u32,
+    /// Its deadline, if that is not the usual one.
+    pub deadline: Option<Duration>,
     /// So many of the records sent last may be sent again, or asked about.
     pub recent: usize,
     /// Production core, once the topic's routes are known.
@@ -120,6 +122,7 @@ impl Client {
             clock,
             wall_off: 0,
             batch_bytes: 1 << 10,
+            deadline: None,
             recent: RECENT,
             producer: None,
             again: None,
@@ -179,7 +182,8 @@ impl Client {
     fn make(&self, routes: Arc<TopicRoutes>, identity: Identity, chance: &mut Chance) -> ProducerCore<u64> {
         let on_gap = if self.named { OnGap::HaltProducer } else { OnGap::default() };
         let usual = ProducerConfig { batch_bytes: self.batch_bytes, on_gap, ..ProducerConfig::default() };
-        let config = if self.named { ProducerConfig { deadline: IMPATIENT, ..usual } } else { usual };
+        let deadline = if self.named { IMPATIENT } else { self.deadline.unwrap_or(usual.deadline) };
+        let config = ProducerConfig { deadline, ..usual };
         ProducerCore::new(config, BatchOptions::default(), routes, identity, chance.word())
     }
 

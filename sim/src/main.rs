@@ -40,6 +40,9 @@ struct Arguments {
     /// Let one client object live through so many failovers in a row instead.
     #[arg(long)]
     failovers: Option<u64>,
+    /// With a deadline that many of them outlast: records are given up, and asked about.
+    #[arg(long, requires = "failovers")]
+    impatient: bool,
     /// Hunt the mutants instead.
     #[arg(long)]
     mutants: bool,
@@ -58,7 +61,7 @@ fn main() -> ExitCode {
     } else if let Some(hours) = arguments.quiet {
         quiet(arguments.seed.unwrap_or(1), hours)
     } else if let Some(count) = arguments.failovers {
-        failovers(arguments.seed.unwrap_or(1), count)
+        failovers(arguments.seed.unwrap_or(1), count, arguments.impatient)
     } else if let Some(seed) = arguments.seed {
         trace(seed, mode_of(seed, &modes))
     } else {
@@ -115,16 +118,15 @@ fn quiet(seed: u64, hours: f64) -> bool {
     clean
 }
 
-fn failovers(seed: u64, count: u64) -> bool {
-    let outcome = play_failovers(seed, count);
+fn failovers(seed: u64, count: u64, impatient: bool) -> bool {
+    let outcome = play_failovers(seed, count, impatient);
     println!("{count} leaders die, one after the other: {}", outcome.coverage);
-    let clean = outcome.violation.is_none() && outcome.coverage.get("unresolved") == 0;
+    let given_up = outcome.coverage.get("unresolved");
     match &outcome.violation {
         Some(violation) => println!("  {violation}"),
-        None if clean => println!("  nothing violated, no record given up"),
-        None => println!("  records were given up"),
+        None => println!("  nothing violated, {given_up} records given up"),
     }
-    clean
+    outcome.violation.is_none() && (given_up > 0) == impatient
 }
 
 fn mutants(seeds: &Range<u64>) -> bool {

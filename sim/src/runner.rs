@@ -30,10 +30,10 @@ pub fn play<P: Policy>(seed: u64, mode: Mode, lines: Lines) -> Outcome {
     World::<P>::new(seed, mode, lines).run()
 }
 
-/// Plays so many failovers in a row under one client object.
+/// Plays so many failovers in a row under one client object; an `impatient` one gives records up.
 #[must_use]
-pub fn play_failovers(seed: u64, count: u64) -> Outcome {
-    World::<Rules>::failovers(seed, count, Lines::Dropped).run()
+pub fn play_failovers(seed: u64, count: u64, impatient: bool) -> Outcome {
+    World::<Rules>::failovers(seed, count, impatient, Lines::Dropped).run()
 }
 
 /// Plays quiet hours under each burden, side by side.

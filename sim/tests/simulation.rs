@@ -53,11 +53,20 @@ fn nobody_is_suspected_in_quiet_hours() {
 /// order.
 #[test]
 fn a_client_object_survives_a_thousand_failovers() {
-    let outcome = play_failovers(1, 1_000);
+    let outcome = play_failovers(1, 1_000, false);
     assert_eq!(outcome.violation, None, "{}", outcome.coverage);
     assert_eq!(outcome.coverage.get("unresolved"), 0);
     let elections = outcome.coverage.get("elections");
     assert!(elections >= 1_000, "{elections} elections");
+}
+
+/// The same with a deadline that failovers outlast; `make failovers` plays a thousand. What is said of a record stays true.
+#[test]
+fn a_client_object_gives_records_up_in_failovers_and_goes_on() {
+    let outcome = play_failovers(2, 50, true);
+    assert_eq!(outcome.violation, None, "{}", outcome.coverage);
+    let [acknowledged, unresolved] = ["acknowledged", "unresolved"].map(|count| outcome.coverage.get(count));
+    assert!(acknowledged > 4_096 && unresolved > 4_096, "{}", outcome.coverage);
 }
 
 #[test]

@@ -343,6 +343,25 @@ fn writes_that_wait_share_one_flush_and_one_notice() {
     assert_eq!(persisted, 52);
 }
 
+/// Peers are not read from while it has none: what waits for a busy disk stays short enough not to count as a stall (B4).
+#[test]
+fn a_log_has_no_room_while_some_mib_wait_for_their_flush() {
+    let dir = dir();
+    let mut log = Log::open(&log_path(&dir));
+    log.persist(first(2));
+    log.faults.inject(Fault::Stall);
+    let mib = "x".repeat(1 << 20);
+    let room = [0, 1, 2, 3, 4, 5, 6].map(|n| {
+        log.wal.submit([WalRequest::Persist(PersistWrite { entries: vec![entry(6 + n, 6, &mib)], ..write(2, 2 + n) })]);
+        log.wal.has_room()
+    });
+    log.wal.submit([WalRequest::Token { seq: 7 }]);
+    log.faults.lift(Fault::Stall);
+    log.wait_for(|notice| matches!(notice, WalNotice::Token { seq: 7, .. }));
+    assert_eq!(room, [true, true, true, true, true, false, false]);
+    assert!(log.wal.has_room());
+}
+
 #[test]
 fn a_token_alone_needs_no_flush_and_a_canary_does_one() {
     let dir = dir();

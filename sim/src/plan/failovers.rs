@@ -1,5 +1,7 @@
 //! One leader after the other dies or is stopped, at moments when one client object has much in flight. Nothing else goes
-//! wrong, so every record must be acknowledged: the client gives nothing up.
+//! wrong, so every record must be acknowledged: the client gives nothing up, unless it is impatient.
+
+use std::time::Duration;
 
 use super::{at, Fault, Plan, Target, MS};
 use crate::net::Weather;
@@ -9,9 +11,12 @@ use crate::rng::Chance;
 pub(super) const EXERCISES: &[&str] = &["batches sent again", "resigned shutdown", "exit notices", "torn writes"];
 
 /// Records that are sent at once just before each, in runs of many failovers …
-pub(super) const IN_FLIGHT: u32 = 4_096;
+pub(crate) const IN_FLIGHT: u32 = 4_096;
 /// … and in the many runs of a few.
 pub(super) const FEW_IN_FLIGHT: u32 = 128;
+
+/// A deadline that about every other failover outlasts.
+pub(super) const IMPATIENT: Duration = Duration::from_millis(40);
 
 /// So many failovers.
 pub(super) fn plan(count: u64, in_flight: u32, chance: &mut Chance) -> Plan {
@@ -19,7 +24,7 @@ pub(super) fn plan(count: u64, in_flight: u32, chance: &mut Chance) -> Plan {
     let mut t = 3_000;
     for _ in 0..count {
         faults.push((at(t), Fault::Burst { records: in_flight }));
-        let soon = at(t) + std::time::Duration::from_micros(chance.between(0, 4_000));
+        let soon = at(t) + Duration::from_micros(chance.between(0, 4_000));
         faults.push((
             soon,
             match chance.between(0, 9) {

@@ -37,6 +37,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+pub(crate) use failovers::IN_FLIGHT;
 pub use fault::{Fault, Hold, Target};
 use quorate_consensus::replica::ObserverLoss;
 
@@ -231,6 +232,8 @@ pub struct Plan {
     pub spare: bool,
     /// The application's producer has a name: it ends with any error, is killed, and resumes.
     pub named: bool,
+    /// It gives a record up after so long, and not after the SDK's usual time.
+    pub deadline: Option<Duration>,
 }
 
 /// Rate error within the bound: quartz is off by 100 at most.
@@ -255,10 +258,11 @@ impl Plan {
         plan
     }
 
-    /// The plan of so many failovers in a row.
+    /// The plan of so many failovers in a row. An `impatient` application gives records up in many of them.
     #[must_use]
-    pub fn failovers(count: u64, chance: &mut Chance) -> Self {
-        failovers::plan(count, failovers::IN_FLIGHT, chance)
+    pub fn failovers(count: u64, impatient: bool, chance: &mut Chance) -> Self {
+        let deadline = impatient.then_some(failovers::IMPATIENT);
+        Self { deadline, ..failovers::plan(count, failovers::IN_FLIGHT, chance) }
     }
 
     /// Faults that all end at `heal` ms at the latest.
@@ -280,6 +284,7 @@ impl Plan {
             loss: ObserverLoss::default(),
             spare: false,
             named: false,
+            deadline: None,
         }
     }
 }

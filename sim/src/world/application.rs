@@ -226,7 +226,7 @@ impl<P: Policy> World<P> {
 
     /// Everything that the source gave is in the log.
     pub(crate) fn check_source(&mut self) {
-        let due = self.application.named || self.mode == Mode::Failovers;
+        let due = self.application.named || (self.mode == Mode::Failovers && self.plan.deadline.is_none());
         if !due || self.client.waiting() > 0 || self.is_starting() {
             return;
         }

@@ -166,9 +166,9 @@ impl<P: Policy> World<P> {
 
     /// So many failovers, one after the other, under one client object.
     #[must_use]
-    pub fn failovers(seed: u64, count: u64, lines: Lines) -> Self {
+    pub fn failovers(seed: u64, count: u64, impatient: bool, lines: Lines) -> Self {
         let mut chance = Chance::new(seed);
-        let plan = Plan::failovers(count, &mut chance);
+        let plan = Plan::failovers(count, impatient, &mut chance);
         Self::with(seed, Mode::Failovers, plan, chance, lines)
     }
 
@@ -182,7 +182,7 @@ impl<P: Policy> World<P> {
         let nodes = NODES.map(|id| (id, DataNode { tight, loss, keys_in_memory, ..DataNode::new(id, clock()) }));
         let observers = OBSERVERS.map(|id| (id, ObserverNode::new(id, clock())));
         let mut client = Client::new(clock());
-        client.batch_bytes = plan.batch_bytes;
+        (client.batch_bytes, client.deadline) = (plan.batch_bytes, plan.deadline);
         let mut nodes = BTreeMap::from(nodes);
         if plan.spare {
             nodes.insert(SPARE, DataNode { loss: plan.loss, ..DataNode::new(SPARE, clock()) });
@@ -254,6 +254,10 @@ impl<P: Policy> World<P> {
             self.application.named = true;
             self.client.named = true;
             self.after(Duration::from_millis(1_400), What::Launch(0));
+        } else if self.plan.deadline.is_some() {
+            // What was given up is among what it asks about.
+            self.client.recent = 2 * crate::plan::IN_FLIGHT as usize;
+            self.after(Duration::from_millis(1_800), What::AskKey);
         } else if !matches!(self.mode, Mode::Failovers | Mode::Namesake) {
             self.after(Duration::from_millis(2_500), What::Replay);
             self.after(Duration::from_millis(1_800), What::AskKey);
