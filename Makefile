@@ -36,7 +36,7 @@ timelines:       ## every fault of the design's timelines, often, audited: table
 
 failovers:       ## one producer gives records up and decides them: 1 000 failovers simulated, 100 with real processes
 	@$(CARGO) run --quiet -p quorate-sim -- --failovers 1000 --impatient
-	@QUORATE_FAILOVERS=100 $(CARGO) test --quiet --workspace --test outcome giving_up -- --nocapture
+	@FAILOVERS=100 $(CARGO) test --quiet --workspace --test outcome giving_up -- --nocapture
 
 sim:             ## simulate a cluster: many seeds, or one with its trace: make sim SEED=42 MODE=amnesia
 	@$(CARGO) run --quiet $(if $(SEED),,--release) -p quorate-sim -- \

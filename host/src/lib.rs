@@ -9,6 +9,7 @@
 //! - [`copies`]: how fast data may be copied to other nodes.
 //! - [`remover`]: deletes large files without making anybody wait.
 //! - [`space`]: free bytes and inodes, the ballast (B5).
+//! - [`usage`]: what a thread had fetched from disks.
 //! - [`config`], [`telemetry`], [`listen`], [`signals`]: what every process of Quorate needs at its start.
 
 pub mod clock;
@@ -24,4 +25,5 @@ pub mod space;
 pub mod telemetry;
 pub mod transport;
 pub mod turn;
+pub mod usage;
 pub mod wal;

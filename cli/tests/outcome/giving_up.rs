@@ -36,7 +36,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 /// How many failovers: `make failovers` asks for a hundred.
 fn failovers() -> u32 {
-    std::env::var("QUORATE_FAILOVERS").map_or(4, |count| count.parse().expect("QUORATE_FAILOVERS is a number"))
+    std::env::var("FAILOVERS").map_or(4, |count| count.parse().expect("FAILOVERS is a number"))
 }
 
 /// What became of the records that were given up.

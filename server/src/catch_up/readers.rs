@@ -193,6 +193,12 @@ impl Readers {
         hungry
     }
 
+    /// Another reader than this one stands in the segment of `block`.
+    pub fn is_shared(&self, id: ReaderId, block: BlockId) -> bool {
+        let there = |reader: &Reader| reader.way.front().is_some_and(|step| step.id.segment == block.segment);
+        self.readers.iter().any(|(other, reader)| *other != id && there(reader))
+    }
+
     /// It will not be back.
     pub fn gone(&mut self, id: ReaderId) {
         self.stray(id);

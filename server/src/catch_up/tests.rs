@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_consensus::node::effect::{AppliedEntry, StoredBatch};
 use quorate_host::clock::{ManualClock, SystemClock};
+use quorate_host::usage::fetched_bytes;
 use quorate_proto::ids::{GroupId, LogIndex, Offset, Term};
 use quorate_proto::time::{BootTime, LogTime};
 
@@ -95,10 +96,7 @@ fn what_the_system_has_in_memory_is_the_same_and_keeps_to_the_budget_and_its_dam
     let (sending, reads) = (runtime(&bounds).unwrap(), catch_up(&disk, 64 << 20));
     let last = disk.storage.segment(GROUP, Offset(119)).unwrap().unwrap();
     let files = segments(&disk.partitions);
-    for file in files.iter().map(|path| std::fs::File::open(path).unwrap()) {
-        file.sync_all().unwrap();
-        rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
-    }
+    forget(&files);
     let reading = sending.spawn(async move {
         for max in [1 << 20, 1, 250_000, 3 << 20] {
             let before = reads.shared.disk.asked();
@@ -123,6 +121,53 @@ fn what_the_system_has_in_memory_is_the_same_and_keeps_to_the_budget_and_its_dam
         assert!(at <= Offset(20) && matches!(error, StorageError::Corrupt { .. }), "{at}: {error}");
     });
     sending.block_on(reading).unwrap();
+}
+
+/// The system has nothing of these in memory afterwards, if it keeps them on a disk.
+fn forget(files: &[PathBuf]) {
+    for file in files.iter().map(|path| std::fs::File::open(path).unwrap()) {
+        file.sync_all().unwrap();
+        rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+    }
+}
+
+/// Reads all of these: how many bytes came from the disk.
+fn not_in_memory(files: &[PathBuf]) -> u64 {
+    let before = fetched_bytes();
+    files.iter().for_each(|path| drop(std::fs::read(path).unwrap()));
+    fetched_bytes() - before
+}
+
+#[test]
+fn a_backlog_from_the_disk_does_not_stay_in_the_page_cache() {
+    let disk = disk(400, 10 << 20);
+    disk.storage.segment(GROUP, Offset(399)).unwrap();
+    let files = segments(&disk.partitions);
+    forget(&files);
+    // Nothing, where files have no disk.
+    let all = not_in_memory(&files);
+    forget(&files);
+    let bounds =
+        CatchUpSettings { threads: 2, cache_bytes: 64 << 20, disk_bytes_per_second: 0, network_bytes_per_second: 0 };
+    let (sending, reads) = (runtime(&bounds).unwrap(), catch_up(&disk, 64 << 20));
+    let reading = sending.spawn(async move { follow(&reads, 0, 1 << 20).await });
+    assert_eq!(sending.block_on(reading).unwrap(), 400);
+    let gone = not_in_memory(&files);
+    assert!(gone >= all / 4 * 3, "{gone} of {all} bytes have left the page cache");
+}
+
+#[test]
+fn a_segment_is_shared_while_another_reader_stands_in_it() {
+    let (disk, mut readers) = (disk(60, 3 << 20), Readers::new(0));
+    let [one, other, far] = [5, 20, 50].map(|offset| {
+        let segment = Arc::new(disk.storage.segment(GROUP, Offset(offset)).unwrap().unwrap());
+        let id = readers.enter(GROUP, BootTime(1));
+        readers.set_out(id, &segment, Offset(offset));
+        (id, segment.block(0).unwrap())
+    });
+    assert_eq!([one, other, far].map(|(id, block)| readers.is_shared(id, block)), [true, true, false]);
+    readers.gone(other.0);
+    assert!(!readers.is_shared(one.0, one.1));
 }
 
 fn segments(partitions: &Path) -> Vec<PathBuf> {

@@ -142,6 +142,9 @@ impl Shared {
             let Need::Block(segment, next) = readers.need(id, found.next) else { break };
             drop(readers);
             block = segment.read_cached(next, &self.buffers).filter(|_| segment.valid()).map(Arc::new);
+            if block.is_some() {
+                self.passed(id, &segment, next);
+            }
             readers = self.readers();
             readers.loaded(next, block.as_ref(), false);
             self.loaded.notify_all();
@@ -287,6 +290,7 @@ impl Shared {
                     drop(readers);
                     self.pay(block, demand.once);
                     at_hand = self.load(demand.group, &segment, block, false)?;
+                    self.passed(id, &segment, block);
                     readers = self.readers();
                 }
             }
@@ -323,6 +327,11 @@ impl Shared {
         }
     }
 
+    /// The system need not keep what it fetched for a reader that has a segment to itself.
+    fn passed(&self, reader: ReaderId, segment: &SegmentView, block: BlockId) {
+        segment.passed(block, || self.readers().is_shared(reader, block));
+    }
+
     /// Damage is told (B6), unless the segment was just being deleted. When the storage has answered, it has done all that it
     /// was told before: nobody hears of the error while blocks of damaged files are still served from memory.
     fn look_into(&self, group: GroupId, segment: &SegmentView, error: &StorageError) {
@@ -341,7 +350,7 @@ impl Shared {
                 self.counts.ahead.increment(block.length());
                 self.pay(block, false);
                 // Whoever comes to a block that cannot be read is told why.
-                self.load(group, &segment, block, true).is_ok()
+                self.load(group, &segment, block, true).inspect(|_| self.passed(id, &segment, block)).is_ok()
             }
             Need::Segment(offset) => match self.storage.segment(group, offset) {
                 Ok(Some(segment)) => self.readers().goes_on(id, Arc::new(segment)),

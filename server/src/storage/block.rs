@@ -6,10 +6,9 @@
 //!   in memory  [batches][batches][batches]                   one piece, without what stands between them: answers are slices
 //! ```
 
-use std::fs::File;
 use std::io::{ErrorKind, IoSliceMut};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -18,6 +17,7 @@ use quorate_proto::ids::Offset;
 use rustix::io::{preadv2, ReadWriteFlags};
 
 use super::buffers::Buffers;
+use super::cold::SegmentFile;
 use super::error::StorageError;
 use super::frame::{self, HEADER, ROW};
 
@@ -82,7 +82,7 @@ pub(super) struct BlockStart {
 pub struct SegmentView {
     id: SegmentId,
     alive: Weak<()>,
-    path: PathBuf,
+    file: SegmentFile,
     blocks: Vec<BlockStart>,
     length: u64,
     /// Offset after its last record.
@@ -94,7 +94,7 @@ pub struct SegmentView {
 impl SegmentView {
     pub(super) fn new(lease: &Lease, path: &Path, blocks: Vec<BlockStart>, length: u64) -> Self {
         let alive = Arc::downgrade(&lease.alive);
-        Self { id: lease.id, alive, path: path.to_owned(), blocks, length, end: Offset::ZERO, closed: false }
+        Self { id: lease.id, alive, file: SegmentFile::new(path), blocks, length, end: Offset::ZERO, closed: false }
     }
 
     /// Its end, which only its owner knows.
@@ -133,15 +133,15 @@ impl SegmentView {
     /// # Errors
     /// `Corrupt` for damage (B6), or what the system says; both also for a segment that was deleted meanwhile.
     pub fn read(&self, block: BlockId, buffers: &Buffers) -> Result<Block, StorageError> {
-        let mut bytes = block.buffer(buffers);
-        let file = File::open(&self.path).map_err(StorageError::io("cannot open", &self.path))?;
-        file.read_exact_at(&mut bytes, block.begin).map_err(|error| match error.kind() {
+        let (mut bytes, path) = (block.buffer(buffers), self.file.path());
+        let read = self.file.read(block.begin, |file| file.read_exact_at(&mut bytes, block.begin));
+        read.map_err(StorageError::io("cannot open", path))?.map_err(|error| match error.kind() {
             // All of it was written before it was shown to anybody.
-            ErrorKind::UnexpectedEof => StorageError::corrupt(&self.path, block.begin, "the segment ends too early"),
-            _ => StorageError::unreadable(&self.path, block.begin)(error),
+            ErrorKind::UnexpectedEof => StorageError::corrupt(path, block.begin, "the segment ends too early"),
+            _ => StorageError::unreadable(path, block.begin)(error),
         })?;
-        let (batches, first) = verify(&mut bytes)
-            .map_err(|(at, what)| StorageError::corrupt(&self.path, block.begin + at as u64, what))?;
+        let (batches, first) =
+            verify(&mut bytes).map_err(|(at, what)| StorageError::corrupt(path, block.begin + at as u64, what))?;
         Ok(Block { bytes: buffers.lend(bytes), first, batches })
     }
 
@@ -149,13 +149,18 @@ impl SegmentView {
     /// wrong, which [`Self::read`] names.
     #[must_use]
     pub fn read_cached(&self, block: BlockId, buffers: &Buffers) -> Option<Block> {
-        let file = File::open(&self.path).ok()?;
         let mut bytes = block.buffer(buffers);
-        let read = preadv2(&file, &mut [IoSliceMut::new(&mut bytes)], block.begin, ReadWriteFlags::NOWAIT);
+        let into = &mut [IoSliceMut::new(&mut bytes)];
+        let read = self.file.read(block.begin, |file| preadv2(file, into, block.begin, ReadWriteFlags::NOWAIT)).ok()?;
         let verified = (read == Ok(bytes.len())).then(|| verify(&mut bytes));
         let bytes = buffers.lend(bytes);
         let (batches, first) = verified?.ok()?;
         Some(Block { bytes, first, batches })
+    }
+
+    /// Its reader has read `block`. What came from the disk up to there leaves the page cache (`cold.rs`), unless it is `wanted` by others.
+    pub fn passed(&self, block: BlockId, wanted: impl FnOnce() -> bool) {
+        self.file.passed(block.end, self.closed && block.end == self.length, wanted);
     }
 }
 

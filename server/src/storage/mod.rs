@@ -17,6 +17,7 @@ mod block;
 mod buffers;
 mod busy;
 mod checkpoint;
+mod cold;
 mod error;
 mod evidence;
 mod file;
