@@ -102,6 +102,8 @@ fn what_the_system_has_in_memory_is_the_same_and_keeps_to_the_budget_and_its_dam
             let before = reads.shared.disk.asked();
             assert_eq!(follow(&reads, 0, max).await, 120);
             assert!(reads.shared.disk.asked() - before >= 120 * BATCH as u64, "all of it counts for the disk");
+            // What the reader fetched itself has gone back.
+            fetch(&files);
         }
         let tells = last.read_cached(last.block(0).unwrap(), &Buffers::default()).is_some();
         let first = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
@@ -131,8 +133,8 @@ fn forget(files: &[PathBuf]) {
     }
 }
 
-/// Reads all of these: how many bytes came from the disk.
-fn not_in_memory(files: &[PathBuf]) -> u64 {
+/// Has the system hold all of these in memory: how many bytes came from the disk.
+fn fetch(files: &[PathBuf]) -> u64 {
     let before = fetched_bytes();
     files.iter().for_each(|path| drop(std::fs::read(path).unwrap()));
     fetched_bytes() - before
@@ -145,14 +147,14 @@ fn a_backlog_from_the_disk_does_not_stay_in_the_page_cache() {
     let files = segments(&disk.partitions);
     forget(&files);
     // Nothing, where files have no disk.
-    let all = not_in_memory(&files);
+    let all = fetch(&files);
     forget(&files);
     let bounds =
         CatchUpSettings { threads: 2, cache_bytes: 64 << 20, disk_bytes_per_second: 0, network_bytes_per_second: 0 };
     let (sending, reads) = (runtime(&bounds).unwrap(), catch_up(&disk, 64 << 20));
     let reading = sending.spawn(async move { follow(&reads, 0, 1 << 20).await });
     assert_eq!(sending.block_on(reading).unwrap(), 400);
-    let gone = not_in_memory(&files);
+    let gone = fetch(&files);
     assert!(gone >= all / 4 * 3, "{gone} of {all} bytes have left the page cache");
 }
 
