@@ -29,7 +29,7 @@ const RUN: u64 = 4;
 const ACCOUNTS: u32 = 64;
 /// Records of each account in flight.
 const EACH: usize = 64;
-/// Less than a host that stands still costs, and about what a killed leader does with so much in flight.
+/// Less than a host that stands still costs. A killed leader is usually replaced within it.
 const DEADLINE: Duration = Duration::from_millis(400);
 /// For anything that must come.
 const PATIENCE: Duration = Duration::from_secs(120);

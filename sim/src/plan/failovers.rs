@@ -15,7 +15,7 @@ pub(crate) const IN_FLIGHT: u32 = 4_096;
 /// … and in the many runs of a few.
 pub(super) const FEW_IN_FLIGHT: u32 = 128;
 
-/// A deadline that about every other failover outlasts.
+/// A deadline that many a failover outlasts.
 pub(super) const IMPATIENT: Duration = Duration::from_millis(40);
 
 /// So many failovers.
