@@ -6,6 +6,7 @@
 //! given up, and made anew from it. It is refused unless the partition needs an operator; everything else of the vote gate stays in force.
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use quorate_proto::control::{ChangePhase, Permit, PermitKind, Role};
 use quorate_proto::entry::ALONE_LEVEL;
@@ -21,6 +22,8 @@ use crate::policy::Policy;
 /// A plan is good for so many minutes.
 const VALID_MINUTES: i64 = 10;
 const MINUTE_US: i64 = 60_000_000;
+/// A permit that was proposed is applied after so long, as a rule.
+const LOGGED: Duration = Duration::from_millis(100);
 
 /// What a break-glass permit would do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -185,6 +188,12 @@ impl<P: Policy> ObserverCore<P> {
         let subject = format!("{}/{}, {node}", place.0, place.1.get());
         let because = "the logs moved, or it is too old";
         stands(&plan.rests_on, token, minute(self.clock.read(now)), (&subject, because))?;
+        // The arbiter goes on permitting whoever is left, and what it has proposed takes the epoch of this permit (P1).
+        if self.arbiter.is_pending(plan.permit.group) {
+            let what = "another permit for the partition is being logged";
+            let busy = Refusal::new(Reason::Busy, what, subject, "repeat the call with the same plan");
+            return Err(busy.retry_after(LOGGED));
+        }
         let command = CommandKind::BreakGlass { permit: plan.permit, principal, effect: plan.effect.join("; ") };
         self.propose_admin(now, OperationId::NONE, command, ticket, subject, out)
     }

@@ -35,6 +35,38 @@ fn a_plan_that_gave_nobody_up_does_not_stand_once_somebody_would_be() {
 }
 
 #[test]
+fn a_plan_stands_although_the_arbiter_is_logging_a_permit_that_elects_nobody() {
+    let mut world = World::serving(1);
+    let old = led_by(&world, group());
+    let left = world.nodes.keys().copied().find(|node| *node != old).expect("three nodes");
+    world.nodes.values_mut().for_each(|node| node.obedient = false);
+    world.silence(old, true);
+    world.run(Duration::from_secs(40));
+    let request = AdminRequest::BreakGlass {
+        topic: "default/t".to_owned(),
+        partition: quorate_proto::ids::PartitionNo(0),
+        node: format!("n{}", left.get()),
+        plan: plan(&world, left).token,
+        principal: "operator".to_owned(),
+    };
+    let leader = world.leader().expect("observers are led");
+    let followers: Vec<NodeId> = world.cores.keys().copied().filter(|id| *id != leader).collect();
+    // To just before the next permit, whose flushes then do not end.
+    let newest = |world: &World| world.cores[&leader].arbiter.permitted_at(group()).expect("there was one");
+    let before = newest(&world);
+    world.until("a permit", |w| newest(w) > before);
+    world.run(MS(1_950));
+    world.hung.extend(&followers);
+    world.until("the next is proposed", |w| w.cores[&leader].arbiter.is_pending(group()));
+    let first = world.ask_admin(&request);
+    followers.into_iter().for_each(|follower| world.unhang(follower));
+    let refusal = world.admin[&first].as_ref().expect_err("its epoch is taken");
+    assert_eq!((refusal.reason, refusal.maybe_applied), (Reason::Busy, false), "clients repeat that by themselves");
+    let again = world.ask_admin(&request);
+    assert!(world.admin[&again].is_ok(), "{:?}", world.admin[&again]);
+}
+
+#[test]
 fn the_end_of_a_copy_says_nothing_of_the_process_that_leads() {
     let mut world = World::serving(1);
     let old = led_by(&world, group());
