@@ -6,6 +6,7 @@ mod giving_up;
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,9 +17,10 @@ use quorate_chaos::metrics::sample;
 use quorate_chaos::proc::{signal_all, Signal};
 use quorate_chaos::reader::ends;
 use quorate_chaos::Error;
-use quorate_client::{Client, KeyOutcome, Offset, OnGap, Reason, Record, SendError};
+use quorate_client::{Client, KeyOutcome, Offset, OnGap, Reason, Record, SendError, Unresolved};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tokio::runtime::Runtime;
 
 /// Asks about a key in JSON, with its record key if it has one.
 fn ask(cluster: &Cluster, verb: &str, key: &str, record_key: Option<&str>) -> (Done, String) {
@@ -54,7 +56,10 @@ fn whoever_wants_to_know_whether_a_payment_went_in_gets_an_answer_that_stays_tru
     the_later_of_two_publishers_with_one_name_goes_on(&cluster);
     questions_go_on_while_leaders_die(&cluster);
     records_without_keys_are_decided(&cluster);
-    a_key_whose_record_was_given_up_waits_until_it_is_settled(&cluster);
+    let application = runtime();
+    let given_up = a_key_whose_record_was_given_up_waits_until_it_is_settled(&cluster, &application);
+    a_namesake_decides_nothing_of_a_record(&cluster, &application, given_up);
+    drop(application);
     reading_begins_at_a_time(&cluster);
 
     // Everything dies at once: what was decided is decided.
@@ -382,8 +387,11 @@ async fn publish_without_a_majority(client: &Client, view: &View, attempt: u32) 
 }
 
 /// `halt_key`, the default: nothing overtakes a record that may be missing.
-fn a_key_whose_record_was_given_up_waits_until_it_is_settled(cluster: &Cluster) {
-    runtime().block_on(async {
+fn a_key_whose_record_was_given_up_waits_until_it_is_settled(
+    cluster: &Cluster,
+    runtime: &Runtime,
+) -> (Client, Arc<Unresolved>) {
+    runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let view = View::new(&client);
         let leader = view.healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}")).leader_node;
@@ -412,7 +420,25 @@ fn a_key_whose_record_was_given_up_waits_until_it_is_settled(cluster: &Cluster) 
             KeyOutcome::Committed { offset, .. } => assert!(Some(offset) < closed.offset),
             fate => assert!(matches!(fate, KeyOutcome::Voided { .. }), "{fate:?}"),
         }
+        (client, open)
+    })
+}
+
+/// Case 18: it may stand in the topic that was deleted, which can be restored.
+fn a_namesake_decides_nothing_of_a_record(
+    cluster: &Cluster,
+    runtime: &Runtime,
+    (client, open): (Client, Arc<Unresolved>),
+) {
+    let plan = quorate(cluster, &["topic", "delete", "keyless", "--output", "json"]).ok().json();
+    quorate(cluster, &["topic", "delete", "keyless", "--plan", plan["plan"].as_str().expect("a token")]).ok();
+    quorate(cluster, &["topic", "create", "keyless", "--partitions", "1"]).ok();
+    until("the client knows the namesake", || {
+        let seen = runtime.block_on(client.key("keyless", "opened").outcome());
+        matches!(seen, Ok(KeyOutcome::NotSeenYet { .. })).then_some(())
     });
+    let refusal = runtime.block_on(open.resolve(Duration::from_secs(60))).expect_err("its topic is gone");
+    assert_eq!(refusal.reason, Reason::UnknownTopic, "{refusal}");
 }
 
 fn reading_begins_at_a_time(cluster: &Cluster) {

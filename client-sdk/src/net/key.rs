@@ -30,6 +30,8 @@ const LIMIT: Duration = Duration::from_secs(15);
 pub struct KeyLookup {
     inner: Arc<Inner>,
     topic: String,
+    /// The topic that the message was sent to, if that is known: a namesake made since knows nothing of it (case 18).
+    sent_to: Option<Arc<TopicRoutes>>,
     key: Bytes,
     record_key: Option<Bytes>,
     partition: Option<PartitionNo>,
@@ -48,7 +50,8 @@ struct Made {
 
 impl KeyLookup {
     pub(crate) fn new(inner: Arc<Inner>, topic: String, key: Bytes) -> Self {
-        Self { inner, topic, key, record_key: None, partition: None, made: Made::default(), limit: LIMIT }
+        let made = Made::default();
+        Self { inner, topic, sent_to: None, key, record_key: None, partition: None, made, limit: LIMIT }
     }
 
     /// Record key of the message. It chose the partition: without it another one may be asked, which knows nothing of the
@@ -206,7 +209,10 @@ impl KeyLookup {
             let action = "name the message by the idempotency key that it was published with";
             return Err(Refusal::new(Reason::InvalidArgument, "the idempotency key is empty", &*self.topic, action));
         }
-        let topic = self.inner.topic_within(&self.topic, self.limit).await?;
+        let topic = match &self.sent_to {
+            Some(topic) => Arc::clone(topic),
+            None => self.inner.topic_within(&self.topic, self.limit).await?,
+        };
         let by_keys = topic.partition_of(self.record_key.as_deref(), Some(&self.key));
         Ok((topic, self.partition.or(by_keys).unwrap_or_default()))
     }
@@ -244,6 +250,7 @@ impl Unresolved {
             return Self { record, way };
         };
         let mut lookup = KeyLookup::new(Arc::clone(inner), topic.name.to_string(), key).partition(record.partition);
+        lookup.sent_to = Some(Arc::clone(topic));
         // Nothing of this record was in the log before it was admitted.
         lookup.made = Made { at: record.key_created_at, here: Some(record.admitted) };
         Self { record, way: Some(Way::Key(Box::new(lookup))) }
@@ -262,7 +269,7 @@ impl Unresolved {
     ///
     /// # Errors
     /// `KEY_CONFLICT`: another message has the record's key, so this one is not in the log and never will be. `INVALID_ARGUMENT` for a
-    /// record whose client is gone, as [`KeyLookup::resolve`] else.
+    /// record whose client is gone, `UNKNOWN_TOPIC` while its topic is deleted (also if another has its name), as [`KeyLookup::resolve`] else.
     pub async fn resolve(&self, limit: Duration) -> Result<KeyOutcome, Refusal> {
         match &self.way {
             Some(Way::Key(lookup)) => {

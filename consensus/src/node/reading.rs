@@ -10,6 +10,7 @@ use super::effect::{KeyReport, NodeEffect, ProducerReport};
 use super::partition_replica::{PartitionReplica, Turn};
 use super::reads::{Asked, Question};
 use super::refuse;
+use super::resolves::believed;
 use crate::partition::KeysFound;
 use crate::policy::{Policy, Rule};
 
@@ -98,7 +99,7 @@ impl<P: Policy> PartitionReplica<P> {
         let Asked { ticket, term, question, as_of } = read;
         let effect = match question {
             Question::End => NodeEffect::ReadAnswer { ticket, result: Ok((self.machine.high_watermark(), term)) },
-            Question::Key(asked) => match self.machine.fate(&asked, &found) {
+            Question::Key(asked) => match self.machine.fate(&believed(asked, as_of), &found) {
                 Ok(fate) => {
                     let remembers_since = self.machine.remembers_since();
                     let report = KeyReport { fate, term, as_of, remembers_since };

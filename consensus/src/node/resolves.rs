@@ -7,10 +7,11 @@
 //! One entry is in flight at a time; what comes meanwhile gathers for the next.
 
 use bytes::Bytes;
-use quorate_proto::entry::{EntryBuilder, EntryKind, EntryTime};
+use quorate_proto::entry::{EntryBuilder, EntryKind, EntryTime, KeyToResolve};
 use quorate_proto::ids::{LogIndex, NodeId, Term, Ticket};
+use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::refusal::Refusal;
-use quorate_proto::time::BootTime;
+use quorate_proto::time::{BootTime, LogTime};
 
 use super::dispatch::NodeCore;
 use super::effect::{KeyReport, NodeEffect};
@@ -92,6 +93,7 @@ impl<P: Policy> NodeCore<P> {
 impl<P: Policy> PartitionReplica<P> {
     /// Decide the fate of a key. Answered now, or once its entry is applied: exactly once.
     fn resolve(&mut self, mut request: Resolve, turn: &mut Turn<'_>) {
+        request.asked = believed(request.asked, self.stamp(turn).log_time);
         match self.admit_resolve(&request, turn) {
             Ok(KeyFate::Unseen) => {
                 request.meta.received = self.stamp(turn).log_time;
@@ -162,6 +164,13 @@ impl<P: Policy> PartitionReplica<P> {
         let waiting = self.resolves.take_waiting();
         refuse_all(waiting, &refuse::closing(&self.assignment, turn.config.hello.node), turn);
     }
+}
+
+/// No key was made in the future: who says so has a wrong clock or time zone, and has not said how old it is. Else a key that was committed
+/// and forgotten would be declared void.
+pub(super) fn believed(asked: KeyToResolve, now: LogTime) -> KeyToResolve {
+    let future = asked.created_at > now.after(TIME_LEAP);
+    KeyToResolve { created_at: if future { LogTime::ZERO } else { asked.created_at }, ..asked }
 }
 
 fn refuse_all(tickets: impl IntoIterator<Item = Ticket>, refusal: &Refusal, turn: &mut Turn<'_>) {

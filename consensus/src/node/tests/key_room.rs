@@ -1,12 +1,15 @@
 //! A node that remembers too many keys has its windows cut, alike on every replica.
 
 use quorate_proto::control::{Assignment, Assignments, Retention, SessionDown};
-use quorate_proto::entry::{CUTS_LEVEL, HISTORY_LEVEL};
-use quorate_proto::ids::FeatureLevel;
+use quorate_proto::entry::{BatchMeta, KeyToResolve, CUTS_LEVEL, HISTORY_LEVEL};
+use quorate_proto::ids::{FeatureLevel, Ticket};
+use quorate_proto::time::BootTime;
 
 use super::harness::{assignment, assignments, Cluster, GROUP};
-use super::keys::keyed;
-use crate::node::NodeLimits;
+use super::keys::{asked, keyed};
+use crate::node::event::Resolve;
+use crate::node::{NodeEvent, NodeLimits};
+use crate::partition::KeyFate;
 
 const PROMISED: u32 = 10;
 
@@ -47,6 +50,25 @@ fn the_alarm_ends_a_day_after_the_last_key_went_although_nobody_publishes() {
         [1, 2, 3].map(|id| cluster.nodes[&id].core.partition(GROUP, later).expect("hosted").report.keys.short)
     };
     assert_eq!([0, 23, 25].map(short), [[true; 3], [true; 3], [false; 3]]);
+}
+
+#[test]
+fn a_forgotten_key_is_not_declared_void_because_it_is_said_to_be_made_in_the_future() {
+    let mut cluster = Cluster::led();
+    tell(&mut cluster, 2, CUTS_LEVEL);
+    fill(&mut cluster, 1, 32);
+    let mut ask = |ticket: u64, key, ahead: u64| {
+        let created_at = cluster.cluster_time().after(std::time::Duration::from_secs(ahead));
+        let (asked, meta) = (KeyToResolve { created_at, ..asked(key) }, BatchMeta::default());
+        cluster.event(1, NodeEvent::Outcome { ticket: Ticket(ticket), group: GROUP, asked });
+        cluster.settle();
+        let resolve = Resolve { ticket: Ticket(ticket + 1), group: GROUP, asked, meta, deadline: BootTime::MAX };
+        cluster.event(1, NodeEvent::Resolve(resolve));
+        cluster.settle();
+        [ticket, ticket + 1].map(|ticket| cluster.fate(1, ticket).expect("answered").expect("not refused"))
+    };
+    assert_eq!(ask(900, "1", 8 * 3_600), [KeyFate::Forgotten; 2]);
+    assert_eq!(ask(902, "never sent", 1), [KeyFate::Unseen, KeyFate::Void]);
 }
 
 #[test]
