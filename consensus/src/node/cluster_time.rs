@@ -16,6 +16,8 @@ pub(super) struct ClusterTime {
     sample: Option<(LogTime, BootTime)>,
     /// Cluster time ran away from this node's clock by more than [`TIME_LEAP`]: entries say so, ageing stops.
     leapt: bool,
+    /// The last sample before it leapt.
+    before: Option<(LogTime, BootTime)>,
     /// When an operator last accepted it after a leap, on cluster time; zero: not that this node knows.
     accepted: LogTime,
 }
@@ -33,7 +35,9 @@ impl ClusterTime {
             }
             let expected = self.at(sent);
             let apart = if at > expected { at.since(expected) } else { expected.since(at) };
-            self.leapt |= apart > TIME_LEAP;
+            if apart > TIME_LEAP && !self.leapt {
+                (self.leapt, self.before) = (true, self.sample);
+            }
         }
         self.sample = Some((at, sent));
     }
@@ -61,6 +65,13 @@ impl ClusterTime {
     /// Cluster time at `now`; zero before the first sample.
     pub(super) fn at(&self, now: BootTime) -> LogTime {
         self.sample.map_or(LogTime::ZERO, |(time, sent)| time.after(now.since(sent)))
+    }
+
+    /// Where a log without any time begins while cluster time is in doubt: by the clocks before the leap or since, whichever is earlier. Log
+    /// time never falls, so only a time that is too late could not be mended.
+    pub(super) fn earliest(&self, now: BootTime) -> LogTime {
+        let before = self.before.filter(|_| self.leapt).map(|(time, sent)| time.after(now.since(sent)));
+        before.map_or(self.at(now), |before| before.min(self.at(now)))
     }
 
     /// What a leader writes into an entry, unless it leapt. Apply takes the maximum with the entry before.

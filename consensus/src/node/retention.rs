@@ -175,7 +175,9 @@ impl<P: Policy> PartitionReplica<P> {
             return time.log_time.into();
         }
         let own = self.clock.read(turn.now).max(self.machine.log_time());
-        if (time.leapt || self.machine.ageing_stopped()) && own > LogTime::ZERO {
+        if time.leapt || self.machine.ageing_stopped() {
+            // A topic that was made since the leap has no time of its own yet.
+            let own = if own > LogTime::ZERO { own } else { turn.cluster.earliest(turn.now) };
             EntryTime { log_time: own, ..time }
         } else {
             time
