@@ -24,6 +24,10 @@ const ADDED: f64 = 0.004;
 const NEAR: f64 = 0.92;
 /// Bytes a second at which readers begin beside publishing: nobody knows yet what they will cost.
 const FIRST: u64 = 256 << 20;
+/// Bytes a second that are ample. Readers get more only while publishing hardly notices them (case 15: where a processor is free), …
+const AMPLE: u64 = 352 << 20;
+/// … which is while the slowest commits take less than this part of what they may.
+const HARDLY: f64 = 0.7;
 /// While nobody reads, each look takes the rate this part of the way back to that.
 const FORGETS: u64 = 64;
 /// What one look leaves of the speed at least: a disk that others keep busy hiccups too, and one look hardly tells who did it.
@@ -171,7 +175,7 @@ impl Pace {
         // Readers that began during this look were faster than it says; all lose some of their budget while the machine stalls.
         let began = std::mem::replace(&mut self.quiet, quiet) && self.rate != UNBOUNDED;
         let had = if began { self.rate } else { self.rate.min(speed.saturating_add(speed / 4)) };
-        let first = FIRST.max(self.floor);
+        let (first, ample) = (FIRST.max(self.floor), AMPLE.max(self.floor));
         self.rate = match (publishing, strain > 1.0) {
             (false, _) if pending => self.rate,
             (false, _) => UNBOUNDED,
@@ -183,6 +187,8 @@ impl Pace {
             (true, true) if quiet => self.rate,
             // By as much as publishing is slower than it may be.
             (true, true) => ((had as f64 / strain.min(1.0 / LEFT)) as u64).max(self.floor),
+            // Up there the next hiccup would take publishing beyond its bound, for the sake of readers that are fast anyway.
+            (true, false) if self.rate >= ample && slowest >= Some(HARDLY) => (had - had / 10).max(ample),
             // Only who came near the bound gets a higher one.
             (true, false) if speed >= self.rate / 2 && slowest < Some(NEAR) => self.rate.saturating_add(self.rate / 10),
             (true, false) => self.rate,
@@ -369,9 +375,9 @@ mod tests {
     #[test]
     fn the_mean_holds_nobody_back_while_the_slowest_commits_tell_but_flushes_still_do() {
         let mut node = Node::calm(1_500, 10_000);
-        assert!((0..10).map(|_| node.commit(900, 5_000, 14_000)).last() > Some(2 * FIRST));
+        assert!((0..10).map(|_| node.commit(900, 5_000, 12_000)).last() > Some(2 * FIRST));
         assert_eq!(node.pace.burst(), Duration::from_millis(10) / 3);
-        assert!((0..10).map(|_| node.commit(900, 12_000, 14_000)).last() < Some(FIRST), "flushes take 5 ms more");
+        assert!((0..10).map(|_| node.commit(900, 12_000, 12_000)).last() < Some(FIRST), "flushes take 5 ms more");
     }
 
     #[test]
@@ -383,6 +389,16 @@ mod tests {
             let rates: Vec<u64> = (0..60).map(|_| node.commit(900, calm / 4, slow(node.rate.readers)) / MIB).collect();
             assert!(rates[10..].iter().all(|rate| (160..400).contains(rate)), "{calm} µs: {rates:?}");
         }
+    }
+
+    #[test]
+    fn readers_that_are_fast_get_more_only_where_publishing_hardly_notices() {
+        let after = |slow: u64| {
+            let mut node = Node::calm(1_000, 2_000);
+            (0..30).map(|_| node.commit(900, 1_000, slow)).last().unwrap()
+        };
+        assert_eq!(after(3_000), AMPLE);
+        assert!(after(2_200) > 900 * MIB);
     }
 
     #[test]
