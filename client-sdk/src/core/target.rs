@@ -234,6 +234,20 @@ mod tests {
         assert_eq!(target.choose(T0), Some(NodeId(2)), "a push ends the waiting");
     }
 
+    /// Case 30.
+    #[test]
+    fn a_thousand_clients_that_are_refused_at_once_do_not_come_back_at_once() {
+        let busy = refusal(Reason::Busy).retry_after(Duration::from_secs(1));
+        let mut back = [0; 20];
+        for seed in 0..1_000 {
+            let mut target = Target::new(route(1, 3));
+            target.on_refusal(T0, NodeId(1), &busy, &mut Jitter::new(seed));
+            let tenths = target.deadline(T0).expect("it asks again").since(T0).as_millis() / 100;
+            back[usize::try_from(tenths).expect("few")] += 1;
+        }
+        assert!(back.iter().all(|within_100_ms| *within_100_ms < 333), "{back:?}");
+    }
+
     #[test]
     fn damage_on_a_leader_s_disk_is_waited_for_and_a_damaged_request_is_not() {
         let damage = refusal(Reason::Corrupt);
