@@ -8,12 +8,15 @@ use std::time::{Duration, Instant};
 
 use common::{configured, pipe, quorate, runtime, until};
 use futures::channel::mpsc;
+use futures::future::join_all;
+use futures::stream::{self, StreamExt};
 use quorate_chaos::cluster::{Cluster, View};
 use quorate_chaos::layout::NODES;
 use quorate_chaos::proc::{signal_all, ProcessId, Signal};
 use quorate_proto::v1::log_client::LogClient;
 use quorate_proto::v1::publish_request::Payload;
 use quorate_proto::v1::publish_response::Result as Answer;
+use quorate_proto::v1::subscribe_request::Kind;
 use quorate_proto::v1::{self, Priority, Reason};
 use tonic::transport::{Channel, Endpoint};
 use tonic::Streaming;
@@ -28,6 +31,7 @@ async fn connect(node: SocketAddr) -> LogClient<Channel> {
 /// The first partition, whole.
 struct Scene {
     leader: SocketAddr,
+    leader_pid: ProcessId,
     followers: Vec<ProcessId>,
 }
 
@@ -39,7 +43,15 @@ impl Scene {
         for id in (1..=NODES).filter(|id| *id != leader) {
             followers.push(view.pid("server", id).await.unwrap_or_else(|e| panic!("{e}")));
         }
-        Self { leader: cluster.ports().node(leader), followers }
+        let leader_pid = view.pid("server", leader).await.unwrap_or_else(|e| panic!("{e}"));
+        Self { leader: cluster.ports().node(leader), leader_pid, followers }
+    }
+
+    /// Most memory that the leader ever had, MiB.
+    fn memory(&self) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.leader_pid.0)).expect("it runs");
+        let most = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("Linux says it");
+        most.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10
     }
 
     fn followers(&self, signal: Signal) {
@@ -194,4 +206,44 @@ fn a_principal_and_a_consumer_get_their_rates_and_no_more() {
     assert!(began.elapsed() > Duration::from_secs(2), "four seconds' worth in {:?}", began.elapsed());
     let count = ROWS.to_string();
     assert_eq!(quorate(&cluster, &["consume", "paced", "--from", "earliest", "--count", &count]).ok().text(), rows);
+}
+
+/// 600 MB that nobody reads, and 600 MB that come at once.
+#[test]
+fn long_batches_take_no_more_memory_than_the_budgets_have_and_stuck_consumers_stop_nobody() {
+    let cluster = configured("");
+    runtime().block_on(async {
+        let scene = Scene::of(&cluster).await;
+        let partition = Some(v1::Partition { topic: TOPIC.to_owned(), partition: 0, group_id: 0 });
+        let records = vec![v1::Record { value: vec![b'x'; 1_000_000].into(), ..v1::Record::default() }; 3];
+        let payload = Some(Payload::Records(v1::Records { records, ..v1::Records::default() }));
+        let long = v1::PublishRequest { tag: 7, partition: partition.clone(), payload, ..Default::default() };
+        let mut log = connect(scene.leader).await;
+        log.publish_once(long.clone()).await.unwrap_or_else(|e| panic!("{e}"));
+
+        let fetch = v1::FetchRequest { partition, ..v1::FetchRequest::default() };
+        let stuck = join_all((0..200).map(|_| async {
+            let endpoint = Endpoint::from_shared(format!("http://{}", scene.leader)).expect("an address");
+            let channel = endpoint.initial_stream_window_size(1 << 16).connect().await.expect("it listens");
+            let asks = [Kind::Start(fetch.clone()), Kind::CreditBytes(1 << 30)];
+            let asks = stream::iter(asks.map(|kind| v1::SubscribeRequest { kind: Some(kind) }));
+            LogClient::new(channel).subscribe(asks.chain(stream::pending())).await
+        }))
+        .await;
+        // It stands behind all of them.
+        let read = log.fetch(fetch).await.unwrap_or_else(|e| panic!("{e}")).into_inner();
+        assert_eq!(read.next_offset, 3);
+        assert!(scene.memory() < 300, "{} MiB with stuck consumers", scene.memory());
+        drop(stuck);
+
+        let publishers = join_all((0..200).map(|_| scene.publisher())).await;
+        let fates = join_all(publishers.into_iter().map(|mut publisher| {
+            publisher.requests.unbounded_send(long.clone()).expect("the stream is open");
+            async move { (publisher.hear().await, publisher.told) }
+        }))
+        .await;
+        assert!(fates.iter().all(|(_, told)| told.contains_key(&7)), "each is answered by its tag");
+        assert!(fates.iter().any(|(fate, _)| fate.is_none()), "{fates:?}");
+        assert!(scene.memory() < 512, "{} MiB with publishers", scene.memory());
+    });
 }

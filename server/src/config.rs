@@ -103,7 +103,8 @@ pub struct ServerConfig {
     pub die_with_parent: bool,
     /// Bytes of one connection's publishes that may wait for their fate, on all its streams together.
     pub connection_max_bytes: u64,
-    /// Bytes of all connections' publishes that arrived and that the node has not looked at. Beyond it they wait at the client.
+    /// Bytes of all connections' publishes that arrived and that the node has not looked at; as much again for long requests that are
+    /// still arriving. Beyond it sockets are not read for 300 ms at most, then `BUSY`.
     pub arriving_max_bytes: u64,
     /// Bytes a second that one principal may publish to this node; beyond it `QUOTA`. 0 = no bound.
     pub principal_bytes_per_second: u64,
@@ -113,7 +114,8 @@ pub struct ServerConfig {
     pub consumer_bytes_per_second: u64,
     /// Bytes of answers that one consumer's connection has not taken yet. The more there are, the smaller its next ones get.
     pub consumer_max_bytes: u64,
-    /// Bytes of answers that consumers have not taken yet, all of them together. The fuller it is, the smaller answers get.
+    /// Bytes of answers that consumers have not taken yet, all of them together. The fuller it is, the smaller answers get. Batches
+    /// too long for that have as much again; when that is full, connections that took nothing of theirs for a second are closed.
     pub unread_max_bytes: u64,
     /// A leader whose oldest entry waits for so long for room in the log, a flush or a majority refuses low priority; normal priority after
     /// twice and core priority after four times that.

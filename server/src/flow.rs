@@ -1,10 +1,12 @@
 //! What one client may take of the node: bytes a second, and bytes that are on their way.
 //!
 //! Publishes count for their principal, which is refused `QUOTA` beyond its bounds. What is on its way counts for the connection, too
-//! (`flow/connection.rs`), and answers that nobody has taken yet for the node (`flow/room.rs`).
+//! (`flow/connection.rs`), and answers that nobody has taken yet for the node (`flow/room.rs`, `flow/oversize.rs`).
 
 mod arriving;
 mod connection;
+mod link;
+mod oversize;
 mod room;
 
 use std::collections::HashMap;
@@ -15,6 +17,8 @@ use quorate_proto::time::BootTime;
 
 pub use arriving::{Arrived, Arriving};
 pub use connection::{Call, Connection, Line};
+pub use link::Link;
+pub use oversize::{Held, Oversize};
 pub use room::{Room, Share};
 
 /// What was not spent can be spent later, but not more than of so long.

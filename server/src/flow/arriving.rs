@@ -46,6 +46,12 @@ impl Arriving {
         Arc::clone(&self.room).try_acquire_many_owned(self.units(bytes)).ok().map(Arrived)
     }
 
+    /// Bytes that it holds.
+    #[must_use]
+    pub fn limit(&self) -> u64 {
+        u64::from(self.units) * UNIT
+    }
+
     /// Bytes that are left, about.
     #[must_use]
     pub fn left(&self) -> u64 {

@@ -7,7 +7,7 @@ use quorate_proto::time::BootTime;
 use tokio::sync::futures::Notified;
 use tokio::sync::Notify;
 
-use super::{Account, Quota, Rests, Room};
+use super::{Account, Link, Quota, Rests, Room};
 
 /// A stream gets so many times what is left.
 const SHARE: u64 = 4;
@@ -21,13 +21,18 @@ pub struct Connection {
     pub unread: Arc<Room>,
     /// Its publishes.
     pub publishes: Arc<Line>,
+    /// Its socket.
+    pub link: Arc<Link>,
+    /// Held by the one long message that may wait for room; others that come meanwhile get some at once, or none.
+    pub receiving: tokio::sync::Mutex<()>,
 }
 
 impl Connection {
     /// A new one: `quota` bounds what it is sent, `publishes` is in bytes.
     #[must_use]
     pub fn new(quota: Quota, unread: Arc<Room>, publishes: u64) -> Self {
-        Self { sent: Account::new(quota), unread, publishes: Line::new(publishes) }
+        let (sent, publishes) = (Account::new(quota), Line::new(publishes));
+        Self { sent, unread, publishes, link: Arc::default(), receiving: tokio::sync::Mutex::default() }
     }
 }
 

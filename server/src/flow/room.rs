@@ -4,7 +4,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
-/// Every answer gets so much room, however many wait: one batch at least is read for it anyway.
+use super::{Held, Oversize};
+
+/// Every answer gets so much room, however many wait. A batch that is longer than its share needs room of another kind.
 const LEAST: u64 = 64 << 10;
 
 /// Room for answers.
@@ -13,19 +15,22 @@ pub struct Room {
     limit: u64,
     used: AtomicU64,
     within: Option<Arc<Room>>,
+    /// For answers that do not fit into their share; of the whole node.
+    pub oversize: Arc<Oversize>,
 }
 
 impl Room {
-    /// Answers may take about `limit` bytes together.
+    /// Answers may take about `limit` bytes together, and those beyond their share as much again.
     #[must_use]
     pub fn new(limit: u64) -> Arc<Self> {
-        Arc::new(Self { limit, used: AtomicU64::new(0), within: None })
+        Arc::new(Self { limit, used: AtomicU64::new(0), within: None, oversize: Arc::new(Oversize::new(limit)) })
     }
 
     /// A part of it for one client, of about `limit` bytes.
     #[must_use]
     pub fn part(self: &Arc<Self>, limit: u64) -> Arc<Self> {
-        Arc::new(Self { limit, used: AtomicU64::new(0), within: Some(Arc::clone(self)) })
+        let oversize = Arc::clone(&self.oversize);
+        Arc::new(Self { limit, used: AtomicU64::new(0), within: Some(Arc::clone(self)), oversize })
     }
 
     /// This room and those that it is a part of.
@@ -41,7 +46,7 @@ impl Room {
         for room in self.all() {
             room.used.fetch_add(bytes, Ordering::Relaxed);
         }
-        Share { room: Arc::clone(self), bytes }
+        Share { room: Arc::clone(self), bytes, oversize: None }
     }
 
     /// Bytes in use.
@@ -56,6 +61,8 @@ impl Room {
 pub struct Share {
     room: Arc<Room>,
     bytes: u64,
+    /// The answer did not fit.
+    pub oversize: Option<Arc<Held>>,
 }
 
 impl Share {
@@ -63,6 +70,12 @@ impl Share {
     #[must_use]
     pub fn bytes(&self) -> usize {
         usize::try_from(self.bytes).unwrap_or(usize::MAX)
+    }
+
+    /// An answer of this length needs no other room.
+    #[must_use]
+    pub fn fits(&self, length: usize) -> bool {
+        length as u64 <= self.bytes.max(LEAST)
     }
 
     /// The answer turned out to be this long.

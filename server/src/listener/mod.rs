@@ -14,6 +14,8 @@ mod socket;
 mod tests;
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -32,6 +34,8 @@ use tonic::Status;
 pub use placement::Placement;
 use socket::Socket;
 
+use crate::flow::Connection;
+
 /// A client's connection that is silent for this long is pinged …
 const PING_AFTER: Duration = Duration::from_secs(5);
 /// … and given up this much later: half-open ones and those that read nothing do not pile up.
@@ -40,8 +44,12 @@ const PING_LOST: Duration = Duration::from_secs(5);
 const WINDOW: u32 = 4 << 20;
 /// … and of a connection: a few streams that stand still do not stop the others.
 const CONNECTION_WINDOW: u32 = 4 * WINDOW;
-/// HTTP/2 frames, for bulk.
-const FRAME: u32 = 1 << 20;
+/// HTTP/2 frames, for bulk: with short ones a busy producer's records cost 7 % more. …
+const FRAME: u32 = 256 << 10;
+/// … But each connection keeps a buffer for the longest that it has had, so those that come when so many are there …
+const FEW: usize = 64;
+/// … get these.
+const SHORT_FRAME: u32 = 32 << 10;
 /// Calls at a time on one connection: bounds what one client can have waiting.
 const STREAMS: u32 = 1_024;
 /// A listener that cannot accept, for lack of files, would say so again at once.
@@ -50,16 +58,33 @@ const ACCEPT_AGAIN: Duration = Duration::from_millis(10);
 const LOG: &str = "/quorate.v1.Log/";
 
 /// Serves `routes` until the node is `closing`; then connections end with their last calls. Run it on the shard's runtime. Each request
-/// carries its connection's [`Placement`] and its addresses as extensions.
-pub async fn serve(mut incoming: TcpIncoming, routes: Routes, catch_up: Handle, closing: watch::Receiver<bool>) {
+/// carries its connection's [`Placement`] and its addresses as extensions. `known`: what its calls have of the connection from an address.
+pub async fn serve(
+    mut incoming: TcpIncoming,
+    routes: Routes,
+    known: impl Fn(Option<SocketAddr>) -> Arc<Connection>,
+    catch_up: Handle,
+    closing: watch::Receiver<bool>,
+) {
     let routes = routes.prepare();
+    // Each connection has a clone.
+    let open = Arc::new(());
     loop {
         let accepted = tokio::select! {
             Some(accepted) = incoming.next() => accepted,
             () = closed(closing.clone()) => return,
         };
         match accepted {
-            Ok(stream) => connect(stream, routes.clone(), Placement::new(catch_up.clone()), closing.clone()),
+            Ok(stream) => {
+                let client = known(stream.peer_addr().ok());
+                connect(
+                    stream,
+                    (client, Arc::clone(&open)),
+                    routes.clone(),
+                    Placement::new(catch_up.clone()),
+                    closing.clone(),
+                );
+            }
             Err(error) => {
                 tracing::debug!(%error, "a client cannot be accepted");
                 tokio::time::sleep(ACCEPT_AGAIN).await;
@@ -72,7 +97,13 @@ async fn closed(mut closing: watch::Receiver<bool>) {
     let _ = closing.wait_for(|closing| *closing).await;
 }
 
-fn connect(stream: TcpStream, routes: Routes, placement: Placement, closing: watch::Receiver<bool>) {
+fn connect(
+    stream: TcpStream,
+    (client, open): (Arc<Connection>, Arc<()>),
+    routes: Routes,
+    placement: Placement,
+    closing: watch::Receiver<bool>,
+) {
     let (addresses, placed) = (stream.connect_info(), placement.clone());
     let service = hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
         // Before the call's task is made: so that one, and those that it makes, begin on the shard.
@@ -85,25 +116,34 @@ fn connect(stream: TcpStream, routes: Routes, placement: Placement, closing: wat
         request.extensions_mut().insert(placed.clone());
         call(routes.clone(), request.map(Body::new))
     });
+    let frame = if Arc::strong_count(&open) <= FEW { FRAME } else { SHORT_FRAME };
+    let socket = Socket::new(stream, Arc::clone(&client.link), 2 * frame as usize);
     let connection = Builder::new(placement.clone())
         .timer(TokioTimer::new())
         .initial_stream_window_size(WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(FRAME)
+        .max_frame_size(frame)
         .max_concurrent_streams(STREAMS)
         .keep_alive_interval(PING_AFTER)
         .keep_alive_timeout(PING_LOST)
         .auto_date_header(false)
-        .serve_connection(TokioIo::new(Socket::new(stream)), service);
+        .serve_connection(TokioIo::new(socket), service);
     placement.spawn(async move {
-        let mut connection = std::pin::pin!(connection);
-        let ended = tokio::select! {
-            ended = &mut connection => ended,
-            // The receiver is kept until the last call has ended: its sender can wait for that.
-            () = closed(closing.clone()) => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
+        let _open = open;
+        let served = async {
+            let mut connection = std::pin::pin!(connection);
+            tokio::select! {
+                ended = &mut connection => ended,
+                // The receiver is kept until the last call has ended: its sender can wait for that.
+                () = closed(closing.clone()) => {
+                    connection.as_mut().graceful_shutdown();
+                    connection.await
+                }
             }
+        };
+        let ended = tokio::select! {
+            ended = served => ended,
+            () = client.link.closed() => return,
         };
         if let Err(error) = ended {
             tracing::debug!(%error, "a client's connection broke");

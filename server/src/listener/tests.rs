@@ -17,6 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::Code;
 
 use super::*;
+use crate::flow::{Quota, Room};
 
 const CATCH_UP: &str = "the other thread";
 
@@ -80,7 +81,8 @@ impl Node {
         let catch_up = builder.worker_threads(1).thread_name(CATCH_UP).enable_all().build().unwrap();
         let (address, incoming) = listen::incoming("test", "127.0.0.1:0".parse().unwrap()).unwrap();
         let (service, (closing, closed)) = (Threads::default(), watch::channel(false));
-        tokio::spawn(serve(incoming, Routes::new(service.clone()), catch_up.handle().clone(), closed));
+        let known = |_| Arc::new(Connection::new(Quota::default(), Room::new(1), 1));
+        tokio::spawn(serve(incoming, Routes::new(service.clone()), known, catch_up.handle().clone(), closed));
         Self { address, service, closing, catch_up: Some(catch_up) }
     }
 

@@ -54,12 +54,13 @@ impl Services<'_> {
             principals: self.config.principals(),
             clients: self.config.clients(),
             arriving: Arriving::new(self.config.arriving_max_bytes),
+            receiving: Arriving::new(self.config.arriving_max_bytes),
             reads_yield: Arc::clone(&self.shell.reads_yield),
             connections: AtomicU64::new(0),
             closing: self.closing.clone(),
         });
         let replica = ReplicaService::server(Arc::clone(&shared), self.disk, self.scrubber);
-        let log = LogService::server(shared);
+        let log = LogService::server(Arc::clone(&shared));
         let (health, health_service) = tonic_health::server::health_reporter();
         let reflection = || {
             tonic_reflection::server::Builder::configure()
@@ -73,7 +74,8 @@ impl Services<'_> {
         let v1alpha = reflection().build_v1alpha().expect("the build made the descriptors");
         let routes =
             Routes::new(log).add_service(replica).add_service(health_service).add_service(v1).add_service(v1alpha);
-        tokio::spawn(crate::listener::serve(self.clients, routes, self.catch_up, self.closing.clone()));
+        let known = move |remote| shared.connection(remote);
+        tokio::spawn(crate::listener::serve(self.clients, routes, known, self.catch_up, self.closing.clone()));
         let mut closing = self.closing;
         tokio::spawn(async move {
             health.set_serving::<LogServer<LogService<ShellEvent>>>().await;

@@ -1,5 +1,5 @@
 //! `Fetch` and `Subscribe` without copies (`frames.rs`). The generated service would copy each answer into a buffer of its own, on the
-//! thread that owns the sockets, and nobody would know when it has left.
+//! thread that owns the sockets, and nobody would know when it has left. And all other requests are taken in here (`intake.rs`).
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -7,10 +7,11 @@ use std::task::{Context, Poll};
 
 use futures::stream;
 use prost::Message;
+use quorate_proto::v1;
 use quorate_proto::v1::log_server::LogServer;
 use tokio::runtime::Handle;
 use tonic::body::Body;
-use tonic::codec::{Codec, Streaming};
+use tonic::codec::{Codec, EncodeBody, Streaming};
 use tonic::codegen::{http, BoxFuture, Service};
 use tonic::server::NamedService;
 use tonic::transport::server::TcpConnectInfo;
@@ -18,15 +19,18 @@ use tonic::Status;
 use tonic_prost::ProstCodec;
 
 use super::fetch::fetch;
-use super::log::{LogService, MESSAGE_MAX};
+use super::intake::{Intake, Messages, SHORT};
+use super::log::LogService;
+use super::outbox::{Answers, Outbox};
 use super::status::status;
 use super::subscribe::subscribe;
-use super::{frames, Request, Shared};
+use super::{frames, principal, publish, Request, Shared};
 use crate::listener::Placement;
 
 /// The methods that are answered here.
 const FETCH: &str = "/quorate.v1.Log/Fetch";
 const SUBSCRIBE: &str = "/quorate.v1.Log/Subscribe";
+const PUBLISH: &str = "/quorate.v1.Log/Publish";
 
 /// The whole `Log` service; see the module.
 pub struct DirectFetch<E> {
@@ -35,7 +39,7 @@ pub struct DirectFetch<E> {
 }
 
 impl<E> DirectFetch<E> {
-    /// `others` answers everything but `Fetch` and `Subscribe`.
+    /// `others` answers everything but `Publish`, `Fetch` and `Subscribe`.
     pub(super) fn new(shared: Arc<Shared<E>>, others: LogServer<LogService<E>>) -> Self {
         Self { shared, others }
     }
@@ -61,24 +65,37 @@ impl<E: From<Request> + Send + 'static> Service<http::Request<Body>> for DirectF
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let shared = Arc::clone(&self.shared);
+        let remote = request.extensions().get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
+        let connection = shared.connection(remote);
         let subscribes = match request.uri().path() {
             FETCH => false,
             SUBSCRIBE => true,
-            _ => return self.others.call(request),
+            PUBLISH => {
+                let outbox = Outbox::new(Arc::clone(&connection.publishes));
+                let requests = Messages::new(request.into_body(), connection, shared.receiving.clone());
+                tokio::spawn(publish::pump(shared, principal(remote), requests, Arc::clone(&outbox)));
+                let encoder = ProstCodec::<v1::PublishResponse, ()>::default().encoder();
+                let answers = EncodeBody::new_server(encoder, Answers(outbox), None, Default::default(), None);
+                return Box::pin(std::future::ready(Ok(frames::grpc(Body::new(answers)))));
+            }
+            _ => {
+                let (head, body) = request.into_parts();
+                let messages = Messages::new(body, connection, shared.receiving.clone());
+                let answered = unary(self.others.clone(), head, messages);
+                return Box::pin(async move { Ok(answered.await.unwrap_or_else(Status::into_http)) });
+            }
         };
-        let shared = Arc::clone(&self.shared);
-        let remote = request.extensions().get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
         // Under another server than the node's own, calls stay where they are.
         let placement = request.extensions().get().cloned().unwrap_or_else(|| Placement::new(Handle::current()));
         Box::pin(async move {
-            let consumer = shared.connection(remote);
             if subscribes {
-                return Ok(frames::response(subscribe(shared, consumer, &placement, messages(request))));
+                return Ok(frames::response(subscribe(shared, connection, &placement, messages(request))));
             }
             let answered = async {
                 let asked = messages(request).message().await?;
-                let asked = asked.ok_or_else(|| Status::invalid_argument("the request holds no message"))?;
-                let fetched = fetch(&shared, &consumer, asked).await.map_err(status)?;
+                let asked = asked.ok_or_else(no_message)?;
+                let fetched = fetch(&shared, &connection, asked).await.map_err(status)?;
                 placement.fetched(fetched.behind, shared.clock.now());
                 Ok(frames::response(stream::iter([frames::answer(fetched)])))
             };
@@ -88,5 +105,27 @@ impl<E: From<Request> + Send + 'static> Service<http::Request<Body>> for DirectF
 }
 
 fn messages<M: Message + Default + 'static>(request: http::Request<Body>) -> Streaming<M> {
-    Streaming::new_request(ProstCodec::<(), M>::default().decoder(), request.into_body(), None, Some(MESSAGE_MAX))
+    Streaming::new_request(ProstCodec::<(), M>::default().decoder(), request.into_body(), None, Some(SHORT))
+}
+
+/// Has `others` answer a call of one message.
+async fn unary<E: From<Request> + Send + 'static>(
+    mut others: LogServer<LogService<E>>,
+    head: http::request::Parts,
+    mut messages: Messages,
+) -> Result<http::Response<Body>, Status> {
+    let length = messages.next().await?.ok_or_else(no_message)?;
+    match messages.take(length).await? {
+        // Its room is free again: a publish gets other room at once, or is refused.
+        Intake::Taken(bytes, room) => {
+            drop((room, messages));
+            let Ok(response) = others.call(http::Request::from_parts(head, frames::body(bytes))).await;
+            Ok(response)
+        }
+        Intake::Refused(_, busy) => Err(status(*busy)),
+    }
+}
+
+fn no_message() -> Status {
+    Status::invalid_argument("the request holds no message")
 }

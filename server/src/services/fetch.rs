@@ -102,7 +102,8 @@ pub(super) async fn fetch<E>(
         }
         shared.check_serving(&view)?;
     }
-    let (Read { seen, found, behind }, mut share) = loop {
+    let mut oversize = None;
+    let (seen, fetched) = loop {
         let changed = view.changed.notified();
         tokio::pin!(changed);
         // From here on no change is missed.
@@ -110,7 +111,7 @@ pub(super) async fn fetch<E>(
         // A deposed or fenced leader lets nobody wait.
         shared.check_serving(&view)?;
         // While nothing is there, nothing is taken.
-        let share = consumer.unread.share(max as u64);
+        let mut share = consumer.unread.share(max as u64);
         let late = Instant::now() >= until || *closing.borrow();
         // A share may be smaller than what is asked for.
         let least = if late { 0 } else { min.min(share.bytes()) };
@@ -119,25 +120,37 @@ pub(super) async fn fetch<E>(
         let read = read(shared, &view, offset, Length { asked, room: share.bytes() }, least).await?;
         // Where there is more already, waiting adds nothing: the answer is bounded by something else.
         let enough = |found: &Found| found.length >= least || found.next < read.seen.high_watermark;
-        if late || read.found.as_ref().is_some_and(enough) {
-            break (read, share);
+        if !late && !read.found.as_ref().is_some_and(enough) {
+            drop((share, read, oversize.take()));
+            tokio::select! {
+                () = changed => {}
+                () = tokio::time::sleep_until(until) => {}
+                _ = closing.wait_for(|closing| *closing) => {}
+            }
+            continue;
         }
-        drop(share);
-        tokio::select! {
-            () = changed => {}
-            () = tokio::time::sleep_until(until) => {}
-            _ = closing.wait_for(|closing| *closing) => {}
+        let Read { seen, found, behind } = read;
+        let stored = found.as_ref().map_or(0, |found| found.length);
+        let (pieces, rest) = answer(&view, seen, found, &request, max)?;
+        // Records in the clear take up more than they do stored.
+        let length = rest.payload.as_ref().map_or(stored, |_| rest.encoded_len());
+        if !share.fits(length) {
+            let beyond = &consumer.unread.oversize;
+            let Some(room) = oversize.take().or_else(|| beyond.take(length as u64)) else {
+                // Who waits holds nothing, and reads again.
+                drop((pieces, rest, share));
+                oversize = Some(beyond.wait(length as u64).await);
+                continue;
+            };
+            share.oversize = Some(beyond.hold(room, &consumer.link));
         }
+        share.settle(length);
+        consumer.sent.spend(length as u64, shared.clock.now());
+        break (seen, Fetched { pieces, rest, share, behind });
     };
-    let stored = found.as_ref().map_or(0, |found| found.length);
-    let (pieces, rest) = answer(&view, seen, found, &request, max)?;
-    // Records in the clear take up more than they do stored.
-    let length = rest.payload.as_ref().map_or(stored, |_| rest.encoded_len());
-    share.settle(length);
-    consumer.sent.spend(length as u64, shared.clock.now());
     // F2: after the state was read, before the answer leaves.
     if view.serves(shared.clock.now(), seen.term) {
-        Ok(Fetched { pieces, rest, share, behind })
+        Ok(fetched)
     } else {
         Err(shared.not_serving(&view))
     }

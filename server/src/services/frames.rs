@@ -23,7 +23,9 @@ const BATCHES: u32 = 1;
 /// The field `data` of a `SubscribeResponse`.
 const DATA: u32 = 1;
 /// What gRPC puts before each message: not compressed, and its length.
-const PREFIX: usize = 5;
+pub(super) const PREFIX: usize = 5;
+/// An answer beyond its share leaves in pieces of this length, which tell a slow reader from one that is stuck.
+const STEP: usize = 256 << 10;
 
 /// One message.
 pub(super) type Pieces = Vec<Bytes>;
@@ -34,7 +36,15 @@ pub(super) type Written = oneshot::Receiver<Infallible>;
 /// The connection drops each piece when it is written.
 struct Piece {
     bytes: Bytes,
-    _message: Arc<(Share, Option<oneshot::Sender<Infallible>>)>,
+    message: Arc<(Share, Option<oneshot::Sender<Infallible>>)>,
+}
+
+impl Drop for Piece {
+    fn drop(&mut self) {
+        if let Some(held) = &self.message.0.oversize {
+            held.moved();
+        }
+    }
 }
 
 impl AsRef<[u8]> for Piece {
@@ -99,9 +109,13 @@ fn encode(fetched: Fetched, within: Option<u32>, writing: Option<oneshot::Sender
     if let Some(length) = batches(&fetched) {
         begin_field(BATCHES, length, &mut head);
     }
+    let step = if fetched.share.oversize.is_some() { STEP } else { usize::MAX };
+    let cut = |mut bytes: Bytes| {
+        std::iter::from_fn(move || (!bytes.is_empty()).then(|| bytes.split_to(step.min(bytes.len()))))
+    };
     let message = Arc::new((fetched.share, writing));
-    let piece = |bytes| Bytes::from_owner(Piece { bytes, _message: Arc::clone(&message) });
-    std::iter::once(head.freeze()).chain(fetched.pieces).map(piece).collect()
+    let piece = |bytes| Bytes::from_owner(Piece { bytes, message: Arc::clone(&message) });
+    std::iter::once(head.freeze()).chain(fetched.pieces).flat_map(cut).map(piece).collect()
 }
 
 /// These messages, then the status "ok".
@@ -109,7 +123,18 @@ pub(super) fn response(messages: impl Stream<Item = Pieces> + Send + 'static) ->
     let mut trailers = http::HeaderMap::new();
     trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
     let frames = messages.flat_map(stream::iter).map(Frame::data).chain(stream::iter([Frame::trailers(trailers)]));
-    let mut response = http::Response::new(Body::new(Frames(frames.boxed())));
+    grpc(Body::new(Frames(frames.boxed())))
+}
+
+/// A request of this one message.
+pub(super) fn body(message: Bytes) -> Body {
+    let frames = [prefix(message.len()).freeze(), message].map(Frame::data);
+    Body::new(Frames(stream::iter(frames).boxed()))
+}
+
+/// A body of messages that ends with a status, as an answer.
+pub(super) fn grpc(body: Body) -> http::Response<Body> {
+    let mut response = http::Response::new(body);
     let grpc = http::HeaderValue::from_static("application/grpc");
     response.headers_mut().insert(http::header::CONTENT_TYPE, grpc);
     response

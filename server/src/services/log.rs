@@ -11,13 +11,10 @@ use tokio::sync::oneshot;
 use tonic::{Request as Call, Response, Status, Streaming};
 
 use super::direct::DirectFetch;
-use super::outbox::{Answers, Outbox};
+use super::intake::MESSAGE_MAX;
 use super::status::status;
 use super::{fetch, outcome, producer, publish, Request, Shared};
 use crate::view::PartitionView;
-
-/// Public messages are at most this long.
-pub(super) const MESSAGE_MAX: usize = 5 << 20;
 
 /// The `Log` service of a data node.
 pub struct LogService<E> {
@@ -34,14 +31,11 @@ impl<E: From<Request> + Send + 'static> LogService<E> {
 
 #[tonic::async_trait]
 impl<E: From<Request> + Send + 'static> Log for LogService<E> {
-    type PublishStream = Answers;
+    type PublishStream = tokio_stream::Empty<Result<v1::PublishResponse, Status>>;
     type SubscribeStream = tokio_stream::Empty<Result<v1::SubscribeResponse, Status>>;
 
-    async fn publish(&self, call: Call<Streaming<v1::PublishRequest>>) -> Result<Response<Answers>, Status> {
-        let principal = super::principal(call.remote_addr());
-        let outbox = Outbox::new(Arc::clone(&self.shared.connection(call.remote_addr()).publishes));
-        tokio::spawn(publish::pump(Arc::clone(&self.shared), principal, call.into_inner(), Arc::clone(&outbox)));
-        Ok(Response::new(Answers(outbox)))
+    async fn publish(&self, _: Call<Streaming<v1::PublishRequest>>) -> Result<Response<Self::PublishStream>, Status> {
+        Err(Status::internal("`DirectFetch` stands before this service and answers `Publish`"))
     }
 
     async fn publish_once(&self, call: Call<v1::PublishRequest>) -> Result<Response<v1::PublishResponse>, Status> {

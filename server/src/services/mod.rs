@@ -3,6 +3,7 @@
 mod direct;
 mod fetch;
 mod frames;
+mod intake;
 mod log;
 mod outbox;
 mod outcome;
@@ -166,6 +167,8 @@ pub struct Shared<E> {
     pub clients: Clients<Connection>,
     /// Publishes of all connections that the core has not taken yet.
     pub arriving: Arriving,
+    /// Long messages of all connections that are being taken in.
+    pub receiving: Arriving,
     /// Fetches are held back so that publishing gets on.
     pub reads_yield: Arc<AtomicBool>,
     /// Numbers connections.
@@ -176,7 +179,7 @@ pub struct Shared<E> {
 
 impl<E> Shared<E> {
     /// The connection that a call came on.
-    fn connection(&self, remote: Option<SocketAddr>) -> Arc<Connection> {
+    pub fn connection(&self, remote: Option<SocketAddr>) -> Arc<Connection> {
         let name = remote.map_or_else(|| "unknown".to_owned(), |address| address.to_string());
         self.clients.of(&name, self.clock.now())
     }

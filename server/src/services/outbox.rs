@@ -126,6 +126,17 @@ impl Outbox {
         state.wake();
     }
 
+    /// No request follows, because of `status`: the stream ends with it after the last answer. `reserved`: for one that never came.
+    pub fn fail(&self, status: Status, reserved: Option<u64>) {
+        let mut state = self.state();
+        if let Some(cost) = reserved {
+            state.pending -= 1;
+            self.free(&mut state, cost);
+        }
+        (state.failure, state.finished) = (Some(status), true);
+        state.wake();
+    }
+
     /// Cuts the client off: what waits is dropped, the stream ends with `status`.
     pub fn cut(&self, status: Status) {
         let mut state = self.state();
@@ -162,11 +173,8 @@ impl Stream for Answers {
             self.0.free(&mut state, cost);
             return Poll::Ready(Some(Ok(response)));
         }
-        if let Some(failure) = state.failure.take() {
-            return Poll::Ready(Some(Err(failure)));
-        }
         if state.gone || (state.finished && state.pending == 0) {
-            return Poll::Ready(None);
+            return Poll::Ready(state.failure.take().map(Err));
         }
         state.waker = Some(cx.waker().clone());
         Poll::Pending

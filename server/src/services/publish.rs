@@ -14,8 +14,9 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1::{self, publish_request::Payload, publish_response};
 use tokio::sync::oneshot;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
+use super::intake::{Intake, Messages};
 use super::outbox::Outbox;
 use super::{records, Reply, ReplyTo, Request, Shared};
 use crate::flow::{Account, Connection, Overdrawn, Taken};
@@ -114,7 +115,7 @@ pub(super) fn cut(name: &str) -> Bytes {
 pub(super) async fn pump<E: From<Request> + Send + 'static>(
     shared: Arc<Shared<E>>,
     principal: String,
-    mut requests: Streaming<v1::PublishRequest>,
+    mut requests: Messages,
     outbox: Arc<Outbox>,
 ) {
     let mut publisher = Publisher::new(&shared, principal);
@@ -128,14 +129,30 @@ pub(super) async fn pump<E: From<Request> + Send + 'static>(
                 going_away(&outbox);
                 break;
             }
-            next = requests.message() => next,
+            next = requests.next() => next,
         };
-        // An error of the stream itself: its answers have nowhere to go either.
-        let Ok(Some(request)) = next else { break };
-        let (tag, cost) = (request.tag, request.encoded_len() as u64 + REQUEST_COST);
+        let length = match next {
+            Ok(Some(length)) => length,
+            Ok(None) => break,
+            Err(status) => return outbox.fail(status, None),
+        };
+        // Before it takes room in the node: a client that reads no answers waits with none.
+        let cost = length as u64 + REQUEST_COST;
         if !reserve(&shared, &outbox, cost).await {
             return;
         }
+        let (request, room) = match requests.take(length).await {
+            Ok(Intake::Taken(bytes, room)) => match v1::PublishRequest::decode(bytes) {
+                Ok(request) => (request, room),
+                Err(error) => return outbox.fail(Status::invalid_argument(error.to_string()), Some(cost)),
+            },
+            Ok(Intake::Refused(tag, busy)) => {
+                outbox.answer(super::response(tag, Err(*busy)), cost);
+                continue;
+            }
+            Err(status) => return outbox.fail(status, Some(cost)),
+        };
+        let tag = request.tag;
         if first {
             if let Err(refusal) = shared.check_cluster(&request.cluster_id) {
                 outbox.answer(super::response(tag, Err(refusal)), cost);
@@ -144,7 +161,8 @@ pub(super) async fn pump<E: From<Request> + Send + 'static>(
             first = false;
         }
         let came = shared.clock.now();
-        let arrived = shared.arriving.wait(cost).await;
+        let arrived = requests.connection().link.paused_for(shared.arriving.wait(cost)).await;
+        drop(room);
         match publisher.check(&shared, request, came) {
             Ok((publish, taken)) => {
                 let reply = Reply { to: ReplyTo::Stream { outbox: Arc::clone(&outbox), tag, cost }, taken };

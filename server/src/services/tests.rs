@@ -83,6 +83,7 @@ fn node_with(quota: Quota) -> Node {
         principals: Clients::new(move || Account::new(quota)),
         clients: Clients::new(|| connection(Quota::default())),
         arriving: Arriving::new(ARRIVING),
+        receiving: Arriving::new(32 << 20),
         reads_yield: Arc::default(),
         connections: AtomicU64::new(0),
         closing: closed,
