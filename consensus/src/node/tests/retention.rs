@@ -270,6 +270,8 @@ fn a_topic_that_is_made_while_clocks_are_days_ahead_begins_with_the_right_time()
     cluster.elect(1);
     publish(&mut cluster, 0..1);
     assert!((time_of(&cluster).0 - right).abs() < 5_000_000, "{:?}", time_of(&cluster));
+    // Followers hear of the commit with the next heartbeat.
+    cluster.advance(500);
     assert_eq!(ageing_stopped(&cluster), [true; 3]);
 }
 
