@@ -6,6 +6,7 @@ mod handoff;
 mod harness;
 mod level;
 mod memory;
+mod operator;
 mod reach;
 mod rebuild;
 mod repair;
