@@ -2,16 +2,27 @@
 
 use quorate_proto::entry::FEATURE_LEVEL;
 use quorate_proto::ids::Incarnation;
-use quorate_proto::refusal::Reason;
+use quorate_proto::refusal::{Reason, Refusal};
 
 use super::harness::{World, SECRET};
 use super::*;
+use crate::observer::event::AdminRequest;
 use crate::observer::BreakGlassPlan;
 
 fn plan(world: &World, node: NodeId) -> BreakGlassPlan {
     let leader = world.leader().expect("observers are led");
     let place = ("default/t", quorate_proto::ids::PartitionNo(0));
     world.cores[&leader].break_glass_plan(world.now, place, &format!("n{}", node.get())).expect("an operator is needed")
+}
+
+/// The leader is gone, and of the other two logs only `sound` may vote, until an operator is needed (B2).
+fn strand(world: &mut World, old: NodeId, sound: NodeId) {
+    for (id, node) in &mut world.nodes {
+        node.obedient = false;
+        node.reports.values_mut().for_each(|report| report.suspect_log = ![old, sound].contains(id));
+    }
+    world.silence(old, true);
+    world.run(Duration::from_secs(40));
 }
 
 #[test]
@@ -22,9 +33,7 @@ fn a_plan_that_gave_nobody_up_does_not_stand_once_somebody_would_be() {
     world.start(1);
     let old = led_by(&world, group());
     let left: Vec<NodeId> = world.nodes.keys().copied().filter(|node| *node != old).collect();
-    world.nodes.values_mut().for_each(|node| node.obedient = false);
-    world.silence(old, true);
-    world.run(Duration::from_secs(40));
+    strand(&mut world, old, left[0]);
     let shown = plan(&world, left[0]);
     assert!(!shown.effect.join(" ").contains("given up"), "{:?}", shown.effect);
     world.silence(left[1], true);
@@ -39,9 +48,7 @@ fn a_plan_stands_although_the_arbiter_is_logging_a_permit_that_elects_nobody() {
     let mut world = World::serving(1);
     let old = led_by(&world, group());
     let left = world.nodes.keys().copied().find(|node| *node != old).expect("three nodes");
-    world.nodes.values_mut().for_each(|node| node.obedient = false);
-    world.silence(old, true);
-    world.run(Duration::from_secs(40));
+    strand(&mut world, old, left);
     let request = AdminRequest::BreakGlass {
         topic: "default/t".to_owned(),
         partition: quorate_proto::ids::PartitionNo(0),
