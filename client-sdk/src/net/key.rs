@@ -70,7 +70,7 @@ impl KeyLookup {
     }
 
     /// When the idempotency key was made, or a time before the message was first sent. A partition that has forgotten
-    /// keys can tell younger ones from those by this only.
+    /// keys can tell younger ones from those by this only. A time more than 5 minutes in the future counts as none.
     #[must_use]
     pub fn created_at(mut self, at: LogTime) -> Self {
         self.made.at = at;

@@ -375,9 +375,10 @@ mod tests {
     #[test]
     fn the_mean_holds_nobody_back_while_the_slowest_commits_tell_but_flushes_still_do() {
         let mut node = Node::calm(1_500, 10_000);
+        assert_eq!((0..10).map(|_| node.commit(900, 5_000, 14_000)).last(), Some(AMPLE));
         assert!((0..10).map(|_| node.commit(900, 5_000, 12_000)).last() > Some(2 * FIRST));
         assert_eq!(node.pace.burst(), Duration::from_millis(10) / 3);
-        assert!((0..10).map(|_| node.commit(900, 12_000, 12_000)).last() < Some(FIRST), "flushes take 5 ms more");
+        assert!((0..10).map(|_| node.commit(900, 12_000, 14_000)).last() < Some(FIRST), "flushes take 5 ms more");
     }
 
     #[test]

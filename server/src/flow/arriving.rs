@@ -1,5 +1,6 @@
 //! Publishes between their sockets and the core, of all connections together (Q29). Whatever clients do, the core goes on and takes
-//! them; so whoever waits here gets its turn, in the order in which they came.
+//! them; so whoever waits here gets its turn, in the order in which they came. Long requests and long answers wait in
+//! rooms of the same kind (`services/intake.rs`, `oversize.rs`).
 
 use std::sync::Arc;
 
