@@ -15,6 +15,8 @@ pub struct Link {
     waiting: AtomicUsize,
     reader: AtomicWaker,
     closed: Notify,
+    /// Held by the one answer that waits for room beyond its share (`oversize.rs`).
+    pub(super) in_line: tokio::sync::Mutex<()>,
 }
 
 struct Waits<'a>(&'a Link);

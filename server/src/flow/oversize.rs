@@ -1,6 +1,7 @@
 //! Room for answers that are larger than their share (`room.rs`), as a batch cannot be cut. It is never overdrawn: who finds none waits,
 //! and connections that have stopped taking theirs are closed for him (case 29).
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use tokio::time::Instant;
 
 use super::{Arrived, Arriving, Link};
 
-/// An answer of which no piece has left for so long is stuck.
+/// An answer of which no piece has left for so long is stuck. Those of one connection leave in turn: while any of them moves, each has
+/// so long for each of them.
 const STUCK: Duration = Duration::from_secs(1);
 /// Who waits looks for stuck ones this often.
 const LOOK: Duration = Duration::from_millis(100);
@@ -53,10 +55,11 @@ impl Oversize {
         self.room.take(bytes)
     }
 
-    /// Waits for its turn.
+    /// Waits for its turn. A connection stands in the line once, however many answers it waits for.
     ///
     /// Cancellation: safe, and the turn is lost.
-    pub async fn wait(&self, bytes: u64) -> Arrived {
+    pub async fn wait(&self, bytes: u64, link: &Link) -> Arrived {
+        let _alone = link.in_line.lock().await;
         let mut turn = std::pin::pin!(self.room.wait(bytes));
         loop {
             self.close_stuck();
@@ -78,17 +81,24 @@ impl Oversize {
 
     fn close_stuck(&self) {
         let (mut all, now) = (lock(&self.held), Instant::now());
-        let before = all.iter().filter(|held| held.strong_count() > 0).count();
-        all.retain(|held| {
-            held.upgrade().is_some_and(|held| {
-                let stuck = now.saturating_duration_since(*lock(&held.moved)) >= STUCK;
-                if stuck {
-                    held.link.close();
-                }
-                !stuck
-            })
-        });
-        let answers = before - all.len();
+        let held: Vec<Arc<Held>> = all.iter().filter_map(Weak::upgrade).collect();
+        let still = |held: &Held| now.saturating_duration_since(*lock(&held.moved));
+        // Of each connection: how many it has, and for how long none of them moved.
+        let mut links = HashMap::new();
+        for held in &held {
+            let (count, least) = links.entry(Arc::as_ptr(&held.link)).or_insert((0_u32, Duration::MAX));
+            (*count, *least) = (*count + 1, still(held).min(*least));
+        }
+        all.clear();
+        for held in &held {
+            let (count, least) = links[&Arc::as_ptr(&held.link)];
+            if least >= STUCK || still(held) >= STUCK * count {
+                held.link.close();
+            } else {
+                all.push(Arc::downgrade(held));
+            }
+        }
+        let answers = held.len() - all.len();
         if answers > 0 {
             tracing::warn!(answers, "closed the connections of consumers that read nothing: others need their room");
         }
@@ -112,11 +122,40 @@ mod tests {
         assert!((&mut stuck_closed).now_or_never().is_none(), "it is in nobody's way");
         slow.moved();
         assert!(oversize.take(1).is_none());
+        let other = Link::default();
         let connection = async move {
             stuck_closed.await;
             drop(stuck);
         };
-        tokio::join!(oversize.wait(1 << 20), connection);
+        tokio::join!(oversize.wait(1 << 20, &other), connection);
         assert!(slow_closed.now_or_never().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn answers_that_share_a_slow_socket_are_not_stuck_but_none_hides_behind_the_others_for_long() {
+        let (oversize, link) = (Oversize::new(4 << 20), Arc::<Link>::default());
+        let held = [(); 4].map(|()| oversize.hold(oversize.take(1 << 20).expect("room"), &link));
+        let mut closed = std::pin::pin!(link.closed());
+        for (moving, stuck) in [(&held[..], false), (&held[1..], true)] {
+            for answer in moving.iter().cycle().take(12) {
+                tokio::time::sleep(STUCK / 2).await;
+                answer.moved();
+                oversize.close_stuck();
+            }
+            assert_eq!((&mut closed).now_or_never().is_some(), stuck);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_that_wants_many_answers_is_before_another_with_one_of_them() {
+        let (oversize, greedy, other) = (Oversize::new(1 << 20), Link::default(), Link::default());
+        let all = oversize.take(1 << 20);
+        let mut many = Box::pin(futures::future::select_all((0..9).map(|_| Box::pin(oversize.wait(1 << 20, &greedy)))));
+        let mut one = Box::pin(oversize.wait(1 << 20, &other));
+        assert!((&mut many).now_or_never().is_none() && (&mut one).now_or_never().is_none());
+        drop(all);
+        let (first, _, _rest) = many.await;
+        drop(first);
+        assert!(one.now_or_never().is_some());
     }
 }

@@ -139,7 +139,7 @@ pub(super) async fn fetch<E>(
             let Some(room) = oversize.take().or_else(|| beyond.take(length as u64)) else {
                 // Who waits holds nothing, and reads again.
                 drop((pieces, rest, share));
-                oversize = Some(beyond.wait(length as u64).await);
+                oversize = Some(beyond.wait(length as u64, &consumer.link).await);
                 continue;
             };
             share.oversize = Some(beyond.hold(room, &consumer.link));

@@ -16,6 +16,7 @@ use bytes::{Buf, Bytes};
 use http_body::Body as _;
 use prost::encoding::{decode_key, decode_varint, WireType};
 use quorate_proto::refusal::{Reason, Refusal};
+use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::Status;
 
@@ -31,6 +32,8 @@ pub(super) const SHORT: usize = 16 << 10;
 const PATIENCE: Duration = Duration::from_millis(300);
 /// A message of which nothing more comes for so long ends its call.
 const SILENCE: Duration = Duration::from_secs(5);
+/// While room is short, less than so many bytes count as nothing.
+const TRICKLE: usize = 256 << 10;
 /// The field `tag` of a `PublishRequest`, which comes first; and its bytes at most.
 const TAG: (u32, usize) = (1, 11);
 
@@ -108,10 +111,15 @@ impl Messages {
     /// Passes `length` bytes, and copies the first `kept` of them: nothing holds on to the connection's buffer.
     async fn read(&mut self, mut length: usize, kept: usize) -> Result<Bytes, Status> {
         let mut bytes = Vec::with_capacity(kept);
+        // When it last got on, and what was left then.
+        let mut moved: Option<(Instant, usize)> = None;
         while length > 0 {
             if self.rest.is_empty() {
-                let silent = |_| Status::unavailable(format!("nothing more of a message came for {SILENCE:?}"));
-                if !tokio::time::timeout(SILENCE, self.more()).await.map_err(silent)?? {
+                let short = self.room.left() < self.room.limit() / 4;
+                let stands = moved.filter(|(_, left)| short && left - length < TRICKLE);
+                let (since, _) = *moved.insert(stands.unwrap_or((Instant::now(), length)));
+                let silent = |_| Status::unavailable(format!("a message got hardly any further for {SILENCE:?}"));
+                if !tokio::time::timeout_at(since + SILENCE, self.more()).await.map_err(silent)?? {
                     return Err(Status::invalid_argument("the request ends within a message"));
                 }
             }
@@ -225,6 +233,20 @@ mod tests {
         assert_eq!(fate(&mut messages).now_or_never(), Some(Ok(Ok(77))));
         assert_eq!(halves.await, [Err(Code::Unavailable); 20]);
         assert_eq!(room.left(), room.limit());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_message_may_trickle_in_only_while_others_have_room() {
+        for (room, expected) in [(8 << 20, Ok(Ok(1))), (1 << 20, Err(Code::Unavailable))] {
+            let (client, mut messages) = call(&connection(), &Arriving::new(room));
+            tokio::spawn(async move {
+                for piece in publish(1, MIB).chunks(10_000) {
+                    let _ = client.unbounded_send(Bytes::copy_from_slice(piece));
+                    tokio::time::sleep(SILENCE / 2).await;
+                }
+            });
+            assert_eq!(fate(&mut messages).await, expected);
+        }
     }
 
     #[tokio::test]
