@@ -277,6 +277,8 @@ pub struct LeaseAnswer {
     pub sent: BootTime,
     /// The observers' median wall clock (W5).
     pub cluster_time: LogTime,
+    /// What that would be without the leaps that nobody accepted; zero: not known.
+    pub steady_time: LogTime,
     /// One verdict per item.
     pub results: Vec<(GroupId, Term, LeaseVerdict)>,
 }

@@ -5,6 +5,8 @@ use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
 use std::time::Duration;
 
+use crate::limits::TIME_LEAP;
+
 /// An instant on one node's `CLOCK_BOOTTIME`, nanoseconds since boot. Counts suspend, never steps.
 /// Meaningless on another node, except when echoed back to its owner (C1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -86,6 +88,18 @@ impl LogTime {
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0))
+    }
+
+    /// More than [`TIME_LEAP`] before or after `other` (W5).
+    #[must_use]
+    pub fn is_leap_from(self, other: Self) -> bool {
+        self.since(other).max(other.since(self)) > TIME_LEAP
+    }
+
+    /// Less than [`TIME_LEAP`] after `earlier`, which is not [`Self::ZERO`]: no leap lies between them.
+    #[must_use]
+    pub fn is_just_after(self, earlier: Self) -> bool {
+        earlier != Self::ZERO && self >= earlier && self.since(earlier) < TIME_LEAP
     }
 }
 

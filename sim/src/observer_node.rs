@@ -8,6 +8,7 @@ use quorate_consensus::policy::Policy;
 use quorate_consensus::timing::Timing;
 use quorate_proto::control::{Memory, ObserverInfo};
 use quorate_proto::ids::{ClusterId, DiskId, GroupId, Incarnation, LogIndex, NodeId};
+use quorate_proto::time::{BootTime, LogTime};
 
 use crate::disk::Disk;
 use crate::time::{HostClock, Instant};
@@ -44,6 +45,8 @@ pub struct ObserverNode<P: Policy> {
     pub paused_until: Option<Instant>,
     /// Its wall clock is off by so many microseconds.
     pub wall_error: i64,
+    /// What it keeps for its next start (W5).
+    pub steady_time: Option<(LogTime, BootTime)>,
     /// What its marker says of its log (B2).
     pub memory: Memory,
     /// It was heard to be sound since it last forgot something.
@@ -67,6 +70,7 @@ impl<P: Policy> ObserverNode<P> {
             process: None,
             paused_until: None,
             wall_error: 0,
+            steady_time: None,
             memory: Memory::Sound,
             rejoined: false,
             wipes: 0,
@@ -94,6 +98,7 @@ impl<P: Policy> ObserverNode<P> {
             self.memory = Memory::Empty;
         }
         config.memory = self.memory;
+        config.steady_time = self.steady_time;
         let log = self.disk.group(GroupId::DIRECTORY).and_then(crate::disk::GroupLog::restored);
         let restored = log.map(|log| log.expect("a simulated disk keeps what it acknowledged"));
         // The newest snapshot whose position lies within the log.
@@ -113,6 +118,7 @@ impl<P: Policy> ObserverNode<P> {
             self.disk = Disk::default();
             self.disk.free = free;
             self.snapshots.clear();
+            self.steady_time = None;
             self.incarnation = Incarnation::ZERO;
             self.wipes += 1;
             self.looked_at = LogIndex::ZERO;

@@ -26,6 +26,10 @@ fn set_clocks(cluster: &Cluster, seconds: i64) {
     std::fs::write(&beside, seconds.to_string()).and_then(|()| std::fs::rename(&beside, &file)).expect("writable");
 }
 
+fn clocks_off(cluster: &Cluster) -> i64 {
+    std::fs::read_to_string(cluster.files().root.join("wall-clock")).expect("set").parse().expect("seconds")
+}
+
 /// One observer after the other starts with a clock that this test sets, and keeps deleted topics for a few seconds.
 pub fn mislead_the_observers(cluster: &mut Cluster) {
     set_clocks(cluster, 0);
@@ -135,8 +139,7 @@ pub fn steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(cl
 
 /// Less than a leap: time goes on, only faster.
 pub fn records_go_by_age(cluster: &Cluster) {
-    let off: i64 = std::fs::read_to_string(cluster.files().root.join("wall-clock")).expect("set").parse().expect("s");
-    set_clocks(cluster, off + 240);
+    set_clocks(cluster, clocks_off(cluster) + 240);
     until("records older than a minute to go", || (low(cluster, TOPIC) == Some(ROWS as u64)).then_some(()));
     assert_eq!(alarmed(cluster), [false; 3]);
     assert_eq!(publish(cluster, TOPIC, 0, ROWS), (ROWS.into(), ROWS.into()), "their keys are remembered (case 9)");
@@ -153,4 +156,33 @@ pub fn the_data_of_a_deleted_topic_go_after_their_time(cluster: &Cluster) {
     let restored = quorate(cluster, &["topic", "restore", TOPIC, "--output", "json"]);
     assert_eq!(restored.json()["error"]["reason"], "UNKNOWN_TOPIC");
     assert!(describe(cluster, BUSY)["leader"].is_string(), "the others go on");
+}
+
+/// No data node sees this step, and no observer: they compare with what they kept.
+pub fn a_step_while_every_process_is_down_raises_the_alarm_too(cluster: &mut Cluster) {
+    const NEW: &str = "made-since";
+    let off = clocks_off(cluster);
+    cluster.kill_all();
+    set_clocks(cluster, off + 8 * 24 * HOUR);
+    for (kind, id) in ["observer", "server"].into_iter().flat_map(|kind| [1, 2, 3].map(|id| (kind, id))) {
+        cluster.start_alone(kind, id).unwrap_or_else(|e| panic!("{e}"));
+    }
+    until("every node to be back", || {
+        let listed = quorate(cluster, &["node", "list", "--output", "json"]);
+        let nodes: Value = serde_json::from_str(&listed.text()).ok()?;
+        let up = nodes["nodes"].as_array()?.iter().filter(|node| node["health"] == "up").count();
+        (up == 6 && nodes["authoritative"] == true).then_some(())
+    });
+    assert_eq!(publish(cluster, BUSY, 0, ROWS), (ROWS.into(), ROWS.into()), "keys stay");
+    until("the alarm on every node", || (alarmed(cluster) == [true; 3]).then_some(()));
+    quorate(cluster, &["topic", "create", NEW]).ok();
+    for topic in [BUSY, NEW] {
+        let sent = runtime().block_on(async {
+            let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
+            client.producer(topic).build().await?.send(Record::new("when").key("k")).await?.await
+        });
+        let stamped = sent.unwrap_or_else(|e| panic!("{e}")).log_time.0 / 1_000_000;
+        let apart = stamped - since_1970().cast_signed() - off;
+        assert!(apart.abs() < 60, "log time of {topic} is {apart} s off");
+    }
 }

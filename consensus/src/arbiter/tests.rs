@@ -127,7 +127,8 @@ impl Stage {
     fn table(&mut self, observer: u64, ages: &[(u64, u64)]) {
         let nodes = ages.iter().map(|(n, age)| (NodeId(*n), Incarnation(1), MS(*age))).collect();
         let observer = ObserverInfo { node: NodeId(observer), ..ObserverInfo::default() };
-        let table = LastHeard { observer, wall: LogTime(1), nodes, attendance: Attendance::default() };
+        let table =
+            LastHeard { observer, wall: LogTime(1), steady: LogTime(1), nodes, attendance: Attendance::default() };
         self.view.table(table, self.now);
     }
 }

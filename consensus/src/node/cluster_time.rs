@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_proto::entry::EntryTime;
-use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::time::{BootTime, LogTime};
 
 /// An answer that took longer does not tell what time it is.
@@ -14,7 +13,7 @@ const LATE: Duration = Duration::from_secs(10);
 pub(super) struct ClusterTime {
     /// Newest sample: cluster time, and when the request was sent that it answered.
     sample: Option<(LogTime, BootTime)>,
-    /// Cluster time ran away from this node's clock by more than [`TIME_LEAP`]: entries say so, ageing stops.
+    /// Cluster time ran away from this node's clock by a leap: entries say so, ageing stops.
     leapt: bool,
     /// The last sample before it leapt.
     before: Option<(LogTime, BootTime)>,
@@ -33,19 +32,32 @@ impl ClusterTime {
             if sent <= known {
                 return;
             }
-            let expected = self.at(sent);
-            let apart = if at > expected { at.since(expected) } else { expected.since(at) };
-            if apart > TIME_LEAP && !self.leapt {
+            if at.is_leap_from(self.at(sent)) && !self.leapt {
                 (self.leapt, self.before) = (true, self.sample);
             }
         }
         self.sample = Some((at, sent));
     }
 
+    /// A lease answer says what cluster time would be without leaps: one before this node's start shows only so. What an observer
+    /// said just before an acceptance may come after it.
+    ///
+    /// Of two times the earlier one counts as that before the leap, unless this node saw the later one too: observers may have begun
+    /// with wrong clocks, and as log time never falls, only a time that is too late could not be mended.
+    pub(super) fn compare(&mut self, steady: LogTime, sent: BootTime, now: BootTime) {
+        if steady == LogTime::ZERO || self.sample.is_none() || now.since(sent) > LATE || self.is_accepted(now) {
+            return;
+        }
+        let (own, steady) = (self.before_leap(now).unwrap_or(self.at(now)), steady.after(now.since(sent)));
+        if own.is_leap_from(steady) {
+            (self.leapt, self.before) = (true, Some((own.min(steady), now)));
+        }
+    }
+
     /// An observer says when cluster time was last accepted. That counts while the clocks go on from there: a leap since then, or
     /// an observer that lags, shows by a time that is not the one just after.
     pub(super) fn accept(&mut self, at: LogTime, now: BootTime) {
-        if at != self.accepted && self.is_just_after(at, now) {
+        if at != self.accepted && self.at(now).is_just_after(at) {
             self.accepted = at;
             self.leapt = false;
         }
@@ -54,12 +66,7 @@ impl ClusterTime {
     /// Ageing that was stopped may go on: an operator accepted this very time a moment ago. Whoever was away then does not know
     /// whether it was stopped before or after.
     pub(super) fn is_accepted(&self, now: BootTime) -> bool {
-        !self.leapt && self.is_just_after(self.accepted, now)
-    }
-
-    fn is_just_after(&self, at: LogTime, now: BootTime) -> bool {
-        let time = self.at(now);
-        at != LogTime::ZERO && time >= at && time.since(at) < TIME_LEAP
+        !self.leapt && self.at(now).is_just_after(self.accepted)
     }
 
     /// Cluster time at `now`; zero before the first sample.
@@ -67,11 +74,9 @@ impl ClusterTime {
         self.sample.map_or(LogTime::ZERO, |(time, sent)| time.after(now.since(sent)))
     }
 
-    /// Where a log without any time begins while cluster time is in doubt: by the clocks before the leap or since, whichever is earlier. Log
-    /// time never falls, so only a time that is too late could not be mended.
-    pub(super) fn earliest(&self, now: BootTime) -> LogTime {
-        let before = self.before.filter(|_| self.leapt).map(|(time, sent)| time.after(now.since(sent)));
-        before.map_or(self.at(now), |before| before.min(self.at(now)))
+    /// If it leapt: what it would be at `now` by the clocks before.
+    pub(super) fn before_leap(&self, now: BootTime) -> Option<LogTime> {
+        self.before.filter(|_| self.leapt).map(|(time, sent)| time.after(now.since(sent)))
     }
 
     /// What a leader writes into an entry, unless it leapt. Apply takes the maximum with the entry before.
@@ -127,6 +132,32 @@ mod tests {
         leapt.learn(LogTime(1_000_000).after(LEAP), sent + SECOND / 2, sent + SECOND / 2);
         assert!(!idle.entry_time(sent + day).leapt);
         assert!(leapt.entry_time(sent + SECOND).leapt);
+    }
+
+    #[test]
+    fn a_leap_before_the_start_is_learned_with_the_first_lease() {
+        let (sent, steady) = (BootTime(5_000_000_000), LogTime(900_000_000_000));
+        for set in [steady.after(LEAP), LogTime(1_000_000)] {
+            let mut time = ClusterTime::default();
+            time.learn(set, sent, sent);
+            time.compare(LogTime::ZERO, sent, sent);
+            time.compare(set.after(SECOND), sent, sent);
+            assert_eq!(time.before_leap(sent), None);
+            time.compare(steady, sent, sent);
+            assert_eq!(time.before_leap(sent + SECOND), Some(steady.min(set).after(SECOND)));
+            time.accept(set, sent);
+            time.compare(steady, sent, sent + SECOND);
+            assert!(time.is_accepted(sent + SECOND), "an answer that crossed the acceptance");
+        }
+    }
+
+    #[test]
+    fn who_started_with_clocks_that_were_ahead_does_not_keep_to_them_once_they_are_right() {
+        let (mut time, sent, right) = (ClusterTime::default(), BootTime(5_000_000_000), LogTime(1_000_000));
+        time.learn(right.after(LEAP * 9), sent - SECOND, sent - SECOND);
+        time.learn(right, sent, sent);
+        time.compare(right, sent, sent);
+        assert_eq!(time.before_leap(sent), Some(right));
     }
 
     #[test]

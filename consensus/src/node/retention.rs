@@ -174,11 +174,11 @@ impl<P: Policy> PartitionReplica<P> {
         if !P::keeps(Rule::OldTimeGoesOn) {
             return time.log_time.into();
         }
-        let own = self.clock.read(turn.now).max(self.machine.log_time());
         if time.leapt || self.machine.ageing_stopped() {
-            // A topic that was made since the leap has no time of its own yet.
-            let own = if own > LogTime::ZERO { own } else { turn.cluster.earliest(turn.now) };
-            EntryTime { log_time: own, ..time }
+            // Until the log says that time leapt, its clock may have been set by the new one: on a node that started since.
+            let before = turn.cluster.before_leap(turn.now).filter(|_| !self.machine.ageing_stopped());
+            let own = before.unwrap_or_else(|| self.clock.read(turn.now));
+            EntryTime { log_time: own.max(self.machine.log_time()), ..time }
         } else {
             time
         }

@@ -70,6 +70,7 @@ impl<P: Policy> NodeCore<P> {
 
     fn lease_answered(&mut self, answer: &LeaseAnswer, now: BootTime, out: &mut Vec<NodeEffect>) {
         self.cluster.learn(answer.cluster_time, answer.sent, now);
+        self.cluster.compare(answer.steady_time, answer.sent, now);
         for (group, term, verdict) in &answer.results {
             self.visit(*group, now, out, |partition, turn| {
                 partition.lease_answered(*term, *verdict, answer.sent, turn);

@@ -40,11 +40,25 @@ impl ClusterClock {
 
     /// Cluster time now; of two clocks the earlier one.
     pub(super) fn read(&self, now: BootTime) -> LogTime {
-        let mut fresh: Vec<i64> =
-            self.distances.values().filter(|(_, at)| now.since(*at) <= STALE).map(|(d, _)| *d).collect();
-        fresh.sort_unstable();
-        let middle = fresh.len().saturating_sub(1) / 2;
-        fresh.get(middle).map_or(LogTime::ZERO, |distance| LogTime(micros(now).saturating_add(*distance)))
+        let mut shown: Vec<LogTime> = self.shown(now).collect();
+        shown.sort_unstable();
+        shown.get(shown.len().saturating_sub(1) / 2).copied().unwrap_or_default()
+    }
+
+    /// The same, if a majority's clocks are less than a leap away from it.
+    pub(super) fn agreed(&self, now: BootTime, observers: usize) -> Option<LogTime> {
+        let time = self.read(now);
+        (self.shown(now).filter(|shown| !shown.is_leap_from(time)).count() * 2 > observers).then_some(time)
+    }
+
+    /// What `observer`'s clock shows now.
+    pub(super) fn of(&self, observer: NodeId, now: BootTime) -> Option<LogTime> {
+        self.distances.get(&observer).map(|(distance, _)| LogTime(micros(now).saturating_add(*distance)))
+    }
+
+    fn shown(&self, now: BootTime) -> impl Iterator<Item = LogTime> + '_ {
+        let fresh = self.distances.iter().filter(move |(_, (_, at))| now.since(*at) <= STALE);
+        fresh.filter_map(move |(observer, _)| self.of(*observer, now))
     }
 }
 

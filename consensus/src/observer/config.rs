@@ -4,6 +4,7 @@ use std::fmt;
 
 use quorate_proto::control::{Memory, ObserverInfo};
 use quorate_proto::ids::{ClusterId, DiskId, Incarnation, NodeId, ReplicaId};
+use quorate_proto::time::{BootTime, LogTime};
 
 use crate::space::Marks;
 use crate::timing::Timing;
@@ -29,6 +30,8 @@ pub struct ObserverConfig {
     pub disk: DiskId,
     /// What its log is worth (B2); not [`Memory::Sound`]: it votes only after all others answered.
     pub memory: Memory,
+    /// What [`KeepTime`](super::ObserverEffect::KeepTime) said last, if its host did not boot since.
+    pub steady_time: Option<(LogTime, BootTime)>,
 }
 
 /// Default of [`ObserverConfig::snapshot_entries`]: a restart replays in milliseconds, the log stays below a few MiB.
@@ -40,7 +43,8 @@ impl ObserverConfig {
     pub fn new(cluster: ClusterId, me: ObserverInfo, members: Vec<NodeId>, seed: u64) -> Self {
         let (timing, marks) = (Timing::default(), Marks::default());
         let (disk, memory) = (DiskId::NONE, Memory::Sound);
-        Self { cluster, me, members, timing, seed, snapshot_entries: SNAPSHOT_ENTRIES, marks, disk, memory }
+        let snapshot_entries = SNAPSHOT_ENTRIES;
+        Self { cluster, me, members, timing, seed, snapshot_entries, marks, disk, memory, steady_time: None }
     }
 
     /// This observer.

@@ -23,6 +23,7 @@ use super::pending::Pending;
 use super::repair::Repairs;
 use super::rounds::Rounds;
 use super::session::{Session, Stranger};
+use super::steady::SteadyTime;
 use super::succession::Succession;
 use super::topics::Ageing;
 use super::{ObserverEffect, ObserverEvent};
@@ -48,6 +49,7 @@ pub struct ObserverCore<P: Policy = Production> {
     pub(super) directory: Directory,
     pub(super) view: ClusterView,
     pub(super) clock: ClusterClock,
+    pub(super) steady: SteadyTime,
     pub(super) sessions: BTreeMap<Ticket, Session>,
     /// It leads and has applied everything of earlier leaders.
     pub(super) leading: bool,
@@ -133,6 +135,7 @@ impl<P: Policy> ObserverCore<P> {
             directory,
             view,
             clock: ClusterClock::default(),
+            steady: SteadyTime::new(cfg.node(), cfg.members.len(), cfg.steady_time, now),
             sessions: BTreeMap::new(),
             leading: false,
             known_leader: None,
@@ -348,8 +351,9 @@ impl<P: Policy> ObserverCore<P> {
         self.next_round = now + self.cfg.timing.arbiter_tick;
         let nodes = self.view.own_table(&self.directory, now);
         self.remember(now, out);
-        let attendance = self.attendance();
-        out.push(ObserverEffect::Gossip(LastHeard { observer: self.me(), wall, nodes, attendance }));
+        out.extend(self.steady.follow(&self.clock, self.directory.time_accepted(), now).map(ObserverEffect::KeepTime));
+        let (attendance, steady) = (self.attendance(), self.steady.own(now));
+        out.push(ObserverEffect::Gossip(LastHeard { observer: self.me(), wall, steady, nodes, attendance }));
         if self.leading {
             self.round(now, out);
         }
@@ -360,6 +364,7 @@ impl<P: Policy> ObserverCore<P> {
             return;
         }
         self.clock.observe(table.observer.node, table.wall, now);
+        self.steady.heard(table.observer.node, table.steady, now);
         self.attended(now, &table, out);
         let before = self.view.suspects(&self.directory, now);
         self.view.table(table, now);

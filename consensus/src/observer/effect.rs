@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_proto::control::{LastHeard, Memory, Room, SessionDown};
 use quorate_proto::ids::{DirectoryVersion, Incarnation, LogIndex, NodeId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
+use quorate_proto::time::{BootTime, LogTime};
 
 use crate::effect::{Note, PersistWrite};
 use crate::envelope::{Envelope, Lane};
@@ -86,6 +87,8 @@ pub enum ObserverEffect {
         /// Its log is not to be trusted, for this reason: the next start must know.
         forgot: Option<String>,
     },
+    /// Cluster time without leaps, and when it was that: keep it for the next start on this boot of the host (W5). It needs no flush.
+    KeepTime((LogTime, BootTime)),
     /// Who leads the observers changed.
     LeaderChanged {
         /// Who.

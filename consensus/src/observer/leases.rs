@@ -166,7 +166,8 @@ impl<P: Policy> ObserverCore<P> {
         out: &mut Out,
     ) {
         if self.sessions.contains_key(&session) {
-            let answer = LeaseAnswer { sent, cluster_time: self.clock.read(now), results };
+            let (cluster_time, steady_time) = (self.clock.read(now), self.steady.told(now));
+            let answer = LeaseAnswer { sent, cluster_time, steady_time, results };
             Self::say(session, SessionDown::Lease(answer), out);
         }
     }

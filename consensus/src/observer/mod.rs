@@ -24,6 +24,7 @@ mod rebuild;
 mod repair;
 mod rounds;
 mod session;
+mod steady;
 mod succession;
 mod time;
 mod topics;

@@ -280,6 +280,7 @@ fn frames_arrive_in_order_one_per_lane_and_turn() {
         let heard = LastHeard {
             observer: ObserverInfo { node: NodeId(1), name: "o1".into(), ..ObserverInfo::default() },
             wall: LogTime(-5),
+            steady: LogTime(6),
             nodes: vec![(NodeId(4), Incarnation(5), Duration::from_millis(6))],
             attendance: Attendance::default(),
         };

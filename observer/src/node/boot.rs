@@ -16,7 +16,7 @@ use quorate_host::turn::{mailbox, Mailbox, Post};
 use quorate_host::wal::{NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalNotices, WalProfile};
 use quorate_proto::control::{Memory, ObserverInfo};
 use quorate_proto::ids::{GroupId, LogIndex, NodeId, Ticket};
-use quorate_proto::time::BootTime;
+use quorate_proto::time::{BootTime, LogTime};
 use tokio::sync::watch;
 
 use super::inlets::{FromPeers, FromWal, ShellEvent, MAILBOX};
@@ -26,7 +26,7 @@ use super::shell::Shell;
 use super::story::Story;
 use crate::config::ObserverConfig;
 use crate::error::ObserverError;
-use crate::files::{SnapshotFile, Snapshots, View};
+use crate::files::{SnapshotFile, Snapshots, SteadyTimeFile, View};
 use crate::routes::{Picture, Watchers};
 
 /// What a start yields.
@@ -47,6 +47,8 @@ pub(super) enum FileJob {
     Snapshot(SnapshotFile),
     /// Make the view equal to this.
     View(Box<Directory>),
+    /// Keep steady time for the next start.
+    Time((LogTime, BootTime)),
 }
 
 /// Starts everything but the listeners' services. Call it within the runtime.
@@ -64,7 +66,7 @@ pub(super) fn boot(config: Arc<ObserverConfig>, closing: watch::Sender<bool>) ->
     let notices: Arc<dyn WalNotices> = Arc::new(FromWal { post: post.clone(), data_dir: config.data_dir.clone() });
     let Remembered { wal, core, snapshots } = remember(&config, &data_dir, &clock, &notices)?;
     data_dir.judged()?;
-    let files = start_files(&config, snapshots, core.directory(), post.clone())?;
+    let files = start_files(&config, snapshots, steady_time(&config, &data_dir), core.directory(), post.clone())?;
     let gauge_post = post.clone();
     let sink: Arc<dyn PeerSink> = Arc::new(FromPeers { post: post.clone(), wal: Arc::downgrade(&wal) });
     let transport_config = TransportConfig::new(config.cluster(), config.node(), data_dir.incarnation());
@@ -217,6 +219,7 @@ fn core(
     core_config.marks = config.marks();
     core_config.disk = data_dir.identity().disk;
     core_config.memory = memory;
+    core_config.steady_time = steady_time(config, data_dir).read();
     let data = snapshot.as_ref().map(|s| s.data.as_ref());
     let core = ObserverCore::new(core_config, restored, data, now).map_err(|error| match error {
         // What another version wrote is neither damaged nor lost, nor is the log of another set of observers.
@@ -229,10 +232,15 @@ fn core(
     Ok((core, snapshots))
 }
 
-/// The thread that writes snapshot files and the view: neither may hold up the loop.
+fn steady_time(config: &ObserverConfig, data_dir: &DataDir) -> SteadyTimeFile {
+    SteadyTimeFile::new(&config.data_dir, &data_dir.identity().boot_id)
+}
+
+/// The thread that writes snapshot files, the view and steady time: none may hold up the loop.
 fn start_files(
     config: &ObserverConfig,
     snapshots: Snapshots,
+    steady_time: SteadyTimeFile,
     directory: &Directory,
     post: Post<ShellEvent>,
 ) -> Result<(mpsc::Sender<FileJob>, JoinHandle<()>), ObserverError> {
@@ -254,6 +262,11 @@ fn start_files(
                     Ok(()) => ShellEvent::Saved(snapshot),
                     Err(error) => ShellEvent::NotSaved(snapshot, error.to_string()),
                 }),
+                FileJob::Time(time) => {
+                    if let Err(error) = steady_time.write(time) {
+                        tracing::warn!(%error, "cluster time was not kept: the next start learns it from the others");
+                    }
+                }
                 FileJob::View(directory) => {
                     if let Some(Err(error)) = view.as_ref().map(|view| view.refresh(&directory)) {
                         tracing::warn!(%error, "the view was not refreshed");

@@ -200,6 +200,7 @@ impl Shell {
                 // The thread lives as long as this queue.
                 let _ = self.files.send(FileJob::Snapshot(SnapshotFile { index, term, data }));
             }
+            ObserverEffect::KeepTime(time) => drop(self.files.send(FileJob::Time(time))),
             ObserverEffect::LeaderChanged { leader } => {
                 self.changed = true;
                 tracing::info!(leader = leader.map_or(0, NodeId::get), term = %self.core.term(), "observers' leader");

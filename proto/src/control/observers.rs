@@ -111,6 +111,8 @@ pub struct LastHeard {
     pub observer: ObserverInfo,
     /// Its wall clock; the median over the observers is cluster time.
     pub wall: LogTime,
+    /// What it takes cluster time to be without the leaps that nobody accepted; zero: not known.
+    pub steady: LogTime,
     /// Node, the incarnation heard, and how long ago.
     pub nodes: Vec<(NodeId, Incarnation, Duration)>,
     /// What it remembers itself.

@@ -172,6 +172,7 @@ impl From<LastHeard> for wire::LastHeard {
         Self {
             observer: Some(table.observer.into()),
             wall_us: table.wall.0,
+            steady_time_us: table.steady.0,
             nodes: table.nodes.into_iter().map(heard).collect(),
             attendance: Some(table.attendance.into()),
         }
@@ -189,6 +190,7 @@ impl TryFrom<wire::LastHeard> for LastHeard {
         Ok(Self {
             observer: required(raw.observer, "LastHeard", "observer")?.try_into()?,
             wall: LogTime(raw.wall_us),
+            steady: LogTime(raw.steady_time_us),
             nodes: raw.nodes.into_iter().map(heard).collect::<Result<_, ConvertError>>()?,
             attendance: required(raw.attendance, "LastHeard", "attendance")?.try_into()?,
         })

@@ -207,6 +207,7 @@ impl From<LeaseAnswer> for wire::LeaseAnswer {
         Self {
             sent: answer.sent.0,
             cluster_time_us: answer.cluster_time.0,
+            steady_time_us: answer.steady_time.0,
             results: answer.results.into_iter().map(result).collect(),
         }
     }
@@ -229,6 +230,7 @@ impl TryFrom<wire::LeaseAnswer> for LeaseAnswer {
         Ok(Self {
             sent: BootTime(raw.sent),
             cluster_time: LogTime(raw.cluster_time_us),
+            steady_time: LogTime(raw.steady_time_us),
             results: raw.results.into_iter().map(result).collect::<Result<_, ConvertError>>()?,
         })
     }

@@ -187,6 +187,7 @@ fn down() -> impl Strategy<Value = SessionDown> {
             LeaseAnswer {
                 sent: BootTime(n.0),
                 cluster_time: LogTime(n.1),
+                steady_time: LogTime(n.1 / 2),
                 results: results.into_iter().map(|(g, t, v)| (GroupId(g), Term(t), v)).collect(),
             }
         });
@@ -276,7 +277,7 @@ proptest! {
         let life = Life { node: NodeId(9), incarnation: Incarnation(term), disk: DiskId(disk) };
         let last = (Term(term), LogIndex(7));
         let attendance = Attendance { disk: DiskId(disk), term: Term(term), last, heard: vec![life] };
-        let table = LastHeard { observer, wall: LogTime(wall), nodes, attendance };
+        let table = LastHeard { observer, wall: LogTime(wall), steady: LogTime(wall / 2), nodes, attendance };
         prop_assert_eq!(LastHeard::try_from(wire::LastHeard::from(table.clone())), Ok(table));
     }
 }

@@ -14,8 +14,11 @@ const HOUR: i64 = 3_600;
 pub(super) fn draw(chance: &mut Chance) -> Plan {
     let mut faults = Vec::new();
     let mut t = chance.between(4_000, 6_000);
-    // Until the leap stands in the logs, whoever starts anew could not know of it.
-    let first = t + 1_500;
+    let first = t - 1_000;
+    if chance.one_in(300) {
+        // No data node sees the leap.
+        faults.push((at(t - 30), Fault::PowerCut { down: MS(1_000) }));
+    }
     let seconds = *chance.pick(&[25 * HOUR, -26 * HOUR, 8 * 24 * HOUR]);
     if chance.one_in(400) {
         faults.push((at(t), Fault::SetClocks { seconds: 25 * HOUR, right: true }));

@@ -343,6 +343,7 @@ impl<P: Policy> World<P> {
                     self.coverage.count("observers' disks full");
                 }
             }
+            ObserverEffect::KeepTime(time) => self.observer_mut(id).steady_time = Some(time),
             ObserverEffect::Note(_) | ObserverEffect::Ballast(_) => {}
             ObserverEffect::Memory { memory, text } => {
                 self.say(format_args!("observer-{}: {text}", id.0));

@@ -22,7 +22,7 @@ fn only_processes_that_another_observer_hears_and_that_never_come_here_are_out_o
     // The leader turned another process of node 1 away, and the other observer heard it.
     let nodes = vec![(NodeId(1), Incarnation(2), MS(10)), (NodeId(2), Incarnation::ZERO, MS(10))];
     let observer = ObserverInfo { node: NodeId(102), ..ObserverInfo::default() };
-    let table = LastHeard { observer, wall: LogTime(1), nodes, attendance: Attendance::default() };
+    let table = LastHeard { observer, wall: LogTime(1), steady: LogTime(1), nodes, attendance: Attendance::default() };
     for _ in 0..5 {
         stage.view.reached_by(NodeId(1), stage.now);
         stage.now += MS(1_000);

@@ -379,7 +379,7 @@ impl Cluster {
             self.lease_requests.push((id, request.clone()));
             if let Some(verdict) = self.verdict {
                 let results = request.items.iter().map(|item| (item.group, item.term, verdict)).collect();
-                let answer = LeaseAnswer { sent: request.sent, cluster_time, results };
+                let answer = LeaseAnswer { sent: request.sent, cluster_time, results, ..LeaseAnswer::default() };
                 let message = Box::new(SessionDown::Lease(answer));
                 later.push(NodeEvent::Session { observer: NodeId(101), message });
             }

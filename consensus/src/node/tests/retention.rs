@@ -256,23 +256,25 @@ fn clocks_that_are_wrong_for_a_while_leave_no_trace_in_the_log() {
 }
 
 #[test]
-fn a_topic_that_is_made_while_clocks_are_days_ahead_begins_with_the_right_time() {
-    let mut cluster = Cluster::new();
-    acknowledge(&mut cluster, LogTime::ZERO);
-    cluster.clocks_set_us = 8 * 24 * 3_600_000_000;
-    acknowledge(&mut cluster, LogTime::ZERO);
-    let right = cluster.cluster_time().0 - cluster.clocks_set_us;
-    // As a replica that was just made: neither its log nor its clock knows a time.
-    for node in cluster.nodes.values_mut() {
-        let replica = node.core.partitions.get_mut(&GROUP).and_then(|hosted| hosted.live_mut()).expect("hosted");
-        replica.clock = Default::default();
+fn a_topic_that_is_made_while_clocks_are_wrong_begins_with_the_right_time() {
+    for hours in [8 * 24, -26] {
+        let mut cluster = Cluster::new();
+        acknowledge(&mut cluster, LogTime::ZERO);
+        cluster.clocks_set_us = hours * 3_600_000_000;
+        acknowledge(&mut cluster, LogTime::ZERO);
+        let right = cluster.cluster_time().0 - cluster.clocks_set_us;
+        // As a replica that was just made: neither its log nor its clock knows a time.
+        for node in cluster.nodes.values_mut() {
+            let replica = node.core.partitions.get_mut(&GROUP).and_then(|hosted| hosted.live_mut()).expect("hosted");
+            replica.clock = Default::default();
+        }
+        cluster.elect(1);
+        publish(&mut cluster, 0..1);
+        assert!((time_of(&cluster).0 - right).abs() < 5_000_000, "{hours} h: {:?}", time_of(&cluster));
+        // Followers hear of the commit with the next heartbeat.
+        cluster.advance(500);
+        assert_eq!(ageing_stopped(&cluster), [true; 3], "{hours} h");
     }
-    cluster.elect(1);
-    publish(&mut cluster, 0..1);
-    assert!((time_of(&cluster).0 - right).abs() < 5_000_000, "{:?}", time_of(&cluster));
-    // Followers hear of the commit with the next heartbeat.
-    cluster.advance(500);
-    assert_eq!(ageing_stopped(&cluster), [true; 3]);
 }
 
 #[test]

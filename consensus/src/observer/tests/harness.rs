@@ -351,7 +351,7 @@ impl World {
             }
             ObserverEffect::Restored { .. } => self.restored.push(observer),
             ObserverEffect::Fatal(why) => self.fatal.push(why),
-            ObserverEffect::Room(_) | ObserverEffect::Ballast(_) => {}
+            ObserverEffect::Room(_) | ObserverEffect::Ballast(_) | ObserverEffect::KeepTime(_) => {}
             ObserverEffect::Memory { memory, text } => self.memory.push((observer, memory, text)),
             ObserverEffect::StartAgain { above, forgot } => self.again.push((observer, above, forgot)),
             ObserverEffect::LeaderChanged { .. } | ObserverEffect::Note(_) => {}

@@ -1,0 +1,58 @@
+//! Cluster time without leaps, from one start to the next (W5): one line, `<boot id> <time, µs> <CLOCK_BOOTTIME then, ns>`.
+//! That clock means nothing on another boot, so the file is never flushed, and one that is not understood is none.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use quorate_proto::time::{BootTime, LogTime};
+
+/// See the module.
+#[derive(Debug)]
+pub struct SteadyTimeFile {
+    path: PathBuf,
+    boot_id: String,
+}
+
+impl SteadyTimeFile {
+    /// That of a data directory, on this boot of its host.
+    #[must_use]
+    pub fn new(data_dir: &Path, boot_id: &str) -> Self {
+        Self { path: data_dir.join("STEADY_TIME"), boot_id: boot_id.to_owned() }
+    }
+
+    /// What was written last on this boot.
+    #[must_use]
+    pub fn read(&self) -> Option<(LogTime, BootTime)> {
+        let text = std::fs::read_to_string(&self.path).ok()?;
+        let (time, at) = text.strip_prefix(&self.boot_id)?.strip_prefix(' ')?.strip_suffix('\n')?.split_once(' ')?;
+        Some((LogTime(time.parse().ok()?), BootTime(at.parse().ok()?)))
+    }
+
+    /// Replaces it.
+    ///
+    /// # Errors
+    /// If the disk refuses; then there is none, as far as the disk allows: an older time could tell of a leap that is over.
+    pub fn write(&self, (time, at): (LogTime, BootTime)) -> io::Result<()> {
+        let beside = self.path.with_extension("new");
+        std::fs::write(&beside, format!("{} {} {}\n", self.boot_id, time.0, at.0))
+            .and_then(|()| std::fs::rename(&beside, &self.path))
+            .inspect_err(|_| drop(std::fs::remove_file(&self.path)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_is_read_on_the_same_boot_only_and_only_if_it_is_whole() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (file, time) = (SteadyTimeFile::new(dir.path(), "a"), (LogTime(77), BootTime(55)));
+        assert_eq!(file.read(), None);
+        file.write(time).expect("writable");
+        assert_eq!(file.read(), Some(time));
+        assert_eq!(SteadyTimeFile::new(dir.path(), "b").read(), None);
+        std::fs::write(&file.path, "a 77 5").expect("writable");
+        assert_eq!(file.read(), None);
+    }
+}
