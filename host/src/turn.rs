@@ -135,6 +135,11 @@ pub trait Turn {
         Duration::ZERO
     }
 
+    /// It wants another turn after so long at the latest, with or without events and a tick.
+    fn next_turn(&self) -> Option<Duration> {
+        None
+    }
+
     /// The turn ends: flush the cores, execute effects, hand frames and log requests over. `Break` ends the loop.
     fn end(&mut self) -> ControlFlow<()>;
 }
@@ -163,10 +168,11 @@ pub async fn run<H: Turn>(mailbox: &Mailbox<H::Event>, tick: Duration, node: &mu
         if more {
             tokio::task::yield_now().await;
         } else {
+            let wake = node.next_turn().map_or(next_tick, |after| next_tick.min(Instant::now() + after));
             tokio::select! {
                 biased;
                 () = mailbox.posted() => {}
-                () = tokio::time::sleep_until(next_tick) => {}
+                () = tokio::time::sleep_until(wake) => {}
             }
         }
     }

@@ -6,6 +6,9 @@
 //! readers catch up, these slow down, and come back to speed step by step; never below a floor, at which calm is learned anew:
 //! what is slow then is not their doing. Snapshots for other nodes yield first: they get what readers leave. Readers of the tail yield
 //! last, and before any publish is refused: when a commit takes half as long as makes a leader refuse low priority (mission, Q29).
+//!
+//! Where processors are full with publishes that come one by one, slowing readers down hardly helps the slowest. So once readers had to go
+//! below the rate that they begin with, publishes also share their flushes, for as long as those read.
 
 use std::time::Duration;
 
@@ -34,6 +37,10 @@ const FORGETS: u64 = 64;
 const LEFT: f64 = 0.75;
 /// Bytes a second for copies, however much readers take: a lost replica is made anew.
 const COPIES_LEAST: u64 = 16 << 20;
+/// Publishes linger for so long, and only once readers have added twice as much to the slowest.
+const LINGER: Duration = Duration::from_millis(2);
+/// They do for so many looks after readers last strained them: a minute.
+const CROWDED: u32 = 300;
 /// Weight of the newest look in what is calm: of the last few seconds.
 const NEWEST: f64 = 0.1;
 
@@ -98,6 +105,8 @@ pub struct Pace {
     behind: bool,
     /// Publishes wait, and for so long none was committed.
     stuck: Duration,
+    /// For so many more looks publishes linger beside readers.
+    crowded: u32,
 }
 
 impl Pace {
@@ -115,6 +124,7 @@ impl Pace {
             patience: bound / 2,
             behind: false,
             stuck: Duration::ZERO,
+            crowded: 0,
         }
     }
 
@@ -128,6 +138,12 @@ impl Pace {
     #[must_use]
     pub fn burst(&self) -> Duration {
         self.slowest.calm().map_or(BURST, |calm| (calm / 3).clamp(BURST, BURST * 4))
+    }
+
+    /// For so long publishes may wait for each other (`node/linger.rs`); zero: not at all.
+    #[must_use]
+    pub fn linger(&self) -> Duration {
+        LINGER * u32::from(self.crowded > 0 && !self.quiet)
     }
 
     /// Readers of the tail are to wait: they get the same with fewer calls.
@@ -152,7 +168,8 @@ impl Pace {
         let quiet = slow(readers, self.floor) && slow(copies, COPIES_LEAST);
         let speed = readers.saturating_add(copies);
         let committed = waits[1].count > self.felt[1].before.count;
-        let slowest = self.slowest.strain(quiet);
+        // Readers could not slow down enough to take away what lingering adds.
+        let slowest = self.slowest.strain(quiet, self.linger() * 7 / 5);
         let (mut publishing, mut strain, mut longest) = (false, slowest.unwrap_or(0.0), 0.0_f64);
         let told = slowest.is_some() && self.slowest.is_fresh();
         // The slowest commits tell of all commits. Of flushes they do not: a majority commits without this node's.
@@ -193,6 +210,10 @@ impl Pace {
             (true, false) if speed >= self.rate / 2 && slowest < Some(NEAR) => self.rate.saturating_add(self.rate / 10),
             (true, false) => self.rate,
         };
+        // Not for the sake of copies, which have time.
+        let costly = self.rate < first && self.slowest.added() >= LINGER * 2;
+        let strained = slowest > Some(1.0) && !slow(readers, self.floor) && (costly || self.crowded > 0);
+        self.crowded = if strained { CROWDED } else { self.crowded.saturating_sub(1) };
         let copies = match self.rate {
             UNBOUNDED => UNBOUNDED,
             rate => rate.saturating_sub(readers).max(COPIES_LEAST),
@@ -400,6 +421,24 @@ mod tests {
         };
         assert_eq!(after(3_000), AMPLE);
         assert!(after(2_200) > 900 * MIB);
+    }
+
+    #[test]
+    fn publishes_linger_only_beside_readers_that_have_yielded_and_not_for_ever() {
+        let mut node = Node::calm(1_000, 4_500);
+        let mut after = |looks: u32, wanted: u64, slow: u64| {
+            (0..looks).for_each(|_| _ = node.commit(wanted, 1_000, slow));
+            node.pace.linger()
+        };
+        assert_eq!(after(10, 900, 4_500), Duration::ZERO, "nobody notices them");
+        assert_eq!(after(2, 900, 20_000), Duration::ZERO, "they yield first");
+        assert_eq!(after(12, 900, 20_000), LINGER);
+        assert_eq!(after(1, 0, 4_500), Duration::ZERO, "nobody reads");
+        assert_eq!(after(1, 900, 4_500), LINGER, "they are back");
+        assert_eq!(after(CROWDED, 900, 4_500), Duration::ZERO);
+        let mut fast = Node::calm(500, 1_500);
+        (0..12).for_each(|_| _ = fast.commit(900, 500, 4_000));
+        assert_eq!(fast.pace.linger(), Duration::ZERO, "it would cost about as much as readers do");
     }
 
     #[test]

@@ -52,6 +52,7 @@ pub(super) struct Slowest {
     last: Looks,
     /// Looks since the last one that had commits enough.
     age: u32,
+    added: Duration,
 }
 
 impl Slowest {
@@ -68,14 +69,19 @@ impl Slowest {
         self.calm.above((2, 3)).filter(|_| self.age <= STANDS).map(Duration::from_secs_f64)
     }
 
+    /// How much longer than calm ones they took at the last verdict.
+    pub fn added(&self) -> Duration {
+        self.added
+    }
+
     /// The last look had commits enough.
     pub fn is_fresh(&self) -> bool {
         self.age == 0
     }
 
     /// How long they take, in parts of what is allowed; `None`: commits are too few to tell. While they gather the last verdict stands,
-    /// but none slows anybody down twice. `quiet`: hardly anybody read since the last look.
-    pub fn strain(&mut self, quiet: bool) -> Option<f64> {
+    /// but none slows anybody down twice. `quiet`: hardly anybody read since the last look. `anyway`: so much longer they may take in any case.
+    pub fn strain(&mut self, quiet: bool, anyway: Duration) -> Option<f64> {
         self.age = self.age.saturating_add(1);
         if let Some(slow) = self.take() {
             self.age = 0;
@@ -86,7 +92,10 @@ impl Slowest {
         }
         let calm = self.calm()?.as_secs_f64();
         let allowed = (calm * ALLOWED - UNSEEN).max(calm * ALLOWED_LEAST).min(calm + ADDED);
-        let strain = self.last.above((1, 2))? / allowed;
+        let allowed = allowed.max(calm + anyway.as_secs_f64());
+        let last = self.last.above((1, 2))?;
+        self.added = Duration::from_secs_f64((last - calm).max(0.0));
+        let strain = last / allowed;
         if strain > 1.0 {
             // Readers slow down now. What was seen before says nothing of whether that is enough.
             self.last = Looks([allowed; LAST_LOOKS].into());

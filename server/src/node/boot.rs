@@ -26,6 +26,7 @@ use quorate_proto::time::BootTime;
 use tokio::sync::watch;
 
 use super::inlets::{fail, log_damaged, FromPeers, FromWal, ShellEvent, MAILBOX, SUSPECT};
+use super::linger::Linger;
 use super::metrics::NodeMetrics;
 use super::shell::Shell;
 use crate::catch_up::{CatchUp, Pace, Waits};
@@ -178,6 +179,7 @@ pub(super) fn boot(config: &ServerConfig, closing: watch::Sender<bool>) -> Resul
         catch_up: Arc::new(catch_up),
         copies: Arc::clone(&transport_config.copies),
         pace: Pace::new(config.catch_up_least_bytes_per_second, Duration::from_millis(config.degraded_after_ms)),
+        linger: Linger::new(),
         reads_yield: Arc::default(),
         commits: Waits::default(),
         views: Arc::new(Views::default()),

@@ -5,6 +5,7 @@ mod check;
 mod effects;
 mod gauges;
 mod inlets;
+mod linger;
 mod metrics;
 mod serve;
 mod shell;

@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_consensus::node::effect::{KeyReport, ProducerReport};
+use quorate_consensus::node::event::Publish;
 use quorate_consensus::node::{NodeCore, NodeEffect, NodeEvent};
 use quorate_host::clock::Clock;
 use quorate_host::copies::Copies;
@@ -17,6 +19,7 @@ use quorate_host::space::Gauge;
 use quorate_host::transport::Transport;
 use quorate_host::turn::Turn;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
+use quorate_proto::batch::{BatchView, Priority};
 use quorate_proto::control::SessionDown;
 use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Offset, PersistId, Term, Ticket};
 use quorate_proto::internal;
@@ -27,9 +30,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::effects::BACKLOG_TOLD;
 use super::inlets::ShellEvent;
+use super::linger::Linger;
 use super::metrics::{NodeMetrics, PartitionMetrics};
 use super::shown::Shown;
 use crate::catch_up::{Beside, CatchUp, Pace, Waits};
+use crate::flow::Arrived;
 use crate::key_index::{KeyIndex, KeyNotice};
 use crate::keys::DataKeys;
 use crate::known::Keeper;
@@ -92,6 +97,8 @@ pub(super) struct Shell {
     pub pace: Pace,
     /// … by how long publishes took to be committed.
     pub commits: Waits,
+    /// Publishes that wait for each other beside them.
+    pub linger: Linger<(Publish, Arrived)>,
     /// Readers of the tail wait, too.
     pub reads_yield: Arc<AtomicBool>,
     pub views: Arc<Views>,
@@ -141,6 +148,10 @@ pub(super) struct Shell {
     pub lost_files: BTreeSet<GroupId>,
 }
 
+fn is_core(batch: Bytes) -> bool {
+    BatchView::parse_verified(batch).is_ok_and(|batch| batch.header().priority == Priority::Core)
+}
+
 impl Shell {
     /// Feeds one event and executes what came of it.
     pub fn feed(&mut self, event: NodeEvent) {
@@ -164,12 +175,15 @@ impl Shell {
         let ticket = self.next_ticket;
         match request {
             Request::Publish { mut publish, reply, arrived } => {
-                drop(arrived);
                 publish.ticket = ticket;
-                let bytes = publish.batch.len() as u64;
-                let waiting = Waiting { reply, group: publish.group, since: self.clock.now(), bytes };
-                self.waiting.insert(ticket, waiting);
-                self.feed(NodeEvent::Publish(publish));
+                let (bytes, now) = (publish.batch.len() as u64, self.clock.now());
+                self.waiting.insert(ticket, Waiting { reply, group: publish.group, since: now, bytes });
+                let batch = publish.batch.clone();
+                match self.linger.hold((publish, arrived), now) {
+                    Some((publish, _)) => self.feed(NodeEvent::Publish(publish)),
+                    None if is_core(batch) => self.linger.hurry(),
+                    None => {}
+                }
             }
             Request::ReadLatest { group, reply } => {
                 self.reads.insert(ticket, reply);
@@ -375,6 +389,8 @@ impl Shell {
         if let Some(rates) = self.pace.look(now, waits, !self.waiting.is_empty(), moved) {
             self.catch_up.set_pace(now, rates.readers, self.pace.burst());
             self.copies.set_pace(rates.copies);
+            self.linger.set(self.pace.linger());
+            metrics::gauge!("quorate_publish_linger_seconds").set(self.pace.linger().as_secs_f64());
             let yields = self.pace.tail_yields();
             if self.reads_yield.swap(yields, Ordering::Relaxed) != yields {
                 match yields {
@@ -433,8 +449,15 @@ impl Turn for Shell {
         self.core.next_deadline().min(self.metrics_due).since(self.clock.now())
     }
 
+    fn next_turn(&self) -> Option<Duration> {
+        self.linger.due().map(|due| due.since(self.clock.now()))
+    }
+
     fn end(&mut self) -> ControlFlow<()> {
         self.close_when_drained();
+        for (publish, _) in self.linger.release(self.clock.now()) {
+            self.feed(NodeEvent::Publish(publish));
+        }
         let now = self.clock.now();
         self.core.flush(now, &mut self.effects);
         self.execute();
