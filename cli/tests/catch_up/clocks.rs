@@ -179,7 +179,8 @@ pub fn a_step_while_every_process_is_down_raises_the_alarm_too(cluster: &mut Clu
     for topic in [BUSY, NEW] {
         let sent = runtime().block_on(async {
             let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-            client.producer(topic).build().await?.send(Record::new("when").key("k")).await?.await
+            let producer = client.producer(topic).build().await.unwrap_or_else(|e| panic!("{e}"));
+            producer.send(Record::new("when").key("k")).await?.await
         });
         let stamped = sent.unwrap_or_else(|e| panic!("{e}")).log_time.0 / 1_000_000;
         let apart = stamped - since_1970().cast_signed() - off;
