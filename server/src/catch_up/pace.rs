@@ -366,7 +366,8 @@ mod tests {
         assert!(FIRST < calm && calm < hiccup && hiccup < after);
         let [_, near, still] = [3_300; 3].map(&mut look);
         assert_eq!(near, still);
-        let [.., strained] = [6_000; 6].map(&mut look);
+        // Not so slow that publishes would linger.
+        let [.., strained] = [5_900; 6].map(&mut look);
         assert!(strained < near / 2, "{strained} after {near}");
     }
 
@@ -388,7 +389,7 @@ mod tests {
     #[test]
     fn what_slowed_readers_down_once_does_not_do_it_again() {
         let mut node = Node::calm(1_000, 2_000);
-        let [_, slowed, then, last] = [9_000, 9_000, 2_000, 2_000].map(|slow| node.commit(900, 1_000, slow));
+        let [_, slowed, then, last] = [5_900, 5_900, 2_000, 2_000].map(|slow| node.commit(900, 1_000, slow));
         assert!(slowed < FIRST && slowed == then && then < last, "{slowed} {then} {last}");
     }
 
@@ -439,6 +440,14 @@ mod tests {
         let mut fast = Node::calm(500, 1_500);
         (0..12).for_each(|_| _ = fast.commit(900, 500, 4_000));
         assert_eq!(fast.pace.linger(), Duration::ZERO, "it would cost about as much as readers do");
+    }
+
+    #[test]
+    fn readers_do_not_yield_to_what_lingering_adds_but_to_more() {
+        let mut node = Node::calm(1_000, 2_000);
+        let mut after = |slow: u64| (0..6).map(|_| node.commit(900, 1_000, slow)).last().unwrap();
+        let [slowed, lingering, strained] = [9_000, 4_200, 6_000].map(&mut after);
+        assert!(slowed < lingering && strained < lingering, "{slowed} {lingering} {strained}");
     }
 
     #[test]
