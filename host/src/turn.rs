@@ -212,6 +212,30 @@ mod tests {
     }
 
     #[test]
+    fn a_turn_that_is_asked_for_comes_without_an_event_or_a_tick() {
+        struct Impatient(u32);
+        impl Turn for Impatient {
+            type Event = ();
+            fn handle(&mut self, (): ()) {}
+            fn tick(&mut self) {
+                panic!("it waited for the tick");
+            }
+            fn next_turn(&self) -> Option<Duration> {
+                Some(Duration::from_millis(1))
+            }
+            fn end(&mut self) -> ControlFlow<()> {
+                self.0 += 1;
+                if self.0 == 3 {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                }
+            }
+        }
+        runtime().block_on(run(&mailbox(1).1, Duration::from_secs(120), &mut Impatient(0)));
+    }
+
+    #[test]
     fn events_of_other_threads_are_handled_in_order_and_in_few_turns() {
         let (post, mailbox) = mailbox(10);
         let count = 2_000;

@@ -9,13 +9,14 @@
 //!                                               then ahead of the reader, into free space
 //! ```
 //! - `readers.rs`: who reads where, what is read ahead; `cache.rs`: what is held, and for whom;
-//! - `budget.rs`: bytes a second for disk and network; `pace.rs`: how many, by how publishing does.
+//! - `budget.rs`: bytes a second for disk and network; `pace.rs`: how many, by how publishing does; `crowding.rs`: when publishes share their flushes.
 //!
 //! A block is verified when it is read, and never served otherwise (B6). A segment that is deleted, replaced or found damaged
 //! takes its [`SegmentView`](crate::storage::SegmentView) with it: the storage is asked again and says what became of the records.
 
 mod budget;
 mod cache;
+mod crowding;
 mod pace;
 mod readers;
 mod slowest;

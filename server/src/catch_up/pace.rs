@@ -6,15 +6,13 @@
 //! readers catch up, these slow down, and come back to speed step by step; never below a floor, at which calm is learned anew:
 //! what is slow then is not their doing. Snapshots for other nodes yield first: they get what readers leave. Readers of the tail yield
 //! last, and before any publish is refused: when a commit takes half as long as makes a leader refuse low priority (mission, Q29).
-//!
-//! Where processors are full with publishes that come one by one, slowing readers down hardly helps the slowest. So once readers had to go
-//! below the rate that they begin with, publishes also share their flushes, for as long as those read.
 
 use std::time::Duration;
 
 use quorate_proto::time::BootTime;
 
 use super::budget::{BURST, UNBOUNDED};
+use super::crowding::{Crowding, Seen, LINGER};
 use super::slowest::Slowest;
 
 /// From one look to the next.
@@ -37,10 +35,6 @@ const FORGETS: u64 = 64;
 const LEFT: f64 = 0.75;
 /// Bytes a second for copies, however much readers take: a lost replica is made anew.
 const COPIES_LEAST: u64 = 16 << 20;
-/// Publishes linger for so long, and only once readers have added twice as much to the slowest.
-const LINGER: Duration = Duration::from_millis(2);
-/// They do for so many looks after readers last strained them: a minute.
-const CROWDED: u32 = 300;
 /// Weight of the newest look in what is calm: of the last few seconds.
 const NEWEST: f64 = 0.1;
 
@@ -105,8 +99,7 @@ pub struct Pace {
     behind: bool,
     /// Publishes wait, and for so long none was committed.
     stuck: Duration,
-    /// For so many more looks publishes linger beside readers.
-    crowded: u32,
+    crowding: Crowding,
 }
 
 impl Pace {
@@ -124,7 +117,7 @@ impl Pace {
             patience: bound / 2,
             behind: false,
             stuck: Duration::ZERO,
-            crowded: 0,
+            crowding: Crowding::default(),
         }
     }
 
@@ -143,7 +136,7 @@ impl Pace {
     /// For so long publishes may wait for each other (`node/linger.rs`); zero: not at all.
     #[must_use]
     pub fn linger(&self) -> Duration {
-        LINGER * u32::from(self.crowded > 0 && !self.quiet)
+        self.crowding.linger()
     }
 
     /// Readers of the tail are to wait: they get the same with fewer calls.
@@ -167,7 +160,8 @@ impl Pace {
         let slow = |speed: u64, least: u64| speed <= least.saturating_add(least / 4);
         let quiet = slow(readers, self.floor) && slow(copies, COPIES_LEAST);
         let speed = readers.saturating_add(copies);
-        let committed = waits[1].count > self.felt[1].before.count;
+        let commits = waits[1].count - self.felt[1].before.count;
+        let committed = commits > 0;
         // Readers could not slow down enough to take away what lingering adds.
         let slowest = self.slowest.strain(quiet, self.linger() * 7 / 5);
         let (mut publishing, mut strain, mut longest) = (false, slowest.unwrap_or(0.0), 0.0_f64);
@@ -210,10 +204,12 @@ impl Pace {
             (true, false) if speed >= self.rate / 2 && slowest < Some(NEAR) => self.rate.saturating_add(self.rate / 10),
             (true, false) => self.rate,
         };
-        // Not for the sake of copies, which have time.
-        let costly = self.rate < first && self.slowest.added() >= LINGER * 2;
-        let strained = slowest > Some(1.0) && !slow(readers, self.floor) && (costly || self.crowded > 0);
-        self.crowded = if strained { CROWDED } else { self.crowded.saturating_sub(1) };
+        self.crowding.look(Seen {
+            commits: commits as f64 / span.as_secs_f64(),
+            beside: !slow(readers, self.floor) && self.slowest.is_fresh(),
+            strained: slowest > Some(1.0),
+            costly: self.rate < first && self.slowest.added() >= LINGER * 2,
+        });
         let copies = match self.rate {
             UNBOUNDED => UNBOUNDED,
             rate => rate.saturating_sub(readers).max(COPIES_LEAST),
@@ -436,7 +432,7 @@ mod tests {
         assert_eq!(after(12, 900, 20_000), LINGER);
         assert_eq!(after(1, 0, 4_500), Duration::ZERO, "nobody reads");
         assert_eq!(after(1, 900, 4_500), LINGER, "they are back");
-        assert_eq!(after(CROWDED, 900, 4_500), Duration::ZERO);
+        assert_eq!(after(super::super::crowding::STANDS, 900, 4_500), Duration::ZERO);
         let mut fast = Node::calm(500, 1_500);
         (0..12).for_each(|_| _ = fast.commit(900, 500, 4_000));
         assert_eq!(fast.pace.linger(), Duration::ZERO, "it would cost about as much as readers do");

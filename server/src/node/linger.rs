@@ -1,5 +1,5 @@
 //! Publishes that wait a moment for each other, so that they share one entry, one message to each follower and one flush on each replica
-//! (group commit). Usually nobody lingers: what comes during a flush shares the next. The pace says when they do (`catch_up/pace.rs`).
+//! (group commit). Usually nobody lingers: what comes during a flush shares the next. The pace says when they do (`catch_up/crowding.rs`).
 //!
 //! To the core it is as if the network had taken a little longer: the order stays, and nothing is decided here.
 
@@ -9,10 +9,6 @@ use quorate_proto::time::BootTime;
 
 /// So many have nothing to gain from more.
 const ENOUGH: usize = 16;
-/// After so many in a row that waited in vain, as those of one producer that awaits each answer, …
-const ALONE: u32 = 8;
-/// … nobody lingers for so long.
-const PAUSE: Duration = Duration::from_secs(1);
 
 /// See the module.
 #[derive(Debug)]
@@ -22,24 +18,22 @@ pub(super) struct Linger<T> {
     held: Vec<T>,
     /// The next release.
     due: BootTime,
-    alone: u32,
-    paused_until: BootTime,
 }
 
 impl<T> Linger<T> {
     /// Nobody lingers.
     pub fn new() -> Self {
-        Self { span: Duration::ZERO, held: Vec::new(), due: BootTime::ZERO, alone: 0, paused_until: BootTime::ZERO }
+        Self { span: Duration::ZERO, held: Vec::new(), due: BootTime::ZERO }
     }
 
-    /// Nobody waits for longer than this from now on.
+    /// Publishes are released this often from now on.
     pub fn set(&mut self, span: Duration) {
         self.span = span;
     }
 
     /// Keeps a publish until [`Self::release`]; gives it back if nobody lingers, or none came of late.
     pub fn hold(&mut self, publish: T, now: BootTime) -> Option<T> {
-        if self.held.is_empty() && (self.span.is_zero() || now < self.paused_until || now >= self.due) {
+        if self.held.is_empty() && (self.span.is_zero() || now >= self.due) {
             self.due = now + self.span;
             return Some(publish);
         }
@@ -63,10 +57,6 @@ impl<T> Linger<T> {
             return Vec::new();
         }
         self.due = now + self.span;
-        self.alone = if self.held.len() == 1 { self.alone + 1 } else { 0 };
-        if self.alone >= ALONE {
-            (self.alone, self.paused_until) = (0, now + PAUSE);
-        }
         std::mem::take(&mut self.held)
     }
 }
@@ -104,18 +94,5 @@ mod tests {
         assert_eq!(linger.hold(30, at(30)), None);
         linger.hurry();
         assert_eq!(linger.release(at(30)), [30]);
-    }
-
-    #[test]
-    fn a_producer_that_awaits_each_answer_is_hardly_held_up() {
-        let (mut linger, mut now) = (lingering(), at(0));
-        for n in 0..10_000 {
-            if linger.hold(n, now).is_none() {
-                now = linger.due().expect("one is held");
-                assert_eq!(linger.release(now), [n]);
-            }
-            now += Duration::from_micros(500);
-        }
-        assert!(now < at(5_100_000), "{now:?}");
     }
 }
