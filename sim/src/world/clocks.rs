@@ -62,6 +62,11 @@ impl<P: Policy> World<P> {
             // Whoever is down may come back with it.
             return;
         }
+        // As the runbook says: a log that never heard of the leap would age by the new time.
+        let new = !self.clocks.trusted.contains(&self.client.wall_off);
+        if new && !self.groups.iter().all(|group| self.has_alarm(*group)) {
+            return;
+        }
         self.coverage.count("cluster times accepted");
         self.clocks.trusted.push(self.client.wall_off);
         self.ask_observers(&AdminRequest::AcceptTime { plan: plan.token, principal: "operator@sim".to_owned() });
@@ -69,13 +74,14 @@ impl<P: Policy> World<P> {
 
     /// Some partition's ageing is stopped.
     fn is_alarmed(&self) -> bool {
-        let alarmed = |group: &GroupId| {
-            self.nodes.values().any(|node| {
-                let status = node.process.as_ref().and_then(|p| p.core.partition(*group, node.clock.read(self.now)));
-                status.is_some_and(|status| status.report.ageing_stopped)
-            })
-        };
-        self.groups.iter().any(alarmed)
+        self.groups.iter().any(|group| self.has_alarm(*group))
+    }
+
+    fn has_alarm(&self, group: GroupId) -> bool {
+        self.nodes.values().any(|node| {
+            let status = node.process.as_ref().and_then(|p| p.core.partition(group, node.clock.read(self.now)));
+            status.is_some_and(|status| status.report.ageing_stopped)
+        })
     }
 
     /// Every host sleeps for so long, at once: nobody sees anything but that it is later.
