@@ -10,6 +10,7 @@
 //! - [`remover`]: deletes large files without making anybody wait.
 //! - [`space`]: free bytes and inodes, the ballast (B5).
 //! - [`usage`]: what a thread had fetched from disks.
+//! - [`write_back`]: starts writing a part of a file without waiting for it.
 //! - [`config`], [`telemetry`], [`listen`], [`signals`]: what every process of Quorate needs at its start.
 
 pub mod clock;
@@ -27,3 +28,4 @@ pub mod transport;
 pub mod turn;
 pub mod usage;
 pub mod wal;
+pub mod write_back;

@@ -65,6 +65,10 @@ impl Report {
             let (before, during) = (figures.publish_before.p99_ms, figures.publish_during.p99_ms);
             missed.at_most("publish p99 meanwhile, ms", during, (before * 2.0 * 100.0).round() / 100.0);
         }
+        if let Some(figures) = &self.write_back {
+            let (without, with) = (figures.without_segments.p99_ms, figures.with_segments.p99_ms);
+            missed.at_most("publish p99 beside segments, ms", with, (without * 1.5 * 100.0).round() / 100.0);
+        }
         if let Some(figures) = &self.keys {
             missed.at_most("cost of a record with an idempotency key", figures.cost_of_keys, 1.15);
         }
@@ -96,18 +100,27 @@ fn count(count: usize) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{CatchUpFigures, KeysFigures, OutcomeFigures, PartitionsFigures, QuietFigures, StuckFigures};
+    use super::super::{
+        CatchUpFigures, KeysFigures, OutcomeFigures, PartitionsFigures, QuietFigures, StuckFigures, WriteBackFigures,
+    };
     use super::*;
     use crate::measure::Repeats;
 
     #[test]
     fn each_figure_that_misses_its_objective_is_named() {
         type Change = fn(&mut Report);
-        let cases: [(Change, &str); 7] = [
+        let cases: [(Change, &str); 8] = [
             (|r| r.stuck = Some(StuckFigures { stuck_adds_ms: 10.2, ..StuckFigures::default() }), "10.2"),
             (|r| r.quiet = Some(QuietFigures { failovers: 1, ..QuietFigures::default() }), "failovers: 1"),
             (|r| r.keys = Some(KeysFigures { cost_of_keys: 1.16, ..KeysFigures::default() }), "1.15"),
             (|r| r.catch_up = Some(CatchUpFigures { catch_up_mb_s: 149.0, ..CatchUpFigures::default() }), "149"),
+            (
+                |r| {
+                    let figures = r.write_back.insert(WriteBackFigures::default());
+                    (figures.without_segments.p99_ms, figures.with_segments.p99_ms) = (2.0, 3.1);
+                },
+                "3.1",
+            ),
             (|r| r.outcome = Some(OutcomeFigures { answer_wait_ms: Repeats::new(vec![2_001.0]) }), "2001"),
             (
                 |r| {

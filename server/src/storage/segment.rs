@@ -4,6 +4,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{IoSlice, Write};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_consensus::node::effect::AppliedEntry;
 use quorate_consensus::partition::Digest;
+use quorate_host::write_back;
 use quorate_proto::file_header::FileKind;
 use quorate_proto::ids::Offset;
 use quorate_proto::time::LogTime;
@@ -28,6 +30,9 @@ const PIECE: usize = 64 << 10;
 /// that the file system's journal has to order before it: small steps keep that wait short, where a checkpoint's worth
 /// of dirty pages at once would stall every acknowledgement for its whole length.
 pub(super) const WRITE_BACK_EVERY: u64 = 512 * 1024;
+/// Between two flushes, written bytes go to the disk in steps of this length. A flush of the log waits for what the disk
+/// has in hand, and all replicas reach the same byte at the same moment: no majority gets around that wait.
+const STEP: u64 = 64 * 1024;
 
 /// At most this many pieces go into one `writev` (the system's limit is 1024).
 const MAX_PIECES: usize = 512;
@@ -151,13 +156,15 @@ impl Segment {
             }
             return Err(StorageError::io("cannot append to", &self.path)(error));
         }
+        let steps = filled_steps(self.length, position);
         self.unflushed += position - self.length;
         self.length = position;
         self.dirty = true;
         self.newest = entries.last().map(|entry| entry.log_time).or(self.newest);
         if self.unflushed >= WRITE_BACK_EVERY {
-            self.sync()?;
+            return self.sync();
         }
+        write_back::start(file, steps);
         Ok(())
     }
 
@@ -333,6 +340,11 @@ impl Piece {
     }
 }
 
+/// The steps that became full when a file grew `from` one length `to` another. Their pages are not written to again.
+fn filled_steps(from: u64, to: u64) -> Range<u64> {
+    from - from % STEP..to - to % STEP
+}
+
 /// Writes all pieces at `position` (not at the file's own cursor: after a truncation that stands elsewhere).
 fn write_pieces(mut file: &File, pieces: &mut [IoSlice<'_>], position: u64) -> std::io::Result<()> {
     use std::io::{Seek, SeekFrom};
@@ -351,4 +363,17 @@ fn write_pieces(mut file: &File, pieces: &mut [IoSlice<'_>], position: u64) -> s
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_step_is_sent_to_the_disk_once_when_it_is_full() {
+        assert!(filled_steps(FIRST_ENTRY, STEP - 1).is_empty());
+        assert_eq!(filled_steps(STEP - 1, STEP), 0..STEP);
+        assert!(filled_steps(STEP, STEP + 1).is_empty());
+        assert_eq!(filled_steps(STEP + 1, 4 * STEP + 1), STEP..4 * STEP);
+    }
 }
