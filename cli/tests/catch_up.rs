@@ -122,6 +122,7 @@ fn a_node_that_missed_more_than_the_log_holds_catches_up_by_snapshot_and_leads_w
     clocks::records_go_by_age(&cluster);
     clocks::the_data_of_a_deleted_topic_go_after_their_time(&cluster);
     clocks::a_step_while_every_process_is_down_raises_the_alarm_too(&mut cluster);
+    clocks::a_step_that_is_accepted_while_the_data_nodes_are_down_deletes_nothing(&mut cluster);
 }
 
 /// One of them came by snapshot, old records are gone, and what is left is the same on all three disks.

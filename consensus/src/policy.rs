@@ -43,6 +43,8 @@ pub enum Rule {
     OldTimeGoesOn,
     /// W5: what is there when a time that had leapt is accepted ages from then on.
     AgesAnew,
+    /// W5: a log that had no leader between a leap and its acceptance ages anew too.
+    MissedLeap,
     /// R1, F1: nothing is read before the own no-op is applied and the majority confirmed the read.
     ReadsWait,
     /// F1: the lease is part of the right to serve. (A checker also looks at the right without it.)

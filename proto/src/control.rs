@@ -279,6 +279,8 @@ pub struct LeaseAnswer {
     pub cluster_time: LogTime,
     /// What that would be without the leaps that nobody accepted; zero: not known.
     pub steady_time: LogTime,
+    /// When an operator last accepted a leap forward; zero: never, or not known.
+    pub leap_accepted: LogTime,
     /// One verdict per item.
     pub results: Vec<(GroupId, Term, LeaseVerdict)>,
 }
@@ -423,6 +425,8 @@ pub enum SessionDown {
         nobody_else: bool,
         /// Cluster time at which an operator last accepted it after a leap (W5); zero: never.
         time_accepted: LogTime,
+        /// The same, of acceptances after a leap forward.
+        leap_accepted: LogTime,
         /// The observer keeps what it was told: [`Heartbeat::rest_as_before`] is understood.
         remembers: bool,
     },

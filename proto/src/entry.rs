@@ -22,7 +22,7 @@ pub use resolve::KeyToResolve;
 /// Format version.
 pub const ENTRY_VERSION: u8 = 1;
 /// Highest feature level that this software understands.
-pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(9);
+pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(10);
 /// What every version understands, also those that do not name their level.
 pub const FIRST_LEVEL: FeatureLevel = FeatureLevel(1);
 /// From here on every replica knows that a later run of a producer fences the older ones (I4).
@@ -42,6 +42,8 @@ pub const LINKS_LEVEL: FeatureLevel = FeatureLevel(7);
 pub const HISTORY_LEVEL: FeatureLevel = FeatureLevel(8);
 /// From here on a `config` entry may cut the key window, for a node that remembers too many keys (I7).
 pub const CUTS_LEVEL: FeatureLevel = FeatureLevel(9);
+/// From here on the directory remembers when a leap forward was accepted, for partitions that had no leader meanwhile (W5).
+pub const LEAPS_LEVEL: FeatureLevel = FeatureLevel(10);
 /// Bytes before the metadata.
 pub const ENTRY_HEADER_LEN: usize = 32;
 /// Bytes of one batch's metadata before principal and client id.

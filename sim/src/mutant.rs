@@ -107,6 +107,7 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("sequence gap accepted (I3)", Rule::NoSequenceGap, Mode::Generic, &[order::NAME, durable::NAME]),
     mutant("log time follows clocks that are set (W5)", Rule::OldTimeGoesOn, Mode::Leap, &[ageing::NAME]),
     mutant("what is there is too old at once (W5)", Rule::AgesAnew, Mode::Leap, &[ageing::NAME]),
+    mutant("a log that missed a leap ages by it (W5)", Rule::MissedLeap, Mode::Leap, &[ageing::NAME]),
     mutant("lease renewed from memory (L3)", Rule::RenewalConfirmed, Mode::Observers, &[renewals::NAME]),
     mutant("leader handed to a node that stands still (H1)", Rule::FitTarget, Mode::Handoff, &[fit::NAME]),
     mutant("a handoff without deadline (H2, case 28)", Rule::HandoffDeadline, Mode::Handoff, &[held::NAME]),

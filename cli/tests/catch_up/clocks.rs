@@ -55,6 +55,35 @@ pub fn mislead_the_observers(cluster: &mut Cluster) {
     }
 }
 
+fn start(cluster: &mut Cluster, kind: &str) {
+    (1..=3).for_each(|id| cluster.start_alone(kind, id).unwrap_or_else(|e| panic!("{e}")));
+}
+
+fn all_are_back(cluster: &Cluster) {
+    until("every node to be back", || {
+        let listed = quorate(cluster, &["node", "list", "--output", "json"]);
+        let nodes: Value = serde_json::from_str(&listed.text()).ok()?;
+        let up = nodes["nodes"].as_array()?.iter().filter(|node| node["health"] == "up").count();
+        (up == 6 && nodes["authoritative"] == true).then_some(())
+    });
+}
+
+/// Waits until the observers show the time of their clocks, and accepts it.
+fn accept_time(cluster: &Cluster) {
+    let plan = shown_time(cluster);
+    assert_eq!(json(cluster, &["cluster", "accept-time", "--plan", &plan])["done"], true);
+}
+
+/// The token for it.
+fn shown_time(cluster: &Cluster) -> String {
+    until("the observers to show the time that was set", || {
+        let said = quorate(cluster, &["cluster", "accept-time", "--output", "json"]);
+        let shown: Value = serde_json::from_str(&said.text()).ok()?;
+        let ahead = shown["cluster_time_us"].as_i64()? / 1_000_000 - since_1970().cast_signed();
+        shown["plan"].as_str().filter(|_| (ahead - clocks_off(cluster)).abs() < 60).map(str::to_owned)
+    })
+}
+
 fn describe(cluster: &Cluster, topic: &str) -> Value {
     quorate(cluster, &["partition", "describe", &format!("{topic}/0"), "--output", "json"]).json()
 }
@@ -164,15 +193,9 @@ pub fn a_step_while_every_process_is_down_raises_the_alarm_too(cluster: &mut Clu
     let off = clocks_off(cluster);
     cluster.kill_all();
     set_clocks(cluster, off + 8 * 24 * HOUR);
-    for (kind, id) in ["observer", "server"].into_iter().flat_map(|kind| [1, 2, 3].map(|id| (kind, id))) {
-        cluster.start_alone(kind, id).unwrap_or_else(|e| panic!("{e}"));
-    }
-    until("every node to be back", || {
-        let listed = quorate(cluster, &["node", "list", "--output", "json"]);
-        let nodes: Value = serde_json::from_str(&listed.text()).ok()?;
-        let up = nodes["nodes"].as_array()?.iter().filter(|node| node["health"] == "up").count();
-        (up == 6 && nodes["authoritative"] == true).then_some(())
-    });
+    start(cluster, "observer");
+    start(cluster, "server");
+    all_are_back(cluster);
     assert_eq!(publish(cluster, BUSY, 0, ROWS), (ROWS.into(), ROWS.into()), "keys stay");
     until("the alarm on every node", || (alarmed(cluster) == [true; 3]).then_some(()));
     quorate(cluster, &["topic", "create", NEW]).ok();
@@ -186,4 +209,26 @@ pub fn a_step_while_every_process_is_down_raises_the_alarm_too(cluster: &mut Clu
         let apart = stamped - since_1970().cast_signed() - off;
         assert!(apart.abs() < 60, "log time of {topic} is {apart} s off");
     }
+}
+
+/// No log hears of this step. The nodes come back too late for its acceptance to count, so the alarm stays to be seen.
+pub fn a_step_that_is_accepted_while_the_data_nodes_are_down_deletes_nothing(cluster: &mut Cluster) {
+    const DAY: &str = "kept-for-a-day";
+    quorate(cluster, &["topic", "create", DAY, "--retention-age", "24h"]).ok();
+    publish(cluster, DAY, 0, ROWS);
+    accept_time(cluster);
+    until("the end of the alarm", || (alarmed(cluster) == [false; 3]).then_some(()));
+    cluster.kill_all();
+    set_clocks(cluster, clocks_off(cluster) + 8 * 24 * HOUR);
+    start(cluster, "observer");
+    accept_time(cluster);
+    for _ in 0..2 {
+        set_clocks(cluster, clocks_off(cluster) + 200);
+        shown_time(cluster);
+    }
+    start(cluster, "server");
+    all_are_back(cluster);
+    assert_eq!(publish(cluster, DAY, 0, ROWS), (ROWS.into(), ROWS.into()), "keys stay");
+    until("the alarm on every node", || (alarmed(cluster) == [true; 3]).then_some(()));
+    assert_eq!(low(cluster, DAY), Some(0));
 }

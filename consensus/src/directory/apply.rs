@@ -107,7 +107,9 @@ impl Directory {
             CommandKind::SetDraining { node, draining } => Ok(self.set_draining(node, draining)),
             CommandKind::SetPin { group, node } => self.set_pin(group, node),
             CommandKind::Finalize(level) => Ok(self.finalize(level)),
-            CommandKind::AcceptTime { principal, effect } => Ok(self.accept_time(at, principal, effect)),
+            CommandKind::AcceptTime { principal, effect, forward } => {
+                Ok(self.accept_time(at, forward, principal, effect))
+            }
             CommandKind::BreakGlass { permit, principal, effect } => self.break_glass(at, permit, principal, effect),
             CommandKind::Rebuild { state, principal, effect } => self.rebuild(at, &state, principal, effect),
             CommandKind::BeginChange { group, remove, node, reason } => {

@@ -174,6 +174,8 @@ pub enum CommandKind {
         principal: String,
         /// What was shown before it was done.
         effect: String,
+        /// It had leapt forward.
+        forward: bool,
     },
     /// The leader's membership is what the change wanted.
     FinishChange {
@@ -304,9 +306,11 @@ impl DirectoryCommand {
                 effect: effect.clone(),
             }),
             CommandKind::Finalize(level) => Kind::Finalize(wire::FinalizeLevel { feature_level: level.get() }),
-            CommandKind::AcceptTime { principal, effect } => {
-                Kind::AcceptTime(wire::AcceptTime { principal: principal.clone(), effect: effect.clone() })
-            }
+            CommandKind::AcceptTime { principal, effect, forward } => Kind::AcceptTime(wire::AcceptTime {
+                principal: principal.clone(),
+                effect: effect.clone(),
+                forward: *forward,
+            }),
             CommandKind::BeginChange { group, remove, node, reason } => Kind::BeginChange(wire::BeginChange {
                 group_id: group.get(),
                 remove: remove.get(),
@@ -417,7 +421,9 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
             CommandKind::Rebuild { state: raw.state, principal: raw.principal, effect: raw.effect }
         }
         Kind::Finalize(raw) => CommandKind::Finalize(known_level(raw.feature_level)?),
-        Kind::AcceptTime(raw) => CommandKind::AcceptTime { principal: raw.principal, effect: raw.effect },
+        Kind::AcceptTime(raw) => {
+            CommandKind::AcceptTime { principal: raw.principal, effect: raw.effect, forward: raw.forward }
+        }
         Kind::BeginChange(raw) => CommandKind::BeginChange {
             group: field(GroupId(raw.group_id).non_zero(), "BeginChange", "group_id")?,
             remove: field(ReplicaId(raw.remove).non_zero(), "BeginChange", "remove")?,

@@ -63,6 +63,7 @@ pub struct Directory {
     born: LogTime,
     /// When an operator last accepted cluster time after a leap (W5), on that time.
     time_accepted: LogTime,
+    leap_accepted: LogTime,
     next_group: GroupId,
     next_replica: ReplicaId,
     nodes: BTreeMap<NodeId, Node>,
@@ -89,6 +90,7 @@ impl Default for Directory {
             cluster: ClusterId::NONE,
             born: LogTime::ZERO,
             time_accepted: LogTime::ZERO,
+            leap_accepted: LogTime::ZERO,
             next_group: GroupId::DIRECTORY.next(),
             next_replica: ReplicaId(1),
             nodes: BTreeMap::new(),
@@ -211,6 +213,12 @@ impl Directory {
     #[must_use]
     pub fn time_accepted(&self) -> LogTime {
         self.time_accepted
+    }
+
+    /// The same, of acceptances after a leap forward: a log that ends before it would age by that leap.
+    #[must_use]
+    pub fn leap_accepted(&self) -> LogTime {
+        self.leap_accepted
     }
 
     /// The finalized feature level: nothing above it is proposed, so that until it is raised the older version can come back.

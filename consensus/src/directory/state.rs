@@ -68,6 +68,7 @@ impl Directory {
             cluster_id: if self.cluster == ClusterId::NONE { String::new() } else { self.cluster.to_string() },
             born_us: self.born.0,
             time_accepted_us: self.time_accepted.0,
+            leap_accepted_us: self.leap_accepted.0,
             next_group: self.next_group.get(),
             next_replica: self.next_replica.get(),
             nodes: self.nodes.values().map(node).collect(),
@@ -108,6 +109,7 @@ impl Directory {
             },
             born: LogTime(raw.born_us),
             time_accepted: LogTime(raw.time_accepted_us),
+            leap_accepted: LogTime(raw.leap_accepted_us),
             next_group: GroupId(raw.next_group),
             next_replica: ReplicaId(raw.next_replica),
             // Written before there were tasks: none were.

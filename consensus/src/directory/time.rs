@@ -7,8 +7,10 @@ use super::apply::Applied;
 use super::Directory;
 
 impl Directory {
-    pub(super) fn accept_time(&mut self, at: LogTime, principal: String, effect: String) -> Applied {
+    pub(super) fn accept_time(&mut self, at: LogTime, forward: bool, principal: String, effect: String) -> Applied {
         self.time_accepted = at;
+        // After a leap back it must not lie in wait for logs that begin from now on.
+        self.leap_accepted = if forward { at } else { self.leap_accepted.min(at) };
         self.record_audit(AuditRecord {
             at_us: at.0,
             principal,
@@ -17,7 +19,12 @@ impl Directory {
             effect,
             ..AuditRecord::default()
         });
-        self.bump();
+        if forward {
+            // Data nodes get a new copy, so that a rebuilt directory knows it too (M5).
+            self.bump_topology();
+        } else {
+            self.bump();
+        }
         Applied::TimeAccepted
     }
 }

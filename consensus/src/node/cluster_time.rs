@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_proto::entry::EntryTime;
+use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::time::{BootTime, LogTime};
 
 /// An answer that took longer does not tell what time it is.
@@ -19,6 +20,8 @@ pub(super) struct ClusterTime {
     before: Option<(LogTime, BootTime)>,
     /// When an operator last accepted it after a leap, on cluster time; zero: not that this node knows.
     accepted: LogTime,
+    /// When one last accepted a leap forward, however long ago.
+    leap_accepted: LogTime,
 }
 
 impl ClusterTime {
@@ -61,6 +64,18 @@ impl ClusterTime {
             self.accepted = at;
             self.leapt = false;
         }
+    }
+
+    /// An observer says when a leap forward was last accepted. It may lag behind another one that said so before.
+    pub(super) fn remember_leap(&mut self, at: LogTime, now: BootTime) {
+        // What lies ahead was accepted before clocks were set back.
+        let is_past = |time: &LogTime| time.since(self.at(now)) <= TIME_LEAP;
+        self.leap_accepted = [self.leap_accepted, at].into_iter().filter(is_past).max().unwrap_or_default();
+    }
+
+    /// A leap forward was accepted since a log that ends at `log` was last written to.
+    pub(super) fn missed_leap(&self, log: LogTime) -> bool {
+        log != LogTime::ZERO && self.leap_accepted.since(log) > TIME_LEAP
     }
 
     /// Ageing that was stopped may go on: an operator accepted this very time a moment ago. Whoever was away then does not know
@@ -179,6 +194,20 @@ mod tests {
             time.learn(wrong, at, at);
             time.accept(right, at);
             assert!(time.entry_time(at).leapt && !time.is_accepted(at), "{n}");
+        }
+    }
+
+    #[test]
+    fn an_accepted_leap_is_remembered_against_observers_that_lag() {
+        let (mut time, sent, log) = (ClusterTime::default(), BootTime(5_000_000_000), LogTime(1_000_000));
+        let accepted = log.after(LEAP);
+        time.learn(accepted.after(LEAP * 9), sent, sent);
+        time.remember_leap(accepted.after(LEAP * 99), sent);
+        assert!(!time.missed_leap(log), "from before clocks were set back");
+        for told in [accepted, LogTime::ZERO, log] {
+            time.remember_leap(told, sent);
+            assert!(time.missed_leap(log));
+            assert!(!time.missed_leap(accepted) && !time.missed_leap(LogTime::ZERO));
         }
     }
 

@@ -146,15 +146,16 @@ impl<P: Policy> PartitionReplica<P> {
         turn.out.push(NodeEffect::Survey { group: self.group(), low: self.machine.low_watermark() });
     }
 
-    /// Cluster time as this partition takes it. Clocks that were set back while the node was down show only by the log, which is ahead of
-    /// them; it stays so when an operator accepts that.
+    /// Cluster time as this partition takes it. Two kinds of leap show only by the log. Clocks were set back while the node was down: the
+    /// log is ahead of them, and stays so when an operator accepts that. Or the partition had no leader from a leap until after its
+    /// acceptance: the log ends before that.
     fn cluster_time(&self, turn: &Turn<'_>) -> EntryTime {
         let (time, log) = (turn.cluster.entry_time(turn.now), self.machine.log_time());
-        let set_back = time.log_time > LogTime::ZERO
-            && log.since(time.log_time.max(self.machine.ages_from())) > TIME_LEAP
-            && turn.level >= ACCEPTED_LEVEL
-            && !self.machine.ageing_stopped();
-        EntryTime { leapt: time.leapt || set_back, ..time }
+        let set_back =
+            time.log_time > LogTime::ZERO && log.since(time.log_time.max(self.machine.ages_from())) > TIME_LEAP;
+        let missed = turn.cluster.missed_leap(log) && P::keeps(Rule::MissedLeap);
+        let shown = (set_back || missed) && turn.level >= ACCEPTED_LEVEL && !self.machine.ageing_stopped();
+        EntryTime { leapt: time.leapt || shown, ..time }
     }
 
     /// The log's clock follows cluster time while nobody doubts that.

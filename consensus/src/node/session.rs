@@ -59,10 +59,20 @@ impl<P: Policy> NodeCore<P> {
             SessionDown::Lease(answer) => self.lease_answered(&answer, now, out),
             SessionDown::Assignments(assignments) => self.assigned(assignments, now, out),
             SessionDown::Directory(snapshot) => self.directory(from, snapshot, out),
-            SessionDown::HeartbeatAck { seq, sent, cluster_time, nobody_else, time_accepted, remembers, .. } => {
+            SessionDown::HeartbeatAck {
+                seq,
+                sent,
+                cluster_time,
+                nobody_else,
+                time_accepted,
+                leap_accepted,
+                remembers,
+                ..
+            } => {
                 self.told.taken(from, seq, remembers);
                 self.cluster.learn(cluster_time, sent, now);
                 self.cluster.accept(time_accepted, now);
+                self.cluster.remember_leap(leap_accepted, now);
                 self.nobody_else |= nobody_else;
             }
         }
@@ -70,6 +80,7 @@ impl<P: Policy> NodeCore<P> {
 
     fn lease_answered(&mut self, answer: &LeaseAnswer, now: BootTime, out: &mut Vec<NodeEffect>) {
         self.cluster.learn(answer.cluster_time, answer.sent, now);
+        self.cluster.remember_leap(answer.leap_accepted, now);
         self.cluster.compare(answer.steady_time, answer.sent, now);
         for (group, term, verdict) in &answer.results {
             self.visit(*group, now, out, |partition, turn| {

@@ -167,7 +167,8 @@ impl<P: Policy> ObserverCore<P> {
     ) {
         if self.sessions.contains_key(&session) {
             let (cluster_time, steady_time) = (self.clock.read(now), self.steady.told(now));
-            let answer = LeaseAnswer { sent, cluster_time, steady_time, results };
+            let leap_accepted = self.directory.leap_accepted();
+            let answer = LeaseAnswer { sent, cluster_time, steady_time, leap_accepted, results };
             Self::say(session, SessionDown::Lease(answer), out);
         }
     }

@@ -278,6 +278,7 @@ impl<P: Policy> ObserverCore<P> {
             observer_leader: self.known_leader,
             nobody_else: draining && self.cannot_drain(now, node),
             time_accepted: self.directory.time_accepted(),
+            leap_accepted: self.directory.leap_accepted(),
             remembers: true,
         };
         Self::say(session, ack, out);

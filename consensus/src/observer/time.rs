@@ -3,8 +3,9 @@
 //! The directory keeps at which cluster time that was said. Each node is told with every beat, and takes it for a few minutes of
 //! that time only (`node/cluster_time.rs`): whatever clocks do later is another leap.
 
-use quorate_proto::entry::ACCEPTED_LEVEL;
+use quorate_proto::entry::{ACCEPTED_LEVEL, LEAPS_LEVEL};
 use quorate_proto::ids::{OperationId, Ticket};
+use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 
@@ -59,7 +60,9 @@ impl<P: Policy> ObserverCore<P> {
         let TimePlan { time, effect, .. } = self.time_plan(now)?;
         let because = "cluster time leapt again, or was accepted";
         stands(&self.rests_on(), token, minute(time), (SUBJECT, because))?;
-        let command = CommandKind::AcceptTime { principal, effect: effect.to_owned() };
+        // Also where steady time is not known.
+        let forward = time.since(self.steady.own(now)) > TIME_LEAP && self.directory.level() >= LEAPS_LEVEL;
+        let command = CommandKind::AcceptTime { principal, effect: effect.to_owned(), forward };
         self.propose_admin(now, OperationId::NONE, command, ticket, SUBJECT.to_owned(), out)
     }
 }

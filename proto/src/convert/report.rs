@@ -208,6 +208,7 @@ impl From<LeaseAnswer> for wire::LeaseAnswer {
             sent: answer.sent.0,
             cluster_time_us: answer.cluster_time.0,
             steady_time_us: answer.steady_time.0,
+            leap_accepted_us: answer.leap_accepted.0,
             results: answer.results.into_iter().map(result).collect(),
         }
     }
@@ -231,6 +232,7 @@ impl TryFrom<wire::LeaseAnswer> for LeaseAnswer {
             sent: BootTime(raw.sent),
             cluster_time: LogTime(raw.cluster_time_us),
             steady_time: LogTime(raw.steady_time_us),
+            leap_accepted: LogTime(raw.leap_accepted_us),
             results: raw.results.into_iter().map(result).collect::<Result<_, ConvertError>>()?,
         })
     }

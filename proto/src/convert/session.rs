@@ -278,6 +278,7 @@ impl From<SessionDown> for wire::SessionDown {
                 observer_leader,
                 nobody_else,
                 time_accepted,
+                leap_accepted,
                 remembers,
             } => Kind::Heartbeat(wire::HeartbeatAck {
                 seq,
@@ -286,6 +287,7 @@ impl From<SessionDown> for wire::SessionDown {
                 observer_leader: id(observer_leader),
                 nobody_else,
                 time_accepted_us: time_accepted.0,
+                leap_accepted_us: leap_accepted.0,
                 remembers,
             }),
         };
@@ -320,6 +322,7 @@ impl TryFrom<wire::SessionDown> for SessionDown {
                 observer_leader: NodeId(ack.observer_leader).non_zero(),
                 nobody_else: ack.nobody_else,
                 time_accepted: LogTime(ack.time_accepted_us),
+                leap_accepted: LogTime(ack.leap_accepted_us),
                 remembers: ack.remembers,
             },
         })

@@ -188,6 +188,7 @@ fn down() -> impl Strategy<Value = SessionDown> {
                 sent: BootTime(n.0),
                 cluster_time: LogTime(n.1),
                 steady_time: LogTime(n.1 / 2),
+                leap_accepted: LogTime(n.1 / 3),
                 results: results.into_iter().map(|(g, t, v)| (GroupId(g), Term(t), v)).collect(),
             }
         });
@@ -243,6 +244,7 @@ fn down() -> impl Strategy<Value = SessionDown> {
                 observer_leader: NodeId(leader).non_zero(),
                 nobody_else,
                 time_accepted: LogTime(accepted),
+                leap_accepted: LogTime(accepted / 2),
                 remembers: seq % 2 == 0,
             }
         }),

@@ -62,11 +62,6 @@ impl<P: Policy> World<P> {
             // Whoever is down may come back with it.
             return;
         }
-        // As the runbook says: a log that never heard of the leap would age by the new time.
-        let new = !self.clocks.trusted.contains(&self.client.wall_off);
-        if new && !self.groups.iter().all(|group| self.has_alarm(*group)) {
-            return;
-        }
         self.coverage.count("cluster times accepted");
         self.clocks.trusted.push(self.client.wall_off);
         self.ask_observers(&AdminRequest::AcceptTime { plan: plan.token, principal: "operator@sim".to_owned() });

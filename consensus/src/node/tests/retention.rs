@@ -153,6 +153,7 @@ fn a_leap_of_cluster_time_deletes_nothing_and_stands_in_the_log_at_once() {
         observer_leader: None,
         nobody_else: false,
         time_accepted: LogTime::ZERO,
+        leap_accepted: LogTime::ZERO,
         remembers: false,
     };
     cluster.down(1, ack);
@@ -172,6 +173,10 @@ fn a_leap_of_cluster_time_deletes_nothing_and_stands_in_the_log_at_once() {
 
 /// Observers acknowledge a beat of each node.
 fn acknowledge(cluster: &mut Cluster, time_accepted: LogTime) {
+    acknowledge_leap(cluster, time_accepted, LogTime::ZERO);
+}
+
+fn acknowledge_leap(cluster: &mut Cluster, time_accepted: LogTime, leap_accepted: LogTime) {
     for id in 1..=3 {
         let ack = SessionDown::HeartbeatAck {
             seq: 1,
@@ -180,6 +185,7 @@ fn acknowledge(cluster: &mut Cluster, time_accepted: LogTime) {
             observer_leader: None,
             nobody_else: false,
             time_accepted,
+            leap_accepted,
             remembers: false,
         };
         cluster.down(id, ack);
@@ -233,6 +239,34 @@ fn clocks_that_were_set_back_while_every_node_was_down_raise_the_alarm_too() {
     publish(&mut cluster, 2..3);
     cluster.advance(2_000);
     assert_eq!(ageing_stopped(&cluster), [false; 3], "the log is still ahead, and that is accepted");
+}
+
+#[test]
+fn a_partition_without_a_leader_from_a_leap_until_after_its_acceptance_ages_anew_too() {
+    for minutes_later in [0, 60] {
+        let mut cluster = Cluster::led();
+        publish(&mut cluster, 0..45);
+        let before = time_of(&cluster);
+        (1..=3).for_each(|id| cluster.kill(id));
+        cluster.clocks_set_us = 8 * 24 * 3_600_000_000;
+        let accepted = cluster.cluster_time();
+        cluster.clocks_set_us += minutes_later * 60_000_000;
+        (1..=3).for_each(|id| cluster.restart(id));
+        alter(&mut cluster, 2, Retention { age: Some(HOUR * 24), bytes: None, keys: None }, false);
+        acknowledge_leap(&mut cluster, accepted, accepted);
+        cluster.advance(1_600);
+        cluster.elect(1);
+        cluster.advance(2_000);
+        assert_eq!(ageing_stopped(&cluster), [minutes_later > 0; 3], "who comes late is accepted again");
+        let again = cluster.cluster_time();
+        for last in [accepted, again] {
+            acknowledge_leap(&mut cluster, last, accepted);
+            cluster.event(1, survey(before));
+            cluster.settle();
+            assert_eq!(low(&cluster), [Offset::ZERO; 3], "{minutes_later} min");
+        }
+        assert_eq!(ageing_stopped(&cluster), [false; 3]);
+    }
 }
 
 /// A record that is valid for an hour (`not_after`) would else expire at once.

@@ -23,6 +23,8 @@ pub const DELETED_KEPT: Duration = Duration::from_secs(10);
 
 pub struct World {
     pub now: BootTime,
+    /// By how much all wall clocks were set.
+    pub wall_set_us: i64,
     pub cores: BTreeMap<NodeId, ObserverCore>,
     pub nodes: BTreeMap<NodeId, DataNode>,
     /// Cut links between observers, both ways.
@@ -107,6 +109,7 @@ impl World {
         };
         Self {
             now,
+            wall_set_us: 0,
             cores: members.iter().map(core).collect(),
             nodes: (1..=4).map(node).collect(),
             cut: BTreeSet::new(),
@@ -361,7 +364,7 @@ impl World {
     /// 10 ms pass; leaders renew at every full second.
     pub fn step(&mut self) {
         self.now += STEP;
-        let wall = LogTime(i64::try_from(self.now.0 / 1_000).expect("small") + 1_000_000);
+        let wall = LogTime(i64::try_from(self.now.0 / 1_000).expect("small") + 1_000_000 + self.wall_set_us);
         let observers: Vec<NodeId> = self.cores.keys().copied().collect();
         for observer in observers {
             self.send(observer, ObserverEvent::Tick { wall });

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::observer::event::AdminRequest;
+use quorate_proto::entry::LEAPS_LEVEL;
 use quorate_proto::time::LogTime;
 
 fn accept(world: &mut World, plan: &str) -> Result<DirectoryVersion, quorate_proto::refusal::Refusal> {
@@ -34,4 +35,25 @@ fn an_operator_accepts_cluster_time_by_a_plan_and_every_node_is_told() {
     assert_eq!(told(&world), at);
     assert_eq!(world.directory().audit().back().expect("audited").verb, "cluster accept-time");
     assert_eq!(accept(&mut world, &shown.token).expect_err("it was executed").reason, Reason::PlanStale);
+}
+
+#[test]
+fn only_an_acceptance_after_a_leap_forward_is_remembered_as_one() {
+    let mut world = World::new();
+    world.cores.values_mut().for_each(|core| core.cfg.me.level = LEAPS_LEVEL);
+    world.nodes.values_mut().for_each(|node| node.hello.level = LEAPS_LEVEL);
+    world.start(1);
+    let mut accept_after = |hours: i64| {
+        world.wall_set_us += hours * 3_600_000_000;
+        world.run(MS(2_000));
+        let leader = world.leader().expect("led");
+        let shown = world.cores[&leader].time_plan(world.now).expect("a plan");
+        accept(&mut world, &shown.token).expect("accepted");
+        (world.directory().time_accepted(), world.directory().leap_accepted())
+    };
+    assert_eq!(accept_after(0).1, LogTime::ZERO, "partitions at rest would age anew for nothing");
+    let (leap, remembered) = accept_after(25);
+    assert_eq!((remembered, accept_after(0).1), (leap, leap), "also when the operator repeats it");
+    let (back, remembered) = accept_after(-24);
+    assert_eq!(remembered, back);
 }
