@@ -222,8 +222,9 @@ pub fn a_step_that_is_accepted_while_the_data_nodes_are_down_deletes_nothing(clu
     set_clocks(cluster, clocks_off(cluster) + 8 * 24 * HOUR);
     start(cluster, "observer");
     accept_time(cluster);
-    for _ in 0..2 {
-        set_clocks(cluster, clocks_off(cluster) + 200);
+    // Small steps: an observer that misses one or two of them sees no leap either.
+    for _ in 0..4 {
+        set_clocks(cluster, clocks_off(cluster) + 90);
         shown_time(cluster);
     }
     start(cluster, "server");

@@ -29,6 +29,9 @@ pub struct TimePlan {
 
 const AGES_ANEW: &str =
     "Partitions whose ageing was stopped age again. What they hold now counts as new, so nothing is deleted for the leap.";
+const AGES_ANEW_IF_LED: &str =
+    "Partitions whose ageing was stopped age again, and what they hold counts as new. One without the alarm ages \
+                                by this time at once: wait until all have it, or run `quorate cluster finalize` first.";
 const AGES_AT_ONCE: &str = "Partitions whose ageing was stopped age again: records beyond their topic's retention and keys older than the \
                             key window, by this time, are deleted for good. After `quorate cluster finalize` nothing would be.";
 
@@ -46,7 +49,11 @@ impl<P: Policy> ObserverCore<P> {
             return Err(self.not_leading(SUBJECT.to_owned()));
         }
         let time = self.clock.read(now);
-        let effect = if self.directory.level() >= ACCEPTED_LEVEL { AGES_ANEW } else { AGES_AT_ONCE };
+        let effect = match self.directory.level() {
+            level if level >= LEAPS_LEVEL => AGES_ANEW,
+            level if level >= ACCEPTED_LEVEL => AGES_ANEW_IF_LED,
+            _ => AGES_AT_ONCE,
+        };
         Ok(TimePlan { token: token_at(&self.rests_on(), minute(time)), time, effect })
     }
 
