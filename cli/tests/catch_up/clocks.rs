@@ -70,18 +70,13 @@ fn all_are_back(cluster: &Cluster) {
 
 /// Waits until the observers show the time of their clocks, and accepts it.
 fn accept_time(cluster: &Cluster) {
-    let plan = shown_time(cluster);
-    assert_eq!(json(cluster, &["cluster", "accept-time", "--plan", &plan])["done"], true);
-}
-
-/// The token for it.
-fn shown_time(cluster: &Cluster) -> String {
-    until("the observers to show the time that was set", || {
+    let plan = until("the observers to show the time that was set", || {
         let said = quorate(cluster, &["cluster", "accept-time", "--output", "json"]);
         let shown: Value = serde_json::from_str(&said.text()).ok()?;
         let ahead = shown["cluster_time_us"].as_i64()? / 1_000_000 - since_1970().cast_signed();
         shown["plan"].as_str().filter(|_| (ahead - clocks_off(cluster)).abs() < 60).map(str::to_owned)
-    })
+    });
+    assert_eq!(json(cluster, &["cluster", "accept-time", "--plan", &plan])["done"], true);
 }
 
 fn describe(cluster: &Cluster, topic: &str) -> Value {
@@ -211,10 +206,10 @@ pub fn a_step_while_every_process_is_down_raises_the_alarm_too(cluster: &mut Clu
     }
 }
 
-/// No log hears of this step. The nodes come back too late for its acceptance to count, so the alarm stays to be seen.
+/// No log hears of this step: each must find out that it missed one.
 pub fn a_step_that_is_accepted_while_the_data_nodes_are_down_deletes_nothing(cluster: &mut Cluster) {
     const DAY: &str = "kept-for-a-day";
-    quorate(cluster, &["topic", "create", DAY, "--retention-age", "24h"]).ok();
+    quorate(cluster, &["topic", "create", DAY, "--retention-age", "24h", "--retention-bytes", "1GiB"]).ok();
     publish(cluster, DAY, 0, ROWS);
     accept_time(cluster);
     until("the end of the alarm", || (alarmed(cluster) == [false; 3]).then_some(()));
@@ -222,14 +217,13 @@ pub fn a_step_that_is_accepted_while_the_data_nodes_are_down_deletes_nothing(clu
     set_clocks(cluster, clocks_off(cluster) + 8 * 24 * HOUR);
     start(cluster, "observer");
     accept_time(cluster);
-    // Small steps: an observer that misses one or two of them sees no leap either.
-    for _ in 0..4 {
-        set_clocks(cluster, clocks_off(cluster) + 90);
-        shown_time(cluster);
-    }
     start(cluster, "server");
     all_are_back(cluster);
+    let back = Instant::now();
+    while back.elapsed() < LOOKED_AT {
+        publish(cluster, BUSY, 0, ROWS);
+    }
     assert_eq!(publish(cluster, DAY, 0, ROWS), (ROWS.into(), ROWS.into()), "keys stay");
-    until("the alarm on every node", || (alarmed(cluster) == [true; 3]).then_some(()));
-    assert_eq!(low(cluster, DAY), Some(0));
+    assert_eq!(low(cluster, DAY), Some(0), "no record went");
+    until("the end of the alarm", || (alarmed(cluster) == [false; 3]).then_some(()));
 }
