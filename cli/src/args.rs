@@ -135,6 +135,9 @@ pub struct DevArgs {
     /// Start an observer that died again after this time (`never` leaves it dead)
     #[arg(long, default_value = "20s", value_parser = parse_restart)]
     pub restart_observers: Restart,
+    /// Write-ahead log of the data nodes; `production` takes 3 GB of disk for each
+    #[arg(long, default_value = "dev", value_parser = ["dev", "production"])]
+    pub wal_size: String,
     /// A process in the network namespace of each data node (set by `quorate bench`)
     #[arg(long, hide = true, value_delimiter = ',')]
     pub hosts: Vec<u32>,

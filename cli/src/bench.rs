@@ -61,6 +61,9 @@ pub async fn run(args: BenchArgs, global: &Global, output: &Output) -> Result<Ex
         () = told_to_stop()? => return Err(Fail::error("interrupted: nothing was measured")),
     };
     report.set("cluster", if running.is_some() { "running" } else { "private" });
+    if running.is_none() {
+        report.set("wal_size", "dev");
+    }
     bar.finish_and_clear();
     if let Some(plot) = plot {
         timelines::draw_one(&report, &plot)?;

@@ -54,7 +54,7 @@ impl Setup {
         write_orders(&files).map_err(|e| io("cannot write to", e))?;
         for id in 1..=NODES {
             let write = |name: String, text: String| fs::write(files.config(&name), text);
-            write(format!("node-{id}"), node_config(&files, ports, cluster, id))
+            write(format!("node-{id}"), node_config(&files, ports, cluster, id, &args.wal_size))
                 .map_err(|e| io("cannot write to", e))?;
             write(format!("observer-{id}"), observer_config(&files, ports, cluster, id))
                 .map_err(|e| io("cannot write to", e))?;
@@ -187,13 +187,13 @@ fn plaintext(ports: Ports) -> &'static str {
     }
 }
 
-fn node_config(files: &Files, ports: Ports, cluster: ClusterId, id: u64) -> String {
+fn node_config(files: &Files, ports: Ports, cluster: ClusterId, id: u64, wal_size: &str) -> String {
     let name = format!("node-{id}");
     let observers: Vec<String> =
         (1..=NODES).map(|n| format!("    {{ id = {n}, address = \"{}\" }},\n", ports.observer(n))).collect();
     format!(
         "{HEADER}cluster_id = \"{cluster}\"\nnode_id = {id}\nname = \"{name}\"\nfault_domain = \"{name}\"\n\
-         data_dir = {}\nwal_size = \"dev\"\nlisten = \"{}\"\npeer_listen = \"{}\"\nmetrics_listen = \"{}\"\n\
+         data_dir = {}\nwal_size = \"{wal_size}\"\nlisten = \"{}\"\npeer_listen = \"{}\"\nmetrics_listen = \"{}\"\n\
          log_file = {}\n{}{MARKS}observers = [\n{}]\n",
         quoted(&files.data(&name)),
         ports.node(id),
@@ -237,6 +237,7 @@ mod tests {
             data: data.to_path_buf(),
             port_base: base,
             restart_observers: crate::args::Restart(None),
+            wal_size: "dev".to_owned(),
             hosts: Vec::new(),
         }
     }
@@ -271,7 +272,7 @@ mod tests {
             file.write_all(text.as_bytes()).expect("writes");
             file
         };
-        let file = written(node_config(&files, Ports::default(), ClusterId(7), 2));
+        let file = written(node_config(&files, Ports::default(), ClusterId(7), 2, "production"));
         let config = crate::server::load(file.path(), &[]).expect("loads").value;
         assert_eq!((config.node_id, config.observers.len()), (2, 3));
         config.validate().expect("valid");

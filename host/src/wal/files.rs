@@ -12,7 +12,8 @@ use std::time::Duration;
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
 use super::queue::Shared;
-use super::readback::{self, torn};
+use super::readback::{self, file_header, has_header, number_of, torn};
+use super::recycle::{spare_name, step, Step, PAGE};
 use super::tail::{from_before, lost_records};
 use super::{FaultPolicy, TailCut, WriteAs};
 use crate::remover::Remover;
@@ -100,17 +101,6 @@ pub(super) fn tail_cut(file: &Path, offset: u64, recycled: bool) -> io::Result<O
     Ok(Some(TailCut { file: file.into(), kept: offset, dropped: rest.len() as u64, lost }))
 }
 
-/// A log file's number, by which its records are signed: `0000000000000003.raftlog` is 3.
-pub(super) fn number_of(file: &Path) -> u32 {
-    let stem = file.file_stem().and_then(|stem| stem.to_str());
-    let number: u64 = stem.and_then(|stem| stem.parse().ok()).unwrap_or_default();
-    // As raft-engine does it: the lower half.
-    #[allow(clippy::cast_possible_truncation)]
-    {
-        number as u32
-    }
-}
-
 /// The file system of one log.
 pub(super) struct Files(Arc<Disk>);
 
@@ -157,6 +147,26 @@ impl Files {
         self.0.stop_copying.load(Ordering::SeqCst)
     }
 
+    /// Files before `first` are purged. Those that raft-engine keeps to use them again leave the log, the oldest first.
+    ///
+    /// # Errors
+    /// One cannot be renamed: it stays, with those after it, until the next call.
+    pub(super) fn purged_before(&self, first: &Path) -> io::Result<()> {
+        let is_purged = |path: &Path| path.extension() == first.extension() && path.file_name() < first.file_name();
+        let open = self.0.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let held = open.iter().filter(|(_, handles)| handles.iter().any(|handle| handle.strong_count() > 0));
+        let kept: Vec<PathBuf> = held.map(|(path, _)| path).filter(|path| is_purged(path)).cloned().collect();
+        drop(open);
+        for path in kept {
+            match self.rename(&path, &spare_name(&path)) {
+                // Its turn has come meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                done => done?,
+            }
+        }
+        Ok(())
+    }
+
     fn wrap(&self, path: &Path, fd: Fd) -> LogFile {
         let fd = Arc::new(fd);
         let mut open = self.0.open.lock().unwrap_or_else(PoisonError::into_inner);
@@ -197,6 +207,10 @@ impl FileSystem for Files {
         if self.0.opening.load(Ordering::SeqCst) {
             return self.0.remover.remove(path, self.unused(path));
         }
+        if self.0.recycled && path.extension().is_some_and(|ext| ext == "raftlog") {
+            // A start forgets the files before a gap, and they would stay for ever. What fails here is told when the purge ends.
+            let _ = self.purged_before(path);
+        }
         // Writes wait on this thread, and on a slow disk a name takes as long as a flush. A crash before the file is gone is one
         // before the purge: the oldest go first.
         self.0.remover.remove_soon(path, self.unused(path));
@@ -204,8 +218,18 @@ impl FileSystem for Files {
     }
 
     fn rename<P: AsRef<Path>>(&self, from: P, to: P) -> io::Result<()> {
+        fs::rename(&from, to)?;
         drop(self.unused(from.as_ref()));
-        DefaultFileSystem.rename(from, to)
+        Ok(())
+    }
+
+    fn reuse<P: AsRef<Path>>(&self, from: P, to: P) -> io::Result<()> {
+        let (from, to) = (from.as_ref(), to.as_ref());
+        // In this order: a purge may be renaming it just now.
+        match self.rename(from, to) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => fs::rename(spare_name(from), to),
+            done => done,
+        }
     }
 
     fn new_reader(&self, handle: Arc<LogFile>) -> io::Result<LogReader> {
@@ -219,7 +243,8 @@ impl FileSystem for Files {
 
     fn new_writer(&self, handle: Arc<LogFile>) -> io::Result<LogWriter> {
         let raw = DefaultFileSystem.new_writer(Arc::clone(&handle.fd))?;
-        Ok(LogWriter { raw, path: handle.path.clone(), disk: Arc::clone(&handle.disk) })
+        let old = handle.file_size()? as u64;
+        Ok(LogWriter { raw, old, path: handle.path.clone(), disk: Arc::clone(&handle.disk) })
     }
 }
 
@@ -254,12 +279,14 @@ impl Handle for LogFile {
 /// Writes to one file.
 pub(super) struct LogWriter {
     raw: RawWriter,
+    /// So many of the file's bytes were there before this writer.
+    old: u64,
     path: PathBuf,
     disk: Arc<Disk>,
 }
 
-impl Write for LogWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+impl LogWriter {
+    fn put(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let (disk, path, raw) = (&self.disk, &self.path, &mut self.raw);
         let written = disk.when_there_is_room(|| match disk.faults.before_write(path, bytes.len())? {
             WriteAs::Whole => raw.write(bytes),
@@ -267,6 +294,22 @@ impl Write for LogWriter {
             WriteAs::Flipped { byte, bit } => raw.write(&flipped(bytes, byte, bit)),
         });
         written.map_err(|error| self.disk.failed("append", &self.path, error))
+    }
+}
+
+impl Write for LogWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let at = self.raw.stream_position()?;
+        match step(at, bytes.len(), self.old) {
+            Step::Plain(length) => self.put(&bytes[..length]),
+            Step::Page => {
+                let mut page = [0; PAGE];
+                page[..bytes.len()].copy_from_slice(bytes);
+                let taken = self.put(&page)?.min(bytes.len());
+                self.raw.seek(SeekFrom::Start(at + taken as u64))?;
+                Ok(taken)
+            }
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -282,6 +325,7 @@ impl Seek for LogWriter {
 
 impl WriteExt for LogWriter {
     fn truncate(&mut self, offset: usize) -> io::Result<()> {
+        self.old = self.old.min(offset as u64);
         self.raw.truncate(offset)
     }
 
@@ -333,12 +377,21 @@ fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Cuts the newest file where the entries of a record are not whole ([`torn`]).
+/// Cuts the newest file where the entries of a record are not whole ([`torn`]), and begins one anew that has no header: raft-engine would
+/// give it that of version 1, whose records are not signed, and nobody here could tell them from damage.
 ///
 /// # Errors
 /// It cannot be read or cut.
 pub(super) fn cut_torn(dir: &Path, recycled: bool) -> io::Result<Option<TailCut>> {
     let Some(newest) = readback::log_files(dir)?.pop() else { return Ok(None) };
+    if !has_header(&newest)? {
+        let cut = tail_cut(&newest, 0, recycled)?;
+        let mut file = fs::File::create(&newest)?;
+        file.write_all(&file_header())?;
+        file.sync_all()?;
+        tracing::warn!(?cut, "write-ahead log: the newest file has no header, and is begun anew");
+        return Ok(cut);
+    }
     let Some(position) = torn(&newest)? else { return Ok(None) };
     let cut = tail_cut(&newest, position, recycled)?;
     let file = fs::OpenOptions::new().write(true).open(&newest)?;

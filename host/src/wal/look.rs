@@ -17,6 +17,7 @@ use super::files::tail_cut;
 use super::mark::Mark;
 use super::readback::{self, torn};
 use super::recover::{flushes, groups};
+use super::recycle::was_recycled;
 use super::{Recovered, TailCut, WalError};
 
 type Fd = <DefaultFileSystem as FileSystem>::Handle;
@@ -32,7 +33,7 @@ pub fn look(dir: &Path, mark: &Path) -> Result<Recovered, WalError> {
         move |source| WalError::Io { dir, what, source }
     };
     let shown = Shown::make(dir).map_err(io("show it"))?;
-    let (place, recycled) = (shown.path.clone(), shown.recycled);
+    let (place, recycled) = (shown.path.clone(), was_recycled(dir).map_err(io("list its files"))?);
     // raft-engine caches what it read per thread, by file position alone.
     let thread = thread::Builder::new().name("wal-look".into()).spawn(move || read(&place, recycled));
     let read = thread.map_err(io("start a thread"))?.join();
@@ -64,7 +65,6 @@ fn read(dir: &Path, recycled: bool) -> Result<Recovered, String> {
 /// A folder of links, for as long as this lives.
 struct Shown {
     path: PathBuf,
-    recycled: bool,
 }
 
 impl Shown {
@@ -72,13 +72,11 @@ impl Shown {
         let log = log.canonicalize()?;
         let path = std::env::temp_dir().join(format!("quorate-look-{:032x}", rand::random::<u128>()));
         std::fs::create_dir(&path)?;
-        let mut shown = Self { path, recycled: false };
+        let shown = Self { path };
         for entry in std::fs::read_dir(&log)? {
             let entry = entry?;
             let name = entry.file_name();
             let text = name.to_string_lossy();
-            // Files that were set aside for later hold nothing.
-            shown.recycled |= text.ends_with(".reserved");
             if text.ends_with(".raftlog") || text.ends_with(".rewrite") {
                 symlink(entry.path(), shown.path.join(&name))?;
             }

@@ -29,6 +29,7 @@ mod purge;
 mod queue;
 mod readback;
 mod recover;
+mod recycle;
 mod tail;
 mod watch;
 mod writer;
@@ -67,6 +68,9 @@ pub enum WalProfile {
     Dev,
     /// Observers: 64 MB in files of 16 MB.
     Observer,
+    /// As `Production`, with 4 MB in files of 1 MB.
+    #[cfg(test)]
+    SmallProduction,
 }
 
 /// How to open a log.

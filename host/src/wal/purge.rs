@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
+use raft_engine::internals::LogQueue;
 use raft_engine::{Engine, Error};
 
 use super::files::Files;
@@ -102,6 +103,10 @@ impl Drop for Purger {
 fn purge(engine: &Engine<Files>, files: &Files) -> Result<Found, String> {
     let started = Instant::now();
     let laggards = engine.purge_expired_files();
+    let first = format!("{:016}.raftlog", engine.file_span(LogQueue::Append).0);
+    if let Err(error) = files.purged_before(first.as_ref()) {
+        tracing::warn!(%error, "write-ahead log: a purged file keeps its name");
+    }
     metrics::histogram!("quorate_wal_purge_seconds").record(started.elapsed().as_secs_f64());
     match laggards {
         Ok(laggards) => Ok(Some(laggards)),

@@ -14,9 +14,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{fadvise, Advice};
 
-use super::files::number_of;
 use super::recover::FLUSHES;
-use super::tail::{header, lost_records, whole_record, CHECKSUM, HEADER};
+use super::tail::{header, record_behind, sound, whole_record, written_into, HEADER};
 
 /// What every file begins with, and the length of that beginning: magic, version, alignment.
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
@@ -50,6 +49,65 @@ pub fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
+/// A log file's number, by which its records are signed: `0000000000000003.raftlog` is 3.
+pub(super) fn number_of(file: &Path) -> u32 {
+    let stem = file.file_stem().and_then(|stem| stem.to_str());
+    let number: u64 = stem.and_then(|stem| stem.parse().ok()).unwrap_or_default();
+    // As raft-engine does it: the lower half.
+    #[allow(clippy::cast_possible_truncation)]
+    {
+        number as u32
+    }
+}
+
+/// The beginning of a file whose records are signed with its number (version 2), and not aligned.
+pub(super) fn file_header() -> Vec<u8> {
+    [MAGIC, &2_u64.to_be_bytes(), &0_u64.to_be_bytes()].concat()
+}
+
+/// raft-engine will take what the file begins with for a header.
+///
+/// # Errors
+/// It cannot be read.
+pub(super) fn has_header(path: &Path) -> io::Result<bool> {
+    let mut head = [0; FILE_HEADER];
+    match File::open(path)?.read_exact_at(&mut head, 0) {
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(false),
+        read => read?,
+    }
+    let version = head.strip_prefix(MAGIC).and_then(|rest| rest.first_chunk()).copied().map(u64::from_be_bytes);
+    Ok(matches!(version, Some(1 | 2)))
+}
+
+/// Whose records a file holds, whatever its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Signature {
+    /// It was only prefilled.
+    Blank,
+    /// Its first record is signed with this number, if it is whole.
+    Of(u32),
+    /// It does not begin as a file of a log does.
+    Unknown,
+}
+
+/// # Errors
+/// The file cannot be read, or is shorter than a beginning.
+pub(super) fn signature(path: &Path) -> io::Result<Signature> {
+    let file = File::open(path)?;
+    if is_blank(&file)? {
+        return Ok(Signature::Blank);
+    }
+    let record = record_at(&file, FILE_HEADER as u64, file.metadata()?.len())?;
+    Ok(written_into(&record).map_or(Signature::Unknown, Signature::Of))
+}
+
+/// Zeros stand where the file's header and that of its first record belong.
+fn is_blank(file: &File) -> io::Result<bool> {
+    let mut beginning = [0; FILE_HEADER + HEADER];
+    file.read_exact_at(&mut beginning, 0)?;
+    Ok(beginning.iter().all(|&byte| byte == 0))
+}
+
 /// Reads one file back from the disk. `closed`: a newer one exists. `spend` is called with the bytes of each piece, and may
 /// take its time. `None`: well, or gone.
 ///
@@ -71,7 +129,9 @@ pub fn read_back(path: &Path, closed: bool, spend: &mut dyn FnMut(u64)) -> io::R
     }
     file.read_exact_at(&mut head, 0)?;
     if !head.starts_with(MAGIC) {
-        return damage(0);
+        // A prefilled file has its name before its header.
+        let coming = !closed && is_blank(&file).unwrap_or(false);
+        return if coming { Ok(None) } else { damage(0) };
     }
     let position = sound_part(&file, length, number, spend)?.0;
     if closed {
@@ -82,8 +142,8 @@ pub fn read_back(path: &Path, closed: bool, spend: &mut dyn FnMut(u64)) -> io::R
     let window = usize::try_from(rest).unwrap_or(usize::MAX).min(WINDOW);
     let mut behind = vec![0; window];
     file.read_exact_at(&mut behind, position)?;
-    behind.truncate(behind.iter().rposition(|&byte| byte != 0).map_or(0, |at| at + 1));
-    if behind.is_empty() || !lost_records(&behind, rest, number, true) {
+    // Where old payloads leave it in doubt, the look at the closed file will tell.
+    if record_behind(&behind, number) != Some(true) {
         return Ok(None);
     }
     // Records follow each other quickly: with a whole one behind it, the one that was being written is whole by now, too.
@@ -149,18 +209,4 @@ fn record_at(file: &File, position: u64, length: u64) -> io::Result<Vec<u8>> {
     let mut record = vec![0; size];
     file.read_exact_at(&mut record, position)?;
     Ok(record)
-}
-
-/// Both checksums of a record.
-fn sound(record: &[u8], file: u32) -> bool {
-    let Some((_, footer)) = header(record) else { return false };
-    let entries = &record[HEADER..footer];
-    let entries_sound = match entries.len().checked_sub(CHECKSUM) {
-        None => entries.is_empty(),
-        Some(end) => {
-            let stored = u32::from_le_bytes(entries[end..].try_into().unwrap_or_default());
-            crc32fast::hash(&entries[..end]) == stored
-        }
-    };
-    entries_sound && whole_record(record, file)
 }

@@ -33,7 +33,7 @@ pub(super) fn header(bytes: &[u8]) -> Option<(usize, usize)> {
 
 /// The number of the file into which the whole record was written with which the bytes begin. Bytes that are no whole record yield
 /// some number or other.
-fn written_into(bytes: &[u8]) -> Option<u32> {
+pub(super) fn written_into(bytes: &[u8]) -> Option<u32> {
     let (length, footer) = header(bytes)?;
     let footer = bytes.get(footer..length)?;
     let (content, checksum) = footer.split_at(footer.len() - CHECKSUM);
@@ -58,20 +58,45 @@ fn names_items(footer: &[u8]) -> bool {
     count.is_ok_and(|count| count > 0) && group.is_ok() && matches!(rest.first(), Some(1..=3))
 }
 
-/// A record of the file of this number stands somewhere behind the first byte. Payloads can be full of what looks like a header, and
-/// each costs a checksum: true also if it takes too long to tell.
-fn record_behind(cut: &[u8], file: u32) -> bool {
-    let mut left = cut.len().saturating_mul(READ_TIMES);
-    (1..cut.len()).any(|at| {
-        let rest = &cut[at..];
-        let footer = header(rest).and_then(|(length, footer)| rest.get(footer..length)).unwrap_or_default();
-        if !names_items(footer) {
-            return false;
+/// Both checksums of a record, which is as long as its header says.
+pub(super) fn sound(record: &[u8], file: u32) -> bool {
+    let Some((_, footer)) = header(record) else { return false };
+    let entries = &record[HEADER..footer];
+    let entries_sound = match entries.len().checked_sub(CHECKSUM) {
+        None => entries.is_empty(),
+        Some(end) => {
+            let stored = u32::from_le_bytes(entries[end..].try_into().unwrap_or_default());
+            crc32fast::hash(&entries[..end]) == stored
         }
-        let read = footer.len().min(left);
-        left -= read;
-        read < footer.len() || whole_record(rest, file)
-    })
+    };
+    entries_sound && whole_record(record, file)
+}
+
+/// Whether a record of the file of this number stands somewhere behind the first byte. Payloads can be full of what looks like a header, and
+/// each costs a checksum: `None` if it takes too long to tell.
+pub(super) fn record_behind(cut: &[u8], file: u32) -> Option<bool> {
+    let (mut at, mut left) = (0, cut.len().saturating_mul(READ_TIMES));
+    while at < cut.len() {
+        let rest = &cut[at..];
+        let (length, footer) = header(rest).unwrap_or_default();
+        if names_items(rest.get(footer..length).unwrap_or_default()) {
+            left = left.checked_sub(length - footer)?;
+            match written_into(rest) {
+                Some(number) if number == file && at > 0 => return Some(true),
+                // Nothing was written into an old record that is whole: its payloads need no look.
+                Some(older) if (1..file).contains(&older) => {
+                    left = left.checked_sub(length)?;
+                    if sound(&rest[..length], older) {
+                        at += length;
+                        continue;
+                    }
+                }
+                _ => {}
+            }
+        }
+        at += 1;
+    }
+    Some(false)
 }
 
 /// True if flushed records were lost with `cut`, the bytes from the end of the valid part to the last one that is not
@@ -84,7 +109,7 @@ pub(super) fn lost_records(cut: &[u8], rest: u64, file: u32, recycled: bool) -> 
             _ => {}
         }
     }
-    record_behind(cut, file)
+    record_behind(cut, file).unwrap_or(true)
 }
 
 #[cfg(test)]
@@ -148,7 +173,15 @@ mod tests {
         // Each announces a record of 198 401 bytes whose footer begins with three items, the first one of group 7.
         let announced = [0x0000_0000_0307_0100_u64, 20].map(u64::to_be_bytes).concat();
         assert_eq!(header(&announced), Some((0x0003_0701, 20)));
-        assert!(record_behind(&announced.repeat(1 << 16), 3), "nobody would wait for the answer");
-        assert!(!record_behind(&announced.repeat(1 << 12), 3), "none of them fits");
+        let payload = announced.repeat(1 << 16);
+        assert_eq!(record_behind(&payload, 3), None, "nobody would wait for the answer");
+        assert!(lost_records(&payload, payload.len() as u64, 3, true));
+        assert_eq!(record_behind(&announced.repeat(1 << 12), 3), Some(false), "none of them fits");
+
+        let mut old = record(payload.len() + CHECKSUM, ITEMS, 3);
+        let entries = [&payload[..], &crc32fast::hash(&payload).to_le_bytes()].concat();
+        old[HEADER..][..entries.len()].copy_from_slice(&entries);
+        assert_eq!(record_behind(&old, 8), Some(false), "nor do they make it suspect when their file is used again");
+        assert_eq!(record_behind(&[old, record(9, ITEMS, 8)].concat(), 8), Some(true));
     }
 }

@@ -4,6 +4,7 @@ mod damage;
 mod faults;
 mod look;
 mod purge;
+mod recycle;
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -217,13 +218,16 @@ fn compacted_entries_are_gone_for_good() {
     assert_eq!(Log::open(&log_path(&dir)).group(3).entries, entries(8..9, 9));
 }
 
+fn files_in(dir: &Path) -> Files {
+    let notices = Arc::new(Channel(Mutex::new(channel().0)));
+    let shared = Arc::new(Shared::new(1 << 20, Arc::new(SystemClock), notices));
+    Files::new(shared, Arc::new(ScriptedFaults::default()), false, Remover::start(dir).unwrap())
+}
+
 #[test]
 fn a_file_is_in_use_while_its_handle_or_a_reader_of_it_is_there() {
     let dir = dir();
-    let notices = Arc::new(Channel(Mutex::new(channel().0)));
-    let shared = Arc::new(Shared::new(1 << 20, Arc::new(SystemClock), notices));
-    let remover = Remover::start(dir.path()).unwrap();
-    let files = Files::new(shared, Arc::new(ScriptedFaults::default()), false, remover);
+    let files = files_in(dir.path());
     let path = dir.path().join("0000000000000001.raftlog");
     let handle = Arc::new(files.create(&path).unwrap());
     let reader = files.new_reader(Arc::clone(&handle)).unwrap();

@@ -19,6 +19,7 @@ use super::mark::Mark;
 use super::purge::Purger;
 use super::queue::{weight, Shared};
 use super::recover::{self, RaftEntry, CANARY_GROUP, FLUSHES, HARD_STATE};
+use super::recycle;
 use super::watch::watch;
 use super::{FaultPolicy, Recovered, Wal, WalConfig, WalError, WalNotice, WalNotices, WalProfile, WalRequest};
 use crate::clock::Clock;
@@ -36,10 +37,16 @@ const COPYING_BYTES: usize = 1 << 20;
 const PURGE_PATIENCE: u32 = 2;
 
 impl WalProfile {
+    fn recycles(self) -> bool {
+        !matches!(self, Self::Dev | Self::Observer)
+    }
+
     fn config(self, dir: &Path) -> Config {
         let (file, limit) = match self {
             Self::Production => (ReadableSize::mb(128), ReadableSize::gb(2)),
             Self::Dev | Self::Observer => (ReadableSize::mb(16), ReadableSize::mb(64)),
+            #[cfg(test)]
+            Self::SmallProduction => (ReadableSize::mb(1), ReadableSize::mb(4)),
         };
         Config {
             dir: dir.to_string_lossy().into_owned(),
@@ -49,8 +56,8 @@ impl WalProfile {
             batch_compression_threshold: ReadableSize(0),
             target_file_size: file,
             purge_threshold: limit,
-            enable_log_recycle: self == Self::Production,
-            prefill_for_recycle: self == Self::Production,
+            enable_log_recycle: self.recycles(),
+            prefill_for_recycle: self.recycles(),
             ..Config::default()
         }
     }
@@ -111,48 +118,38 @@ fn start_watch(shared: &Arc<Shared>, hang_after: Duration) {
 
 fn recover_log(config: &WalConfig, shared: &Arc<Shared>, faults: Arc<dyn FaultPolicy>) -> Result<Opened, WalError> {
     let engine_error = |reason: String| WalError::Engine { dir: config.dir.clone(), reason };
-    distrust_cache(&config.dir).map_err(|source| WalError::Io {
-        dir: config.dir.clone(),
-        what: "flush files of the last process",
-        source,
-    })?;
-    let remover = Remover::start(&config.dir).map_err(|source| WalError::Io {
-        dir: config.dir.clone(),
-        what: "start the remover of old files",
-        source,
-    })?;
-    let recycled = config.profile == WalProfile::Production;
-    if let Some(mount) = discards(&config.dir).filter(|_| recycled) {
+    let io = |what: &'static str| move |source| WalError::Io { dir: config.dir.clone(), what, source };
+    distrust_cache(&config.dir).map_err(io("flush files of the last process"))?;
+    let remover = Remover::start(&config.dir).map_err(io("start the remover of old files"))?;
+    let recycles = config.profile.recycles();
+    if let Some(mount) = discards(&config.dir).filter(|_| recycles) {
         let (dir, mount) = (config.dir.display(), mount.display());
         tracing::warn!(%dir, %mount, "the log's file system is mounted with `discard`: flushes wait while files are deleted; mount it without, and run fstrim at a quiet hour");
     }
-    let torn = cut_torn(&config.dir, recycled).map_err(|source| WalError::Io {
-        dir: config.dir.clone(),
-        what: "cut off a record that was not written whole",
-        source,
-    })?;
+    let recycled = recycles || recycle::was_recycled(&config.dir).map_err(io("list its files"))?;
+    recycle::reserve(&config.dir).map_err(io("sort out the files that are used again"))?;
+    let torn = cut_torn(&config.dir, recycled).map_err(io("cut off a record that was not written whole"))?;
     let files = Arc::new(Files::new(Arc::clone(shared), faults, recycled, remover));
-    let engine =
-        Engine::open_with_file_system(config.profile.config(&config.dir), Arc::clone(&files)).map_err(|error| {
-            match error {
-                Error::Corruption(reason) => WalError::Damaged { dir: config.dir.clone(), reason },
-                Error::Io(source) if space::passes(&source) => {
-                    WalError::Io { dir: config.dir.clone(), what: "open it", source }
-                }
-                other => engine_error(other.to_string()),
-            }
-        })?;
-    let files_flushed = flush_all(&config.dir).map_err(|source| WalError::Io {
-        dir: config.dir.clone(),
-        what: "flush recovered files",
-        source,
+    let mut settings = config.profile.config(&config.dir);
+    if recycles {
+        // raft-engine prefills one and a half times its limit.
+        let wanted = settings.purge_threshold.0 / 2 * 3;
+        let room = recycle::room_to_prefill(&config.dir, wanted).map_err(io("measure the room on its disk"))?;
+        if room < wanted {
+            let dir = config.dir.display();
+            tracing::warn!(%dir, room, wanted, "the log's disk has too little room to prefill all of its files: give it more, or set wal_size = \"dev\"");
+        }
+        settings.prefill_limit = Some(ReadableSize(room / 3 * 2));
+    }
+    let engine = Engine::open_with_file_system(settings, Arc::clone(&files)).map_err(|error| match error {
+        Error::Corruption(reason) => WalError::Damaged { dir: config.dir.clone(), reason },
+        Error::Io(source) if space::passes(&source) => io("open it")(source),
+        other => engine_error(other.to_string()),
     })?;
+    recycle::declare(&config.dir, recycles).map_err(io("note whether its files are used again"))?;
+    let files_flushed = flush_all(&config.dir).map_err(io("flush recovered files"))?;
     let groups = recover::groups(&engine).map_err(engine_error)?;
-    let (mark, counted) = Mark::open(config.mark.as_deref()).map_err(|source| WalError::Io {
-        dir: config.dir.clone(),
-        what: "open the mark of flushes",
-        source,
-    })?;
+    let (mark, counted) = Mark::open(config.mark.as_deref()).map_err(io("open the mark of flushes"))?;
     let (found, counted) = (recover::flushes(&engine), counted.unwrap_or(0));
     let tail_cut = torn.or(files.opened());
     let recovered = Recovered { groups, tail_cut, files_flushed, flushes_missing: counted.saturating_sub(found) };
