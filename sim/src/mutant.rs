@@ -129,6 +129,16 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("damage is passed on (B6)", Rule::Checksums, Mode::Damage, &[offsets::NAME]),
 ];
 
+/// Seeds that catch those mutants which outlive many. A hunt begins there; after a change to the simulator it merely takes longer.
+const CAUGHT_BY: &[(Rule, u64)] = &[
+    (Rule::ContactStamp, 85),
+    (Rule::FreshClock, 133),
+    (Rule::NewIdAfterLoss, 154),
+    (Rule::NoSequenceGap, 256),
+    (Rule::MissedLeap, 453),
+    (Rule::RenewalConfirmed, 698),
+];
+
 /// Plays one run without `rule`.
 #[must_use]
 pub fn play(rule: Rule, seed: u64, mode: Mode, lines: Lines) -> Outcome {
@@ -143,7 +153,7 @@ pub fn play(rule: Rule, seed: u64, mode: Mode, lines: Lines) -> Outcome {
 pub struct Hunt {
     /// Which.
     pub mutant: Mutant,
-    /// The first run, by seed, that the right checker ended.
+    /// The first run that the right checker ended.
     pub caught: Option<Outcome>,
     /// Runs that another checker ended before.
     pub others: u64,
@@ -155,7 +165,9 @@ pub struct Hunt {
 #[must_use]
 pub fn hunt(mutant: &Mutant, seeds: Range<u64>) -> Hunt {
     let (mut others, mut runs) = (0, 0);
-    for seed in seeds {
+    let known = CAUGHT_BY.iter().find(|(rule, seed)| *rule == mutant.rule && seeds.contains(seed));
+    let first = known.map_or(seeds.start, |(_, seed)| *seed);
+    for seed in (first..seeds.end).chain(seeds.start..first) {
         let outcome = play(mutant.rule, seed, mutant.mode, Lines::Dropped);
         runs += 1;
         match &outcome.violation {

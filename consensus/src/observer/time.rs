@@ -31,7 +31,7 @@ const AGES_ANEW: &str =
     "Partitions whose ageing was stopped age again. What they hold now counts as new, so nothing is deleted for the leap.";
 const AGES_ANEW_IF_LED: &str =
     "Partitions whose ageing was stopped age again, and what they hold counts as new. One without the alarm ages \
-                                by this time at once: wait until all have it, or run `quorate cluster finalize` first.";
+     by this time at once: wait until all have it, or run `quorate cluster finalize` first.";
 const AGES_AT_ONCE: &str = "Partitions whose ageing was stopped age again: records beyond their topic's retention and keys older than the \
                             key window, by this time, are deleted for good. After `quorate cluster finalize` nothing would be.";
 

@@ -69,13 +69,9 @@ impl<P: Policy> World<P> {
 
     /// Some partition's ageing is stopped.
     fn is_alarmed(&self) -> bool {
-        self.groups.iter().any(|group| self.has_alarm(*group))
-    }
-
-    fn has_alarm(&self, group: GroupId) -> bool {
         self.nodes.values().any(|node| {
-            let status = node.process.as_ref().and_then(|p| p.core.partition(group, node.clock.read(self.now)));
-            status.is_some_and(|status| status.report.ageing_stopped)
+            let status = |group| node.process.as_ref()?.core.partition(group, node.clock.read(self.now));
+            self.groups.iter().copied().filter_map(status).any(|status| status.report.ageing_stopped)
         })
     }
 
