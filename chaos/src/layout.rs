@@ -7,8 +7,6 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{flock, FlockOperation};
 
-use crate::network;
-
 /// Data nodes, and observers, of a development cluster.
 pub const NODES: u64 = 3;
 
@@ -26,6 +24,19 @@ pub enum Hosts {
     One,
     /// Each data node on a network host of its own ([`crate::network`]), everything else on another.
     Several,
+}
+
+/// Where observers, and everything that is no data node, listen for data nodes, with [`Hosts::Several`].
+pub const OBSERVERS: Ipv4Addr = Ipv4Addr::new(10, 77, 1, 1);
+
+/// Where a data node listens, with [`Hosts::Several`].
+#[must_use]
+pub fn data_address(node: u64) -> Ipv4Addr {
+    Ipv4Addr::new(10, 77, 0, host_number(node))
+}
+
+pub(crate) fn host_number(node: u64) -> u8 {
+    u8::try_from(10 + node).expect("few nodes")
 }
 
 /// The ports of one cluster: `base + 10 × kind + node`.
@@ -47,8 +58,8 @@ impl Ports {
     fn at(self, kind: u16, node: u64) -> SocketAddr {
         let address = match (self.hosts, kind) {
             (Hosts::One, _) => Ipv4Addr::LOCALHOST,
-            (Hosts::Several, 0..=2) => network::OBSERVERS,
-            (Hosts::Several, _) => network::data_address(node),
+            (Hosts::Several, 0..=2) => OBSERVERS,
+            (Hosts::Several, _) => data_address(node),
         };
         let node = u16::try_from(node).expect("few nodes");
         SocketAddr::from((address, self.base + 10 * kind + node))

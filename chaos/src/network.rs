@@ -12,29 +12,17 @@
 
 use std::ffi::OsStr;
 use std::io::{Read, Write};
-use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::layout::NODES;
+use crate::layout::{host_number, NODES};
 use crate::Error;
 
-/// Where observers, and everything that is no data node, listen for data nodes.
-pub const OBSERVERS: Ipv4Addr = Ipv4Addr::new(10, 77, 1, 1);
+pub use crate::layout::{data_address, OBSERVERS};
 
 /// Names the network namespace that this process has left for one of its own.
 const LEFT: &str = "QUORATED_NETWORK_LEFT";
-
-/// Where a data node listens.
-#[must_use]
-pub fn data_address(node: u64) -> Ipv4Addr {
-    Ipv4Addr::new(10, 77, 0, host_number(node))
-}
-
-fn host_number(node: u64) -> u8 {
-    u8::try_from(10 + node).expect("few nodes")
-}
 
 /// What is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

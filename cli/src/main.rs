@@ -9,6 +9,7 @@ mod consume;
 mod dev;
 mod fail;
 mod key;
+mod layers;
 mod leader;
 mod node;
 mod observer;

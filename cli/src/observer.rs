@@ -9,9 +9,9 @@ use quorate_observer::{run_observer, Ended, ObserverConfig};
 use serde_json::json;
 
 use crate::args::{Global, ProcessArgs};
-use crate::config::{flags, layers, shown};
 use crate::connect::{client, within};
 use crate::fail::{complain, Exit, Fail};
+use crate::layers::{flags, layers, shown};
 use crate::output::Output;
 
 /// Keys that have no default.

@@ -8,8 +8,8 @@ use quorate_host::config::{load as load_layers, ConfigError, Effective};
 use quorate_server::{run_node, run_supervisor, ChildCommand, ServerConfig, ServerError};
 
 use crate::args::ProcessArgs;
-use crate::config::{flags, layers, shown};
 use crate::fail::{complain, Fail};
+use crate::layers::{flags, layers, shown};
 
 /// Keys that have no default.
 pub const OPTIONAL: &[&str] = &["wal_dir", "advertise", "peer_advertise", "metrics_listen", "log_file"];

@@ -12,6 +12,7 @@
 
 pub mod config;
 pub mod error;
+mod event;
 pub mod files;
 mod node;
 pub mod routes;

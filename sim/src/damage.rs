@@ -11,6 +11,8 @@ use crate::data_node::DataNode;
 use crate::disk::GroupLog;
 use crate::storage::{decode_checkpoint, Segments, CHECKPOINT};
 
+pub use crate::flaw::Flaw;
+
 /// What is hit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
@@ -22,34 +24,6 @@ pub enum Place {
     Log,
     /// The end of the log: so many entries of each partition at most are gone, or zeros (B2).
     End(u64),
-}
-
-/// Where bytes changed, and who knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Flaw {
-    /// The entry that is hit.
-    pub at: LogIndex,
-    /// A start sees it by itself.
-    plain: bool,
-    /// It was found, and word was left for every later start.
-    known: bool,
-}
-
-impl Flaw {
-    fn new(at: LogIndex, plain: bool) -> Self {
-        Self { at, plain, known: false }
-    }
-
-    /// Somebody reads everything, or (a start) only what is plain. True if that is news.
-    fn find(flaw: &mut Option<Self>, everything: bool) -> bool {
-        let Some(flaw) = flaw.as_mut().filter(|flaw| !flaw.known && (everything || flaw.plain)) else { return false };
-        flaw.known = true;
-        true
-    }
-
-    fn is_known(flaw: Option<Self>) -> bool {
-        flaw.is_some_and(|flaw| flaw.known)
-    }
 }
 
 /// One of them, by a random number.

@@ -12,8 +12,8 @@ use quorate_proto::control::{Hello, LockProof};
 use quorate_proto::ids::{ClusterId, DiskId, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 
-use crate::damage::Flaw;
 use crate::disk::{Disk, GroupLog};
+use crate::flaw::Flaw;
 use crate::storage::{decode_checkpoint, generation, KeyShelf, Parcel, Segments, CHECKPOINT};
 use crate::time::{HostClock, Instant};
 

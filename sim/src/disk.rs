@@ -10,7 +10,7 @@ use quorate_consensus::{replica, space};
 use quorate_proto::ids::{GroupId, LogIndex, PersistId};
 use raft::eraftpb::{Entry, HardState};
 
-use crate::damage::Flaw;
+use crate::flaw::Flaw;
 
 /// A job that waits for the next flush.
 #[derive(Clone, Debug)]

@@ -13,6 +13,8 @@ pub mod coverage;
 pub mod damage;
 pub mod data_node;
 pub mod disk;
+mod flaw;
+mod hosts;
 pub mod mutant;
 pub mod net;
 pub mod observer_node;

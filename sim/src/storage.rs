@@ -14,7 +14,7 @@ use quorate_proto::ids::{LogIndex, Offset, Term};
 use quorate_proto::internal::PartitionState;
 use quorate_proto::key_run::KeyRun;
 
-use crate::damage::Flaw;
+use crate::flaw::Flaw;
 
 /// A segment is closed at this length.
 const SEGMENT_BYTES: u64 = 1_024;

@@ -13,8 +13,7 @@ use quorate_proto::time::LogTime;
 use super::record::Record;
 use super::routes::TopicRoutes;
 
-/// Name of the header in which a record carries its position.
-pub const POSITION: &str = "quorate-position";
+pub use super::record::POSITION;
 
 /// Records of one source may be committed in another order than they were given, and clocks may step: by less than this.
 const MARGIN: Duration = Duration::from_secs(10 * 60);

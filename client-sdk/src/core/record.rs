@@ -4,9 +4,10 @@ use bytes::Bytes;
 use quorate_proto::batch;
 use quorate_proto::time::LogTime;
 
-use super::progress::POSITION;
-
 pub use quorate_proto::batch::Priority;
+
+/// Name of the header in which a record carries its position.
+pub const POSITION: &str = "quorate-position";
 
 /// One message to publish. Cheap to clone: keys and payload are shared [`Bytes`].
 ///

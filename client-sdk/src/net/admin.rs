@@ -4,6 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::select_ok;
 use quorate_proto::ids::PartitionNo;
 use quorate_proto::refusal::{Reason, Refusal};
@@ -14,9 +15,8 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use super::channels::{Purpose, MESSAGE_MAX};
-use super::client::{full_name, Inner};
+use super::inner::{full_name, Inner};
 use super::status;
-use super::topics::operation;
 use crate::core::backoff::Jitter;
 
 /// A call tries every observer in turn for so long.
@@ -25,6 +25,11 @@ const CALL_LIMIT: Duration = Duration::from_secs(10);
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(3);
 /// When another observer has answered, the leader gets so long.
 const LEADER_LIMIT: Duration = Duration::from_millis(300);
+
+/// Names one call over all its attempts: a repeated one changes nothing.
+pub(super) fn operation() -> Bytes {
+    Bytes::copy_from_slice(&rand::random::<[u8; 16]>())
+}
 
 /// Typed calls to the observers: the observer leader is asked first, because only it answers from fresh reports;
 /// then the others. Every call tries for at most 10 s. All futures are cancellation-safe; a `create_topic` that was

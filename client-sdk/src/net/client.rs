@@ -2,25 +2,21 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::ids::{ClusterId, Offset, PartitionNo};
-use quorate_proto::names::TopicName;
-use quorate_proto::refusal::{Reason, Refusal};
-use quorate_proto::time::{BootTime, LogTime};
+use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
 
 use super::channels::Channels;
+use super::inner::{full_name, Inner, Tasks};
 use super::leader::LeaderPath;
 use super::watch::{follow, RouteState, Watchers};
 use super::{Admin, ConsumerBuilder, KeyLookup, ProducerBuilder, StartAt};
-use crate::core::routes::{RouteTable, TopicRoutes};
+use crate::core::routes::RouteTable;
 
-/// How long a topic that the routes do not name yet is waited for: it may have been created a moment ago.
-const TOPIC_WAIT: Duration = Duration::from_secs(5);
 /// How long a read of offsets looks for a leader that answers.
 const OFFSET_WAIT: Duration = Duration::from_secs(15);
 /// Highest protocol version that this client speaks.
@@ -120,112 +116,9 @@ impl ClientBuilder {
             let tried = self.observers.iter().map(|address| (address.clone(), why(address))).collect();
             return Err(ConnectError { waited: self.connect_timeout, tried });
         }
-        let inner = Inner {
-            observers: self.observers.into_iter().collect(),
-            client_id: self.client_id,
-            routes,
-            channels,
-            origin: clock(),
-            began: SystemTime::now(),
-            _tasks: tasks,
-        };
+        let inner = Inner::new(self.observers.into_iter().collect(), self.client_id, routes, channels, tasks);
         Ok(Client { inner: Arc::new(inner) })
     }
-}
-
-/// A clock that nobody sets, and that goes on while the host sleeps: what was due then is over.
-#[cfg(target_os = "linux")]
-fn clock() -> Duration {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    Duration::new(u64::try_from(now.tv_sec).unwrap_or_default(), u32::try_from(now.tv_nsec).unwrap_or_default())
-}
-
-/// Elsewhere the standard library's must do, which may stand still meanwhile.
-#[cfg(not(target_os = "linux"))]
-fn clock() -> Duration {
-    static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
-    START.get_or_init(Instant::now).elapsed()
-}
-
-/// Ends the route watchers with the last clone of the client.
-#[derive(Debug)]
-struct Tasks(Vec<AbortHandle>);
-
-impl Drop for Tasks {
-    fn drop(&mut self) {
-        self.0.iter().for_each(AbortHandle::abort);
-    }
-}
-
-/// What everything made by one client shares.
-#[derive(Debug)]
-pub(crate) struct Inner {
-    pub(crate) observers: Vec<String>,
-    pub(crate) client_id: String,
-    pub(crate) routes: watch::Receiver<RouteState>,
-    pub(crate) channels: Arc<Channels>,
-    origin: Duration,
-    began: SystemTime,
-    _tasks: Tasks,
-}
-
-impl Inner {
-    /// Time since the client began; the host's sleep counts.
-    pub(crate) fn now(&self) -> BootTime {
-        BootTime(1) + clock().saturating_sub(self.origin)
-    }
-
-    /// What this host's wall clock showed at an instant, if nobody set it since the client began.
-    pub(crate) fn wall(&self, at: BootTime) -> LogTime {
-        let since = self.began.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default() + at.since(BootTime(1));
-        LogTime(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
-    }
-
-    pub(crate) fn instant(&self, at: BootTime) -> Instant {
-        Instant::now() + at.since(self.now())
-    }
-
-    pub(crate) fn table(&self) -> Arc<RouteTable> {
-        Arc::clone(&self.routes.borrow().table)
-    }
-
-    /// Waits until the routes name the topic.
-    pub(crate) async fn topic(self: &Arc<Self>, topic: &str) -> Result<Arc<TopicRoutes>, Refusal> {
-        self.topic_within(topic, TOPIC_WAIT).await
-    }
-
-    /// The same for so long at most.
-    pub(crate) async fn topic_within(
-        self: &Arc<Self>,
-        topic: &str,
-        limit: Duration,
-    ) -> Result<Arc<TopicRoutes>, Refusal> {
-        let name = full_name(topic)?;
-        let mut routes = self.routes.clone();
-        let known = routes.wait_for(|state| state.table.topic(&name).is_some());
-        if let Ok(Ok(state)) = tokio::time::timeout(limit.min(TOPIC_WAIT), known).await {
-            if let Some(found) = state.table.topic(&name) {
-                return Ok(Arc::clone(found));
-            }
-        }
-        // The observers may know why it is not there: a directory that was lost, not a topic that was never made.
-        let asked = Admin::new(Arc::clone(self)).timeout(limit.min(TOPIC_WAIT)).describe_topic(&name).await;
-        let unknown = Refusal::new(
-            Reason::UnknownTopic,
-            "the directory has no such topic",
-            name,
-            "check the name, or create the topic (quorate topic create)",
-        );
-        Err(asked.err().filter(|refusal| refusal.reason == Reason::NeedsOperator).unwrap_or(unknown))
-    }
-}
-
-/// `namespace/name` of a topic as an application names it.
-pub(crate) fn full_name(topic: &str) -> Result<String, Refusal> {
-    let parsed: Result<TopicName, _> = topic.parse();
-    parsed
-        .map(|name| name.to_string())
-        .map_err(|bad| Refusal::new(Reason::InvalidArgument, bad.to_string(), topic, "use `name` or `namespace/name`"))
 }
 
 /// A connection to a cluster. Cheap to clone; survives any number of failovers.

@@ -5,41 +5,26 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
 use quorate_proto::batch::{StoredBatchView, StoredRecords};
 use quorate_proto::ids::{Offset, PartitionNo, Term};
-use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
 use super::channels::Channels;
-use super::client::Inner;
-use super::fetcher::{Chunk, Fetcher};
+use super::fetcher::{corrupt, Chunk, Fetcher};
+use super::inner::Inner;
 use super::leader::LeaderPath;
+use super::start::{StartAt, START_LIMIT};
 
-/// How long the start positions are looked for.
-pub(crate) const START_LIMIT: Duration = Duration::from_secs(15);
 /// Bytes asked for at once, at least …
 pub(crate) const FETCH_BYTES: u32 = 1 << 20;
 /// … and at most.
 const FETCH_BYTES_MAX: u32 = 4 << 20;
-
-/// A position to start from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StartAt {
-    /// The oldest record still kept.
-    Earliest,
-    /// After the newest committed record.
-    Latest,
-    /// This offset (in each partition that is read).
-    Offset(Offset),
-    /// The first record appended at this log time or later.
-    Time(LogTime),
-}
 
 /// Collects the settings of a [`Consumer`].
 #[derive(Clone, Debug)]
@@ -253,15 +238,6 @@ impl Open {
             }
         }
     }
-}
-
-pub(crate) fn corrupt(partition: PartitionNo, what: &str) -> Refusal {
-    Refusal::new(
-        Reason::Corrupt,
-        format!("stored records cannot be read: {what}"),
-        partition.to_string(),
-        "read on from a later offset, and report it: replicas can be repaired from each other",
-    )
 }
 
 impl Stream for Consumer {

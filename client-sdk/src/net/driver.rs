@@ -15,7 +15,7 @@ use quorate_proto::v1;
 use tokio::sync::{oneshot, watch, Notify, Semaphore};
 
 use super::channels::Purpose;
-use super::client::Inner;
+use super::inner::Inner;
 use super::key::{SendError, Unresolved};
 use super::link::{Link, LinkEvent, LinkSender};
 use super::telemetry::Telemetry;

@@ -9,9 +9,9 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
 use tokio::sync::mpsc;
 
-use super::consumer::{corrupt, StartAt, START_LIMIT};
 use super::fetch::{fetch, Fetched};
 use super::leader::LeaderPath;
+use super::start::{StartAt, START_LIMIT};
 
 /// A long poll: the server answers as soon as there is a record.
 const MAX_WAIT_MS: u32 = 10_000;
@@ -23,6 +23,15 @@ const DAMAGED_MAX: u32 = 3;
 pub(crate) struct Chunk {
     pub(crate) partition: PartitionNo,
     pub(crate) content: Result<(Offset, Vec<StoredBatchView>), Refusal>,
+}
+
+pub(crate) fn corrupt(partition: PartitionNo, what: &str) -> Refusal {
+    Refusal::new(
+        Reason::Corrupt,
+        format!("stored records cannot be read: {what}"),
+        partition.to_string(),
+        "read on from a later offset, and report it: replicas can be repaired from each other",
+    )
 }
 
 pub(crate) struct Fetcher {

@@ -13,7 +13,7 @@ use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1;
 use tokio::time::Instant;
 
-use super::client::Inner;
+use super::inner::Inner;
 use super::leader::{LeaderPath, Unanswered};
 use super::place::Place;
 use crate::core::error;

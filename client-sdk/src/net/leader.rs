@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use super::channels::{log, Channels, Purpose};
-use super::client::Inner;
+use super::inner::Inner;
 use super::watch::RouteState;
 use super::{status, StartAt};
 use crate::core::backoff::Jitter;

@@ -8,12 +8,14 @@ mod consumer;
 mod driver;
 mod fetch;
 mod fetcher;
+mod inner;
 mod key;
 mod leader;
 mod link;
 mod place;
 mod producer;
 mod resume;
+mod start;
 mod status;
 mod telemetry;
 #[cfg(test)]
@@ -23,7 +25,8 @@ mod watch;
 
 pub use admin::Admin;
 pub use client::{Client, ClientBuilder, ConnectError};
-pub use consumer::{ConsumedRecord, Consumer, ConsumerBuilder, StartAt};
+pub use consumer::{ConsumedRecord, Consumer, ConsumerBuilder};
 pub use key::{KeyLookup, SendError, Unresolved};
 pub use producer::{Pending, Producer, ProducerBuilder, Rejected};
 pub use resume::{LastCommitted, Resumed};
+pub use start::StartAt;

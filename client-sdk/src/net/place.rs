@@ -13,11 +13,13 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::{self, fetch_response::Payload};
 use tokio::time::Instant;
 
-use super::client::Inner;
-use super::consumer::{corrupt, StartAt, FETCH_BYTES};
+use super::consumer::FETCH_BYTES;
 use super::fetch::{batches, NO_BATCHES};
+use super::fetcher::corrupt;
+use super::inner::Inner;
 use super::leader::{LeaderPath, Unanswered};
 use super::resume::ask;
+use super::start::StartAt;
 use crate::core::error::Unresolved;
 use crate::core::fate::KeyOutcome;
 use crate::core::routes::TopicRoutes;

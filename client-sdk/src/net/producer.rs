@@ -15,8 +15,8 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 use tokio::sync::oneshot;
 
-use super::client::Inner;
 use super::driver::{Driver, Item, Mailbox, Outcome};
+use super::inner::Inner;
 use super::key::{KeyLookup, SendError};
 use super::resume::{take_over, Former, Resumed};
 use crate::core::config::{OnGap, ProducerConfig};

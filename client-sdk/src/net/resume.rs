@@ -15,7 +15,7 @@ use quorate_proto::v1::{self, publish_request::Payload, publish_response};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use super::client::Inner;
+use super::inner::Inner;
 use super::leader::{LeaderPath, Unanswered};
 use super::{status, ConsumedRecord, ConsumerBuilder, StartAt};
 use crate::core::progress::{Progress, POSITION};

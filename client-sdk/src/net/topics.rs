@@ -7,13 +7,8 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
 use quorate_proto::v1::admin_client::AdminClient;
 
-use super::admin::{directory, Admin};
-use super::client::full_name;
-
-/// Names one call over all its attempts: a repeated one changes nothing.
-pub(super) fn operation() -> Bytes {
-    Bytes::copy_from_slice(&rand::random::<[u8; 16]>())
-}
+use super::admin::{directory, operation, Admin};
+use super::inner::full_name;
 
 impl Admin {
     /// Creates a topic whose records are kept for ever. Harmless when repeated by the retry inside; a namesake is refused

@@ -12,6 +12,7 @@ mod model;
 mod placement;
 mod rebuild;
 mod rights;
+mod schema;
 mod state;
 mod time;
 mod topic_command;
@@ -29,11 +30,12 @@ use quorate_proto::v1::{AuditRecord, Failover};
 
 pub use apply::{Applied, Outcome};
 pub use change::{Task, TASKS_KEPT};
-pub use command::{CommandError, CommandKind, Death, DirectoryCommand, Lease, Placement, REPLICAS, SCHEMA};
+pub use command::{CommandKind, Death, DirectoryCommand, Lease, Placement, REPLICAS};
 pub(crate) use key_room::per_node;
 pub use model::{Deleted, Node, Partition, Route, Topic};
 pub use placement::place;
 pub use rebuild::Traces;
+pub use schema::{CommandError, SCHEMA};
 pub use state::StateError;
 pub use topic_command::TopicCommand;
 

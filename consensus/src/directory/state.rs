@@ -14,7 +14,8 @@ use quorate_proto::internal as wire;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover};
 
-use super::command::{registration_from_wire, registration_to_wire, Lease, SCHEMA};
+use super::command::{registration_from_wire, registration_to_wire, Lease};
+use super::schema::SCHEMA;
 use super::topic_command::millis;
 use super::{Deleted, Directory, Node, Partition, Task, Topic};
 

@@ -8,7 +8,7 @@ use quorate_proto::ids::TopicId;
 use quorate_proto::internal as wire;
 use quorate_proto::internal::directory_command::Kind;
 
-use super::command::{field, CommandError};
+use super::schema::{field, CommandError};
 
 /// One of them. What operators ask for leaves an audit record.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,8 +11,10 @@ use quorate_proto::v1::{DescribeProducerResponse, Receipt};
 
 use crate::effect::{Note, PersistWrite};
 use crate::envelope::{Envelope, Lane};
-use crate::partition::{Digest, KeyFate, KeyPlace, KeyTable, KnownProducer};
+use crate::partition::{KeyFate, KeyPlace, KeyTable, KnownProducer};
 use crate::space::Ballast;
+
+pub use crate::partition::{AppliedEntry, StoredBatch};
 
 /// To whom a session message goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,37 +23,6 @@ pub enum Observers {
     All,
     /// One of them.
     One(NodeId),
-}
-
-/// One entry as applied: what storage appends and the tail cache keeps.
-#[derive(Clone, Debug)]
-pub struct AppliedEntry {
-    /// Raft index; entry boundaries are kept in segments.
-    pub index: LogIndex,
-    /// Raft term; also the batches' leader epoch.
-    pub term: Term,
-    /// Log time of the entry.
-    pub log_time: LogTime,
-    /// Batches that got at least one offset, in order; each is the stored form of `proto::batch` in two parts
-    /// (what apply wrote, then the batch as it came, shared, not copied).
-    pub batches: Vec<StoredBatch>,
-    /// Keys that the entry added to the key window, for the key runs.
-    pub keys: Bytes,
-    /// The partition's digest chain after it.
-    pub digest: Digest,
-}
-
-/// A batch with what apply wrote in front of it.
-#[derive(Clone, Debug)]
-pub struct StoredBatch {
-    /// Offset of its first visible record.
-    pub base_offset: Offset,
-    /// Offset after its last visible record.
-    pub end_offset: Offset,
-    /// What apply wrote: base offset, leader epoch, log time, suppressed bitmap, checksum (`docs/format.md`).
-    pub prefix: Bytes,
-    /// The batch as it came.
-    pub body: Bytes,
 }
 
 /// What readers on other threads need of a partition, published as a whole.

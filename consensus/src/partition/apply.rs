@@ -5,11 +5,11 @@ use quorate_proto::entry::{EntryKind, EntryView, ACCEPTED_LEVEL, COPIES_LEVEL};
 use quorate_proto::ids::{LogIndex, Offset, ProducerId, Term};
 use quorate_proto::key_run::{self, KeyItem};
 
+use super::applied_entry::{AppliedEntry, StoredBatch};
 use super::keys::{KnownKey, OldKeys};
 use super::outcome::{duplicate_receipt, push_fate, refuse_batch, BatchResult, Fate, FateRun};
 use super::producers::Verdict;
 use super::{Applied, ApplyError, BatchOutcome, Partition};
-use crate::node::effect::{AppliedEntry, StoredBatch};
 use crate::policy::{Policy, Production, Rule};
 
 impl Partition {

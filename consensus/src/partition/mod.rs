@@ -10,6 +10,7 @@
 //! ```
 
 mod ageing;
+mod applied_entry;
 mod apply;
 mod digest;
 mod error;
@@ -28,6 +29,7 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::Receipt;
 
+pub use applied_entry::{AppliedEntry, StoredBatch};
 pub use digest::Digest;
 pub use error::{ApplyError, RestoreError};
 pub use in_flight::{Admission, InFlight};
@@ -38,7 +40,6 @@ pub use producers::KnownProducer;
 pub use resolve::KeyFate;
 pub use state::{key_blocks, KeysOnDisk};
 
-use crate::node::effect::AppliedEntry;
 use crate::policy::{Policy, Production, Rule};
 use ageing::Ageing;
 use in_flight::InFlightProducer;

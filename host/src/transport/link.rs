@@ -1,6 +1,6 @@
-//! One peer: its lanes' queues on the turn's side, and the tasks that keep the connections.
+//! The link to one peer: its lanes' queues on the turn's side, and the tasks that keep the connections.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,16 +14,16 @@ use prost::Message as _;
 use quorate_consensus::envelope::{Envelope, Lane};
 use quorate_proto::control::LastHeard;
 use quorate_proto::convert::PROTOCOL_VERSION;
-use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
+use quorate_proto::ids::NodeId;
 use quorate_proto::internal::peer_client::PeerClient;
 use quorate_proto::internal::{self, Frame, PeerHello};
 use tokio::sync::Semaphore;
-use tokio::task::{AbortHandle, JoinHandle};
+use tokio::task::JoinHandle;
 use tokio_stream::Stream;
 use tonic::transport::{Channel, Endpoint};
 
 use super::socket::Socket;
-use super::{codec, snapshot, LaneStatus, PeerSink, SnapshotPart, TransportConfig};
+use super::{codec, LaneStatus, PeerSink, TransportConfig};
 use super::{FRAME_BYTES, MESSAGE_LIMIT};
 
 /// The peer's answer to our hello must come within this.
@@ -130,7 +130,7 @@ impl Stream for Outbound {
 }
 
 /// One lane on the turn's side.
-struct LaneOut {
+pub(super) struct LaneOut {
     lane: Lane,
     queue: Arc<LaneQueue>,
     pending: Frame,
@@ -141,14 +141,14 @@ struct LaneOut {
 }
 
 impl LaneOut {
-    fn start(link: &Arc<Link>, lane: Lane, limit: usize) -> Self {
+    pub(super) fn start(link: &Arc<Link>, lane: Lane, limit: usize) -> Self {
         let queue = Arc::new(LaneQueue::new(limit));
         let task = tokio::spawn(keep_connected(Arc::clone(link), lane, Arc::clone(&queue)));
         Self { lane, queue, pending: Frame::default(), pending_bytes: 0, room: BytesMut::new(), task }
     }
 
     /// Whether all went into the queue.
-    fn push(&mut self, envelope: &Envelope) -> bool {
+    pub(super) fn push(&mut self, envelope: &Envelope) -> bool {
         let envelope = codec::encode_in(envelope, &mut self.room);
         let bytes = envelope.encoded_len() + 8;
         let sealed = self.pending_bytes == 0 || self.pending_bytes + bytes <= FRAME_BYTES || self.flush();
@@ -157,7 +157,13 @@ impl LaneOut {
         sealed
     }
 
-    fn flush(&mut self) -> bool {
+    pub(super) fn gossip(&mut self, heard: &LastHeard) {
+        let heard = internal::LastHeard::from(heard.clone());
+        self.pending_bytes += heard.encoded_len() + 8;
+        self.pending.last_heard = Some(heard);
+    }
+
+    pub(super) fn flush(&mut self) -> bool {
         if self.pending_bytes == 0 {
             return true;
         }
@@ -167,7 +173,7 @@ impl LaneOut {
         self.queue.push(std::mem::replace(&mut self.pending, next), bytes)
     }
 
-    fn status(&self, peer: NodeId) -> LaneStatus {
+    pub(super) fn status(&self, peer: NodeId) -> LaneStatus {
         LaneStatus {
             peer,
             lane: self.lane,
@@ -224,83 +230,6 @@ impl Link {
             .await
             .map_err(|error| chain(&error))?;
         Ok(PeerClient::new(channel).max_encoding_message_size(MESSAGE_LIMIT).max_decoding_message_size(MESSAGE_LIMIT))
-    }
-}
-
-/// A peer as the turn's thread sees it.
-pub(super) struct Peer {
-    link: Arc<Link>,
-    control: LaneOut,
-    bulk: LaneOut,
-    /// The newest snapshot for each replica.
-    snapshots: BTreeMap<(GroupId, ReplicaId), AbortHandle>,
-    /// Overflow is reported once until the next flush that fits.
-    overflowed: bool,
-}
-
-impl Peer {
-    pub(super) fn connect(
-        config: Arc<TransportConfig>,
-        sink: Arc<dyn PeerSink>,
-        peer: NodeId,
-        address: String,
-    ) -> Self {
-        let (control_limit, bulk_limit) = (config.control_queue_bytes, config.bulk_queue_bytes);
-        let link = Arc::new(Link { config, sink, peer, address, snapshots: Semaphore::new(1) });
-        Self {
-            control: LaneOut::start(&link, Lane::Control, control_limit),
-            bulk: LaneOut::start(&link, Lane::Bulk, bulk_limit),
-            snapshots: BTreeMap::new(),
-            link,
-            overflowed: false,
-        }
-    }
-
-    pub(super) fn address(&self) -> &str {
-        &self.link.address
-    }
-
-    pub(super) fn push(&mut self, lane: Lane, envelope: &Envelope) {
-        let out = if lane == Lane::Control { &mut self.control } else { &mut self.bulk };
-        let fits = out.push(envelope);
-        self.note_overflow(fits);
-    }
-
-    pub(super) fn gossip(&mut self, heard: &LastHeard) {
-        let heard = internal::LastHeard::from(heard.clone());
-        self.control.pending_bytes += heard.encoded_len() + 8;
-        self.control.pending.last_heard = Some(heard);
-    }
-
-    pub(super) fn flush(&mut self) {
-        let fits = self.control.flush() & self.bulk.flush();
-        self.note_overflow(fits);
-    }
-
-    fn note_overflow(&mut self, fits: bool) {
-        if !fits && !self.overflowed {
-            self.link.sink.lost(self.link.peer);
-        }
-        // Reported again once it fitted in between.
-        self.overflowed = !fits;
-    }
-
-    pub(super) fn send_snapshot(
-        &mut self,
-        envelope: Envelope,
-        parts: impl FnOnce() -> Result<Vec<SnapshotPart>, String> + Send + 'static,
-    ) {
-        self.snapshots.retain(|_, transfer| !transfer.is_finished());
-        let (parts, replica) = (snapshot::blocking(parts), (envelope.group, envelope.to));
-        let transfer = tokio::spawn(snapshot::send(Arc::clone(&self.link), envelope, parts));
-        // An earlier one is of a term that is over: nobody would take it, and for hours it would let no other one through.
-        if let Some(earlier) = self.snapshots.insert(replica, transfer.abort_handle()) {
-            earlier.abort();
-        }
-    }
-
-    pub(super) fn status(&self) -> [LaneStatus; 2] {
-        [self.control.status(self.link.peer), self.bulk.status(self.link.peer)]
     }
 }
 

@@ -16,6 +16,7 @@
 
 mod codec;
 mod link;
+mod peer;
 mod scan;
 mod service;
 mod snapshot;
@@ -205,7 +206,7 @@ pub struct LaneStatus {
 pub struct Transport {
     config: Arc<TransportConfig>,
     sink: Arc<dyn PeerSink>,
-    peers: BTreeMap<NodeId, link::Peer>,
+    peers: BTreeMap<NodeId, peer::Peer>,
 }
 
 impl Transport {
@@ -224,7 +225,7 @@ impl Transport {
             let (config, sink) = (&self.config, &self.sink);
             self.peers
                 .entry(id)
-                .or_insert_with(|| link::Peer::connect(Arc::clone(config), Arc::clone(sink), id, address));
+                .or_insert_with(|| peer::Peer::connect(Arc::clone(config), Arc::clone(sink), id, address));
         }
     }
 
@@ -269,6 +270,6 @@ impl Transport {
     /// State of all lanes.
     #[must_use]
     pub fn status(&self) -> Vec<LaneStatus> {
-        self.peers.values().flat_map(link::Peer::status).collect()
+        self.peers.values().flat_map(peer::Peer::status).collect()
     }
 }

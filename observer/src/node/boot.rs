@@ -16,17 +16,18 @@ use quorate_host::turn::{mailbox, Mailbox, Post};
 use quorate_host::wal::{NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalNotices, WalProfile};
 use quorate_proto::control::{Memory, ObserverInfo};
 use quorate_proto::ids::{GroupId, LogIndex, NodeId, Ticket};
-use quorate_proto::time::{BootTime, LogTime};
+use quorate_proto::time::BootTime;
 use tokio::sync::watch;
 
-use super::inlets::{FromPeers, FromWal, ShellEvent, MAILBOX};
+use super::inlets::{FromPeers, FromWal, MAILBOX};
 use super::memory::{self, Judgement, FLUSHES};
 use super::metrics::Metrics;
-use super::shell::Shell;
+use super::shell::{FileJob, Shell};
 use super::story::Story;
 use crate::config::ObserverConfig;
 use crate::error::ObserverError;
-use crate::files::{SnapshotFile, Snapshots, SteadyTimeFile, View};
+use crate::event::ShellEvent;
+use crate::files::{Snapshots, SteadyTimeFile, View};
 use crate::routes::{Picture, Watchers};
 
 /// What a start yields.
@@ -39,16 +40,6 @@ pub(super) struct Booted {
     pub data_dir: DataDir,
     /// Writes snapshot files and the view.
     pub files: JoinHandle<()>,
-}
-
-/// What the files' thread is asked for.
-pub(super) enum FileJob {
-    /// Write a snapshot file.
-    Snapshot(SnapshotFile),
-    /// Make the view equal to this.
-    View(Box<Directory>),
-    /// Keep steady time for the next start.
-    Time((LogTime, BootTime)),
 }
 
 /// Starts everything but the listeners' services. Call it within the runtime.

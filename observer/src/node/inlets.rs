@@ -1,4 +1,4 @@
-//! Everything that happens to an observer comes through one mailbox: this is what it holds, and who puts it there.
+//! What the write-ahead log and the other observers put into the observer's mailbox.
 
 use std::path::PathBuf;
 use std::sync::Weak;
@@ -12,31 +12,10 @@ use quorate_proto::control::LastHeard;
 use quorate_proto::ids::NodeId;
 
 use super::memory;
-use crate::files::SnapshotFile;
-use crate::services::Request;
+use crate::event::ShellEvent;
 
 /// Clients and sessions are not read while this many events wait.
 pub(super) const MAILBOX: usize = 16_384;
-
-/// One thing that happened.
-pub(crate) enum ShellEvent {
-    /// As the core takes it.
-    Core(ObserverEvent),
-    /// From a service.
-    Request(Request),
-    /// From the write-ahead log.
-    Wal(WalNotice),
-    /// A snapshot file is durable.
-    Saved(SnapshotFile),
-    /// A snapshot file could not be written. Without it this observer takes no part (if it came from the leader), or its log grows.
-    NotSaved(SnapshotFile, String),
-    /// The write-ahead log failed (B3). The process ends within 200 ms.
-    Poisoned(String),
-    /// A write found no room; it is tried again (B5).
-    DiskFull,
-    /// Stop in order.
-    Terminate,
-}
 
 /// A log line gets this long to be written.
 const LAST_LINE: std::time::Duration = std::time::Duration::from_millis(50);

@@ -8,8 +8,6 @@ mod serve;
 mod shell;
 mod story;
 
-pub(crate) use inlets::ShellEvent;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +21,7 @@ use tokio::sync::watch;
 
 use crate::config::ObserverConfig;
 use crate::error::ObserverError;
+use crate::event::ShellEvent;
 
 /// The core gets a tick this often: half of the observers' own Raft tick.
 const TICK: Duration = Duration::from_millis(10);

@@ -11,8 +11,8 @@ use quorate_proto::DESCRIPTORS;
 use tokio::sync::watch;
 use tonic::transport::server::TcpIncoming;
 
-use super::inlets::ShellEvent;
 use crate::config::ObserverConfig;
+use crate::event::ShellEvent;
 use crate::services::{DirectoryService, Loop, SessionService};
 
 /// Calls at a time on one connection: bounds what one client can have waiting.

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use std::sync::{mpsc as files_queue, Arc};
 use std::time::Duration;
 
+use quorate_consensus::directory::Directory;
 use quorate_consensus::observer::{ObserverCore, ObserverEffect, ObserverEvent};
 use quorate_host::clock::Clock;
 use quorate_host::space::Gauge;
@@ -18,19 +19,17 @@ use quorate_proto::control::{Memory, Room, SessionDown};
 use quorate_proto::ids::{Incarnation, LogIndex, NodeId, Ticket};
 use quorate_proto::internal;
 use quorate_proto::refusal::{Reason, Refusal};
-use quorate_proto::time::BootTime;
+use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::boot::FileJob;
-use super::inlets::ShellEvent;
 use super::memory;
 use super::metrics::Metrics;
 use super::story::Story;
 use crate::config::ObserverConfig;
+use crate::event::{OpenedSession, Request, ShellEvent};
 use crate::files::SnapshotFile;
 use crate::routes::{Picture, Watchers, Who};
-use crate::services::{OpenedSession, Request};
 
 /// Messages that wait for one data node; a node that reads slower has lost its session.
 const SESSION_QUEUE: usize = 1_024;
@@ -43,6 +42,16 @@ type Answer = oneshot::Sender<Result<(), Refusal>>;
 pub(super) struct SessionEnd {
     down: mpsc::Sender<internal::SessionDown>,
     _ended: oneshot::Sender<()>,
+}
+
+/// What the files' thread is asked for.
+pub(super) enum FileJob {
+    /// Write a snapshot file.
+    Snapshot(SnapshotFile),
+    /// Make the view equal to this.
+    View(Box<Directory>),
+    /// Keep steady time for the next start.
+    Time((LogTime, BootTime)),
 }
 
 /// Everything that the turns own.

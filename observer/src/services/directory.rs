@@ -5,7 +5,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::observer::ObserverCore;
-use quorate_proto::ids::{ClusterId, PartitionNo, TaskId};
+use quorate_proto::ids::{ClusterId, OperationId, PartitionNo, TaskId};
 use quorate_proto::names::TopicName;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::status::status;
@@ -17,7 +17,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request as Call, Response, Status};
 
-use super::topics::operation;
 use super::{describe, explain, tasks, Loop, Request, MESSAGE_MAX};
 use crate::routes::{Who, PROTOCOL_VERSION};
 
@@ -202,6 +201,19 @@ impl DirectoryService {
         self.admin_once(&request.operation_id, &topic, unpin).await?;
         Ok(v1::UnpinLeaderResponse { partition: Some(self.partition(topic, partition).await?) })
     }
+}
+
+pub(super) fn wrong(name: &str, what: impl Into<String>, action: &str) -> Refusal {
+    Refusal::new(Reason::InvalidArgument, what, format!("topic {name}"), action)
+}
+
+/// The call's id; one that has none gets a new one.
+pub(super) fn operation(name: &str, bytes: &Bytes) -> Result<OperationId, Refusal> {
+    if bytes.is_empty() {
+        return Ok(OperationId(rand::random()));
+    }
+    let unreadable = || wrong(name, "operation_id has not 16 bytes", "send 16 random bytes, or none");
+    OperationId::from_slice(bytes).ok_or_else(unreadable)
 }
 
 /// `namespace/name`, checked.

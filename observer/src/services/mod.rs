@@ -10,81 +10,43 @@ mod topics;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::observer::event::AdminRequest;
-use quorate_consensus::observer::{ObserverCore, ObserverEvent};
+use quorate_consensus::observer::ObserverCore;
 use quorate_host::turn::Post;
-use quorate_proto::control::ExitNotice;
-use quorate_proto::ids::Ticket;
-use quorate_proto::internal;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
-use quorate_proto::v1;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
+pub use crate::event::{Look, OpenedSession, Request};
 pub use directory::DirectoryService;
 pub use session::SessionService;
 
 use crate::config::ObserverConfig;
-use crate::routes::Who;
+use crate::event::ShellEvent;
 
 /// Public messages are at most this long.
 pub const MESSAGE_MAX: usize = 5 << 20;
 /// A call that the loop did not answer by then is told so: an observer that lost its majority answers nothing.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// A session that the loop opened.
-#[derive(Debug)]
-pub struct OpenedSession {
-    /// Its name within this process.
-    pub session: Ticket,
-    /// What goes to the node.
-    pub down: mpsc::Receiver<internal::SessionDown>,
-    /// Fires when the loop closes the session.
-    pub ended: oneshot::Receiver<()>,
-}
-
-/// Looks at the core from within the loop.
-pub type Look = Box<dyn FnOnce(&ObserverCore, &ObserverConfig, BootTime) + Send>;
-
-/// What the services ask of the loop.
-pub enum Request {
-    /// A node opened a stream.
-    OpenSession(oneshot::Sender<OpenedSession>),
-    /// Something happened on it.
-    Session(ObserverEvent),
-    /// It sent what means nothing.
-    BadSession(Ticket, String),
-    /// A supervisor's word.
-    Exit(ExitNotice, oneshot::Sender<Result<(), Refusal>>),
-    /// An administrator's change; answered once its outcome is known.
-    Admin(AdminRequest, oneshot::Sender<Result<(), Refusal>>),
-    /// A client wants routes of these topics (none = all).
-    Watch(Who, Vec<String>, oneshot::Sender<Result<mpsc::Receiver<v1::Routes>, Refusal>>),
-    /// Who watches.
-    Clients(oneshot::Sender<Vec<v1::ClientsOfVersion>>),
-    /// Reads.
-    Look(Look),
-}
-
 /// The loop as the services see it.
 #[derive(Clone)]
 pub struct Loop {
-    post: Post<crate::node::ShellEvent>,
+    post: Post<ShellEvent>,
     config: Arc<ObserverConfig>,
 }
 
 impl Loop {
-    pub(crate) fn new(post: Post<crate::node::ShellEvent>, config: Arc<ObserverConfig>) -> Self {
+    pub(crate) fn new(post: Post<ShellEvent>, config: Arc<ObserverConfig>) -> Self {
         Self { post, config }
     }
 
     fn tell(&self, request: Request) {
-        self.post.push(crate::node::ShellEvent::Request(request));
+        self.post.push(ShellEvent::Request(request));
     }
 
     /// Posts what a client wants; `BUSY` when the mailbox is full.
     fn ask(&self, request: Request) -> Result<(), Refusal> {
-        self.post.offer(crate::node::ShellEvent::Request(request)).map_err(|_| {
+        self.post.offer(ShellEvent::Request(request)).map_err(|_| {
             Refusal::new(Reason::Busy, "the observer's mailbox is full", self.subject(), "repeat the call")
                 .retry_after(Duration::from_millis(100))
         })

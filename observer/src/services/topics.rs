@@ -1,27 +1,13 @@
 //! What operators ask of topics: creation, other settings, deletion by a plan, restoration.
 
-use bytes::Bytes;
 use quorate_consensus::directory::PARTITIONS_MAX;
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_proto::control::{Retention, RetentionChange};
-use quorate_proto::ids::{OperationId, TopicId};
-use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::ids::TopicId;
+use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
 
-use super::directory::{full_name, DirectoryService};
-
-fn wrong(name: &str, what: impl Into<String>, action: &str) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, what, format!("topic {name}"), action)
-}
-
-/// The call's id; one that has none gets a new one.
-pub(super) fn operation(name: &str, bytes: &Bytes) -> Result<OperationId, Refusal> {
-    if bytes.is_empty() {
-        return Ok(OperationId(rand::random()));
-    }
-    let unreadable = || wrong(name, "operation_id has not 16 bytes", "send 16 random bytes, or none");
-    OperationId::from_slice(bytes).ok_or_else(unreadable)
-}
+use super::directory::{full_name, operation, wrong, DirectoryService};
 
 fn checked(name: &str, retention: Retention) -> Result<Retention, Refusal> {
     let action = "choose a bound that is allowed, with its unit (7d, 10GiB); `forever` takes one away";

@@ -16,13 +16,10 @@ use quorate_proto::v1::Receipt;
 use tokio::sync::mpsc::error::TrySendError;
 
 use super::metrics::PartitionMetrics;
-use super::shell::{Hosted, Shell};
+use super::shell::{Hosted, Shell, BACKLOG_TOLD};
 use super::shown::Shown;
 use crate::storage::{checkpoint_index, snapshot_parts, CHECKPOINT_KEY};
 use crate::view::PartitionView;
-
-/// The core is told of a group's storage queue from this length on.
-pub(super) const BACKLOG_TOLD: u64 = 8 << 20;
 
 impl Shell {
     /// Executes all effects that wait.

@@ -28,7 +28,6 @@ use quorate_proto::time::BootTime;
 use raft::eraftpb::ConfState;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::effects::BACKLOG_TOLD;
 use super::inlets::ShellEvent;
 use super::linger::Linger;
 use super::metrics::{NodeMetrics, PartitionMetrics};
@@ -45,6 +44,9 @@ use crate::view::{PartitionView, TailBudget, Views};
 
 /// After `Shutdown`, releases and reports get this long to leave before connections close.
 const CLOSE_GRACE: Duration = Duration::from_millis(300);
+
+/// The core is told of a group's storage queue from this length on.
+pub(super) const BACKLOG_TOLD: u64 = 8 << 20;
 
 /// A publish that waits for its fate.
 pub(super) struct Waiting {

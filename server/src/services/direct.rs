@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use futures::stream;
 use prost::Message;
 use quorate_proto::v1;
-use quorate_proto::v1::log_server::LogServer;
+use quorate_proto::v1::log_server::{Log, LogServer};
 use tokio::runtime::Handle;
 use tonic::body::Body;
 use tonic::codec::{Codec, EncodeBody, Streaming};
@@ -20,7 +20,6 @@ use tonic_prost::ProstCodec;
 
 use super::fetch::fetch;
 use super::intake::{Intake, Messages, SHORT};
-use super::log::LogService;
 use super::outbox::{Answers, Outbox};
 use super::status::status;
 use super::subscribe::subscribe;
@@ -33,29 +32,29 @@ const SUBSCRIBE: &str = "/quorate.v1.Log/Subscribe";
 const PUBLISH: &str = "/quorate.v1.Log/Publish";
 
 /// The whole `Log` service; see the module.
-pub struct DirectFetch<E> {
+pub struct DirectFetch<E, L> {
     shared: Arc<Shared<E>>,
-    others: LogServer<LogService<E>>,
+    others: LogServer<L>,
 }
 
-impl<E> DirectFetch<E> {
+impl<E, L> DirectFetch<E, L> {
     /// `others` answers everything but `Publish`, `Fetch` and `Subscribe`.
-    pub(super) fn new(shared: Arc<Shared<E>>, others: LogServer<LogService<E>>) -> Self {
+    pub(super) fn new(shared: Arc<Shared<E>>, others: LogServer<L>) -> Self {
         Self { shared, others }
     }
 }
 
-impl<E> Clone for DirectFetch<E> {
+impl<E, L> Clone for DirectFetch<E, L> {
     fn clone(&self) -> Self {
         Self { shared: Arc::clone(&self.shared), others: self.others.clone() }
     }
 }
 
-impl<E> NamedService for DirectFetch<E> {
-    const NAME: &'static str = <LogServer<LogService<E>> as NamedService>::NAME;
+impl<E, L> NamedService for DirectFetch<E, L> {
+    const NAME: &'static str = <LogServer<L> as NamedService>::NAME;
 }
 
-impl<E: From<Request> + Send + 'static> Service<http::Request<Body>> for DirectFetch<E> {
+impl<E: From<Request> + Send + 'static, L: Log> Service<http::Request<Body>> for DirectFetch<E, L> {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<Self::Response, Self::Error>;
@@ -109,8 +108,8 @@ fn messages<M: Message + Default + 'static>(request: http::Request<Body>) -> Str
 }
 
 /// Has `others` answer a call of one message.
-async fn unary<E: From<Request> + Send + 'static>(
-    mut others: LogServer<LogService<E>>,
+async fn unary<L: Log>(
+    mut others: LogServer<L>,
     head: http::request::Parts,
     mut messages: Messages,
 ) -> Result<http::Response<Body>, Status> {

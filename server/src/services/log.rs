@@ -1,7 +1,6 @@
 //! The gRPC face: every method is a few lines over its own file.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
@@ -10,11 +9,11 @@ use quorate_proto::v1::{self, list_offsets_request::At};
 use tokio::sync::oneshot;
 use tonic::{Request as Call, Response, Status, Streaming};
 
+use super::ask::ask;
 use super::direct::DirectFetch;
 use super::intake::MESSAGE_MAX;
 use super::status::status;
 use super::{fetch, outcome, producer, publish, Request, Shared};
-use crate::view::PartitionView;
 
 /// The `Log` service of a data node.
 pub struct LogService<E> {
@@ -23,7 +22,7 @@ pub struct LogService<E> {
 
 impl<E: From<Request> + Send + 'static> LogService<E> {
     /// The service over what the node shares, ready for a tonic router.
-    pub fn server(shared: Arc<Shared<E>>) -> DirectFetch<E> {
+    pub fn server(shared: Arc<Shared<E>>) -> DirectFetch<E, Self> {
         let all = LogServer::new(Self { shared: Arc::clone(&shared) });
         DirectFetch::new(shared, all.max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX))
     }
@@ -77,20 +76,6 @@ impl<E: From<Request> + Send + 'static> Log for LogService<E> {
     ) -> Result<Response<v1::DescribeProducerResponse>, Status> {
         producer::describe(&self.shared, call.into_inner()).await.map(Response::new).map_err(status)
     }
-}
-
-/// Hands a question to the core and waits for its answer.
-pub(super) async fn ask<E: From<Request>, T>(
-    shared: &Shared<E>,
-    view: &PartitionView,
-    question: Request,
-    answer: oneshot::Receiver<Result<T, Refusal>>,
-) -> Result<T, Refusal> {
-    shared.core.offer(question.into()).map_err(|_| {
-        Refusal::new(Reason::Busy, "too many requests wait at this node", view.subject(), "try again after the delay")
-            .retry_after(Duration::from_millis(50))
-    })?;
-    answer.await.unwrap_or_else(|_| Err(shared.not_serving(view)))
 }
 
 /// Linearizable (R1), by read-index, in the core: an offset by time counts every record acknowledged before the call.

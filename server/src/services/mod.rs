@@ -1,5 +1,6 @@
 //! The public `Log` service of a data node.
 
+mod ask;
 mod direct;
 mod fetch;
 mod frames;

@@ -17,7 +17,7 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::{self, KeyOutcome};
 use tokio::sync::oneshot;
 
-use super::log::ask;
+use super::ask::ask;
 use super::publish::{cut, DEFAULT_DEADLINE};
 use super::{Request, Shared};
 use crate::view::{PartitionView, Tail};

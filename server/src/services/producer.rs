@@ -5,7 +5,7 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
 use tokio::sync::oneshot;
 
-use super::log::ask;
+use super::ask::ask;
 use super::{Request, Shared};
 
 /// Only looks.

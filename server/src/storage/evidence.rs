@@ -13,9 +13,10 @@ use quorate_proto::ids::{GroupId, LogIndex, Offset};
 
 use super::checkpoint::Checkpoint;
 use super::error::StorageError;
-use super::files::{generation_dir, group_dir};
+use super::file::FIRST_ENTRY;
+use super::folders::{generation_dir, group_dir};
 use super::frame;
-use super::segment::{Segment, FIRST_ENTRY};
+use super::segment::Segment;
 
 /// Groups that have a folder.
 ///

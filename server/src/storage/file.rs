@@ -14,6 +14,9 @@ use super::error::StorageError;
 /// Length of the header.
 pub(super) const HEADER_LEN: usize = FILE_HEADER_LEN;
 
+/// Position of a segment's first entry: the file's own header comes first.
+pub(super) const FIRST_ENTRY: u64 = HEADER_LEN as u64;
+
 /// The header of a new file.
 pub(super) fn header(kind: FileKind) -> [u8; HEADER_LEN] {
     FileHeader::current(kind).encode()

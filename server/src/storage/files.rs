@@ -13,11 +13,12 @@ use super::alike::Own;
 use super::block::SegmentView;
 use super::checkpoint::{Checkpoint, FileLength};
 use super::error::StorageError;
-use super::file;
+use super::file::{self, FIRST_ENTRY};
+use super::folders::{generation_dir, group_dir};
+use super::folders::{incoming_index, INCOMING};
 use super::frame;
 use super::runs::Runs;
-use super::segment::{Segment, FIRST_ENTRY};
-use super::staging::{incoming_index, INCOMING};
+use super::segment::Segment;
 use super::trash::Trash;
 use super::verify::Stored;
 
@@ -56,16 +57,6 @@ pub(super) struct PartitionFiles {
     keys_from: VecDeque<(LogIndex, LogIndex)>,
     /// The first offset that may still be read, and the log time of the record there.
     oldest: Option<(Offset, LogTime)>,
-}
-
-/// The folder of a group.
-pub(super) fn group_dir(partitions: &Path, group: GroupId) -> PathBuf {
-    partitions.join(group.get().to_string())
-}
-
-/// The folder of one generation of its files.
-pub(super) fn generation_dir(group_dir: &Path, generation: u64) -> PathBuf {
-    group_dir.join(format!("{generation:020}"))
 }
 
 impl PartitionFiles {

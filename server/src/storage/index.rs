@@ -22,9 +22,8 @@ use quorate_proto::time::LogTime;
 
 use super::block::{BlockStart, BLOCK_BYTES};
 use super::error::StorageError;
-use super::file;
+use super::file::{self, FIRST_ENTRY};
 use super::frame::{self, HEADER};
-use super::segment::FIRST_ENTRY;
 
 /// From one point to the next at least this many bytes of the segment.
 const EVERY: u64 = 32 << 10;

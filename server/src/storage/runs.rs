@@ -18,7 +18,7 @@ use quorate_proto::key_run::{BadKeyRun, KeyRun};
 use super::checkpoint::{Checkpoint, FileLength};
 use super::error::StorageError;
 use super::file;
-use super::files::{generation_dir, group_dir};
+use super::folders::{generation_dir, group_dir};
 use crate::key_index::KeyIndex;
 
 const ROLL: u64 = 8 << 20;

@@ -20,7 +20,7 @@ use quorate_proto::time::LogTime;
 use super::block::{Lease, SegmentView};
 use super::checkpoint::StoredSegment;
 use super::error::StorageError;
-use super::file;
+use super::file::{self, FIRST_ENTRY};
 use super::frame::{self, HEADER};
 use super::index::{self, Index};
 
@@ -36,9 +36,6 @@ const STEP: u64 = 64 * 1024;
 
 /// At most this many pieces go into one `writev` (the system's limit is 1024).
 const MAX_PIECES: usize = 512;
-
-/// The file's own header comes first.
-pub(super) const FIRST_ENTRY: u64 = file::HEADER_LEN as u64;
 
 /// A segment with what is known of it.
 #[derive(Debug)]

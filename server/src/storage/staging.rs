@@ -29,8 +29,9 @@ use super::alike::{self, Own};
 use super::checkpoint::{Checkpoint, StoredSegment};
 use super::error::StorageError;
 use super::file;
-use super::files::{generation_dir, group_dir, part_file};
-use super::scrub::{self, Pace};
+use super::files::part_file;
+use super::folders::{generation_dir, group_dir, INCOMING, TRANSFER};
+use super::read_back::{self, Pace};
 use super::segment::WRITE_BACK_EVERY;
 
 /// The part that says what the other parts must be: the sender's [`Checkpoint`] without the machine's state, which
@@ -38,9 +39,6 @@ use super::segment::WRITE_BACK_EVERY;
 pub(super) const MANIFEST_PART: &str = "manifest";
 /// The manifest is gathered in memory: a few bytes per file.
 const MANIFEST_MAX: usize = 16 << 20;
-/// The folder of a snapshot on its way in.
-pub(super) const INCOMING: &str = "incoming";
-const TRANSFER: &str = "TRANSFER";
 const CHUNKS: &str = "CHUNKS";
 
 /// One snapshot being received.
@@ -227,7 +225,7 @@ impl Staging {
         let Some((file, length)) = self.files.get(&name) else { return Ok(()) };
         let path = self.dir.join(&name);
         flush(file, &self.dir, &path)?;
-        if let Err(damage) = scrub::verify(&path, *length, &mut |_| {}) {
+        if let Err(damage) = read_back::verify(&path, *length, &mut |_| {}) {
             // Best effort: what is there of it is tested again before it is used.
             let _ = set_away(&self.dir);
             return Err(damage);
@@ -285,7 +283,7 @@ impl Staging {
             let path = self.dir.join(name);
             file.sync_all().map_err(StorageError::io("cannot flush", &path))?;
             if !self.sound.contains(name) {
-                scrub::verify(&path, *length, &mut |bytes| pace.spend(bytes))?;
+                read_back::verify(&path, *length, &mut |bytes| pace.spend(bytes))?;
             }
         }
         file::sync_dir(&self.dir)?;
@@ -385,11 +383,6 @@ fn remove(dir: &Path) -> Result<(), StorageError> {
         }
         _ => Ok(()),
     }
-}
-
-/// Index of the snapshot that a transfer in this folder is of.
-pub(super) fn incoming_index(dir: &Path) -> Option<u64> {
-    std::fs::read_to_string(dir.join(TRANSFER)).ok()?.split(' ').rev().nth(1)?.parse().ok()
 }
 
 /// `length of the name u8 | name | offset u64 | length u32 | crc32c of the data u32 | crc32c of all before u32`, little endian.

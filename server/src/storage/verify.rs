@@ -21,13 +21,13 @@ use quorate_proto::ids::Offset;
 use rustix::fs::{fadvise, Advice};
 
 use super::checkpoint::{Checkpoint, FileLength, StoredSegment};
-use super::file;
-use super::files::generation_dir;
+use super::file::{self, FIRST_ENTRY};
+use super::folders::generation_dir;
 use super::frame::{self, Header, HEADER, ROW};
 use super::index::{beside, Index};
+use super::read_back;
 use super::runs::Runs;
-use super::scrub;
-use super::segment::{Segment, FIRST_ENTRY};
+use super::segment::Segment;
 
 /// The segments of a partition, flushed up to the lengths given.
 #[derive(Clone, Debug)]
@@ -110,8 +110,8 @@ impl Stored {
             let path = self.dir.join(Runs::name(run.id));
             let missing = !path.exists();
             let mut gone = false;
-            scrub::forget(&path);
-            let read = scrub::verify(&path, run.length, &mut |bytes| gone |= spend(bytes).is_break());
+            read_back::forget(&path);
+            let read = read_back::verify(&path, run.length, &mut |bytes| gone |= spend(bytes).is_break());
             let wrong = read.err().map(|error| error.to_string());
             if let Some(what) = wrong.or_else(|| missing.then(|| format!("{} is missing", path.display()))) {
                 let what = format!("idempotency keys: {what}");

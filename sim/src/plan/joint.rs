@@ -3,9 +3,9 @@
 //! that moves to another node makes one. A leader that hears none but the new member must not serve: the old half may elect another.
 
 use super::{at, Fault, Hold, Plan, Target, MS};
+use crate::hosts::SPARE;
 use crate::net::{Host, Weather};
 use crate::rng::Chance;
-use crate::world::SPARE;
 
 /// What a batch must exercise.
 pub(super) const EXERCISES: &[&str] = &["leaves held", "changes finished"];

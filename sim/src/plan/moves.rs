@@ -3,9 +3,9 @@
 //! back finds that it was replaced.
 
 use super::{at, often, Fault, Hold, Plan, Target, MS};
+use crate::hosts::SPARE;
 use crate::net::{Host, Weather};
 use crate::rng::Chance;
-use crate::world::SPARE;
 
 /// What a batch must exercise.
 pub(super) const EXERCISES: &[&str] = &[

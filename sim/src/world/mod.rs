@@ -32,6 +32,7 @@ use quorate_consensus::policy::Policy;
 use quorate_consensus::timing::Timing;
 use quorate_proto::ids::{GroupId, Incarnation, NodeId, ReplicaId, Term, Ticket};
 
+pub use crate::hosts::{NODES, OBSERVERS, SPARE};
 pub(crate) use event::{publish_event, Asked, Message, PublishMessage, What};
 
 use queue::Queue;
@@ -48,14 +49,8 @@ use crate::stream::Stream;
 use crate::time::{HostClock, Instant};
 use crate::trace::{Lines, Trace};
 
-/// Data nodes and observers of a run.
-pub const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// Data nodes where one is to spare, in a fault domain of its own: it comes when the topic is there, and hosts nothing then.
 const WITH_SPARE: [NodeId; 4] = [NODES[0], NODES[1], NODES[2], SPARE];
-/// The spare one.
-pub const SPARE: NodeId = NodeId(4);
-/// Observers have ids of their own.
-pub const OBSERVERS: [NodeId; 3] = [NodeId(101), NodeId(102), NodeId(103)];
 /// Topic of a run.
 pub const TOPIC: &str = "default/orders";
 /// Its partitions.

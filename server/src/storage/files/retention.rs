@@ -11,7 +11,7 @@ use quorate_consensus::node::retention::{Held, HeldSegment, SURVEYED_MAX};
 use quorate_proto::ids::{LogIndex, Offset};
 
 use super::{PartitionFiles, Segment, StorageError, Trash};
-use crate::storage::segment::FIRST_ENTRY;
+use crate::storage::file::FIRST_ENTRY;
 
 /// The part of a machine's state (`PartitionState`, by its tags) that says which files it needs.
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -8,8 +8,9 @@ use quorate_proto::ids::{LogIndex, Offset, Term};
 
 use super::{create, read_all, ten, GROUP};
 use crate::storage::alike::{self, Own};
-use crate::storage::files::{generation_dir, group_dir, PartitionFiles};
-use crate::storage::scrub::Pace;
+use crate::storage::files::PartitionFiles;
+use crate::storage::folders::{generation_dir, group_dir};
+use crate::storage::read_back::Pace;
 use crate::storage::staging::{place, Staging};
 use crate::storage::trash::Trash;
 use crate::storage::{snapshot_parts, Storage, StorageError, StorageNotice, StorageSettings};

@@ -1,0 +1,88 @@
+//! One peer on the turn's side: its two lanes, and the snapshots on their way to it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_consensus::envelope::{Envelope, Lane};
+use quorate_proto::control::LastHeard;
+use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
+use tokio::sync::Semaphore;
+use tokio::task::AbortHandle;
+
+use super::link::{LaneOut, Link};
+use super::{snapshot, LaneStatus, PeerSink, SnapshotPart, TransportConfig};
+
+/// A peer as the turn's thread sees it.
+pub(super) struct Peer {
+    link: Arc<Link>,
+    control: LaneOut,
+    bulk: LaneOut,
+    /// The newest snapshot for each replica.
+    snapshots: BTreeMap<(GroupId, ReplicaId), AbortHandle>,
+    /// Overflow is reported once until the next flush that fits.
+    overflowed: bool,
+}
+
+impl Peer {
+    pub(super) fn connect(
+        config: Arc<TransportConfig>,
+        sink: Arc<dyn PeerSink>,
+        peer: NodeId,
+        address: String,
+    ) -> Self {
+        let (control_limit, bulk_limit) = (config.control_queue_bytes, config.bulk_queue_bytes);
+        let link = Arc::new(Link { config, sink, peer, address, snapshots: Semaphore::new(1) });
+        Self {
+            control: LaneOut::start(&link, Lane::Control, control_limit),
+            bulk: LaneOut::start(&link, Lane::Bulk, bulk_limit),
+            snapshots: BTreeMap::new(),
+            link,
+            overflowed: false,
+        }
+    }
+
+    pub(super) fn address(&self) -> &str {
+        &self.link.address
+    }
+
+    pub(super) fn push(&mut self, lane: Lane, envelope: &Envelope) {
+        let out = if lane == Lane::Control { &mut self.control } else { &mut self.bulk };
+        let fits = out.push(envelope);
+        self.note_overflow(fits);
+    }
+
+    pub(super) fn gossip(&mut self, heard: &LastHeard) {
+        self.control.gossip(heard);
+    }
+
+    pub(super) fn flush(&mut self) {
+        let fits = self.control.flush() & self.bulk.flush();
+        self.note_overflow(fits);
+    }
+
+    fn note_overflow(&mut self, fits: bool) {
+        if !fits && !self.overflowed {
+            self.link.sink.lost(self.link.peer);
+        }
+        // Reported again once it fitted in between.
+        self.overflowed = !fits;
+    }
+
+    pub(super) fn send_snapshot(
+        &mut self,
+        envelope: Envelope,
+        parts: impl FnOnce() -> Result<Vec<SnapshotPart>, String> + Send + 'static,
+    ) {
+        self.snapshots.retain(|_, transfer| !transfer.is_finished());
+        let (parts, replica) = (snapshot::blocking(parts), (envelope.group, envelope.to));
+        let transfer = tokio::spawn(snapshot::send(Arc::clone(&self.link), envelope, parts));
+        // An earlier one is of a term that is over: nobody would take it, and for hours it would let no other one through.
+        if let Some(earlier) = self.snapshots.insert(replica, transfer.abort_handle()) {
+            earlier.abort();
+        }
+    }
+
+    pub(super) fn status(&self) -> [LaneStatus; 2] {
+        [self.control.status(self.link.peer), self.bulk.status(self.link.peer)]
+    }
+}
