@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
+use super::locate::before_seek;
 use super::queue::Shared;
 use super::readback::{self, file_header, has_header, number_of, torn};
 use super::recycle::{spare_name, step, Step, PAGE};
@@ -361,6 +362,9 @@ impl Read for LogReader {
 
 impl Seek for LogReader {
     fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        if let SeekFrom::Start(position) = position {
+            before_seek(&self.path, position)?;
+        }
         self.raw.seek(position)
     }
 }

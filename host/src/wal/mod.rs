@@ -23,6 +23,7 @@
 mod exit;
 mod fault;
 mod files;
+mod locate;
 mod look;
 mod mark;
 mod purge;

@@ -1,6 +1,6 @@
 //! Reading the whole log at open.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use protobuf::Message;
@@ -10,6 +10,7 @@ use raft::eraftpb::{Entry, HardState};
 use raft_engine::env::FileSystem;
 use raft_engine::{Command, Engine, Error, LogBatch, MessageExt};
 
+use super::locate::{at_hand, Place};
 use super::RecoveredGroup;
 
 /// Key of the hard state.
@@ -37,20 +38,56 @@ pub(super) fn flushes<F: FileSystem>(engine: &Engine<F>) -> u64 {
     stored.and_then(|value| Some(u64::from_be_bytes(value.try_into().ok()?))).unwrap_or(0)
 }
 
-/// Everything of every group. Group by group: a flush of many groups is decoded once per group in it, which the
-/// bound on the un-checkpointed tail keeps small.
+/// Everything of every group.
 pub(super) fn groups<F: FileSystem>(engine: &Engine<F>) -> Result<BTreeMap<GroupId, RecoveredGroup>, String> {
+    let of = |id| move |reason| format!("{}: {reason}", GroupId(id));
     let mut ids = engine.raft_groups();
     ids.sort_unstable();
     let mut groups = BTreeMap::new();
     for id in ids.into_iter().filter(|&id| id != CANARY_GROUP) {
-        let group = group(engine, id).map_err(|reason| format!("{}: {reason}", GroupId(id)))?;
-        groups.insert(GroupId(id), group);
+        groups.insert(GroupId(id), without_entries(engine, id).map_err(of(id))?);
+    }
+    read_in_file_order(engine, &mut groups);
+    for (GroupId(id), group) in &mut groups {
+        complete(engine, *id, group).map_err(of(*id))?;
     }
     Ok(groups)
 }
 
-fn group<F: FileSystem>(engine: &Engine<F>, id: u64) -> Result<RecoveredGroup, String> {
+/// Where the group's log begins, by its own word.
+fn start(group: &RecoveredGroup) -> (LogIndex, Term) {
+    let meta = group.kv.get(META_KEY).and_then(|meta| restored(meta, None, Vec::new()).ok());
+    meta.map_or((LogIndex(0), Term::ZERO), |restored| restored.compacted)
+}
+
+/// The index of the group's first entry that is not read yet, and that of its last.
+fn unread<F: FileSystem>(engine: &Engine<F>, id: u64, group: &RecoveredGroup) -> Option<(u64, u64)> {
+    let (next, last) = (engine.first_index(id)? + group.entries.len() as u64, engine.last_index(id)?);
+    (next <= last).then_some((next, last))
+}
+
+/// One pass over the files for all groups (`3-architecture`, storage). raft-engine reads and checks a whole record for an entry of it,
+/// and keeps the last one only: group by group, a record would be read once for each group in it. A group ends before an entry that cannot be read.
+fn read_in_file_order<F: FileSystem>(engine: &Engine<F>, groups: &mut BTreeMap<GroupId, RecoveredGroup>) {
+    // With the place of the next entry, once that is known.
+    let mut waiting: BTreeSet<(Option<Place>, GroupId)> = groups.keys().map(|id| (None, *id)).collect();
+    while let Some((mut due, id)) = waiting.pop_first() {
+        let group = groups.get_mut(&id).expect("it is one of them");
+        while let Some((next, _)) = unread(engine, id.get(), group) {
+            let read = || engine.get_entry::<RaftEntry>(id.get(), next);
+            match if due.take().is_some() { Ok(read()) } else { at_hand(read) } {
+                Ok(Ok(Some(entry))) => group.entries.push(entry),
+                Ok(_) => break,
+                Err(place) => {
+                    waiting.insert((Some(place), id));
+                    break;
+                }
+            }
+        }
+    }
+}
+
+fn without_entries<F: FileSystem>(engine: &Engine<F>, id: u64) -> Result<RecoveredGroup, String> {
     let mut group = RecoveredGroup::default();
     engine
         .scan_raw_messages(id, None, None, false, |key, value| {
@@ -63,28 +100,33 @@ fn group<F: FileSystem>(engine: &Engine<F>, id: u64) -> Result<RecoveredGroup, S
     }
     // raft-engine copies entries out of old files, but no word of their compaction or replacement: once that is in no file any more,
     // entries that were copied before it come back. The next one would be appended behind a gap, which ends the process.
-    let meta = group.kv.get(META_KEY).and_then(|meta| restored(meta, None, Vec::new()).ok());
-    let start = meta.map_or((LogIndex(0), Term::ZERO), |restored| restored.compacted);
-    if engine.first_index(id).is_some_and(|first| LogIndex(first) <= start.0) {
-        compact(engine, id, start.0.next().get())?;
+    let (start, _) = start(&group);
+    if engine.first_index(id).is_some_and(|first| LogIndex(first) <= start) {
+        compact(engine, id, start.next().get())?;
     }
-    if let (Some(first), Some(last)) = (engine.first_index(id), engine.last_index(id)) {
+    Ok(group)
+}
+
+/// Reads what the pass over the files could not, or says why not.
+fn complete<F: FileSystem>(engine: &Engine<F>, id: u64, group: &mut RecoveredGroup) -> Result<(), String> {
+    if let Some((first, last)) = unread(engine, id, group) {
         match fetch(engine, id, first, last + 1, None) {
-            Ok(entries) => group.entries = entries,
+            Ok(entries) => group.entries.extend(entries),
             // This group's, and nobody else's: the others go on.
             Err(error @ Error::Corruption(_)) => {
                 tracing::error!(group = id, %error, "write-ahead log: entries are damaged");
+                group.entries.clear();
                 group.damage = Some(format!("its log is damaged between {first} and {last}: {error}"));
             }
             Err(error) => return Err(error.to_string()),
         }
     }
     // Terms never fall within a log: these were replaced before it came to its start.
-    if group.entries.first().is_some_and(|first| Term(first.term) < start.1) {
+    if group.entries.first().is_some_and(|first| Term(first.term) < start(group).1) {
         compact(engine, id, u64::MAX)?;
         group.entries.clear();
     }
-    Ok(group)
+    Ok(())
 }
 
 /// Takes away what comes before `index`.

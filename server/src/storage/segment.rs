@@ -239,7 +239,8 @@ impl Segment {
     /// Log time of its last entry; `None` if it has none.
     pub fn last_time(&mut self) -> Result<Option<LogTime>, StorageError> {
         if self.newest.is_none() {
-            self.newest = self.scan(Index::last, |_| false)?;
+            let (file, from) = self.look(Index::last)?;
+            self.newest = self.scan(&file, from, |_| false)?;
         }
         Ok(self.newest)
     }
@@ -248,24 +249,27 @@ impl Segment {
     pub fn time_at(&mut self, offset: Offset) -> Result<Option<LogTime>, StorageError> {
         let holds = |header: &frame::Header| header.end > offset.get();
         let mut found = None;
-        self.scan(
-            |index| index.before_offset(offset),
-            |header| {
-                found = holds(header).then_some(header.time);
-                found.is_some()
-            },
-        )?;
+        // Every start asks for the first record of every partition, and the index of an open segment is made from all its entries.
+        let (file, from) = if offset <= self.base {
+            (self.reader()?, FIRST_ENTRY)
+        } else {
+            self.look(|index| index.before_offset(offset))?
+        };
+        self.scan(&file, from, |header| {
+            found = holds(header).then_some(header.time);
+            found.is_some()
+        })?;
         Ok(found)
     }
 
-    /// Goes over entry headers from the position that the index names, until one is what is looked for; the time of the last one
+    /// Goes over entry headers from `position`, until one is what is looked for; the time of the last one
     /// that was seen.
     fn scan(
-        &mut self,
-        from: impl FnOnce(&Index) -> u64,
+        &self,
+        file: &File,
+        mut position: u64,
         mut found: impl FnMut(&frame::Header) -> bool,
     ) -> Result<Option<LogTime>, StorageError> {
-        let (file, mut position) = self.look(from)?;
         let mut last = None;
         let mut bytes = [0; HEADER];
         while position < self.length {

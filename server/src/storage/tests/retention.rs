@@ -118,6 +118,25 @@ fn a_survey_tells_ends_sizes_and_times_also_after_a_start() {
     assert_eq!(files.survey(Offset(12)).unwrap().oldest, None, "nothing is there yet");
 }
 
+#[test]
+fn the_survey_of_a_start_reads_no_entry_of_the_open_segment_but_its_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut files = PartitionFiles::create(dir.path(), GROUP, 1 << 20).unwrap();
+    let timed = |i: u64| AppliedEntry { log_time: LogTime(1_000 + i.cast_signed()), ..entry(6 + i, 2 * i, 2, 100) };
+    files.append(&[timed(0)]).unwrap();
+    let first = files.survey(Offset(0)).unwrap().bytes;
+    files.append(&[timed(1), timed(2)]).unwrap();
+    let checkpoint = files.checkpoint(LogIndex(8), Term(2), state(0, 0)).unwrap();
+    let path = files.snapshot().unwrap().1.remove(0).path;
+    drop(files);
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[usize::try_from(first).unwrap()..].fill(0);
+    std::fs::write(&path, bytes).unwrap();
+    let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, checkpoint, 1 << 20).unwrap();
+    assert_eq!(files.survey(Offset(0)).unwrap().oldest, Some(LogTime(1_000)));
+    assert!(files.survey(Offset(2)).is_err(), "whoever reads the others notices");
+}
+
 /// A run of more than 8 MiB: it fills a file.
 fn large_run(index: u64) -> AppliedEntry {
     let item =
