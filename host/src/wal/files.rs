@@ -15,7 +15,7 @@ use super::locate::before_seek;
 use super::queue::Shared;
 use super::readback::{self, file_header, has_header, number_of, torn};
 use super::recycle::{spare_name, step, Step, PAGE};
-use super::tail::{from_before, lost_records};
+use super::tail::{from_before, lost_records, written};
 use super::{FaultPolicy, TailCut, WriteAs};
 use crate::remover::Remover;
 use crate::space::passes;
@@ -90,16 +90,15 @@ pub(super) fn tail_cut(file: &Path, offset: u64, recycled: bool) -> io::Result<O
     // At most one file: 128 MiB, once, at a start after a crash.
     let mut rest = Vec::new();
     content.read_to_end(&mut rest)?;
-    let length = rest.len() as u64;
-    rest.truncate(rest.iter().rposition(|&byte| byte != 0).map_or(0, |at| at + 1));
-    if rest.is_empty() {
+    let cut = written(&rest);
+    if cut.is_empty() {
         return Ok(None);
     }
-    let lost = lost_records(&rest, length, number_of(file), recycled);
+    let lost = lost_records(&rest, number_of(file), recycled);
     if recycled && !lost && from_before(&rest, number_of(file)) {
         return Ok(None);
     }
-    Ok(Some(TailCut { file: file.into(), kept: offset, dropped: rest.len() as u64, lost }))
+    Ok(Some(TailCut { file: file.into(), kept: offset, dropped: cut.len() as u64, lost }))
 }
 
 /// The file system of one log.
@@ -362,9 +361,7 @@ impl Read for LogReader {
 
 impl Seek for LogReader {
     fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
-        if let SeekFrom::Start(position) = position {
-            before_seek(&self.path, position)?;
-        }
+        before_seek(&self.path, position)?;
         self.raw.seek(position)
     }
 }

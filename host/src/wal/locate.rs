@@ -3,7 +3,7 @@
 //! It tells nobody, but it tells its file system: a read is begun, and refused at its first seek, which names the place.
 
 use std::cell::Cell;
-use std::io;
+use std::io::{self, SeekFrom};
 use std::path::Path;
 
 use super::readback::number_of;
@@ -45,10 +45,8 @@ pub(super) fn at_hand<T>(read: impl FnOnce() -> T) -> Result<T, Place> {
 ///
 /// # Errors
 /// Within [`at_hand`].
-pub(super) fn before_seek(file: &Path, position: u64) -> io::Result<()> {
-    if matches!(ASKING.get(), Asking::No) {
-        return Ok(());
-    }
+pub(super) fn before_seek(file: &Path, position: SeekFrom) -> io::Result<()> {
+    let (Asking::Yes, SeekFrom::Start(position)) = (ASKING.get(), position) else { return Ok(()) };
     let appended = file.extension().is_some_and(|ext| ext == "raftlog");
     ASKING.set(Asking::Told(Place { appended, file: number_of(file), position }));
     Err(io::ErrorKind::WouldBlock.into())

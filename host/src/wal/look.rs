@@ -3,7 +3,7 @@
 //! Opening a log writes: its torn tail is cut off, a new file is begun. So raft-engine is shown a folder of its own with links to the
 //! files: it reads them through, cuts only what it sees of them, and what it begins anew lies in that folder, which goes again.
 
-use std::io::{self, Seek, SeekFrom, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,6 +14,7 @@ use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteE
 use raft_engine::{Config, Engine, RecoveryMode};
 
 use super::files::tail_cut;
+use super::locate::before_seek;
 use super::mark::Mark;
 use super::readback::{self, torn};
 use super::recover::{flushes, groups};
@@ -112,7 +113,7 @@ impl Seen {
 
 impl FileSystem for Seen {
     type Handle = SeenFile;
-    type Reader = Raw;
+    type Reader = SeenReader;
     type Writer = Unwritten;
 
     fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<SeenFile> {
@@ -139,8 +140,8 @@ impl FileSystem for Seen {
         DefaultFileSystem.rename(from, to)
     }
 
-    fn new_reader(&self, handle: Arc<SeenFile>) -> io::Result<Raw> {
-        DefaultFileSystem.new_reader(Arc::clone(&handle.fd))
+    fn new_reader(&self, handle: Arc<SeenFile>) -> io::Result<SeenReader> {
+        Ok(SeenReader { raw: DefaultFileSystem.new_reader(Arc::clone(&handle.fd))?, file: handle })
     }
 
     fn new_writer(&self, handle: Arc<SeenFile>) -> io::Result<Unwritten> {
@@ -179,6 +180,25 @@ impl Handle for SeenFile {
 
     fn sync(&self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+/// Reads one file.
+struct SeenReader {
+    raw: Raw,
+    file: Arc<SeenFile>,
+}
+
+impl Read for SeenReader {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.raw.read(into)
+    }
+}
+
+impl Seek for SeenReader {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        before_seek(&self.file.path, position)?;
+        self.raw.seek(position)
     }
 }
 

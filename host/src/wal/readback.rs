@@ -130,20 +130,14 @@ pub fn read_back(path: &Path, closed: bool, spend: &mut dyn FnMut(u64)) -> io::R
     file.read_exact_at(&mut head, 0)?;
     if !head.starts_with(MAGIC) {
         // A prefilled file has its name before its header.
-        let coming = !closed && is_blank(&file).unwrap_or(false);
+        let coming = !closed && is_blank(&file).unwrap_or(false) && !has_record_behind(&file, 0, length, number)?;
         return if coming { Ok(None) } else { damage(0) };
     }
     let position = sound_part(&file, length, number, spend)?.0;
     if closed {
         return if position == length { Ok(None) } else { damage(position) };
     }
-    // Whatever it is, it ends within what one flush writes; zeros that are set aside follow.
-    let rest = length - position;
-    let window = usize::try_from(rest).unwrap_or(usize::MAX).min(WINDOW);
-    let mut behind = vec![0; window];
-    file.read_exact_at(&mut behind, position)?;
-    // Where old payloads leave it in doubt, the look at the closed file will tell.
-    if record_behind(&behind, number) != Some(true) {
+    if !has_record_behind(&file, position, length, number)? {
         return Ok(None);
     }
     // Records follow each other quickly: with a whole one behind it, the one that was being written is whole by now, too.
@@ -152,6 +146,14 @@ pub fn read_back(path: &Path, closed: bool, spend: &mut dyn FnMut(u64)) -> io::R
         return Ok(None);
     }
     damage(position)
+}
+
+/// A whole record of this file follows what stands at `position`. Where old payloads leave that in doubt, the look at the closed file will tell.
+fn has_record_behind(file: &File, position: u64, length: u64, number: u32) -> io::Result<bool> {
+    // Whatever it is, it ends within what one flush writes.
+    let mut behind = vec![0; usize::try_from(length - position).unwrap_or(usize::MAX).min(WINDOW)];
+    file.read_exact_at(&mut behind, position)?;
+    Ok(record_behind(&behind, number) == Some(true))
 }
 
 /// Where the sound records end, and the record that stands there, if it is one by its length.

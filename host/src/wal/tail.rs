@@ -99,17 +99,23 @@ pub(super) fn record_behind(cut: &[u8], file: u32) -> Option<bool> {
     Some(false)
 }
 
-/// True if flushed records were lost with `cut`, the bytes from the end of the valid part to the last one that is not
-/// zero. `rest`: bytes from there to the end of the file, zeros included.
-pub(super) fn lost_records(cut: &[u8], rest: u64, file: u32, recycled: bool) -> bool {
+/// The bytes up to the last one that is not zero.
+pub(super) fn written(bytes: &[u8]) -> &[u8] {
+    &bytes[..bytes.iter().rposition(|&byte| byte != 0).map_or(0, |at| at + 1)]
+}
+
+/// True if flushed records were lost with `rest`, the bytes from the end of the valid part to the end of the file.
+pub(super) fn lost_records(rest: &[u8], file: u32, recycled: bool) -> bool {
+    let cut = written(rest);
     if !recycled {
         match header(cut) {
             None if cut.len() >= HEADER => return true,
-            Some((length, _)) if rest >= length as u64 && cut.len() + CHECKSUM >= length => return true,
+            Some((length, _)) if rest.len() >= length && cut.len() + CHECKSUM >= length => return true,
             _ => {}
         }
     }
-    record_behind(cut, file).unwrap_or(true)
+    // A checksum may end in zeros.
+    record_behind(&rest[..rest.len().min(cut.len() + CHECKSUM)], file).unwrap_or(true)
 }
 
 #[cfg(test)]
@@ -134,8 +140,8 @@ mod tests {
         let last = record(100, ITEMS, 3);
         assert!(whole_record(&last, 3) && !whole_record(&last, 2));
         for length in [1, 15, 16, 17, 60, last.len() - CHECKSUM - 1] {
-            assert!(!lost_records(&last[..length], length as u64, 3, false), "cut after {length}");
-            assert!(!lost_records(&last[..length], length as u64, 3, true));
+            assert!(!lost_records(&last[..length], 3, false), "cut after {length}");
+            assert!(!lost_records(&last[..length], 3, true));
         }
     }
 
@@ -144,19 +150,26 @@ mod tests {
         let mut two = record(100, ITEMS, 3);
         two.extend(record(9, ITEMS, 3));
         two[2] ^= 0xff;
-        assert!(lost_records(&two, two.len() as u64, 3, true));
-        assert!(lost_records(&two, two.len() as u64, 3, false));
-        assert!(!lost_records(&two, two.len() as u64, 4, true), "what a recycled file held before is no loss");
+        assert!(lost_records(&two, 3, true));
+        assert!(lost_records(&two, 3, false));
+        assert!(!lost_records(&two, 4, true), "what a recycled file held before is no loss");
+    }
+
+    #[test]
+    fn so_was_one_whose_checksum_ends_in_zeros() {
+        let file = crc32fast::hash(ITEMS) ^ 1;
+        let rest = [vec![0xff; 50], record(9, ITEMS, file), vec![0; 100]].concat();
+        assert!(lost_records(&rest, file, true));
     }
 
     #[test]
     fn where_files_are_not_recycled_a_damaged_last_record_is_a_loss_too() {
         let mut last = record(100, ITEMS, 3);
         last[118] ^= 1;
-        assert!(lost_records(&last, last.len() as u64, 3, false));
+        assert!(lost_records(&last, 3, false));
         let mut headless = record(100, ITEMS, 3);
         headless[3] ^= 0xff;
-        assert!(lost_records(&headless, headless.len() as u64, 3, false));
+        assert!(lost_records(&headless, 3, false));
     }
 
     #[test]
@@ -175,7 +188,7 @@ mod tests {
         assert_eq!(header(&announced), Some((0x0003_0701, 20)));
         let payload = announced.repeat(1 << 16);
         assert_eq!(record_behind(&payload, 3), None, "nobody would wait for the answer");
-        assert!(lost_records(&payload, payload.len() as u64, 3, true));
+        assert!(lost_records(&payload, 3, true));
         assert_eq!(record_behind(&announced.repeat(1 << 12), 3), Some(false), "none of them fits");
 
         let mut old = record(payload.len() + CHECKSUM, ITEMS, 3);

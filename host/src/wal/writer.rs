@@ -18,6 +18,7 @@ use super::files::{cut_torn, distrust_cache, flush_all, Files};
 use super::mark::Mark;
 use super::purge::Purger;
 use super::queue::{weight, Shared};
+use super::readback::log_files;
 use super::recover::{self, RaftEntry, CANARY_GROUP, FLUSHES, HARD_STATE};
 use super::recycle;
 use super::watch::watch;
@@ -135,7 +136,8 @@ fn recover_log(config: &WalConfig, shared: &Arc<Shared>, faults: Arc<dyn FaultPo
         // raft-engine prefills one and a half times its limit.
         let wanted = settings.purge_threshold.0 / 2 * 3;
         let room = recycle::room_to_prefill(&config.dir, wanted).map_err(io("measure the room on its disk"))?;
-        if room < wanted {
+        let in_use = log_files(&config.dir).map_err(io("list its files"))?.len() as u64 * settings.target_file_size.0;
+        if room + in_use < wanted {
             let dir = config.dir.display();
             tracing::warn!(%dir, room, wanted, "the log's disk has too little room to prefill all of its files: give it more, or set wal_size = \"dev\"");
         }

@@ -180,10 +180,12 @@ impl Segment {
     /// No more is appended: flush and close.
     pub fn seal(&mut self) -> Result<(), StorageError> {
         self.sync()?;
-        self.file = None;
         // Whoever reads it looks at the one beside it: memory does not grow with the partition.
-        if let Some(index) = self.index.take() {
-            index.store(&self.path, self.length);
+        match (self.index.take(), self.file.take()) {
+            (Some(index), _) => index.store(&self.path, self.length),
+            // Open since the start, and nobody read it. The next start would make these for all partitions at once; damage is told to who reads.
+            (None, Some(file)) => drop(Index::of(&file, &self.path, self.length, true)),
+            (None, None) => {}
         }
         Ok(())
     }

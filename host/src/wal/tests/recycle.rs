@@ -165,6 +165,13 @@ fn a_prefilled_file_whose_header_is_not_written_yet_is_not_damaged() {
     assert!(read_back(&file, true, &mut |_| {}).unwrap().is_some());
     fs::write(&file, [&[0; 69][..], &[1; 100]].concat()).unwrap();
     assert!(read_back(&file, false, &mut |_| {}).unwrap().is_some(), "something was written behind it");
+
+    let path = log_path(&dir);
+    let mut log = open(&path);
+    log.persist(first(2));
+    write_up_to(&mut log, &path, 1, 5);
+    fs::File::options().write(true).open(newest(&path)).unwrap().write_all_at(&[0; 4096], 0).unwrap();
+    assert!(read_back(&newest(&path), false, &mut |_| {}).unwrap().is_some(), "its first sector is lost");
 }
 
 #[test]

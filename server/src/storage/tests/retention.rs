@@ -116,6 +116,10 @@ fn a_survey_tells_ends_sizes_and_times_also_after_a_start() {
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, checkpoint, 600).unwrap();
     assert_eq!(files.survey(Offset(3)).unwrap(), held);
     assert_eq!(files.survey(Offset(12)).unwrap().oldest, None, "nothing is there yet");
+    let checkpoint = files.checkpoint(LogIndex(11), Term(2), state(0, 0)).unwrap();
+    let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, checkpoint, 600).unwrap();
+    files.roll().unwrap();
+    assert_eq!(names(dir.path(), "index"), names(dir.path(), "segment"), "also of the one that nobody read");
 }
 
 #[test]
