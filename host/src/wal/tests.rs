@@ -2,6 +2,7 @@
 
 mod damage;
 mod faults;
+mod locate;
 mod look;
 mod purge;
 mod recycle;
@@ -274,45 +275,6 @@ fn old_files_go_away_entirely_while_the_log_is_written_and_what_is_kept_is_recov
     let restored = log.group(2).clone().restored().unwrap().unwrap();
     assert_eq!((restored.compacted, restored.entries.len()), ((LogIndex(36), Term(6)), 1));
     assert_eq!(restored.entries[0].data.len(), payload.len());
-}
-
-/// A disk that counts the bytes which are read from it.
-#[derive(Default)]
-struct Counting(Mutex<usize>);
-
-impl FaultPolicy for Counting {
-    fn after_read(&self, _: &Path, bytes: &mut [u8]) -> std::io::Result<()> {
-        *self.0.lock().unwrap() += bytes.len();
-        Ok(())
-    }
-}
-
-#[test]
-fn a_start_reads_a_record_once_however_many_groups_share_it() {
-    let dir = dir();
-    let mut log = Log::open(&log_path(&dir));
-    let payload = "x".repeat(4_000);
-    // Not every group has a part in every flush.
-    let indexes = |group: u64| 6..26 - group % 7;
-    (2..52).for_each(|group| log.persist(first(group)));
-    for index in 6..26 {
-        let groups: Vec<u64> = (2..52).filter(|group| indexes(*group).contains(&(index - group % 7))).collect();
-        let part =
-            |&group: &u64| PersistWrite { entries: vec![entry(index - group % 7, 6, &payload)], ..write(group, index) };
-        log.wal.submit(groups.iter().map(part).map(WalRequest::Persist));
-        log.wait_for(|notice| matches!(notice, WalNotice::Persisted { id, .. } if *id == PersistId(index)));
-    }
-    drop(log);
-    let disk = Arc::new(Counting::default());
-    let log = Log::open_on(WalConfig::new(log_path(&dir), WalProfile::Dev), disk.clone());
-    let mut written = 0;
-    for group in 2..52 {
-        let expected: Vec<Entry> = indexes(group).map(|index| entry(index, 6, &payload)).collect();
-        assert!(log.group(group).entries == expected, "group {group}");
-        written += expected.len() * payload.len();
-    }
-    let read = *disk.0.lock().unwrap();
-    assert!(read < 2 * written, "{read} bytes were read of {written}");
 }
 
 #[test]

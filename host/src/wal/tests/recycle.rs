@@ -18,6 +18,13 @@ fn open(path: &Path) -> Log {
     Log::open_as(WalConfig { purge_every: Duration::ZERO, ..WalConfig::new(path, WalProfile::SmallProduction) })
 }
 
+/// A new log with group 2 in it.
+fn begin(path: &Path) -> Log {
+    let mut log = open(path);
+    log.persist(first(2));
+    log
+}
+
 fn newest(path: &Path) -> PathBuf {
     log_files(path).unwrap().pop().unwrap()
 }
@@ -74,8 +81,7 @@ fn files_with(path: &Path, part: &str) -> Vec<PathBuf> {
 fn what_files_held_before_is_neither_recovered_nor_taken_for_a_loss_by_anybody() {
     let dir = dir();
     let path = log_path(&dir);
-    let mut log = open(&path);
-    log.persist(first(2));
+    let mut log = begin(&path);
     let mut last = 5;
     for file in 2..=14 {
         last = write_up_to(&mut log, &path, file, last);
@@ -98,8 +104,7 @@ fn what_files_held_before_is_neither_recovered_nor_taken_for_a_loss_by_anybody()
 #[test]
 fn a_log_goes_on_through_crashes_and_closes() {
     let mut dir = dir();
-    let mut log = open(&log_path(&dir));
-    log.persist(first(2));
+    let mut log = begin(&log_path(&dir));
     let mut last = 5;
     for file in (3..24).step_by(3) {
         last = write_up_to(&mut log, &log_path(&dir), file, last);
@@ -115,8 +120,7 @@ fn a_log_goes_on_through_crashes_and_closes() {
 fn damage_in_a_purged_file_is_nobodys_and_in_the_newest_a_loss() {
     let dir = dir();
     let path = log_path(&dir);
-    let mut log = open(&path);
-    log.persist(first(2));
+    let mut log = begin(&path);
     let last = write_up_to(&mut log, &path, 9, 5);
     let spoil = |file: &Path| {
         fs::File::options().write(true).open(file).unwrap().write_all_at(&[0xff; 100], 60).unwrap();
@@ -139,8 +143,7 @@ fn damage_in_a_purged_file_is_nobodys_and_in_the_newest_a_loss() {
 fn a_new_log_does_not_recover_the_records_of_the_one_before() {
     let dir = dir();
     let path = log_path(&dir);
-    let mut log = open(&path);
-    log.persist(first(2));
+    let mut log = begin(&path);
     write_up_to(&mut log, &path, 3, 5);
     drop(log);
     // As a close leaves a purged file, and next in turn: it would be file 2 again.
@@ -149,8 +152,7 @@ fn a_new_log_does_not_recover_the_records_of_the_one_before() {
     set_aside(&path, "aside").unwrap();
     fs::remove_dir_all(path.join("aside")).unwrap();
 
-    let mut log = open(&path);
-    log.persist(first(2));
+    let mut log = begin(&path);
     let last = write_up_to(&mut log, &path, 2, 5);
     let found = open(&log_path(&crash(&path))).recovered;
     assert_eq!((last_index(&found), found.tail_cut), (last, None));
@@ -167,8 +169,7 @@ fn a_prefilled_file_whose_header_is_not_written_yet_is_not_damaged() {
     assert!(read_back(&file, false, &mut |_| {}).unwrap().is_some(), "something was written behind it");
 
     let path = log_path(&dir);
-    let mut log = open(&path);
-    log.persist(first(2));
+    let mut log = begin(&path);
     write_up_to(&mut log, &path, 1, 5);
     fs::File::options().write(true).open(newest(&path)).unwrap().write_all_at(&[0; 4096], 0).unwrap();
     assert!(read_back(&newest(&path), false, &mut |_| {}).unwrap().is_some(), "its first sector is lost");
@@ -179,8 +180,7 @@ fn a_file_that_a_crash_left_without_header_goes_on_like_any_other() {
     for left in [0, 1 << 20] {
         let dir = dir();
         let path = log_path(&dir);
-        let mut log = open(&path);
-        log.persist(first(2));
+        let mut log = begin(&path);
         let last = write_up_to(&mut log, &path, 1, 5);
         drop(log);
         fs::write(path.join("0000000000000002.raftlog"), vec![0; left]).unwrap();
