@@ -30,10 +30,29 @@ const POLL: Duration = Duration::from_millis(20);
 /// The line with which `quorate dev` says that everything is ready.
 pub const READY: &str = "Ready";
 
+/// The size of the data nodes' write-ahead logs unless another is asked for: three of production take 9 GB.
+pub const SMALL_LOG: &str = "dev";
+
+/// What a cluster is started from.
+#[derive(Clone, Debug)]
+pub struct Launch {
+    /// `quorate`.
+    pub binary: PathBuf,
+    /// As `quorate dev --wal-size` takes it.
+    pub wal_size: String,
+}
+
+impl From<&Path> for Launch {
+    fn from(binary: &Path) -> Self {
+        Self { binary: binary.to_owned(), wal_size: SMALL_LOG.to_owned() }
+    }
+}
+
 /// One `quorate dev` and all below it. Dropping it kills every process and deletes a temporary data directory.
 #[derive(Debug)]
 pub struct Cluster {
     binary: PathBuf,
+    wal_size: String,
     ports: ReservedPorts,
     files: Files,
     _temporary: Option<tempfile::TempDir>,
@@ -59,8 +78,8 @@ impl Cluster {
     ///
     /// # Errors
     /// It did not come up.
-    pub fn start_with(binary: &Path, restart_observers: &'static str) -> Result<Self, Error> {
-        let mut cluster = Self::temporary(binary, restart_observers)?;
+    pub fn start_with(launch: impl Into<Launch>, restart_observers: &'static str) -> Result<Self, Error> {
+        let mut cluster = Self::temporary(launch.into(), restart_observers)?;
         cluster.start_again()?;
         Ok(cluster)
     }
@@ -70,11 +89,11 @@ impl Cluster {
     /// # Errors
     /// It did not come up.
     pub fn start_on(
-        binary: &Path,
+        launch: impl Into<Launch>,
         restart_observers: &'static str,
         mount: impl FnOnce(&Files) -> Result<Vec<Arc<Volume>>, Error>,
     ) -> Result<Self, Error> {
-        let mut cluster = Self::start_with(binary, restart_observers)?;
+        let mut cluster = Self::start_with(launch, restart_observers)?;
         cluster.interrupt()?;
         cluster.volumes = mount(&cluster.files)?;
         cluster.start_again()?;
@@ -85,8 +104,8 @@ impl Cluster {
     ///
     /// # Errors
     /// This process is not in a network of its own ([`crate::network::enter`]), or the cluster did not come up.
-    pub fn start_on_networks(binary: &Path, restart_observers: &'static str) -> Result<Self, Error> {
-        let mut cluster = Self::temporary(binary, restart_observers)?;
+    pub fn start_on_networks(launch: impl Into<Launch>, restart_observers: &'static str) -> Result<Self, Error> {
+        let mut cluster = Self::temporary(launch.into(), restart_observers)?;
         cluster.networks = Some(Networks::new()?);
         cluster.ports.ports.hosts = Hosts::Several;
         cluster.start_again()?;
@@ -98,31 +117,32 @@ impl Cluster {
     /// # Errors
     /// It did not come up.
     pub fn start_on_copy(binary: &Path, unpack: impl FnOnce(&Path)) -> Result<Self, Error> {
-        let mut cluster = Self::temporary(binary, "never")?;
+        let mut cluster = Self::temporary(binary.into(), "never")?;
         unpack(&cluster.files.root);
         cluster.start_again()?;
         Ok(cluster)
     }
 
     /// Not started yet, in a temporary directory.
-    fn temporary(binary: &Path, restart_observers: &'static str) -> Result<Self, Error> {
+    fn temporary(launch: Launch, restart_observers: &'static str) -> Result<Self, Error> {
         let temporary = tempfile::Builder::new()
             .prefix("quorate-")
             .tempdir()
             .map_err(|e| Error::new(format!("no temporary directory: {e}")))?;
         let files = Files::new(temporary.path().join("data"));
-        Self::not_started(binary, files, Some(temporary), restart_observers)
+        Self::not_started(launch, files, Some(temporary), restart_observers)
     }
 
     fn not_started(
-        binary: &Path,
+        Launch { binary, wal_size }: Launch,
         files: Files,
         temporary: Option<tempfile::TempDir>,
         restart_observers: &'static str,
     ) -> Result<Self, Error> {
         let ports = ReservedPorts::find().map_err(|e| Error::new(format!("no free ports: {e}")))?;
         Ok(Self {
-            binary: binary.to_path_buf(),
+            binary,
+            wal_size,
             ports,
             files,
             _temporary: temporary,
@@ -148,7 +168,7 @@ impl Cluster {
             _ => {}
         }
         std::fs::create_dir_all(directory).map_err(failed)?;
-        let mut cluster = Self::not_started(binary, Files::new(directory.join("data")), None, "never")?;
+        let mut cluster = Self::not_started(binary.into(), Files::new(directory.join("data")), None, "never")?;
         cluster.start_again()?;
         Ok(cluster)
     }
@@ -219,6 +239,7 @@ impl Cluster {
         command.arg("dev").arg("--data").arg(&self.files.root);
         command.arg("--port-base").arg(self.ports.ports.base.to_string());
         command.arg("--restart-observers").arg(self.restart_observers);
+        command.arg("--wal-size").arg(&self.wal_size);
         if let Some(networks) = &self.networks {
             command.arg("--hosts").arg(networks.hosts());
         }

@@ -357,6 +357,19 @@ async fn collect(run: Run, mut arrivals: mpsc::UnboundedReceiver<InFlight>) {
 /// # Errors
 /// The topic cannot be published to.
 pub async fn closed_loop(clients: &[Client], shape: Shape, in_flight: usize, time: Duration) -> Result<Closed, Error> {
+    closed_loop_while(clients, shape, in_flight, move |lasted| lasted < time).await
+}
+
+/// The same for as long as `goes_on` says, which is told how long the load has lasted.
+///
+/// # Errors
+/// The topic cannot be published to.
+pub async fn closed_loop_while(
+    clients: &[Client],
+    shape: Shape,
+    in_flight: usize,
+    goes_on: impl Fn(Duration) -> bool + Clone + Send + 'static,
+) -> Result<Closed, Error> {
     let mut producers = Vec::new();
     for client in clients.iter().cycle().take(shape.producers as usize) {
         producers.push(producer(client, &shape).await?);
@@ -366,7 +379,7 @@ pub async fn closed_loop(clients: &[Client], shape: Shape, in_flight: usize, tim
     let mut tasks = Vec::new();
     for (number, producer) in (0..).zip(producers) {
         let source = Source::new(shape.clone(), number, topic.as_deref());
-        tasks.push(tokio::spawn(keep_in_flight(run.clone(), source, producer, in_flight, time)));
+        tasks.push(tokio::spawn(keep_in_flight(run.clone(), source, producer, in_flight, goes_on.clone())));
     }
     for task in tasks {
         task.await.map_err(|e| Error::new(format!("a producer broke off: {e}")))?;
@@ -385,10 +398,16 @@ pub struct Closed {
     pub took: Duration,
 }
 
-async fn keep_in_flight(run: Run, mut source: Source, producer: Producer, in_flight: usize, time: Duration) {
+async fn keep_in_flight(
+    run: Run,
+    mut source: Source,
+    producer: Producer,
+    in_flight: usize,
+    goes_on: impl Fn(Duration) -> bool,
+) {
     let mut waiting = FuturesUnordered::new();
     loop {
-        while waiting.len() < in_flight && run.now() < time {
+        while waiting.len() < in_flight && goes_on(run.now()) {
             let due = run.now();
             let (index, record) = source.make(due);
             run.sent(index);

@@ -11,6 +11,7 @@ use quorate_chaos::bench::{
     PartitionsSettings, PublishSettings, QuietSettings, Report, SteadySettings, Strike, StuckSettings, Target,
     WriteBackSettings,
 };
+use quorate_chaos::cluster::{Launch, SMALL_LOG};
 use quorate_chaos::network;
 use quorate_client::{Client, RetentionChange};
 use quorate_host::space::allow_open_files;
@@ -28,7 +29,8 @@ use crate::timelines;
 pub async fn run(args: BenchArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     // A thousand producers have a thousand clients.
     allow_open_files();
-    let BenchArgs { private, verb } = args;
+    let BenchArgs { private, wal_size, verb } = args;
+    let wal_size = wal_size.as_deref().unwrap_or(SMALL_LOG);
     if let BenchVerb::Timelines { reports, plot } = &verb {
         return timelines::run(reports, plot.as_deref(), output);
     }
@@ -41,7 +43,7 @@ pub async fn run(args: BenchArgs, global: &Global, output: &Output) -> Result<Ex
         let what = "this would strike the cluster that QUORATE_OBSERVERS names";
         return Err(Fail::usage(format!("{what}: add --private, or name it with --observers if you mean it")));
     }
-    let target = target(private, global, output).await?;
+    let target = target(private, wal_size, global, output).await?;
     let running = match &target {
         Target::Running(observers) => Some(observers.clone()),
         Target::Private(_) => None,
@@ -62,7 +64,7 @@ pub async fn run(args: BenchArgs, global: &Global, output: &Output) -> Result<Ex
     };
     report.set("cluster", if running.is_some() { "running" } else { "private" });
     if running.is_none() {
-        report.set("wal_size", "dev");
+        report.set("wal_size", wal_size);
     }
     bar.finish_and_clear();
     if let Some(plot) = plot {
@@ -275,7 +277,7 @@ pub fn enter_network(args: &BenchArgs, global: &Global) -> Result<(), Fail> {
 }
 
 /// The cluster that was named, else a `quorate dev` that runs, else, or if that is asked for, a private one.
-async fn target(private: bool, global: &Global, output: &Output) -> Result<Target, Fail> {
+async fn target(private: bool, wal_size: &str, global: &Global, output: &Output) -> Result<Target, Fail> {
     if !private && !global.observers.is_empty() {
         return Ok(Target::Running(global.observers.clone()));
     }
@@ -287,7 +289,7 @@ async fn target(private: bool, global: &Global, output: &Output) -> Result<Targe
     }
     let binary = std::env::current_exe().map_err(|e| Fail::error(format!("where is this binary? {e}")))?;
     output.remark("starting a private cluster in a temporary directory");
-    Ok(Target::Private(binary))
+    Ok(Target::Private(Launch { binary, wal_size: wal_size.to_owned() }))
 }
 
 fn size(bytes: usize) -> Result<usize, Fail> {

@@ -32,7 +32,7 @@ fn a_hanging_log_costs_its_leader_two_seconds_at_most() {
         return;
     }
     let settings = FailoverSettings::new(Fault::Hang, 3);
-    let target = Target::Private(common::binary().to_owned());
+    let target = Target::Private(common::binary().into());
     let told = |text: &str| println!("{text}");
     let report = common::runtime().block_on(failover(target, &settings, &told)).unwrap_or_else(|e| panic!("{e}"));
     println!("{}", report.verdict());
@@ -49,7 +49,7 @@ fn flushes_of_200_ms_cost_nobody_the_lead() {
     }
     let time = Duration::from_secs(5);
     let settings = QuietSettings { time, burden: Burden::Flushes, partitions: 3, rate: 100.0, size: 200 };
-    let target = Target::Private(common::binary().to_owned());
+    let target = Target::Private(common::binary().into());
     let told = |text: &str| println!("{text}");
     let report = common::runtime().block_on(quiet(target, &settings, &told)).unwrap_or_else(|e| panic!("{e}"));
     println!("{}", report.verdict());

@@ -21,7 +21,7 @@ pub mod timelines;
 mod write_back;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -43,7 +43,7 @@ pub use steady::{steady, SteadySettings};
 pub use stuck::{stuck, StuckFigures, StuckSettings};
 pub use write_back::{write_back, WriteBackFigures, WriteBackSettings};
 
-use crate::cluster::{connect, Cluster, View};
+use crate::cluster::{connect, Cluster, Launch, View, SMALL_LOG};
 use crate::layout::{Files, NODES};
 use crate::load::{OpenLoop, Progress, Shape};
 use crate::network::Networks;
@@ -58,15 +58,15 @@ use crate::Error;
 pub enum Target {
     /// One that runs already, by its observers.
     Running(Vec<String>),
-    /// A private one of this binary, in a temporary directory, gone afterwards.
-    Private(PathBuf),
+    /// A private one, in a temporary directory, gone afterwards.
+    Private(Launch),
 }
 
 impl Target {
-    /// The binary of a private one. `why` names what is done to the cluster that nobody else may use.
-    fn private(&self, why: &str) -> Result<&Path, Error> {
+    /// What a private one is started from. `why` names what is done to the cluster that nobody else may use.
+    fn private(&self, why: &str) -> Result<&Launch, Error> {
         match self {
-            Self::Private(binary) => Ok(binary),
+            Self::Private(launch) => Ok(launch),
             Self::Running(_) => {
                 let what = "that needs a private cluster; stop the running one, or name no observers";
                 Err(Error::new(format!("{why}: {what}")))
@@ -109,8 +109,8 @@ impl Bench {
     pub async fn prepare(target: Target, partitions: u32, tell: Tell<'_>) -> Result<Self, Error> {
         match target {
             Target::Running(observers) => Self::prepare_with(observers, None, partitions, tell).await,
-            Target::Private(binary) => {
-                Self::prepare_private(move || Cluster::start_with(&binary, "2s"), partitions, tell).await
+            Target::Private(launch) => {
+                Self::prepare_private(move || Cluster::start_with(launch, "2s"), partitions, tell).await
             }
         }
     }
@@ -120,10 +120,14 @@ impl Bench {
     /// # Errors
     /// It is not a private cluster, this process may not mount, or whatever fails of it.
     pub async fn prepare_on_volumes(target: Target, partitions: u32, tell: Tell<'_>) -> Result<Self, Error> {
-        let Target::Private(binary) = target else {
+        let Target::Private(launch) = target else {
             let what = "a disk that hangs needs a private cluster, whose logs lie on file systems of their own";
             return Err(Error::new(format!("{what}: stop the running one, or name no observers")));
         };
+        if launch.wal_size != SMALL_LOG {
+            let what = format!("a log that can be made to hang has {LOG_VOLUME} MiB, too little for one of production");
+            return Err(Error::new(format!("{what}: leave --wal-size out")));
+        }
         if let Some(why) = unavailable() {
             return Err(Error::new(format!("a disk cannot be made to hang here: {why}")));
         }
@@ -132,7 +136,7 @@ impl Bench {
             let all = nodes.chain((1..=NODES).map(|id| format!("observer-{id}")));
             all.map(|name| Volume::on_disk(&files.data(&name).join("wal"), LOG_VOLUME).map(Arc::new)).collect()
         };
-        Self::prepare_private(move || Cluster::start_on(&binary, "2s", mount), partitions, tell).await
+        Self::prepare_private(move || Cluster::start_on(launch, "2s", mount), partitions, tell).await
     }
 
     /// The same with each data node on a network host of its own, which can be cut off.
@@ -141,11 +145,11 @@ impl Bench {
     /// It is not a private cluster, this process may not make networks or is not in one of its own, or whatever fails of
     /// it.
     pub async fn prepare_on_networks(target: Target, partitions: u32, tell: Tell<'_>) -> Result<Self, Error> {
-        let Target::Private(binary) = target else {
+        let Target::Private(launch) = target else {
             let what = "a host that is cut off needs a private cluster, whose nodes are in networks of their own";
             return Err(Error::new(format!("{what}: stop the running one, or name no observers")));
         };
-        Self::prepare_private(move || Cluster::start_on_networks(&binary, "2s"), partitions, tell).await
+        Self::prepare_private(move || Cluster::start_on_networks(launch, "2s"), partitions, tell).await
     }
 
     /// The private cluster's disk, else the disk that the user works on.

@@ -21,7 +21,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::beside::{apart, middle, Beside, PublishFigures};
 use super::{create_topic, Bench, Report, Target, Tell};
 use crate::cluster::{connect, connect_all};
-use crate::load::{closed_loop, Closed, Shape};
+use crate::load::{closed_loop_while, Closed, Shape};
 use crate::reader::ends;
 use crate::Error;
 
@@ -29,8 +29,6 @@ use crate::Error;
 const CREDIT: u64 = 1 << 30;
 /// How often the flooded partition gets consumers that read nothing, and loses them.
 const TURNS: u32 = 3;
-/// So long it may take until they are there.
-const SUBSCRIBED: Duration = Duration::from_secs(1);
 
 /// What to measure.
 #[derive(Clone, Debug)]
@@ -124,14 +122,15 @@ async fn measure(
     tell("the other partition is flooded");
     let (ended, goes_on) = watch::channel(());
     let (ready, begins) = oneshot::channel();
-    let flooding = async {
-        let flood = flood(bench, loud, settings, ready).await;
-        drop(ended);
-        flood
+    let flooding = flood(bench, loud, settings, ready, goes_on.clone());
+    let turns = async {
+        // However long consumers take to subscribe, no turn outlasts the flood.
+        let _until_here = ended;
+        in_turn(bench, loud, settings, quiet, begins).await
     };
     let (observers, topic, behind) = (bench.observers.clone(), loud.to_owned(), settings.behind);
     let reading = apart(move || read_again_and_again(observers, topic, behind, goes_on));
-    let (flood, read, turns) = tokio::join!(flooding, reading, in_turn(bench, loud, settings, quiet, begins));
+    let (flood, read, turns) = tokio::join!(flooding, reading, turns);
     let (flood, read, (alone, stuck)) = (flood?, read?, turns?);
     // The flood lasts a little longer.
     quiet.stretch();
@@ -165,8 +164,10 @@ async fn in_turn(
     flooded: oneshot::Receiver<()>,
 ) -> Result<(Vec<PublishFigures>, Vec<PublishFigures>), Error> {
     let (mut alone, mut beside) = (Vec::new(), Vec::new());
-    // A flood that cannot begin says so itself.
-    let _ = flooded.await;
+    if flooded.await.is_err() {
+        // A flood that cannot begin says so itself.
+        return Ok((alone, beside));
+    }
     quiet.stretch();
     for _ in 0..TURNS {
         tokio::time::sleep(settings.time).await;
@@ -194,17 +195,16 @@ async fn flood(
     loud: &str,
     settings: &NeighboursSettings,
     ready: oneshot::Sender<()>,
+    goes_on: watch::Receiver<()>,
 ) -> Result<Closed, Error> {
     let one = Shape::one_producer(loud, !bench.run, settings.size);
     let shape = Shape { producers: settings.producers, ..one };
     let (observers, in_flight) = (bench.observers.clone(), settings.in_flight);
-    let turns = if settings.stuck == 0 { TURNS } else { 2 * TURNS };
-    let time = settings.time * turns + SUBSCRIBED;
     apart(move || async move {
         let clients = connect_all(&observers, shape.producers).await?;
         // Nobody listens any more if the measurement was given up.
         let _ = ready.send(());
-        closed_loop(&clients, shape, in_flight, time).await
+        closed_loop_while(&clients, shape, in_flight, move |_| goes_on.has_changed().is_ok()).await
     })
     .await
 }

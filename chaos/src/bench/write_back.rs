@@ -53,7 +53,7 @@ pub struct WriteBackFigures {
 /// # Errors
 /// This process may not mount, the load would not fit into memory, or a cluster cannot be used at all.
 pub async fn write_back(target: Target, settings: &WriteBackSettings, tell: Tell<'_>) -> Result<Report, Error> {
-    let binary = target.private("segments are moved off the disk")?.to_owned();
+    let launch = target.private("segments are moved off the disk")?.clone();
     if let Some(why) = unavailable() {
         return Err(Error::new(format!("segments cannot be kept in memory here: {why}")));
     }
@@ -66,7 +66,7 @@ pub async fn write_back(target: Target, settings: &WriteBackSettings, tell: Tell
         let segments = (1..=NODES).map(|id| files.data(&format!("node-{id}")).join("partitions"));
         segments.map(|at| Volume::in_memory(&at, MEMORY, INODES).map(Into::into)).collect()
     };
-    let without = Bench::prepare_private(move || Cluster::start_on(&binary, "2s", mount), 1, tell).await?;
+    let without = Bench::prepare_private(move || Cluster::start_on(launch, "2s", mount), 1, tell).await?;
     let with = Bench::prepare(target, 1, tell).await?;
     let mut report = Report::new("write-back");
     report.set("rate", settings.rate);

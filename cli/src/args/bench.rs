@@ -11,6 +11,9 @@ pub struct BenchArgs {
     /// Start a cluster of its own for it, also while one runs here or is named
     #[arg(long, global = true)]
     pub private: bool,
+    /// Write-ahead log of that cluster's data nodes; `production` takes 3 GB of disk for each [default: dev]
+    #[arg(long, global = true, requires = "private", value_parser = ["dev", "production"])]
+    pub wal_size: Option<String>,
     #[command(subcommand)]
     pub verb: BenchVerb,
 }
