@@ -256,7 +256,8 @@ impl Client {
         let sequence = self.next.entry(key).or_default();
         let value = Bytes::from(format!("k{key}/{sequence}"));
         let ahead = self.ahead.remove(&value);
-        let keyed = chance.one_in(500) | ahead.is_some();
+        // Who gives records up decides them by their keys.
+        let keyed = chance.one_in(500) | ahead.is_some() | self.deadline.is_some();
         let idempotency_key = keyed.then(|| Bytes::from(format!("id-{key}-{sequence}")));
         *sequence += 1;
         let index = self.sent.len();
@@ -410,7 +411,7 @@ impl Client {
 }
 
 /// Values are `key/sequence`.
-fn record_key(value: &Bytes) -> String {
+pub(crate) fn record_key(value: &Bytes) -> String {
     let text = std::str::from_utf8(value).expect("text");
     text.split('/').next().expect("key/sequence").to_owned()
 }

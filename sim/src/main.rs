@@ -40,7 +40,7 @@ struct Arguments {
     /// Let one client object live through so many failovers in a row instead.
     #[arg(long)]
     failovers: Option<u64>,
-    /// With a deadline that many of them outlast: records are given up, and asked about.
+    /// With a deadline that many of them outlast: records are given up, and each is decided.
     #[arg(long, requires = "failovers")]
     impatient: bool,
     /// Hunt the mutants instead.
@@ -120,11 +120,12 @@ fn quiet(seed: u64, hours: f64) -> bool {
 
 fn failovers(seed: u64, count: u64, impatient: bool) -> bool {
     let outcome = play_failovers(seed, count, impatient);
-    println!("{count} leaders die, one after the other: {}", outcome.coverage);
+    println!("seed {seed}: {count} leaders die, one after the other: {}", outcome.coverage);
     let given_up = outcome.coverage.get("unresolved");
+    let [committed, void] = ["given up and committed", "given up and void"].map(|fate| outcome.coverage.get(fate));
     match &outcome.violation {
         Some(violation) => println!("  {violation}"),
-        None => println!("  nothing violated, {given_up} records given up"),
+        None => println!("  nothing violated, {given_up} records given up: {committed} committed, {void} void"),
     }
     outcome.violation.is_none() && (given_up > 0) == impatient
 }

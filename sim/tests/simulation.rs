@@ -60,13 +60,15 @@ fn a_client_object_survives_a_thousand_failovers() {
     assert!(elections >= 1_000, "{elections} elections");
 }
 
-/// The same with a deadline that failovers outlast; `make failovers` plays a thousand. What is said of a record stays true.
+/// The same with a deadline that failovers outlast; `make failovers` plays a thousand. Every record is decided, and what is said of it stays true.
 #[test]
 fn a_client_object_gives_records_up_in_failovers_and_goes_on() {
     let outcome = play_failovers(2, 50, true);
     assert_eq!(outcome.violation, None, "{}", outcome.coverage);
     let [acknowledged, unresolved] = ["acknowledged", "unresolved"].map(|count| outcome.coverage.get(count));
     assert!(acknowledged > 4_096 && unresolved > 4_096, "{}", outcome.coverage);
+    let [committed, void] = ["given up and committed", "given up and void"].map(|fate| outcome.coverage.get(fate));
+    assert!(committed > 0 && void > 0 && committed + void == unresolved, "{}", outcome.coverage);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_consensus::why::State;
 use quorate_proto::ids::PartitionNo;
 
@@ -21,6 +22,15 @@ pub fn check(now: Instant, partition: PartitionNo, served: Instant, due: Instant
     }
     let what = format!("{partition}: the newest acknowledged record was sent at {served}, {due} was due");
     Err(Violation::new(NAME, now, what))
+}
+
+/// Every record that was given up has been decided (I8).
+///
+/// # Errors
+/// These have not.
+pub fn decided<'a>(now: Instant, mut open: impl Iterator<Item = &'a Bytes>) -> Result<(), Violation> {
+    let Some(first) = open.next() else { return Ok(()) };
+    Err(Violation::new(NAME, now, format!("the fate of {first:?} and {} more is still unknown", open.count())))
 }
 
 /// Nothing was acknowledged for `pause`, at the longest.

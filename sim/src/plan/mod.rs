@@ -166,9 +166,11 @@ impl Mode {
             Self::Operator => ("operator", operator::draw, operator::EXERCISES),
             Self::Survivor => ("survivor", survivor::draw, survivor::EXERCISES),
             Self::Resume => ("resume", resume::draw, resume::EXERCISES),
-            Self::Failovers => {
-                ("failovers", |chance| failovers::plan(12, failovers::FEW_IN_FLIGHT, chance), failovers::EXERCISES)
-            }
+            Self::Failovers => (
+                "failovers",
+                |chance| failovers::plan(12, failovers::FEW_IN_FLIGHT, false, chance),
+                failovers::EXERCISES,
+            ),
             Self::Namesake => ("namesake", namesake::draw, namesake::EXERCISES),
             Self::Leap => ("leap", leap::draw, leap::EXERCISES),
             Self::Sleep => ("sleep", sleep::draw, sleep::EXERCISES),
@@ -258,11 +260,11 @@ impl Plan {
         plan
     }
 
-    /// The plan of so many failovers in a row. An `impatient` application gives records up in many of them.
+    /// The plan of so many failovers in a row. An `impatient` application gives records up in many of them, and meets silent leaders too.
     #[must_use]
     pub fn failovers(count: u64, impatient: bool, chance: &mut Chance) -> Self {
         let deadline = impatient.then_some(failovers::IMPATIENT);
-        Self { deadline, ..failovers::plan(count, failovers::IN_FLIGHT, chance) }
+        Self { deadline, ..failovers::plan(count, failovers::IN_FLIGHT, impatient, chance) }
     }
 
     /// Faults that all end at `heal` ms at the latest.

@@ -214,6 +214,9 @@ impl<P: Policy> World<P> {
                 let result = self.may_forget(&format!("what was known of {:?}", told.sent.value));
                 self.check(result);
             }
+            if self.plan.deadline.is_some() && told.outcome.is_err_and(|error| !error.decisive()) {
+                self.questions.given_up(told.sent);
+            }
             return;
         };
         let Some(group) = self.client.group_of(receipt.partition) else { return };

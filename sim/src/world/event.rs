@@ -117,6 +117,7 @@ pub(crate) enum What {
     Read,
     /// Somebody asks what became of a message; or his question arrives once more.
     AskKey,
+    Decide,
     AskAgain(Box<KeyQuestion>),
     ClientWake,
     /// A connection attempt of the client was refused.
@@ -169,6 +170,7 @@ impl<P: Policy> World<P> {
             What::Produce => self.produce(),
             What::Read => self.read(),
             What::AskKey => self.ask_key(),
+            What::Decide => self.decide_given_up(),
             What::AskAgain(question) => self.ask_about(*question),
             What::ClientWake => self.client_wake(),
             What::LinkRefused(node) => self.client_link(node, false),

@@ -1,5 +1,6 @@
 //! An application that asks what became of messages and gives some up (I8): of those on their way, of old ones, and of some
 //! that a slow publisher has yet to send. It asks whoever answers, and now and then its question arrives a second time, late.
+//! An impatient one also has every record decided that it gave up with its fate unknown.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,6 +19,8 @@ use quorate_proto::time::LogTime;
 
 use super::{Message, What, World};
 use crate::checker::fates::Fate;
+use crate::checker::liveness;
+use crate::client::{record_key, Sent};
 use crate::net::Host;
 use crate::time::Instant;
 
@@ -29,6 +32,11 @@ const DECIDES: u64 = 400;
 const LATE: Duration = Duration::from_millis(4_000);
 /// A node does not take up a question that is older.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// So often those whose fate is unknown are asked about, …
+const DECIDE_EVERY: Duration = Duration::from_millis(100);
+/// … and so many of them.
+const DECIDE_AT_ONCE: usize = 1_024;
 
 /// A question on its way.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +58,20 @@ pub(crate) struct Questions {
     asked: BTreeMap<u64, (KeyQuestion, Instant)>,
     /// By the node's ticket: the stream that it came on, and its number.
     tickets: BTreeMap<(NodeId, Ticket), (u64, u64)>,
+    /// Records that were given up and may or may not be in the log, by value.
+    undecided: BTreeMap<Bytes, Sent>,
+}
+
+impl Questions {
+    /// It is asked about until it is decided.
+    pub(crate) fn given_up(&mut self, sent: Sent) {
+        self.undecided.insert(sent.value.clone(), sent);
+    }
+
+    /// No fate is open.
+    pub(crate) fn all_decided(&self) -> bool {
+        self.undecided.is_empty()
+    }
 }
 
 impl<P: Policy> World<P> {
@@ -71,6 +93,26 @@ impl<P: Policy> World<P> {
     fn choose_key(&mut self) -> Option<KeyQuestion> {
         let decide = self.chance.one_in(DECIDES);
         let (record_key, sent) = self.client.pick(self.now, decide, &mut self.chance)?;
+        self.question(&record_key, sent, decide)
+    }
+
+    /// Has some of the records decided whose fate is unknown, and again soon.
+    pub(crate) fn decide_given_up(&mut self) {
+        self.after(DECIDE_EVERY, What::Decide);
+        let some = self.questions.undecided.values().take(DECIDE_AT_ONCE);
+        let questions = some.filter_map(|sent| self.question(&record_key(&sent.value), sent.clone(), true));
+        for question in questions.collect::<Vec<_>>() {
+            self.ask_about(question);
+        }
+    }
+
+    /// At the end of a run.
+    pub(crate) fn check_decided(&mut self) {
+        let result = liveness::decided(self.now, self.questions.undecided.keys());
+        self.check(result);
+    }
+
+    fn question(&self, record_key: &str, sent: Sent, decide: bool) -> Option<KeyQuestion> {
         let key = sent.idempotency_key?;
         let (_, routes) = self.newest_routes.as_ref()?;
         let partition = routes.partition_of(Some(record_key.as_bytes()), Some(&key))?;
@@ -143,6 +185,9 @@ impl<P: Policy> World<P> {
             (true, _) => "keys resolved as committed",
             (false, _) => "outcomes told",
         });
+        if told != Fate::Unseen && self.questions.undecided.remove(&value).is_some() {
+            self.coverage.count(if told == Fate::Void { "given up and void" } else { "given up and committed" });
+        }
         let result = self.checkers.fates.told(self.now, group, &value, (began, told));
         self.check(result);
     }

@@ -252,6 +252,7 @@ impl<P: Policy> World<P> {
         } else if self.plan.deadline.is_some() {
             // What was given up is among what it asks about.
             self.client.recent = 2 * crate::plan::IN_FLIGHT as usize;
+            self.after(Duration::from_millis(1_800), What::Decide);
             self.after(Duration::from_millis(1_800), What::AskKey);
         } else if !matches!(self.mode, Mode::Failovers | Mode::Namesake) {
             self.after(Duration::from_millis(2_500), What::Replay);

@@ -34,7 +34,7 @@ impl<P: Policy> World<P> {
         if self.now < self.plan.stop || self.awaits_members() {
             return false;
         }
-        if self.client.waiting() > 0 || self.is_starting() || self.healed.is_none() {
+        if self.client.waiting() > 0 || !self.questions.all_decided() || self.is_starting() || self.healed.is_none() {
             self.settled = None;
             return false;
         }
@@ -60,6 +60,7 @@ impl<P: Policy> World<P> {
         self.check_ageing();
         self.check_source();
         self.check_liveness();
+        self.check_decided();
         self.check_caught_up();
         self.check_members();
         let result = match self.mode {
