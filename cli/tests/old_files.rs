@@ -20,8 +20,9 @@ fn archives() -> Vec<PathBuf> {
 }
 
 /// Starts this build on what `archive` holds; the rows of `rows.txt` are those that its cluster had acknowledged.
-fn opened(archive: &Path) -> (Cluster, Vec<String>) {
-    let mut rows = Vec::new();
+/// A build that decided keys has named one that it declared void.
+fn opened(archive: &Path) -> (Cluster, Vec<String>, Option<String>) {
+    let (mut rows, mut void) = (Vec::new(), None);
     let unpack = |root: &Path| {
         let beside = root.parent().expect("below a temporary directory");
         let done = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(beside).status().expect("tar runs");
@@ -29,9 +30,10 @@ fn opened(archive: &Path) -> (Cluster, Vec<String>) {
         let text = std::fs::read_to_string(root.join("rows.txt")).expect("its rows");
         std::fs::remove_file(root.join("rows.txt")).expect("its rows");
         rows = text.lines().map(str::to_owned).collect();
+        void = std::fs::read_to_string(root.join("void.txt")).ok().map(|key| key.trim().to_owned());
     };
     let cluster = Cluster::start_on_copy(binary(), unpack);
-    (cluster.unwrap_or_else(|e| panic!("{}: {e}", archive.display())), rows)
+    (cluster.unwrap_or_else(|e| panic!("{}: {e}", archive.display())), rows, void)
 }
 
 fn stored(cluster: &Cluster, count: usize) -> Vec<String> {
@@ -46,9 +48,9 @@ fn stored(cluster: &Cluster, count: usize) -> Vec<String> {
 #[test]
 fn what_earlier_builds_left_on_disk_opens_with_every_record_in_its_place_and_goes_on() {
     let archives = archives();
-    assert!(archives.len() >= 2, "{archives:?}");
+    assert!(archives.len() >= 3, "{archives:?}");
     for archive in archives {
-        let (cluster, rows) = opened(&archive);
+        let (cluster, rows, void) = opened(&archive);
         assert!(rows.len() > 500, "{}", archive.display());
         assert!(stored(&cluster, rows.len()) == rows, "{}: records differ", archive.display());
         let new = ["produce", "orders", "--key", "account-1", "--idempotency-key", "new", "--output", "json"];
@@ -57,11 +59,14 @@ fn what_earlier_builds_left_on_disk_opens_with_every_record_in_its_place_and_goe
         let all = stored(&cluster, rows.len() + 1);
         let added: Vec<_> = all.iter().filter(|row| !rows.contains(row)).collect();
         assert!(matches!(added[..], [row] if row.ends_with(" account-1 after the change of builds")), "{added:?}");
-        // Time is an index that these builds did not write.
+        // Time is an index that the first builds did not write.
         let from = ["consume", "orders", "--from", "2000-01-01T00:00:00Z", "--count", "500", "--timeout", "60s"];
         assert_eq!(quorate(&cluster, &from).ok().text().lines().count(), 500);
         fates_of_old_keys_are_known(&cluster, &rows);
-        what_the_old_build_could_not_read_waits_for_the_operator(&cluster);
+        match void {
+            Some(key) => what_the_old_build_decided_stands(&cluster, &key),
+            None => what_the_old_build_could_not_read_waits_for_the_operator(&cluster),
+        }
     }
 }
 
@@ -80,6 +85,21 @@ fn fates_of_old_keys_are_known(cluster: &Cluster, rows: &[String]) {
         );
         assert_eq!(told["offset"].to_string(), offset, "{told}");
     }
+}
+
+/// Before and after the upgrade is made final.
+fn what_the_old_build_decided_stands(cluster: &Cluster, void: &str) {
+    let refused = || {
+        let copy = ["produce", "orders", "--key", "account-1", "--idempotency-key", void];
+        let done = common::pipe(cluster.command().args(copy), b"a late copy\n");
+        assert!(done.code() == 1 && done.stderr.contains("KEY_VOID"), "{}", done.stderr);
+    };
+    refused();
+    quorate(cluster, &["cluster", "finalize"]).ok();
+    refused();
+    let topic = quorate(cluster, &["topic", "describe", "orders"]).ok().text();
+    assert!(topic.contains("100 GiB"), "{topic}");
+    quorate(cluster, &["verify"]).ok();
 }
 
 /// Nothing goes into the log that the older build would stop at, until there is no way back to it.
@@ -109,7 +129,7 @@ fn segment(cluster: &Cluster, node: u64) -> PathBuf {
 #[test]
 fn what_a_newer_build_wrote_is_refused_by_its_version_and_is_neither_damage_nor_repaired() {
     let newest = archives().pop().expect("archives");
-    let (mut cluster, rows) = opened(&newest);
+    let (mut cluster, rows, _) = opened(&newest);
     // A file that no checkpoint covers is not looked at: it is written again from the log.
     let new = ["produce", "orders", "--key", "account-1", "--idempotency-key", "new", "--output", "json"];
     common::pipe(cluster.command().args(new), b"uncovered\n").ok();
