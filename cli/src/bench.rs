@@ -30,6 +30,10 @@ pub async fn run(args: BenchArgs, global: &Global, output: &Output) -> Result<Ex
     // A thousand producers have a thousand clients.
     allow_open_files();
     let BenchArgs { private, wal_size, verb } = args;
+    // Not left to clap, which wants both on the same side of the verb.
+    if wal_size.is_some() && !private {
+        return Err(Fail::usage("--wal-size is for a cluster that is started for the benchmark: add --private"));
+    }
     let wal_size = wal_size.as_deref().unwrap_or(SMALL_LOG);
     if let BenchVerb::Timelines { reports, plot } = &verb {
         return timelines::run(reports, plot.as_deref(), output);

@@ -114,6 +114,8 @@ fn producers_do_not_ask_in_step_while_there_is_no_majority() {
     let most = ["refused_most_during", "refused_most_after"].map(|field| report[field].as_f64().expect("a number"));
     // 50 producers with 4 records under way each: none of them may be refused twice within a tenth of a second.
     assert!(most.iter().all(|most| *most <= 200.0), "{report}");
+    // All of them together every tenth of a second would be 1 250 at least.
+    assert!(report["refused"].as_f64().is_some_and(|refused| refused <= 400.0), "{report}");
 }
 
 #[test]

@@ -84,6 +84,7 @@ impl Report {
             // Each producer is refused once when the leader gives up; none asks in step with the others afterwards.
             let producers = self.settings.get("producers").and_then(serde_json::Value::as_f64).unwrap_or_default();
             missed.at_most("refusals within 100 ms during the outage", figures.refused_most_during, producers);
+            missed.at_most("refusals in all", figures.refused, producers * 2.0);
             missed.at_most("refusals within 100 ms after it", figures.refused_most_after, producers / 10.0);
         }
         if let Some(figures) = &self.outcome {

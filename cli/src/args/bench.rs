@@ -12,7 +12,7 @@ pub struct BenchArgs {
     #[arg(long, global = true)]
     pub private: bool,
     /// Write-ahead log of that cluster's data nodes; `production` takes 3 GB of disk for each [default: dev]
-    #[arg(long, global = true, requires = "private", value_parser = ["dev", "production"])]
+    #[arg(long, global = true, value_parser = ["dev", "production"])]
     pub wal_size: Option<String>,
     #[command(subcommand)]
     pub verb: BenchVerb,
