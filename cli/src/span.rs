@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_proto::limits::TIME_LEAP;
+use quorate_proto::time::LogTime;
+
 /// `500ms`, `10s`, `2m`, `1h`, `7d`; a bare number means seconds.
 pub fn parse_span(text: &str) -> Result<Duration, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
@@ -100,9 +103,18 @@ pub fn parse_instant(text: &str) -> Option<i64> {
     Some((days * 86_400 + hour * 3_600 + minute * 60) * 1_000_000 + micros)
 }
 
-/// An instant, or how long it is ago (`15m`), in microseconds since the Unix epoch.
+/// An instant, or how long it is ago (`15m`), in microseconds since the Unix epoch. Not one in the future: that would let a copy pass for
+/// new after its key was forgotten.
 pub fn parse_ago(text: &str) -> Result<i64, String> {
-    near(text, now_micros(), i64::checked_sub)
+    let now = now_micros();
+    past(near(text, now, i64::checked_sub)?, now)
+}
+
+fn past(at: i64, now: i64) -> Result<i64, String> {
+    if LogTime(at) <= LogTime(now).after(TIME_LEAP) {
+        return Ok(at);
+    }
+    Err(format!("that is in the future: it is {} now. Is it a local time, and not UTC?", show_instant(now)))
 }
 
 /// An instant, or how long it is from now (`30s`), in microseconds since the Unix epoch.
@@ -154,6 +166,12 @@ mod tests {
         assert_eq!(near("2s", 1_000_000, i64::checked_add), Ok(3_000_000));
         assert_eq!(near("1970-01-01T00:00:01Z", 7, i64::checked_sub), Ok(1_000_000));
         assert!(near("15", 0, i64::checked_sub).is_err() && near("soon", 0, i64::checked_add).is_err());
+    }
+
+    #[test]
+    fn what_has_happened_may_be_ahead_by_as_much_as_clocks_differ_but_not_by_a_time_zone() {
+        assert_eq!([0, 1_000_000, 61_000_000].map(|at| past(at, 1_000_000)), [Ok(0), Ok(1_000_000), Ok(61_000_000)]);
+        assert!(past(1_801_000_000, 1_000_000).is_err_and(|why| why.contains("UTC")));
     }
 
     #[test]

@@ -47,7 +47,8 @@ impl Record {
     }
 
     /// When the idempotency key was made. Older than the key window's horizon: refused `KEY_TOO_OLD`, so a late
-    /// repeat cannot become a second record.
+    /// repeat cannot become a second record. It must not be later than the first `send`: a time that is eight hours ahead lets
+    /// a repeat pass for new during the eight hours after its key was forgotten. A producer that is given one in the future logs a warning.
     #[must_use]
     pub fn key_created_at(mut self, at: LogTime) -> Self {
         self.content.key_created_at = at;

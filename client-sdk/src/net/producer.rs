@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Once, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_proto::batch::{BatchOptions, ClientTime, Codec};
 use quorate_proto::hash::PayloadHash;
 use quorate_proto::ids::{PartitionNo, ProducerEpoch, ProducerId, Sequence};
-use quorate_proto::limits::NAME_MAX;
+use quorate_proto::limits::{NAME_MAX, TIME_LEAP};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 use tokio::sync::oneshot;
@@ -135,7 +135,7 @@ impl ProducerBuilder {
         let name = Arc::clone(&topic.name);
         let driver = Driver::new(Arc::clone(&self.inner), Arc::clone(&mailbox), topic, core);
         tokio::spawn(driver.run());
-        Ok(Producer { mailbox, topic: name, id: identity.id(), former, inner: self.inner })
+        Ok(Producer { mailbox, topic: name, id: identity.id(), former, inner: self.inner, warned: Once::new() })
     }
 }
 
@@ -160,6 +160,13 @@ pub struct Producer {
     /// What a named one took over.
     former: Option<Former>,
     inner: Arc<Inner>,
+    warned: Once,
+}
+
+/// Microseconds since the Unix epoch, by this host's clock.
+fn wall_micros() -> i64 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
 }
 
 impl Producer {
@@ -269,13 +276,27 @@ impl Producer {
 
     fn push(&self, mut record: Record) -> Result<Pending, Rejected> {
         if record.content.timestamp == ClientTime::NONE {
-            let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-            record.content.timestamp = ClientTime(i64::try_from(since.as_micros()).unwrap_or(i64::MAX));
+            record.content.timestamp = ClientTime(wall_micros());
         }
+        self.warn_of_future(record.content.key_created_at);
         let (slot, outcome) = oneshot::channel();
         match self.mailbox.push(Item::Send(record, slot)) {
             Err(Item::Send(record, _)) => Err(Rejected { record, refusal: self.closed() }),
             _ => Ok(Pending { outcome }),
+        }
+    }
+
+    /// Once. It is not refused: the wrong clock may be this host's, and that stops no payment (W5).
+    fn warn_of_future(&self, made: LogTime) {
+        if made == LogTime::ZERO {
+            return;
+        }
+        let ahead = made.since(LogTime(wall_micros()));
+        if ahead > TIME_LEAP {
+            self.warned.call_once(|| {
+                let what = "`key_created_at` lies in the future: a repeat would pass for new that long after its key is forgotten";
+                tracing::warn!(topic = %self.topic, ?ahead, "{what}; check clocks and time zones");
+            });
         }
     }
 
