@@ -7,7 +7,7 @@ use std::time::Duration;
 pub(super) const LINGER: Duration = Duration::from_millis(2);
 /// A verdict stands for so many looks: a minute.
 pub(super) const STANDS: u32 = 300;
-/// Lingering ends when less than this part of the usual publishes is committed, …
+/// Lingering ends when less than this part of the usual records is committed, …
 const KEPT: f64 = 0.8;
 /// … in so many looks in a row: one may meet a hiccup.
 const FEWER_LOOKS: u32 = 3;
@@ -17,8 +17,8 @@ const NEWEST: f64 = 0.2;
 /// What one look of the pace saw.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Seen {
-    /// Commits a second.
-    pub commits: f64,
+    /// Records committed a second. Not publishes: a client that is kept waiting puts as many records into fewer of them.
+    pub records: f64,
     /// Readers read, and commits are enough for the slowest to tell. Copies have time, and do not count.
     pub beside: bool,
     /// The slowest took longer than they may.
@@ -35,7 +35,7 @@ pub(super) struct Crowding {
     /// For so many they do not, whatever happens.
     barred: u32,
     lingers: bool,
-    /// Commits a second without lingering.
+    /// Records a second without lingering.
     usual: f64,
     fewer: u32,
 }
@@ -47,11 +47,11 @@ impl Crowding {
     }
 
     /// One look.
-    pub fn look(&mut self, Seen { commits, beside, strained, costly }: Seen) {
+    pub fn look(&mut self, Seen { records, beside, strained, costly }: Seen) {
         if !self.lingers {
-            self.usual += (commits - self.usual) * NEWEST;
+            self.usual += (records - self.usual) * NEWEST;
         }
-        self.fewer = if self.lingers && commits < self.usual * KEPT { self.fewer + 1 } else { 0 };
+        self.fewer = if self.lingers && records < self.usual * KEPT { self.fewer + 1 } else { 0 };
         self.barred = if self.fewer >= FEWER_LOOKS { STANDS } else { self.barred.saturating_sub(1) };
         let anew = beside && strained && (costly || self.lingers);
         self.crowded = if anew { STANDS } else { self.crowded.saturating_sub(1) };
@@ -65,11 +65,11 @@ mod tests {
 
     #[test]
     fn producers_that_would_send_less_hardly_ever_linger_and_others_do_through_a_hiccup() {
-        let lingering = |commits: fn(u32) -> f64| {
+        let lingering = |records: fn(u32) -> f64| {
             let mut crowding = Crowding::default();
             let mut look = |n: u32| {
-                let commits = if crowding.lingers { commits(n) } else { 1_000.0 };
-                crowding.look(Seen { commits, beside: n >= 20, strained: true, costly: true });
+                let records = if crowding.lingers { records(n) } else { 1_000.0 };
+                crowding.look(Seen { records, beside: n >= 20, strained: true, costly: true });
                 crowding.lingers
             };
             (0..1_020).filter(|n| look(*n)).count()

@@ -25,6 +25,7 @@ mod threads;
 #[cfg(test)]
 mod tests;
 
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -156,6 +157,12 @@ impl CatchUp {
     #[must_use]
     pub fn moved(&self) -> u64 {
         self.shared.network.asked()
+    }
+
+    /// Bytes that came from the disk for them since the start.
+    #[must_use]
+    pub fn fetched(&self) -> u64 {
+        self.shared.fetched.load(Ordering::Relaxed)
     }
 
     /// So many bytes a second from now on, within the settings' bounds; an answer has those of one `burst`.

@@ -29,6 +29,8 @@ const FIRST: u64 = 256 << 20;
 const AMPLE: u64 = 352 << 20;
 /// … which is while the slowest commits take less than this part of what they may.
 const HARDLY: f64 = 0.7;
+/// What is ample where most comes from the disk that publishes are flushed to.
+const AMPLE_COLD: u64 = 192 << 20;
 /// While nobody reads, each look takes the rate this part of the way back to that.
 const FORGETS: u64 = 64;
 /// What one look leaves of the speed at least: a disk that others keep busy hiccups too, and one look hardly tells who did it.
@@ -100,6 +102,10 @@ pub struct Pace {
     /// Publishes wait, and for so long none was committed.
     stuck: Duration,
     crowding: Crowding,
+    /// Records committed since the last look.
+    records: u64,
+    /// Bytes from the disk since the start: at the last look, and now.
+    fetched: (u64, u64),
 }
 
 impl Pace {
@@ -118,12 +124,20 @@ impl Pace {
             behind: false,
             stuck: Duration::ZERO,
             crowding: Crowding::default(),
+            records: 0,
+            fetched: (0, 0),
         }
     }
 
-    /// A publish was committed after so long.
-    pub fn committed(&mut self, took: Duration) {
+    /// A publish of so many records was committed after so long.
+    pub fn committed(&mut self, took: Duration, records: u32) {
         self.slowest.add(took);
+        self.records += u64::from(records);
+    }
+
+    /// So many bytes have come from the disk for readers since the start.
+    pub fn fetched(&mut self, bytes: u64) {
+        self.fetched.1 = bytes;
     }
 
     /// An answer may have the bytes of so long. Long ones cost less for each byte; a publish that meets one waits for it, which it notices
@@ -160,8 +174,7 @@ impl Pace {
         let slow = |speed: u64, least: u64| speed <= least.saturating_add(least / 4);
         let quiet = slow(readers, self.floor) && slow(copies, COPIES_LEAST);
         let speed = readers.saturating_add(copies);
-        let commits = waits[1].count - self.felt[1].before.count;
-        let committed = commits > 0;
+        let committed = waits[1].count > self.felt[1].before.count;
         // Readers could not slow down enough to take away what lingering adds.
         let slowest = self.slowest.strain(quiet, self.linger() * 7 / 5);
         let (mut publishing, mut strain, mut longest) = (false, slowest.unwrap_or(0.0), 0.0_f64);
@@ -186,7 +199,9 @@ impl Pace {
         // Readers that began during this look were faster than it says; all lose some of their budget while the machine stalls.
         let began = std::mem::replace(&mut self.quiet, quiet) && self.rate != UNBOUNDED;
         let had = if began { self.rate } else { self.rate.min(speed.saturating_add(speed / 4)) };
-        let (first, ample) = (FIRST.max(self.floor), AMPLE.max(self.floor));
+        let fetched = self.fetched.1 - std::mem::replace(&mut self.fetched.0, self.fetched.1);
+        let cold = fetched > (moved.readers - before.readers) / 2;
+        let (first, ample) = (FIRST.max(self.floor), if cold { AMPLE_COLD } else { AMPLE }.max(self.floor));
         self.rate = match (publishing, strain > 1.0) {
             (false, _) if pending => self.rate,
             (false, _) => UNBOUNDED,
@@ -205,7 +220,7 @@ impl Pace {
             (true, false) => self.rate,
         };
         self.crowding.look(Seen {
-            commits: commits as f64 / span.as_secs_f64(),
+            records: std::mem::take(&mut self.records) as f64 / span.as_secs_f64(),
             beside: !slow(readers, self.floor) && self.slowest.is_fresh(),
             strained: slowest > Some(1.0),
             costly: self.rate < first && self.slowest.added() >= LINGER * 2,
@@ -232,6 +247,8 @@ mod tests {
         moved: Beside,
         waits: [Waits; 2],
         pending: bool,
+        /// Readers are fed from the disk.
+        cold: bool,
     }
 
     impl Node {
@@ -245,6 +262,7 @@ mod tests {
                 moved: Beside::default(),
                 waits: Default::default(),
                 pending: false,
+                cold: false,
             }
         }
 
@@ -258,6 +276,7 @@ mod tests {
             for _ in 0..publishes {
                 self.waits.iter_mut().for_each(|waits| waits.add(flush(got.readers + got.copies)));
             }
+            self.pace.fetched(self.moved.readers * u64::from(self.cold));
             self.rate = self.pace.look(self.now, self.waits, self.pending, self.moved).expect("it is time");
             got
         }
@@ -337,7 +356,8 @@ mod tests {
     impl Node {
         /// One look with 200 commits, of which one in twenty takes `slow` µs and the others `usual`: the readers' rate after it.
         fn commit(&mut self, wanted: u64, usual: u64, slow: u64) -> u64 {
-            (0..200).for_each(|n| self.pace.committed(Duration::from_micros(if n % 20 == 0 { slow } else { usual })));
+            (0..200)
+                .for_each(|n| self.pace.committed(Duration::from_micros(if n % 20 == 0 { slow } else { usual }), 1));
             let flushed = Waits { count: 200, total: Duration::from_micros(200 * usual / 2) };
             let committed = Waits { count: 200, total: Duration::from_micros(190 * usual + 10 * slow) };
             for (waits, more) in self.waits.iter_mut().zip([flushed, committed]) {
@@ -372,7 +392,7 @@ mod tests {
         let mut node = Node::new();
         let mut look = |wanted: u64, took: u64| {
             for took in [Duration::from_millis(took); 6] {
-                node.pace.committed(took);
+                node.pace.committed(took, 1);
                 node.waits[1].add(took);
             }
             node.run(1, 0, wanted * MIB, disk)
@@ -412,12 +432,30 @@ mod tests {
 
     #[test]
     fn readers_that_are_fast_get_more_only_where_publishing_hardly_notices() {
-        let after = |slow: u64| {
-            let mut node = Node::calm(1_000, 2_000);
+        let after = |slow: u64, cold: bool| {
+            let mut node = Node { cold, ..Node::calm(1_000, 2_000) };
             (0..30).map(|_| node.commit(900, 1_000, slow)).last().unwrap()
         };
-        assert_eq!(after(3_000), AMPLE);
-        assert!(after(2_200) > 900 * MIB);
+        assert_eq!([after(3_000, false), after(3_000, true)], [AMPLE, AMPLE_COLD]);
+        assert!(after(2_200, false) > 900 * MIB && after(2_200, true) > 900 * MIB);
+    }
+
+    #[test]
+    fn as_many_records_in_fewer_publishes_go_on_lingering_and_fewer_records_do_not() {
+        let after = |records: u32| {
+            let mut node = Node::calm(1_000, 4_500);
+            (0..12).for_each(|_| _ = node.commit(900, 1_000, 20_000));
+            assert_eq!(node.pace.linger(), LINGER);
+            for took in [Duration::from_millis(5); 10] {
+                for _ in 0..100 {
+                    node.pace.committed(took, records);
+                    node.waits[1].add(took);
+                }
+                node.run(1, 0, 900 * MIB, disk);
+            }
+            node.pace.linger()
+        };
+        assert_eq!([after(2), after(1)], [LINGER, Duration::ZERO]);
     }
 
     #[test]

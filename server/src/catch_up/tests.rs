@@ -152,10 +152,12 @@ fn a_backlog_from_the_disk_does_not_stay_in_the_page_cache() {
     let bounds =
         CatchUpSettings { threads: 2, cache_bytes: 64 << 20, disk_bytes_per_second: 0, network_bytes_per_second: 0 };
     let (sending, reads) = (runtime(&bounds).unwrap(), catch_up(&disk, 64 << 20));
-    let reading = sending.spawn(async move { follow(&reads, 0, 1 << 20).await });
-    assert_eq!(sending.block_on(reading).unwrap(), 400);
+    let reading = sending.spawn(async move { (follow(&reads, 0, 1 << 20).await, reads.fetched()) });
+    let (end, fetched) = sending.block_on(reading).unwrap();
+    assert_eq!(end, 400);
     let gone = fetch(&files);
     assert!(gone >= all / 4 * 3, "{gone} of {all} bytes have left the page cache");
+    assert!(fetched >= all / 4 * 3, "the pace hears of {fetched} of {all} bytes from the disk");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -82,6 +83,8 @@ pub(super) struct Shared {
     clock: Arc<dyn Clock>,
     pub disk: Budget,
     pub network: Budget,
+    /// Bytes that came from the disk since the start.
+    pub fetched: AtomicU64,
     pub counts: Counts,
 }
 
@@ -106,6 +109,7 @@ impl Shared {
             clock,
             disk: Budget::new(settings.disk_bytes_per_second),
             network: Budget::new(settings.network_bytes_per_second),
+            fetched: AtomicU64::new(0),
             counts,
         }
     }
@@ -329,6 +333,9 @@ impl Shared {
 
     /// The system need not keep what it fetched for a reader that has a segment to itself.
     fn passed(&self, reader: ReaderId, segment: &SegmentView, block: BlockId) {
+        if segment.is_cold() {
+            self.fetched.fetch_add(block.length(), Ordering::Relaxed);
+        }
         segment.passed(block, || self.readers().is_shared(reader, block));
     }
 

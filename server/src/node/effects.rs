@@ -208,9 +208,9 @@ impl Shell {
             return;
         };
         let took = self.clock.now().since(waiting.since);
-        if result.is_ok() {
+        if let Ok(receipt) = &result {
             self.commits.add(took);
-            self.pace.committed(took);
+            self.pace.committed(took, receipt.count);
         }
         if let Some(hosted) = self.hosted.get(&waiting.group) {
             hosted.metrics.answered(&result, took, waiting.bytes);

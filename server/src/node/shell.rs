@@ -388,6 +388,7 @@ impl Shell {
         let (now, flushes) = (self.clock.now(), self.wal.flushes());
         let waits = [Waits { count: flushes.count, total: flushes.total }, self.commits];
         let moved = Beside { readers: self.catch_up.moved(), copies: self.copies.moved() };
+        self.pace.fetched(self.catch_up.fetched());
         if let Some(rates) = self.pace.look(now, waits, !self.waiting.is_empty(), moved) {
             self.catch_up.set_pace(now, rates.readers, self.pace.burst());
             self.copies.set_pace(rates.copies);

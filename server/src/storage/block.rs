@@ -158,6 +158,12 @@ impl SegmentView {
         Some(Block { bytes, first, batches })
     }
 
+    /// What its reader reads comes from the disk.
+    #[must_use]
+    pub fn is_cold(&self) -> bool {
+        self.file.is_cold()
+    }
+
     /// Its reader has read `block`. What came from the disk up to there leaves the page cache (`cold.rs`), unless it is `wanted` by others.
     pub fn passed(&self, block: BlockId, wanted: impl FnOnce() -> bool) {
         self.file.passed(block.end, self.closed && block.end == self.length, wanted);
