@@ -176,3 +176,11 @@ fn many_partitions_at_rest_and_without_their_leader() {
     let report = loaded(&[&["partitions", "--stored", "8MiB"], &short[..]].concat());
     assert_eq!(report["dead_node_served_ms"]["all"].as_array().map(Vec::len), Some(1), "{report}");
 }
+
+#[test]
+fn the_size_of_the_log_is_for_a_private_cluster_on_either_side_of_the_verb() {
+    for args in [["bench", "--wal-size=production", "keys"], ["bench", "keys", "--wal-size=production"]] {
+        let done = alone(&args);
+        assert!(done.code() == 2 && done.stderr.contains("add --private"), "{}", done.stderr);
+    }
+}

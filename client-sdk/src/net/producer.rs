@@ -160,7 +160,7 @@ pub struct Producer {
     /// What a named one took over.
     former: Option<Former>,
     inner: Arc<Inner>,
-    warned: Once,
+    pub(super) warned: Once,
 }
 
 /// Microseconds since the Unix epoch, by this host's clock.

@@ -1,6 +1,7 @@
 //! Blocks in memory, within a bound of bytes. What nobody is interested in any more goes at once: each block is held for the
-//! readers that come to it, and no fast reader's past pushes out what a slow one has before it. Only if the blocks that readers
-//! are interested in do not fit, some of them must go: first what was read ahead, the farthest first, then the least recently used.
+//! readers that come to it, and no fast reader's past pushes out what a slow one has before it. A reader *claims* the blocks
+//! that are read for it, and the one that it stands in. What another reader left on its way is spare: kept while there is room, and first
+//! to go. Only if claimed blocks do not fit, some are evicted: first what was read ahead, the farthest first, then the least recently used.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
@@ -19,6 +20,8 @@ struct Held<V> {
 struct Slot<V> {
     /// How many readers are interested.
     readers: u32,
+    /// How many of them claim it.
+    claims: u32,
     held: Option<Held<V>>,
 }
 
@@ -29,7 +32,8 @@ pub(super) struct Cache<K, V> {
     used: u64,
     evicted: u64,
     slots: HashMap<K, Slot<V>>,
-    turns: BTreeMap<Turn, K>,
+    /// By whether they are claimed, then by turn.
+    turns: BTreeMap<(bool, Turn), K>,
     newest: Turn,
     farthest: Turn,
 }
@@ -45,7 +49,7 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
         self.used
     }
 
-    /// Bytes that were pushed out while a reader was interested in them.
+    /// Bytes that were pushed out while a reader claimed them.
     pub fn evicted(&self) -> u64 {
         self.evicted
     }
@@ -57,11 +61,29 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
 
     /// One more reader is interested in a block.
     pub fn watch(&mut self, key: K) {
-        self.slots.entry(key).or_insert(Slot { readers: 0, held: None }).readers += 1;
+        self.slots.entry(key).or_insert(Slot { readers: 0, claims: 0, held: None }).readers += 1;
+    }
+
+    /// One who is interested would have to read it a second time if it went.
+    pub fn claim(&mut self, key: K) {
+        self.count_claims(key, |claims| claims + 1);
+    }
+
+    fn count_claims(&mut self, key: K, change: impl FnOnce(u32) -> u32) {
+        let Some(slot) = self.slots.get_mut(&key) else { return };
+        let was = slot.claims > 0;
+        slot.claims = change(slot.claims);
+        if let Some(held) = &slot.held {
+            self.turns.remove(&(was, held.turn));
+            self.turns.insert((slot.claims > 0, held.turn), key);
+        }
     }
 
     /// A reader has passed a block, or will never come to it.
-    pub fn pass(&mut self, key: K) {
+    pub fn pass(&mut self, key: K, claimed: bool) {
+        if claimed {
+            self.count_claims(key, |claims| claims - 1);
+        }
         let Some(slot) = self.slots.get_mut(&key) else { return };
         slot.readers -= 1;
         if slot.readers == 0 {
@@ -77,26 +99,30 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
 
     /// The block, if it is here.
     pub fn get(&mut self, key: K) -> Option<&V> {
-        let held = self.slots.get_mut(&key)?.held.as_mut()?;
+        let slot = self.slots.get_mut(&key)?;
+        let (claimed, held) = (slot.claims > 0, slot.held.as_mut()?);
         self.newest += 1;
-        self.turns.remove(&held.turn);
+        self.turns.remove(&(claimed, held.turn));
         held.turn = self.newest;
-        self.turns.insert(held.turn, key);
+        self.turns.insert((claimed, held.turn), key);
         Some(&held.value)
     }
 
     /// Holds a block that was read: for a reader that waits for it, or `ahead` of one. Not if nobody is interested any more.
     pub fn hold(&mut self, key: K, value: V, bytes: u64, ahead: bool) {
         self.give_up(key);
-        if bytes > self.limit || !self.slots.contains_key(&key) {
+        let Some(claimed) = self.slots.get(&key).map(|slot| slot.claims > 0) else { return };
+        if bytes > self.limit || !(claimed || self.has_free(bytes)) {
             return;
         }
-        let before = self.used;
         while self.used + bytes > self.limit {
-            let Some(first) = self.turns.first_key_value().map(|(_, key)| *key) else { break };
+            let Some((&(evicts, _), &first)) = self.turns.first_key_value() else { break };
+            let before = self.used;
             self.give_up(first);
+            if evicts {
+                self.evicted += before - self.used;
+            }
         }
-        self.evicted += before - self.used;
         let turn = if ahead {
             self.farthest -= 1;
             self.farthest
@@ -106,14 +132,15 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
         };
         if let Some(slot) = self.slots.get_mut(&key) {
             slot.held = Some(Held { value, bytes, turn });
-            self.turns.insert(turn, key);
+            self.turns.insert((claimed, turn), key);
             self.used += bytes;
         }
     }
 
     fn give_up(&mut self, key: K) {
-        if let Some(held) = self.slots.get_mut(&key).and_then(|slot| slot.held.take()) {
-            self.turns.remove(&held.turn);
+        let Some(slot) = self.slots.get_mut(&key) else { return };
+        if let Some(held) = slot.held.take() {
+            self.turns.remove(&(slot.claims > 0, held.turn));
             self.used -= held.bytes;
         }
     }
@@ -175,7 +202,8 @@ mod tests {
             if at.get(&key.0) != Some(&key) {
                 blocks += 1;
                 cache.watch(key);
-                at.insert(key.0, key).into_iter().for_each(|passed| cache.pass(passed));
+                cache.claim(key);
+                at.insert(key.0, key).into_iter().for_each(|passed| cache.pass(passed, true));
             }
             let hit = cache.get(key).is_some();
             if !hit {
@@ -204,18 +232,33 @@ mod tests {
         cache.watch('a');
         cache.watch('a');
         cache.hold('a', 1, 10, false);
-        cache.pass('a');
+        cache.pass('a', false);
         assert_eq!(cache.get('a'), Some(&1));
-        cache.pass('a');
+        cache.pass('a', false);
         assert!(cache.get('a').is_none() && cache.used() == 0);
         cache.hold('a', 1, 10, true);
         assert!(!cache.holds('a'), "its reader went away while it was read");
     }
 
     #[test]
+    fn what_a_reader_left_on_the_way_of_another_goes_before_anything_that_is_claimed() {
+        let mut cache = Cache::new(30);
+        "abbccd".chars().for_each(|key| cache.watch(key));
+        "abccd".chars().for_each(|key| cache.claim(key));
+        "abc".chars().for_each(|key| cache.hold(key, (), 10, key == 'a'));
+        "bc".chars().for_each(|key| cache.pass(key, true));
+        assert!(cache.holds('b'), "there is room");
+        cache.hold('d', (), 10, false);
+        cache.hold('b', (), 10, true);
+        assert_eq!("abcd".chars().filter(|key| cache.holds(*key)).collect::<String>(), "acd");
+        assert_eq!(cache.evicted(), 0);
+    }
+
+    #[test]
     fn without_room_what_was_read_ahead_goes_first_from_its_far_end_then_the_least_recently_used() {
         let mut cache = Cache::new(50);
         "abcdef".chars().for_each(|key| cache.watch(key));
+        "abcdef".chars().for_each(|key| cache.claim(key));
         cache.hold('a', (), 10, false);
         cache.hold('b', (), 10, false);
         "cde".chars().for_each(|key| cache.hold(key, (), 10, true));

@@ -104,10 +104,23 @@ impl CatchUp {
             found = self.demand(group, offset, max, false).await?;
         }
         let Some(found) = found else { return Ok(None) };
+        let unsent = self.unsent(group, &found);
         if self.turn(&self.shared.network, found.length as u64).await {
             self.shared.counts.paced.increment(found.length as u64);
         }
+        unsent.goes_on_at(found.next);
         Ok(Some(found))
+    }
+
+    /// For what [`Self::read`] has `found`, until it is certain to be sent.
+    pub fn unsent(&self, group: GroupId, found: &Found) -> Unsent<'_> {
+        Unsent { shared: &self.shared, group, next: Some(found.next) }
+    }
+
+    /// How many readers it knows of.
+    #[cfg(test)]
+    pub(crate) fn readers(&self) -> usize {
+        self.shared.readers().count()
     }
 
     /// It counts for the disk all the same: the system reads ahead of it.
@@ -169,6 +182,30 @@ impl CatchUp {
     pub fn set_pace(&self, now: BootTime, bytes_per_second: u64, burst: Duration) {
         self.shared.disk.set(now, bytes_per_second, burst);
         self.shared.network.set(now, bytes_per_second, burst);
+    }
+}
+
+/// An answer that may still be dropped or cut short. Its reader is then forgotten: who asks again from an earlier offset is taken for
+/// another one, and what is read ahead for this one would wait for nobody.
+#[must_use]
+pub struct Unsent<'a> {
+    shared: &'a Shared,
+    group: GroupId,
+    next: Option<Offset>,
+}
+
+impl Unsent<'_> {
+    /// It leaves, and tells its reader to go on at `next`.
+    pub fn goes_on_at(mut self, next: Offset) {
+        self.next.take_if(|read| *read == next);
+    }
+}
+
+impl Drop for Unsent<'_> {
+    fn drop(&mut self) {
+        if let Some(next) = self.next {
+            self.shared.withdraw(self.group, next);
+        }
     }
 }
 

@@ -66,11 +66,19 @@ struct Step {
     segment: Arc<SegmentView>,
     number: usize,
     id: BlockId,
+    /// It is read for this reader, or this reader stands in it (`cache.rs`).
+    claimed: bool,
 }
 
 impl Step {
     fn new(segment: &Arc<SegmentView>, number: usize) -> Option<Self> {
-        segment.block(number).map(|id| Self { segment: Arc::clone(segment), number, id })
+        segment.block(number).map(|id| Self { segment: Arc::clone(segment), number, id, claimed: false })
+    }
+
+    fn claim(&mut self, cache: &mut Cache<BlockId, Arc<Block>>) {
+        if !std::mem::replace(&mut self.claimed, true) {
+            cache.claim(self.id);
+        }
     }
 }
 
@@ -130,7 +138,7 @@ impl Readers {
         self.cache.used()
     }
 
-    /// Bytes of blocks that had to go although a reader was still to come to them, since the start.
+    /// Bytes of blocks that had to go although a reader was still to read them, and had claimed them, since the start.
     pub fn evicted_bytes(&self) -> u64 {
         self.cache.evicted()
     }
@@ -205,6 +213,14 @@ impl Readers {
         self.readers.remove(&id);
     }
 
+    /// An answer up to `next` did not leave: nobody will be back for what follows it.
+    pub fn withdraw(&mut self, group: GroupId, next: Offset) {
+        if let Some(place) = self.place(group, next) {
+            self.places.remove(&place);
+            self.gone(place.2);
+        }
+    }
+
     /// Forgets those that have not been seen since `before`.
     pub fn forget(&mut self, before: BootTime) {
         let idle = |(_, _, id): &&(GroupId, Offset, ReaderId)| self.readers.get(id).is_some_and(|r| r.seen < before);
@@ -219,7 +235,7 @@ impl Readers {
         let Some(reader) = self.readers.get_mut(&id) else { return };
         reader.following = None;
         for step in reader.way.drain(..) {
-            self.cache.pass(step.id);
+            self.cache.pass(step.id, step.claimed);
         }
     }
 
@@ -263,11 +279,18 @@ impl Readers {
                 found.pieces.push(bytes);
             }
             if !block.is_passed(found.next) {
+                self.claim_first(id);
                 break;
             }
             self.advance(id);
         }
         false
+    }
+
+    fn claim_first(&mut self, id: ReaderId) {
+        if let Some(step) = self.readers.get_mut(&id).and_then(|reader| reader.way.front_mut()) {
+            step.claim(&mut self.cache);
+        }
     }
 
     /// It has read its block to the end.
@@ -280,11 +303,12 @@ impl Readers {
                 reader.way.push_back(next);
             }
         }
-        self.cache.pass(passed.id);
+        self.cache.pass(passed.id, passed.claimed);
     }
 
     /// What it waits for at `offset`.
     pub fn need(&mut self, id: ReaderId, offset: Offset) -> Need {
+        self.claim_first(id);
         match self.readers.get(&id).and_then(|reader| reader.way.front()) {
             None => Need::Segment(offset),
             Some(step) if !self.loading.insert(step.id) => Need::Patience,
@@ -320,6 +344,7 @@ impl Readers {
         let first = reader.way.front()?.clone();
         let missing = !self.cache.holds(first.id) && self.cache.has_free(first.id.length());
         if missing && first.segment.valid() && self.loading.insert(first.id) {
+            self.claim_first(id);
             return Some(Need::Block(first.segment, first.id));
         }
         loop {
@@ -328,7 +353,7 @@ impl Readers {
             if reader.ahead() >= reader.window() || !last.segment.valid() {
                 return None;
             }
-            let Some(next) = reader.after(last) else {
+            let Some(mut next) = reader.after(last) else {
                 return last.segment.closed.then_some(Need::Segment(last.segment.end));
             };
             let here = self.cache.holds(next.id);
@@ -336,6 +361,9 @@ impl Readers {
                 return None;
             }
             self.cache.watch(next.id);
+            if !here {
+                next.claim(&mut self.cache);
+            }
             reader.way.push_back(next.clone());
             if !here && self.loading.insert(next.id) {
                 return Some(Need::Block(next.segment, next.id));

@@ -323,6 +323,54 @@ fn more_readers_than_blocks_fit_into_memory_evict_nothing_however_little_room_an
     assert!(evicted(BATCH.into()) > 0, "who asks for less than a block needs memory for the rest of it");
 }
 
+/// Whatever a fast one reads lies on the way of a slow one.
+#[test]
+fn readers_that_overtake_each_other_evict_nothing() {
+    const END: u64 = 300;
+    let disk = disk(END, 64 << 20);
+    let segment = Arc::new(disk.storage.segment(GROUP, Offset(0)).unwrap().unwrap());
+    let (mut readers, max) = (Readers::new(MIB), Length { asked: 1 << 20, room: 64 << 10 });
+    let mut all: Vec<_> = (0..40).map(|n| (n, readers.enter(GROUP, BootTime(1)), Offset(n * 5))).collect();
+    all.iter().for_each(|(_, id, at)| readers.set_out(*id, &segment, *at));
+    let mut fullest = 0;
+    for turn in 0..100 {
+        for (_, id, at) in all.iter_mut().filter(|(n, _, at)| turn % (1 + n % 13) == 0 && at.0 < END) {
+            let found = readers.read(*id, *at, max, None).or_else(|| {
+                readers.missed(*id);
+                let need = readers.need(*id, *at);
+                let block = load(&mut readers, need, false);
+                readers.read(*id, *at, max, Some(block))
+            });
+            *at = found.expect("its block is at hand").next;
+            fullest = fullest.max(readers.cached_bytes());
+            while let Some((_, need @ Need::Block(..))) = readers.need_ahead(*id) {
+                load(&mut readers, need, true);
+            }
+        }
+    }
+    assert!(fullest > MIB - BATCH as u64, "what they left for each other filled the memory: {fullest}");
+    assert_eq!(readers.evicted_bytes(), 0);
+}
+
+#[tokio::test]
+async fn an_answer_that_is_dropped_or_cut_short_leaves_no_reader_behind() {
+    let disk = disk(20, 64 << 20);
+    let bounds =
+        CatchUpSettings { threads: 1, cache_bytes: 64 << 20, disk_bytes_per_second: 0, network_bytes_per_second: 0 };
+    let reads = CatchUp::start(disk.storage.clone(), Arc::new(SystemClock), &bounds).unwrap();
+    for (goes_on, readers) in [(None, 0), (Some(Offset(0)), 0), (Some(Offset(1)), 1)] {
+        let found = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
+        let unsent = reads.unsent(GROUP, &found);
+        match goes_on {
+            Some(next) => unsent.goes_on_at(next),
+            None => drop(unsent),
+        }
+        // The one thread has done what it was told before.
+        reads.look(GROUP, Offset(9)).await.unwrap();
+        assert_eq!(reads.readers(), readers, "{goes_on:?}");
+    }
+}
+
 #[tokio::test]
 async fn an_answer_waits_for_its_turn_in_the_budget() {
     let disk = disk(20, 64 << 20);

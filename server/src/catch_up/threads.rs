@@ -50,6 +50,7 @@ pub(super) struct Demand {
 enum Job {
     Answer(Demand),
     Ahead(ReaderId),
+    Withdraw(GroupId, Offset),
 }
 
 #[derive(Default)]
@@ -57,6 +58,8 @@ struct Jobs {
     demands: VecDeque<Demand>,
     /// Each reader once at most.
     ahead: VecDeque<ReaderId>,
+    /// Where answers ended that did not leave. They go before all else, so they are few.
+    withdrawn: Vec<(GroupId, Offset)>,
     sweep_at: BootTime,
     stop: bool,
 }
@@ -114,7 +117,7 @@ impl Shared {
         }
     }
 
-    fn readers(&self) -> MutexGuard<'_, Readers> {
+    pub fn readers(&self) -> MutexGuard<'_, Readers> {
         self.readers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -179,6 +182,12 @@ impl Shared {
         }
     }
 
+    /// Left to the threads: the one that publishes does not wait for the readers' lock.
+    pub fn withdraw(&self, group: GroupId, next: Offset) {
+        self.jobs().withdrawn.push((group, next));
+        self.work.notify_one();
+    }
+
     pub fn stop(&self) {
         self.jobs().stop = true;
         self.work.notify_all();
@@ -192,9 +201,12 @@ impl Shared {
                 Job::Answer(demand) => {
                     let found = self.answer(&demand);
                     // The caller may have given up.
-                    let _ = demand.reply.send(found);
+                    if let (Err(Ok(Some(found))), false) = (demand.reply.send(found), demand.once) {
+                        self.withdraw(demand.group, found.next);
+                    }
                 }
                 Job::Ahead(reader) => self.load_ahead(reader),
+                Job::Withdraw(group, next) => self.readers().withdraw(group, next),
             }
         }
     }
@@ -214,6 +226,9 @@ impl Shared {
                 self.sweep();
                 jobs = self.jobs();
                 continue;
+            }
+            if let Some((group, next)) = jobs.withdrawn.pop() {
+                return Some(Job::Withdraw(group, next));
             }
             while let Some(demand) = jobs.demands.pop_front() {
                 if !demand.reply.is_closed() {

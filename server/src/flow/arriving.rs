@@ -18,7 +18,15 @@ pub struct Arriving {
 
 /// A publish that the core has not taken yet; its room is free again when this is dropped.
 #[derive(Debug)]
-pub struct Arrived(#[allow(dead_code)] OwnedSemaphorePermit);
+pub struct Arrived(OwnedSemaphorePermit);
+
+impl Arrived {
+    /// Gives back what is beyond `bytes`. False: it has fewer.
+    pub(super) fn cut(&mut self, bytes: u64, of: &Arriving) -> bool {
+        let spare = self.0.num_permits().checked_sub(of.units(bytes) as usize);
+        spare.map(|spare| self.0.split(spare)).is_some()
+    }
+}
 
 impl Arriving {
     /// About `limit` bytes.

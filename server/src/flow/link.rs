@@ -17,6 +17,8 @@ pub struct Link {
     closed: Notify,
     /// Held by the one answer that waits for room beyond its share (`oversize.rs`).
     pub(super) in_line: tokio::sync::Mutex<()>,
+    /// The same among those that are to come from the segments.
+    pub(super) behind_in_line: tokio::sync::Mutex<()>,
 }
 
 struct Waits<'a>(&'a Link);

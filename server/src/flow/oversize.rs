@@ -19,7 +19,16 @@ const LOOK: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct Oversize {
     room: Arriving,
+    /// The part of it that answers may have while they are still read: they take long, and hold up nobody who reads the tail.
+    reading: Arriving,
     held: Mutex<Vec<Weak<Held>>>,
+}
+
+/// Room for an answer that is still to be read.
+#[derive(Debug)]
+pub struct Reserved {
+    room: Arrived,
+    _reading: Option<Arrived>,
 }
 
 /// One answer's part of it, until this is dropped.
@@ -46,25 +55,37 @@ impl Oversize {
     /// About `limit` bytes.
     #[must_use]
     pub fn new(limit: u64) -> Self {
-        Self { room: Arriving::new(limit), held: Mutex::default() }
+        Self { room: Arriving::new(limit), reading: Arriving::new(limit / 4), held: Mutex::default() }
     }
 
-    /// Room, if there is some now and nobody waits.
+    /// Room for an answer of so many bytes: out of what was `reserved` for it, else if there is some now and nobody waits.
     #[must_use]
-    pub fn take(&self, bytes: u64) -> Option<Arrived> {
-        self.room.take(bytes)
+    pub fn take(&self, bytes: u64, reserved: Option<Reserved>) -> Option<Arrived> {
+        let cut = |mut room: Arrived| room.cut(bytes, &self.room).then_some(room);
+        reserved.and_then(|reserved| cut(reserved.room)).or_else(|| self.room.take(bytes))
+    }
+
+    /// As [`Self::wait`], for an answer that is to come from the segments.
+    pub async fn wait_behind(&self, bytes: u64, link: &Link) -> Reserved {
+        let _alone = link.behind_in_line.lock().await;
+        let reading = self.reading.wait(bytes).await;
+        Reserved { _reading: Some(reading), ..self.wait(bytes, link).await }
     }
 
     /// Waits for its turn. A connection stands in the line once, however many answers it waits for.
     ///
     /// Cancellation: safe, and the turn is lost.
-    pub async fn wait(&self, bytes: u64, link: &Link) -> Arrived {
+    pub async fn wait(&self, bytes: u64, link: &Link) -> Reserved {
         let _alone = link.in_line.lock().await;
+        // Nobody is closed while there is room.
+        if let Some(room) = self.room.take(bytes) {
+            return Reserved { room, _reading: None };
+        }
         let mut turn = std::pin::pin!(self.room.wait(bytes));
         loop {
             self.close_stuck();
             if let Ok(room) = tokio::time::timeout(LOOK, &mut turn).await {
-                return room;
+                return Reserved { room, _reading: None };
             }
         }
     }
@@ -115,13 +136,14 @@ mod tests {
     async fn who_takes_nothing_is_closed_once_another_needs_its_room_and_who_is_slow_is_not() {
         let oversize = Oversize::new(2 << 20);
         let links: [Arc<Link>; 2] = Default::default();
-        let [stuck, slow] = links.each_ref().map(|link| oversize.hold(oversize.take(1 << 20).expect("room"), link));
+        let [stuck, slow] =
+            links.each_ref().map(|link| oversize.hold(oversize.take(1 << 20, None).expect("room"), link));
         let [stuck_closed, slow_closed] = links.each_ref().map(|link| link.closed());
         let mut stuck_closed = std::pin::pin!(stuck_closed);
         tokio::time::sleep(STUCK * 60).await;
         assert!((&mut stuck_closed).now_or_never().is_none(), "it is in nobody's way");
         slow.moved();
-        assert!(oversize.take(1).is_none());
+        assert!(oversize.take(1, None).is_none());
         let other = Link::default();
         let connection = async move {
             stuck_closed.await;
@@ -132,9 +154,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn answers_that_are_still_read_leave_room_for_the_tail_and_keep_only_what_they_need() {
+        let (oversize, link) = (Oversize::new(4 << 20), Link::default());
+        let first = oversize.wait_behind(1 << 20, &link).await;
+        let mut second = std::pin::pin!(oversize.wait_behind(1 << 20, &link));
+        assert!((&mut second).now_or_never().is_none());
+        assert!(oversize.wait(3 << 20, &link).now_or_never().is_some(), "also on the same connection");
+        let _first = oversize.take(1 << 19, Some(first)).expect("it was reserved");
+        assert_eq!(oversize.room.left(), 7 << 19);
+        assert!(oversize.take(4 << 20, Some(second.await)).is_none(), "too little was reserved: nothing is overdrawn");
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn answers_that_share_a_slow_socket_are_not_stuck_but_none_hides_behind_the_others_for_long() {
         let (oversize, link) = (Oversize::new(4 << 20), Arc::<Link>::default());
-        let held = [(); 4].map(|()| oversize.hold(oversize.take(1 << 20).expect("room"), &link));
+        let held = [(); 4].map(|()| oversize.hold(oversize.take(1 << 20, None).expect("room"), &link));
         let mut closed = std::pin::pin!(link.closed());
         for (moving, stuck) in [(&held[..], false), (&held[1..], true)] {
             for answer in moving.iter().cycle().take(12) {
@@ -149,7 +183,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_connection_that_wants_many_answers_is_before_another_with_one_of_them() {
         let (oversize, greedy, other) = (Oversize::new(1 << 20), Link::default(), Link::default());
-        let all = oversize.take(1 << 20);
+        let all = oversize.take(1 << 20, None);
         let mut many = Box::pin(futures::future::select_all((0..9).map(|_| Box::pin(oversize.wait(1 << 20, &greedy)))));
         let mut one = Box::pin(oversize.wait(1 << 20, &other));
         assert!((&mut many).now_or_never().is_none() && (&mut one).now_or_never().is_none());

@@ -31,6 +31,8 @@ const MAX_BYTES: usize = (4 << 20) - (64 << 10);
 const MAX_RECORD_BYTES: usize = 3 << 20;
 /// Most bytes out of the tail cache, unless more are waited for: they are copied on the thread that publishes.
 const TAIL_BYTES: usize = 1 << 20;
+/// A block of a segment is hardly ever longer: an entry, and what lies between two points of the index.
+const LONG_BLOCK: usize = 1 << 20;
 /// By then a leader whose files are damaged has given up (B6).
 const SET_ASIDE: Duration = Duration::from_millis(500);
 
@@ -102,7 +104,7 @@ pub(super) async fn fetch<E>(
         }
         shared.check_serving(&view)?;
     }
-    let mut oversize = None;
+    let mut reserved = None;
     let (seen, fetched) = loop {
         let changed = view.changed.notified();
         tokio::pin!(changed);
@@ -117,11 +119,22 @@ pub(super) async fn fetch<E>(
         let least = if late { 0 } else { min.min(share.bytes()) };
         // Records in the clear are copies: they keep no block in memory, only themselves.
         let asked = if request.as_records { share.bytes() } else { max };
-        let read = read(shared, &view, offset, Length { asked, room: share.bytes() }, least).await?;
+        let length = Length { asked, room: share.bytes() };
+        let (seen, tail) = tail(&view, offset, length, least)?;
+        let (behind, beyond) = (matches!(tail, Tail::Miss), &consumer.unread.oversize);
+        // A block is given whole. Room comes first: what was read from the disk and finds none is read a second time.
+        let block = asked.min(LONG_BLOCK);
+        if behind && reserved.is_none() && !share.fits(block) {
+            drop(share);
+            reserved = Some(beyond.wait_behind(block as u64, &consumer.link).await);
+            continue;
+        }
+        let found = read(shared, &view, offset, length, tail).await?;
+        let unsent = found.as_ref().filter(|_| behind).map(|found| shared.catch_up.unsent(view.key, found));
         // Where there is more already, waiting adds nothing: the answer is bounded by something else.
-        let enough = |found: &Found| found.length >= least || found.next < read.seen.high_watermark;
-        if !late && !read.found.as_ref().is_some_and(enough) {
-            drop((share, read, oversize.take()));
+        let enough = |found: &Found| found.length >= least || found.next < seen.high_watermark;
+        if !late && !found.as_ref().is_some_and(enough) {
+            drop((share, found, unsent, reserved.take()));
             tokio::select! {
                 () = changed => {}
                 () = tokio::time::sleep_until(until) => {}
@@ -129,22 +142,27 @@ pub(super) async fn fetch<E>(
             }
             continue;
         }
-        let Read { seen, found, behind } = read;
         let stored = found.as_ref().map_or(0, |found| found.length);
         let (pieces, rest) = answer(&view, seen, found, &request, max)?;
         // Records in the clear take up more than they do stored.
         let length = rest.payload.as_ref().map_or(stored, |_| rest.encoded_len());
         if !share.fits(length) {
-            let beyond = &consumer.unread.oversize;
-            let Some(room) = oversize.take().or_else(|| beyond.take(length as u64)) else {
+            let Some(room) = beyond.take(length as u64, reserved.take()) else {
                 // Who waits holds nothing, and reads again.
-                drop((pieces, rest, share));
-                oversize = Some(beyond.wait(length as u64, &consumer.link).await);
+                drop((pieces, rest, share, unsent));
+                // The next answer may be as long as a block, too.
+                reserved = Some(match behind {
+                    true => beyond.wait_behind(length.max(block) as u64, &consumer.link).await,
+                    false => beyond.wait(length as u64, &consumer.link).await,
+                });
                 continue;
             };
             share.oversize = Some(beyond.hold(room, &consumer.link));
         }
         share.settle(length);
+        if let Some(unsent) = unsent {
+            unsent.goes_on_at(Offset(rest.next_offset));
+        }
         consumer.sent.spend(length as u64, shared.clock.now());
         break (seen, Fetched { pieces, rest, share, behind });
     };
@@ -156,42 +174,34 @@ pub(super) async fn fetch<E>(
     }
 }
 
-struct Read {
-    seen: View,
-    /// `None`: nothing yet.
-    found: Option<Found>,
-    /// It comes from the segments.
-    behind: bool,
+/// The partition now, and what its tail cache has at `offset`: at most and at least so many bytes.
+fn tail(view: &PartitionView, offset: Offset, max: Length, min: usize) -> Result<(View, Tail), Refusal> {
+    let (seen, tail) = view.read(offset, max.room.min(TAIL_BYTES.max(min)), min);
+    if offset > seen.high_watermark || offset < seen.low_watermark {
+        return Err(out_of_range(view, offset, seen));
+    }
+    Ok((seen, tail))
 }
 
-/// What lies at `offset`: from the tail cache, else from the segments; at most and at least so many bytes.
+/// What lies at `offset`: from the `tail` cache, else from the segments. `None`: nothing yet.
 async fn read<E>(
     shared: &Shared<E>,
     view: &Arc<PartitionView>,
     offset: Offset,
     max: Length,
-    min: usize,
-) -> Result<Read, Refusal> {
-    let (seen, tail) = view.read(offset, max.room.min(TAIL_BYTES.max(min)), min);
-    if offset > seen.high_watermark || offset < seen.low_watermark {
-        return Err(out_of_range(view, offset, seen));
+    tail: Tail,
+) -> Result<Option<Found>, Refusal> {
+    match tail {
+        Tail::Found(bytes, next) => Ok(Some(Found { length: bytes.len(), pieces: vec![bytes], next })),
+        Tail::Empty => Ok(None),
+        // Everything appended is committed and applied, so records beyond what was seen are no less true; the offset
+        // after them is what counts.
+        Tail::Miss => shared.catch_up.read(view.key, offset, max).await.map_err(|error| match error {
+            // Deleted since the view was looked at.
+            StorageError::BelowFirst { .. } => out_of_range(view, offset, view.view()),
+            error => unreadable(view, &format!("at {offset}"), &error),
+        }),
     }
-    let (found, behind) = match tail {
-        Tail::Found(bytes, next) => (Some(Found { length: bytes.len(), pieces: vec![bytes], next }), false),
-        Tail::Empty => (None, false),
-        Tail::Miss => {
-            let found = shared.catch_up.read(view.key, offset, max).await;
-            let found = found.map_err(|error| match error {
-                // Deleted since the view was looked at.
-                StorageError::BelowFirst { .. } => out_of_range(view, offset, view.view()),
-                error => unreadable(view, &format!("at {offset}"), &error),
-            })?;
-            // Everything appended is committed and applied, so records beyond `seen` are no less true; the offset
-            // after them is what counts.
-            (found, true)
-        }
-    };
-    Ok(Read { seen, found, behind })
 }
 
 fn answer(

@@ -25,6 +25,7 @@ use crate::storage::{Storage, StorageSettings};
 use crate::view::TailBudget;
 
 mod quotas;
+mod room;
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
 /// Room for three small publishes.

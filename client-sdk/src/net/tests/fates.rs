@@ -107,3 +107,18 @@ async fn a_record_whose_key_has_another_payload_is_not_resolved_as_committed() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_key_made_in_the_future_is_warned_of_and_sent_all_the_same() {
+    let fake = Fake::start(1).await;
+    let client = client(&fake).await;
+    let producer = client.producer("orders").build().await.expect("known");
+    let now = std::time::UNIX_EPOCH.elapsed().expect("after 1970");
+    for (key, made, warned) in
+        [("old", now - TIME_LEAP * 9, false), ("near", now + TIME_LEAP / 2, false), ("far", now + TIME_LEAP * 9, true)]
+    {
+        let made = LogTime(made.as_micros().try_into().expect("it fits"));
+        drop(producer.send(keyed(1, key).key_created_at(made)).await.expect("admitted"));
+        assert_eq!(producer.warned.is_completed(), warned, "{key}");
+    }
+}

@@ -1,0 +1,35 @@
+//! Answers that are longer than their share of the room.
+
+use super::*;
+
+#[tokio::test]
+async fn a_block_is_read_once_when_there_is_room_for_it_and_not_before() {
+    let node = node();
+    node.apply(0, &[vec![7; 400_000].leak()]);
+    node.view.forget();
+    let taken = node.consumer.unread.oversize.take(1 << 20, None).expect("all of it");
+    let request = v1::FetchRequest { as_records: false, ..fetch_from(0) };
+    let mut fetching = std::pin::pin!(fetch::fetch(&node.shared, &node.consumer, request));
+    assert!(tokio::time::timeout(Duration::from_millis(50), fetching.as_mut()).await.is_err());
+    drop(taken);
+    let fetched = fetching.await.unwrap();
+    assert_eq!((fetched.rest.next_offset, fetched.behind), (1, true));
+    assert_eq!(node.shared.catch_up.moved(), fetched.pieces.concat().len() as u64);
+    assert_eq!(node.shared.catch_up.readers(), 1);
+}
+
+/// Records in the clear are asked for by the share, so a longer batch comes as a surprise.
+#[tokio::test]
+async fn an_answer_that_is_read_again_leaves_one_reader() {
+    let node = node();
+    node.apply(0, &[vec![7; 400_000].leak()]);
+    node.view.forget();
+    let taken = node.consumer.unread.oversize.take(1 << 20, None).expect("all of it");
+    let mut fetching = std::pin::pin!(fetch::fetch(&node.shared, &node.consumer, fetch_from(0)));
+    while node.shared.catch_up.moved() == 0 {
+        assert!(tokio::time::timeout(Duration::from_millis(5), fetching.as_mut()).await.is_err());
+    }
+    drop(taken);
+    assert_eq!(fetching.await.unwrap().rest.next_offset, 1);
+    assert_eq!(node.shared.catch_up.readers(), 1);
+}
