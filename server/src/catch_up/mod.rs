@@ -42,6 +42,9 @@ use crate::storage::{StorageError, StorageHandle};
 use budget::{Budget, Turn};
 use threads::{Demand, Shared};
 
+/// A block is hardly ever longer: an entry, and what lies between two points of the index.
+const LONG_BLOCK: usize = 1 << 20;
+
 /// Bounds of catch-up reads.
 #[derive(Clone, Debug)]
 pub struct CatchUpSettings {
@@ -121,6 +124,12 @@ impl CatchUp {
     #[cfg(test)]
     pub(crate) fn readers(&self) -> usize {
         self.shared.readers().count()
+    }
+
+    /// Bytes that [`Self::read`] is expected to give however little room it has: those of one block.
+    #[must_use]
+    pub fn least(&self, group: GroupId, offset: Offset) -> usize {
+        self.shared.next_block(group, offset).and_then(|bytes| bytes.try_into().ok()).unwrap_or(LONG_BLOCK)
     }
 
     /// It counts for the disk all the same: the system reads ahead of it.

@@ -1,6 +1,7 @@
 //! Who reads behind the tail, where, and what is held in memory for them. Fetches carry no session: whoever comes to the offset
 //! where a reader stopped is that reader.
 
+use std::collections::btree_set::Range;
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
@@ -147,9 +148,13 @@ impl Readers {
         self.readers.len()
     }
 
+    /// Those that stopped here, the oldest first.
+    fn all_at(&self, group: GroupId, offset: Offset) -> Range<'_, (GroupId, Offset, ReaderId)> {
+        self.places.range((group, offset, ReaderId(0))..=(group, offset, ReaderId(u64::MAX)))
+    }
+
     fn place(&self, group: GroupId, offset: Offset) -> Option<(GroupId, Offset, ReaderId)> {
-        let here = (group, offset, ReaderId(0))..=(group, offset, ReaderId(u64::MAX));
-        self.places.range(here).next().copied()
+        self.all_at(group, offset).next().copied()
     }
 
     /// What is in memory for the reader that stopped here, and who that is if there is something to be read ahead for it.
@@ -167,9 +172,14 @@ impl Readers {
         Some((found, hungry.then_some(place.2)))
     }
 
-    /// Length of the block that the reader that stopped here needs next, if that is known and nobody is reading it.
+    /// The block that the reader that stopped here needs next, if that is known.
+    pub fn next_block(&self, group: GroupId, offset: Offset) -> Option<BlockId> {
+        Some(self.readers.get(&self.place(group, offset)?.2)?.way.front()?.id)
+    }
+
+    /// Its length, if it is not in memory and nobody is reading it.
     pub fn lacks(&self, group: GroupId, offset: Offset) -> Option<u64> {
-        let next = self.readers.get(&self.place(group, offset)?.2)?.way.front()?.id;
+        let next = self.next_block(group, offset)?;
         (!self.cache.holds(next) && !self.loading.contains(&next)).then(|| next.length())
     }
 
@@ -213,9 +223,10 @@ impl Readers {
         self.readers.remove(&id);
     }
 
-    /// An answer up to `next` did not leave: nobody will be back for what follows it.
+    /// An answer up to `next` did not leave: nobody will be back for what follows it. Of several there the newest goes: least
+    /// was read ahead for it.
     pub fn withdraw(&mut self, group: GroupId, next: Offset) {
-        if let Some(place) = self.place(group, next) {
+        if let Some(place) = self.all_at(group, next).next_back().copied() {
             self.places.remove(&place);
             self.gone(place.2);
         }

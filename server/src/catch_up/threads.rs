@@ -133,6 +133,11 @@ impl Shared {
         Some(found)
     }
 
+    /// Length of the block that a read would begin with, if that is known. It never waits for the threads, either.
+    pub fn next_block(&self, group: GroupId, offset: Offset) -> Option<u64> {
+        Some(self.readers.try_lock().ok()?.next_block(group, offset)?.length())
+    }
+
     /// Bytes that [`Self::out_of_page_cache`] would read first; `None`: it is not to be tried, or not on this thread.
     pub fn lacks(&self, group: GroupId, offset: Offset) -> Option<u64> {
         BEHIND.get().then(|| self.readers().lacks(group, offset))?

@@ -31,8 +31,6 @@ const MAX_BYTES: usize = (4 << 20) - (64 << 10);
 const MAX_RECORD_BYTES: usize = 3 << 20;
 /// Most bytes out of the tail cache, unless more are waited for: they are copied on the thread that publishes.
 const TAIL_BYTES: usize = 1 << 20;
-/// A block of a segment is hardly ever longer: an entry, and what lies between two points of the index.
-const LONG_BLOCK: usize = 1 << 20;
 /// By then a leader whose files are damaged has given up (B6).
 const SET_ASIDE: Duration = Duration::from_millis(500);
 
@@ -123,8 +121,8 @@ pub(super) async fn fetch<E>(
         let (seen, tail) = tail(&view, offset, length, least)?;
         let (behind, beyond) = (matches!(tail, Tail::Miss), &consumer.unread.oversize);
         // A block is given whole. Room comes first: what was read from the disk and finds none is read a second time.
-        let block = asked.min(LONG_BLOCK);
-        if behind && reserved.is_none() && !share.fits(block) {
+        let block = if behind { asked.min(shared.catch_up.least(view.key, offset)) } else { 0 };
+        if reserved.is_none() && !share.fits(block) {
             drop(share);
             reserved = Some(beyond.wait_behind(block as u64, &consumer.link).await);
             continue;
@@ -150,10 +148,11 @@ pub(super) async fn fetch<E>(
             let Some(room) = beyond.take(length as u64, reserved.take()) else {
                 // Who waits holds nothing, and reads again.
                 drop((pieces, rest, share, unsent));
-                // The next answer may be as long as a block, too.
+                // It may find more then. What it does not need goes back.
+                let again = (length * 2).max(block) as u64;
                 reserved = Some(match behind {
-                    true => beyond.wait_behind(length.max(block) as u64, &consumer.link).await,
-                    false => beyond.wait(length as u64, &consumer.link).await,
+                    true => beyond.wait_behind(again, &consumer.link).await,
+                    false => beyond.wait(again, &consumer.link).await,
                 });
                 continue;
             };

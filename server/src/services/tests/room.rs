@@ -18,6 +18,17 @@ async fn a_block_is_read_once_when_there_is_room_for_it_and_not_before() {
     assert_eq!(node.shared.catch_up.readers(), 1);
 }
 
+#[tokio::test]
+async fn a_reader_whose_next_block_fits_its_share_waits_for_no_other_room() {
+    let node = node();
+    (0..4).for_each(|offset| node.apply(offset, &[vec![7; 100_000].leak()]));
+    node.view.forget();
+    let from = |offset| v1::FetchRequest { as_records: false, ..fetch_from(offset) };
+    let next = fetch::fetch(&node.shared, &node.consumer, from(0)).await.unwrap().rest.next_offset;
+    let _taken = node.consumer.unread.oversize.take(1 << 20, None).expect("all of it");
+    assert!(fetch::fetch(&node.shared, &node.consumer, from(next)).await.unwrap().rest.next_offset > next);
+}
+
 /// Records in the clear are asked for by the share, so a longer batch comes as a surprise.
 #[tokio::test]
 async fn an_answer_that_is_read_again_leaves_one_reader() {
