@@ -76,7 +76,7 @@ pub struct Envelope {
     /// On messages of a leader: the epoch it won with (P1).
     pub won_epoch: PermitEpoch,
     /// On vote and pre-vote requests: the permit (V1a).
-    pub permit: Option<Permit>,
+    pub permit: Option<Box<Permit>>,
     /// Releases relayed with a vote request or time-out-now (P1, H1), or the sender's own (F3).
     pub ended: Vec<Ended>,
     /// On a crafted pre-vote reject: how long until this voter's gate may pass (P2).

@@ -24,6 +24,7 @@ pub mod observer;
 pub mod partition;
 pub mod policy;
 pub mod replica;
+mod small_map;
 pub mod space;
 pub mod timing;
 pub mod why;

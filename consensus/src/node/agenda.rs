@@ -48,6 +48,7 @@ impl Agenda {
             self.reports.push(partition.group());
         }
         let due = partition.due(now);
+        partition.next_tick = due;
         match self.ticks.binary_search_by_key(&partition.group(), |(group, _)| *group) {
             Ok(at) => self.ticks[at].1 = due,
             Err(at) => self.ticks.insert(at, (partition.group(), due)),

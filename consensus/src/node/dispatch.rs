@@ -20,6 +20,7 @@ use super::partition_replica::{PartitionReplica, Turn};
 use super::pipeline::DrainRate;
 use super::reads::Question;
 use super::refuse;
+use super::rest::Rest;
 use super::rng::SplitMix;
 use super::shares::Totals;
 use super::status::{NodeCounters, NodeStatus, PartitionStatus};
@@ -242,7 +243,15 @@ impl<P: Policy> NodeCore<P> {
 
     fn tick(&mut self, now: BootTime, out: &mut Vec<NodeEffect>) {
         let heard = std::mem::take(&mut self.heard);
+        // W5: leaders write a leap into their logs at once.
+        let may_rest = !self.cluster.entry_time(now).leapt;
         for group in self.agenda.due(now) {
+            if let Some(partition) = self.partitions.get_mut(&group).and_then(Hosted::live_mut).filter(|_| may_rest) {
+                if partition.tick_at_rest(now, out) {
+                    self.agenda.settle(partition, now);
+                    continue;
+                }
+            }
             if !self.visit(group, now, out, |partition, turn| partition.tick(&heard, turn)) {
                 self.agenda.forget(group);
             }
@@ -338,6 +347,7 @@ impl<P: Policy> NodeCore<P> {
         let Some(Hosted::Live(partition)) = self.partitions.get_mut(&group) else {
             return false;
         };
+        partition.rest = Rest::default();
         let before = Totals::of(partition);
         let (wrote, decided) = (partition.oldest_write().is_some(), partition.pipeline.decided());
         let mut turn = Turn {

@@ -85,7 +85,7 @@ impl<P: Policy> PartitionReplica<P> {
 
     fn send(&self, lane: Lane, envelope: Box<Envelope>, turn: &mut Turn<'_>) {
         // A replica without node is one that the directory does not know (any more): Raft may lose messages.
-        if let Some(node) = self.nodes.get(&envelope.to).copied() {
+        if let Some(node) = self.nodes.get(envelope.to) {
             turn.out.push(NodeEffect::Send { node, lane, envelope });
         }
     }
@@ -105,7 +105,7 @@ impl<P: Policy> PartitionReplica<P> {
         let leads = (role == Role::Leader).then_some(term);
         if self.leading.is_some() && self.leading != leads {
             let known = leader.filter(|leader| *leader != self.assignment.replica);
-            self.end_leadership(known.and_then(|leader| self.nodes.get(&leader).copied()), turn);
+            self.end_leadership(known.and_then(|leader| self.nodes.get(leader)), turn);
         }
         if leads.is_some() && self.leading != leads {
             // Its own no-op is in the log already.
@@ -170,7 +170,7 @@ impl<P: Policy> PartitionReplica<P> {
             .filter(|(replica, at)| *replica != me && *at >= index)
             .map(|(replica, _)| *replica)
             .chain((self.replica.persisted_index() >= index).then_some(me))
-            .filter_map(|replica| self.nodes.get(&replica).map(|node| node.get()))
+            .filter_map(|replica| self.nodes.get(replica).map(NodeId::get))
             .collect();
         nodes.sort_unstable();
         nodes

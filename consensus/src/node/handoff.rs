@@ -136,7 +136,7 @@ impl<P: Policy> PartitionReplica<P> {
         let Some(planned) = permit.planned else { return };
         let mine = planned.from == self.assignment.replica && self.leading == Some(planned.term);
         let able = mine && self.handoff.leaving.is_none() && self.replica.serving(turn.now);
-        if !able || !self.nodes.contains_key(&permit.candidate) {
+        if !able || self.nodes.get(permit.candidate).is_none() {
             return;
         }
         if self.replica.is_lost(permit.candidate) {
@@ -324,7 +324,7 @@ impl<P: Policy> PartitionReplica<P> {
 
     /// An envelope without a Raft message, as for a release, and the node that it goes to.
     pub(super) fn carrier_to(&self, to: ReplicaId) -> Option<(NodeId, Envelope)> {
-        let node = *self.nodes.get(&to)?;
+        let node = self.nodes.get(to)?;
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgHup);
         (message.from, message.to) = (self.assignment.replica.0, to.0);
@@ -361,10 +361,10 @@ impl<P: Policy> PartitionReplica<P> {
     pub(super) fn handoff_peer_lost(&mut self, node: NodeId, turn: &mut Turn<'_>) {
         let Some(leaving) = self.handoff.leaving.as_mut() else { return };
         match leaving.stage {
-            Stage::Forwarding(winner) if self.nodes.get(&winner) == Some(&node) => {
+            Stage::Forwarding(winner) if self.nodes.get(winner) == Some(node) => {
                 self.end_handoff(turn);
             }
-            Stage::Committing if self.nodes.get(&leaving.permit.candidate) == Some(&node) => {
+            Stage::Committing if self.nodes.get(leaving.permit.candidate) == Some(node) => {
                 self.call_handoff_off("the target is gone: the leader goes on", turn);
             }
             _ => {}

@@ -37,7 +37,7 @@ pub(super) enum Hosted<P: Policy> {
     /// Set aside because its data cannot be trusted (M3): its files stay, it is reported, it answers nobody.
     Aside {
         /// What it was.
-        assignment: Assignment,
+        assignment: Box<Assignment>,
         /// What was found.
         reason: String,
     },
@@ -145,7 +145,7 @@ impl<P: Policy> NodeCore<P> {
                         if known.deleted != assignment.deleted {
                             out.push(NodeEffect::View { group, view: aside(&assignment) });
                         }
-                        *known = assignment;
+                        **known = assignment;
                     }
                     Hosted::Live(_) => {
                         self.visit(group, now, out, |partition, turn| partition.reassigned(assignment, turn));
@@ -249,7 +249,7 @@ impl<P: Policy> NodeCore<P> {
         out.push(NodeEffect::ServeUntil { group, until: BootTime::ZERO });
         out.push(NodeEffect::View { group, view: aside(&assignment) });
         out.push(NodeEffect::Quarantined { group, reason: reason.clone() });
-        self.partitions.insert(group, Hosted::Aside { assignment, reason });
+        self.partitions.insert(group, Hosted::Aside { assignment: Box::new(assignment), reason });
         self.agenda.forget(group);
         self.agenda.reports.push(group);
     }

@@ -154,6 +154,11 @@ impl Marks {
         self.election = None;
         Some(marks)
     }
+
+    /// The marks of an election are yet to be told.
+    pub(super) fn has_election(&self) -> bool {
+        self.election.is_some()
+    }
 }
 
 impl Election {

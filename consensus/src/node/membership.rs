@@ -20,10 +20,10 @@ impl<P: Policy> PartitionReplica<P> {
     /// directory made since, and its node is the one that the message came from.
     pub(super) fn stranger(&mut self, from: NodeId, envelope: &Envelope) -> Option<&'static str> {
         let why = self.replica.stranger(envelope);
-        if why.is_some() || self.nodes.contains_key(&envelope.from) {
+        if why.is_some() || self.nodes.get(envelope.from).is_some() {
             return why;
         }
-        let newest = self.nodes.keys().next_back().copied().unwrap_or_default();
+        let newest = self.nodes.iter().next_back().map(|(replica, _)| replica).unwrap_or_default();
         if envelope.from < newest {
             return Some("not a member");
         }
@@ -51,7 +51,7 @@ impl<P: Policy> PartitionReplica<P> {
     pub(super) fn steer(&mut self, turn: &Turn<'_>) {
         if self.leading.is_some() {
             let change = self.assignment.change.as_ref();
-            let in_place = change.is_some_and(|change| self.nodes.get(&change.remove) == Some(&change.node));
+            let in_place = change.is_some_and(|change| self.nodes.get(change.remove) == Some(change.node));
             self.replica.steer_membership(turn.now, change, in_place, &mut self.effects);
         }
         let report = self.change_report(turn.now);

@@ -29,6 +29,7 @@ mod reads;
 mod receiving;
 mod refuse;
 mod resolves;
+mod rest;
 pub mod retention;
 mod rng;
 mod session;

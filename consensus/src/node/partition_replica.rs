@@ -26,6 +26,7 @@ use super::marks::Marks;
 use super::pipeline::{DrainRate, Pipeline};
 use super::reads::Reads;
 use super::resolves::Resolves;
+use super::rest::Rest;
 use super::retention::Keeping;
 use super::shares::Totals;
 use super::status::{NodeCounters, PartitionStatus};
@@ -34,6 +35,7 @@ use crate::effect::{ReplicaEffect, Restored};
 use crate::partition::Partition;
 use crate::policy::Policy;
 use crate::replica::{Mode, Quarantine, Replica, ReplicaConfig, SnapshotImage, CACHE_BYTES};
+use crate::small_map::SmallMap;
 
 /// What a partition needs of its node while it handles one event.
 #[derive(Debug)]
@@ -95,7 +97,7 @@ pub(super) struct Opening {
 #[derive(Debug)]
 pub(super) struct PartitionReplica<P: Policy> {
     pub(super) assignment: Assignment,
-    pub(super) nodes: BTreeMap<ReplicaId, NodeId>,
+    pub(super) nodes: SmallMap<ReplicaId, NodeId>,
     pub(super) replica: Replica<P>,
     pub(super) machine: Partition,
     /// Committed, not yet in the machine.
@@ -140,6 +142,9 @@ pub(super) struct PartitionReplica<P: Policy> {
     pub(super) touched: bool,
     /// Since when it stands in line for the node's window.
     pub(super) in_line: Option<BootTime>,
+    /// When the node's agenda has its next tick; `ZERO` before it has any.
+    pub(super) next_tick: BootTime,
+    pub(super) rest: Rest,
 }
 
 impl<P: Policy> PartitionReplica<P> {
@@ -199,6 +204,8 @@ impl<P: Policy> PartitionReplica<P> {
             change_told: None,
             touched: false,
             in_line: None,
+            next_tick: BootTime::ZERO,
+            rest: Rest::default(),
         })
     }
 
@@ -208,7 +215,7 @@ impl<P: Policy> PartitionReplica<P> {
 
     /// Node of the leader that this replica follows, itself included.
     pub(super) fn leader_node(&self) -> Option<NodeId> {
-        self.replica.leader().and_then(|leader| self.nodes.get(&leader).copied())
+        self.replica.leader().and_then(|leader| self.nodes.get(leader))
     }
 
     /// Makes `puts` durable with the log's current start: the first write of a new group.
@@ -219,9 +226,9 @@ impl<P: Policy> PartitionReplica<P> {
 
     /// When the last frame came from each peer node (P2 `hears_quorum` is about nodes).
     pub(super) fn hear(&mut self, heard: &BTreeMap<NodeId, BootTime>) {
-        for (replica, node) in &self.nodes {
-            if let Some(at) = heard.get(node) {
-                self.replica.peer_heard(*at, *replica);
+        for (replica, node) in self.nodes.iter() {
+            if let Some(at) = heard.get(&node) {
+                self.replica.peer_heard(*at, replica);
             }
         }
     }
@@ -229,12 +236,17 @@ impl<P: Policy> PartitionReplica<P> {
     /// When time alone gives it something to do.
     pub(super) fn due(&self, now: BootTime) -> BootTime {
         let due = self.replica.next_deadline(now);
-        let steps = self.assignment.change.is_some() || !self.handoff.idle();
-        if steps || !self.pipeline.is_empty() || !self.resolves.is_empty() {
+        if self.is_on_the_move() {
             due.min(self.replica.next_tick())
         } else {
             due
         }
+    }
+
+    /// A change of members, a handoff, or requests are on their way.
+    pub(super) fn is_on_the_move(&self) -> bool {
+        let steps = self.assignment.change.is_some() || !self.handoff.idle();
+        steps || !self.pipeline.is_empty() || !self.resolves.is_empty()
     }
 
     /// Something is to be done for it when the turn ends.
@@ -256,6 +268,7 @@ impl<P: Policy> PartitionReplica<P> {
         if let Some(marks) = self.marks.unasked(self.group(), turn.now) {
             turn.tell_observers(SessionUp::Phases(marks));
         }
+        self.come_to_rest(turn.now);
     }
 
     /// The write `id` is flushed.

@@ -11,27 +11,9 @@ use super::partition_replica::{PartitionReplica, Turn};
 use crate::effect::Note;
 use crate::envelope::{Envelope, Lane};
 use crate::policy::Policy;
-use crate::replica::{without_records, AtRest};
+use crate::replica::without_records;
 
 impl<P: Policy> PartitionReplica<P> {
-    /// A message from the replica on `node` that says nothing new in a group at rest. False: it goes the whole way.
-    pub(super) fn receive_at_rest(
-        &mut self,
-        node: NodeId,
-        envelope: &Envelope,
-        now: BootTime,
-        out: &mut Vec<NodeEffect>,
-    ) -> bool {
-        let group = envelope.group;
-        match self.replica.at_rest(now, envelope) {
-            None => return false,
-            Some(AtRest::Nothing) => {}
-            Some(AtRest::Answer(envelope)) => out.push(NodeEffect::Send { node, lane: Lane::Control, envelope }),
-            Some(AtRest::ServeUntil(until)) => out.push(NodeEffect::ServeUntil { group, until }),
-        }
-        true
-    }
-
     /// A message from a peer. Appends are not taken while storage or the machine is far behind: memory stays bounded, and the
     /// leader sends them again.
     pub(super) fn receive(&mut self, mut envelope: Envelope, turn: &mut Turn<'_>) {
@@ -69,9 +51,9 @@ impl<P: Policy> PartitionReplica<P> {
 
     /// The connection to a node broke.
     pub(super) fn peer_lost(&mut self, node: NodeId, turn: &mut Turn<'_>) {
-        let peers = self.nodes.iter().filter(|(replica, on)| **on == node && **replica != self.assignment.replica);
+        let peers = self.nodes.iter().filter(|(replica, on)| *on == node && *replica != self.assignment.replica);
         for (replica, _) in peers {
-            self.replica.peer_lost(turn.now, *replica, &mut self.effects);
+            self.replica.peer_lost(turn.now, replica, &mut self.effects);
         }
         self.handoff_peer_lost(node, turn);
     }

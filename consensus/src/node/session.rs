@@ -11,6 +11,7 @@ use quorate_proto::time::BootTime;
 use super::dispatch::NodeCore;
 use super::effect::{NodeEffect, Observers};
 use super::hosting::Hosted;
+use super::rest::Rest;
 use crate::policy::Policy;
 
 /// A release goes with every beat for so long: the observer leader that heard it may have died of the same fault.
@@ -96,14 +97,34 @@ impl<P: Policy> NodeCore<P> {
         out.extend(
             fresh.filter_map(|partition| partition.release_notice(now)).map(|notice| tell(Observers::All, notice)),
         );
-        for partition in self.partitions.values_mut().filter_map(Hosted::live_mut) {
-            partition.hear(&self.heard);
-        }
         let everything = self.told.says_everything(seq, now, |group| self.partitions.contains_key(&group));
-        let reports = self.partitions.values().map(|hosted| hosted.report(now));
-        let reports = reports.filter_map(|mut r| (self.told.is_new(&mut r, now) || everything).then_some(r)).collect();
+        let reports = self.beat_reports(everything, now);
         let beat = Heartbeat { rest_as_before: !everything, ..self.heartbeat(seq, reports, now) };
         out.push(tell(Observers::All, SessionUp::Heartbeat(beat)));
+    }
+
+    /// The reports of a beat: all, or those that are new.
+    fn beat_reports(&mut self, everything: bool, now: BootTime) -> Vec<ReplicaReport> {
+        let heard = self.heard.iter().filter(|(_, at)| now.since(**at) < self.config.timing.fence);
+        let spares = self.told.hears_the_same(heard.map(|(node, _)| *node).collect()) && !everything;
+        let mut reports = Vec::new();
+        for hosted in self.partitions.values_mut() {
+            if let Some(partition) = hosted.live_mut() {
+                partition.hear(&self.heard);
+                if spares && partition.is_as_reported(now) {
+                    debug_assert!(!self.told.is_new(&mut partition.report(now), now), "a report changed at rest");
+                    continue;
+                }
+            }
+            let mut report = hosted.report(now);
+            if let Some(partition) = hosted.live_mut() {
+                partition.was_reported(&report);
+            }
+            if self.told.is_new(&mut report, now) || everything {
+                reports.push(report);
+            }
+        }
+        reports
     }
 
     /// What changed, at once (P2).
@@ -117,6 +138,7 @@ impl<P: Policy> NodeCore<P> {
         for group in &groups {
             if let Some(partition) = self.partitions.get_mut(group).and_then(Hosted::live_mut) {
                 partition.hear(&self.heard);
+                partition.rest = Rest::default();
             }
         }
         let reports = groups.iter().filter_map(|group| self.partitions.get(group)).map(|hosted| hosted.report(now));

@@ -25,6 +25,8 @@ pub(super) struct Told {
     behind: BTreeMap<NodeId, Option<u64>>,
     /// Everything is said again at the latest.
     everything_due: BootTime,
+    /// The data nodes that were heard at the last beat.
+    heard: Vec<NodeId>,
 }
 
 /// What was said of one replica.
@@ -66,6 +68,11 @@ impl Told {
             }
         }
         everything
+    }
+
+    /// At this beat these data nodes are heard. Were they the same at the last one?
+    pub(super) fn hears_the_same(&mut self, heard: Vec<NodeId>) -> bool {
+        std::mem::replace(&mut self.heard, heard) == self.heard
     }
 
     /// The replica is as `report` says. Is that new?

@@ -208,7 +208,7 @@ impl<P: Policy> Replica<P> {
     #[must_use]
     pub fn served_from(&self, now: BootTime) -> Option<LogIndex> {
         let start = self.raw.store().start().0;
-        let heard = |id: u64| self.frames.get(&ReplicaId(id)).is_some_and(|at| now.since(*at) < HEARD);
+        let heard = |id: u64| self.frames.get(ReplicaId(id)).is_some_and(|at| now.since(at) < HEARD);
         let served = self.raw.raft.prs().iter().map(|(&id, pr)| match pr.state {
             ProgressState::Snapshot => (id, pr.pending_snapshot),
             ProgressState::Replicate => (id, pr.matched),

@@ -23,7 +23,7 @@ use crate::effect::{Note, ReplicaEffect};
 use crate::policy::{Policy, Rule};
 
 /// Ticks made up for after a late call; a longer stop is no reason to time out.
-const MAX_LATE_TICKS: u32 = 3;
+pub(super) const MAX_LATE_TICKS: u32 = 3;
 /// A follower that hears its leader wants every tenth tick: for what is looked at now and then.
 const REST: u32 = 10;
 /// What the owner was asked for (entries, a snapshot) is asked for again after once to twice this.
@@ -47,18 +47,27 @@ impl<P: Policy> Replica<P> {
             let silent = self.leader_frame.map_or(Duration::ZERO, |heard| now.since(heard));
             self.raw.raft.election_elapsed = ticks_in(silent, tick);
         }
-        let mut late = 0;
-        while now >= self.next_tick && late < MAX_LATE_TICKS {
-            self.next_tick += tick;
-            late += 1;
+        for _ in 0..self.ticks_due(now) {
             self.raft_tick(out);
+        }
+        self.forget_overdue(now);
+        self.pursue(now, out);
+        let beat = self.beat.filter(|_| self.rests(now));
+        self.drive(now, out);
+        self.beat = beat.filter(|beat| self.rests_after(beat, now));
+    }
+
+    /// Moves the next tick beyond `now`: how many raft-rs is to count.
+    pub(super) fn ticks_due(&mut self, now: BootTime) -> u32 {
+        let mut due = 0;
+        while now >= self.next_tick && due < MAX_LATE_TICKS {
+            self.next_tick += tick_of(&self.cfg);
+            due += 1;
         }
         if now >= self.next_tick {
             self.next_tick = tick_after(&self.cfg, now);
         }
-        self.forget_overdue(now);
-        self.pursue(now, out);
-        self.drive(now, out);
+        due
     }
 
     /// When [`Self::tick`] has something to do.
@@ -99,7 +108,7 @@ impl<P: Policy> Replica<P> {
     }
 
     /// A follower that hears its leader: until a message comes, or none for F, no tick changes anything.
-    fn rests(&self, now: BootTime) -> bool {
+    pub(super) fn rests(&self, now: BootTime) -> bool {
         let heard = self.leader_frame.is_some_and(|heard| now.since(heard) < self.cfg.timing.fence);
         let follows = self.raw.raft.state == StateRole::Follower && self.leader().is_some();
         self.governed() && follows && heard && !self.wants_permit && self.installing.is_none()

@@ -21,6 +21,8 @@ use quorate_proto::control::{Ended, Permit};
 use quorate_proto::ids::{Incarnation, PermitEpoch, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 
+use crate::small_map::SmallMap;
+
 /// What the gate says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -100,13 +102,13 @@ struct Ack {
 /// Leaders acknowledged, with the last time (V1b, V2).
 #[derive(Clone, Debug, Default)]
 pub(super) struct AckBook {
-    acks: BTreeMap<(ReplicaId, Term), Ack>,
+    acks: SmallMap<(ReplicaId, Term), Ack>,
 }
 
 impl AckBook {
     /// `now` was read after the message was taken from its queue, and the response has not left yet (V2).
     pub(super) fn note(&mut self, leader: ReplicaId, term: Term, incarnation: Incarnation, now: BootTime) {
-        let ack = self.acks.entry((leader, term)).or_insert(Ack { at: now, incarnation });
+        let ack = self.acks.entry((leader, term), Ack { at: now, incarnation });
         ack.at = ack.at.max(now);
         ack.incarnation = ack.incarnation.max(incarnation);
     }
@@ -120,8 +122,8 @@ impl AckBook {
         me: ReplicaId,
         candidate: (ReplicaId, Incarnation, Term),
     ) -> Duration {
-        self.acks.retain(|_, ack| now.since(ack.at) <= window);
-        let blocking = self.acks.iter().filter(|(&(leader, term), ack)| {
+        self.acks.retain(|ack| now.since(ack.at) <= window);
+        let blocking = self.acks.iter().filter(|&((leader, term), ack)| {
             let itself = leader == candidate.0 && ack.incarnation == candidate.1 && term < candidate.2;
             !(itself || leader == me || facts.is_over(leader, term, ack.incarnation))
         });

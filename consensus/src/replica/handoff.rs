@@ -60,7 +60,7 @@ impl<P: Policy> Replica<P> {
         order.to = permit.candidate.0;
         order.term = self.term().0;
         let mut envelope = self.envelope(order);
-        envelope.permit = Some(permit.clone());
+        envelope.permit = Some(Box::new(permit.clone()));
         envelope.ended = self.facts.releases();
         out.push(ReplicaEffect::Send { lane: Lane::Control, envelope: Box::new(envelope) });
         self.drive(now, out);

@@ -9,7 +9,6 @@
 //! Times are this node's own clock throughout; a stamp that comes back from a follower was read here. Contact is never
 //! the time at which a response came in: a response may have waited in a queue or a stopped process.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_proto::ids::{PermitEpoch, Term};
@@ -17,6 +16,7 @@ use quorate_proto::time::BootTime;
 use raft::eraftpb::ConfState;
 
 use super::config::ObserverLoss;
+use crate::small_map::SmallMap;
 use crate::timing::Timing;
 
 /// A first lease not answered is asked for again after a fraction of `lease_retry`: without it nothing is served.
@@ -39,7 +39,7 @@ pub(super) struct Lead {
     pub(super) elected: BootTime,
     /// Index of the leader's own no-op: F1 wants it applied.
     pub(super) noop: u64,
-    contact: BTreeMap<u64, BootTime>,
+    contact: SmallMap<u64, BootTime>,
     asked: Option<BootTime>,
     lease: Option<BootTime>,
     /// The observers have logged a lease of this very term; one that came with a planned permit (H1) is not logged yet.
@@ -48,12 +48,12 @@ pub(super) struct Lead {
 
 impl Lead {
     pub(super) fn new(term: Term, won_epoch: PermitEpoch, elected: BootTime, noop: u64) -> Self {
-        Self { term, won_epoch, elected, noop, contact: BTreeMap::new(), asked: None, lease: None, logged: false }
+        Self { term, won_epoch, elected, noop, contact: SmallMap::default(), asked: None, lease: None, logged: false }
     }
 
     /// Newest stamp that `peer` returned.
     pub(super) fn contacted(&mut self, peer: u64, stamp: BootTime) {
-        let known = self.contact.entry(peer).or_default();
+        let known = self.contact.entry(peer, stamp);
         *known = stamp.max(*known);
     }
 
@@ -74,7 +74,7 @@ impl Lead {
         if id == me {
             now
         } else {
-            self.contact.get(&id).copied().unwrap_or_default()
+            self.contact.get(id).unwrap_or_default()
         }
     }
 

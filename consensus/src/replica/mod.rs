@@ -64,6 +64,7 @@ use ticks::{election_bounds, heartbeat_ticks, tick_after};
 
 use crate::effect::{Note, ReplicaEffect, Restored};
 use crate::policy::{Policy, Production};
+use crate::small_map::SmallMap;
 use gate::{AckBook, Facts, Permits};
 use lead::Lead;
 use outbox::Outbox;
@@ -161,15 +162,15 @@ pub struct Replica<P: Policy = Production> {
     published: BootTime,
 
     heard: Option<Heard>,
-    /// The last heartbeat, if nothing was handled since and it left nothing to do.
+    /// The last heartbeat, if nothing but idle ticks was handled since and it left nothing to do.
     beat: Option<Beat>,
     vote_heard: Option<Heard>,
     leader_frame: Option<BootTime>,
     leader_won: (Term, PermitEpoch),
-    frames: BTreeMap<ReplicaId, BootTime>,
+    frames: SmallMap<ReplicaId, BootTime>,
     /// When the connection to each peer broke last.
     losses: BTreeMap<ReplicaId, BootTime>,
-    incarnations: BTreeMap<ReplicaId, Incarnation>,
+    incarnations: SmallMap<ReplicaId, Incarnation>,
 
     next_tick: BootTime,
     /// The last tick found nothing to do.
@@ -257,9 +258,9 @@ impl<P: Policy> Replica<P> {
             vote_heard: None,
             leader_frame: None,
             leader_won: (Term::ZERO, PermitEpoch::ZERO),
-            frames: BTreeMap::new(),
+            frames: SmallMap::default(),
             losses: BTreeMap::new(),
-            incarnations: BTreeMap::new(),
+            incarnations: SmallMap::default(),
             next_tick: tick_after(&cfg, now),
             rested: false,
             wants_checked: now,

@@ -341,16 +341,27 @@ impl<P: Policy> Replica<P> {
 
     /// Sends a message that raft-rs made. `taken`: when its `Ready` was taken.
     fn send(&mut self, now: BootTime, taken: BootTime, message: Message, out: &mut Out) {
+        if let Some((lane, envelope)) = self.dress(now, taken, message) {
+            out.push(ReplicaEffect::Send { lane, envelope });
+        }
+    }
+
+    /// The same in its envelope; `None` if it must not leave.
+    pub(super) fn dress(
+        &mut self,
+        now: BootTime,
+        taken: BootTime,
+        mut message: Message,
+    ) -> Option<(Lane, Box<Envelope>)> {
         use MessageType as M;
-        let mut message = message;
         self.spare(&mut message);
         let (kind, term) = (message.get_msg_type(), Term(message.term));
-        let mut envelope = self.envelope(message);
+        let mut envelope = Box::new(self.envelope(message));
         let mut lane = Lane::Control;
         match kind {
             M::MsgAppend | M::MsgHeartbeat | M::MsgSnapshot => {
                 // A leader's message must not leave after its leadership: its stamp would be a lie.
-                let Some(lead) = self.lead.as_ref().filter(|lead| lead.term == term) else { return };
+                let lead = self.lead.as_ref().filter(|lead| lead.term == term)?;
                 envelope.stamp = Some(now);
                 envelope.won_epoch = lead.won_epoch;
                 lane = match kind {
@@ -361,10 +372,10 @@ impl<P: Policy> Replica<P> {
             }
             M::MsgRequestVote | M::MsgRequestPreVote => {
                 if !self.dress_vote_request(now, taken, &mut envelope) {
-                    return;
+                    return None;
                 }
             }
-            M::MsgTimeoutNow if self.governed() => return,
+            M::MsgTimeoutNow if self.governed() => return None,
             M::MsgRequestVoteResponse => envelope.echo = self.echo(self.vote_heard, &envelope),
             M::MsgRequestPreVoteResponse => envelope.stood_down = self.stands_down(),
             _ => envelope.echo = self.echo(self.heard, &envelope),
@@ -374,7 +385,7 @@ impl<P: Policy> Replica<P> {
                 envelope.ended.push(Ended::Released { replica: self.cfg.me, term });
             }
         }
-        out.push(ReplicaEffect::Send { lane, envelope: Box::new(envelope) });
+        Some((lane, envelope))
     }
 
     /// C1: the newest stamp processed from the receiver in the message's term.

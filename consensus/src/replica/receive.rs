@@ -59,7 +59,7 @@ impl<P: Policy> Replica<P> {
 
     /// Any frame came from the node that hosts `peer` (for `hears_quorum`).
     pub fn peer_heard(&mut self, now: BootTime, peer: ReplicaId) {
-        let heard = self.frames.entry(peer).or_default();
+        let heard = self.frames.entry(peer, now);
         *heard = now.max(*heard);
     }
 
@@ -80,7 +80,7 @@ impl<P: Policy> Replica<P> {
     /// The connection to a peer broke, and no frame came from there since.
     #[must_use]
     pub fn is_lost(&self, peer: ReplicaId) -> bool {
-        self.losses.get(&peer).is_some_and(|lost| self.frames.get(&peer).is_none_or(|heard| heard <= lost))
+        self.losses.get(&peer).is_some_and(|lost| self.frames.get(peer).is_none_or(|heard| heard <= *lost))
     }
 
     /// M3. The newest incarnation of each sender is remembered.
@@ -111,7 +111,7 @@ impl<P: Policy> Replica<P> {
         if envelope.to != self.cfg.me || envelope.from == self.cfg.me {
             return Some("replica");
         }
-        let newest = self.incarnations.get(&envelope.from).copied().unwrap_or_default();
+        let newest = self.incarnations.get(envelope.from).unwrap_or_default();
         (envelope.from_incarnation < newest).then_some("incarnation")
     }
 
@@ -140,7 +140,7 @@ impl<P: Policy> Replica<P> {
     /// A leader known to be over is no leader: nobody is sent there any more.
     pub(super) fn forget_ended_leader(&mut self) {
         let Some(leader) = self.leader().filter(|&l| l != self.cfg.me) else { return };
-        let incarnation = self.incarnations.get(&leader).copied().unwrap_or_default();
+        let incarnation = self.incarnations.get(leader).unwrap_or_default();
         if self.facts.is_over(leader, self.term(), incarnation) && self.raw.raft.state == StateRole::Follower {
             self.forget_leader();
         }

@@ -127,7 +127,7 @@ impl<P: Policy> Replica<P> {
         if self.governed() || self.stopped() {
             return;
         }
-        let newest = self.incarnations.entry(peer).or_default();
+        let newest = self.incarnations.entry(peer, Incarnation::ZERO);
         *newest = incarnation.max(*newest);
         let next = self.raw.raft.raft_log.last_index() + 1;
         if self.lead.is_some() {

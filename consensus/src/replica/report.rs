@@ -86,7 +86,7 @@ impl<P: Policy> Replica<P> {
             if id == self.cfg.me.0 {
                 now
             } else {
-                self.frames.get(&ReplicaId(id)).copied().unwrap_or_default()
+                self.frames.get(ReplicaId(id)).unwrap_or_default()
             }
         };
         let mut oldest = newest_of_majority(&self.conf.voters, heard);

@@ -5,8 +5,9 @@
 //!
 //! ```text
 //!  follower  heartbeat goes the whole way, leaves nothing to do ─► remembered ─► the next one is the same but for its stamp: answered here
-//!                                                                      └ anything else is handled (`drive`): forgotten
+//!                                                                      └ anything but an idle tick is handled (`drive`): forgotten
 //!  leader    answer of a follower that has the whole log: its contact moves on here
+//!            tick while it serves: the heartbeats leave here, without a `Ready`
 //! ```
 //!
 //! Contact, acknowledgements and answers are the same either way (C1, V2, W1): `replica/tests/rest.rs` compares them.
@@ -17,17 +18,18 @@ use quorate_proto::time::BootTime;
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, StateRole, INVALID_INDEX};
 
+use super::fence::MAX_LATE_TICKS;
 use super::{Heard, Replica};
 use crate::envelope::Envelope;
 use crate::policy::{Policy, Rule};
 
-/// What a message in a group at rest leaves to do.
+/// What a message or a tick in a group at rest leaves to do.
 #[derive(Debug)]
 pub enum AtRest {
     /// Nothing.
     Nothing,
-    /// This goes back to its sender, on the control lane.
-    Answer(Box<Envelope>),
+    /// This leaves on the control lane.
+    Send(Box<Envelope>),
     /// As [`crate::effect::ReplicaEffect::ServeUntil`].
     ServeUntil(BootTime),
 }
@@ -77,6 +79,31 @@ impl<P: Policy> Replica<P> {
         }
     }
 
+    /// A tick of a leader that serves, and has nothing to write, ask for or check. False: nothing was done, it goes the whole way
+    /// ([`Self::tick`]), as one must now and then.
+    pub fn tick_at_rest(&mut self, now: BootTime, mut left: impl FnMut(AtRest)) -> bool {
+        let (timing, raft) = (&self.cfg.timing, &self.raw.raft);
+        let leased =
+            self.lead.as_ref().is_some_and(|lead| now < lead.lease_deadline(timing).min(lead.lease_end(timing)));
+        // raft-rs's own check of its quorum may depose it.
+        let checks = raft.election_elapsed + MAX_LATE_TICKS as usize >= raft.election_timeout();
+        if !leased || checks || now >= self.published || self.stopped() || !self.outbox.is_empty() {
+            return false;
+        }
+        for _ in 0..self.ticks_due(now) {
+            self.raw.tick();
+        }
+        // W2: a leader's messages wait for no write. Every other method left no `Ready` behind, so these are all that one would hold.
+        let mut heartbeats = std::mem::take(&mut self.raw.raft.msgs);
+        for heartbeat in heartbeats.drain(..) {
+            left(self.dress(now, now, heartbeat).map_or(AtRest::Nothing, |(_, envelope)| AtRest::Send(envelope)));
+        }
+        self.raw.raft.msgs = heartbeats;
+        debug_assert!(!self.raw.has_ready(), "a tick at rest left raft-rs something to do");
+        left(self.moved_on(now).map_or(AtRest::Nothing, AtRest::ServeUntil));
+        true
+    }
+
     fn beat_again(&mut self, now: BootTime, envelope: &Envelope) -> Option<AtRest> {
         let beat = self.beat.filter(|beat| Beat::of(envelope).as_ref() == Some(beat))?;
         // V2: in the book before the answer can leave.
@@ -92,7 +119,7 @@ impl<P: Policy> Replica<P> {
             ..Message::default()
         };
         message.set_msg_type(MessageType::MsgHeartbeatResponse);
-        Some(AtRest::Answer(Box::new(Envelope { echo: Some(stamp), ..self.envelope(message) })))
+        Some(AtRest::Send(Box::new(Envelope { echo: Some(stamp), ..self.envelope(message) })))
     }
 
     /// The heartbeat went the whole way: whether another one like it would change times alone.
@@ -113,7 +140,7 @@ impl<P: Policy> Replica<P> {
             return None;
         }
         let (from, message) = (envelope.from, &envelope.message);
-        let known = self.incarnations.get(&from) == Some(&envelope.from_incarnation);
+        let known = self.incarnations.get(from) == Some(envelope.from_incarnation);
         let told = self.peer_rooms.is_empty() && !self.is_lost(from);
         let alive = !self.facts.is_dead(from, envelope.from_incarnation);
         let stamp = envelope.echo.filter(|stamp| *stamp <= now)?;

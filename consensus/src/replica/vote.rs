@@ -153,7 +153,7 @@ impl<P: Policy> Replica<P> {
         for message in unanswered {
             let mut envelope = self.envelope(message.clone());
             envelope.stamp = Some(now);
-            envelope.permit.clone_from(&candidacy.permit);
+            envelope.permit = candidacy.permit.clone().map(Box::new);
             envelope.ended = self.facts.releases();
             out.push(ReplicaEffect::Send { lane: Lane::Control, envelope: Box::new(envelope) });
         }
@@ -168,7 +168,7 @@ impl<P: Policy> Replica<P> {
             return true;
         }
         let Some(candidacy) = self.candidacy.as_mut() else { return false };
-        envelope.permit.clone_from(&candidacy.permit);
+        envelope.permit = candidacy.permit.clone().map(Box::new);
         if envelope.message.get_msg_type() == MessageType::MsgRequestVote {
             candidacy.released.get_or_insert(now);
             candidacy.votes.push(envelope.message.clone());
@@ -253,7 +253,7 @@ impl<P: Policy> Replica<P> {
             self.plain_vote_request(now, envelope, out);
             return;
         }
-        if let Some(permit) = envelope.permit.as_ref().filter(|p| p.group == self.cfg.group) {
+        if let Some(permit) = envelope.permit.as_deref().filter(|p| p.group == self.cfg.group) {
             self.learn_permit(now, &permit.clone(), out);
         }
         if envelope.message.term < self.raw.raft.term {
@@ -262,7 +262,7 @@ impl<P: Policy> Replica<P> {
             return;
         }
         let candidate = (envelope.from, envelope.from_incarnation, Term(envelope.message.term));
-        let mut verdict = self.gate(now, envelope.permit.as_ref(), candidate);
+        let mut verdict = self.gate(now, envelope.permit.as_deref(), candidate);
         if verdict == Verdict::Pass {
             verdict = self.gate_own_leadership(now, out);
         }
@@ -286,7 +286,7 @@ impl<P: Policy> Replica<P> {
     /// P2: raft-rs is going to refuse a candidate whose log is shorter. The permit's holder cannot win then, as long as
     /// nobody else answers: the observers must hear it at once, with this replica's position.
     fn compare_logs(&mut self, envelope: &Envelope, out: &mut Out) {
-        let (message, permit) = (&envelope.message, envelope.permit.as_ref());
+        let (message, permit) = (&envelope.message, envelope.permit.as_deref());
         let Some(epoch) = permit.map(|p| p.epoch).filter(|epoch| *epoch > self.refused_epoch) else { return };
         if !self.raw.raft.raft_log.is_up_to_date(message.index, message.log_term) {
             self.refused_epoch = epoch;
@@ -400,7 +400,7 @@ impl<P: Policy> Replica<P> {
     /// H1: time-out-now starts an election without pre-vote. Only with the sender's release of this very term, and under
     /// a permit that names this replica.
     pub(super) fn time_out_now(&mut self, now: BootTime, envelope: Envelope, out: &mut Out) {
-        if let Some(permit) = envelope.permit.as_ref().filter(|p| p.group == self.cfg.group) {
+        if let Some(permit) = envelope.permit.as_deref().filter(|p| p.group == self.cfg.group) {
             self.learn_permit(now, &permit.clone(), out);
         }
         let term = Term(envelope.message.term);

@@ -56,7 +56,7 @@ pub(super) fn encode_in(envelope: &Envelope, room: &mut BytesMut) -> internal::E
         stamp: envelope.stamp.unwrap_or_default().0,
         echo: envelope.echo.unwrap_or_default().0,
         won_epoch: envelope.won_epoch.get(),
-        permit: envelope.permit.clone().map(|permit| Box::new(permit.into())),
+        permit: envelope.permit.clone().map(|permit| Box::new((*permit).into())),
         ended: envelope.ended.iter().copied().map(Into::into).collect(),
         // At least 1: zero stands for "no veto".
         veto_wait_us: envelope.veto_wait.map_or(0, |wait| micros(wait).max(1)),
@@ -163,7 +163,7 @@ pub fn decode(wire: internal::Envelope) -> Result<Envelope, CodecError> {
         stamp: stamp(wire.stamp),
         echo: stamp(wire.echo),
         won_epoch: PermitEpoch(wire.won_epoch),
-        permit: wire.permit.map(|permit| Permit::try_from(*permit)).transpose()?,
+        permit: wire.permit.map(|permit| Permit::try_from(*permit).map(Box::new)).transpose()?,
         ended: wire.ended.into_iter().map(Ended::try_from).collect::<Result<_, _>>()?,
         veto_wait: (wire.veto_wait_us != 0).then(|| Duration::from_micros(wire.veto_wait_us)),
         forwarded: forwarded_from_wire(wire.publishes, wire.answers)?,

@@ -223,7 +223,7 @@ fn full_envelope() -> Envelope {
         stamp: Some(BootTime(1)),
         echo: Some(BootTime(2)),
         won_epoch: PermitEpoch(3),
-        permit: Some(permit),
+        permit: Some(Box::new(permit)),
         ended,
         veto_wait: Some(Duration::from_micros(5)),
         stood_down: PermitEpoch(6),

@@ -121,7 +121,7 @@ pub(super) async fn fetch<E>(
         let (seen, tail) = tail(&view, offset, length, least)?;
         let (behind, beyond) = (matches!(tail, Tail::Miss), &consumer.unread.oversize);
         // A block is given whole. Room comes first: what was read from the disk and finds none is read a second time.
-        let block = if behind { asked.min(shared.catch_up.least(view.key, offset)) } else { 0 };
+        let block = if behind && !share.fits(asked) { asked.min(shared.catch_up.least(view.key, offset)) } else { 0 };
         if reserved.is_none() && !share.fits(block) {
             drop(share);
             reserved = Some(beyond.wait_behind(block as u64, &consumer.link).await);

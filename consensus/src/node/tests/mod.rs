@@ -11,6 +11,7 @@ mod members;
 mod old_keys;
 mod producers;
 mod publishing;
+mod rest;
 mod retention;
 mod space;
 mod storage;

@@ -114,7 +114,7 @@ fn a_restarted_candidate_leads_at_once_if_the_earlier_holders_stood_down() {
 /// What replica 2 says to the pre-vote request of a newer permit's holder.
 fn answer(cluster: &mut Cluster<Production>) -> PermitEpoch {
     let mut request = vote_request(cluster, 3, 3, MessageType::MsgRequestPreVote);
-    request.permit = Some(cluster.make_permit(3, 3, &[dead(1)], true));
+    request.permit = Some(Box::new(cluster.make_permit(3, 3, &[dead(1)], true)));
     (request.to, request.message.to, request.message.term) = (ReplicaId(2), 2, cluster.replica(2).term().0 + 1);
     cluster.take_effects(2);
     cluster.hand_over(request);

@@ -163,7 +163,7 @@ pub(super) fn vote_request<P: Policy>(
     message.log_term = replica.term_at(replica.last_index()).unwrap().0;
     crate::envelope::Envelope {
         stamp: Some(cluster.now),
-        permit: Some(cluster.make_permit(epoch, from, &[], false)),
+        permit: Some(Box::new(cluster.make_permit(epoch, from, &[], false))),
         ..crate::envelope::Envelope::bare(super::harness::GROUP, Incarnation(1), message)
     }
 }
@@ -230,7 +230,7 @@ fn only_the_named_replica_of_the_named_incarnation_may_be_voted_for() {
     cluster.run(500);
     assert_eq!(cluster.leader(), None);
     let mut request = vote_request(&cluster, 3, 3, MessageType::MsgRequestPreVote);
-    request.permit = Some(cluster.make_permit(3, 2, &[dead(1)], true));
+    request.permit = Some(Box::new(cluster.make_permit(3, 2, &[dead(1)], true)));
     request.to = ReplicaId(2);
     request.message.to = 2;
     cluster.take_effects(2);

@@ -318,7 +318,7 @@ impl<P: Policy> Cluster<P> {
         self.at_rest += 1;
         match left {
             AtRest::Nothing => {}
-            AtRest::Answer(answer) => self.wire.push_back(*answer),
+            AtRest::Send(answer) => self.wire.push_back(*answer),
             AtRest::ServeUntil(until) => self.execute(to, vec![ReplicaEffect::ServeUntil(until)]),
         }
         true

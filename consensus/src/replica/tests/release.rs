@@ -67,7 +67,7 @@ fn time_out_now_with_the_release_and_a_permit_elects_without_pre_vote() {
     (order.from, order.message.from) = (ReplicaId(1), 1);
     (order.to, order.message.to) = (ReplicaId(2), 2);
     order.message.term = term.0;
-    order.permit = Some(permit);
+    order.permit = Some(Box::new(permit));
     cluster.act(1, |r, now, out| r.release(now, "handoff", out));
     cluster.wire.clear();
     let unreleased = order.clone();

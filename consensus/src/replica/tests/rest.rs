@@ -5,12 +5,15 @@ use quorate_proto::time::BootTime;
 
 use super::harness::{led, Cluster};
 use crate::policy::Production;
+use crate::replica::report::Flags;
 
-fn state(cluster: &Cluster) -> Vec<(ReplicaReport, BootTime, BootTime, BootTime)> {
+fn state(cluster: &Cluster) -> Vec<(ReplicaReport, Flags, [BootTime; 3])> {
     let now = cluster.now;
     let look = |id| {
         let replica = cluster.replica(id);
-        (replica.report(now), replica.serve_until(), replica.fence_until(now), replica.next_deadline(now))
+        // A follower's idle ticks may fall on other instants: its flags show when one found something.
+        let tick = if replica.rests(now) { BootTime::ZERO } else { replica.next_deadline(now) };
+        (replica.report(now), replica.flags, [replica.serve_until(), replica.fence_until(now), tick])
     };
     cluster.alive().into_iter().map(look).collect()
 }
@@ -44,8 +47,8 @@ impl Pair {
 fn a_message_at_rest_leaves_what_it_leaves_the_whole_way() {
     let mut pair = Pair::new();
     pair.run(10_000);
-    // 50 heartbeats to two followers, and their answers. What follows a tick goes the whole way.
-    assert!(pair.0[0].at_rest > 150, "{} of 200", pair.0[0].at_rest);
+    // 50 heartbeats to two followers, and their answers.
+    assert!(pair.0[0].at_rest > 190, "{} of 200", pair.0[0].at_rest);
     assert_eq!(pair.0[1].at_rest, 0);
     for round in 0..5 {
         pair.both(|cluster| {

@@ -1,0 +1,84 @@
+//! A map for what a replica keeps about each member of its group.
+
+use smallvec::SmallVec;
+
+/// Entries that lie in the map itself: the members of a group that is not being changed.
+const INLINE: usize = 3;
+
+/// Sorted by key. A node reads thousands of these a second, each long after the last time: a tree's node elsewhere in memory would
+/// cost more than all that is done with it.
+#[derive(Clone, Debug)]
+pub(crate) struct SmallMap<K, V>(SmallVec<[(K, V); INLINE]>);
+
+impl<K, V> Default for SmallMap<K, V> {
+    fn default() -> Self {
+        Self(SmallVec::new())
+    }
+}
+
+impl<K: Ord + Copy, V: Copy> SmallMap<K, V> {
+    pub(crate) fn get(&self, key: K) -> Option<V> {
+        self.iter().find(|(known, _)| *known == key).map(|(_, value)| value)
+    }
+
+    /// The value of `key`, which is `first` if it had none.
+    pub(crate) fn entry(&mut self, key: K, first: V) -> &mut V {
+        let at = self.0.partition_point(|(known, _)| *known < key);
+        if self.0.get(at).is_none_or(|(known, _)| *known != key) {
+            self.0.insert(at, (key, first));
+        }
+        &mut self.0[at].1
+    }
+
+    pub(crate) fn insert(&mut self, key: K, value: V) {
+        *self.entry(key, value) = value;
+    }
+
+    pub(crate) fn retain(&mut self, keep: impl Fn(V) -> bool) {
+        self.0.retain(|(_, value)| keep(*value));
+    }
+
+    /// From the least key on.
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (K, V)> + '_ {
+        self.0.iter().copied()
+    }
+}
+
+impl<K: Ord + Copy, V: Copy> FromIterator<(K, V)> for SmallMap<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
+        let mut map = Self::default();
+        entries.into_iter().for_each(|(key, value)| map.insert(key, value));
+        map
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn it_holds_what_a_tree_holds(steps in prop::collection::vec((0..3u8, 0..8u8, any::<u8>()), 0..40)) {
+            let (mut small, mut tree) = (SmallMap::default(), BTreeMap::new());
+            for (step, key, value) in steps {
+                match step {
+                    0 => {
+                        small.insert(key, value);
+                        tree.insert(key, value);
+                    }
+                    1 => prop_assert_eq!(*small.entry(key, value), *tree.entry(key).or_insert(value)),
+                    _ => {
+                        small.retain(|kept| kept > value / 4);
+                        tree.retain(|_, kept| *kept > value / 4);
+                    }
+                }
+                prop_assert_eq!(small.get(key), tree.get(&key).copied());
+                prop_assert!(small.iter().eq(tree.clone()));
+            }
+        }
+    }
+}
