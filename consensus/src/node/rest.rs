@@ -73,8 +73,10 @@ impl<P: Policy> PartitionReplica<P> {
 
     /// A beat has its report. What in it ends with time, and on no date that a tick is due for, must be looked at again.
     pub(super) fn was_reported(&mut self, report: &ReplicaReport) {
-        let fades = report.resigned_for_fence || report.keys.short || report.change.is_some();
-        self.rest.reported = report.leader.is_some() && !fades;
+        let fades = report.leader_silent || report.resigned_for_fence || report.keys.short || report.change.is_some();
+        // A voter that the directory dropped is heard no more, whichever nodes are.
+        let placed = self.replica.voters().into_iter().all(|voter| self.nodes.get(voter).is_some());
+        self.rest.reported = report.leader.is_some() && placed && !fades;
     }
 
     /// Its report is as in the last beat, provided that the same nodes are heard. Fence, lease and a leader's silence are dates of

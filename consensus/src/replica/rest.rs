@@ -151,7 +151,8 @@ impl<P: Policy> Replica<P> {
         }
         let last = self.last_index().0;
         let progress = self.raw.raft.mut_prs().get_mut(from.0)?;
-        let replicates = progress.state == ProgressState::Replicate && !progress.ins.full();
+        // After a broken connection or a snapshot raft-rs probes until the next entry, which may never come.
+        let replicates = progress.state != ProgressState::Snapshot && !progress.ins.full();
         let whole = progress.matched == last && progress.committed_index >= message.commit;
         if !replicates || !whole || progress.pending_request_snapshot != INVALID_INDEX {
             return None;

@@ -1,7 +1,7 @@
 //! What is left out for a partition at rest changes nothing of what its node says.
 
 use quorate_proto::control::{Role, SessionDown};
-use quorate_proto::ids::Offset;
+use quorate_proto::ids::{NodeId, Offset};
 use quorate_proto::time::LogTime;
 
 use super::harness::{batch, ms, Cluster, GROUP};
@@ -95,6 +95,14 @@ fn a_cut_is_found_out_as_soon_at_any_moment_of_a_rest() {
             pair.run(2_000);
         }
     }
+}
+
+#[test]
+fn a_leader_rests_again_after_a_connection_broke() {
+    let mut pair = Pair::new();
+    pair.both(|cluster| cluster.event(1, NodeEvent::PeerLost(NodeId(2))));
+    pair.run(10_000);
+    assert!(pair.rested > 100, "{} of 200 steps", pair.rested);
 }
 
 #[test]

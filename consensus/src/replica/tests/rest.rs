@@ -71,6 +71,23 @@ fn the_end_of_a_leader_is_found_out_as_soon_after_a_rest() {
 }
 
 #[test]
+fn a_follower_that_is_probed_and_has_the_whole_log_rests_too() {
+    let mut pair = Pair::new();
+    pair.run(1_000);
+    pair.both(|cluster| {
+        cluster.act(1, |leader, now, out| leader.peer_lost(now, quorate_proto::ids::ReplicaId(2), out))
+    });
+    let before = pair.0[0].at_rest;
+    pair.run(10_000);
+    assert!(pair.0[0].at_rest - before > 190, "{} of 200", pair.0[0].at_rest - before);
+    pair.both(|cluster| {
+        cluster.propose(1, "record");
+    });
+    pair.run(500);
+    assert_eq!(pair.0[0].values(2).len(), 1);
+}
+
+#[test]
 fn whatever_else_a_heartbeat_says_goes_the_whole_way() {
     let mut cluster = led::<Production>();
     cluster.ticks_when_due = true;
