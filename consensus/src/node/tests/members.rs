@@ -1,12 +1,17 @@
 //! Members change (M1): learner, snapshot, joint consensus, retirement, on several nodes together.
 
-use quorate_proto::control::{Assignment, Assignments, Change, ChangePhase, ChangeReport, Role, SessionDown};
+use quorate_proto::control::{
+    Assignment, Assignments, Change, ChangePhase, ChangeReport, Role, SessionDown, SessionUp,
+};
 use quorate_proto::entry::FIRST_LEVEL;
-use quorate_proto::ids::{ConfigVersion, DirectoryVersion, NodeId, ReplicaId, TaskId};
+use quorate_proto::ids::{ConfigVersion, DirectoryVersion, Incarnation, NodeId, ReplicaId, TaskId};
+use raft::eraftpb::Message;
 
 use super::harness::{assignment, assignments, batch, Cluster, GROUP};
 use super::host::node;
-use crate::node::NodeLimits;
+use super::rest::remembers;
+use crate::envelope::Envelope;
+use crate::node::{NodeEvent, NodeLimits};
 
 const OLD: ReplicaId = ReplicaId(13);
 const NEW: ReplicaId = ReplicaId(20);
@@ -87,6 +92,34 @@ fn a_learner_gets_everything_and_counts_for_nothing() {
     let ticket = cluster.publish(1, batch(0, 20, 1));
     cluster.settle();
     assert_eq!(cluster.answer(1, ticket), None);
+}
+
+#[test]
+fn a_learner_at_rest_tells_whom_its_node_hears_with_the_next_beat() {
+    let (mut cluster, _) = begun(4);
+    remembers(&mut cluster, 4);
+    // A replica that knows of a change never rests.
+    let learner = cluster.nodes.get_mut(&4).and_then(|node| node.core.partitions.get_mut(&GROUP)?.live_mut());
+    learner.expect("hosted").assignment.change = None;
+    let (mut told, mut changes) = (false, 0);
+    for step in 0..600 {
+        // Its leader's node alone is no majority. Now and then a frame comes from another one, which visits no partition.
+        if step % 47 == 46 {
+            let envelope =
+                Box::new(Envelope { stale: true, ..Envelope::bare(GROUP, Incarnation(1), Message::default()) });
+            cluster.event(4, NodeEvent::Peer { from: NodeId(2), envelope });
+        }
+        cluster.advance(50);
+        cluster.event(4, NodeEvent::Tick);
+        cluster.settle();
+        for (_, said) in std::mem::take(&mut cluster.nodes.get_mut(&4).expect("a node").told) {
+            let SessionUp::Heartbeat(beat) = said else { continue };
+            let hears = beat.reports.first().map_or(told, |report| report.hears_quorum);
+            changes += usize::from(std::mem::replace(&mut told, hears) != hears);
+            assert_eq!(told, cluster.report(4).hears_quorum, "step {step}");
+        }
+    }
+    assert!(changes > 20, "{changes}");
 }
 
 #[test]

@@ -19,21 +19,7 @@ struct Pair {
 impl Pair {
     fn new() -> Self {
         let mut pair = Self { clusters: [Cluster::led(), Cluster::led()], rested: 0 };
-        pair.both(|cluster| {
-            for id in 1..=3 {
-                let ack = SessionDown::HeartbeatAck {
-                    seq: u64::MAX,
-                    sent: cluster.now,
-                    cluster_time: cluster.cluster_time(),
-                    observer_leader: None,
-                    nobody_else: false,
-                    time_accepted: LogTime::ZERO,
-                    leap_accepted: LogTime::ZERO,
-                    remembers: true,
-                };
-                cluster.down(id, ack);
-            }
-        });
+        pair.both(|cluster| (1..=3).for_each(|id| remembers(cluster, id)));
         pair
     }
 
@@ -53,6 +39,21 @@ impl Pair {
             self.rested += usize::from(first.is_as_reported(resting.now));
         }
     }
+}
+
+/// The node's observer says that it remembers: beats name only what is new from now on.
+pub(super) fn remembers(cluster: &mut Cluster, id: u64) {
+    let ack = SessionDown::HeartbeatAck {
+        seq: u64::MAX,
+        sent: cluster.now,
+        cluster_time: cluster.cluster_time(),
+        observer_leader: None,
+        nobody_else: false,
+        time_accepted: LogTime::ZERO,
+        leap_accepted: LogTime::ZERO,
+        remembers: true,
+    };
+    cluster.down(id, ack);
 }
 
 /// 50 ms pass: what was sent to peers and observers, and until when each node serves.
