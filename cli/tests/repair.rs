@@ -10,6 +10,7 @@ mod verify;
 use common::{cluster, pipe, quorate, runtime, until, Done};
 use quorate_chaos::cluster::{Cluster, HeldRestarts, View};
 use quorate_chaos::load::{OpenLoop, Shape};
+use quorate_chaos::proc::ProcessId;
 use quorate_chaos::reader::{ends, read_back};
 use serde_json::Value;
 
@@ -40,10 +41,33 @@ fn kill_host(cluster: &Cluster, id: u64) -> HeldRestarts {
         let view = View::new(&client);
         let supervisor = view.supervisor(id).await.unwrap_or_else(|e| panic!("{e}"));
         let node = view.pid("server", id).await.unwrap_or_else(|e| panic!("{e}"));
+        end_rivals(cluster, id, [supervisor, node]);
         supervisor.kill().and_then(|()| node.kill()).unwrap_or_else(|e| panic!("{e}"));
         until("the processes to be gone", || (!supervisor.alive() && !node.alive()).then_some(()));
     });
     held
+}
+
+/// Where a test started a node itself, `quorate dev` tries another supervisor every second. One that is just starting would find the
+/// directory free once the `running` ones are killed. Restarts must be held.
+fn end_rivals(cluster: &Cluster, id: u64, running: [ProcessId; 2]) {
+    let read =
+        |pid: ProcessId, file| std::fs::read_to_string(format!("/proc/{pid}/{file}", pid = pid.0)).unwrap_or_default();
+    let (dev, config) = (cluster.dev_pid(), cluster.files().config(&format!("node-{id}")).display().to_string());
+    until("quorate dev to stand still", || {
+        dev.is_none_or(|dev| read(dev, "status").contains("(stopped)")).then_some(())
+    });
+    until("no other supervisor to be starting", || {
+        let mut rivals = cluster.pids();
+        rivals.retain(|pid| Some(*pid) != dev && !running.contains(pid));
+        // Between fork and exec it still looks like its parent.
+        rivals.retain(|pid| pid.runs("dev") || read(*pid, "cmdline").contains(&config));
+        for rival in &rivals {
+            // It may have ended by itself.
+            let _ = rival.kill();
+        }
+        rivals.is_empty().then_some(())
+    });
 }
 
 /// Publishes while `act` runs, and counts every record afterwards.
