@@ -188,3 +188,19 @@ pub fn take_away(cluster: &Cluster, nodes: &[u64]) {
         victim.kill().expect("it runs");
     }
 }
+
+/// Whether this process can mount file systems. Prints `skipped` and the reason if it cannot.
+pub fn can_mount() -> bool {
+    let reason = quorate_chaos::volume::unavailable();
+    if let Some(reason) = &reason {
+        skipped(reason);
+    }
+    reason.is_none()
+}
+
+/// Reports that the current test cannot run here. Writes to the real standard error, which the harness does not capture.
+pub fn skipped(reason: &str) {
+    use std::io::Write;
+    let thread = std::thread::current();
+    let _ = writeln!(std::io::stderr(), "skipped {}: {reason}", thread.name().unwrap_or("a test"));
+}

@@ -4,16 +4,15 @@
 //! (a time-out instead of an exit notice, a lease instead of a fence), so a missed one means that the mechanism failed.
 //! The median of three counts, because two processors are shared with whatever else runs.
 
-mod common;
-
 use std::time::Duration;
 
-use common::{cluster, configured, quorate, runtime};
 use quorate_chaos::bench::{failover, FailoverSettings, Fault, Report, Target};
 use quorate_chaos::cluster::{Cluster, View};
 use quorate_chaos::layout::NODES;
 use quorate_chaos::load::{OpenLoop, Progress, Shape};
 use quorate_chaos::reader::{ends, read_back, Positions};
+
+use crate::common::{self, cluster, configured, quorate, runtime};
 
 fn inject(cluster: &Cluster, fault: Fault) -> Report {
     let settings = FailoverSettings::new(fault, 3);
@@ -28,6 +27,7 @@ fn inject(cluster: &Cluster, fault: Fault) -> Report {
 
 #[test]
 fn a_killed_leader_process_costs_half_a_second_and_its_phases_add_up_to_the_gap() {
+    let _machine = crate::exclusive();
     let cluster = cluster();
     let report = inject(&cluster, Fault::Kill);
     let figures = report.failover.expect("figures");
@@ -52,6 +52,7 @@ fn a_killed_leader_process_costs_half_a_second_and_its_phases_add_up_to_the_gap(
 
 #[test]
 fn with_the_supervisor_killed_too_it_costs_two_seconds() {
+    let _machine = crate::exclusive();
     let cluster = cluster();
     let figures = inject(&cluster, Fault::KillWithSupervisor).failover.expect("figures");
     assert!(figures.gap_ms.p50 <= 2_000.0, "{figures:?}");
@@ -59,6 +60,7 @@ fn with_the_supervisor_killed_too_it_costs_two_seconds() {
 
 #[test]
 fn a_killed_observer_is_not_felt_whether_it_leads_or_follows() {
+    let _machine = crate::exclusive();
     let cluster = Cluster::start_with(common::binary(), "2s").unwrap_or_else(|e| panic!("{e}"));
     for fault in [Fault::Observer, Fault::ObserverLeader] {
         let figures = inject(&cluster, fault).failover.expect("figures");
@@ -102,6 +104,7 @@ async fn until(load: &OpenLoop, what: &str, limit: Duration, reached: impl Fn(&P
 
 #[test]
 fn without_an_observer_majority_publishing_stops_with_the_leases_and_goes_on_when_one_comes_back() {
+    let _machine = crate::exclusive();
     let mut cluster = cluster();
     let runtime = runtime();
     let (load, from) = runtime.block_on(start_load(&cluster, "leases", 1, 200.0));
@@ -147,6 +150,7 @@ fn without_an_observer_majority_publishing_stops_with_the_leases_and_goes_on_whe
 
 #[test]
 fn with_read_index_leaders_go_on_without_observers_and_no_new_one_arises() {
+    let _machine = crate::exclusive();
     let mut cluster = configured("observer_loss = \"read_index\"");
     let runtime = runtime();
     let (load, from) = runtime.block_on(start_load(&cluster, "unleased", 1, 200.0));
@@ -194,6 +198,7 @@ fn with_read_index_leaders_go_on_without_observers_and_no_new_one_arises() {
 
 #[test]
 fn everything_killed_under_load_ten_times_comes_back_whole_and_no_slower() {
+    let _machine = crate::exclusive();
     let mut cluster = cluster();
     let runtime = runtime();
     let mut starts = Vec::new();

@@ -1,11 +1,10 @@
 //! What a running cluster tells Prometheus: every family that operators alarm on, described, with its unit.
 
-mod common;
-
 use std::collections::BTreeMap;
 
-use common::{cluster, order_file, quorate, scrape};
 use quorate_chaos::metrics::sample;
+
+use crate::common::{cluster, order_file, quorate, scrape};
 
 /// Family, type, unit that its name ends with (empty: a count, a state or a position).
 type Wanted = (&'static str, &'static str, &'static str);

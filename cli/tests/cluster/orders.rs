@@ -1,13 +1,12 @@
 //! The order file, published while the leader is killed: every row once, in order per key, and again without effect.
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use common::{cluster, order_file, order_rows, quorate, runtime, split_rows, Done};
 use quorate_chaos::cluster::{Cluster, View};
+
+use crate::common::{cluster, order_file, order_rows, quorate, runtime, split_rows, Done};
 
 const PRODUCE: [&str; 6] = ["--format", "csv", "--key-field", "3", "--idempotency-field", "{3}:{line}"];
 

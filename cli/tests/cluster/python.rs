@@ -1,11 +1,9 @@
 //! A client in another language, with nothing but the `.proto` files: Python's grpcio from PyPI.
 
-mod common;
-
 use std::path::Path;
 use std::process::Command;
 
-use common::{cluster, Done};
+use crate::common::{cluster, Done};
 
 #[test]
 fn python_publishes_repeats_fetches_in_the_clear_and_finds_every_service_by_reflection() {

@@ -1,7 +1,5 @@
 //! Did the payment go in? Keys asked for and decided, with real processes that die.
 
-mod common;
-#[path = "outcome/giving_up.rs"]
 mod giving_up;
 
 use std::collections::BTreeMap;
@@ -10,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use common::{configured, pipe, quorate, runtime, scrape, split_rows, take_away, until, Done};
 use quorate_chaos::bench::longest_answer;
 use quorate_chaos::cluster::{Cluster, View};
 use quorate_chaos::metrics::sample;
@@ -21,6 +18,8 @@ use quorate_client::{Client, KeyOutcome, Offset, OnGap, Reason, Record, SendErro
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::runtime::Runtime;
+
+use crate::common::{configured, pipe, quorate, runtime, scrape, split_rows, take_away, until, Done};
 
 /// Asks about a key in JSON, with its record key if it has one.
 fn ask(cluster: &Cluster, verb: &str, key: &str, record_key: Option<&str>) -> (Done, String) {

@@ -8,8 +8,8 @@ use quorate_client::Record;
 use quorate_proto::time::LogTime;
 use serde_json::Value;
 
-use super::common::{pipe, quorate, runtime, scrape, until};
 use super::retention::json;
+use crate::common::{pipe, quorate, runtime, scrape, until};
 use quorate_chaos::metrics::sample;
 
 const TOPIC: &str = "clocks";

@@ -1,12 +1,11 @@
 //! All observers' disks lost (M5): the directory is rebuilt from what the data nodes know, and the same client goes on.
 
-mod common;
-
-use common::{cluster, quorate, runtime, until};
 use quorate_chaos::cluster::View;
 use quorate_chaos::load::{OpenLoop, Shape};
 use quorate_chaos::reader::{ends, read_back};
 use serde_json::Value;
+
+use crate::common::{self, cluster, quorate, runtime, until};
 
 #[test]
 fn a_directory_whose_disks_are_all_gone_is_rebuilt_from_the_data_nodes() {

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use quorate_chaos::cluster::Cluster;
 use serde_json::Value;
 
-use super::common::{alone, quorate, scrape, until, Done};
 use super::{describe, healthy, kill_host};
+use crate::common::{alone, quorate, scrape, until, Done};
 use quorate_chaos::metrics::sample;
 
 /// Files below a directory, with their lengths and the time of their last change.

@@ -1,15 +1,14 @@
 //! B2 with real files: a log that lost flushed records must not help to elect a leader that lacks them.
 
-mod common;
-
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use common::{cluster, pipe, quorate};
 use quorate_chaos::cluster::Cluster;
 use serde_json::Value;
+
+use crate::common::{cluster, pipe, quorate};
 
 const LIMIT: Duration = Duration::from_secs(90);
 

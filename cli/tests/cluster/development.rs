@@ -1,13 +1,12 @@
 //! `quorate dev`: start, stop, second start, and everything that keeps it from starting.
 
-mod common;
-
 use std::net::TcpListener;
 use std::process::Command;
 
-use common::{alone, binary, cluster, pipe, quorate, Done};
 use quorate_chaos::layout::ReservedPorts;
 use quorate_chaos::proc::ProcessId;
+
+use crate::common::{alone, binary, cluster, pipe, quorate, Done};
 
 /// Waits until none of the processes lives.
 fn wait_gone(pids: &[ProcessId]) {

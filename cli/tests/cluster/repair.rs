@@ -1,18 +1,16 @@
 //! Lost disks and moved replicas (M1, M2, M4) with real processes, under load: nothing acknowledged is lost, and the new
 //! replica counts like the old one did.
 
-mod common;
-#[path = "repair/survivor.rs"]
 mod survivor;
-#[path = "repair/verify.rs"]
 mod verify;
 
-use common::{cluster, pipe, quorate, runtime, until, Done};
 use quorate_chaos::cluster::{Cluster, HeldRestarts, View};
 use quorate_chaos::load::{OpenLoop, Shape};
 use quorate_chaos::proc::ProcessId;
 use quorate_chaos::reader::{ends, read_back};
 use serde_json::Value;
+
+use crate::common::{self, cluster, pipe, quorate, runtime, until, Done};
 
 fn describe(cluster: &Cluster) -> Value {
     let done = quorate(cluster, &["partition", "describe", "safe/0", "--output", "json"]);

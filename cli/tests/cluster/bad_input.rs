@@ -1,8 +1,6 @@
 //! Bad input of every kind: a typed error in four parts or a closed connection, nothing lost, memory bounded, others
 //! undisturbed. The tests share one cluster, which ends with this process.
 
-mod common;
-
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -10,7 +8,6 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::{binary, runtime};
 use futures::stream::{self, StreamExt};
 use prost::Message;
 use quorate_chaos::cluster::{Cluster, View};
@@ -23,6 +20,8 @@ use quorate_proto::v1::publish_response::Result as Answer;
 use quorate_proto::v1::subscribe_request::Kind as Ask;
 use quorate_proto::v1::{self, PublishRequest, Reason, SubscribeRequest};
 use tonic::transport::{Channel, Endpoint};
+
+use crate::common::{binary, runtime};
 
 const TOPIC: &str = "orders";
 

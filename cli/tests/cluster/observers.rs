@@ -1,18 +1,17 @@
 //! Observers that lose their memory, with real files under load (B2, M1): none of them helps to elect what lacks a committed
 //! change of the directory, and each becomes one of the three again by itself.
 
-mod common;
-
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use common::{cluster, quorate, runtime, until};
 use quorate_chaos::cluster::{Cluster, View};
 use quorate_chaos::load::{OpenLoop, Shape};
 use quorate_chaos::reader::{ends, read_back};
 use serde_json::Value;
+
+use crate::common::{cluster, quorate, runtime, until};
 
 const POLL: Duration = Duration::from_millis(50);
 

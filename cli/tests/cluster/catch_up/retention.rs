@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use quorate_chaos::cluster::Cluster;
 use serde_json::Value;
 
-use super::common::{pipe, quorate, until};
 use super::{describe, publish, BEFORE, MISSED, TOPIC};
+use crate::common::{pipe, quorate, until};
 
 /// Rows behind which the old ones go: more than 4 MiB.
 const MORE: usize = 6_000;

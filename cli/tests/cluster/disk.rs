@@ -1,64 +1,19 @@
 //! Disks that hang (B4) and disks that are full (B5), with real processes on file systems of their own. Needs root and
 //! `mount`; says so and does nothing otherwise.
 
-mod common;
-
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use common::{pipe, quorate};
-use quorate_chaos::bench::{failover, quiet, Burden, FailoverSettings, Fault, QuietSettings, Target};
 use quorate_chaos::cluster::Cluster;
 use quorate_chaos::layout::{Files, NODES};
 use quorate_chaos::metrics::sample;
-use quorate_chaos::volume::{unavailable, Volume};
+use quorate_chaos::volume::Volume;
 use serde_json::Value;
 
+use crate::common::{self, can_mount, pipe, quorate};
+
 const LIMIT: Duration = Duration::from_secs(90);
-
-/// True if the tests can run here; prints why not.
-fn mounts() -> bool {
-    match unavailable() {
-        Some(why) => println!("skipped: {why}"),
-        None => return true,
-    }
-    false
-}
-
-#[test]
-fn a_hanging_log_costs_its_leader_two_seconds_at_most() {
-    if !mounts() {
-        return;
-    }
-    let settings = FailoverSettings::new(Fault::Hang, 3);
-    let target = Target::Private(common::binary().into());
-    let told = |text: &str| println!("{text}");
-    let report = common::runtime().block_on(failover(target, &settings, &told)).unwrap_or_else(|e| panic!("{e}"));
-    println!("{}", report.verdict());
-    assert!(report.audit.clean(), "{:?}\n{:?}", report.audit, report.findings);
-    let figures = report.failover.expect("figures");
-    assert!(figures.gap_ms.p50 <= 2_000.0, "{figures:?}");
-    assert_eq!(figures.failed, 0, "{figures:?}");
-}
-
-#[test]
-fn flushes_of_200_ms_cost_nobody_the_lead() {
-    if !mounts() {
-        return;
-    }
-    let time = Duration::from_secs(5);
-    let settings = QuietSettings { time, burden: Burden::Flushes, partitions: 3, rate: 100.0, size: 200 };
-    let target = Target::Private(common::binary().into());
-    let told = |text: &str| println!("{text}");
-    let report = common::runtime().block_on(quiet(target, &settings, &told)).unwrap_or_else(|e| panic!("{e}"));
-    println!("{}", report.verdict());
-    assert!(report.audit.clean() && report.audit.refused == 0, "{:?}\n{:?}", report.audit, report.findings);
-    let figures = report.quiet.expect("figures");
-    assert!(figures.freezes >= 6, "each of six file systems stood still: {figures:?}");
-    // A disk that stalls by itself for so long makes leaders go (B4).
-    assert!(figures.calm() || figures.longest_freeze_ms >= 1_000.0, "{figures:?}\n{:?}", report.findings);
-}
 
 /// MiB of a node's data directory: the marks of `quorate dev` are 128 and 64, its ballast is 16.
 const DATA: u64 = 320;
@@ -145,7 +100,7 @@ fn node_pids(cluster: &Cluster) -> Vec<Value> {
 
 #[test]
 fn one_full_disk_is_passed_by_all_full_disks_refuse_and_room_lets_it_go_on() {
-    if !mounts() {
+    if !can_mount() {
         return;
     }
     let mut cluster = on_small_disks();
@@ -207,7 +162,7 @@ fn one_full_disk_is_passed_by_all_full_disks_refuse_and_room_lets_it_go_on() {
 /// B5 on observers: elections need their log, so it must take permits and leases whatever else fills the disk.
 #[test]
 fn observers_with_full_disks_pass_their_office_on_add_no_topics_and_still_elect() {
-    if !mounts() {
+    if !can_mount() {
         return;
     }
     let mount = |files: &Files| {
@@ -263,7 +218,7 @@ fn told(cluster: &Cluster) -> String {
 /// B4: a flush that hangs for 30 s ends the process. The kernel lets go of it with the disk.
 #[test]
 fn a_disk_that_hangs_for_long_ends_its_node_with_its_own_status() {
-    if !mounts() {
+    if !can_mount() {
         return;
     }
     let (cluster, first, number) = led_on_volumes("wal");
@@ -282,7 +237,7 @@ fn a_disk_that_hangs_for_long_ends_its_node_with_its_own_status() {
 /// B4: records and keys have a disk of their own, and only that one hangs. The log takes what is published, but nobody could read it soon.
 #[test]
 fn a_hanging_disk_of_records_costs_its_node_the_leaders() {
-    if !mounts() {
+    if !can_mount() {
         return;
     }
     let (cluster, first, number) = led_on_volumes("partitions");
@@ -299,7 +254,7 @@ fn a_hanging_disk_of_records_costs_its_node_the_leaders() {
 /// Flushes take longer than the bound of degraded mode, 0.5 s, and less than a stall, 1 s.
 #[test]
 fn slow_flushes_show_as_degraded_mode_which_ends_by_itself() {
-    if !mounts() {
+    if !can_mount() {
         return;
     }
     let (cluster, ..) = led_on_volumes("wal");
@@ -330,7 +285,7 @@ fn slow_flushes_show_as_degraded_mode_which_ends_by_itself() {
 /// Case 13.
 #[test]
 fn a_disk_that_fails_acknowledges_nothing_more_and_its_node_leaves_with_its_own_status() {
-    if !mounts() {
+    if !can_mount() {
         return;
     }
     let (cluster, first, number) = led_on_volumes("wal");
@@ -347,7 +302,7 @@ fn cluster_dir(cluster: &Cluster, node: u64) -> PathBuf {
 
 #[test]
 fn inodes_count_as_bytes_do() {
-    if !mounts() {
+    if !can_mount() {
         return;
     }
     let cluster = on_small_disks();

@@ -1,10 +1,7 @@
 //! Planned handoffs, drains and orderly ends under load (H1, H2): nothing fails, nothing is sent twice, nothing is lost.
 
-mod common;
-
 use std::time::Duration;
 
-use common::{cluster, quorate, runtime};
 use futures::stream::{self, StreamExt};
 use quorate_chaos::bench::{failover, FailoverSettings, Fault, Target};
 use quorate_chaos::cluster::{Cluster, View};
@@ -17,8 +14,11 @@ use quorate_proto::v1::subscribe_request::Kind as Ask;
 use quorate_proto::v1::subscribe_response::Kind as Pushed;
 use serde_json::Value;
 
+use crate::common::{self, cluster, quorate, runtime};
+
 #[test]
 fn handoffs_under_load_fail_no_request_and_send_none_again() {
+    let _machine = crate::exclusive();
     let cluster = cluster();
     let settings = FailoverSettings::new(Fault::Handoff, 5);
     let told = |text: &str| println!("{text}");
@@ -42,6 +42,7 @@ fn leaders(cluster: &Cluster, node: &str) -> u64 {
 
 #[test]
 fn a_drained_node_and_one_that_is_told_to_end_hand_their_leaders_over_under_load() {
+    let _machine = crate::exclusive();
     let cluster = cluster();
     let runtime = runtime();
     let (load, from, view) = runtime.block_on(async {
@@ -130,6 +131,7 @@ fn wait_for_another(runtime: &tokio::runtime::Runtime, view: &View, old: Process
 
 #[test]
 fn a_pinned_leader_is_shown_and_unpinned_and_goes_to_no_sick_node() {
+    let _machine = crate::exclusive();
     let cluster = cluster();
     let before = quorate(&cluster, &["partition", "describe", "orders/0", "--output", "json"]).ok().json();
     let to = if before["leader"] == "node-2" { "node-3" } else { "node-2" };

@@ -3,12 +3,11 @@
 //! repeats by `make timelines`; here a gap must only be far below the next slower mechanism, the replicas' own time-out
 //! of 12 s.
 
-mod common;
-
-use common::alone;
 use quorate_chaos::bench::NeighboursFigures;
 use quorate_chaos::network;
 use serde_json::Value;
+
+use crate::common::{alone, skipped};
 
 /// Of one repeat, ms.
 const GAP: f64 = 6_000.0;
@@ -41,7 +40,7 @@ fn cut(fault: &str) {
     match network::unavailable() {
         None => drop(failover(fault)),
         Some(why) => {
-            println!("skipped {fault}: {why}");
+            skipped(&why);
             let refused = alone(&["bench", "failover", "--fault", fault, "--repeat", "1"]);
             assert_eq!(refused.code(), 1);
             assert!(refused.stderr.contains(&why), "{}", refused.stderr);
@@ -51,42 +50,50 @@ fn cut(fault: &str) {
 
 #[test]
 fn the_observer_leader_killed_with_a_leader() {
+    let _machine = crate::exclusive();
     failover("kill-with-observer-leader");
 }
 
 #[test]
 fn a_paused_leader_host() {
+    let _machine = crate::exclusive();
     failover("pause");
 }
 
 #[test]
 fn a_leader_host_cut_off() {
+    let _machine = crate::exclusive();
     cut("cut");
 }
 
 #[test]
 fn a_leader_host_that_hears_nobody() {
+    let _machine = crate::exclusive();
     cut("deaf");
 }
 
 #[test]
 fn a_leader_host_whose_words_are_lost() {
+    let _machine = crate::exclusive();
     cut("mute");
 }
 
 #[test]
 fn a_leader_host_cut_off_from_the_observers_only() {
+    let _machine = crate::exclusive();
     cut("cut-observers");
 }
 
 #[test]
 fn five_partitions_handed_over_at_once() {
+    let _machine = crate::exclusive();
     assert_eq!(measured(&["handoff", "--partitions", "5"])["failed"], 0);
 }
 
 /// Case 28.
 #[test]
 fn a_handoff_whose_target_dies_or_stops() {
+    let _machine = crate::exclusive();
     for fault in ["kill", "pause"] {
         assert_eq!(measured(&["handoff", "--target-fault", fault])["failed"], 0, "{fault}");
     }
@@ -94,6 +101,7 @@ fn a_handoff_whose_target_dies_or_stops() {
 
 #[test]
 fn everything_restarted_at_once() {
+    let _machine = crate::exclusive();
     let report = measured(&["failover", "--fault", "restart-all", "--partitions", "5"]);
     assert_eq!(report["failed"], 0, "{report}");
 }
@@ -110,6 +118,7 @@ fn loaded(args: &[&str]) -> Value {
 
 #[test]
 fn producers_do_not_ask_in_step_while_there_is_no_majority() {
+    let _machine = crate::exclusive();
     let report = loaded(&["outage", "--producers", "50", "--outage", "2.5", "--seconds", "1"]);
     let most = ["refused_most_during", "refused_most_after"].map(|field| report[field].as_f64().expect("a number"));
     // 50 producers with 4 records under way each: none of them may be refused twice within a tenth of a second.
@@ -120,6 +129,7 @@ fn producers_do_not_ask_in_step_while_there_is_no_majority() {
 
 #[test]
 fn a_flood_beside_a_quiet_partition() {
+    let _machine = crate::exclusive();
     let report = loaded(&["neighbours", "--producers", "2", "--in-flight", "64", "--stuck", "3", "--seconds", "1"]);
     assert!(["flood_msgs_per_s", "behind_mb_s"].iter().all(|field| report[field].as_f64() > Some(0.0)), "{report}");
     assert!(report["node_memory_mb"].as_f64() <= Some(NeighboursFigures::MEMORY_MB), "{report}");
@@ -128,6 +138,7 @@ fn a_flood_beside_a_quiet_partition() {
 /// Case 29.
 #[test]
 fn a_partition_is_served_while_another_one_of_its_node_is_stuck() {
+    let _machine = crate::exclusive();
     let report = loaded(&["stuck", "--rate", "100", "--in-flight", "512", "--rounds", "1", "--seconds", "6"]);
     let [stuck, quiet] = [&report["stuck_for_ms"], &report["stuck_p99_ms"][0]].map(|ms| ms.as_f64().expect("a number"));
     assert!(stuck > 5_000.0 && quiet < 5_000.0, "{report}");
@@ -135,6 +146,7 @@ fn a_partition_is_served_while_another_one_of_its_node_is_stuck() {
 
 #[test]
 fn readers_at_different_speeds() {
+    let _machine = crate::exclusive();
     let report = loaded(&[
         "catch-up",
         "--backlog",
@@ -151,8 +163,9 @@ fn readers_at_different_speeds() {
 
 #[test]
 fn publishing_with_and_without_segments_on_its_disk() {
+    let _machine = crate::exclusive();
     if let Some(why) = quorate_chaos::volume::unavailable() {
-        return println!("not tested here: {why}");
+        return skipped(&why);
     }
     let report = loaded(&["write-back", "--rate", "100", "--rounds", "1", "--seconds", "1"]);
     assert!(
@@ -163,6 +176,7 @@ fn publishing_with_and_without_segments_on_its_disk() {
 
 #[test]
 fn the_cost_of_keys() {
+    let _machine = crate::exclusive();
     let report = loaded(&["keys", "--remembered", "2000", "--rounds", "1", "--seconds", "1"]);
     assert!(
         report["cost_of_keys"].as_f64() > Some(0.0) && report["keys_remembered"].as_u64() >= Some(2_000),
@@ -172,6 +186,7 @@ fn the_cost_of_keys() {
 
 #[test]
 fn many_partitions_at_rest_and_without_their_leader() {
+    let _machine = crate::exclusive();
     let short = ["--partitions", "20", "--rounds", "1", "--seconds", "1", "--kills", "1", "--rate", "100"];
     let report = loaded(&[&["partitions", "--stored", "8MiB"], &short[..]].concat());
     assert_eq!(report["dead_node_served_ms"]["all"].as_array().map(Vec::len), Some(1), "{report}");
@@ -179,6 +194,7 @@ fn many_partitions_at_rest_and_without_their_leader() {
 
 #[test]
 fn the_size_of_the_log_is_for_a_private_cluster_on_either_side_of_the_verb() {
+    let _machine = crate::exclusive();
     for args in [["bench", "--wal-size=production", "keys"], ["bench", "keys", "--wal-size=production"]] {
         let done = alone(&args);
         assert!(done.code() == 2 && done.stderr.contains("add --private"), "{}", done.stderr);

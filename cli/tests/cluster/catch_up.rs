@@ -1,19 +1,17 @@
 //! Catching up: a node that was away for longer than the others' logs reach back, and readers behind the tail; then retention,
 //! and a deleted topic.
 
-#[path = "catch_up/clocks.rs"]
 mod clocks;
-mod common;
-#[path = "catch_up/retention.rs"]
 mod retention;
 
 use std::time::{Duration, Instant};
 
-use common::{cluster, pipe, quorate, scrape, take_away};
 use quorate_chaos::cluster::Cluster;
 use quorate_chaos::metrics::sample;
 use quorate_chaos::proc::Signal;
 use serde_json::Value;
+
+use crate::common::{cluster, pipe, quorate, scrape, take_away};
 
 const LIMIT: Duration = Duration::from_secs(120);
 const TOPIC: &str = "away";

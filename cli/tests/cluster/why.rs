@@ -1,14 +1,13 @@
 //! `quorate why` of a real cluster: healthy, with a replica missing, without a majority of replicas, of observers.
 
-mod common;
-
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use common::{cluster, quorate, runtime, take_away};
 use quorate_chaos::cluster::{Cluster, View};
 use quorate_chaos::proc::Signal;
 use serde_json::Value;
+
+use crate::common::{cluster, quorate, runtime, take_away};
 
 const LIMIT: Duration = Duration::from_secs(60);
 

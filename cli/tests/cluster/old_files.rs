@@ -1,15 +1,14 @@
 //! What earlier builds left on disk opens and serves: every record in its place, and new ones after them. The archives are
 //! made by `.ci/old-files`, each by the build of its day; they only ever come to be more.
 
-mod common;
-
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use common::{binary, quorate, scrape, take_away, until};
 use quorate_chaos::cluster::Cluster;
 use quorate_chaos::metrics::sample;
 use quorate_proto::file_header::{FileHeader, FileKind};
+
+use crate::common::{self, binary, quorate, scrape, take_away, until};
 
 fn archives() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/old");

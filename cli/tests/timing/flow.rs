@@ -1,12 +1,9 @@
 //! Too much of it, with real processes: who is refused first, by which name, and when to come back.
 
-mod common;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use common::{configured, pipe, quorate, runtime, until};
 use futures::channel::mpsc;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
@@ -20,6 +17,8 @@ use quorate_proto::v1::subscribe_request::Kind;
 use quorate_proto::v1::{self, Priority, Reason};
 use tonic::transport::{Channel, Endpoint};
 use tonic::Streaming;
+
+use crate::common::{configured, pipe, quorate, runtime, until};
 
 const TOPIC: &str = "orders";
 
@@ -117,6 +116,7 @@ fn is(reason: Reason, fate: &Option<v1::Error>) -> bool {
 
 #[test]
 fn while_followers_stand_still_low_priority_is_refused_first_and_core_last_and_that_ends_by_itself() {
+    let _machine = crate::exclusive();
     const ORDER: [Priority; 3] = [Priority::Low, Priority::Normal, Priority::Core];
     let cluster = configured("degraded_after_ms = 150");
     let mut steps = BTreeSet::new();
@@ -151,6 +151,7 @@ fn while_followers_stand_still_low_priority_is_refused_first_and_core_last_and_t
 
 #[test]
 fn a_partition_whose_queue_is_full_is_busy_and_takes_everything_again_when_it_has_drained() {
+    let _machine = crate::exclusive();
     let cluster = configured("degraded_after_ms = 60000");
     until("BUSY", || {
         runtime().block_on(async {
@@ -174,6 +175,7 @@ fn a_partition_whose_queue_is_full_is_busy_and_takes_everything_again_when_it_ha
 
 #[test]
 fn a_principal_and_a_consumer_get_their_rates_and_no_more() {
+    let _machine = crate::exclusive();
     const RATE: usize = 200_000;
     const ROWS: usize = 800;
     let cluster = configured(&format!("principal_bytes_per_second = {RATE}\nconsumer_bytes_per_second = {RATE}"));
@@ -211,6 +213,7 @@ fn a_principal_and_a_consumer_get_their_rates_and_no_more() {
 /// 600 MB that nobody reads, and 600 MB that come at once.
 #[test]
 fn long_batches_take_no_more_memory_than_the_budgets_have_and_stuck_consumers_stop_nobody() {
+    let _machine = crate::exclusive();
     let cluster = configured("");
     runtime().block_on(async {
         let scene = Scene::of(&cluster).await;

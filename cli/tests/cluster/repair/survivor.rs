@@ -3,8 +3,8 @@
 use quorate_chaos::cluster::Cluster;
 use serde_json::Value;
 
-use super::common::{cluster, pipe, quorate, until};
 use super::{describe, healthy, kill_host};
+use crate::common::{cluster, pipe, quorate, until};
 
 #[test]
 fn an_operator_goes_on_from_the_only_disk_that_is_left() {

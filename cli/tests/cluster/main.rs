@@ -1,0 +1,20 @@
+//! Tests of behaviour against real processes. Each test starts its own cluster on its own ports, so they run side by
+//! side. A test that asserts how long something takes belongs in `timing`.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod bad_input;
+mod catch_up;
+mod development;
+mod disk;
+mod metrics;
+mod observers;
+mod old_files;
+mod orders;
+mod outcome;
+mod python;
+mod rebuild;
+mod repair;
+mod suspect;
+mod why;

@@ -1,0 +1,20 @@
+//! Tests against real processes that assert how long something takes, or that saturate the machine. They run one at a
+//! time: every test calls [`exclusive`] first.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod disk;
+mod faults;
+mod flow;
+mod handoff;
+mod timelines;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Blocks until no other test of this binary is running. Hold the guard for the whole test.
+fn exclusive() -> MutexGuard<'static, ()> {
+    static MACHINE: Mutex<()> = Mutex::new(());
+    // A failed test must not fail the others.
+    MACHINE.lock().unwrap_or_else(PoisonError::into_inner)
+}
