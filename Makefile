@@ -9,7 +9,7 @@ MODE ?=
 SEEDS ?= 10000
 HOURS ?= 1
 
-.PHONY: run test check fix bench timelines failovers sim sim-mutants sim-long sim-quiet docs help
+.PHONY: run test test-long chaos check fix bench timelines failovers sim sim-mutants sim-long sim-quiet docs help
 
 help:            ## this list
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
@@ -18,8 +18,15 @@ run:             ## build, and start a cluster on this machine; Ctrl-C ends it
 	@$(CARGO) build --bin quorate
 	@exec $${CARGO_TARGET_DIR:-target}/debug/quorate dev
 
-test:            ## everything that must hold before a change goes in; prints minutes per part
-	@.ci/parts format lint docs unit cluster sim leftovers
+test:            ## what must hold before a change goes in; prints minutes per part
+	@.ci/parts format lint docs build tests leftovers
+
+test-long:       ## all other tests: thousands of seeds, mutants, faults that need root; ONLY=name filters
+	@.ci/parts build long leftovers
+
+chaos:           ## run the weekly chaos job on a private cluster, and print the report's path
+	@$(CARGO) build --bin quorate
+	@$${CARGO_TARGET_DIR:-target}/debug/quorate chaos weekly --now --private
 
 check:           ## format, lints, documentation; changes nothing
 	@.ci/parts format lint docs
@@ -36,7 +43,7 @@ timelines:       ## every fault of the design's timelines, often, audited: table
 
 failovers:       ## one producer gives records up and decides them: 1 000 failovers simulated, 100 with real processes
 	@$(CARGO) run --quiet -p quorate-sim -- --failovers 1000 --impatient --seed $(or $(SEED),$$(date +%s))
-	@FAILOVERS=100 $(CARGO) test --quiet --workspace --test outcome giving_up -- --nocapture
+	@FAILOVERS=100 $(CARGO) test --quiet --workspace --test cluster giving_up -- --nocapture
 
 sim:             ## simulate a cluster: many seeds, or one with its trace: make sim SEED=42 MODE=amnesia
 	@$(CARGO) run --quiet $(if $(SEED),,--release) -p quorate-sim -- \

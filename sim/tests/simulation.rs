@@ -8,7 +8,9 @@ use quorate_sim::regressions;
 use quorate_sim::runner::{play, play_all, play_failovers, play_quiet, Rules};
 use quorate_sim::trace::Lines;
 
-/// Seeds of every run of the tests, spread over the modes.
+/// Seeds that `make test` plays, spread over the modes.
+const QUICK: u64 = 300;
+/// Seeds that `make test-long` plays. Each mode must also reach its minimum coverage within them.
 const FIXED: u64 = 2_000;
 /// Seeds that no run played before.
 const FRESH: u64 = 500;
@@ -26,6 +28,13 @@ fn the_same_seed_twice_gives_the_same_trace() {
 }
 
 #[test]
+fn no_promise_is_broken_with_a_few_seeds_of_every_mode() {
+    let summary = play_all::<Rules>(0..QUICK, &Mode::ALL, None);
+    assert!(summary.failed.is_empty(), "{summary}");
+}
+
+#[test]
+#[ignore = "long: thousands of simulated runs"]
 fn no_promise_is_broken_with_fixed_seeds() {
     let summary = play_all::<Rules>(0..FIXED, &Mode::ALL, None);
     println!("{summary}");
@@ -33,6 +42,7 @@ fn no_promise_is_broken_with_fixed_seeds() {
 }
 
 #[test]
+#[ignore = "long: thousands of simulated runs"]
 fn no_promise_is_broken_with_fresh_seeds() {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970");
     let from = now.as_secs() * 1_000;
@@ -43,6 +53,7 @@ fn no_promise_is_broken_with_fresh_seeds() {
 
 /// A tenth of the hours that `make sim-quiet` plays.
 #[test]
+#[ignore = "long: a long simulated run"]
 fn nobody_is_suspected_in_quiet_hours() {
     for (burden, outcome) in play_quiet(7, Duration::from_secs(24 * 60)) {
         assert_eq!(outcome.violation, None, "{burden}: {}", outcome.coverage);
@@ -52,6 +63,7 @@ fn nobody_is_suspected_in_quiet_hours() {
 /// One client object lives through all of them, with 4 096 records in flight at each. No record is given up, lost, doubled or out of
 /// order.
 #[test]
+#[ignore = "long: a long simulated run"]
 fn a_client_object_survives_a_thousand_failovers() {
     let outcome = play_failovers(1, 1_000, false);
     assert_eq!(outcome.violation, None, "{}", outcome.coverage);
@@ -80,6 +92,7 @@ fn what_was_found_once_stays_mended() {
 }
 
 #[test]
+#[ignore = "long: thousands of simulated runs"]
 fn every_mutant_is_caught_by_the_checker_that_ought_to() {
     let hunts = hunt_all(&(0..MUTANT_SEEDS), |_| {});
     let alive: Vec<&str> = hunts.iter().filter(|hunt| hunt.caught.is_none()).map(|hunt| hunt.mutant.name).collect();

@@ -99,6 +99,7 @@ fn node_pids(cluster: &Cluster) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "long: needs root"]
 fn one_full_disk_is_passed_by_all_full_disks_refuse_and_room_lets_it_go_on() {
     if !can_mount() {
         return;
@@ -161,6 +162,7 @@ fn one_full_disk_is_passed_by_all_full_disks_refuse_and_room_lets_it_go_on() {
 
 /// B5 on observers: elections need their log, so it must take permits and leases whatever else fills the disk.
 #[test]
+#[ignore = "long: needs root"]
 fn observers_with_full_disks_pass_their_office_on_add_no_topics_and_still_elect() {
     if !can_mount() {
         return;
@@ -217,6 +219,7 @@ fn told(cluster: &Cluster) -> String {
 
 /// B4: a flush that hangs for 30 s ends the process. The kernel lets go of it with the disk.
 #[test]
+#[ignore = "long: needs root"]
 fn a_disk_that_hangs_for_long_ends_its_node_with_its_own_status() {
     if !can_mount() {
         return;
@@ -236,6 +239,7 @@ fn a_disk_that_hangs_for_long_ends_its_node_with_its_own_status() {
 
 /// B4: records and keys have a disk of their own, and only that one hangs. The log takes what is published, but nobody could read it soon.
 #[test]
+#[ignore = "long: needs root"]
 fn a_hanging_disk_of_records_costs_its_node_the_leaders() {
     if !can_mount() {
         return;
@@ -253,6 +257,7 @@ fn a_hanging_disk_of_records_costs_its_node_the_leaders() {
 
 /// Flushes take longer than the bound of degraded mode, 0.5 s, and less than a stall, 1 s.
 #[test]
+#[ignore = "long: needs root"]
 fn slow_flushes_show_as_degraded_mode_which_ends_by_itself() {
     if !can_mount() {
         return;
@@ -284,6 +289,7 @@ fn slow_flushes_show_as_degraded_mode_which_ends_by_itself() {
 
 /// Case 13.
 #[test]
+#[ignore = "long: needs root"]
 fn a_disk_that_fails_acknowledges_nothing_more_and_its_node_leaves_with_its_own_status() {
     if !can_mount() {
         return;
@@ -301,6 +307,7 @@ fn cluster_dir(cluster: &Cluster, node: u64) -> PathBuf {
 }
 
 #[test]
+#[ignore = "long: needs root"]
 fn inodes_count_as_bytes_do() {
     if !can_mount() {
         return;
@@ -346,6 +353,7 @@ fn state_of(cluster: &Cluster, node: u64) -> String {
 }
 
 #[test]
+#[ignore = "long: waits for a repair"]
 fn a_bit_flipped_in_a_segment_of_a_running_node_is_found_never_leads_and_is_repaired() {
     use std::os::unix::fs::FileExt;
     let cluster = common::configured("scrub_every_s = 1");

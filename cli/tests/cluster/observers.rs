@@ -172,6 +172,7 @@ fn an_empty_disk() {
 }
 
 #[test]
+#[ignore = "long: another kind of damage"]
 fn a_deleted_log() {
     damaged(
         |cluster, id, _| std::fs::remove_dir_all(home(cluster, id).join("wal")).expect("removable"),
@@ -180,6 +181,7 @@ fn a_deleted_log() {
 }
 
 #[test]
+#[ignore = "long: another kind of damage"]
 fn a_log_that_was_cut_back() {
     let cut: Damage = |cluster, id, before| {
         let log = newest_log(cluster, id);
@@ -190,6 +192,7 @@ fn a_log_that_was_cut_back() {
 }
 
 #[test]
+#[ignore = "long: another kind of damage"]
 fn a_log_with_flipped_bytes() {
     let flip: Damage = |cluster, id, before| {
         let file = OpenOptions::new().write(true).open(newest_log(cluster, id)).expect("the log file");
@@ -200,6 +203,7 @@ fn a_log_with_flipped_bytes() {
 
 /// Every observer met a disk error: no log is trusted, but all are there, and the longest leads.
 #[test]
+#[ignore = "long: another kind of damage"]
 fn all_logs_suspect_and_all_of_them_there() {
     let mut cluster = cluster();
     create(&cluster, "precious");

@@ -126,6 +126,7 @@ fn segment(cluster: &Cluster, node: u64) -> PathBuf {
 }
 
 #[test]
+#[ignore = "long: waits for a repair that must not happen"]
 fn what_a_newer_build_wrote_is_refused_by_its_version_and_is_neither_damage_nor_repaired() {
     let newest = archives().pop().expect("archives");
     let (mut cluster, rows, _) = opened(&newest);

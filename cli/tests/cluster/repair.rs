@@ -185,6 +185,7 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
 
 /// M2.
 #[test]
+#[ignore = "long: waits for a repair"]
 fn the_replica_of_a_host_that_is_gone_is_made_anew_on_a_fourth_node_after_30_s() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();

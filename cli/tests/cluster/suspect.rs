@@ -121,6 +121,7 @@ fn bytes_flipped_in_the_log() {
 }
 
 #[test]
+#[ignore = "long: another kind of damage"]
 fn a_log_cut_back_to_an_older_length() {
     what_was_acknowledged_survives(|_, log, before| {
         OpenOptions::new().write(true).open(log).and_then(|file| file.set_len(before)).expect("the log file");
@@ -128,6 +129,7 @@ fn a_log_cut_back_to_an_older_length() {
 }
 
 #[test]
+#[ignore = "long: another kind of damage"]
 fn a_log_that_is_gone() {
     what_was_acknowledged_survives(|_, log, _| {
         std::fs::remove_dir_all(log.parent().expect("its folder")).expect("removable");
@@ -137,6 +139,7 @@ fn a_log_that_is_gone() {
 /// Every node met a disk error: no log may vote, but all three are there, and the longest holds everything (full
 /// attendance).
 #[test]
+#[ignore = "long: another kind of damage"]
 fn all_logs_suspect_and_all_of_them_there() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
@@ -205,6 +208,7 @@ fn an_operator_breaks_the_glass_by_a_plan_and_leaves_a_record() {
 
 /// Older parts of a log are damaged: it cannot be opened. It is kept, and what it held comes back from the others.
 #[test]
+#[ignore = "long: another kind of damage"]
 fn a_log_damaged_in_its_middle_is_set_aside_and_its_replicas_catch_up_from_the_others() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
@@ -244,6 +248,7 @@ fn a_log_damaged_in_its_middle_is_set_aside_and_its_replicas_catch_up_from_the_o
 
 /// The disks of all logs are missing at a start: what the partitions hold waits for them, and nobody begins anew.
 #[test]
+#[ignore = "long: another kind of damage"]
 fn logs_whose_disks_are_not_mounted_on_any_node() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();

@@ -7,6 +7,7 @@ use quorate_chaos::bench::{failover, quiet, Burden, FailoverSettings, Fault, Qui
 use crate::common::{self, can_mount};
 
 #[test]
+#[ignore = "long: needs root"]
 fn a_hanging_log_costs_its_leader_two_seconds_at_most() {
     let _machine = crate::exclusive();
     if !can_mount() {
@@ -24,6 +25,7 @@ fn a_hanging_log_costs_its_leader_two_seconds_at_most() {
 }
 
 #[test]
+#[ignore = "long: needs root"]
 fn flushes_of_200_ms_cost_nobody_the_lead() {
     let _machine = crate::exclusive();
     if !can_mount() {

@@ -51,6 +51,7 @@ fn a_killed_leader_process_costs_half_a_second_and_its_phases_add_up_to_the_gap(
 }
 
 #[test]
+#[ignore = "long: repeated faults"]
 fn with_the_supervisor_killed_too_it_costs_two_seconds() {
     let _machine = crate::exclusive();
     let cluster = cluster();
@@ -59,6 +60,7 @@ fn with_the_supervisor_killed_too_it_costs_two_seconds() {
 }
 
 #[test]
+#[ignore = "long: repeated faults"]
 fn a_killed_observer_is_not_felt_whether_it_leads_or_follows() {
     let _machine = crate::exclusive();
     let cluster = Cluster::start_with(common::binary(), "2s").unwrap_or_else(|e| panic!("{e}"));
@@ -149,6 +151,7 @@ fn without_an_observer_majority_publishing_stops_with_the_leases_and_goes_on_whe
 }
 
 #[test]
+#[ignore = "long: repeated faults"]
 fn with_read_index_leaders_go_on_without_observers_and_no_new_one_arises() {
     let _machine = crate::exclusive();
     let mut cluster = configured("observer_loss = \"read_index\"");
@@ -197,6 +200,7 @@ fn with_read_index_leaders_go_on_without_observers_and_no_new_one_arises() {
 }
 
 #[test]
+#[ignore = "long: repeated faults"]
 fn everything_killed_under_load_ten_times_comes_back_whole_and_no_slower() {
     let _machine = crate::exclusive();
     let mut cluster = cluster();

@@ -49,6 +49,7 @@ fn cut(fault: &str) {
 }
 
 #[test]
+#[ignore = "long: another benchmark"]
 fn the_observer_leader_killed_with_a_leader() {
     let _machine = crate::exclusive();
     failover("kill-with-observer-leader");
@@ -61,30 +62,35 @@ fn a_paused_leader_host() {
 }
 
 #[test]
+#[ignore = "long: needs root"]
 fn a_leader_host_cut_off() {
     let _machine = crate::exclusive();
     cut("cut");
 }
 
 #[test]
+#[ignore = "long: needs root"]
 fn a_leader_host_that_hears_nobody() {
     let _machine = crate::exclusive();
     cut("deaf");
 }
 
 #[test]
+#[ignore = "long: needs root"]
 fn a_leader_host_whose_words_are_lost() {
     let _machine = crate::exclusive();
     cut("mute");
 }
 
 #[test]
+#[ignore = "long: needs root"]
 fn a_leader_host_cut_off_from_the_observers_only() {
     let _machine = crate::exclusive();
     cut("cut-observers");
 }
 
 #[test]
+#[ignore = "long: another benchmark"]
 fn five_partitions_handed_over_at_once() {
     let _machine = crate::exclusive();
     assert_eq!(measured(&["handoff", "--partitions", "5"])["failed"], 0);
@@ -92,6 +98,7 @@ fn five_partitions_handed_over_at_once() {
 
 /// Case 28.
 #[test]
+#[ignore = "long: another benchmark"]
 fn a_handoff_whose_target_dies_or_stops() {
     let _machine = crate::exclusive();
     for fault in ["kill", "pause"] {
@@ -100,6 +107,7 @@ fn a_handoff_whose_target_dies_or_stops() {
 }
 
 #[test]
+#[ignore = "long: another benchmark"]
 fn everything_restarted_at_once() {
     let _machine = crate::exclusive();
     let report = measured(&["failover", "--fault", "restart-all", "--partitions", "5"]);
@@ -117,6 +125,7 @@ fn loaded(args: &[&str]) -> Value {
 }
 
 #[test]
+#[ignore = "long: another benchmark"]
 fn producers_do_not_ask_in_step_while_there_is_no_majority() {
     let _machine = crate::exclusive();
     let report = loaded(&["outage", "--producers", "50", "--outage", "2.5", "--seconds", "1"]);
@@ -128,6 +137,7 @@ fn producers_do_not_ask_in_step_while_there_is_no_majority() {
 }
 
 #[test]
+#[ignore = "long: another benchmark"]
 fn a_flood_beside_a_quiet_partition() {
     let _machine = crate::exclusive();
     let report = loaded(&["neighbours", "--producers", "2", "--in-flight", "64", "--stuck", "3", "--seconds", "1"]);
@@ -137,6 +147,7 @@ fn a_flood_beside_a_quiet_partition() {
 
 /// Case 29.
 #[test]
+#[ignore = "long: another benchmark"]
 fn a_partition_is_served_while_another_one_of_its_node_is_stuck() {
     let _machine = crate::exclusive();
     let report = loaded(&["stuck", "--rate", "100", "--in-flight", "512", "--rounds", "1", "--seconds", "6"]);
@@ -145,6 +156,7 @@ fn a_partition_is_served_while_another_one_of_its_node_is_stuck() {
 }
 
 #[test]
+#[ignore = "long: another benchmark"]
 fn readers_at_different_speeds() {
     let _machine = crate::exclusive();
     let report = loaded(&[
@@ -162,6 +174,7 @@ fn readers_at_different_speeds() {
 }
 
 #[test]
+#[ignore = "long: needs root"]
 fn publishing_with_and_without_segments_on_its_disk() {
     let _machine = crate::exclusive();
     if let Some(why) = quorate_chaos::volume::unavailable() {
@@ -175,6 +188,7 @@ fn publishing_with_and_without_segments_on_its_disk() {
 }
 
 #[test]
+#[ignore = "long: another benchmark"]
 fn the_cost_of_keys() {
     let _machine = crate::exclusive();
     let report = loaded(&["keys", "--remembered", "2000", "--rounds", "1", "--seconds", "1"]);
@@ -185,6 +199,7 @@ fn the_cost_of_keys() {
 }
 
 #[test]
+#[ignore = "long: another benchmark"]
 fn many_partitions_at_rest_and_without_their_leader() {
     let _machine = crate::exclusive();
     let short = ["--partitions", "20", "--rounds", "1", "--seconds", "1", "--kills", "1", "--rate", "100"];
