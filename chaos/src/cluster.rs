@@ -19,6 +19,7 @@ use crate::proc::{descendants, ProcessId};
 use crate::volume::Volume;
 use crate::Error;
 
+pub(crate) use view::supervisor_of;
 pub use view::{connect, connect_all, View};
 
 /// A cold start on a loaded machine with two cores; a healthy one takes two seconds.
@@ -94,10 +95,38 @@ impl Cluster {
         mount: impl FnOnce(&Files) -> Result<Vec<Arc<Volume>>, Error>,
     ) -> Result<Self, Error> {
         let mut cluster = Self::start_with(launch, restart_observers)?;
-        cluster.interrupt()?;
-        cluster.volumes = mount(&cluster.files)?;
-        cluster.start_again()?;
+        cluster.move_to_volumes(mount)?;
         Ok(cluster)
+    }
+
+    /// Stops the cluster, lets `mount` create file systems for its directories, and starts it again.
+    ///
+    /// # Errors
+    /// Mounting failed, or the cluster did not come up.
+    pub fn move_to_volumes(
+        &mut self,
+        mount: impl FnOnce(&Files) -> Result<Vec<Arc<Volume>>, Error>,
+    ) -> Result<(), Error> {
+        self.interrupt()?;
+        self.volumes = mount(&self.files)?;
+        self.start_again()
+    }
+
+    /// Imitates a power cut: kills every process and discards what its volume had not flushed.
+    ///
+    /// Returns whether every volume lost a marker file that was deliberately left unflushed. [`Self::start_again`]
+    /// turns the power back on.
+    ///
+    /// # Errors
+    /// A volume could not be shut down or mounted again.
+    pub fn cut_power(&mut self) -> Result<bool, Error> {
+        // Stop first: a running node would see its disk fail and report that, which a power cut does not allow.
+        self.pids().into_iter().for_each(|process| drop(process.signal(Signal::STOP)));
+        let shut_down = self.volumes.iter().try_for_each(|volume| volume.shut_down());
+        self.kill_all();
+        shut_down?;
+        let lost = self.volumes.iter().map(|volume| volume.mount_again()).collect::<Result<Vec<bool>, Error>>()?;
+        Ok(!lost.is_empty() && !lost.contains(&false))
     }
 
     /// The same with each data node and its supervisor on a network host of its own, which can be cut off.

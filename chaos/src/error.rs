@@ -10,4 +10,20 @@ impl Error {
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
+
+    /// A failed file operation; `verb` completes "cannot …".
+    pub(crate) fn file(verb: &str, path: &std::path::Path, error: &std::io::Error) -> Self {
+        Self(format!("cannot {verb} {}: {error}", path.display()))
+    }
+
+    /// An invalid value in a plan or in `chaos.toml`.
+    pub(crate) fn invalid(key: &str, problem: impl std::fmt::Display) -> Self {
+        Self(format!("`{key}`: {problem}"))
+    }
+}
+
+impl From<quorate_client::Refusal> for Error {
+    fn from(refusal: quorate_client::Refusal) -> Self {
+        Self(refusal.to_string())
+    }
 }

@@ -6,7 +6,7 @@
 //! *unresolved* = the client gave up without knowing the fate · *unconfirmed* = acknowledged, but the reader
 //! had not come as far as its offset when it stopped (a tail, not a loss).
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::payload::Stamp;
 
@@ -45,7 +45,7 @@ pub struct Ledger {
 }
 
 /// The account of a run. All counts are records.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Audit {
     /// Handed to the SDK.
     pub sent: u64,

@@ -1,6 +1,8 @@
 //! Workload, exact audit, faults, benchmarks: everything that drives a real cluster of real processes
 //! from outside and says whether it kept its promises.
 //!
+//! - [`drill`]: `quorate chaos`: plans, the weekly job, reports and their library.
+//! - [`fault`]: the faults that drills and benchmarks inject.
 //! - [`load`]: open- and closed-loop generators; [`ledger`] and [`reader`]: the exact audit.
 //! - [`cluster`]: real processes, real signals; [`proc`](mod@proc): what the kernel says of them; [`volume`] and [`network`]:
 //!   disks that hang or are full, hosts that are cut off; [`metrics`]: what nodes say of themselves.
@@ -12,7 +14,10 @@
 
 pub mod bench;
 pub mod cluster;
+pub mod drill;
 pub mod error;
+pub mod fault;
+mod ioctl;
 pub mod layout;
 pub mod ledger;
 pub mod lifeline;

@@ -63,6 +63,21 @@ pub struct Progress {
     pub resent: u64,
     /// Of them, those that had met a leader that had released before they were sent.
     pub resent_late: u64,
+    /// Set this to `Some` to log every acknowledgement from then on, in the order of arrival.
+    pub acks: Option<Vec<Ack>>,
+}
+
+/// One acknowledgement. Times count from the start of the run.
+#[derive(Clone, Copy, Debug)]
+pub struct Ack {
+    /// When the record was due to be sent.
+    pub due: Duration,
+    /// When it was acknowledged.
+    pub at: Duration,
+    /// Its partition.
+    pub partition: u32,
+    /// The Raft term in which it was committed.
+    pub epoch: u64,
 }
 
 /// A run's shared record.
@@ -81,6 +96,7 @@ impl Run {
             failures: Vec::new(),
             resent: 0,
             resent_late: 0,
+            acks: None,
         };
         Self { start: Instant::now(), progress: Arc::new(Mutex::new(progress)) }
     }
@@ -122,6 +138,9 @@ impl Run {
                 progress.ledger.settle(index, Fate::Acknowledged { partition: receipt.partition.0, offset });
                 progress.latency.record(now.saturating_sub(due));
                 progress.timeline.acknowledged(now, receipt.partition.0, receipt.epoch);
+                if let Some(acks) = &mut progress.acks {
+                    acks.push(Ack { due, at: now, partition: receipt.partition.0, epoch: receipt.epoch.get() });
+                }
             }
             Err(error) => {
                 let fate = if error.decisive() { Fate::Refused } else { Fate::Unresolved };
@@ -286,6 +305,10 @@ impl Pace {
     fn generate(&self, mut source: Source, producer: &Producer, pendings: &mpsc::UnboundedSender<InFlight>) {
         let mut beside = 0;
         for number in 0..self.limit {
+            // A generator that is behind never waits, so it must look for a stop request here too.
+            if self.stop.load(Ordering::Relaxed) {
+                return;
+            }
             let mut due = self.due(number - beside);
             while let Some(ahead) = due.checked_sub(self.run.now()).filter(|ahead| !ahead.is_zero()) {
                 if self.stop.load(Ordering::Relaxed) {

@@ -10,19 +10,27 @@
 //! A direction is cut by the queueing discipline `blackhole`, which drops without a word: no reset, no ICMP. All addresses
 //! of neighbours are fixed, or a host that hears nobody would soon no longer know where to send to.
 
+mod relay;
+
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io::{Read, Write};
-use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+
+use rustix::thread::{move_into_link_name_space, LinkNameSpaceType};
 
 use crate::layout::{host_number, NODES};
 use crate::Error;
 
 pub use crate::layout::{data_address, OBSERVERS};
+pub use relay::Impairment;
+use relay::Relay;
 
-/// Names the network namespace that this process has left for one of its own.
-const LEFT: &str = "QUORATED_NETWORK_LEFT";
+/// The network namespace in which this process started. [`Networks`] must never change it.
+static ORIGINAL: OnceLock<PathBuf> = OnceLock::new();
 
 /// What is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,43 +74,42 @@ pub fn unavailable() -> Option<String> {
 /// Everything that [`Networks`] needs of the kernel.
 const ATTEMPT: &str =
     "ip link add qb type bridge && ip link add qv type veth peer name qw && ip link set qv master qb && \
-    ip link set qv up && tc qdisc add dev qv root blackhole && unshare --net true";
+    ip link set qv up && tc qdisc add dev qv root blackhole && ip tuntap add qt mode tap && unshare --net true";
 
-/// Puts this process into a network namespace of its own, in which [`Networks`] can be made: starts the program anew
-/// there, with the same arguments and process id. Comes back at once if it is in one already.
+/// Moves the calling thread into a new network namespace, in which [`Networks`] can be made. Threads and processes
+/// that it starts afterwards inherit the namespace; other threads keep theirs.
 ///
 /// # Errors
 /// It may not, or a tool is missing; the text says what to do.
 pub fn enter() -> Result<(), Error> {
-    if entered() {
-        return Ok(());
-    }
     if let Some(why) = unavailable() {
         return Err(Error::new(why));
     }
-    let here = namespace("self")?;
-    let program = std::env::current_exe().map_err(|e| Error::new(format!("where is this program? {e}")))?;
-    let mut command = Command::new("unshare");
-    command.arg("--net").arg("--").arg(program).args(std::env::args_os().skip(1)).env(LEFT, here);
-    Err(Error::new(format!("unshare --net: {}", command.exec())))
+    let _ = ORIGINAL.set(namespace()?);
+    let host = Host::new()?;
+    let join = || {
+        let file = std::fs::File::open(format!("/proc/{}/ns/net", host.holder.id()))?;
+        Ok::<_, std::io::Error>(move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))?)
+    };
+    join().map_err(|error| Error::new(format!("cannot enter a network namespace: {error}")))
 }
 
-/// The variable alone proves nothing: only another namespace than the one it names is one of our own.
 fn entered() -> bool {
-    let left = std::env::var(LEFT).ok();
-    left.is_some_and(|left| namespace("self").is_ok_and(|here| here != left))
+    ORIGINAL.get().is_some_and(|original| namespace().is_ok_and(|here| here != *original))
 }
 
-fn namespace(process: &str) -> Result<String, Error> {
-    let path = format!("/proc/{process}/ns/net");
-    let link = std::fs::read_link(&path).map_err(|e| Error::new(format!("{path}: {e}")))?;
-    Ok(link.to_string_lossy().into_owned())
+/// Identifies the calling thread's network namespace.
+fn namespace() -> Result<PathBuf, Error> {
+    let path = Path::new("/proc/thread-self/ns/net");
+    std::fs::read_link(path).map_err(|error| Error::file("read", path, &error))
 }
 
 /// The networks of a cluster's data nodes; gone when dropped.
 #[derive(Debug)]
 pub struct Networks {
     hosts: Vec<Host>,
+    /// By node ID, for the hosts whose links are impaired.
+    relays: Mutex<BTreeMap<u64, Relay>>,
 }
 
 /// One data node's namespace, held open by a process that does nothing and ends when its standard input does: with the
@@ -127,7 +134,7 @@ impl Networks {
             hub += &format!("link add {lane} address {} type bridge\n", mac(number, 1));
             hub += &format!("addr add 10.77.{number}.1/24 dev {lane}\nlink set {lane} up\n");
         }
-        let mut networks = Self { hosts: Vec::new() };
+        let mut networks = Self { hosts: Vec::new(), relays: Mutex::default() };
         for node in 1..=NODES {
             let host = Host::new()?;
             for (lane, number) in LANES {
@@ -185,11 +192,60 @@ impl Networks {
         sides.into_iter().try_for_each(|(side, _)| side.finish())
     }
 
+    /// Routes all of a host's traffic through a relay that drops or delays frames, until [`Self::heal`].
+    ///
+    /// # Errors
+    /// The kernel has no TAP devices, or a tool refuses.
+    pub fn impair(&self, node: u64, impairment: Impairment) -> Result<(), Error> {
+        let failed = |error: std::io::Error| Error::new(format!("cannot create a TAP device: {error}"));
+        let (mut taps, mut prepare, mut switch) = (Vec::new(), String::new(), String::new());
+        for (lane, _) in LANES {
+            // host ═ port ─ bridge `<port>b` ─ TAP `<port>h` ─ relay ─ TAP `<port>n` ─ bridge `<lane>`
+            let port = format!("{lane}{node}");
+            let [host, network] = ["h", "n"].map(|end| crate::ioctl::create_tap(&format!("{port}{end}")));
+            taps.push([host.map_err(failed)?, network.map_err(failed)?]);
+            prepare += &format!("link add {port}b up type bridge\nlink set {port}h master {port}b up\n");
+            prepare += &format!("link set {port}n master {lane} up\n");
+            switch += &format!("link set {port} master {port}b\n");
+        }
+        self.relays().insert(node, Relay::start(taps, impairment).map_err(failed)?);
+        batch(Command::new("ip"), &(prepare + &switch))
+    }
+
+    /// Packets of this host that the current cut or impairment has dropped or delayed.
+    ///
+    /// # Errors
+    /// A tool refuses.
+    pub fn affected_packets(&self, node: u64) -> Result<u64, Error> {
+        let mut total = self.relays().get(&node).map_or(0, Relay::affected);
+        for (inside, suffix) in [(true, String::new()), (false, node.to_string())] {
+            for (lane, _) in LANES {
+                let mut tc = if inside { self.command(node, "tc")? } else { Command::new("tc") };
+                let shown = tc.args(["-s", "-json", "qdisc", "show", "dev", &format!("{lane}{suffix}")]).output();
+                let shown = shown.map_err(|error| Error::new(format!("tc qdisc show: {error}")))?;
+                let queues: Vec<serde_json::Value> = serde_json::from_slice(&shown.stdout).unwrap_or_default();
+                let cuts = queues.iter().filter(|queue| queue["kind"] == "blackhole");
+                total += cuts.filter_map(|queue| queue["drops"].as_u64()).sum::<u64>();
+            }
+        }
+        Ok(total)
+    }
+
+    fn relays(&self) -> MutexGuard<'_, BTreeMap<u64, Relay>> {
+        self.relays.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Everything passes again.
     ///
     /// # Errors
     /// A tool refuses.
     pub fn heal(&self, node: u64) -> Result<(), Error> {
+        // The relay keeps forwarding until the ports are back on their bridges.
+        if let Some(_relay) = self.relays().remove(&node) {
+            let restore =
+                LANES.map(|(lane, _)| format!("link set {lane}{node} master {lane}\nlink del {lane}{node}b\n"));
+            batch(Command::new("ip"), &restore.concat())?;
+        }
         for (mut tc, suffix) in [(self.command(node, "tc")?, String::new()), (Command::new("tc"), node.to_string())] {
             let shown = tc.args(["qdisc", "show"]).output().map_err(|e| Error::new(format!("tc qdisc show: {e}")))?;
             let shown = String::from_utf8_lossy(&shown.stdout).into_owned();

@@ -89,8 +89,14 @@ impl ProcessId {
     /// It runs `quorate` with this verb, or `quorate dev` does: a process of the same number on another host is somebody else.
     #[must_use]
     pub fn runs(self, verb: &str) -> bool {
-        let arguments = std::fs::read(format!("/proc/{}/cmdline", self.0)).unwrap_or_default();
-        arguments.split(|&byte| byte == 0).nth(1) == Some(verb.as_bytes())
+        self.arguments().get(1).is_some_and(|argument| argument == verb)
+    }
+
+    /// Its command line, program first. Empty if the process has exited.
+    #[must_use]
+    pub fn arguments(self) -> Vec<String> {
+        let line = std::fs::read(format!("/proc/{}/cmdline", self.0)).unwrap_or_default();
+        String::from_utf8_lossy(&line).split_terminator('\0').map(str::to_owned).collect()
     }
 
     /// Reads `/proc/<pid>/stat`.

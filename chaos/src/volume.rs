@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use rustix::fs::{fallocate, FallocateFlags};
+
 use crate::Error;
 
 /// What a keeper does: waits until its standard input ends, which it does with the process that mounted, however that ends. A
@@ -15,6 +17,11 @@ cat >/dev/null
 fsfreeze -u "$1" 2>/dev/null
 umount "$1" 2>/dev/null || umount -l "$1"
 [ -z "$2" ] || rm -f -- "$2""#;
+
+/// The file that takes the free space of a filled volume.
+const FILLER: &str = "filler";
+/// The file that is written, and not flushed, right before a volume is shut down.
+const UNFLUSHED: &str = "unflushed";
 
 /// A mounted file system. It is thawed, unmounted and deleted when dropped, and also if this process is killed.
 #[derive(Debug)]
@@ -108,6 +115,57 @@ impl Volume {
     /// `mount` refuses.
     pub fn fail(&self) -> Result<(), Error> {
         run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.at))
+    }
+
+    /// Takes all free space, until [`Self::free`].
+    ///
+    /// # Errors
+    /// The filler file cannot be created.
+    pub fn fill(&self) -> Result<(), Error> {
+        let path = self.at.join(FILLER);
+        let file = std::fs::File::create(&path).map_err(|error| Error::file("create", &path, &error))?;
+        let mut length = 0;
+        for step in [64 << 20, 1 << 20, 4 << 10] {
+            while fallocate(&file, FallocateFlags::empty(), length, step).is_ok() {
+                length += step;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives back the space that [`Self::fill`] took, if any.
+    ///
+    /// # Errors
+    /// The filler file cannot be deleted.
+    pub fn free(&self) -> Result<(), Error> {
+        let path = self.at.join(FILLER);
+        match std::fs::remove_file(&path) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::file("delete", &path, &error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Stops all writes to the image, as a power cut would: data that was not flushed never reaches it.
+    ///
+    /// # Errors
+    /// The volume was not made by [`Self::on_disk`].
+    pub fn shut_down(&self) -> Result<(), Error> {
+        std::fs::write(self.at.join(UNFLUSHED), UNFLUSHED)
+            .and_then(|()| crate::ioctl::shut_down_ext4(&self.at))
+            .map_err(|error| Error::file("shut down", &self.at, &error))
+    }
+
+    /// Mounts a volume anew after [`Self::shut_down`]. Returns whether unflushed data was indeed lost.
+    ///
+    /// # Errors
+    /// A process still uses the volume, or `mount` refuses.
+    pub fn mount_again(&self) -> Result<bool, Error> {
+        run(Command::new("umount").arg(&self.at))?;
+        run(Command::new("mount").args(["-o", "loop"]).arg(self.at.with_extension("image")).arg(&self.at))?;
+        let marker = self.at.join(UNFLUSHED);
+        let lost = std::fs::read(&marker).unwrap_or_default() != UNFLUSHED.as_bytes();
+        let _ = std::fs::remove_file(marker);
+        Ok(lost)
     }
 
     /// What hangs goes on.

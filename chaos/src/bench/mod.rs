@@ -46,7 +46,6 @@ pub use write_back::{write_back, WriteBackFigures, WriteBackSettings};
 use crate::cluster::{connect, Cluster, Launch, View, SMALL_LOG};
 use crate::layout::{Files, NODES};
 use crate::load::{OpenLoop, Progress, Shape};
-use crate::network::Networks;
 use crate::probe::{machine, Machine};
 use crate::proc::{cpu_by_thread, cpu_of, signal_all, ProcessId, Signal};
 use crate::reader::{read_back, read_between, Positions};
@@ -158,15 +157,6 @@ impl Bench {
         place_of(self.cluster.as_ref())
     }
 
-    /// The networks of the data nodes.
-    ///
-    /// # Errors
-    /// They have none of their own.
-    pub fn networks(&self) -> Result<&Networks, Error> {
-        let networks = self.cluster.as_ref().and_then(Cluster::networks);
-        networks.ok_or_else(|| Error::new("the data nodes have no networks of their own"))
-    }
-
     /// The private cluster, to be given back by [`Self::put_cluster`].
     ///
     /// # Errors
@@ -178,18 +168,6 @@ impl Bench {
     /// Gives the private cluster back.
     pub fn put_cluster(&mut self, cluster: Cluster) {
         self.cluster = Some(cluster);
-    }
-
-    /// The file system of a data node's log.
-    ///
-    /// # Errors
-    /// It has none of its own.
-    pub fn log_volume(&self, node: u64) -> Result<&Volume, Error> {
-        let volumes = self.cluster.as_ref().map(Cluster::volumes).unwrap_or_default();
-        let volume = usize::try_from(node).ok().and_then(|node| volumes.get(node.checked_sub(1)?));
-        volume
-            .map(Arc::as_ref)
-            .ok_or_else(|| Error::new(format!("the log of node {node} has no file system of its own")))
     }
 
     /// The file systems of all logs that have one of their own.

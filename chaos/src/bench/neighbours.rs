@@ -233,7 +233,7 @@ async fn read_again_and_again(
             while next <= end {
                 let record = tokio::select! {
                     record = consumer.next() => record,
-                    _ = flood.changed() => return Ok(bytes),
+                    _ = flood.changed() => return Ok::<_, Error>(bytes),
                 };
                 let record = record.ok_or_else(|| Error::new(format!("{topic} ended at {next}")))?;
                 let record = record.map_err(|e| Error::new(format!("cannot read {topic}: {e}")))?;

@@ -197,7 +197,7 @@ impl View {
 }
 
 /// The parent of a node's process, if it runs the same program: an orphan's parent is none of ours.
-fn supervisor_of(node: ProcessId) -> Option<ProcessId> {
+pub(crate) fn supervisor_of(node: ProcessId) -> Option<ProcessId> {
     let program = |pid: ProcessId| std::fs::read_link(format!("/proc/{}/exe", pid.0)).ok();
     let parent = node.stat().ok()?.parent;
     (program(parent)? == program(node)?).then_some(parent)

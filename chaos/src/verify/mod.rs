@@ -107,19 +107,8 @@ pub async fn verify(
 ) -> Result<Verdict, Error> {
     let nodes = client.admin().list_nodes().await.map_err(|refusal| Error::new(refusal.to_string()))?.nodes;
     let (from, to) = range(client, partition).await;
-    let request = VerifyRequest {
-        partition: Some(v1::Partition {
-            topic: partition.topic.clone(),
-            partition: partition.partition,
-            group_id: partition.group_id,
-        }),
-        from_offset: from,
-        to_offset: to,
-        every: (to.saturating_sub(from) / STRETCHES).max(1),
-        max_wait_ms: BEHIND_MS,
-        bytes_per_second,
-        cluster_id: String::new(),
-    };
+    let every = (to.saturating_sub(from) / STRETCHES).max(1);
+    let request = VerifyRequest { every, bytes_per_second, ..request(partition, from, to) };
     let members = ask_all(partition, &nodes, &request, progress).await;
     let mut differences = compare(from, &digests(&members));
     for difference in differences.iter_mut().filter(|difference| difference.to - difference.from > 1).take(CLOSER) {
@@ -133,6 +122,53 @@ pub async fn verify(
     let differences = with_faults(&members, differences);
     let (topic, group) = (partition.topic.clone(), partition.group_id);
     Ok(Verdict { topic, partition: partition.partition, group, from, to, members, differences })
+}
+
+/// Compares the replicas' digests at offset `end`, which must be a committed end of the log. Returns the bytes read.
+///
+/// A digest covers every record before it, so this compares the whole history. Each replica reads only the segment that
+/// holds the last record, 64 MiB at most by default. Damage in older segments is left to [`verify`] and to the scrub.
+///
+/// # Errors
+/// A replica did not answer, found damage, or has a different digest.
+pub async fn compare_newest(client: &Client, partition: &PartitionDescription, end: u64) -> Result<u64, Error> {
+    let start = client.list_offset(&partition.topic, PartitionNo(partition.partition), StartAt::Earliest).await?;
+    if start.get() >= end {
+        return Ok(0);
+    }
+    let nodes = client.admin().list_nodes().await?.nodes;
+    let members = ask_all(partition, &nodes, &request(partition, end - 1, end), &Progress::default()).await;
+    agreement(&members, end)
+}
+
+fn agreement(members: &[Member], end: u64) -> Result<u64, Error> {
+    let mut bytes = 0;
+    for Member { node, told, .. } in members {
+        let told = told.as_ref().map_err(|error| Error::new(format!("{node}: {error}")))?;
+        if let Some(fault) = told.faults.first() {
+            return Err(Error::new(format!("{node}: {}", fault.what)));
+        }
+        if !told.digests.contains_key(&end) {
+            return Err(Error::new(format!("{node} has no digest at offset {end}")));
+        }
+        bytes += told.read;
+    }
+    match compare(0, &digests(members)).first() {
+        Some(difference) => Err(Error::new(format!("{}: {}", difference.nodes.join(", "), difference.what))),
+        None => Ok(bytes),
+    }
+}
+
+/// Asks for the digests at `from` and `to`, at the node's default read rate.
+fn request(partition: &PartitionDescription, from: u64, to: u64) -> VerifyRequest {
+    let PartitionDescription { topic, partition, group_id, .. } = partition.clone();
+    VerifyRequest {
+        partition: Some(v1::Partition { topic, partition, group_id }),
+        from_offset: from,
+        to_offset: to,
+        max_wait_ms: BEHIND_MS,
+        ..VerifyRequest::default()
+    }
 }
 
 /// From the leader; while there is none, what the observers heard last.
@@ -154,7 +190,8 @@ async fn ask_all(
     progress: &Progress,
 ) -> Vec<Member> {
     join_all(partition.replicas.iter().map(|replica| async move {
-        let address = nodes.iter().find(|node| node.id == replica.node).map(|node| node.address.clone());
+        let address =
+            nodes.iter().find(|node| node.role == "server" && node.id == replica.node).map(|node| node.address.clone());
         let told = match address {
             Some(address) => ask::ask(&address, request.clone(), progress).await,
             None => Err("the observers do not know its node's address".to_owned()),
@@ -181,4 +218,22 @@ fn with_faults(members: &[Member], mut compared: Vec<Difference>) -> Vec<Differe
     all.extend(compared);
     all.sort_by_key(|difference| (difference.from, difference.to));
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicas_agree_only_if_all_have_the_same_digest_at_the_end() {
+        let member = |node: &str, offset, digest: &'static str| Member {
+            node: node.to_owned(),
+            replica: 1,
+            told: Ok(Told { digests: Digests::from([(offset, digest.into())]), read: 5, ..Told::default() }),
+        };
+        let with = |third| agreement(&[member("a", 9, "x"), member("b", 9, "x"), third], 9).map_err(|e| e.to_string());
+        assert_eq!(with(member("c", 9, "x")), Ok(15));
+        assert_eq!(with(member("c", 9, "y")), Err("c: its records are not those of the others".to_owned()));
+        assert_eq!(with(member("c", 8, "x")), Err("c has no digest at offset 9".to_owned()));
+    }
 }

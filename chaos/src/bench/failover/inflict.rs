@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use quorate_client::Reason;
-use rustix::process::Signal;
 use rustix::time::{clock_gettime, ClockId};
 
 use super::calm::Stage;
 use super::{Fault, Series};
+use crate::fault::Injection;
 use crate::network::Cut;
-use crate::proc::{signal_all, ProcessId};
+use crate::proc::ProcessId;
 use crate::Error;
 
 /// When, after a handoff is asked for, its target is hit: one after the other, so that every step of it is.
@@ -65,10 +65,7 @@ impl Stopped {
 
 impl Drop for Stopped {
     fn drop(&mut self) {
-        for process in self.0.iter().rev() {
-            // Those that were told already, or are gone, do not mind.
-            let _ = process.signal(Signal::CONT);
-        }
+        let _ = Injection::Pause(std::mem::take(&mut self.0)).undo(None);
     }
 }
 
@@ -112,53 +109,44 @@ impl Series<'_> {
 
     pub(super) async fn inflict(&mut self, stage: &Stage, aim: &Aim) -> Result<Wound, Error> {
         self.recovering = aim.node;
-        let leader = stage.leader();
         match self.settings.fault {
+            Fault::RestartAll => self.restart_all().await,
+            fault if fault.planned() => self.hand_over_all(stage, aim).await,
+            _ => self.inject(aim).map(|()| Wound::default()),
+        }
+    }
+
+    fn injection(&self, aim: &Aim) -> Option<Injection> {
+        Some(match self.settings.fault {
             Fault::Kill
             | Fault::KillWithSupervisor
             | Fault::KillWithObserverLeader
             | Fault::ObserverLeader
-            | Fault::Observer => signal_all(&aim.processes, Signal::KILL)?,
-            Fault::Pause => signal_all(&aim.processes, Signal::STOP)?,
-            Fault::Hang => self.bench.log_volume(leader)?.freeze()?,
-            Fault::Cut => self.bench.networks()?.cut(leader, Cut::All)?,
-            Fault::Deaf => self.bench.networks()?.cut(leader, Cut::Incoming)?,
-            Fault::Mute => self.bench.networks()?.cut(leader, Cut::Outgoing)?,
-            Fault::CutObservers => self.bench.networks()?.cut(leader, Cut::Observers)?,
-            Fault::RestartAll => return self.restart_all().await,
-            Fault::Handoff | Fault::HandoffTargetDies | Fault::HandoffTargetStops => {
-                return self.hand_over_all(stage, aim).await;
-            }
-        }
-        Ok(Wound::default())
+            | Fault::Observer
+            | Fault::HandoffTargetDies => Injection::Kill(aim.processes.clone()),
+            Fault::Pause | Fault::HandoffTargetStops => Injection::Pause(aim.processes.clone()),
+            Fault::Hang => Injection::HangDisk(aim.node?),
+            Fault::Cut => Injection::Cut(aim.node?, Cut::All),
+            Fault::Deaf => Injection::Cut(aim.node?, Cut::Incoming),
+            Fault::Mute => Injection::Cut(aim.node?, Cut::Outgoing),
+            Fault::CutObservers => Injection::Cut(aim.node?, Cut::Observers),
+            Fault::RestartAll | Fault::Handoff => return None,
+        })
+    }
+
+    fn inject(&self, aim: &Aim) -> Result<(), Error> {
+        self.injection(aim).map_or(Ok(()), |injection| injection.inject(self.bench.cluster.as_ref()))
     }
 
     /// Undoes what does not pass by itself.
     pub(super) fn heal(&self, aim: &Aim) -> Result<(), Error> {
-        if matches!(self.settings.fault, Fault::Pause | Fault::HandoffTargetStops) {
-            // The node first: its supervisor would take a stopped one for alive all the same.
-            for process in aim.processes.iter().rev() {
-                process.signal(Signal::CONT).map_err(|e| Error::new(format!("SIGCONT to {process}: {e}")))?;
-            }
-        }
-        if let (Fault::Hang, Some(node)) = (self.settings.fault, aim.node) {
-            self.bench.log_volume(node)?.thaw()?;
-        }
-        let cut = matches!(self.settings.fault, Fault::Cut | Fault::Deaf | Fault::Mute | Fault::CutObservers);
-        if let Some(node) = aim.node.filter(|_| cut) {
-            self.bench.networks()?.heal(node)?;
-        }
-        Ok(())
+        self.injection(aim).map_or(Ok(()), |injection| injection.undo(self.bench.cluster.as_ref()))
     }
 
     /// Every partition to the target at once; the target may be hit meanwhile.
     async fn hand_over_all(&self, stage: &Stage, aim: &Aim) -> Result<Wound, Error> {
         let target = aim.target.ok_or_else(|| Error::new("a handoff without a target"))?;
-        let hit = match self.settings.fault {
-            Fault::HandoffTargetDies => Some(Signal::KILL),
-            Fault::HandoffTargetStops => Some(Signal::STOP),
-            _ => None,
-        };
+        let hit = self.settings.fault != Fault::Handoff;
         let after = HITS[self.measured.len() % HITS.len()] + LATER * self.void;
         let began = Instant::now();
         let asked = stage.partitions.iter().map(|partition| async move {
@@ -167,9 +155,10 @@ impl Series<'_> {
         });
         let asked = join_all(asked);
         let hitting = async {
-            let Some(what) = hit else { return Ok(()) };
-            tokio::time::sleep(after).await;
-            signal_all(&aim.processes, what)
+            if hit {
+                tokio::time::sleep(after).await;
+            }
+            self.inject(aim)
         };
         let (answers, hitting) = tokio::join!(asked, hitting);
         hitting?;
@@ -178,7 +167,7 @@ impl Series<'_> {
             let Err(refusal) = answer else { continue };
             // A handoff that began and failed is measured like any other.
             let at_once = if nothing_was_done(refusal.reason) { GATE } else { AT_ONCE };
-            if took < at_once && (hit.is_none() || nothing_was_done(refusal.reason)) {
+            if took < at_once && (!hit || nothing_was_done(refusal.reason)) {
                 (self.tell)(&format!("void: handoff to node-{target}: {refusal}"));
                 return Ok(Wound { void: true, ..Wound::default() });
             }

@@ -1,0 +1,153 @@
+//! The SVG charts of the report and of the library's index. Colours come from `style.css`.
+
+use maud::{html, Markup};
+
+use super::{format_ms, Report};
+
+const WIDTH: f64 = 820.0;
+const LEFT: f64 = 58.0;
+const RIGHT: f64 = WIDTH - 12.0;
+/// Faults get text labels only if there are this few; more labels would overlap.
+const MAX_LABELLED_FAULTS: usize = 1;
+
+/// A plot area with a linear value axis that starts at 0.
+struct Panel {
+    top: f64,
+    bottom: f64,
+    step: f64,
+    max: f64,
+}
+
+impl Panel {
+    fn new(top: f64, bottom: f64, highest: f64) -> Self {
+        let step = round_step(highest / 4.0);
+        Self { top, bottom, step, max: (highest / step).ceil().max(1.0) * step }
+    }
+
+    fn y(&self, value: f64) -> f64 {
+        round(self.bottom - (self.bottom - self.top) * value / self.max)
+    }
+
+    fn grid(&self, title: &str, label: impl Fn(f64) -> String) -> Markup {
+        html! {
+            text.title x=(LEFT) y=(self.top - 10.0) { (title) }
+            @for value in ticks(self.step, self.max) {
+                line.grid x1=(LEFT) x2=(RIGHT) y1=(self.y(value)) y2=(self.y(value)) {}
+                text x=(LEFT - 8.0) y=(self.y(value) + 4.0) text-anchor="end" { (label(value)) }
+            }
+        }
+    }
+
+    fn bar(&self, class: &str, (from, to): (f64, f64), value: f64, tooltip: &str) -> Markup {
+        let (width, height) = (round((to - from) * 0.84), round(self.bottom - self.y(value)));
+        html! {
+            rect class=(class) x=(round(from + (to - from) * 0.08)) width=(width) y=(self.y(value)) height=(height) {
+                title { (tooltip) }
+            }
+        }
+    }
+}
+
+/// The smallest of 1, 2, 5, 10, 20 and so on that is at least `raw`.
+fn round_step(raw: f64) -> f64 {
+    let magnitude = 10_f64.powf(raw.max(1.0).log10().floor());
+    [1.0, 2.0, 5.0].into_iter().map(|factor| factor * magnitude).find(|step| *step >= raw).unwrap_or(10.0 * magnitude)
+}
+
+fn ticks(step: f64, max: f64) -> impl Iterator<Item = f64> {
+    (0..20).map(move |number| f64::from(number) * step).take_while(move |value| *value <= max)
+}
+
+fn round(coordinate: f64) -> f64 {
+    (coordinate * 100.0).round() / 100.0
+}
+
+fn axis_ms(ms: f64) -> String {
+    if ms >= 1_000.0 {
+        format!("{} s", ms / 1_000.0)
+    } else {
+        format!("{ms} ms")
+    }
+}
+
+/// Acknowledgements and worst latency per second, with each fault and recovery marked.
+pub(super) fn timeline(report: &Report) -> Markup {
+    let seconds = report.timeline.len().max(1) as f64;
+    let x = |second: f64| round(LEFT + (RIGHT - LEFT) * second.min(seconds) / seconds);
+    let most = report.timeline.iter().map(|second| second.acknowledged.max(second.failed)).max().unwrap_or(0);
+    let slowest = report.timeline.iter().map(|second| second.max_latency_ms).fold(0.0, f64::max);
+    let (acks, latency) = (Panel::new(44.0, 164.0, most as f64), Panel::new(204.0, 294.0, slowest));
+    let labelled = report.faults.len() <= MAX_LABELLED_FAULTS;
+    html! {
+        svg viewBox=(format!("0 0 {WIDTH} 320")) role="img" aria-label="Acknowledgements and latency per second" {
+            @for fault in &report.faults {
+                @let (from, to) = (x(fault.injected_at_ms / 1e3), x(fault.ended_at_ms / 1e3));
+                @for panel in [&acks, &latency] {
+                    rect.during x=(from) width=(round(to - from)) y=(panel.top) height=(panel.bottom - panel.top) {}
+                }
+            }
+            (acks.grid("Records acknowledged per second", |value| value.to_string()))
+            (latency.grid("Worst latency of the records sent in each second", axis_ms))
+            @for (number, second) in report.timeline.iter().enumerate() {
+                @let span = (x(number as f64), x(number as f64 + 1.0));
+                @let tooltip = format!(
+                    "Second {number}: {} sent, {} acknowledged, {} failed, worst latency {}",
+                    second.sent, second.acknowledged, second.failed, format_ms(second.max_latency_ms),
+                );
+                (acks.bar("bar", span, second.acknowledged as f64, &tooltip))
+                @if second.failed > 0 { (acks.bar("bar bad", span, second.failed as f64, &tooltip)) }
+                (latency.bar("bar muted", span, second.max_latency_ms, &tooltip))
+            }
+            @for fault in &report.faults {
+                @let marks = [("fault", "end", Some(fault.injected_at_ms)), ("recovery", "start", fault.recovered_at_ms)];
+                @for (name, anchor, at) in marks {
+                    @if let Some(at) = at.map(|ms| x(ms / 1e3)) {
+                        @for panel in [&acks, &latency] {
+                            line class=(name) x1=(at) x2=(at) y1=(panel.top) y2=(panel.bottom) {}
+                        }
+                        @if labelled {
+                            line class=(name) x1=(at) x2=(at) y1="4" y2="18" {}
+                            @let anchor = if at > RIGHT - 60.0 { "end" } else { anchor };
+                            @let shift = if anchor == "end" { -5.0 } else { 5.0 };
+                            text class=(name) x=(at + shift) y="15" text-anchor=(anchor) { (name) }
+                        }
+                    }
+                }
+            }
+            @for second in ticks(round_step(seconds / 10.0), seconds) {
+                text x=(x(second)) y="312" text-anchor="middle" { (second) " s" }
+            }
+        }
+    }
+}
+
+/// One bar of [`trend`].
+pub(super) struct TrendPoint {
+    pub(super) label: String,
+    /// `None` draws a cross: the week was missed.
+    pub(super) gap_ms: Option<f64>,
+    pub(super) passed: bool,
+}
+
+/// The longest gap of each run, oldest first.
+pub(super) fn trend(points: &[TrendPoint]) -> Markup {
+    let slots = points.len().max(12) as f64;
+    let x = |slot: f64| round(LEFT + (RIGHT - LEFT) * slot / slots);
+    let panel = Panel::new(26.0, 156.0, points.iter().filter_map(|point| point.gap_ms).fold(0.0, f64::max));
+    let label_every = (slots / 20.0).ceil() as usize;
+    html! {
+        svg viewBox=(format!("0 0 {WIDTH} 182")) role="img" aria-label="Longest gap of each run" {
+            (panel.grid("Longest acknowledgement gap", axis_ms))
+            @for (slot, point) in points.iter().enumerate() {
+                @let (span, middle) = ((x(slot as f64), x(slot as f64 + 1.0)), x(slot as f64 + 0.5));
+                @if let Some(gap) = point.gap_ms {
+                    @let tooltip = format!("{}: {}", point.label, format_ms(gap));
+                    (panel.bar(if point.passed { "bar" } else { "bar bad" }, span, gap, &tooltip))
+                } @else {
+                    text.fault x=(middle) y=(panel.bottom - 6.0) text-anchor="middle" { "✕" }
+                }
+                @if slot % label_every == 0 { text x=(middle) y="174" text-anchor="middle" { (point.label) } }
+            }
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! The part of a drill that runs under load: warm up, then inject, hold, undo and recover for each fault.
+//!
+//! Nothing here is cancelled from outside. Every wait polls the abort conditions, so an abort never interrupts a
+//! command halfway and always passes through the undo step.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use jiff::Timestamp;
+use quorate_client::{Client, PartitionNo};
+use quorate_proto::v1::NodeDescription;
+use rand::rngs::StdRng;
+use rand::SeedableRng;
+
+use super::cluster_lock::ClusterLock;
+use super::evidence::Evidence;
+use super::injector::Injector;
+use super::measurements::Episode;
+use super::monitor::Monitor;
+use super::topology::{summarise, Topology};
+use super::{guards, Runner};
+use crate::drill::plan::{Fault, FaultKind, Plan};
+use crate::drill::report::{format_ms, FaultRecord};
+use crate::load::Run;
+use crate::measure::ms;
+use crate::verify::{verify, Progress};
+use crate::Error;
+
+/// Interval at which the abort conditions are checked.
+const POLL: Duration = Duration::from_millis(50);
+/// Interval at which the cluster is asked whether it has recovered.
+const RECOVERY_POLL: Duration = Duration::from_millis(200);
+/// A cluster that stays healthy for this long after a fault, without any evidence of it, was not affected.
+const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The fixed surroundings of a scenario.
+pub(super) struct Scenario<'a> {
+    pub(super) runner: &'a Runner<'a>,
+    pub(super) plan: &'a Plan,
+    pub(super) seed: u64,
+    pub(super) client: &'a Client,
+    pub(super) topic: &'a str,
+    pub(super) partitions: u32,
+    pub(super) load: Run,
+    pub(super) monitor: Monitor,
+    pub(super) lock: Option<&'a ClusterLock>,
+}
+
+/// What a scenario did, also if it ended early.
+#[derive(Default)]
+pub(super) struct Outcome {
+    pub(super) episodes: Vec<Episode>,
+    /// Set if a fault may still be active.
+    pub(super) undo_error: Option<Error>,
+}
+
+impl Scenario<'_> {
+    /// Runs every fault of the plan. An error is the reason for aborting.
+    pub(super) async fn run(&self, injector: &mut Injector<'_>, outcome: &mut Outcome) -> Result<(), Error> {
+        let mut random = StdRng::seed_from_u64(self.seed);
+        self.wait(self.plan.load.warmup, &[]).await?;
+        for (number, fault) in self.plan.faults.iter().enumerate() {
+            let topology = guards::wait_until_healthy(self.client).await?;
+            let victims = topology.select(number, fault, Some(self.topic), &mut random)?;
+            for group in guards::simultaneous(fault, &victims) {
+                // Check again immediately before each fault, and take process IDs from that same snapshot.
+                let topology = guards::wait_until_healthy(self.client).await?;
+                let is_victim = |node: &&NodeDescription| group.iter().any(|victim| victim.name == node.name);
+                let group: Vec<NodeDescription> = topology.nodes.iter().filter(is_victim).cloned().collect();
+                guards::check_minority(self.plan, number, &topology, &group)?;
+                self.check_abort(&[])?;
+                self.episode(fault, &group, &topology, injector, outcome).await?;
+            }
+        }
+        self.wait(self.plan.load.cooldown, &[]).await
+    }
+
+    /// One fault, from full redundancy to full redundancy.
+    async fn episode(
+        &self,
+        fault: &Fault,
+        victims: &[NodeDescription],
+        before: &Topology,
+        injector: &mut Injector<'_>,
+        outcome: &mut Outcome,
+    ) -> Result<(), Error> {
+        let names: Vec<String> = victims.iter().map(|node| node.name.clone()).collect();
+        (self.runner.progress)(&guards::describe(fault, &names));
+        let led = before.partitions_of(self.topic).filter(|partition| names.contains(&partition.leader));
+        let victim_terms = led.map(|partition| (partition.partition, partition.term)).collect();
+        let (since, injected) = (Instant::now(), self.load.now());
+        let held = self.hold(fault, victims, injector).await;
+        let ended = self.load.now();
+        outcome.undo_error = injector.undo().await.err();
+        let (direct, mut result) = match held {
+            Ok(direct) => (direct, Ok(())),
+            Err(error) => (None, Err(error)),
+        };
+        let evidence = || Evidence::collect(fault.kind, victims, direct.as_deref(), &self.monitor, since);
+        if outcome.undo_error.is_some() {
+            result = result.and(Err(Error::new("the fault could not be undone")));
+        }
+        let mut recovered = None;
+        if result.is_ok() {
+            result = self.recover(victims, &evidence).await.map(|at| recovered = at);
+        }
+        if let Some(at) = recovered {
+            (self.runner.progress)(&format!("full redundancy after {}", format_ms(ms(at - ended))));
+        }
+        let Evidence { lines, complete } = evidence();
+        let record = FaultRecord {
+            what: fault.to_string(),
+            victims: names,
+            injected_at_ms: ms(injected),
+            ended_at_ms: ms(ended),
+            recovered_at_ms: recovered.map(ms),
+            took_effect: complete,
+            evidence: lines,
+        };
+        outcome.episodes.push(Episode { record, active: injected..ended, recovered, victim_terms });
+        result
+    }
+
+    /// Injects the fault and keeps it for its duration. Returns direct evidence of its effect, if there is any.
+    async fn hold(
+        &self,
+        fault: &Fault,
+        victims: &[NodeDescription],
+        injector: &mut Injector<'_>,
+    ) -> Result<Option<String>, Error> {
+        if fault.kind == FaultKind::Handoff {
+            return self.hand_off_repeatedly(fault).await;
+        }
+        let (mut direct, mut packets) = (None, 0);
+        for round in 0..fault.repeat.unwrap_or(1) {
+            if round > 0 {
+                injector.undo().await?;
+                self.wait(fault.interval.unwrap_or_default(), victims).await?;
+            }
+            direct = injector.inject(fault, victims, self.seed).await?;
+            self.wait(fault.duration, victims).await?;
+            packets += injector.affected_packets()?;
+        }
+        if fault.kind == FaultKind::FlipBit {
+            return self.find_damage(victims).await;
+        }
+        let verb = if matches!(fault.kind, FaultKind::Cut | FaultKind::Loss) { "dropped" } else { "held back" };
+        Ok(direct.or((packets > 0).then(|| format!("{packets} packets were {verb}"))))
+    }
+
+    async fn hand_off_repeatedly(&self, fault: &Fault) -> Result<Option<String>, Error> {
+        let (started, admin) = (Instant::now(), self.client.admin());
+        let (mut completed, mut attempted) = (0, 0);
+        while started.elapsed() < fault.duration {
+            let partitions = admin.describe_topic(self.topic).await?.partition;
+            let handoffs = partitions.iter().filter_map(|partition| {
+                let leader = partition.replicas.iter().position(|replica| replica.node == partition.leader_node)?;
+                let next = &partition.replicas[(leader + 1) % partition.replicas.len()];
+                Some(admin.handoff(self.topic, PartitionNo(partition.partition), &next.node_name, false))
+            });
+            let results = join_all(handoffs).await;
+            attempted += results.len();
+            completed += results.iter().filter(|result| result.is_ok()).count();
+            self.wait(fault.interval.unwrap_or_default(), &[]).await?;
+        }
+        Ok((completed > 0).then(|| format!("{completed} of {attempted} handoffs completed")))
+    }
+
+    /// Reads the canary replicas back from their disks. The periodic scrub would find the damage too, but much later.
+    async fn find_damage(&self, victims: &[NodeDescription]) -> Result<Option<String>, Error> {
+        let mut found = Vec::new();
+        for partition in self.client.admin().describe_topic(self.topic).await?.partition {
+            let verdict = verify(self.client, &partition, 0, &Progress::default()).await?;
+            for difference in verdict.differences.iter().filter(|d| victims.iter().any(|v| d.nodes.contains(&v.name))) {
+                let (nodes, number) = (difference.nodes.join(", "), partition.partition);
+                found.push(format!(
+                    "verify found damage on {nodes} in partition {number} at offset {}",
+                    difference.from
+                ));
+            }
+        }
+        Ok(found.into_iter().next())
+    }
+
+    /// Waits for evidence of the fault and then for full redundancy: the cluster is healthy, and every replica holds
+    /// what its leader held at that moment. Returns the time in the run, or `None` if no evidence appeared.
+    async fn recover(
+        &self,
+        victims: &[NodeDescription],
+        evidence: &dyn Fn() -> Evidence,
+    ) -> Result<Option<Duration>, Error> {
+        let (started, mut unhealthy_at) = (Instant::now(), Instant::now());
+        let mut goals: BTreeMap<u64, u64> = BTreeMap::new();
+        loop {
+            // Evidence first: a snapshot taken before the observers noticed the fault would look healthy.
+            let affected = evidence().complete;
+            let topology = Topology::fetch(self.client).await;
+            let mut problems = topology.as_ref().map_or_else(|error| vec![error.to_string()], Topology::problems);
+            match topology {
+                Ok(topology) if problems.is_empty() && affected => {
+                    for partition in &topology.partitions {
+                        let indexes = || partition.replicas.iter().map(|replica| replica.last_index);
+                        let goal = *goals.entry(partition.group_id).or_insert(indexes().max().unwrap_or(0));
+                        if indexes().any(|index| index < goal) {
+                            problems.push(format!("{}/{}: a replica is behind", partition.topic, partition.partition));
+                        }
+                    }
+                    if problems.is_empty() {
+                        return Ok(Some(self.load.now()));
+                    }
+                }
+                _ if !problems.is_empty() => (unhealthy_at, goals) = (Instant::now(), BTreeMap::new()),
+                _ if unhealthy_at.elapsed() > EVIDENCE_TIMEOUT.min(self.plan.abort.recovery) => return Ok(None),
+                _ => {}
+            }
+            if started.elapsed() > self.plan.abort.recovery && !problems.is_empty() {
+                let limit = format_ms(ms(self.plan.abort.recovery));
+                return Err(Error::new(format!(
+                    "abort.recovery: not redundant after {limit}: {}",
+                    summarise(&problems)
+                )));
+            }
+            self.wait(RECOVERY_POLL, victims).await?;
+        }
+    }
+
+    async fn wait(&self, duration: Duration, victims: &[NodeDescription]) -> Result<(), Error> {
+        let until = Instant::now() + duration;
+        while let Some(left) = until.checked_duration_since(Instant::now()) {
+            self.check_abort(victims)?;
+            tokio::time::sleep(left.min(POLL)).await;
+        }
+        Ok(())
+    }
+
+    fn check_abort(&self, victims: &[NodeDescription]) -> Result<(), Error> {
+        self.runner.check_interrupt()?;
+        let abort = &self.plan.abort;
+        if self.runner.config.schedule.blackout(Timestamp::now(), Duration::ZERO).is_some() {
+            return Err(Error::new("a blackout began"));
+        }
+        if self.lock.is_some_and(ClusterLock::is_lost) {
+            return Err(Error::new("another drill took over the cluster's lock"));
+        }
+        let last_ack = |partition| self.load.look().timeline.partition(partition).last_ack().unwrap_or_default();
+        let stalled = |partition: &u32| self.load.now().saturating_sub(last_ack(*partition)) > abort.gap;
+        if let Some(partition) = (0..self.partitions).find(stalled) {
+            let limit = format_ms(ms(abort.gap));
+            return Err(Error::new(format!(
+                "abort.gap: canary partition {partition} acknowledged nothing for {limit}"
+            )));
+        }
+        let mut down = self.monitor.down_for(abort.other_node_down).into_iter();
+        match down.find(|name| !self.plan.allow_majority && victims.iter().all(|victim| victim.name != *name)) {
+            Some(name) => Err(Error::new(format!("abort.other_node_down: {name} is down and is not a victim"))),
+            None => Ok(()),
+        }
+    }
+}
