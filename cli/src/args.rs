@@ -1,6 +1,7 @@
 //! Arguments of all commands: noun, then verb.
 
 mod bench;
+mod chaos;
 mod key;
 mod topic;
 mod verify;
@@ -17,6 +18,7 @@ use crate::produce::rows::Format;
 use crate::span::parse_span;
 
 pub use bench::{BenchArgs, BenchCommon, BenchVerb, BurdenName, FailoverCommon, FaultName, HandoffArgs, TargetFault};
+pub use chaos::{ChaosArgs, ChaosVerb, RunOptions};
 pub use key::{Ages, ClusterVerb, KeyArgs};
 pub use topic::{RetentionArgs, TopicVerb};
 pub use verify::VerifyArgs;
@@ -114,6 +116,8 @@ pub enum Verb {
     Why(WhyArgs),
     /// How long failovers took, by cause, and how many were false; the newest phase by phase
     Slo(SloArgs),
+    /// Run chaos drills, and keep signed reports of them
+    Chaos(ChaosArgs),
     /// Measure a cluster; every record is audited
     Bench(BenchArgs),
     /// Look at and check a process's configuration

@@ -93,7 +93,7 @@ pub async fn run(args: BenchArgs, global: &Global, output: &Output) -> Result<Ex
 }
 
 /// The signals that end a process.
-fn told_to_stop() -> Result<impl Future<Output = ()>, Fail> {
+pub fn told_to_stop() -> Result<impl Future<Output = ()>, Fail> {
     let listen = |kind| signal(kind).map_err(|e| Fail::error(format!("cannot listen for signals: {e}")));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     Ok(async move {

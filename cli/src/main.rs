@@ -2,6 +2,7 @@
 
 mod args;
 mod bench;
+mod chaos;
 mod cluster;
 mod config;
 mod connect;
@@ -97,6 +98,7 @@ fn run(args: Args, output: &Output) -> Result<ExitCode, Fail> {
         },
         Verb::Why(why) => client_side(why::run(why, &global, output)),
         Verb::Slo(slo) => client_side(slo::run(slo, &global, output)),
+        Verb::Chaos(chaos) => chaos::run(chaos, &global, output),
         Verb::Bench(bench) => {
             bench::enter_network(&bench, &global)?;
             client_side(bench::run(bench, &global, output))

@@ -6,6 +6,7 @@ mod common;
 
 mod bad_input;
 mod catch_up;
+mod chaos;
 mod development;
 mod disk;
 mod metrics;

@@ -1,0 +1,67 @@
+//! The weekly job and the built-in plans, with the objectives that they ship with.
+
+use std::process::Command;
+
+use jiff::{tz::TimeZone, Timestamp, ToSpan};
+use serde_json::Value;
+
+use crate::common::{self, cluster, Done};
+
+fn chaos(mut quorate: Command, config: &str, args: &[&str]) -> (Done, Vec<Value>) {
+    let dir = tempfile::tempdir().expect("a directory");
+    std::fs::write(dir.path().join("chaos.toml"), config).expect("writable");
+    let output = quorate.current_dir(&dir).arg("chaos").args(args).args(["--output", "json"]).output();
+    let done = Done::from(output.expect("the binary runs"));
+    let drills = done.json()["drills"].as_array().cloned().unwrap_or_else(|| panic!("{done:?}"));
+    for drill in &drills {
+        assert!(dir.path().join(drill["report"].as_str().expect("a path")).is_file(), "{drill}");
+    }
+    (done, drills)
+}
+
+#[test]
+fn the_weekly_job_waits_for_its_window_and_passes_on_a_dev_cluster() {
+    let _machine = crate::exclusive();
+    let cluster = cluster();
+    let opens = Timestamp::now() + 4.seconds();
+    let [from, to] = [opens, opens + 2.seconds()].map(|at| at.to_zoned(TimeZone::UTC).time());
+    let config = format!("[schedule]\ntimezone = \"UTC\"\nwindow = {{ from = \"{from}\", to = \"{to}\" }}\n");
+    let (done, drills) = chaos(cluster.command(), &config, &["weekly"]);
+    done.ok();
+    let drill = &drills[0];
+    assert!(drill["verdict"] == "pass" && drill["audit"]["acknowledged"].as_u64() > Some(1_000), "{drill}");
+    assert!(drill["started_at"].as_str().unwrap().parse::<Timestamp>().unwrap() >= opens, "{drill}");
+}
+
+#[test]
+fn two_short_plans_pass() {
+    let _machine = crate::exclusive();
+    let (done, drills) =
+        chaos(Command::new(common::binary()), "", &["run", "leader-paused", "handoff-storm", "--short"]);
+    done.ok();
+    assert_eq!(drills.iter().filter(|drill| drill["verdict"] == "pass").count(), 2);
+}
+
+#[test]
+#[ignore = "long: twenty drills, half of which need root"]
+fn every_built_in_plan_passes_or_is_a_known_failure() {
+    let _machine = crate::exclusive();
+    let (_, drills) = chaos(Command::new(common::binary()), "", &["run", "all", "--short"]);
+    assert_eq!(drills.len(), quorate_chaos::drill::plan::builtin().count());
+    let privileged = quorate_chaos::network::unavailable().or_else(quorate_chaos::volume::unavailable).is_none();
+    let expected = |drill: &&Value| match drill["verdict"].as_str() {
+        Some("pass") => true,
+        // A known failure may miss its objectives. It may not lose or duplicate a record.
+        Some("fail") => {
+            let reasons = drill["reasons"].as_array().expect("a list");
+            drill["known_failure"].is_string() && reasons.iter().all(|reason| reason.to_string().contains("(limit "))
+        }
+        Some("skipped") if !privileged => {
+            common::skipped(&format!("{}: {}", drill["name"], drill["reasons"]));
+            true
+        }
+        _ => false,
+    };
+    let unexpected: Vec<&Value> = drills.iter().filter(|drill| !expected(drill)).collect();
+    assert!(unexpected.is_empty(), "{unexpected:#?}");
+}
