@@ -4,6 +4,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod abandoned_records;
 mod chaos;
 mod disk;
 mod faults;
