@@ -3,7 +3,7 @@
 CARGO ?= cargo
 # The simulator's seed for `make sim SEED=…`: one run with its whole trace.
 SEED ?=
-# Its mode: generic, amnesia, blackout, deaf, pause, observers, winner, tail, put-back, copied, handoff, repair, joint, forget, full, read-index, damage, move, rebuild, operator, survivor, drift, resume, failovers, namesake, leap, sleep; all in turn if left out.
+# Its mode: generic, amnesia, blackout, deaf, pause, observers, winner, tail, put-back, copied, handoff, repair, joint, forget, full, read-index, damage, move, rebuild, operator, survivor, drift, resume, failovers, namesake, leap, sleep, slow-links; all in turn if left out.
 MODE ?=
 # How many seeds `make sim` plays, and how long `make sim-long` goes on with fresh ones.
 SEEDS ?= 10000

@@ -59,6 +59,43 @@ pub struct ByCause {
     pub wrong: usize,
 }
 
+/// A period in which one partition acknowledged nothing. It may consist of several records.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct Outage {
+    /// `namespace/name`.
+    pub topic: String,
+    /// The partition's number.
+    pub partition: u32,
+    /// Its start, in microseconds since the Unix epoch on cluster time.
+    pub at_us: i64,
+    /// Its length.
+    pub duration_ms: f64,
+    /// The cause of its first record.
+    pub cause: String,
+}
+
+/// Merges the unplanned failovers and the stalls that overlap into outages, oldest first.
+pub fn outages<'a>(records: impl IntoIterator<Item = &'a Failover>) -> Vec<Outage> {
+    let is_outage = |record: &&Failover| record.stall || (!record.withdrawn && record.cause != HANDOFF);
+    let mut records: Vec<&Failover> = records.into_iter().filter(is_outage).collect();
+    records.sort_by_key(|record| (&record.topic, record.partition, record.at_us));
+    let mut outages: Vec<Outage> = Vec::new();
+    for record in records {
+        let start_ms = |outage: &Outage| record.at_us.saturating_sub(outage.at_us) as f64 / 1e3;
+        let (topic, partition, duration_ms) = (record.topic.clone(), record.partition, ms(total(record)));
+        match outages.last_mut() {
+            Some(last) if last.topic == topic && last.partition == partition && start_ms(last) <= last.duration_ms => {
+                last.duration_ms = last.duration_ms.max(start_ms(last) + duration_ms);
+            }
+            _ => {
+                outages.push(Outage { topic, partition, at_us: record.at_us, duration_ms, cause: record.cause.clone() })
+            }
+        }
+    }
+    outages.sort_by_key(|outage| outage.at_us);
+    outages
+}
+
 /// All of a window.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Summary {
@@ -74,6 +111,8 @@ pub struct Summary {
     pub failovers: usize,
     /// Of all unplanned changes.
     pub total_ms: Option<Spread>,
+    /// Every period in which a partition acknowledged nothing, with or without a failover, oldest first.
+    pub outages: Vec<Outage>,
     /// Those that ended only by an operator's word (break-glass permit).
     pub by_operator: usize,
     /// False failovers in the window …
@@ -86,7 +125,7 @@ pub struct Summary {
 #[must_use]
 pub fn is_false(failover: &Failover) -> bool {
     let guessed = failover.cause == "silence" && failover.old_process == "alive";
-    failover.cause != HANDOFF && (failover.withdrawn || guessed)
+    failover.cause != HANDOFF && !failover.stall && (failover.withdrawn || guessed)
 }
 
 /// From the last sign of the old leader to the last phase.
@@ -105,7 +144,8 @@ pub fn summary(recorded: &ListFailoversResponse, within: Option<Duration>) -> Su
     let since = wanted.map_or(known, |wanted| wanted.max(known)).min(as_of);
     let window = Duration::from_micros(u64::try_from(as_of - since).unwrap_or_default());
     let mut by: BTreeMap<(bool, &str), Vec<&Failover>> = BTreeMap::new();
-    for failover in recorded.failovers.iter().filter(|failover| failover.at_us >= since) {
+    let in_window = || recorded.failovers.iter().filter(|failover| failover.at_us >= since);
+    for failover in in_window().filter(|failover| !failover.stall) {
         by.entry((failover.cause == HANDOFF, &failover.cause)).or_default().push(failover);
     }
     let unplanned = by.iter().filter(|((planned, _), _)| !planned).flat_map(|(_, all)| all.iter().copied());
@@ -119,6 +159,7 @@ pub fn summary(recorded: &ListFailoversResponse, within: Option<Duration>) -> Su
         as_of_us: as_of,
         window_s: window.as_secs_f64(),
         causes,
+        outages: outages(in_window()),
         by_operator: recorded.failovers.iter().filter(|f| f.at_us >= since && f.by_operator).count(),
         failovers: changed.len(),
         total_ms: (!changed.is_empty()).then(|| Spread::of(changed)),
@@ -180,6 +221,16 @@ mod tests {
         assert_eq!(sum.causes[0].phases_ms["suspected"].max, 100.0);
         assert_eq!((sum.failovers, sum.total_ms.map(|t| t.max)), (201, Some(1_400.0)), "a handoff is no failover");
         assert_eq!((sum.false_failovers, sum.false_per_day), (0, Some(0.0)));
+    }
+
+    #[test]
+    fn a_stall_is_an_outage_but_no_failover_and_overlapping_records_are_one_outage() {
+        let stall =
+            |at_s, took_ms| Failover { stall: true, withdrawn: true, ..failover(at_s, "commit_stall", took_ms, "") };
+        let all = vec![failover(13, "fence_lost", 1_500, "alive"), stall(10, 3_200), stall(60, 2_000)];
+        let sum = summary(&recorded(all, 24), None);
+        assert_eq!((sum.failovers, sum.false_failovers), (1, 0));
+        assert_eq!(sum.outages.iter().map(|outage| outage.duration_ms).collect::<Vec<_>>(), [4_500.0, 2_000.0]);
     }
 
     #[test]

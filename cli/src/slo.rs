@@ -34,6 +34,13 @@ pub async fn run(args: SloArgs, global: &Global, output: &Output) -> Result<Exit
         return Ok(Exit::Ok.into());
     }
     show_summary(&sum, output);
+    if let Some(longest) = sum.outages.iter().max_by(|a, b| a.duration_ms.total_cmp(&b.duration_ms)) {
+        let span = |ms: f64| spoken(Duration::from_secs_f64(ms / 1e3));
+        let total = span(sum.outages.iter().map(|outage| outage.duration_ms).sum());
+        output.line(&format!("outages, with or without a failover: {}, {total} in all", sum.outages.len()));
+        let (topic, partition, cause) = (&longest.topic, longest.partition, longest.cause.replace('_', " "));
+        output.line(&format!("longest outage: {} on {topic}/{partition} ({cause})", span(longest.duration_ms)));
+    }
     if open > 0 {
         output.line(&format!("not served now, and not counted above: {open} partitions, see `quorate why`"));
     }
@@ -89,6 +96,7 @@ fn value(f: &Failover) -> Value {
         "new_term": f.new_term,
         "old_process": (!f.old_process.is_empty()).then(|| f.old_process.clone()),
         "withdrawn": f.withdrawn,
+        "stall": f.stall,
         "by_operator": f.by_operator,
         "false": is_false(f),
         "at_us": f.at_us,
@@ -99,6 +107,7 @@ fn value(f: &Failover) -> Value {
 
 fn show(output: &Output, f: &Failover) {
     let remark = match (f.withdrawn, is_false(f)) {
+        _ if f.stall => ", no failover",
         (true, _) if f.cause == HANDOFF => ", called off: it went on",
         (true, _) => ", withdrawn: it went on",
         (false, true) => ", false: its process was heard again",

@@ -128,6 +128,7 @@ fn show_all(answer: &ExplainResponse, output: &Output) {
     let (all, serving) = (answer.partitions, answer.serving);
     output.line(&match (serving == all, answer.explanations.len()) {
         _ if knows_nothing(answer) => "Nothing is known of any partition until an observer leads.".to_owned(),
+        (true, 0) if !answer.remarks.is_empty() => format!("All {all} partitions serve, but see below."),
         (true, 0) => format!("All {all} partitions serve. Nothing to do."),
         (true, left) => format!("All {all} partitions serve; {left} of them not with everything in order."),
         (false, _) => format!("{} of {all} partitions are not served.", all - serving),

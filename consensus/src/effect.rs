@@ -163,6 +163,13 @@ pub enum Note {
     Fenced(bool),
     /// A message that may not be stepped was dropped (M3).
     Dropped(&'static str),
+    /// A message that cannot be true, or is not believed yet, was refused (M3).
+    Implausible {
+        /// The sender that it names.
+        from: ReplicaId,
+        /// The field that is wrong.
+        field: &'static str,
+    },
     /// The leader proposed a step of a change of members (M1).
     MembershipStep,
     /// What a leader refuses because its log is behind.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::control::{Ended, Permit, Room};
-use quorate_proto::ids::{GroupId, Incarnation, OperationId, PermitEpoch, ReplicaId, Ticket};
+use quorate_proto::ids::{GroupId, Incarnation, NodeId, OperationId, PermitEpoch, ReplicaId, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1::Receipt;
@@ -58,6 +58,64 @@ pub struct Forwarded {
     pub answers: Vec<ForwardedAnswer>,
 }
 
+/// No node starts this often. A greater incarnation comes from a faulty peer.
+pub const INCARNATION_MAX: Incarnation = Incarnation(1 << 40);
+/// The largest padding of a probe, in bytes.
+pub const PROBE_PADDING_MAX: u32 = 4 << 20;
+
+/// A link measurement between two data nodes (protocol S4). It belongs to no partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Probe {
+    /// What it asks or answers.
+    pub kind: ProbeKind,
+    /// Recent lag of the sender's event loop.
+    pub lag: Duration,
+}
+
+/// The kinds of [`Probe`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProbeKind {
+    /// From a leader to a follower: commits are slow, so measure the links.
+    Alert {
+        /// The nodes of the sender's other followers.
+        followers: Vec<NodeId>,
+    },
+    /// Asks for a pong.
+    Ping {
+        /// Identifies the pong.
+        sequence: u64,
+        /// Bytes that the transport adds to the message, at most [`PROBE_PADDING_MAX`].
+        padding: u32,
+    },
+    /// Answers a ping.
+    Pong {
+        /// As in the ping.
+        sequence: u64,
+        /// As in the ping.
+        padding: u32,
+    },
+}
+
+impl Probe {
+    /// Pings and pongs queue behind the appends whose delay they measure. Alerts must get past those.
+    #[must_use]
+    pub fn lane(&self) -> Lane {
+        match self.kind {
+            ProbeKind::Alert { .. } => Lane::Control,
+            ProbeKind::Ping { .. } | ProbeKind::Pong { .. } => Lane::Bulk,
+        }
+    }
+
+    /// Bytes that the transport adds to the message.
+    #[must_use]
+    pub fn padding(&self) -> u32 {
+        match self.kind {
+            ProbeKind::Alert { .. } => 0,
+            ProbeKind::Ping { padding, .. } | ProbeKind::Pong { padding, .. } => padding,
+        }
+    }
+}
+
 /// A Raft message between two replicas of one group. `message.from` and `.to` equal `from` and `to`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Envelope {
@@ -92,6 +150,8 @@ pub struct Envelope {
     pub room: Room,
     /// To a leader, with an empty `MsgHup`: the sender has room for so many keys of this partition only (I7). Never zero.
     pub cut_keys_to: Option<u32>,
+    /// A link measurement. The group and replica IDs are zero then, and the Raft message is empty.
+    pub probe: Option<Box<Probe>>,
     /// The message itself.
     pub message: Message,
 }
@@ -116,8 +176,15 @@ impl Envelope {
             stale: false,
             room: Room::Ample,
             cut_keys_to: None,
+            probe: None,
             message,
         }
+    }
+
+    /// Around a link measurement.
+    #[must_use]
+    pub fn of_probe(from_incarnation: Incarnation, probe: Probe) -> Self {
+        Self { probe: Some(Box::new(probe)), ..Self::bare(GroupId::ZERO, from_incarnation, Message::default()) }
     }
 
     /// The answer to this message where nobody may step it (M3). The answer itself is never answered.

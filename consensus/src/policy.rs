@@ -67,6 +67,10 @@ pub enum Rule {
     FitTarget,
     /// H2: publishes are held back for a handoff for a second at most.
     HandoffDeadline,
+    /// S4: a leader is moved away from a node whose links are slow.
+    SlowLeaderMoves,
+    /// S4: a leader's links count as slow only if the followers reach each other well.
+    SlowLinkWitness,
     /// Case 10: a copy of an administrator's call that was executed is answered, and not executed again.
     CallsOnce,
     /// L3: a lease is renewed only once a majority confirmed that this observer still leads.

@@ -136,8 +136,8 @@ fn topic_route(directory: &Directory, topic: &Topic) -> v1::TopicRoute {
 
 /// Slots in equal runs, the first ones longer by one where they do not divide.
 fn slot_runs(partitions: usize) -> Vec<v1::SlotRun> {
-    let (count, partitions) = (u32::from(SLOT_COUNT), u32::try_from(partitions).unwrap_or(u32::MAX));
-    let bound = |i: u32| u32::try_from(u64::from(count) * u64::from(i) / u64::from(partitions)).unwrap_or(count);
+    let partitions = u32::try_from(partitions).unwrap_or(u32::MAX);
+    let bound = |partition| quorate_proto::slot::first_slot(partition, partitions);
     (0..partitions)
         .map(|partition| {
             let (first, next) = (bound(partition), bound(partition + 1));

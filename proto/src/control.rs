@@ -5,6 +5,7 @@ mod members;
 mod observers;
 mod retention;
 mod room;
+mod stall;
 mod strain;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ pub use members::{Assignment, Assignments, Change, ChangePhase, ChangeReport, Pe
 pub use observers::{Attendance, LastHeard, Life, Memory, ObserverInfo};
 pub use retention::{KeysKept, Retention, RetentionChange};
 pub use room::Room;
+pub use stall::{Stall, StallCause};
 pub use strain::Strain;
 
 /// A fact that ended the leadership of a replica (P1). Voters take it only from a committed permit, or from
@@ -65,6 +67,8 @@ pub struct Planned {
     /// The winner's first lease counts from here: when the candidate sent the report that the permit rests on, on the
     /// candidate's own clock.
     pub lease_from: BootTime,
+    /// The leader's links are slow (S4): it steps down even if the candidate does not catch up in time.
+    pub forced: bool,
 }
 
 /// How far a replica's log was flushed: term and index of its last entry.
@@ -193,6 +197,10 @@ pub struct ReplicaReport {
     pub strain: Strain,
     /// W5: cluster time leapt, and nothing of the partition ages until an operator has looked.
     pub ageing_stopped: bool,
+    /// The current stall of this replica as a leader, or else its last one.
+    pub stall: Option<Stall>,
+    /// Leader only: it refused a publish for overload within the last 3 s.
+    pub shedding: bool,
 }
 
 /// How far back a key window reaches (I7).
@@ -233,6 +241,10 @@ pub struct Heartbeat {
     pub promised_keys_held: u64,
     /// Snapshots that come in, with the bytes that are there.
     pub receiving: Vec<(GroupId, u64)>,
+    /// Peers whose links this node has found to be slow (S4).
+    pub degraded_peers: Vec<NodeId>,
+    /// The limit on client connections, if it has been reached recently.
+    pub connection_limit_reached: Option<u64>,
 }
 
 /// One lease wanted or renewed.

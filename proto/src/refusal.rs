@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::ids::{NodeId, Sequence};
+use crate::ids::{NodeId, PartitionNo, Sequence};
 pub use crate::v1::Reason;
 
 /// One refusal. `reason` is stable; the texts are for people.
@@ -27,6 +27,8 @@ pub struct Refusal {
     pub expected: Option<Sequence>,
     /// Who refuses led until so long ago (H1, F3): what was sent since then met a former leader.
     pub released: Option<Duration>,
+    /// `WRONG_PARTITION`: the partition that the record belongs to.
+    pub right_partition: Option<PartitionNo>,
 }
 
 impl Refusal {
@@ -42,6 +44,7 @@ impl Refusal {
             leader: None,
             expected: None,
             released: None,
+            right_partition: None,
         }
     }
 
@@ -100,6 +103,7 @@ impl From<Refusal> for crate::v1::Error {
             retry_after_ms: refusal.retry_after.map_or(0, |d| u32::try_from(d.as_millis()).unwrap_or(u32::MAX).max(1)),
             leader_node: refusal.leader.map_or(0, NodeId::get),
             expected_sequence: refusal.expected.map_or(0, Sequence::get),
+            right_partition: refusal.right_partition.map(PartitionNo::get),
             released_us: refusal.released.map_or(0, |ago| u64::try_from(ago.as_micros()).unwrap_or(u64::MAX)),
         }
     }
@@ -117,6 +121,7 @@ impl From<crate::v1::Error> for Refusal {
             retry_after: (error.retry_after_ms > 0).then(|| Duration::from_millis(error.retry_after_ms.into())),
             leader: NodeId(error.leader_node).non_zero(),
             expected: (reason == Reason::OutOfSequence).then_some(Sequence(error.expected_sequence)),
+            right_partition: error.right_partition.map(PartitionNo),
             released: (error.released_us > 0).then(|| Duration::from_micros(error.released_us)),
         }
     }

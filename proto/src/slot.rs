@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::ids::PartitionNo;
+
 /// Number of slots of every topic. Part of the route message; a change would be a new format.
 pub const SLOT_COUNT: u16 = 4_096;
 
@@ -31,9 +33,34 @@ pub fn slot_of_record(record_key: Option<&[u8]>, idempotency_key: Option<&[u8]>)
     record_key.or(idempotency_key.filter(|key| !key.is_empty())).map(slot_of)
 }
 
+/// The first slot of `partition` in a topic of `count` partitions. Each partition has one contiguous range of slots.
+///
+/// # Panics
+/// If `count` is 0.
+#[must_use]
+pub fn first_slot(partition: u32, count: u32) -> u32 {
+    (u64::from(SLOT_COUNT) * u64::from(partition.min(count)) / u64::from(count)) as u32
+}
+
+/// The partition whose range holds `slot`, in a topic of `count` partitions. The inverse of [`first_slot`].
+#[must_use]
+pub fn partition_of(slot: Slot, count: u32) -> PartitionNo {
+    PartitionNo((((u64::from(slot.0) + 1) * u64::from(count)).saturating_sub(1) / u64::from(SLOT_COUNT)) as u32)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_slot_lies_in_the_range_of_its_partition() {
+        for count in [1, 2, 3, 7, 1_000, 4_096] {
+            for slot in 0..SLOT_COUNT {
+                let partition = partition_of(Slot(slot), count).get();
+                assert!((first_slot(partition, count)..first_slot(partition + 1, count)).contains(&slot.into()));
+            }
+        }
+    }
 
     #[test]
     fn slots_are_the_documented_hash() {

@@ -41,7 +41,7 @@ pub fn code(reason: Reason) -> Code {
         | Reason::Degraded
         | Reason::Unreachable => Code::Unavailable,
         Reason::Busy | Reason::Quota | Reason::StorageFull => Code::ResourceExhausted,
-        Reason::TooLarge | Reason::BadBatch | Reason::InvalidArgument => Code::InvalidArgument,
+        Reason::TooLarge | Reason::BadBatch | Reason::InvalidArgument | Reason::WrongPartition => Code::InvalidArgument,
         Reason::Expired | Reason::Deadline => Code::DeadlineExceeded,
         Reason::OffsetOutOfRange => Code::OutOfRange,
         Reason::UnknownTopic => Code::NotFound,

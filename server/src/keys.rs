@@ -105,6 +105,7 @@ mod tests {
             phase: ChangePhase::Learn,
         };
         Assignment {
+            partition_count: 1,
             group: GroupId(7),
             replica: ReplicaId(replica),
             topic: "default/orders".into(),

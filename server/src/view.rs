@@ -320,6 +320,7 @@ mod tests {
 
     fn view_in(budget: &Arc<TailBudget>) -> PartitionView {
         let assignment = Assignment {
+            partition_count: 1,
             group: GroupId(7),
             replica: ReplicaId(1),
             topic: "default/t".into(),

@@ -12,7 +12,7 @@ use quorate_consensus::policy::{Policy, Rule};
 
 use crate::checker::{
     ageing, completeness, copies, directory, durable, fates, fenced, fit, held, leases, linear, liveness, majority,
-    offsets, once, order, permits, renewals, serving, sound, whole,
+    offsets, once, order, permits, renewals, serving, slow_links, sound, whole,
 };
 use crate::plan::Mode;
 use crate::trace::Lines;
@@ -117,6 +117,8 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("no resign (F3)", Rule::Resign, Mode::Deaf, &[liveness::NAME]),
     mutant("leader without lease keeps leading (F3)", Rule::LeaseResign, Mode::Deaf, &[liveness::NAME]),
     mutant("same candidate for ever (P2)", Rule::FailedLast, Mode::Deaf, &[liveness::NAME]),
+    mutant("a leader behind slow links stays (S4)", Rule::SlowLeaderMoves, Mode::SlowLinks, &[slow_links::MOVES]),
+    mutant("a shared fault moves the leader (S4)", Rule::SlowLinkWitness, Mode::SlowLinks, &[slow_links::STAYS]),
     mutant("reusable permit (P1)", Rule::PermitOnce, Mode::Observers, &[permits::NAME]),
     mutant("joint membership left only by who entered it (M1)", Rule::LeaveJoint, Mode::Joint, &[whole::NAME]),
     mutant(

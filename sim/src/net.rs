@@ -65,12 +65,29 @@ impl Weather {
         Self { loss: 20, duplicate: 10, straggle: 10, straggle_max: Duration::from_millis(3_000), ..Self::CALM };
 }
 
+/// What is wrong with a link that still delivers everything in order, as TCP does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Impairment {
+    /// This many packets per mille are lost, and are sent again after a timeout that doubles.
+    Loss(u64),
+    /// Everything takes this much longer.
+    Delay(Duration),
+    /// The bulk connection carries this many bytes per second.
+    Bandwidth(u64),
+}
+
+/// Linux's shortest retransmission timeout.
+const RETRANSMISSION: Duration = Duration::from_millis(200);
+/// A packet is lost at most this many times in a row.
+const LOSSES_MAX: u32 = 3;
+
 /// All links.
 #[derive(Debug)]
 pub struct Network {
     /// How links behave now.
     pub weather: Weather,
     cut: BTreeSet<(Host, Host)>,
+    impaired: BTreeMap<(Host, Host), Impairment>,
     /// Last delivery per ordered connection: a later message never overtakes an earlier one of its lane.
     last: BTreeMap<(Host, Host, u8), Instant>,
     /// Messages dropped or held up by a cut, for the vacuity floor.
@@ -81,12 +98,25 @@ impl Network {
     /// Everything connected.
     #[must_use]
     pub fn new(weather: Weather) -> Self {
-        Self { weather, cut: BTreeSet::new(), last: BTreeMap::new(), dropped_by_cut: 0 }
+        Self { weather, cut: BTreeSet::new(), impaired: BTreeMap::new(), last: BTreeMap::new(), dropped_by_cut: 0 }
     }
 
     /// Loses everything from `from` to `to` until healed.
     pub fn cut(&mut self, from: Host, to: Host) {
         self.cut.insert((from, to));
+    }
+
+    /// Impairs one direction to the end of the run.
+    pub fn impair(&mut self, from: Host, to: Host, impairment: Impairment) {
+        self.impaired.insert((from, to), impairment);
+    }
+
+    /// The next message on this lane has so many bytes. On a narrow link they delay it and all later ones.
+    pub fn occupy(&mut self, now: Instant, (from, to, lane): (Host, Host, u8), bytes: u64) {
+        if let Some(Impairment::Bandwidth(rate)) = self.impaired.get(&(from, to)) {
+            let last = self.last.entry((from, to, lane)).or_default();
+            *last = now.max(*last) + Duration::from_micros(bytes * 1_000_000 / rate);
+        }
     }
 
     /// Connects `from` to `to` again.
@@ -141,7 +171,15 @@ impl Network {
     }
 
     fn ordered(&mut self, chance: &mut Chance, now: Instant, from: Host, to: Host, lane: u8) -> Instant {
-        let delay = chance.span(self.weather.delay_min, self.weather.delay_max);
+        let mut delay = chance.span(self.weather.delay_min, self.weather.delay_max);
+        match self.impaired.get(&(from, to)) {
+            Some(Impairment::Delay(extra)) => delay += *extra,
+            Some(Impairment::Loss(per_mille)) => {
+                let losses = (0..LOSSES_MAX).take_while(|_| chance.one_in(*per_mille));
+                delay += losses.map(|earlier| RETRANSMISSION * (1 << earlier)).sum::<Duration>();
+            }
+            Some(Impairment::Bandwidth(_)) | None => {}
+        }
         let last = self.last.entry((from, to, lane)).or_default();
         let at = (now + delay).max(Instant(last.0 + 1));
         *last = at;

@@ -143,6 +143,33 @@ fn a_malformed_batch_is_refused() {
 }
 
 #[test]
+fn a_record_with_an_idempotency_key_is_accepted_only_by_its_own_partition() {
+    runtime().block_on(async {
+        let scene = scene().await;
+        let producer = scene.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
+        let mut refused = 0;
+        for number in 0..12 {
+            // Every other record has a record key, which then selects the partition.
+            let (key, id) = ((number % 2 == 0).then(|| format!("account-{number}")), format!("payment-{number}"));
+            let record = Record::new("pay").idempotency_key(id.clone());
+            let record = key.iter().fold(record, |record, key| record.key(key.clone()));
+            let right = producer.send(record).await.expect("admitted").await.expect("committed").partition;
+            if right != PartitionNo(0) {
+                let (key, idempotency_key) = (key.map(Bytes::from), Some(id.into()));
+                let mut builder = batch::BatchBuilder::new(batch::BatchOptions::default());
+                builder.push(&batch::Record { key, idempotency_key, ..batch::Record::default() }).expect("small");
+                let payload = Payload::Batch(builder.finish(batch::BatchIdentity::default()));
+                let error = refusal(scene.leader_at, request(payload)).await;
+                has_four_parts(&error, Reason::WrongPartition);
+                assert_eq!(error.right_partition, Some(right.get()), "{error:?}");
+                refused += 1;
+            }
+        }
+        assert!(refused > 0);
+    });
+}
+
+#[test]
 fn a_truncated_batch_is_refused() {
     runtime().block_on(async {
         let scene = scene().await;

@@ -8,6 +8,7 @@ mod bad_input;
 mod catch_up;
 mod chaos;
 mod development;
+mod diagnostics;
 mod disk;
 mod metrics;
 mod observers;

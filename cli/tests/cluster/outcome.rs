@@ -1,6 +1,5 @@
 //! Did the payment go in? Keys asked for and decided, with real processes that die.
 
-
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 use std::sync::Arc;

@@ -115,7 +115,8 @@ fn permit_for(partition: &Partition, candidate: ReplicaId, candidate_incarnation
     }
 }
 
-/// Among reports at most `report_age` old with a healthy disk, by: hears a quorum, not draining, last flushed term,
+/// Among reports at most `report_age` old with a healthy disk, by: hears a quorum, neither draining nor behind
+/// slow links (S4), last flushed term,
 /// did not fail lately or failed longest ago, room on its disks (B5), last flushed index, pinned by an operator, place in the
 /// replica list (the first is the preferred leader).
 /// `failed`: when its permit ran out without a leader, within the last 10 s. `among`: who comes into question.
@@ -154,7 +155,8 @@ pub fn choose_of_all(
         // With a member gone and two memberships in force, only whoever campaigns hears a quorum of both. It would be permitted
         // for ever, though only a longer log can win.
         let hears = report.hears_quorum || two_memberships || !scene.failed_last;
-        let (stays, pinned) = (!scene.view.draining(scene.directory, node), partition.pin == Some(node));
+        let stays = !scene.view.draining(scene.directory, node) && !scene.view.is_degraded(node, scene.now);
+        let pinned = partition.pin == Some(node);
         // B5: after what decides whether it can win at all: a candidate that lags only loses an election.
         let room = view.room == Room::Ample;
         let rank: Rank = (hears, stays, report.last_term, failed, room, report.last_index, pinned, Reverse(place));

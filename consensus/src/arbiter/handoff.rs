@@ -80,13 +80,19 @@ pub fn plan(scene: &Scene<'_>, partition: &Partition, to: NodeId) -> Result<Perm
         let what = format!("the target is not fit to lead: {}", ailment(scene, partition, to));
         return refuse(Reason::RefusedUnsafe, what, "choose another node, or repeat the call once it is well");
     };
+    if scene.view.is_degraded(to, scene.now) {
+        let what = "the target's network links are slow".to_owned();
+        return refuse(Reason::RefusedUnsafe, what, "choose another node, see docs/runbooks/slow-links.md");
+    }
     if let Some(ago) = scene.view.since_fault(to, scene.now).filter(|ago| *ago < WITHOUT_FAULT && scene.fit_target) {
         let left = (WITHOUT_FAULT - ago).as_secs() + 1;
         let what = format!("the target had a fault {} s ago", ago.as_secs());
         return refuse(Reason::RefusedUnsafe, what, &format!("repeat the call in {left} s"));
     }
     let lag = lag(scene, partition, leader, replica);
-    if lag.is_none_or(|lag| lag > IN_FLIGHT) {
+    // Behind slow links every follower lags, and waiting does not help.
+    let forced = has_slow_links(scene, partition, leader.node);
+    if !forced && lag.is_none_or(|lag| lag > IN_FLIGHT) {
         let what = lag.map_or_else(
             || "the leader does not know how far the target is".to_owned(),
             |lag| format!("the target is {lag} entries behind"),
@@ -109,24 +115,33 @@ pub fn plan(scene: &Scene<'_>, partition: &Partition, to: NodeId) -> Result<Perm
         open: Vec::new(),
         flushed: Vec::new(),
         kind: PermitKind::Normal,
-        planned: Some(Planned { from: leader.replica, term: leader.term, lease_from: seen.sent }),
+        planned: Some(Planned { from: leader.replica, term: leader.term, lease_from: seen.sent, forced }),
     })
 }
 
-/// Where the leader of `partition` ought to go, if it ought to move: its node is drained or its disk nearly full, or it is
-/// pinned elsewhere.
+/// Where the leader of `partition` ought to go, if it ought to move: its node is drained, its disk is nearly full,
+/// its links are slow, or it is pinned elsewhere.
 #[must_use]
 pub fn target(scene: &Scene<'_>, partition: &Partition) -> Option<Permit> {
     // Asked of every partition on every tick: by far the most stand where they belong.
     let (node, _) = partition.leader(scene.directory.nodes())?;
     let pinned = partition.pin.filter(|pin| *pin != node);
     // A node whose disk is nearly full is drained by the cluster itself (B5).
-    let drained = scene.view.draining(scene.directory, node) || !scene.view.has_room(node);
+    let drained = scene.view.draining(scene.directory, node)
+        || !scene.view.has_room(node)
+        || has_slow_links(scene, partition, node);
     if pinned.is_none() && !drained {
         return None;
     }
     let others = partition.replicas.iter().map(|(_, node)| *node).filter(|node| drained && Some(*node) != pinned);
     pinned.into_iter().chain(others).find_map(|node| plan(scene, partition, node).ok())
+}
+
+/// S4: the nodes of all other replicas report that their links to `node` are slow.
+fn has_slow_links(scene: &Scene<'_>, partition: &Partition, node: NodeId) -> bool {
+    let mut others = partition.replicas.iter().map(|(_, other)| *other).filter(|other| *other != node);
+    let all_report = others.all(|other| scene.view.reports_degraded(other, node, scene.now));
+    all_report && scene.slow_leader_moves && scene.view.is_degraded(node, scene.now)
 }
 
 /// The leader that holds the newest lease and reports that it serves.

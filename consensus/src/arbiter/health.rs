@@ -30,6 +30,8 @@ pub enum Cause {
     Disk,
     /// It was handed over on purpose (H1).
     Handoff,
+    /// Its commits were slow because of its own network links (S4).
+    SlowLinks,
     /// It released its term.
     Released,
     /// No replica says that it leads.
@@ -46,6 +48,7 @@ impl fmt::Display for Cause {
             Self::LeaseLapsed => "lease_lapsed",
             Self::Disk => "disk",
             Self::Handoff => "handoff",
+            Self::SlowLinks => "slow_links",
             Self::Released => "released",
             Self::NoLeader => "no_leader",
         })
@@ -100,6 +103,8 @@ pub struct Scene<'a> {
     pub failed_last: bool,
     /// H1: a leader is handed only to a node that is well. False only in a mutant.
     pub fit_target: bool,
+    /// S4: a leader is moved away from a node whose links are slow. False only in a mutant.
+    pub slow_leader_moves: bool,
 }
 
 impl<'a> Scene<'a> {
@@ -113,7 +118,16 @@ impl<'a> Scene<'a> {
         now: BootTime,
     ) -> Self {
         let (failed_last, fit_target) = (P::keeps(Rule::FailedLast), P::keeps(Rule::FitTarget));
-        Self { directory, view, leases, timing, now, failed_last, fit_target }
+        Self {
+            directory,
+            view,
+            leases,
+            timing,
+            now,
+            failed_last,
+            fit_target,
+            slow_leader_moves: P::keeps(Rule::SlowLeaderMoves),
+        }
     }
 }
 

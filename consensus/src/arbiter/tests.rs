@@ -62,6 +62,7 @@ impl Stage {
 
     fn scene(&self) -> Scene<'_> {
         Scene {
+            slow_leader_moves: true,
             directory: &self.directory,
             view: &self.view,
             leases: &self.leases,
@@ -271,6 +272,25 @@ fn a_node_is_suspect_when_a_majority_of_all_observers_missed_three_beats() {
     assert!(stage.view.suspect(NodeId(2), stage.now), "a table ages with its reader's clock");
     stage.now += MS(10_000);
     assert!(!stage.view.suspect(NodeId(2), stage.now), "an old table says nothing");
+}
+
+#[test]
+fn an_observer_that_was_cut_off_does_not_count_until_the_nodes_could_reconnect() {
+    let mut stage = Stage::new();
+    stage.table(102, &[(2, 0)]);
+    for _ in 0..100 {
+        stage.now += MS(100);
+        stage.table(103, &[(2, 0)]);
+    }
+    // This observer misses node 2 too, and observer 102 is back after ten seconds.
+    let suspect = (0..16).map(|_| {
+        stage.table(102, &[(2, 10_000)]);
+        stage.table(103, &[(2, 0)]);
+        let suspect = stage.view.suspect(NodeId(2), stage.now);
+        stage.now += MS(100);
+        suspect
+    });
+    assert_eq!(suspect.collect::<Vec<_>>().iter().position(|suspect| *suspect), Some(15));
 }
 
 #[test]

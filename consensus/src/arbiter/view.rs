@@ -66,6 +66,12 @@ pub struct NodeView {
     pub promised_keys_held: u64,
     /// Snapshots that come in, with the bytes that are there.
     pub receiving: Vec<(GroupId, u64)>,
+    /// Peers whose links it has found to be slow (S4).
+    pub degraded_peers: Vec<NodeId>,
+    /// Its limit on client connections, if it has been reached recently.
+    pub connection_limit_reached: Option<u64>,
+    /// The peer address of a second process that claimed this node's ID, and when it last did.
+    pub rival: Option<(String, BootTime)>,
     /// Its replicas.
     pub reports: BTreeMap<GroupId, Seen>,
     /// What earlier processes of it reported as flushed, where this one has not reported as much yet (B2).
@@ -96,6 +102,8 @@ impl NodeView {
 struct Table {
     info: ObserverInfo,
     received: BootTime,
+    /// When the two observers last heard each other again after a silence.
+    rejoined: Option<BootTime>,
     /// The process that it heard last, and how long ago.
     nodes: BTreeMap<NodeId, (Incarnation, Duration)>,
 }
@@ -219,6 +227,7 @@ impl ClusterView {
         view.free_bytes = beat.free_bytes;
         (view.keys_max, view.promised_keys_held) = (beat.keys_max, beat.promised_keys_held);
         view.receiving = beat.receiving;
+        (view.degraded_peers, view.connection_limit_reached) = (beat.degraded_peers, beat.connection_limit_reached);
         if !beat.partial && !beat.rest_as_before {
             let hosted: BTreeSet<GroupId> = beat.reports.iter().map(|report| report.group).collect();
             view.reports.retain(|group, _| hosted.contains(group));
@@ -249,6 +258,26 @@ impl ClusterView {
             }
         }
         changed
+    }
+
+    /// S4: `reporter` is heard here, and says that its link to `node` is slow.
+    #[must_use]
+    pub fn reports_degraded(&self, reporter: NodeId, node: NodeId, now: BootTime) -> bool {
+        let is_fresh = |view: &NodeView| view.session.is_some() && now.since(view.heard) < self.suspicion;
+        self.nodes.get(&reporter).is_some_and(|view| view.degraded_peers.contains(&node) && is_fresh(view))
+    }
+
+    /// S4: at least two peers report slow links to the node. A single report may be about one bad link.
+    #[must_use]
+    pub fn is_degraded(&self, node: NodeId, now: BootTime) -> bool {
+        self.nodes.keys().filter(|reporter| self.reports_degraded(**reporter, node, now)).count() >= 2
+    }
+
+    /// A second process, at `address`, claims the ID of a node that is running.
+    pub fn rival_seen(&mut self, node: NodeId, address: &str, now: BootTime) {
+        if let Some(view) = self.nodes.get_mut(&node) {
+            view.rival = Some((address.to_owned(), now));
+        }
     }
 
     /// The node was found at fault.
@@ -293,7 +322,10 @@ impl ClusterView {
             }
         }
         let nodes = table.nodes.into_iter().map(|(node, incarnation, age)| (node, (incarnation, age))).collect();
-        self.tables.insert(table.observer.node, Table { info: table.observer, received: now, nodes });
+        let previous = self.tables.get(&table.observer.node);
+        let rejoined =
+            previous.and_then(|old| if now.since(old.received) >= self.suspicion { Some(now) } else { old.rejoined });
+        self.tables.insert(table.observer.node, Table { info: table.observer, received: now, rejoined, nodes });
     }
 
     /// This observer's own table. A session that is broken for longer than [`BROKEN_GRACE`] reads as missed heartbeats.
@@ -326,13 +358,17 @@ impl ClusterView {
     }
 
     /// S1: a majority of all observers missed three heartbeats of the node.
+    ///
+    /// An observer that was cut off has missed the heartbeats of every node. It does not count until the nodes have had
+    /// the time to reconnect; otherwise a hiccup at one other observer would depose healthy leaders.
     #[must_use]
     pub fn suspect(&self, node: NodeId, now: BootTime) -> bool {
-        let mine = usize::from(self.own_age(node, now) >= self.suspicion);
-        let others = self.tables.values().filter(|table| {
-            let delay = now.since(table.received);
-            let age = table.nodes.get(&node).map_or(Duration::ZERO, |(_, age)| *age + delay);
-            delay <= self.table_age && age >= self.suspicion
+        let fresh = || self.tables.values().filter(|table| now.since(table.received) <= self.table_age);
+        let is_settled = |table: &&Table| table.rejoined.is_none_or(|at| now.since(at) >= self.suspicion);
+        let was_cut_off = fresh().next().is_some() && !fresh().any(|table| is_settled(&table));
+        let mine = usize::from(!was_cut_off && self.own_age(node, now) >= self.suspicion);
+        let others = fresh().filter(is_settled).filter(|table| {
+            table.nodes.get(&node).is_some_and(|(_, age)| *age + now.since(table.received) >= self.suspicion)
         });
         mine + others.count() > self.observers / 2
     }

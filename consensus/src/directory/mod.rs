@@ -277,6 +277,7 @@ impl Directory {
                 topic: topic.map(|t| t.name.clone()).unwrap_or_default(),
                 topic_id: p.topic,
                 partition: p.number,
+                partition_count: topic.map_or(0, |t| t.groups.len() as u32),
                 members: p.all().collect(),
                 config_version: p.config_version,
                 change: p.change,

@@ -9,12 +9,13 @@ use quorate_proto::v1::Reason;
 
 use super::{Directory, Placement, REPLICAS};
 
-/// Chooses replicas for `partitions` new partitions among the nodes `live`.
+/// Chooses replicas for `partitions` new partitions among the nodes `live`. If those span only two fault domains, the
+/// third replica goes to a registered node that is down, and catches up when that node returns.
 ///
 /// # Errors
-/// `DEGRADED` if fewer than three fault domains have a live node.
+/// `DEGRADED` if fewer than two fault domains have a live node, or fewer than three have a registered one.
 pub fn place(directory: &Directory, live: &BTreeSet<NodeId>, partitions: u32) -> Result<Vec<Placement>, Refusal> {
-    let mut replicas: BTreeMap<NodeId, u32> = live.iter().map(|n| (*n, 0)).collect();
+    let mut replicas: BTreeMap<NodeId, u32> = directory.nodes().keys().map(|n| (*n, 0)).collect();
     let mut preferred = replicas.clone();
     for partition in directory.partitions().values() {
         for (i, (_, node)) in partition.replicas.iter().enumerate() {
@@ -26,17 +27,22 @@ pub fn place(directory: &Directory, live: &BTreeSet<NodeId>, partitions: u32) ->
     }
     let mut placed = Vec::with_capacity(partitions as usize);
     for _ in 0..partitions {
-        let mut order: Vec<NodeId> = live.iter().copied().collect();
+        let mut order: Vec<NodeId> = directory.nodes().keys().copied().collect();
         let draining = |node: &NodeId| directory.node(*node).is_some_and(|node| node.draining);
-        order.sort_by_key(|node| (draining(node), replicas[node], *node));
+        order.sort_by_key(|node| (!live.contains(node), draining(node), replicas[node], *node));
         let mut domains = BTreeSet::new();
         order.retain(|node| directory.node(*node).is_some_and(|n| domains.insert(n.registered.fault_domain.clone())));
         order.truncate(REPLICAS);
-        order.sort_by_key(|node| (preferred[node], *node));
-        let Ok(chosen) = Placement::try_from(order.as_slice()) else {
+        order.sort_by_key(|node| (!live.contains(node), preferred[node], *node));
+        let live_domains = order.iter().filter(|node| live.contains(node)).count();
+        let Some(chosen) = Placement::try_from(order.as_slice()).ok().filter(|_| live_domains > REPLICAS / 2) else {
             return Err(Refusal::new(
                 Reason::Degraded,
-                format!("a new topic needs live data nodes in {REPLICAS} fault domains, there are {}", order.len()),
+                format!(
+                    "a new topic needs data nodes in {REPLICAS} fault domains, a majority of them live; \
+                     there are {}, {live_domains} of them live",
+                    order.len()
+                ),
                 format!("{} live data nodes", live.len()),
                 "start the missing data nodes (`quorate node list` shows them), then repeat the call",
             )

@@ -16,6 +16,7 @@ use super::effect::NodeEffect;
 use super::event::{NodeEvent, Publish};
 use super::hosting::Hosted;
 use super::known::Known;
+use super::links::{LinkMonitor, Outgoing};
 use super::partition_replica::{PartitionReplica, Turn};
 use super::pipeline::DrainRate;
 use super::reads::Question;
@@ -69,6 +70,7 @@ pub struct NodeCore<P: Policy = Production> {
     /// When the last frame came from each peer.
     pub(super) heard: BTreeMap<NodeId, BootTime>,
     pub(super) peers: Vec<PeerInfo>,
+    pub(super) links: LinkMonitor,
     pub(super) assignments_version: DirectoryVersion,
     /// The cluster's finalized feature level, as far as this node was told.
     pub(super) level: FeatureLevel,
@@ -98,6 +100,7 @@ impl<P: Policy> NodeCore<P> {
         Self {
             rng: SplitMix::new(config.seed),
             known: Known::new(config.directory.clone()),
+            links: LinkMonitor::new(config.timing.tick / 2, P::keeps(Rule::SlowLinkWitness), now),
             config,
             started: now,
             partitions: BTreeMap::new(),
@@ -254,9 +257,17 @@ impl<P: Policy> NodeCore<P> {
             }
             if !self.visit(group, now, out, |partition, turn| partition.tick(&heard, turn)) {
                 self.agenda.forget(group);
+            } else if let Some(partition) = self.partitions.get(&group).and_then(Hosted::live) {
+                if partition.commits_slowly(now) {
+                    let nodes = partition.assignment.members.iter().map(|(_, node)| *node);
+                    self.links.on_slow_commit(nodes.filter(|node| *node != self.config.hello.node), now);
+                }
             }
         }
         self.heard = heard;
+        let mut probes = Outgoing::new();
+        self.links.on_tick(now, &mut probes);
+        self.send_probes(probes, now, out);
         // After a pause of the whole process the token's return waits in the mailbox: that is no stall of the disk.
         if now.since(self.last_tick) <= self.config.timing.tick * PAUSE_TICKS {
             self.judge_disk(now, out);
@@ -369,6 +380,7 @@ impl<P: Policy> NodeCore<P> {
         partition.run(&mut turn);
         partition.advance_handoff(&mut turn);
         partition.run(&mut turn);
+        partition.report_now |= partition.stalls.take_changed();
         partition.index_surplus(keys, &mut turn);
         let failed = partition.fail(&mut turn);
         let decided = partition.pipeline.decided() - decided;
@@ -428,7 +440,7 @@ impl<P: Policy> NodeCore<P> {
     pub fn next_deadline(&self) -> BootTime {
         // What was touched after the end of its turn waits for the next one.
         let left = if self.agenda.touched.is_empty() { BootTime::MAX } else { BootTime::ZERO };
-        left.min(self.deadline).min(self.disk.deadline())
+        left.min(self.deadline).min(self.disk.deadline()).min(self.links.deadline())
     }
 
     /// What was given at the start.

@@ -122,6 +122,7 @@ impl<P: Policy> PartitionReplica<P> {
             return;
         };
         self.marks.deposed();
+        self.stalls.on_step_down(turn.now);
         let (undecided, waiting) = self.pipeline.end();
         for pending in undecided {
             let refusal = refuse::undecided(&self.assignment, leader, term);
@@ -151,6 +152,7 @@ impl<P: Policy> PartitionReplica<P> {
         if answers.is_empty() {
             return;
         }
+        self.stalls.on_committed(!self.pipeline.is_empty(), turn.now);
         let matched = self.replica.report(turn.now).matched;
         let mut durable: (LogIndex, Vec<u64>) = (LogIndex::ZERO, Vec::new());
         for (ticket, index, outcome) in answers {

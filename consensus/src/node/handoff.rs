@@ -37,6 +37,8 @@ const DEADLINE: Duration = Duration::from_secs(1);
 /// What left its client before the release may arrive after the winner is known. Until then, counted as the deadline is, it is
 /// forwarded as well; what is forwarded last has the other half of the deadline to be answered.
 const ON_ITS_WAY: Duration = Duration::from_millis(500);
+/// S4: in a forced handoff the leader waits this long for the target, and then steps down.
+const FORCED_DEADLINE: Duration = Duration::from_millis(500);
 /// Forwarded publishes of one message, bytes.
 const MESSAGE_BYTES: usize = 1 << 20;
 /// Tickets of forwarded publishes, apart from those of the shell.
@@ -60,6 +62,13 @@ struct Leaving {
     held_bytes: u64,
     /// Forwarded and not answered.
     sent: BTreeSet<Ticket>,
+}
+
+impl Leaving {
+    /// Whether the replica still leads, and must stop even if the handoff fails (S4).
+    fn is_forced(&self) -> bool {
+        self.stage == Stage::Committing && self.permit.planned.is_some_and(|planned| planned.forced)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,7 +150,7 @@ impl<P: Policy> PartitionReplica<P> {
         }
         if self.replica.is_lost(permit.candidate) {
             // Nothing is held for a target that died while its permit was on its way.
-            self.call_handoff_off("the target is gone: the leader goes on", turn);
+            self.call_handoff_off("the target is gone: the leader goes on", planned.forced, turn);
             return;
         }
         self.handoff.leaving = Some(Leaving {
@@ -341,7 +350,9 @@ impl<P: Policy> PartitionReplica<P> {
     /// for another leader.
     pub(super) fn time_handoff(&mut self, turn: &mut Turn<'_>) {
         let Some(leaving) = &self.handoff.leaving else { return };
-        if turn.now.since(leaving.since) < DEADLINE || !P::keeps(Rule::HandoffDeadline) {
+        let forced = leaving.is_forced();
+        let deadline = if forced { FORCED_DEADLINE } else { DEADLINE };
+        if turn.now.since(leaving.since) < deadline || !P::keeps(Rule::HandoffDeadline) {
             return;
         }
         let why = match leaving.stage {
@@ -353,7 +364,7 @@ impl<P: Policy> PartitionReplica<P> {
             Stage::Released => "the target did not take over",
             Stage::Forwarding(_) => "the new leader did not answer what was forwarded",
         };
-        self.call_handoff_off(why, turn);
+        self.call_handoff_off(why, forced, turn);
     }
 
     /// The connection to `node` broke. What was forwarded there has an unknown fate; and nobody is handed over to a
@@ -365,14 +376,19 @@ impl<P: Policy> PartitionReplica<P> {
                 self.end_handoff(turn);
             }
             Stage::Committing if self.nodes.get(leaving.permit.candidate) == Some(node) => {
-                self.call_handoff_off("the target is gone: the leader goes on", turn);
+                let forced = leaving.is_forced();
+                self.call_handoff_off("the target is gone: the leader goes on", forced, turn);
             }
             _ => {}
         }
     }
 
-    fn call_handoff_off(&mut self, why: &'static str, turn: &mut Turn<'_>) {
-        turn.out.push(NodeEffect::Note { group: self.group(), note: Note::HandoffFailed(why) });
+    fn call_handoff_off(&mut self, why: &'static str, forced: bool, turn: &mut Turn<'_>) {
+        if forced {
+            self.replica.release(turn.now, "slow links", &mut self.effects);
+        } else {
+            turn.out.push(NodeEffect::Note { group: self.group(), note: Note::HandoffFailed(why) });
+        }
         self.report_now = true;
         self.end_handoff(turn);
     }

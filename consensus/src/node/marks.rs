@@ -12,6 +12,8 @@ use quorate_proto::time::BootTime;
 const NOBODY_WAITED: Duration = Duration::from_secs(1);
 /// In a planned handoff the former leader forwards what it is sent, and names its successor (H1): what waited is there by then.
 const NOBODY_WAITED_HANDOFF: Duration = Duration::from_millis(100);
+/// A publish that was created this close to the last commit shows that clients have been waiting since that commit.
+const CONTINUOUS: Duration = Duration::from_secs(1);
 /// Flushes remembered until their entries are applied: a leader has far fewer entries on their way.
 const FLUSHES: usize = 64;
 
@@ -130,6 +132,18 @@ impl Marks {
     pub(super) fn asked(&mut self, now: BootTime) {
         if let Some(election) = self.election.as_mut() {
             election.asked.get_or_insert(now);
+        }
+    }
+
+    /// A publish arrived that its client created at `created`; the log's last entry was stamped at `last_entry`. The
+    /// client's clock is not trusted: it can only confirm that the outage began with the last commit.
+    pub(super) fn waiting_since(&mut self, created: BootTime, last_entry: BootTime) {
+        let Some(election) = self.election.as_mut().filter(|election| !election.planned) else { return };
+        // After a restart this replica has seen no commit, and the log is all that it has.
+        let last_commit = election.served.map_or(last_entry, |(at, _)| at);
+        let is_close = created.since(last_commit).max(last_commit.since(created)) <= CONTINUOUS;
+        if is_close && created < election.permitted && last_commit > BootTime::ZERO {
+            election.served = Some((last_commit, true));
         }
     }
 
@@ -252,6 +266,18 @@ mod tests {
         let told = marks.unasked(GroupId(2), BootTime(1_017 * MS)).expect("complete");
         assert_eq!([told.elected, told.lease, told.first_ack].map(|span| span.as_millis()), [2, 6, 6]);
         assert_eq!(marks.acknowledged(GroupId(2), BootTime(2_000 * MS)), None, "told once");
+    }
+
+    #[test]
+    fn a_publish_from_the_time_of_the_last_commit_dates_the_outage() {
+        let served = |created: u64| {
+            let mut marks = Marks::default();
+            marks.elected(Term(7), PermitEpoch(3), false, BootTime(20_000 * MS));
+            marks.waiting_since(BootTime(created * MS), BootTime(10_000 * MS));
+            marks.acknowledged(GroupId(2), BootTime(20_001 * MS)).and_then(|marks| marks.served)
+        };
+        assert_eq!(served(10_002), Some(LastServed { last_us: -10_000_000, waited: true }));
+        assert_eq!([served(19_000), served(1_000)], [None, None], "an idle partition, or a wrong clock");
     }
 
     #[test]

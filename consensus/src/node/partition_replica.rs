@@ -21,6 +21,7 @@ use super::early_keys::EarlyKeys;
 use super::effect::{NodeEffect, Observers, View};
 use super::handoff::Handoff;
 use super::key_index::KeyIndex;
+use super::links;
 use super::log_clock::LogClock;
 use super::marks::Marks;
 use super::pipeline::{DrainRate, Pipeline};
@@ -29,6 +30,7 @@ use super::resolves::Resolves;
 use super::rest::Rest;
 use super::retention::Keeping;
 use super::shares::Totals;
+use super::stalls::StallTracker;
 use super::status::{NodeCounters, PartitionStatus};
 use super::stored::restore_machine;
 use crate::effect::{ReplicaEffect, Restored};
@@ -111,6 +113,7 @@ pub(super) struct PartitionReplica<P: Policy> {
     /// The log's own time.
     pub(super) clock: LogClock,
     pub(super) marks: Marks,
+    pub(super) stalls: StallTracker,
     /// A planned handoff in which this replica takes part (H1).
     pub(super) handoff: Handoff,
     /// What the replica asked for and is not executed yet.
@@ -188,6 +191,7 @@ impl<P: Policy> PartitionReplica<P> {
             keeping: Keeping::default(),
             clock: LogClock::default(),
             marks: Marks::default(),
+            stalls: StallTracker::default(),
             handoff: Handoff::default(),
             effects: Vec::new(),
             view: View::default(),
@@ -264,11 +268,17 @@ impl<P: Policy> PartitionReplica<P> {
         self.steer(turn);
         self.keep(turn);
         self.feel_strain(turn);
+        self.stalls.on_tick(!self.pipeline.is_empty(), turn.now);
         self.time_handoff(turn);
         if let Some(marks) = self.marks.unasked(self.group(), turn.now) {
             turn.tell_observers(SessionUp::Phases(marks));
         }
         self.come_to_rest(turn.now);
+    }
+
+    /// Whether this replica leads and one of its entries has waited too long for its commit (S4).
+    pub(super) fn commits_slowly(&self, now: BootTime) -> bool {
+        self.pipeline.oldest_proposed().is_some_and(|proposed| now.since(proposed) > links::SLOW)
     }
 
     /// The write `id` is flushed.
@@ -446,6 +456,8 @@ impl<P: Policy> PartitionReplica<P> {
             oldest: self.keeping.oldest(),
             keys: self.machine.key_horizon(self.clock.read(now)),
             strain: self.strain,
+            stall: self.stalls.newest(),
+            shedding: self.stalls.is_shedding(),
             ageing_stopped: self.machine.ageing_stopped(),
             ..self.replica.report(now)
         }

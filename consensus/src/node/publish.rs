@@ -21,7 +21,7 @@ use crate::policy::{Policy, Rule};
 enum Arrival {
     Admitted(BatchHeader),
     /// It was applied before: the first result again (I3).
-    Known(Receipt),
+    Known(BatchHeader, Receipt),
 }
 
 impl<P: Policy> PartitionReplica<P> {
@@ -33,16 +33,33 @@ impl<P: Policy> PartitionReplica<P> {
             Ok(Arrival::Admitted(header)) => {
                 turn.counters.admitted += 1;
                 self.marks.asked(turn.now);
+                self.date_first_publish(&header, turn);
+                self.stalls.on_admitted(self.replica.term(), turn.now);
                 if !P::keeps(Rule::KeysAtApply) {
                     self.early_keys.remember(&publish.batch);
                 }
                 self.pipeline.admit(request(publish, header, self.stamp(turn).log_time));
             }
-            Ok(Arrival::Known(receipt)) => {
+            Ok(Arrival::Known(header, receipt)) => {
+                self.date_first_publish(&header, turn);
                 turn.counters.duplicates += 1;
                 self.answer(publish.ticket, Ok(receipt), turn);
             }
-            Err(refusal) => self.answer(publish.ticket, Err(refusal), turn),
+            Err(refusal) => {
+                if let Some(term) = self.leading {
+                    self.stalls.on_refused(term, &refusal, turn.now);
+                }
+                self.answer(publish.ticket, Err(refusal), turn);
+            }
+        }
+    }
+
+    /// The age of the first publishes after an election shows since when clients have been waiting.
+    fn date_first_publish(&mut self, header: &BatchHeader, turn: &Turn<'_>) {
+        if self.marks.has_election() {
+            let time = self.stamp(turn).log_time;
+            let instant = |then: LogTime| turn.now - time.since(then);
+            self.marks.waiting_since(instant(LogTime(header.base_time.0.max(0))), instant(self.machine.log_time()));
         }
     }
 
@@ -58,10 +75,10 @@ impl<P: Policy> PartitionReplica<P> {
             let (base_offset, count) = (self.machine.high_watermark().get(), header.count);
             let known =
                 Receipt { base_offset, count, duplicate_batch: true, offsets_known: true, ..Receipt::default() };
-            return Ok(Arrival::Known(known));
+            return Ok(Arrival::Known(header, known));
         }
         match self.machine.admit_as::<P>(&header, self.pipeline.in_flight()) {
-            Admission::Answer(receipt) => Ok(Arrival::Known(receipt)),
+            Admission::Answer(receipt) => Ok(Arrival::Known(header, receipt)),
             Admission::Refuse(refusal) => Err(refusal),
             Admission::Append => {
                 self.keeps_up(&header, turn)?;

@@ -1,15 +1,16 @@
 //! What other nodes send to a partition's replica.
 
-use quorate_proto::ids::{LogIndex, NodeId};
+use quorate_proto::ids::{Incarnation, LogIndex, NodeId};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::MessageType;
 
 use super::dispatch::NodeCore;
 use super::effect::NodeEffect;
 use super::hosting::Hosted;
+use super::links::Outgoing;
 use super::partition_replica::{PartitionReplica, Turn};
 use crate::effect::Note;
-use crate::envelope::{Envelope, Lane};
+use crate::envelope::{Envelope, Lane, Probe, ProbeKind};
 use crate::policy::Policy;
 use crate::replica::without_records;
 
@@ -77,7 +78,35 @@ impl<P: Policy> NodeCore<P> {
         }
     }
 
-    fn message(&mut self, from: NodeId, envelope: Box<Envelope>, now: BootTime, out: &mut Vec<NodeEffect>) {
+    fn probe(&mut self, from: (NodeId, Incarnation), mut probe: Probe, now: BootTime, out: &mut Vec<NodeEffect>) {
+        let is_peer = |node: &NodeId| *node != self.config.hello.node && self.peers.iter().any(|p| p.node == *node);
+        if let ProbeKind::Alert { followers } = &mut probe.kind {
+            followers.retain(|node| is_peer(node) && *node != from.0);
+        }
+        if is_peer(&from.0) {
+            let mut probes = Outgoing::new();
+            self.links.on_probe(from, probe, now, &mut probes);
+            self.send_probes(probes, now, out);
+        }
+    }
+
+    /// Sends what the link monitor produced, and a heartbeat if its verdicts have changed.
+    pub(super) fn send_probes(&mut self, probes: Outgoing, now: BootTime, out: &mut Vec<NodeEffect>) {
+        for (node, probe) in probes {
+            let lane = probe.lane();
+            let envelope = Box::new(Envelope::of_probe(self.config.hello.incarnation, probe));
+            out.push(NodeEffect::Send { node, lane, envelope });
+        }
+        if self.links.take_changed() {
+            self.disk.beat_soon(now);
+        }
+    }
+
+    fn message(&mut self, from: NodeId, mut envelope: Box<Envelope>, now: BootTime, out: &mut Vec<NodeEffect>) {
+        if let Some(probe) = envelope.probe.take() {
+            return self.probe((from, envelope.from_incarnation), *probe, now, out);
+        }
+        self.links.on_entries(from, || envelope.message.entries.iter().map(|entry| entry.data.len() as u64).sum());
         let group = envelope.group;
         self.heard.insert(from, now);
         if envelope.stale {
@@ -95,6 +124,10 @@ impl<P: Policy> NodeCore<P> {
             }
             Some(Hosted::Live(partition)) => {
                 if partition.receive_at_rest(from, &envelope, now, out) {
+                    return;
+                }
+                if let Err(note) = partition.replica.screen(now, &envelope) {
+                    out.push(NodeEffect::Note { group, note });
                     return;
                 }
                 partition.stranger(from, &envelope)

@@ -35,7 +35,12 @@ impl<P: Policy> PartitionReplica<P> {
     /// A whole tick ends.
     pub(super) fn come_to_rest(&mut self, now: BootTime) {
         let calm = self.strain == Strain::None && self.in_line.is_none() && !self.machine.ageing_stopped();
-        if self.leading.is_some() && calm && !self.is_on_the_move() && !self.marks.has_election() {
+        if self.leading.is_some()
+            && calm
+            && self.stalls.is_idle()
+            && !self.is_on_the_move()
+            && !self.marks.has_election()
+        {
             self.rest.until = now + WHOLE_TICK_EVERY;
         }
     }

@@ -171,6 +171,7 @@ impl<P: Policy> NodeCore<P> {
             keys_max: self.config.limits.node_keys_max,
             promised_keys_held: self.totals.promised,
             receiving: self.receiving.clone(),
+            degraded_peers: self.links.degraded(),
             ..Heartbeat::default()
         }
     }

@@ -28,6 +28,7 @@ pub fn encode_assignment(assignment: &Assignment) -> Bytes {
         topic: assignment.topic.clone(),
         topic_id: Bytes::copy_from_slice(&assignment.topic_id.to_bytes()),
         partition: assignment.partition.get(),
+        partition_count: assignment.partition_count,
         members: assignment
             .members
             .iter()
@@ -57,6 +58,7 @@ pub fn decode_assignment(bytes: Bytes) -> Result<Assignment, BadAssignment> {
         topic: stored.topic,
         topic_id,
         partition: PartitionNo(stored.partition),
+        partition_count: stored.partition_count,
         members: stored.members.iter().map(|member| (ReplicaId(member.replica), NodeId(member.node))).collect(),
         config_version: ConfigVersion(stored.config_version),
         change: stored
@@ -91,6 +93,7 @@ mod tests {
     #[test]
     fn an_assignment_survives_being_stored() {
         let assignment = Assignment {
+            partition_count: 1,
             group: GroupId(7),
             replica: ReplicaId(12),
             topic: "default/orders".into(),

@@ -19,6 +19,7 @@ use super::disk::Disk;
 use super::failover::Failovers;
 use super::handoff::Moves;
 use super::leases::Leases;
+use super::outages::Outages;
 use super::pending::Pending;
 use super::repair::Repairs;
 use super::rounds::Rounds;
@@ -57,6 +58,7 @@ pub struct ObserverCore<P: Policy = Production> {
     pub(super) arbiter: Arbiter,
     pub(super) leases: Leases,
     pub(super) failovers: Failovers,
+    pub(super) outages: Outages,
     pub(super) moves: Moves,
     /// Names the administrator's call that is being handled.
     pub(super) operation: OperationId,
@@ -142,6 +144,7 @@ impl<P: Policy> ObserverCore<P> {
             arbiter: Arbiter::default(),
             leases: Leases::default(),
             failovers: Failovers::default(),
+            outages: Outages::default(),
             moves: Moves::default(),
             operation: OperationId::NONE,
             repairs: Repairs::default(),
@@ -272,6 +275,10 @@ impl<P: Policy> ObserverCore<P> {
         let node = observer_of(envelope.from);
         if envelope.stale {
             out.push(ObserverEffect::Note(Note::ToldStale { by: node }));
+            return;
+        }
+        if let Err(note) = self.replica.screen(now, &envelope) {
+            out.push(ObserverEffect::Note(note));
             return;
         }
         if let Some(why) = self.replica.stranger(&envelope) {

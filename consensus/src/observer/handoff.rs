@@ -239,8 +239,9 @@ impl<P: Policy> ObserverCore<P> {
     /// The permit is logged: the handoff begins here, as far as its record goes.
     pub(super) fn move_permitted(&mut self, now: BootTime, permit: &Permit) {
         let moving = self.moves.running.get(&permit.group).filter(|m| m.epoch == permit.epoch);
-        if let Some(moving) = moving.filter(|_| permit.planned.is_some()) {
-            let suspicion = Suspicion { cause: Cause::Handoff, was: Some(moving.from), since: now, found: now };
+        if let Some((moving, planned)) = moving.zip(permit.planned) {
+            let cause = if planned.forced { Cause::SlowLinks } else { Cause::Handoff };
+            let suspicion = Suspicion { cause, was: Some(moving.from), since: now, found: now };
             self.failovers.permit(permit, suspicion, &self.directory, now);
         }
     }

@@ -204,7 +204,10 @@ impl<P: Policy> ObserverCore<P> {
             self.failovers.withdraw(group, now);
         }
         let (directory, view, time) = (&self.directory, &self.view, self.clock.read(now));
-        for failover in self.failovers.finished(&Recorder { directory, view, time, now }) {
+        let failing_over = |group| self.failovers.knows(group) || self.arbiter.suspicion(group).is_some();
+        let mut records = self.outages.take_records(directory, failing_over, (time, now));
+        records.extend(self.failovers.finished(&Recorder { directory, view, outages: &self.outages, time, now }));
+        for failover in records {
             self.propose(now, CommandKind::Failover(Box::new(failover)), Pending::Plain, out);
         }
     }

@@ -19,6 +19,7 @@ mod handoff;
 mod leading;
 mod leases;
 mod level;
+mod outages;
 mod pending;
 mod rebuild;
 mod repair;

@@ -126,6 +126,17 @@ impl<P: Policy> ObserverCore<P> {
 
     /// A node that may not register (now, or as it is) is told so.
     pub(super) fn turned_away(&mut self, now: BootTime, session: Ticket, hello: &Hello, out: &mut Out) -> bool {
+        if let Some(running) = self.running_elsewhere(now, hello) {
+            let (address, is_copy) = (running.peer_address.clone(), running.disk == hello.disk);
+            self.view.rival_seen(hello.node, &hello.peer_address, now);
+            if is_copy {
+                let (what, node) = (Reason::RefusedUnsafe.as_str_name(), hello.node);
+                let reason =
+                    format!("{what}: {node} is running at {address}, and this data directory is a copy of its");
+                self.refuse(session, format!("{reason} own; stop one of the two processes"), false, out);
+                return true;
+            }
+        }
         let replaces = self.directory.node(hello.node).filter(|n| hello.fresh && n.registered.disk != hello.disk);
         if let Some(node) = replaces {
             if !self.leading {
@@ -143,11 +154,14 @@ impl<P: Policy> ObserverCore<P> {
             let since = self.strangers.get_mut(&hello.node).filter(anew).map_or(now, |known| known.since);
             let since = if self.view.draining(&self.directory, hello.node) { now } else { since };
             self.strangers.insert(hello.node, Stranger { disk: hello.disk, since, last: now, only: false });
-            if node.is_live() && heard != Some(hello.incarnation) && silence < lease {
+            // Two disks count their incarnations independently, so both may have the registered one.
+            let old_disk_was_heard = heard == Some(node.incarnation()) || heard != Some(hello.incarnation);
+            if node.is_live() && old_disk_was_heard && silence < lease {
                 let reason = format!(
-                    "{}: {} runs with another disk; stop that process, or give this one another node id",
+                    "{}: {} runs with another disk at {}; stop that process, or give this one another node id",
                     Reason::RefusedUnsafe.as_str_name(),
-                    hello.node
+                    hello.node,
+                    node.registered.peer_address
                 );
                 // Both are heard: two hosts have this id. The one that is new would take the other's place as soon as that one restarts.
                 let both = silence < now.since(since).saturating_sub(lease);
@@ -199,6 +213,15 @@ impl<P: Policy> ObserverCore<P> {
             return true;
         }
         false
+    }
+
+    /// The registered process of the node that `hello` names, if it is heard here and `hello` comes from another one.
+    fn running_elsewhere(&self, now: BootTime, hello: &Hello) -> Option<&Hello> {
+        let registered = &self.directory.node(hello.node).filter(|node| node.is_live())?.registered;
+        let view = self.view.node(hello.node).filter(|view| view.incarnation == registered.incarnation)?;
+        let is_heard = view.session.is_some() && now.since(view.heard) < self.cfg.timing.fence;
+        let is_other = hello.disk != registered.disk || hello.lock != registered.lock;
+        (is_heard && is_other && hello.peer_address != registered.peer_address).then_some(registered)
     }
 
     /// It runs with an empty disk, and was refused lately.
@@ -270,6 +293,9 @@ impl<P: Policy> ObserverCore<P> {
         let (seq, sent, draining) = (beat.seq, beat.sent, beat.draining);
         let reported: Vec<GroupId> =
             if self.leading { beat.reports.iter().map(|report| report.group).collect() } else { Vec::new() };
+        let known = self.view.node(node);
+        let links_changed = known.is_some_and(|known| known.degraded_peers != beat.degraded_peers);
+        self.outages.on_heartbeat((node, known.map(|known| known.incarnation).unwrap_or_default()), &beat, now);
         let changed = self.view.heartbeat(node, beat, now);
         let ack = SessionDown::HeartbeatAck {
             seq,
@@ -289,7 +315,7 @@ impl<P: Policy> ObserverCore<P> {
             let restless = reported.into_iter().filter(|group| !self.arbiter.is_led(*group));
             let restless: Vec<GroupId> = restless.collect();
             self.examine(now, restless, out);
-            if draining {
+            if draining || links_changed {
                 self.begin_moves(now, out);
             }
         }

@@ -14,7 +14,7 @@ use crate::directory::Partition;
 use crate::policy::Policy;
 use crate::why::{
     explain, AtLeast, Bounds, ChangeFacts, Disk, Explanation, Facts, HandoffFacts, LeaderFacts, Observers, PermitFacts,
-    Process, ReplicaFacts, ReportFacts, Verdict,
+    Process, Remark, ReplicaFacts, ReportFacts, StallFacts, Verdict,
 };
 
 /// Observers tell each other what they heard on every arbiter tick; one that missed so many is not heard.
@@ -51,6 +51,20 @@ impl<P: Policy> ObserverCore<P> {
             blank: self.directory.is_blank(),
             waits_for: (self.memory() != Memory::Sound).then(|| self.waits_for(now)),
         }
+    }
+
+    /// What is wrong with data nodes, whatever their partitions do.
+    #[must_use]
+    pub fn node_remarks(&self, now: BootTime) -> Vec<Remark> {
+        let mut remarks = Vec::new();
+        for (id, node) in self.directory.nodes().iter().filter(|(id, _)| self.process(**id, now) == Process::Up) {
+            let (Some(view), name) = (self.view.node(*id), &node.registered.name) else { continue };
+            if let Some((rival, _)) = view.rival.as_ref().filter(|(_, at)| now.since(*at) < self.cfg.timing.lease) {
+                remarks.push(Remark::duplicate_node(name, id.get(), &node.registered.peer_address, rival));
+            }
+            remarks.extend(view.connection_limit_reached.map(|limit| Remark::connection_limit(name, limit)));
+        }
+        remarks
     }
 
     /// Observers whose log is damaged, by name.
@@ -112,7 +126,9 @@ impl<P: Policy> ObserverCore<P> {
     fn stays(&self, scene: &Scene<'_>, partition: &Partition) -> Vec<String> {
         let (view, directory) = (&self.view, &self.directory);
         let leads = directory.leader_of(partition.group).map(|(node, _)| node);
-        let leaves = leads.filter(|node| view.draining(directory, *node) || !view.has_room(*node));
+        let leaves = leads.filter(|node| {
+            view.draining(directory, *node) || !view.has_room(*node) || view.is_degraded(*node, scene.now)
+        });
         let Some(home) = leaves.filter(|_| self.leading && self.moves.running(partition.group).is_none()) else {
             return Vec::new();
         };
@@ -167,6 +183,15 @@ impl<P: Policy> ObserverCore<P> {
             leased: partition.lease.is_some_and(|l| (l.replica, l.term) == (leader.replica, leader.term)),
             keys_short: seen.report.keys.short,
             strain: seen.report.strain,
+            shedding: seen.report.shedding,
+            stall: seen.report.stall.filter(|stall| stall.term == leader.term).map(|stall| {
+                let node_now = seen.sent + now.since(seen.at);
+                StallFacts {
+                    cause: stall.cause,
+                    duration: stall.until.unwrap_or(node_now).since(stall.since),
+                    ended: stall.until.map(|until| node_now.since(until)),
+                }
+            }),
             ageing_stopped: seen.report.ageing_stopped,
             since: since.or_else(|| first_seen.map(|(_, at)| (now.since(at), AtLeast::AtLeast))),
         })
@@ -220,6 +245,7 @@ impl<P: Policy> ObserverCore<P> {
             process: self.process(node, scene.now),
             disk,
             room: view.map_or_else(Room::default, |view| view.room),
+            slow_links: self.view.is_degraded(node, scene.now),
             lost: partition.lost.contains(&replica),
             draining: self.directory.node(node).is_some_and(|known| known.draining),
             closing: view.is_some_and(|view| view.draining),

@@ -30,6 +30,7 @@ mod handoff;
 mod lead;
 mod membership;
 mod outbox;
+mod plausibility;
 mod reads;
 mod ready;
 mod receive;
@@ -68,6 +69,7 @@ use crate::small_map::SmallMap;
 use gate::{AckBook, Facts, Permits};
 use lead::Lead;
 use outbox::Outbox;
+use plausibility::Claims;
 use reads::Reads;
 use rejoin::Rejoin;
 use report::Flags;
@@ -171,6 +173,7 @@ pub struct Replica<P: Policy = Production> {
     /// When the connection to each peer broke last.
     losses: BTreeMap<ReplicaId, BootTime>,
     incarnations: SmallMap<ReplicaId, Incarnation>,
+    claims: Claims,
 
     next_tick: BootTime,
     /// The last tick found nothing to do.
@@ -261,6 +264,7 @@ impl<P: Policy> Replica<P> {
             frames: SmallMap::default(),
             losses: BTreeMap::new(),
             incarnations: SmallMap::default(),
+            claims: Claims::default(),
             next_tick: tick_after(&cfg, now),
             rested: false,
             wants_checked: now,

@@ -8,7 +8,8 @@
 //!   epoch is spent (P1).
 //! - A leader that released its term, or whose incarnation is dead, is not followed any more: its late messages must
 //!   not look like a living leader.
-//! - A heartbeat with a commit index beyond the local log means that this replica lost data: quarantine, no panic (M3).
+//! - A heartbeat with a commit index beyond the local log means that this replica lost data: quarantine once it is
+//!   repeated, no panic (M3).
 //! - A release is taken from the leader itself, or relayed with a vote request (P1); a death only from a permit.
 
 use quorate_proto::control::Ended;
@@ -17,6 +18,7 @@ use quorate_proto::time::BootTime;
 use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, Storage as _};
 
+use super::plausibility::{self, Known};
 use super::rest::Beat;
 use super::{Heard, Out, Replica};
 use crate::effect::{Note, ReplicaEffect};
@@ -24,6 +26,32 @@ use crate::envelope::Envelope;
 use crate::policy::{Policy, Rule};
 
 impl<P: Policy> Replica<P> {
+    /// Checks that a message can be true (M3). The owner calls this before [`Self::stranger`] and [`Self::receive`].
+    ///
+    /// # Errors
+    /// The note to log. The message must be dropped, and nothing of it is remembered.
+    pub fn screen(&mut self, now: BootTime, envelope: &Envelope) -> Result<(), Note> {
+        if envelope.group != self.cfg.group || envelope.to != self.cfg.me {
+            return Ok(());
+        }
+        let (me, from, leads, leader_won) = (self.cfg.me, envelope.from, self.lead.is_some(), self.leader_won);
+        let known = Known { me, term: self.term(), leads, last_index: self.last_index(), leader_won };
+        plausibility::check(envelope, known).map_err(|field| Note::Implausible { from, field })?;
+        let is_older = self.incarnations.get(from).is_some_and(|newest| envelope.from_incarnation < newest);
+        if self.claims.on_incarnation(from, is_older, now) {
+            self.incarnations.insert(from, envelope.from_incarnation);
+        }
+        Ok(())
+    }
+
+    /// An election cannot wait until a contradiction of this log is confirmed, so it counts as confirmed. Returns true
+    /// if the replica was set aside.
+    pub(super) fn quarantine_if_contradicted(&mut self, out: &mut Out) -> bool {
+        let Some(reason) = self.claims.open_contradiction() else { return false };
+        self.quarantine(reason.to_owned(), out);
+        true
+    }
+
     /// A message from a peer.
     pub fn receive(&mut self, now: BootTime, envelope: Envelope, out: &mut Out) {
         use MessageType as M;
@@ -43,6 +71,7 @@ impl<P: Policy> Replica<P> {
             // Only carries a release.
             M::MsgHup => {}
             M::MsgAppend | M::MsgHeartbeat | M::MsgSnapshot => self.leader_message(now, envelope, out),
+            M::MsgRequestVote | M::MsgRequestPreVote | M::MsgTimeoutNow if self.quarantine_if_contradicted(out) => {}
             M::MsgRequestVote | M::MsgRequestPreVote => self.vote_request(now, envelope, out),
             M::MsgRequestVoteResponse | M::MsgRequestPreVoteResponse => self.vote_response(now, envelope, out),
             M::MsgAppendResponse | M::MsgHeartbeatResponse => self.response(now, envelope, out),
@@ -54,7 +83,7 @@ impl<P: Policy> Replica<P> {
             _ => Self::note(out, Note::Dropped("kind")),
         }
         self.drive(now, out);
-        self.beat = beat.filter(|beat| self.rests_after(beat, now));
+        self.beat = beat.filter(|beat| self.rests_after(beat, now) && self.claims.open_contradiction().is_none());
     }
 
     /// Any frame came from the node that hosts `peer` (for `hears_quorum`).
@@ -173,18 +202,24 @@ impl<P: Policy> Replica<P> {
             Self::note(out, Note::Dropped("second leader"));
             return;
         }
-        if kind == MessageType::MsgHeartbeat && message.commit > self.last_index().0 {
-            let (commit, last) = (message.commit, self.last_index().0);
-            self.quarantine(
+        let (commit, last) = (message.commit, self.last_index().0);
+        let contradiction = if kind == MessageType::MsgHeartbeat && commit > last {
+            Some((
+                "commit index",
                 format!("{from} committed up to {commit} what it saw here, but the log ends at {last}"),
-                out,
-            );
+            ))
+        } else {
+            let reason = |index| format!("{from} leads with another entry at {index} than was committed here");
+            self.contradiction(&message).map(|index| ("committed entry", reason(index)))
+        };
+        if let Some((field, reason)) = contradiction {
+            match self.claims.on_contradiction(reason, now) {
+                Some(reason) => self.quarantine(reason, out),
+                None => Self::note(out, Note::Implausible { from, field }),
+            }
             return;
         }
-        if let Some(index) = self.contradiction(&message) {
-            self.quarantine(format!("{from} leads with another entry at {index} than was committed here"), out);
-            return;
-        }
+        self.claims.on_agreement(now);
         if kind == MessageType::MsgSnapshot && self.installing.is_some() {
             Self::note(out, Note::Dropped("installing"));
             return;
@@ -207,7 +242,6 @@ impl<P: Policy> Replica<P> {
         let proves = self.suspect && elected_since && kind == MessageType::MsgAppend;
         let (anchor, reaches) = ((message.index, message.log_term), message.index + message.entries.len() as u64);
         let proves = proves && reaches >= message.commit;
-        let commit = message.commit;
         self.step(message, out);
         // Whoever has an entry of this leader's own term has all that was acknowledged before its election. An older commit index
         // says nothing of that; and of a partition at rest none of its own term may ever come.

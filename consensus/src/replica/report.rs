@@ -36,6 +36,8 @@ impl<P: Policy> Replica<P> {
         let serving = self.serving(now);
         let lease_end = self.lead.as_ref().map_or(BootTime::ZERO, |lead| lead.lease_end(&self.cfg.timing));
         ReplicaReport {
+            stall: None,
+            shedding: false,
             group: self.cfg.group,
             replica: self.cfg.me,
             term: self.term(),

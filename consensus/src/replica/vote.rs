@@ -61,7 +61,8 @@ impl Candidacy {
 impl<P: Policy> Replica<P> {
     /// A committed permit came from the observers (P1). It goes to every replica; each records the epoch.
     pub fn permit(&mut self, now: BootTime, permit: Permit, out: &mut Out) {
-        if self.stopped() || !self.governed() || permit.group != self.cfg.group {
+        if self.stopped() || !self.governed() || permit.group != self.cfg.group || self.quarantine_if_contradicted(out)
+        {
             return;
         }
         self.first_pushed.get_or_insert(permit.epoch);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::control::{ChangePhase, Memory, Room, Strain};
+use quorate_proto::control::{ChangePhase, Memory, Room, StallCause, Strain};
 use quorate_proto::ids::{TaskId, Term};
 
 use crate::arbiter::Cause;
@@ -145,10 +145,45 @@ pub struct LeaderFacts {
     pub keys_short: bool,
     /// What it refuses because its log is behind.
     pub strain: Strain,
+    /// It refused a publish for overload within the last 3 s.
+    pub shedding: bool,
+    /// Its current stall, or else its last one.
+    pub stall: Option<StallFacts>,
     /// Cluster time leapt: nothing of it ages (W5).
     pub ageing_stopped: bool,
     /// How long it leads; `at least` if the observer does not know the beginning.
     pub since: Option<(Duration, AtLeast)>,
+}
+
+/// A period in which publishes waited and the leader acknowledged none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StallFacts {
+    /// Why.
+    pub cause: StallCause,
+    /// How long it has lasted.
+    pub duration: Duration,
+    /// How long ago it ended; `None` while it lasts.
+    pub ended: Option<Duration>,
+}
+
+/// A partition counts as slow for this long after a stall, so that repeated stalls do not hide between two samples.
+const RECENT_STALL: Duration = Duration::from_secs(3);
+
+impl LeaderFacts {
+    /// The stall that lasts now.
+    pub(super) fn current_stall(&self) -> Option<StallFacts> {
+        self.stall.filter(|stall| stall.ended.is_none())
+    }
+
+    /// The stall that has just ended.
+    pub(super) fn recent_stall(&self) -> Option<StallFacts> {
+        self.stall.filter(|stall| stall.ended.is_some_and(|ago| ago < RECENT_STALL))
+    }
+
+    /// Whether some publishes are refused for overload.
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.shedding || self.strain > Strain::None
+    }
 }
 
 /// A duration whose beginning is not known.
@@ -171,6 +206,8 @@ pub struct ReplicaFacts {
     pub disk: Disk,
     /// Room on the node's disks (B5).
     pub room: Room,
+    /// Its peers report that the node's network links are slow (S4).
+    pub slow_links: bool,
     /// Its node came up with an empty disk: nothing is hosted under its id any more (M1).
     pub lost: bool,
     /// An operator drains the node.
@@ -269,6 +306,7 @@ impl ReplicaFacts {
         }
         let lag = report.lag.filter(|lag| *lag > LAGGING).map(Ailment::Lagging);
         lag.or((self.room != Room::Ample).then_some(Ailment::NoRoom(self.room)))
+            .or(self.slow_links.then_some(Ailment::SlowLinks))
     }
 
     /// Its process ended, and its supervisor starts it again.
@@ -281,7 +319,7 @@ impl ReplicaFacts {
     /// It can take part in an election as a voter whose word counts (V1d).
     #[must_use]
     pub fn is_sound(&self) -> bool {
-        matches!(self.ailment(), None | Some(Ailment::Lagging(_) | Ailment::NoRoom(_)))
+        matches!(self.ailment(), None | Some(Ailment::Lagging(_) | Ailment::NoRoom(_) | Ailment::SlowLinks))
     }
 }
 
@@ -317,6 +355,8 @@ pub enum Ailment {
     Lagging(u64),
     /// Its node's disk is nearly full (B5).
     NoRoom(Room),
+    /// Its node's network links are slow (S4).
+    SlowLinks,
 }
 
 /// A permit that may still elect.

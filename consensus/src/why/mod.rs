@@ -16,11 +16,13 @@ mod words;
 
 use std::time::Duration;
 
+use quorate_proto::control::Room;
+
 use crate::arbiter::Cause;
 
 pub use facts::{
     Ailment, AtLeast, Bounds, ChangeFacts, Disk, Facts, HandoffFacts, LeaderFacts, Observers, PermitFacts, Process,
-    ReplicaFacts, ReportFacts, Verdict, LAGGING,
+    ReplicaFacts, ReportFacts, StallFacts, Verdict, LAGGING,
 };
 pub use remarks::{of_observers, Remark};
 pub use state::{Runbook, State};
@@ -81,8 +83,14 @@ pub fn explain(facts: &Facts) -> Explanation {
 
 /// For how long the state of being served, or not, lasts.
 fn since(facts: &Facts, state: State) -> Option<Duration> {
+    if state == State::Slow {
+        return None;
+    }
     if state.is_serving() {
         return facts.leader.as_ref().and_then(|leader| leader.since).map(|(span, _)| span);
+    }
+    if matches!(state, State::Stalled | State::StorageFull) {
+        return facts.leader.as_ref().and_then(LeaderFacts::current_stall).map(|stall| stall.duration);
     }
     let lost = match &facts.health {
         Verdict::Leaderless { since, .. } => Some(*since),
@@ -104,6 +112,10 @@ pub fn state_of(facts: &Facts) -> State {
         facts.replicas.iter().any(|replica| replica.node == leader.node && replica.process == Process::Up)
     });
     let serving = led.is_some_and(|leader| leader.serving) && there;
+    let blocked = led.filter(|_| serving).and_then(|leader| blocked(facts, leader));
+    if let Some(state) = blocked.filter(|_| facts.health == Verdict::Led) {
+        return state;
+    }
     if !facts.observers.have_majority() {
         return if serving { State::ServingWithoutObservers } else { State::ObserversWithoutMajority };
     }
@@ -118,12 +130,25 @@ pub fn state_of(facts: &Facts) -> State {
     match &facts.health {
         Verdict::Led if !there => State::HolderUnheard,
         Verdict::Led if !serving => State::Elected,
+        Verdict::Led if led.is_some_and(|leader| leader.is_overloaded() || leader.recent_stall().is_some()) => {
+            State::Slow
+        }
         Verdict::Led if facts.replicas.iter().any(|replica| replica.ailment().is_some()) => State::ServingDegraded,
         Verdict::Led => State::Serving,
         Verdict::New => State::New,
         Verdict::Unknown { .. } => State::HolderUnheard,
         Verdict::Leaderless { .. } => leaderless(facts),
     }
+}
+
+/// Why a leader that may serve acknowledges nothing, if that is so.
+fn blocked(facts: &Facts, leader: &LeaderFacts) -> Option<State> {
+    let own_disk = facts.replicas.iter().any(|replica| replica.node == leader.node && replica.room != Room::Ample);
+    let with_space = facts.replicas.iter().filter(|replica| replica.room != Room::Full).count();
+    if own_disk || with_space < facts.majority {
+        return Some(State::StorageFull);
+    }
+    leader.current_stall().map(|_| State::Stalled)
 }
 
 /// B2: whoever could come back by itself would have by now.

@@ -25,6 +25,21 @@ impl Remark {
     fn with_page(text: String, runbook: Runbook) -> Self {
         Self { runbook: Some(runbook), ..Self::plain(text) }
     }
+
+    pub(crate) fn duplicate_node(name: &str, id: u64, running: &str, refused: &str) -> Self {
+        Self::plain(format!(
+            "two processes claim node {id} ({name}): the one at {running} runs, and the one at {refused} is refused; \
+             stop the second, or give it its own node ID and an empty data directory"
+        ))
+    }
+
+    pub(crate) fn connection_limit(name: &str, limit: u64) -> Self {
+        let text = format!(
+            "{name} has reached its limit of {limit} client connections (half of its limit on open file descriptors) \
+             and is closing connections"
+        );
+        Self::with_page(text, Runbook::ConnectionLimit)
+    }
 }
 
 /// All remarks, in the order of the replicas.
@@ -169,7 +184,8 @@ fn describe(node: &str, ailment: &Ailment) -> String {
         Ailment::SuspectLog => {
             format!("the log on {node} may have lost flushed records: it does not vote until it has caught up")
         }
-        Ailment::NoRoom(room) => format!("the disk of {node} is {room}: it takes no publishes and leads nothing"),
+        Ailment::NoRoom(room) => format!("the disk of {node} is {room}: as a leader it refuses every publish"),
+        Ailment::SlowLinks => format!("the network links of {node} are slow: leaders are moved away from it"),
         Ailment::Lagging(lag) => format!("the replica on {node} is {lag} entries behind the leader"),
     }
 }

@@ -12,6 +12,12 @@ pub enum State {
     Serving,
     /// Served, a replica is not in order.
     ServingDegraded,
+    /// Served, but publishes are refused for overload, or have just stalled.
+    Slow,
+    /// Publishes wait, and the leader acknowledges none.
+    Stalled,
+    /// The leader refuses every publish, because its disk or those of a majority of the replicas are full.
+    StorageFull,
     /// Served under leases that nobody can renew.
     ServingWithoutObservers,
     /// Served; the leader is being moved on purpose.
@@ -44,9 +50,12 @@ pub enum State {
 
 impl State {
     /// All of them.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 19] = [
         Self::Serving,
         Self::ServingDegraded,
+        Self::Slow,
+        Self::Stalled,
+        Self::StorageFull,
         Self::ServingWithoutObservers,
         Self::HandingOver,
         Self::HandoffReleased,
@@ -66,7 +75,10 @@ impl State {
     /// Publishes are answered in this state.
     #[must_use]
     pub fn is_serving(self) -> bool {
-        matches!(self, Self::Serving | Self::ServingDegraded | Self::ServingWithoutObservers | Self::HandingOver)
+        matches!(
+            self,
+            Self::Serving | Self::ServingDegraded | Self::Slow | Self::ServingWithoutObservers | Self::HandingOver
+        )
     }
 
     /// The page for an operator, where the state calls for one.
@@ -76,6 +88,8 @@ impl State {
             Self::Serving | Self::HandingOver => None,
             // Its remarks name the page of each replica's ailment.
             Self::ServingDegraded => None,
+            Self::Slow | Self::Stalled => Some(Runbook::LogBehind),
+            Self::StorageFull => Some(Runbook::DiskFull),
             Self::ServingWithoutObservers | Self::ObserversWithoutMajority => Some(Runbook::ObserversLost),
             Self::SuspectLogs | Self::FullAttendance => Some(Runbook::ReplicaSuspect),
             Self::NeedsOperator => Some(Runbook::NeedsOperator),
@@ -92,6 +106,9 @@ impl fmt::Display for State {
         f.write_str(match self {
             Self::Serving => "serving",
             Self::ServingDegraded => "serving_degraded",
+            Self::Slow => "slow",
+            Self::Stalled => "stalled",
+            Self::StorageFull => "storage_full",
             Self::ServingWithoutObservers => "serving_without_observers",
             Self::HandingOver => "handing_over",
             Self::HandoffReleased => "handoff_released",
@@ -139,11 +156,15 @@ pub enum Runbook {
     NeedsOperator,
     /// A majority of the observers lost their memory.
     ObserversRebuild,
+    /// A node's network links are slow.
+    SlowLinks,
+    /// A node has reached its limit on client connections.
+    ConnectionLimit,
 }
 
 impl Runbook {
     /// All of them.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 15] = [
         Self::NoLeader,
         Self::ObserversLost,
         Self::ReplicaSuspect,
@@ -157,6 +178,8 @@ impl Runbook {
         Self::DiskFull,
         Self::NeedsOperator,
         Self::ObserversRebuild,
+        Self::SlowLinks,
+        Self::ConnectionLimit,
     ];
 
     /// The file, from the root of the documentation.
@@ -176,6 +199,8 @@ impl Runbook {
             Self::DiskFull => "docs/runbooks/disk-full.md",
             Self::NeedsOperator => "docs/runbooks/needs-operator.md",
             Self::ObserversRebuild => "docs/runbooks/observers-rebuild.md",
+            Self::SlowLinks => "docs/runbooks/slow-links.md",
+            Self::ConnectionLimit => "docs/runbooks/connection-limit.md",
         }
     }
 }
@@ -198,6 +223,7 @@ impl Ailment {
             Self::Lost | Self::Quarantined | Self::SuspectLog | Self::DiskFailed => Runbook::ReplicaSuspect,
             Self::Lagging(_) => Runbook::ReplicaLagging,
             Self::NoRoom(_) => Runbook::DiskFull,
+            Self::SlowLinks => Runbook::SlowLinks,
         }
     }
 }

@@ -4,13 +4,14 @@ mod remarks;
 
 use std::time::Duration;
 
-use quorate_proto::control::{ChangePhase, Memory, Room, Strain};
+use quorate_proto::control::{ChangePhase, Memory, Room, StallCause, Strain};
 use quorate_proto::ids::Term;
 
 use super::*;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
-const CAUSES: [Cause; 9] = [
+const CAUSES: [Cause; 10] = [
+    Cause::SlowLinks,
     Cause::ExitNotice,
     Cause::Silence,
     Cause::Unheard,
@@ -29,6 +30,7 @@ fn replica(node: u64) -> ReplicaFacts {
         disk: Disk::Healthy,
         room: Room::Ample,
         lost: false,
+        slow_links: false,
         draining: false,
         closing: false,
         report: Some(ReportFacts { hears_quorum: true, ..ReportFacts::default() }),
@@ -61,6 +63,8 @@ fn healthy() -> Facts {
             leased: true,
             keys_short: false,
             strain: Strain::None,
+            shedding: false,
+            stall: None,
             ageing_stopped: false,
             since: Some((Duration::from_secs(60), AtLeast::Exactly)),
         }),
@@ -114,6 +118,11 @@ fn example(state: State) -> Facts {
     };
     match state {
         State::Serving | State::Leaderless => {}
+        State::Slow | State::Stalled => {
+            let (cause, ended) = (StallCause::Commit, (state == State::Slow).then_some(MS(300)));
+            facts.leader.as_mut().expect("led").stall = Some(StallFacts { cause, duration: MS(1_400), ended });
+        }
+        State::StorageFull => facts.replicas.iter_mut().for_each(|replica| replica.room = Room::Full),
         State::ServingDegraded => facts.replicas[2].process = Process::Silent { span: MS(4_000) },
         State::ServingWithoutObservers => {
             facts.observers.leads = false;
@@ -178,11 +187,34 @@ fn every_state_is_reached_and_says_all_four_parts() {
 }
 
 #[test]
+fn no_state_in_which_clients_suffer_says_that_there_is_nothing_to_do() {
+    for state in State::ALL.into_iter().filter(|state| !state.is_serving() || *state == State::Slow) {
+        assert!(!explain(&example(state)).action.starts_with("Nothing"), "{state}");
+    }
+}
+
+#[test]
+fn a_leader_refuses_everything_if_its_own_disk_or_a_majority_of_the_disks_is_full() {
+    let state = |rooms: [Room; 3]| {
+        let mut facts = healthy();
+        facts.replicas.iter_mut().zip(rooms).for_each(|(replica, room)| replica.room = room);
+        explain(&facts).state
+    };
+    assert_eq!(state([Room::Scarce, Room::Ample, Room::Ample]), State::StorageFull);
+    assert_eq!(state([Room::Ample, Room::Full, Room::Full]), State::StorageFull);
+    assert_eq!(state([Room::Ample, Room::Full, Room::Ample]), State::ServingDegraded);
+}
+
+#[test]
 fn a_state_that_is_not_in_order_names_a_page() {
     for state in State::ALL {
         let causes = CAUSES.into_iter().map(Some).chain([None]);
         let named: Vec<Runbook> = causes.filter_map(|cause| state.runbook(cause)).collect();
-        assert_eq!(named.is_empty(), state.is_serving() && state != State::ServingWithoutObservers, "{state}");
+        assert_eq!(
+            named.is_empty(),
+            state.is_serving() && !matches!(state, State::ServingWithoutObservers | State::Slow),
+            "{state}"
+        );
     }
 }
 

@@ -1,9 +1,10 @@
 //! The words for each state. Every answer has four parts: what is so, who waits for what, what happens next, what the
 //! reader must do.
 
+use quorate_proto::control::{Room, StallCause};
 use quorate_proto::time::spoken;
 
-use super::facts::{Ailment, AtLeast, Facts, ReplicaFacts, Verdict};
+use super::facts::{Ailment, AtLeast, Facts, LeaderFacts, ReplicaFacts, Verdict};
 use super::state::State;
 use crate::arbiter::Cause;
 
@@ -17,11 +18,14 @@ pub(super) struct Words {
 
 /// If this still stands by then, something is wrong that the cluster does not heal: every fault that leaves a majority
 /// is over within 15 s.
-const NOTHING: &str = "Nothing. If this still stands after 15 s, follow the runbook.";
+const WAIT: &str = "Clients are affected. Ask again in 15 s, and follow the runbook if it has not recovered.";
 
 pub(super) fn words(facts: &Facts, state: State) -> Words {
     match state {
         State::Serving | State::ServingDegraded => serving(facts, state),
+        State::Slow => slow(facts),
+        State::Stalled => stalled(facts),
+        State::StorageFull => storage_full(facts),
         State::ServingWithoutObservers => serving_without_observers(facts),
         State::ObserversWithoutMajority => observers_lost(facts),
         State::HandingOver | State::HandoffReleased => handoff(facts, state),
@@ -77,7 +81,7 @@ fn serving(facts: &Facts, state: State) -> Words {
     let mut dead = facts.replicas.iter().filter(of_what).peekable();
     text(
         what,
-        "Clients wait for nothing. Full redundancy waits for the replicas named below.",
+        "Publishes are accepted. Full redundancy waits for the replicas named below.",
         if dead.peek().is_none() {
             "It catches up by itself once it can."
         } else if dead.all(ReplicaFacts::starts_again) {
@@ -87,6 +91,48 @@ fn serving(facts: &Facts, state: State) -> Words {
              itself."
         },
         "If a replica is still named here after a minute, follow its runbook.",
+    )
+}
+
+fn slow(facts: &Facts) -> Words {
+    let node = leader(facts);
+    let what = match facts.leader.as_ref().and_then(LeaderFacts::recent_stall) {
+        Some(stall) => format!("{node} leads it, and has just acknowledged nothing for {}.", spoken(stall.duration)),
+        None => format!("{node} leads it, and refuses some publishes because it is overloaded."),
+    };
+    text(
+        what,
+        "Clients see high latency, and retry the publishes that are refused.",
+        "It recovers when the load falls or the disks and links are fast again.",
+        "Find the slow disk, the slow link or the excess load with the runbook.",
+    )
+}
+
+fn stalled(facts: &Facts) -> Words {
+    let Some(stall) = facts.leader.as_ref().and_then(LeaderFacts::current_stall) else { return slow(facts) };
+    let waits_for = match stall.cause {
+        StallCause::Commit => "Publishes wait until a majority of the replicas has flushed them.",
+        StallCause::Overloaded => "Publishes are refused until the leader's queues have drained.",
+        StallCause::Fenced => "Publishes were refused while the leader was fenced, and wait for their retry.",
+        StallCause::StorageFull => "Publishes were refused while disks were full, and wait for their retry.",
+    };
+    text(
+        format!("{} leads it, and has acknowledged no publish for {}.", leader(facts), spoken(stall.duration)),
+        waits_for,
+        "If the leader's own links or disk are the cause, another replica takes over within seconds. If the cause is \
+         shared, the leader stays.",
+        "Find the slow disk, the slow link or the excess load with the runbook.",
+    )
+}
+
+fn storage_full(facts: &Facts) -> Words {
+    let full = facts.replicas.iter().filter(|replica| replica.room != Room::Ample);
+    let full: Vec<&str> = full.map(|replica| replica.node.as_str()).collect();
+    text(
+        format!("{} leads it and refuses every publish. Disk space is low on {}.", leader(facts), full.join(", ")),
+        "Publishes are refused with STORAGE_FULL until there is free space. Reads are served.",
+        "The leader moves if another replica has free space.",
+        "Free disk space on these nodes, or shorten the retention of a topic.",
     )
 }
 
@@ -157,7 +203,7 @@ fn handoff(facts: &Facts, state: State) -> Words {
         format!("{}: {from} released its term in a planned handoff to {to}, begun {age} ago.", not_served(facts)),
         &format!("{to} waits for the votes of a majority."),
         &format!("{to} serves as soon as it has them; if it does not come, any replica is permitted."),
-        NOTHING,
+        WAIT,
     )
 }
 
@@ -173,7 +219,7 @@ fn elected(facts: &Facts) -> Words {
         waits,
         "It serves when it has both, usually within some milliseconds; without a lease for 1 s it resigns, and another \
          one is permitted.",
-        NOTHING,
+        WAIT,
     )
 }
 
@@ -184,7 +230,7 @@ fn new(facts: &Facts) -> Words {
         "It is new and never had a leader.".to_owned(),
         &format!("It waits for {majority} of {of} replicas to report; {reporting} do."),
         "Then the first of them is permitted to campaign.",
-        NOTHING,
+        WAIT,
     )
 }
 
@@ -201,7 +247,7 @@ fn holder_unheard(facts: &Facts) -> Words {
             "A leader that reports is left alone. One that is silent for three heartbeats, or whose lease of {lease} ran \
              out, is replaced."
         ),
-        NOTHING,
+        WAIT,
     )
 }
 
@@ -217,6 +263,7 @@ fn reason(facts: &Facts) -> String {
         Cause::LeaseLapsed => format!("the lease of {who} ran out: it did not renew it with proof of a durable write"),
         Cause::Disk => format!("the disk of {who}, which led, failed or hangs"),
         Cause::Handoff => format!("{who} handed over on purpose"),
+        Cause::SlowLinks => format!("{who}, which led, has slow network links"),
         Cause::Released => format!("{who}, which led, gave its term up"),
         Cause::NoLeader => "none of its replicas says that it leads".to_owned(),
     }
@@ -228,7 +275,7 @@ fn leaderless(facts: &Facts) -> Words {
         "It waits for the observers to permit a replica.",
         "The observer leader looks at it every 100 ms and permits the replica with the newest log; at most 2 s pass \
          between two permits.",
-        NOTHING,
+        WAIT,
     )
 }
 
@@ -248,7 +295,7 @@ fn electing(facts: &Facts) -> Words {
         format!("{}: {}.", not_served(facts), reason(facts)),
         &waits,
         &format!("{candidate} serves when it has won; if it does not win, another replica is permitted within 2 s."),
-        NOTHING,
+        WAIT,
     )
 }
 
@@ -275,7 +322,7 @@ fn no_candidate(facts: &Facts) -> Words {
         format!("{}: {}; no replica can be permitted.", not_served(facts), reason(facts)),
         &waits,
         "A leader that is fenced or has no lease resigns within 1.5 s; then a replica is permitted at once.",
-        NOTHING,
+        WAIT,
     )
 }
 
@@ -303,7 +350,7 @@ fn no_majority(facts: &Facts, state: State) -> Words {
                 format!("{what} All their logs are there, and the longest holds all that was committed."),
                 &format!("It waits for {candidate} to be elected."),
                 "The others catch up from it, and count again.",
-                NOTHING,
+                WAIT,
             )
         }
         State::SuspectLogs => text(

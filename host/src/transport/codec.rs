@@ -6,10 +6,12 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use protobuf::{CodedOutputStream, Message as _};
-use quorate_consensus::envelope::{Envelope, Forwarded, ForwardedAnswer, ForwardedPublish};
+use quorate_consensus::envelope::{
+    Envelope, Forwarded, ForwardedAnswer, ForwardedPublish, Probe, ProbeKind, PROBE_PADDING_MAX,
+};
 use quorate_proto::control::{Ended, Permit, Room};
 use quorate_proto::convert::ConvertError;
-use quorate_proto::ids::{GroupId, Incarnation, OperationId, PermitEpoch, ReplicaId, Ticket};
+use quorate_proto::ids::{GroupId, Incarnation, NodeId, OperationId, PermitEpoch, ReplicaId, Ticket};
 use quorate_proto::internal;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
@@ -67,6 +69,7 @@ pub(super) fn encode_in(envelope: &Envelope, room: &mut BytesMut) -> internal::E
         room: envelope.room.number(),
         cut_keys_to: envelope.cut_keys_to.unwrap_or_default(),
         stood_down: envelope.stood_down.get(),
+        probe: envelope.probe.as_deref().map(probe_to_wire),
     }
 }
 
@@ -82,6 +85,28 @@ fn message_in(message: &Message, room: &mut BytesMut) -> Bytes {
     room.resize(length, 0);
     message.write_to_with_cached_sizes(&mut CodedOutputStream::bytes(room)).expect(COMPLETE);
     room.split().freeze()
+}
+
+fn probe_to_wire(probe: &Probe) -> internal::Probe {
+    let (kind, sequence, followers) = match &probe.kind {
+        ProbeKind::Alert { followers } => (0, 0, followers.iter().map(|node| node.get()).collect()),
+        ProbeKind::Ping { sequence, .. } => (1, *sequence, Vec::new()),
+        ProbeKind::Pong { sequence, .. } => (2, *sequence, Vec::new()),
+    };
+    let padding = vec![0; probe.padding() as usize].into();
+    internal::Probe { kind, lag_us: micros(probe.lag), followers, sequence, padding }
+}
+
+fn probe_from_wire(wire: &internal::Probe) -> Result<Probe, CodecError> {
+    let padding = u32::try_from(wire.padding.len()).ok().filter(|bytes| *bytes <= PROBE_PADDING_MAX);
+    let (sequence, padding) = (wire.sequence, padding.ok_or(CodecError::Field("padding of a probe"))?);
+    let kind = match wire.kind {
+        0 => ProbeKind::Alert { followers: wire.followers.iter().copied().map(NodeId).collect() },
+        1 => ProbeKind::Ping { sequence, padding },
+        2 => ProbeKind::Pong { sequence, padding },
+        _ => return Err(CodecError::Field("kind of a probe")),
+    };
+    Ok(Probe { kind, lag: Duration::from_micros(wire.lag_us) })
 }
 
 fn forwarded_to_wire(forwarded: &Forwarded) -> (Vec<internal::ForwardedPublish>, Vec<internal::ForwardedAnswer>) {
@@ -149,6 +174,9 @@ fn forwarded_from_wire(
 /// # Errors
 /// [`CodecError`] if anything in it is malformed or contradictory; nothing of it is used then.
 pub fn decode(wire: internal::Envelope) -> Result<Envelope, CodecError> {
+    if let Some(probe) = wire.probe {
+        return Ok(Envelope::of_probe(Incarnation(wire.from_incarnation), probe_from_wire(&probe)?));
+    }
     check_message(&wire.message)?;
     let message = Message::parse_from_carllerche_bytes(&wire.message)?;
     if (message.from, message.to) != (wire.from_replica, wire.to_replica) {
@@ -171,6 +199,7 @@ pub fn decode(wire: internal::Envelope) -> Result<Envelope, CodecError> {
         room: Room::from_number(wire.room),
         cut_keys_to: (wire.cut_keys_to != 0).then_some(wire.cut_keys_to),
         stood_down: PermitEpoch(wire.stood_down),
+        probe: None,
         message,
     })
 }

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_consensus::envelope::Lane;
+use quorate_consensus::envelope::{Lane, INCARNATION_MAX};
 use quorate_proto::convert::{ConvertError, PROTOCOL_VERSION};
 use quorate_proto::ids::{ClusterId, Incarnation, NodeId};
 use quorate_proto::internal::peer_server::{Peer, PeerServer};
@@ -38,8 +38,28 @@ struct Inner {
     incarnation: Incarnation,
     sink: Arc<dyn PeerSink>,
     staging: Arc<dyn SnapshotStaging>,
-    /// Newest incarnation that said hello, per peer: an older one is a ghost.
-    known: Mutex<BTreeMap<NodeId, Incarnation>>,
+    /// The open streams of each incarnation of each peer. An older incarnation is refused only while a newer one is
+    /// connected, so that a wrong hello locks no peer out for good.
+    streams: Mutex<BTreeMap<(NodeId, Incarnation), usize>>,
+}
+
+/// Counts one open stream until it is dropped.
+struct OpenStream<'a>(&'a Inner, (NodeId, Incarnation));
+
+impl<'a> OpenStream<'a> {
+    fn new(inner: &'a Inner, peer: (NodeId, Incarnation)) -> Self {
+        *inner.streams.lock().unwrap_or_else(PoisonError::into_inner).entry(peer).or_default() += 1;
+        Self(inner, peer)
+    }
+}
+
+impl Drop for OpenStream<'_> {
+    fn drop(&mut self) {
+        let mut streams = self.0.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count) = streams.remove(&self.1).filter(|count| *count > 1) {
+            streams.insert(self.1, count - 1);
+        }
+    }
 }
 
 /// The service with its limits set, ready for `Server::add_service`.
@@ -55,7 +75,7 @@ pub fn peer_server(
         incarnation: config.incarnation,
         sink,
         staging,
-        known: Mutex::default(),
+        streams: Mutex::default(),
     };
     PeerServer::new(PeerService { inner: Arc::new(inner) })
         .max_decoding_message_size(MESSAGE_LIMIT)
@@ -80,18 +100,21 @@ impl Inner {
         if node == self.node || node == NodeId::ZERO {
             return Err(format!("CLUSTER_MISMATCH: a peer can't be {node}"));
         }
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let newest = known.entry(node).or_default();
-        if incarnation < *newest {
+        if incarnation > INCARNATION_MAX {
+            metrics::counter!("quorate_implausible_messages_total").increment(1);
+            return Err(format!("INVALID_ARGUMENT: {incarnation} of {node} is implausible"));
+        }
+        if let Some(newest) = self.newer(node, incarnation) {
             return Err(format!("STALE_INCARNATION: {incarnation} of {node} is over, {newest} has said hello"));
         }
-        *newest = incarnation;
         Ok((node, incarnation))
     }
 
-    fn is_stale(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.get(&node).is_some_and(|&newest| incarnation < newest)
+    /// A newer incarnation of the node that is connected now.
+    fn newer(&self, node: NodeId, incarnation: Incarnation) -> Option<Incarnation> {
+        let streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        let newest = streams.range((node, incarnation)..=(node, INCARNATION_MAX)).next_back();
+        newest.map(|((_, newest), _)| *newest).filter(|newest| *newest > incarnation)
     }
 
     fn ack(&self, error: String) -> FrameAck {
@@ -127,10 +150,11 @@ impl Inner {
                 return Ok(());
             }
         };
+        let _open = OpenStream::new(self, (peer, incarnation));
         let _ = acks.send(Ok(self.ack(String::new()))).await;
         let mut unseen = 0;
         while let Some(mut frame) = frames.message().await? {
-            if self.is_stale(peer, incarnation) {
+            if self.newer(peer, incarnation).is_some() {
                 return Err(Status::failed_precondition("STALE_INCARNATION: a newer incarnation said hello"));
             }
             // Votes and heartbeats must get through also while appends wait for the disk.

@@ -135,7 +135,7 @@ impl Node {
     fn start_as(config: TransportConfig) -> Self {
         let inbox = Arc::new(Inbox::default());
         let shelf = Shelf::default();
-        let (address, incoming) = listen::incoming("test", "127.0.0.1:0".parse().unwrap()).unwrap();
+        let (address, incoming) = listen::incoming(listen::Purpose::Peers, "127.0.0.1:0".parse().unwrap()).unwrap();
         let service = peer_server(&config, Arc::clone(&inbox) as Arc<dyn PeerSink>, Arc::new(shelf.clone()));
         let serving = server().serve_with_incoming(service, incoming);
         let server = tokio::spawn(async move { serving.await.unwrap() });
@@ -200,7 +200,7 @@ fn full_envelope() -> Envelope {
         clear: true,
         open: vec![(ReplicaId(3), Incarnation(4))],
         kind: PermitKind::FullAttendance,
-        planned: Some(Planned { from: ReplicaId(1), term: Term(2), lease_from: BootTime(3) }),
+        planned: Some(Planned { from: ReplicaId(1), term: Term(2), lease_from: BootTime(3), forced: true }),
         flushed: vec![Flushed { replica: ReplicaId(7), term: Term(2), index: LogIndex(9) }],
     };
     let publish = ForwardedPublish {
@@ -220,6 +220,7 @@ fn full_envelope() -> Envelope {
         ForwardedAnswer { ticket: Ticket(6), result: Err(refusal) },
     ];
     Envelope {
+        probe: None,
         stamp: Some(BootTime(1)),
         echo: Some(BootTime(2)),
         won_epoch: PermitEpoch(3),
@@ -325,6 +326,13 @@ fn a_peer_of_another_cluster_or_an_older_incarnation_is_refused_readably() {
         let error = older.refused().await;
         assert!(error.contains("STALE_INCARNATION"), "{error}");
         assert!(b.inbox.state.lock().unwrap().envelopes.is_empty());
+        drop(newer);
+        older.connected().await;
+
+        let mut wild = Node::start_as(TransportConfig::new(CLUSTER, NodeId(1), Incarnation(1 << 62)));
+        wild.peers(&[(2, b.address)]);
+        let error = wild.refused().await;
+        assert!(error.contains("implausible"), "{error}");
     });
 }
 

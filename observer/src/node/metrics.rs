@@ -41,6 +41,7 @@ pub(super) const METRICS: &[Metric] = &[
     metric("quorate_lease_remaining_min_seconds", G, Unit::Seconds, "Shortest rest of a lease (observer leader only)"),
     metric("quorate_permits_pushed_total", C, Unit::Count, "Permits handed to data nodes"),
     metric("quorate_failovers_total", C, Unit::Count, "Failovers recorded, by cause"),
+    metric("quorate_stalls_total", C, Unit::Count, "Outages in which the leader did not change, by cause"),
     metric(
         "quorate_suspicions_withdrawn_total",
         C,
@@ -98,6 +99,10 @@ impl Metrics {
     }
 
     pub(super) fn failover(&self, failover: &Failover) {
+        if failover.stall {
+            counter!("quorate_stalls_total", "cause" => failover.cause.clone()).increment(1);
+            return;
+        }
         if failover.withdrawn {
             counter!("quorate_suspicions_withdrawn_total", "cause" => failover.cause.clone()).increment(1);
             return;

@@ -62,8 +62,8 @@ pub fn run_observer(config: ObserverConfig) -> Result<Ended, ObserverError> {
 }
 
 async fn run(config: Arc<ObserverConfig>) -> Result<Ended, ObserverError> {
-    let (_, clients) = listen::incoming("observer listener", config.listen)?;
-    let (_, peers) = listen::incoming("observers' peer listener", config.peer_listen)?;
+    let (_, clients) = listen::incoming(listen::Purpose::Clients, config.listen)?;
+    let (_, peers) = listen::incoming(listen::Purpose::Peers, config.peer_listen)?;
     if let Some(address) = config.metrics_listen {
         telemetry::serve_metrics(address)?;
         telemetry::describe(metrics::METRICS);

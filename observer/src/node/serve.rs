@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::listen::Incoming;
 use quorate_host::transport::{peer_server, server, InMemorySnapshots, PeerSink, TransportConfig};
 use quorate_host::turn::Post;
 use quorate_proto::v1::admin_server::AdminServer;
 use quorate_proto::v1::directory_server::DirectoryServer;
 use quorate_proto::DESCRIPTORS;
 use tokio::sync::watch;
-use tonic::transport::server::TcpIncoming;
 
 use crate::config::ObserverConfig;
 use crate::event::ShellEvent;
@@ -24,8 +24,8 @@ const PING_LOST: Duration = Duration::from_secs(1);
 
 /// Everything that the services need.
 pub(super) struct Services<'a> {
-    pub clients: TcpIncoming,
-    pub peers: TcpIncoming,
+    pub clients: Incoming,
+    pub peers: Incoming,
     pub post: &'a Post<ShellEvent>,
     pub closing: watch::Receiver<bool>,
     pub transport: TransportConfig,

@@ -223,6 +223,10 @@ impl Shell {
                 Room::Full => tracing::error!("the disk is full: only what the protocol needs is logged"),
             },
             ObserverEffect::Ballast(order) => self.gauge.order(order),
+            ObserverEffect::Note(quorate_consensus::effect::Note::Implausible { from, field }) => {
+                tracing::warn!(%from, field, "refused an implausible message from a peer");
+                ::metrics::counter!("quorate_implausible_messages_total").increment(1);
+            }
             ObserverEffect::Note(note) => tracing::debug!(?note, "raft"),
         }
     }

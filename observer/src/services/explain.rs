@@ -40,7 +40,7 @@ pub(super) fn explain(
         observers_have_majority: core.observers(now).have_majority(),
         as_of_us: core.cluster_time(now).0,
         directory_version: directory.version().get(),
-        remarks: of_observers(&core.observers(now)).into_iter().map(remark).collect(),
+        remarks: of_observers(&core.observers(now)).into_iter().chain(core.node_remarks(now)).map(remark).collect(),
         directory_lost: core.observers(now).lost_directory(),
         ..v1::ExplainResponse::default()
     };

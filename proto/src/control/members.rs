@@ -63,6 +63,8 @@ pub struct Assignment {
     pub topic_id: TopicId,
     /// Which partition of it.
     pub partition: PartitionNo,
+    /// How many partitions the topic has.
+    pub partition_count: u32,
     /// All replicas with their nodes.
     pub members: Vec<(ReplicaId, NodeId)>,
     /// Version of `members`.

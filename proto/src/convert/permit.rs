@@ -63,6 +63,7 @@ impl From<Permit> for wire::Permit {
                 from: planned.from.get(),
                 term: planned.term.get(),
                 lease_from: planned.lease_from.0,
+                forced: planned.forced,
             }),
             open: permit.open.into_iter().map(|(replica, incarnation)| holder(replica, incarnation)).collect(),
             flushed: permit.flushed.into_iter().map(Into::into).collect(),
@@ -120,6 +121,7 @@ impl TryFrom<wire::Planned> for Planned {
             from: required(ReplicaId(raw.from).non_zero(), "Planned", "from")?,
             term: Term(raw.term),
             lease_from: BootTime(raw.lease_from),
+            forced: raw.forced,
         })
     }
 }

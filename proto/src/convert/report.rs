@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use super::{all, micros, required, ConvertError};
 use crate::control::{
-    Heartbeat, KeyHorizon, LeaseAnswer, LeaseItem, LeaseRequest, LeaseVerdict, ReplicaReport, Role, Room, Strain,
+    Heartbeat, KeyHorizon, LeaseAnswer, LeaseItem, LeaseRequest, LeaseVerdict, ReplicaReport, Role, Room, Stall,
+    StallCause, Strain,
 };
-use crate::ids::{ConfigVersion, GroupId, LogIndex, Offset, PermitEpoch, ReplicaId, Term};
+use crate::ids::{ConfigVersion, GroupId, LogIndex, NodeId, Offset, PermitEpoch, ReplicaId, Term};
 use crate::internal as wire;
 use crate::time::{BootTime, LogTime};
 
@@ -54,6 +55,8 @@ impl From<ReplicaReport> for wire::ReplicaReport {
             keys_short: report.keys.short,
             strain: report.strain.number(),
             ageing_stopped: report.ageing_stopped,
+            stall: report.stall.map(Into::into),
+            shedding: report.shedding,
         }
     }
 }
@@ -100,6 +103,34 @@ impl TryFrom<wire::ReplicaReport> for ReplicaReport {
             keys: KeyHorizon { since: LogTime(raw.keys_since_us), short: raw.keys_short },
             strain: Strain::from_number(raw.strain),
             ageing_stopped: raw.ageing_stopped,
+            stall: raw.stall.map(TryInto::try_into).transpose()?,
+            shedding: raw.shedding,
+        })
+    }
+}
+
+impl From<Stall> for wire::Stall {
+    fn from(stall: Stall) -> Self {
+        Self {
+            term: stall.term.get(),
+            since: stall.since.0,
+            until: stall.until.map(|until| until.0),
+            interrupted: stall.interrupted,
+            cause: stall.cause as u32,
+        }
+    }
+}
+
+impl TryFrom<wire::Stall> for Stall {
+    type Error = ConvertError;
+
+    fn try_from(raw: wire::Stall) -> Result<Self, ConvertError> {
+        Ok(Self {
+            term: Term(raw.term),
+            since: BootTime(raw.since),
+            until: raw.until.map(BootTime),
+            interrupted: raw.interrupted,
+            cause: required(StallCause::ALL.get(raw.cause as usize).copied(), "Stall", "cause")?,
         })
     }
 }
@@ -118,6 +149,8 @@ impl From<Heartbeat> for wire::Heartbeat {
             room: beat.room.number(),
             free_bytes: beat.free_bytes,
             keys_max: beat.keys_max,
+            degraded_peers: beat.degraded_peers.into_iter().map(NodeId::get).collect(),
+            connection_limit_reached: beat.connection_limit_reached,
             promised_keys_held: beat.promised_keys_held,
             receiving: beat
                 .receiving
@@ -144,6 +177,8 @@ impl TryFrom<wire::Heartbeat> for Heartbeat {
             room: Room::from_number(raw.room),
             free_bytes: raw.free_bytes,
             keys_max: raw.keys_max,
+            degraded_peers: raw.degraded_peers.into_iter().map(NodeId).collect(),
+            connection_limit_reached: raw.connection_limit_reached,
             promised_keys_held: raw.promised_keys_held,
             receiving: raw.receiving.into_iter().map(|one| (GroupId(one.group_id), one.bytes)).collect(),
         })

@@ -29,6 +29,7 @@ fn permit() -> impl Strategy<Value = Permit> {
     let kind = prop::sample::select(kinds.to_vec());
     let ids = (1u64.., 1u64.., 1u64.., any::<u64>(), any::<u64>());
     let planned = prop::option::of((1u64.., any::<u64>(), any::<u64>()).prop_map(|(from, term, lease)| Planned {
+        forced: term % 2 == 0,
         from: ReplicaId(from),
         term: Term(term),
         lease_from: BootTime(lease),
@@ -95,6 +96,14 @@ fn report() -> impl Strategy<Value = ReplicaReport> {
             keys: KeyHorizon { since: LogTime(i64::from(digest[0])), short: digest[0] & 1 == 1 },
             strain: Strain::ALL[usize::from(digest[1] & 3)],
             ageing_stopped: true,
+            stall: flags[3].then(|| crate::control::Stall {
+                term: Term(ids.2),
+                since: BootTime(ids.3),
+                until: flags[4].then_some(BootTime(ids.4)),
+                interrupted: flags[5],
+                cause: crate::control::StallCause::ALL[usize::from(digest[2] & 3)],
+            }),
+            shedding: flags[6],
         }
     })
 }
@@ -147,6 +156,8 @@ fn up() -> impl Strategy<Value = SessionUp> {
             room: Room::from_number(u32::try_from(n.0 % 3).expect("small")),
             free_bytes: n.0,
             keys_max: n.0 / 2,
+            degraded_peers: vec![NodeId(n.1)],
+            connection_limit_reached: n.2.then_some(n.0),
             promised_keys_held: n.0 / 3,
             receiving: vec![(GroupId(n.1), n.0)],
         },
@@ -201,6 +212,7 @@ fn down() -> impl Strategy<Value = SessionDown> {
             incarnation: Incarnation(g),
         };
         let one = Assignment {
+            partition_count: 3,
             group: GroupId(g),
             replica: ReplicaId(r),
             topic: text,

@@ -22,13 +22,13 @@ use futures::StreamExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http2::Builder;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::TcpStream;
+use quorate_host::listen::{self, Accepted};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::{http, Service};
 use tonic::service::Routes;
-use tonic::transport::server::{Connected, TcpIncoming};
+use tonic::transport::server::Connected;
 use tonic::Status;
 
 pub use placement::Placement;
@@ -52,15 +52,13 @@ const FEW: usize = 64;
 const SHORT_FRAME: u32 = 32 << 10;
 /// Calls at a time on one connection: bounds what one client can have waiting.
 const STREAMS: u32 = 1_024;
-/// A listener that cannot accept, for lack of files, would say so again at once.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(10);
 /// What stands before the methods of the log.
 const LOG: &str = "/quorate.v1.Log/";
 
 /// Serves `routes` until the node is `closing`; then connections end with their last calls. Run it on the shard's runtime. Each request
 /// carries its connection's [`Placement`] and its addresses as extensions. `known`: what its calls have of the connection from an address.
 pub async fn serve(
-    mut incoming: TcpIncoming,
+    mut incoming: listen::Incoming,
     routes: Routes,
     known: impl Fn(Option<SocketAddr>) -> Arc<Connection>,
     catch_up: Handle,
@@ -71,25 +69,11 @@ pub async fn serve(
     let open = Arc::new(());
     loop {
         let accepted = tokio::select! {
-            Some(accepted) = incoming.next() => accepted,
+            Some(Ok(accepted)) = incoming.next() => accepted,
             () = closed(closing.clone()) => return,
         };
-        match accepted {
-            Ok(stream) => {
-                let client = known(stream.peer_addr().ok());
-                connect(
-                    stream,
-                    (client, Arc::clone(&open)),
-                    routes.clone(),
-                    Placement::new(catch_up.clone()),
-                    closing.clone(),
-                );
-            }
-            Err(error) => {
-                tracing::debug!(%error, "a client cannot be accepted");
-                tokio::time::sleep(ACCEPT_AGAIN).await;
-            }
-        }
+        let client = (known(accepted.stream.peer_addr().ok()), Arc::clone(&open));
+        connect(accepted, client, routes.clone(), Placement::new(catch_up.clone()), closing.clone());
     }
 }
 
@@ -98,7 +82,7 @@ async fn closed(mut closing: watch::Receiver<bool>) {
 }
 
 fn connect(
-    stream: TcpStream,
+    Accepted { stream, slot }: Accepted,
     (client, open): (Arc<Connection>, Arc<()>),
     routes: Routes,
     placement: Placement,
@@ -129,7 +113,7 @@ fn connect(
         .auto_date_header(false)
         .serve_connection(TokioIo::new(socket), service);
     placement.spawn(async move {
-        let _open = open;
+        let _open = (open, slot);
         let served = async {
             let mut connection = std::pin::pin!(connection);
             tokio::select! {

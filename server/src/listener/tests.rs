@@ -79,7 +79,7 @@ impl Node {
     fn start() -> Self {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let catch_up = builder.worker_threads(1).thread_name(CATCH_UP).enable_all().build().unwrap();
-        let (address, incoming) = listen::incoming("test", "127.0.0.1:0".parse().unwrap()).unwrap();
+        let (address, incoming) = listen::incoming(listen::Purpose::Clients, "127.0.0.1:0".parse().unwrap()).unwrap();
         let (service, (closing, closed)) = (Threads::default(), watch::channel(false));
         let known = |_| Arc::new(Connection::new(Quota::default(), Room::new(1), 1));
         tokio::spawn(serve(incoming, Routes::new(service.clone()), known, catch_up.handle().clone(), closed));

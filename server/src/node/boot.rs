@@ -174,6 +174,7 @@ pub(super) fn boot(config: &ServerConfig, closing: watch::Sender<bool>) -> Resul
         clock,
         wal,
         transport: Transport::new(transport_config.clone(), Arc::clone(&peer_sink)),
+        client_connections: quorate_host::listen::Usage::default(),
         storage: storage.clone(),
         key_index: key_index.clone(),
         catch_up: Arc::new(catch_up),

@@ -89,7 +89,8 @@ impl Shell {
                 }
             }
             NodeEffect::View { group, view } => {
-                if let Some(hosted) = self.hosted.get(&group) {
+                if let Some(hosted) = self.hosted.get_mut(&group) {
+                    hosted.metrics.set_exported(&hosted.view.assignment, !view.deleted);
                     // A deleted topic's name may belong to another one by now.
                     match (hosted.view.view().deleted, view.deleted) {
                         (false, true) => self.views.remove(&hosted.view),
@@ -218,9 +219,14 @@ impl Shell {
         waiting.reply.send(result);
     }
 
-    fn tell_observers(&mut self, to: Observers, message: SessionUp) {
-        if let SessionUp::Phases(marks) = &message {
-            self.metrics.failover(marks);
+    fn tell_observers(&mut self, to: Observers, mut message: SessionUp) {
+        match &mut message {
+            SessionUp::Phases(marks) => self.metrics.failover(marks),
+            SessionUp::Heartbeat(beat) => {
+                beat.connection_limit_reached = self.client_connections.limit_reached();
+                self.metrics.degraded_peers.set(beat.degraded_peers.len() as f64);
+            }
+            _ => {}
         }
         let message = internal::SessionUp::from(message);
         let observers: Vec<NodeId> = match to {
@@ -283,6 +289,10 @@ impl Shell {
             Note::Strained(Strain::None) => tracing::info!(%group, "the log has caught up: nothing is refused"),
             Note::Strained(strain) => {
                 tracing::warn!(%group, refused = strain.refused(), "the log is behind: degraded mode");
+            }
+            Note::Implausible { from, field } => {
+                tracing::warn!(%group, %from, field, "refused an implausible message from a peer");
+                metrics::counter!("quorate_implausible_messages_total").increment(1);
             }
             Note::Dropped(why) => tracing::debug!(%group, why, "message dropped"),
             Note::ToldStale { by } => tracing::warn!(

@@ -6,7 +6,7 @@ use std::time::Duration;
 use metrics::{counter, gauge, histogram, Counter, Gauge, Histogram, Label, Unit};
 use quorate_consensus::node::effect::View;
 use quorate_consensus::node::{NodeStatus, PartitionStatus};
-use quorate_host::telemetry::{Metric, MetricKind};
+use quorate_host::telemetry::{Metric, MetricKind, PartitionSeries};
 use quorate_proto::control::{Assignment, ElectionMarks, Role};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
@@ -70,6 +70,7 @@ pub(super) const METRICS: &[Metric] = &[
     metric("quorate_catch_up_cache_bytes", G, Unit::Bytes, "Bytes held in memory for them"),
     metric("quorate_catch_up_evicted_bytes_total", C, Unit::Bytes, "Bytes of that which went before they were read"),
     metric("quorate_catch_up_readers", G, Unit::Count, "How many of them there are"),
+    metric("quorate_degraded_peers", G, Unit::Count, "Peers whose links this node has found to be slow (S4)"),
     metric("quorate_leaders", G, Unit::Count, "Replicas of this node that lead"),
     metric("quorate_replicas", G, Unit::Count, "Replicas of this node"),
     metric("quorate_disk_ok", G, Unit::Count, "0 when the write-ahead log failed or stalls"),
@@ -113,6 +114,7 @@ pub(super) struct NodeMetrics {
     pub fences: Counter,
     pub vetoes: Counter,
     pub quarantined: Counter,
+    pub degraded_peers: Gauge,
     strangers: Counter,
     key_cuts: Counter,
     stale_answers: Counter,
@@ -136,6 +138,7 @@ impl NodeMetrics {
             fences: counter!("quorate_fences_total"),
             vetoes: counter!("quorate_vetoes_total"),
             quarantined: counter!("quorate_quarantined_total"),
+            degraded_peers: gauge!("quorate_degraded_peers"),
             key_cuts: counter!("quorate_key_cuts_total"),
             strangers: counter!("quorate_stale_messages_total"),
             stale_answers: counter!("quorate_stale_answers_total"),
@@ -176,9 +179,15 @@ impl NodeMetrics {
     }
 }
 
+fn export(assignment: &Assignment) -> PartitionSeries {
+    PartitionSeries::export(&assignment.topic, assignment.partition.get())
+}
+
 /// Metrics of one partition.
 pub(super) struct PartitionMetrics {
     labels: Vec<Label>,
+    /// `None` while the topic is deleted.
+    exported: Option<PartitionSeries>,
     batches: Counter,
     records: Counter,
     bytes: Counter,
@@ -241,7 +250,15 @@ impl PartitionMetrics {
             keys_short: level("quorate_keys_short"),
             degraded: level("quorate_degraded"),
             lag: lag.collect(),
+            exported: (!assignment.deleted).then(|| export(assignment)),
             labels,
+        }
+    }
+
+    /// Shows or hides the partition's series.
+    pub fn set_exported(&mut self, assignment: &Assignment, exported: bool) {
+        if exported != self.exported.is_some() {
+            self.exported = exported.then(|| export(assignment));
         }
     }
 

@@ -69,8 +69,8 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
 }
 
 async fn run(config: ServerConfig, catch_up: Handle) -> Result<(), ServerError> {
-    let (_, clients) = listen::incoming("client listener", config.listen)?;
-    let (_, peers) = listen::incoming("peer listener", config.peer_listen)?;
+    let (_, clients) = listen::incoming(listen::Purpose::Clients, config.listen)?;
+    let (_, peers) = listen::incoming(listen::Purpose::Peers, config.peer_listen)?;
     if let Some(address) = config.metrics_listen {
         telemetry::serve_metrics(address)?;
         telemetry::describe(metrics::METRICS);
@@ -86,6 +86,7 @@ async fn run(config: ServerConfig, catch_up: Handle) -> Result<(), ServerError> 
         scrubber,
         mut data_dir,
     } = boot::boot(&config, closing)?;
+    shell.client_connections = clients.usage();
     let post = mailbox.post();
     let services = serve::Services {
         clients,

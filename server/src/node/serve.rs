@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::listen::Incoming;
 use quorate_host::transport::{peer_server, server, PeerSink, TransportConfig};
 use quorate_host::turn::Post;
 use quorate_proto::ids::DiskId;
@@ -13,7 +14,6 @@ use quorate_proto::DESCRIPTORS;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::service::Routes;
-use tonic::transport::server::TcpIncoming;
 
 use super::inlets::ShellEvent;
 use super::shell::Shell;
@@ -24,8 +24,8 @@ use crate::storage::{Scrubber, Stagings};
 
 /// Everything that the services need.
 pub(super) struct Services<'a> {
-    pub clients: TcpIncoming,
-    pub peers: TcpIncoming,
+    pub clients: Incoming,
+    pub peers: Incoming,
     /// Serves the connections that read behind the tail.
     pub catch_up: Handle,
     pub shell: &'a Shell,

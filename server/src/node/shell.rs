@@ -88,6 +88,7 @@ pub(super) struct Shell {
     pub clock: Arc<dyn Clock>,
     pub wal: Arc<Wal>,
     pub transport: Transport,
+    pub client_connections: quorate_host::listen::Usage,
     pub storage: StorageHandle,
     pub key_index: KeyIndex,
     pub catch_up: Arc<CatchUp>,

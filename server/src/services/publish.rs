@@ -7,10 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use quorate_consensus::node::event::Publish;
-use quorate_proto::batch::BatchView;
+use quorate_proto::batch::{BadBatch, BatchView};
+use quorate_proto::hash::KeyHash;
 use quorate_proto::ids::{OperationId, Ticket};
 use quorate_proto::limits::NAME_MAX;
 use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::slot::{partition_of, slot_of_record};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1::{self, publish_request::Payload, publish_response};
 use tokio::sync::oneshot;
@@ -20,6 +22,7 @@ use super::intake::{Intake, Messages};
 use super::outbox::Outbox;
 use super::{records, Reply, ReplyTo, Request, Shared};
 use crate::flow::{Account, Connection, Overdrawn, Taken};
+use crate::view::PartitionView;
 
 /// A request that says nothing else waits this long at most.
 pub(super) const DEFAULT_DEADLINE: Duration = Duration::from_secs(15);
@@ -67,6 +70,7 @@ impl Publisher {
                 return Err(Refusal::new(Reason::InvalidArgument, what, subject(), "set `batch` or `records`"));
             }
         };
+        check_partition(&batch, &view)?;
         let taken = self.account.take(batch.bytes().len() as u64, now).map_err(|why| self.overdrawn(why))?;
         let wait = match request.deadline_ms {
             0 => DEFAULT_DEADLINE,
@@ -100,6 +104,29 @@ impl Publisher {
         let principal = format!("principal {}", String::from_utf8_lossy(&self.principal));
         Refusal::new(Reason::Quota, what, principal, action).retry_after(delay)
     }
+}
+
+/// Each partition detects only its own duplicates, so a record with an idempotency key is accepted only by the
+/// partition that its keys select. Other records may go to any partition.
+fn check_partition(batch: &BatchView, view: &PartitionView) -> Result<(), Refusal> {
+    let (partition, count) = (view.assignment.partition, view.assignment.partition_count);
+    if count <= 1 || batch.descriptors().all(|descriptor| descriptor.key == KeyHash::default()) {
+        return Ok(());
+    }
+    let malformed = |bad: BadBatch| bad.refusal(view.subject());
+    for (position, record) in batch.records().map_err(malformed)?.enumerate() {
+        let record = record.map_err(malformed)?;
+        let idempotency_key = record.idempotency_key.as_deref().filter(|key| !key.is_empty());
+        let Some(slot) = idempotency_key.and(slot_of_record(record.key.as_deref(), idempotency_key)) else { continue };
+        let right = partition_of(slot, count);
+        if right != partition {
+            let what = format!("record {position} of the batch has an idempotency key, and its {slot} is in {right}");
+            let action = format!("send it to {right}; no record of this batch was stored");
+            let refusal = Refusal::new(Reason::WrongPartition, what, view.subject(), action);
+            return Err(Refusal { right_partition: Some(right), ..refusal });
+        }
+    }
+    Ok(())
 }
 
 /// Names are bounded where the entry is made; a longer one is cut at a character's end.

@@ -125,7 +125,7 @@ impl<E: From<Request> + Send + 'static> ReplicaService<E> {
                     let _ = teller.out.send(Err(status(replaced(&view)))).await;
                     return;
                 }
-                scrubber.look_at(view.key);
+                scrubber.look_at_flushed(view.key, &stored);
             }
             for Fault { from, to, what, .. } in faults {
                 let group = view.assignment.group;

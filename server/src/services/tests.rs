@@ -52,6 +52,7 @@ fn node_with(quota: Quota) -> Node {
     let (storage, _) = storage.start(|_| {}).unwrap();
     storage.open(GroupId(5));
     let assignment = Assignment {
+        partition_count: 1,
         group: GroupId(5),
         replica: ReplicaId(1),
         topic: "default/orders".into(),
@@ -375,7 +376,8 @@ async fn an_offset_by_time_waits_for_the_read_index_and_is_never_below_the_low_w
 
 /// A client connected to the service over loopback.
 async fn connect(node: &Node) -> v1::log_client::LogClient<tonic::transport::Channel> {
-    let (address, incoming) = quorate_host::listen::incoming("test listener", "127.0.0.1:0".parse().unwrap()).unwrap();
+    let (address, incoming) =
+        quorate_host::listen::incoming(quorate_host::listen::Purpose::Clients, "127.0.0.1:0".parse().unwrap()).unwrap();
     let service = LogService::server(Arc::clone(&node.shared));
     let server = tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming);
     tokio::spawn(server);

@@ -11,7 +11,7 @@ use quorate_proto::time::LogTime;
 
 use super::alike::Own;
 use super::block::SegmentView;
-use super::checkpoint::{Checkpoint, FileLength};
+use super::checkpoint::{Checkpoint, FileLength, StoredSegment};
 use super::error::StorageError;
 use super::file::{self, FIRST_ENTRY};
 use super::folders::{generation_dir, group_dir};
@@ -33,6 +33,23 @@ pub struct SnapshotFile {
     pub path: PathBuf,
     /// Bytes.
     pub length: u64,
+}
+
+impl SnapshotFile {
+    /// The segments and key runs in `dir`, in the order in which they are sent.
+    pub(super) fn list(dir: &Path, segments: &[StoredSegment], runs: &[FileLength]) -> Vec<Self> {
+        let segments = segments.iter().map(|known| Self {
+            part: format!("segment/{}", known.id),
+            path: dir.join(Segment::name(Offset(known.id))),
+            length: known.length,
+        });
+        let runs = runs.iter().map(|known| Self {
+            part: format!("keys/{}", known.id),
+            path: dir.join(Runs::name(known.id)),
+            length: known.length,
+        });
+        segments.chain(runs).collect()
+    }
 }
 
 /// The files of one partition, owned by the storage thread.
@@ -313,17 +330,7 @@ impl PartitionFiles {
     /// The files of the newest checkpoint, for a snapshot of it. They only grow, so a prefix stays what it is.
     pub fn snapshot(&self) -> Option<(Checkpoint, Vec<SnapshotFile>)> {
         let checkpoint = self.checkpoint.clone()?;
-        let segments = checkpoint.segments.iter().map(|known| SnapshotFile {
-            part: format!("segment/{}", known.id),
-            path: self.dir.join(Segment::name(Offset(known.id))),
-            length: known.length,
-        });
-        let runs = checkpoint.runs.iter().map(|known| SnapshotFile {
-            part: format!("keys/{}", known.id),
-            path: self.dir.join(Runs::name(known.id)),
-            length: known.length,
-        });
-        let files = segments.chain(runs).collect();
+        let files = SnapshotFile::list(&self.dir, &checkpoint.segments, &checkpoint.runs);
         Some((checkpoint, files))
     }
 }

@@ -19,6 +19,7 @@ use super::files::SnapshotFile;
 use super::folders::group_dir;
 use super::handle::StorageHandle;
 use super::read_back::{forget, verify, Pace};
+use super::verify::Stored;
 
 /// Name of the file that says that a group's files are damaged; it stays until they are replaced.
 const MARKER: &str = "DAMAGED";
@@ -41,12 +42,20 @@ const ASKED: usize = 64;
 
 /// Has files read back out of turn.
 #[derive(Clone, Debug)]
-pub struct Scrubber(SyncSender<GroupId>);
+pub struct Scrubber(SyncSender<Request>);
+
+/// A group to read back, with its files; `None` stands for the files of its last checkpoint.
+type Request = (GroupId, Option<Vec<SnapshotFile>>);
 
 impl Scrubber {
     /// Somebody found the group's files wanting: they are read back before the next pass.
     pub fn look_at(&self, group: GroupId) {
-        let _ = self.0.try_send(group);
+        let _ = self.0.try_send((group, None));
+    }
+
+    /// The same for everything that is flushed, which may be more than the last checkpoint covers.
+    pub fn look_at_flushed(&self, group: GroupId, flushed: &Stored) {
+        let _ = self.0.try_send((group, Some(flushed.files())));
     }
 }
 
@@ -69,15 +78,15 @@ pub fn start(
         let mut log_damaged = Some(log_damaged);
         loop {
             let next = Instant::now() + std::mem::replace(&mut pause, settings.every);
-            while let Some(group) = asked_until(&asked, next) {
-                if !pass(&storage, Some(group), &mut pace, &|_| {}) {
+            while let Some(request) = asked_until(&asked, next) {
+                if !serve(&storage, request, &mut pace) {
                     return;
                 }
             }
             // A pass over terabytes takes days: who is asked for has his turn between two files.
             let urgent = |pace: &mut Pace| {
-                while let Ok(group) = asked.try_recv() {
-                    pass(&storage, Some(group), pace, &|_| {});
+                while let Ok(request) = asked.try_recv() {
+                    serve(&storage, request, pace);
                 }
             };
             if !pass(&storage, None, &mut pace, &urgent) {
@@ -95,15 +104,22 @@ pub fn start(
 }
 
 /// The next group that somebody asks for; `None` when it is time for a pass.
-fn asked_until(asked: &Receiver<GroupId>, next: Instant) -> Option<GroupId> {
+fn asked_until(asked: &Receiver<Request>, next: Instant) -> Option<Request> {
     match asked.recv_timeout(next.saturating_duration_since(Instant::now())) {
-        Ok(group) => Some(group),
+        Ok(request) => Some(request),
         Err(RecvTimeoutError::Timeout) => None,
         Err(RecvTimeoutError::Disconnected) => {
             std::thread::sleep(next.saturating_duration_since(Instant::now()));
             None
         }
     }
+}
+
+/// False once the storage has stopped.
+fn serve(storage: &StorageHandle, (group, files): Request, pace: &mut Pace) -> bool {
+    let Some(files) = files else { return pass(storage, Some(group), pace, &|_| {}) };
+    files.iter().for_each(|file| scrub(storage, group, file, pace));
+    true
 }
 
 /// Reads back the files of all groups, or of one; `between` is called from one file to the next. False once the storage has stopped.

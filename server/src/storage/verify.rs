@@ -22,6 +22,7 @@ use rustix::fs::{fadvise, Advice};
 
 use super::checkpoint::{Checkpoint, FileLength, StoredSegment};
 use super::file::{self, FIRST_ENTRY};
+use super::files::SnapshotFile;
 use super::folders::generation_dir;
 use super::frame::{self, Header, HEADER, ROW};
 use super::index::{beside, Index};
@@ -122,6 +123,11 @@ impl Stored {
             }
         }
         faults
+    }
+
+    /// Every file with its flushed length.
+    pub(super) fn files(&self) -> Vec<SnapshotFile> {
+        SnapshotFile::list(&self.dir, &self.segments, &self.runs)
     }
 
     /// The same files, perhaps grown: not those of a snapshot that took their place.

@@ -34,6 +34,7 @@ pub mod rebuilt;
 pub mod renewals;
 pub mod rights;
 pub mod serving;
+pub mod slow_links;
 pub mod sound;
 pub mod stored;
 pub mod whole;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::damage::Place;
-use crate::net::Host;
+use crate::net::{Host, Impairment};
 
 /// Whom a fault hits: roles are resolved when it happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,6 +16,8 @@ pub enum Target {
     FirstFollower,
     /// The other one.
     SecondFollower,
+    /// A data node that leads no partition then.
+    Idle,
     /// The observer that leads then.
     ObserverLeader,
 }
@@ -100,6 +102,13 @@ pub enum Fault {
         inbound: bool,
         /// Only traffic with other data nodes; else with observers and applications too.
         peers_only: bool,
+    },
+    /// The links between a data node and all other nodes are impaired to the end (S4).
+    SlowLinks {
+        /// Which node; `None`: the links between all data nodes.
+        target: Option<Target>,
+        /// How.
+        impairment: Impairment,
     },
     /// The next flush fails (B3).
     FlushError {

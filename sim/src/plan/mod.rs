@@ -29,6 +29,7 @@ mod rebuild;
 mod repair;
 mod resume;
 mod sleep;
+mod slow_links;
 mod survivor;
 mod tail;
 mod winner;
@@ -101,6 +102,8 @@ pub enum Mode {
     Leap,
     /// The whole site sleeps for longer than anything is kept.
     Sleep,
+    /// Links become lossy, slow or narrow: those of the leader, of a follower, or all.
+    SlowLinks,
     /// Nothing is wrong for hours (not played in turn with the others: `--quiet`).
     Quiet,
     /// Clocks run beyond their bound: what no clock takes part in must hold all the same.
@@ -111,7 +114,7 @@ type Draw = fn(&mut Chance) -> Plan;
 
 impl Mode {
     /// All that have faults.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::Generic,
         Self::Amnesia,
         Self::Blackout,
@@ -139,6 +142,7 @@ impl Mode {
         Self::Namesake,
         Self::Leap,
         Self::Sleep,
+        Self::SlowLinks,
     ];
 
     /// Name, what draws its plan, and what a batch of its runs must exercise.
@@ -174,6 +178,7 @@ impl Mode {
             Self::Namesake => ("namesake", namesake::draw, namesake::EXERCISES),
             Self::Leap => ("leap", leap::draw, leap::EXERCISES),
             Self::Sleep => ("sleep", sleep::draw, sleep::EXERCISES),
+            Self::SlowLinks => ("slow-links", slow_links::draw, slow_links::EXERCISES),
             Self::Quiet => ("quiet", |_| quiet::plan(Duration::from_secs(60), quiet::Burden::None), &[]),
             Self::Drift => ("drift", drift::draw, drift::EXERCISES),
         }

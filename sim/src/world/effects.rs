@@ -175,6 +175,10 @@ impl<P: Policy> World<P> {
             }
             Note::Fenced(closed) => self.coverage.count(if *closed { "fence closed" } else { "fence reopened" }),
             Note::Dropped(why) => self.coverage.count(format!("dropped {why}")),
+            Note::Implausible { field, .. } => {
+                self.coverage.count(format!("implausible {field}"));
+                self.say(format_args!("node-{} refuses a message in {group}: {field}", id.0));
+            }
             Note::MembershipStep => {
                 self.coverage.count("membership steps");
                 self.say(format_args!("node-{} changes the members of {group}", id.0));
@@ -261,6 +265,11 @@ impl<P: Policy> World<P> {
             self.now,
             format_args!("{a} → {b} {kind:?} {group} to {} at {}+{entries}{refused}{wants}", envelope.to, m.index),
         );
+        if lane == Lane::Bulk {
+            let entries: u64 = m.entries.iter().map(|entry| entry.data.len() as u64).sum();
+            let padding = envelope.probe.as_ref().map_or(0, |probe| probe.padding());
+            self.net.occupy(self.now, (a, b, number), entries + u64::from(padding));
+        }
         let mut arrivals = self.net.datagram(&mut self.chance, self.now, a, b, number);
         if parcel.as_ref().is_some_and(|parcel| self.refuses_parcel(from, to, parcel)) {
             arrivals.clear();

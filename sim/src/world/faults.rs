@@ -10,9 +10,10 @@ use quorate_proto::ids::{Incarnation, NodeId, PartitionNo};
 
 use super::observer::{host as observer_host, id_of};
 use super::{What, World, NODES, OBSERVERS, TOPIC};
+use crate::checker::slow_links;
 use crate::data_node::DataNode;
 use crate::disk::Free;
-use crate::net::{Host, Weather};
+use crate::net::{Host, Impairment, Weather};
 use crate::plan::{Fault, Target};
 
 impl<P: Policy> World<P> {
@@ -37,6 +38,11 @@ impl<P: Policy> World<P> {
             Target::Leader => Host::Node(leader().0),
             Target::FirstFollower => follower(0),
             Target::SecondFollower => follower(1),
+            Target::Idle => {
+                let leads =
+                    |node| self.groups.iter().any(|group| self.checkers.serving.holder(self.now, *group) == Some(node));
+                NODES.into_iter().find(|node| !leads(*node)).map_or(follower(0), |node| Host::Node(node.0))
+            }
             Target::ObserverLeader => {
                 let leading = |process: &crate::observer_node::Process<P>| process.core.is_leading();
                 let found = self.observers.values().find(|o| o.process.as_ref().is_some_and(leading));
@@ -98,6 +104,7 @@ impl<P: Policy> World<P> {
             }
             Fault::Isolate { target, span } => self.isolate(target, span),
             Fault::OneWay { target, inbound, peers_only } => self.one_way(target, inbound, peers_only),
+            Fault::SlowLinks { target, impairment } => self.impair(target, impairment),
             Fault::FlushError { target } => self.on_node(target, |world, id| {
                 // More than one suspect log may need an operator (B2): out of this run's scope.
                 if !world.nodes.values().any(|node| node.suspect || node.disk.fail_next) {
@@ -286,6 +293,24 @@ impl<P: Policy> World<P> {
         for other in everybody(self.data_nodes()) {
             self.cut(host, other, Some(span));
             self.cut(other, host, Some(span));
+        }
+    }
+
+    fn impair(&mut self, target: Option<Target>, impairment: Impairment) {
+        self.coverage.count("faults that bit");
+        let nodes = NODES.map(|node| Host::Node(node.0));
+        let victims = target.map_or(nodes.to_vec(), |target| vec![self.resolve(target)]);
+        let observers = OBSERVERS.map(observer_host).into_iter().filter(|_| target.is_some());
+        for other in nodes.into_iter().chain(observers) {
+            for victim in &victims {
+                self.net.impair(*victim, other, impairment);
+                self.net.impair(other, *victim, impairment);
+            }
+        }
+        if let (Some(Target::Leader), [Host::Node(id)]) = (target, &victims[..]) {
+            self.slow_leader = Some(NodeId(*id));
+            // An operator asks for the leader back, and must be refused.
+            self.after(slow_links::BOUND, What::Fault(Fault::Handoff { to: *id }));
         }
     }
 

@@ -113,6 +113,8 @@ pub struct World<P: Policy> {
     pub(crate) changed_at: BTreeMap<GroupId, Instant>,
     /// Number of the next topic; all of them have the same name.
     pub(crate) topics: u64,
+    /// The leader whose own links were impaired.
+    pub(crate) slow_leader: Option<NodeId>,
     /// The next candidate is stopped for so long.
     pub(crate) stop_candidate: Option<Duration>,
     /// The next leader in a joint membership is cut off or dies.
@@ -209,6 +211,7 @@ impl<P: Policy> World<P> {
             groups: Vec::new(),
             changed_at: BTreeMap::new(),
             topics: 43,
+            slow_leader: None,
             stop_candidate: None,
             hold_leave: None,
             operator: None,

@@ -7,7 +7,7 @@ use quorate_proto::control::Role;
 use quorate_proto::ids::{GroupId, NodeId, PartitionNo};
 
 use super::{World, OBSERVERS, PARTITIONS};
-use crate::checker::{calm, caught_up, copies, floor, linear, liveness, order};
+use crate::checker::{calm, caught_up, copies, floor, linear, liveness, order, slow_links};
 use crate::plan::{Fault, Mode};
 use crate::time::Instant;
 
@@ -60,6 +60,7 @@ impl<P: Policy> World<P> {
         self.check_ageing();
         self.check_source();
         self.check_liveness();
+        self.check_slow_links();
         self.check_decided();
         self.check_caught_up();
         self.check_members();
@@ -121,11 +122,25 @@ impl<P: Policy> World<P> {
         !report.learner && !report.suspect_log && !excused && !forgot
     }
 
+    fn check_slow_links(&mut self) {
+        let Some(began) = self.fault_began.filter(|_| self.mode == Mode::SlowLinks) else { return };
+        let Some(victim) = self.slow_leader else {
+            self.coverage.count("slow leaders that stayed");
+            return self.check(slow_links::stayed(self.now, &self.coverage));
+        };
+        for group in self.groups.clone() {
+            let leader = self.checkers.serving.holder(self.now, group);
+            let changed = self.changed_at.get(&group).copied().unwrap_or_default();
+            self.check(slow_links::moved(self.now, group, (victim, began), (leader, changed)));
+        }
+    }
+
     fn check_liveness(&mut self) {
         let bound = match (self.healed, self.fault_began, self.mode) {
             (Some(at), ..) => at + SERVE_HEALED,
             (None, Some(at), Mode::Deaf) if self.leader_lost_observers() => at + SERVE_AGAIN_BY_LEASE,
             (None, Some(at), Mode::Deaf) => at + SERVE_AGAIN,
+            (None, Some(at), Mode::SlowLinks) if self.slow_leader.is_some() => at + slow_links::BOUND,
             // It serves to the very end, long after the last lease.
             (None, Some(_), Mode::ReadIndex) => self.plan.end,
             _ => return,

@@ -15,7 +15,7 @@ use crate::Error;
 /// Partitions that are checked at the same time. A node reads for one of them at a time.
 const CONCURRENCY: usize = 4;
 /// The observers keep this many failovers.
-const MAX_FAILOVERS: u32 = 1_000;
+pub(super) const MAX_FAILOVERS: u32 = 1_000;
 
 /// Reads the canary from `from` to its end into the ledger. Returns whether the reader reached the end.
 pub(super) async fn read_canary(

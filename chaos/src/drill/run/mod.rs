@@ -7,6 +7,7 @@
 mod canary;
 mod checks;
 mod cluster_lock;
+mod diagnostics;
 mod evidence;
 mod guards;
 mod injector;
@@ -275,11 +276,12 @@ impl Runner<'_> {
         load.run.look().acks = Some(Vec::new());
         (self.progress)(&format!("canary load: {} records/s to {topic}", plan.load.rate));
 
-        let (monitor, mut outcome) = (Monitor::start(client, &topic, &baseline), Outcome::default());
+        let (monitor, mut outcome) = (Monitor::start(client, &topic, &baseline, load.run.clone()), Outcome::default());
         let run = load.run.clone();
         let scenario =
             Scenario { runner: self, plan: &plan, seed, client, topic: &topic, partitions, load: run, monitor, lock };
         report.aborted = scenario.run(&mut injector, &mut outcome).await.err().map(|error| error.to_string());
+        let why_samples = scenario.monitor.why_samples();
         drop(scenario);
         report.faults = outcome.episodes.iter().map(|episode| episode.record.clone()).collect();
         let undone =
@@ -309,6 +311,10 @@ impl Runner<'_> {
         let (audit, complaints) = ledger.close(read.unwrap_or(false));
         report.audit = audit;
         report.findings.extend(complaints);
+        if report.aborted.is_none() {
+            report.checks.push(diagnostics::compare_why(&log, &why_samples));
+            report.checks.push(diagnostics::compare_slo(client, &topic, known_failover, &log).await);
+        }
         match checks::failovers(client, &baseline, &topic, known_failover).await {
             Ok(failovers) => report.failovers = failovers,
             Err(error) => report.findings.push(format!("failovers: {error}")),

@@ -8,7 +8,9 @@ use quorate_client::Client;
 use quorate_proto::v1::{NodeDescription, PartitionDescription};
 use tokio::task::JoinHandle;
 
+use super::diagnostics::WhySample;
 use super::topology::Topology;
+use crate::load::Run;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,10 +42,11 @@ struct State {
     /// Replica ID by node name and partition number.
     replicas: BTreeMap<(String, u32), u64>,
     events: Vec<(Instant, String, Change)>,
+    why_samples: Vec<WhySample>,
 }
 
 impl Monitor {
-    pub(super) fn start(client: &Client, topic: &str, baseline: &Topology) -> Self {
+    pub(super) fn start(client: &Client, topic: &str, baseline: &Topology, load: Run) -> Self {
         let mut state = State::default();
         state.observe_nodes(baseline.nodes.clone());
         baseline.partitions_of(topic).for_each(|partition| state.observe_partition(partition));
@@ -58,6 +61,11 @@ impl Monitor {
                 if let Ok(topic) = admin.describe_topic(&topic).await {
                     topic.partition.iter().for_each(|partition| lock(&shared).observe_partition(partition));
                 }
+                let asked = load.now();
+                if let Ok(answer) = admin.explain(Some(&topic), None).await {
+                    let samples = &mut lock(&shared).why_samples;
+                    samples.extend(WhySample::new(asked..load.now(), &answer).filter(|_| samples.len() < MAX_EVENTS));
+                }
                 tokio::time::sleep(INTERVAL).await;
             }
         });
@@ -69,6 +77,11 @@ impl Monitor {
         let state = lock(&self.state);
         let events = state.events.iter().filter(|(at, name, _)| *at >= since && name == node);
         events.map(|(_, _, change)| change.clone()).collect()
+    }
+
+    /// Every answer of `why` so far.
+    pub(super) fn why_samples(&self) -> Vec<WhySample> {
+        lock(&self.state).why_samples.clone()
     }
 
     /// Names of the nodes that have not been `up` for at least this long.

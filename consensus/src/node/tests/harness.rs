@@ -41,6 +41,7 @@ pub(super) fn ms(n: u64) -> Duration {
 
 pub(super) fn assignment(node: u64) -> Assignment {
     Assignment {
+        partition_count: 1,
         group: GROUP,
         replica: ReplicaId(10 + node),
         topic: "default/orders".into(),
@@ -197,7 +198,8 @@ impl Cluster {
     pub(super) fn plan(&mut self, from: u64, to: u64) {
         let term = self.report(from).term;
         let lease_from = self.now;
-        let permit = self.next_permit(to, Some(Planned { from: ReplicaId(10 + from), term, lease_from }));
+        let permit =
+            self.next_permit(to, Some(Planned { from: ReplicaId(10 + from), term, lease_from, forced: false }));
         for to in 1..=3 {
             self.down(to, SessionDown::Permits(vec![permit.clone()]));
         }

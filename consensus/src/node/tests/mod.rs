@@ -3,6 +3,7 @@
 mod handoff;
 mod harness;
 mod host;
+mod implausible;
 mod key_room;
 mod keys;
 mod leases;

@@ -22,6 +22,7 @@ use quorate_proto::ids::{DirectoryVersion, GroupId, Incarnation, NodeId, PermitE
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::{Failover, Phase};
 
+use super::outages::Outages;
 use crate::arbiter::{Cause, ClusterView, Suspicion};
 use crate::directory::{Directory, Lease};
 
@@ -79,7 +80,10 @@ impl Failovers {
     /// A permit is in the log and on its way.
     pub(super) fn permit(&mut self, permit: &Permit, suspicion: Suspicion, directory: &Directory, now: BootTime) {
         let progress = self.entry(permit.group, suspicion, directory);
-        progress.suspicion.cause = suspicion.cause;
+        // A leader whose forced handoff runs out of time releases its term: the cause is still its links.
+        if progress.suspicion.cause != Cause::SlowLinks {
+            progress.suspicion.cause = suspicion.cause;
+        }
         progress.withdrawn = None;
         if progress.permits.len() == PERMITS {
             // The first one tells when it began, the newest ones which of them won.
@@ -114,7 +118,9 @@ impl Failovers {
             routes: None,
         };
         let progress = self.progress.entry(group).or_insert_with(|| fresh.clone());
-        let over = progress.won.is_some() || progress.withdrawn.is_some();
+        // A forced handoff is repeated until it succeeds.
+        let over =
+            progress.won.is_some() || (progress.withdrawn.is_some() && progress.suspicion.cause != Cause::SlowLinks);
         if over && progress.suspicion.found != suspicion.found {
             self.overtaken.push((group, std::mem::replace(progress, fresh)));
         }
@@ -227,6 +233,7 @@ fn process_of(group: GroupId, suspicion: Suspicion, directory: &Directory) -> Op
 pub(super) struct Recorder<'a> {
     pub directory: &'a Directory,
     pub view: &'a ClusterView,
+    pub outages: &'a Outages,
     pub time: LogTime,
     pub now: BootTime,
 }
@@ -293,7 +300,8 @@ impl Recorder<'_> {
 
     fn failover(&self, group: GroupId, progress: &Progress, won: Won) -> Option<Failover> {
         let (since, points) = points(progress, won);
-        let draft = self.draft(group, progress, since, &points)?;
+        let stalled = progress.suspicion.was.and_then(|was| self.outages.stalled_since(group, was.node, was.term));
+        let draft = self.draft(group, progress, stalled.unwrap_or(since).min(since), &points)?;
         Some(Failover { new_leader_node: won.node.get(), new_term: won.lease.term.get(), ..draft })
     }
 }
@@ -312,7 +320,7 @@ fn stood_still(cause: Cause) -> Option<Duration> {
         Cause::ExitNotice => Some(Duration::from_millis(250)),
         // One that hears nobody is heard for a while yet: what it sends goes out until TCP misses its acknowledgements.
         Cause::Unheard | Cause::Silence => Some(Duration::from_millis(500)),
-        Cause::Handoff | Cause::NoLeader => Some(Duration::ZERO),
+        Cause::Handoff | Cause::SlowLinks | Cause::NoLeader => Some(Duration::ZERO),
     }
 }
 

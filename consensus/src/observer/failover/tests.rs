@@ -29,7 +29,7 @@ fn view(started: BootTime) -> ClusterView {
 }
 
 fn finished(failovers: &mut Failovers, directory: &Directory, view: &ClusterView, now: BootTime) -> Vec<Failover> {
-    failovers.finished(&Recorder { directory, view, time: LogTime(10_000_000), now })
+    failovers.finished(&Recorder { directory, view, outages: &Outages::default(), time: LogTime(10_000_000), now })
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod harness;
 mod level;
 mod memory;
 mod operator;
+mod outages;
 mod reach;
 mod rebuild;
 mod repair;

@@ -162,6 +162,7 @@ pub(super) fn vote_request<P: Policy>(
     message.index = replica.last_index().0;
     message.log_term = replica.term_at(replica.last_index()).unwrap().0;
     crate::envelope::Envelope {
+        probe: None,
         stamp: Some(cluster.now),
         permit: Some(Box::new(cluster.make_permit(epoch, from, &[], false))),
         ..crate::envelope::Envelope::bare(super::harness::GROUP, Incarnation(1), message)

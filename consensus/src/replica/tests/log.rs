@@ -283,7 +283,7 @@ fn a_heartbeat_beyond_the_log_quarantines_instead_of_crashing() {
     let last = *disk.entries.keys().next_back().unwrap();
     disk.hard_state.as_mut().unwrap().commit = last.min(disk.hard_state.as_ref().unwrap().commit);
     cluster.start(2).unwrap();
-    cluster.run(500);
+    cluster.run(1000);
     assert_eq!(cluster.replica(2).role(), Role::Quarantined);
     let told = cluster.take_effects(2).iter().filter(|e| matches!(e, ReplicaEffect::Quarantine(_))).count();
     assert_eq!(told, 1);
@@ -313,7 +313,7 @@ fn a_replica_that_had_committed_something_else_than_its_leader_takes_no_part() {
     assert_eq!(cluster.leader(), Some(2));
     cluster.propose(2, "c");
     cluster.cuts.clear();
-    cluster.run(1000);
+    cluster.run(1500);
     assert_eq!(cluster.replica(3).role(), Role::Quarantined);
     assert_eq!(cluster.values(1), ["a", "c"]);
 }

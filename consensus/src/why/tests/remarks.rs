@@ -7,7 +7,8 @@ use super::*;
 /// What is changed, words that must be said, page that must be named.
 type Case = (fn(&mut ReplicaFacts), &'static str, Runbook);
 
-const AILMENTS: [Case; 11] = [
+const AILMENTS: [Case; 12] = [
+    (|r| r.slow_links = true, "links of node-2 are slow", Runbook::SlowLinks),
     (|r| r.lost = true, "lost with its disk", Runbook::ReplicaSuspect),
     (|r| r.process = Process::Dead { how: "exit notice, status 74".to_owned() }, "status 74", Runbook::WalPoisoned),
     (|r| r.process = Process::Dead { how: String::new() }, "its process is dead", Runbook::NodeDead),
@@ -65,7 +66,7 @@ fn a_leader_whose_log_is_behind_says_what_it_refuses() {
     facts.leader.as_mut().expect("led").strain = Strain::Normal;
     let said = explain(&facts);
     let [remark] = said.remarks.as_slice() else { panic!("one remark: {:?}", said.remarks) };
-    assert_eq!((said.state, remark.runbook), (State::Serving, Some(Runbook::LogBehind)));
+    assert_eq!((said.state, remark.runbook), (State::Slow, Some(Runbook::LogBehind)));
     assert!(remark.text.contains("low and normal priority is refused"), "{}", remark.text);
 }
 
@@ -112,7 +113,11 @@ fn every_page_belongs_to_some_answer() {
     let named: Vec<Runbook> =
         said.flat_map(|said| said.remarks.into_iter().filter_map(|r| r.runbook).chain(said.runbook)).collect();
     let observers = Observers { know_more: vec!["node-1".to_owned()], ..healthy().observers };
-    let of_them: Vec<Runbook> = of_observers(&observers).into_iter().filter_map(|remark| remark.runbook).collect();
+    let of_them: Vec<Runbook> = of_observers(&observers)
+        .into_iter()
+        .chain([Remark::connection_limit("node-1", 512)])
+        .filter_map(|remark| remark.runbook)
+        .collect();
     for page in Runbook::ALL {
         assert!(named.contains(&page) || of_them.contains(&page), "{page}");
     }

@@ -1,10 +1,12 @@
 //! Listening sockets, with errors that say who is in the way.
 
+mod acceptor;
+
 use std::fs;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
-use tonic::transport::server::TcpIncoming;
+pub use acceptor::{Accepted, Incoming, Purpose, Slot, Usage};
 
 /// Why an address can't be listened on.
 #[derive(Debug, thiserror::Error)]
@@ -54,17 +56,17 @@ pub fn bind(what: &str, address: SocketAddr) -> Result<TcpListener, ListenError>
     })
 }
 
-/// Binds and hands the listener to tonic, with `tcp_nodelay` on every accepted connection: the server builder's
-/// own setting is ignored for a custom listener. Call it within a runtime.
+/// Binds a listener and starts its accept loop. Returns the bound address and the connections. Call it within a runtime.
 ///
 /// # Errors
 /// As [`bind`].
-pub fn incoming(what: &str, address: SocketAddr) -> Result<(SocketAddr, TcpIncoming), ListenError> {
+pub fn incoming(purpose: Purpose, address: SocketAddr) -> Result<(SocketAddr, Incoming), ListenError> {
+    let what = &format!("{} listener", purpose.name());
     let io_error = |source| ListenError::Io { what: what.into(), address, source };
     let listener = bind(what, address)?;
     let bound = listener.local_addr().map_err(io_error)?;
     let listener = tokio::net::TcpListener::from_std(listener).map_err(io_error)?;
-    Ok((bound, TcpIncoming::from(listener).with_nodelay(Some(true))))
+    Ok((bound, Incoming::new(listener, purpose)))
 }
 
 /// Who listens on a port, from `/proc`; best effort.

@@ -1,5 +1,7 @@
 //! Logs and metrics.
 
+mod endpoint;
+
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -14,6 +16,8 @@ use tracing_subscriber::EnvFilter;
 
 use crate::listen::{self, ListenError};
 use crate::repeats::LimitedLines;
+
+pub use endpoint::PartitionSeries;
 
 /// Where log lines go.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -143,25 +147,16 @@ const BYTES: [f64; 13] = [
 /// # Errors
 /// If the port is taken or a recorder is installed already.
 pub fn serve_metrics(address: SocketAddr) -> Result<SocketAddr, TelemetryError> {
-    // The exporter's own bind error does not say who has the port.
-    let bound = {
-        let probe = listen::bind("metrics listener", address)?;
-        probe.local_addr().map_err(|error| TelemetryError::Metrics(error.to_string()))?
-    };
+    let (bound, incoming) = listen::incoming(listen::Purpose::Metrics, address)?;
     let failed = |error: &dyn std::fmt::Display| TelemetryError::Metrics(error.to_string());
-    let (recorder, exporter) = PrometheusBuilder::new()
+    let recorder = PrometheusBuilder::new()
         .set_buckets(&SECONDS)
         .and_then(|builder| builder.set_buckets_for_metric(Matcher::Suffix("_bytes".to_owned()), &BYTES))
         .map_err(|error| failed(&error))?
-        .with_http_listener(bound)
-        .build()
-        .map_err(|error| failed(&error))?;
+        .build_recorder();
+    let handle = recorder.handle();
     metrics::set_global_recorder(recorder).map_err(|error| failed(&error))?;
-    tokio::spawn(async move {
-        if let Err(error) = exporter.await {
-            tracing::warn!(?error, "metrics listener ended");
-        }
-    });
+    tokio::spawn(endpoint::serve(incoming, handle));
     Ok(bound)
 }
 
@@ -190,7 +185,31 @@ pub struct Metric {
 }
 
 /// What this crate itself measures, on either kind of node.
-const HOST: [Metric; 4] = [
+const HOST: [Metric; 8] = [
+    Metric {
+        name: "quorate_connections",
+        kind: MetricKind::Gauge,
+        unit: Unit::Count,
+        help: "Open connections, by listener",
+    },
+    Metric {
+        name: "quorate_connections_limit",
+        kind: MetricKind::Gauge,
+        unit: Unit::Count,
+        help: "Connections that a listener may have: its share of the limit on open files",
+    },
+    Metric {
+        name: "quorate_connections_refused_total",
+        kind: MetricKind::Counter,
+        unit: Unit::Count,
+        help: "Connections that were closed because a listener was at its limit",
+    },
+    Metric {
+        name: "quorate_implausible_messages_total",
+        kind: MetricKind::Counter,
+        unit: Unit::Count,
+        help: "Messages from peers that were refused because they cannot be true",
+    },
     Metric {
         name: "quorate_wal_flush_seconds",
         kind: MetricKind::Histogram,

@@ -1,0 +1,103 @@
+//! The HTTP endpoint that Prometheus scrapes.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::StreamExt;
+use hyper::header::{HeaderValue, CONTENT_TYPE};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::Response;
+use hyper_util::rt::TokioIo;
+use metrics_exporter_prometheus::PrometheusHandle;
+
+use crate::listen::Incoming;
+
+/// A scrape must be over within this time.
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval at which histogram samples are folded into buckets, which bounds their memory.
+const UPKEEP: Duration = Duration::from_secs(5);
+
+/// The labels of the partitions that are exported, each with the number of its guards.
+static EXPORTED: Mutex<BTreeMap<String, usize>> = Mutex::new(BTreeMap::new());
+
+fn exported() -> MutexGuard<'static, BTreeMap<String, usize>> {
+    EXPORTED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A series whose first two labels are `topic` and `partition` is exported only while such a guard exists for them.
+/// The recorder itself cannot forget a series.
+#[derive(Debug)]
+pub struct PartitionSeries(String);
+
+impl PartitionSeries {
+    /// Exports the series of one partition until the guard is dropped.
+    #[must_use]
+    pub fn export(topic: &str, partition: u32) -> Self {
+        let labels = format!("topic=\"{topic}\",partition=\"{partition}\"");
+        *exported().entry(labels.clone()).or_default() += 1;
+        Self(labels)
+    }
+}
+
+impl Drop for PartitionSeries {
+    fn drop(&mut self) {
+        let mut exported = exported();
+        if let Some(guards) = exported.remove(&self.0).filter(|guards| *guards > 1) {
+            exported.insert(std::mem::take(&mut self.0), guards - 1);
+        }
+    }
+}
+
+fn without_removed_partitions(page: &str) -> String {
+    let exported = exported().clone();
+    let is_exported = |line: &&str| {
+        let Some((_, labels)) = line.split_once('{').filter(|(_, labels)| labels.starts_with("topic=")) else {
+            return true;
+        };
+        // The fourth quotation mark closes the second label.
+        labels.match_indices('"').nth(3).is_none_or(|(end, _)| exported.contains_key(&labels[..=end]))
+    };
+    page.split_inclusive('\n').filter(is_exported).collect()
+}
+
+/// Answers every request with the metrics, for as long as the runtime lives.
+pub(super) async fn serve(mut incoming: Incoming, recorder: PrometheusHandle) {
+    let mut upkeep = tokio::time::interval(UPKEEP);
+    loop {
+        tokio::select! {
+            _ = upkeep.tick() => recorder.run_upkeep(),
+            Some(Ok(connection)) = incoming.next() => {
+                let recorder = recorder.clone();
+                let service = service_fn(move |_| respond(recorder.clone()));
+                let scrape = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(connection), service);
+                tokio::spawn(tokio::time::timeout(SCRAPE_TIMEOUT, scrape));
+            }
+        }
+    }
+}
+
+async fn respond(recorder: PrometheusHandle) -> Result<Response<String>, Infallible> {
+    // With many partitions this takes too long for the thread that also handles publishes.
+    let page = tokio::task::spawn_blocking(move || without_removed_partitions(&recorder.render())).await;
+    let mut response = Response::new(page.unwrap_or_default());
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; version=0.0.4"));
+    Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_series_of_a_partition_go_with_its_last_guard() {
+        let page = "# TYPE a gauge\na{topic=\"t\",partition=\"1\",le=\"2\"} 1\nb{phase=\"x\"} 2\n";
+        let (old, recreated) = (PartitionSeries::export("t", 1), PartitionSeries::export("t", 1));
+        drop(old);
+        assert_eq!(without_removed_partitions(page), page);
+        drop(recreated);
+        assert_eq!(without_removed_partitions(page), "# TYPE a gauge\nb{phase=\"x\"} 2\n");
+    }
+}

@@ -1,0 +1,45 @@
+//! Liveness of protocol S4: a leader behind slow links moves and does not come back, and no other leader moves.
+
+use std::time::Duration;
+
+use quorate_proto::ids::{GroupId, NodeId};
+
+use super::Violation;
+use crate::coverage::Coverage;
+use crate::time::Instant;
+
+/// Name in violations, when a leader stays that should move.
+pub const MOVES: &str = "a leader behind slow links moves";
+/// Name in violations, when a leader moves that should stay.
+pub const STAYS: &str = "a leader stays if its links are not the cause";
+
+/// The last leader change must be over this long after the fault began.
+pub const BOUND: Duration = Duration::from_secs(10);
+
+/// The links of `victim` have been slow since `began`. `leader` leads `group` at the end, since `changed`.
+///
+/// # Errors
+/// The victim leads, no replica does, or the leader still changed after the bound.
+pub fn moved(
+    now: Instant,
+    group: GroupId,
+    (victim, began): (NodeId, Instant),
+    (leader, changed): (Option<NodeId>, Instant),
+) -> Result<(), Violation> {
+    if leader.is_some_and(|leader| leader != victim) && changed <= began + BOUND {
+        return Ok(());
+    }
+    let what = format!("{victim} has been slow since {began}, and {group} is led by {leader:?} since {changed}");
+    Err(Violation::new(MOVES, now, what))
+}
+
+/// No leader's own links were the cause.
+///
+/// # Errors
+/// A leader was made to hand over.
+pub fn stayed(now: Instant, coverage: &Coverage) -> Result<(), Violation> {
+    match coverage.get("resigned handoff") + coverage.get("resigned slow links") {
+        0 => Ok(()),
+        moves => Err(Violation::new(STAYS, now, format!("{moves} leaders were moved"))),
+    }
+}
