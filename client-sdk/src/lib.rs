@@ -19,7 +19,7 @@ pub use crate::core::record::{Priority, Record};
 #[cfg(feature = "net")]
 pub use crate::net::{
     Admin, Client, ClientBuilder, ConnectError, ConsumedRecord, Consumer, ConsumerBuilder, KeyLookup, LastCommitted,
-    Pending, Producer, ProducerBuilder, Rejected, Resumed, SendError, StartAt, Unresolved,
+    Outage, Pending, Producer, ProducerBuilder, Rejected, Resumed, SendError, StartAt, Unresolved,
 };
 pub use quorate_proto::control::{Retention, RetentionChange};
 pub use quorate_proto::ids::{ClusterId, NodeId, Offset, PartitionNo, Term, TopicId};

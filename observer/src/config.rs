@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_consensus::space::Marks;
 use quorate_consensus::timing::Timing;
+use quorate_host::config::check_address;
 use quorate_host::space::Disks;
 use quorate_proto::ids::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -138,8 +139,10 @@ impl ObserverConfig {
             let count = self.observers.len();
             faults.push(format!("{count} observers: an odd number (three or five) survives as many losses with less"));
         }
-        if self.observers.iter().any(|o| !o.address.contains(':') || !o.peer_address.contains(':')) {
-            faults.push("each observer needs address and peer_address as host:port".to_owned());
+        for member in &self.observers {
+            for (name, address) in [("address", &member.address), ("peer_address", &member.peer_address)] {
+                faults.extend(check_address(address).err().map(|fault| format!("observers.{name} {fault}")));
+            }
         }
         for (name, address) in [("listen", self.listen), ("peer_listen", self.peer_listen)] {
             if !address.ip().is_loopback() && !self.allow_plaintext {

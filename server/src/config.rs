@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_consensus::node::NodeLimits;
 use quorate_consensus::space::Marks;
 use quorate_consensus::timing::Timing;
+use quorate_host::config::check_address;
 use quorate_host::space::Disks;
 use quorate_proto::ids::{ClusterId, NodeId};
 use quorate_proto::limits::PARTITIONS_WITH_ALL_KEYS;
@@ -248,8 +249,13 @@ impl ServerConfig {
         if self.observers.is_empty() {
             faults.push("observers must name at least one observer".to_owned());
         }
-        if self.observers.iter().any(|o| o.id == 0 || !o.address.contains(':')) {
-            faults.push("each observer needs an id of at least 1 and an address host:port".to_owned());
+        if self.observers.iter().any(|o| o.id == 0) {
+            faults.push("each observer needs an id of at least 1".to_owned());
+        }
+        let advertised = [("advertise", &self.advertise), ("peer_advertise", &self.peer_advertise)];
+        let advertised = advertised.into_iter().filter_map(|(name, address)| Some((name, address.as_ref()?)));
+        for (name, address) in advertised.chain(self.observers.iter().map(|o| ("observers.address", &o.address))) {
+            faults.extend(check_address(address).err().map(|fault| format!("{name} {fault}")));
         }
         for (name, address) in [("listen", self.listen), ("peer_listen", self.peer_listen)] {
             if !address.ip().is_loopback() && !self.allow_plaintext {

@@ -4,7 +4,12 @@ use std::time::Duration;
 
 use quorate_proto::refusal::{Reason, Refusal};
 
-/// What happens to later records when a record was given up.
+/// What happens to later records when a record was given up: its deadline passed, its retries ran out, or its whole
+/// batch was refused.
+///
+/// Two failures halt nothing. An error from `send` itself is returned before the next record is sent, so the caller
+/// decides. The log's verdict on a single record (`KEY_CONFLICT`, `KEY_VOID`, `KEY_TOO_OLD`, `EXPIRED`) arrives when the
+/// rest of its batch is already committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnGap {
     /// Later records of the same record key resolve as not sent until the key is released. Records without a record

@@ -404,7 +404,8 @@ impl Admin {
     /// The observer leader first.
     fn addresses(&self) -> Vec<String> {
         let leader = self.inner.table().observer_leader.clone();
-        let others = self.inner.observers.iter().filter(|address| **address != leader).cloned();
+        let candidates = self.inner.routes.borrow().candidates(&self.inner.observers);
+        let others = candidates.into_iter().filter(|address| *address != leader);
         (!leader.is_empty()).then(|| leader.clone()).into_iter().chain(others).collect()
     }
 }

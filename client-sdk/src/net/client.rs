@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::channels::Channels;
 use super::inner::{full_name, Inner, Tasks};
 use super::leader::LeaderPath;
+use super::resolve::follow_addresses;
 use super::watch::{follow, RouteState, Watchers};
 use super::{Admin, ConsumerBuilder, KeyLookup, ProducerBuilder, StartAt};
 use crate::core::routes::RouteTable;
@@ -49,7 +50,7 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Addresses (`host:port`) of the observers; one that answers is enough.
+    /// Addresses (`host:port`) of the observers; one that answers is enough. Every address of a DNS name is tried.
     #[must_use]
     pub fn observers<I, S>(mut self, addresses: I) -> Self
     where
@@ -101,11 +102,17 @@ impl ClientBuilder {
             client_version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_id: self.cluster.map(|id| id.to_string()).unwrap_or_default(),
         };
-        let follow_one = |address: &String| {
+        let follow_one = {
             let (watchers, channels) = (Arc::clone(&watchers), Arc::clone(&channels));
-            tokio::spawn(follow(watchers, channels, address.clone(), request.clone(), rand::random())).abort_handle()
+            move |address: String| {
+                follow(Arc::clone(&watchers), Arc::clone(&channels), address, request.clone(), rand::random())
+            }
         };
-        let tasks = Tasks(self.observers.iter().map(follow_one).collect());
+        let follow_name = |name: &String| {
+            let addresses = follow_addresses(Arc::clone(&watchers), name.clone(), follow_one.clone());
+            [tokio::spawn(follow_one(name.clone())).abort_handle(), tokio::spawn(addresses).abort_handle()]
+        };
+        let tasks = Tasks(self.observers.iter().flat_map(follow_name).collect());
         if self.observers.is_empty() {
             return Err(ConnectError { waited: Duration::ZERO, tried: Vec::new() });
         }
@@ -113,7 +120,8 @@ impl ClientBuilder {
         if !tokio::time::timeout(self.connect_timeout, first).await.unwrap_or(false) {
             let failures = watchers.failures.lock().unwrap_or_else(PoisonError::into_inner);
             let why = |address: &String| failures.get(address).map_or("no answer", String::as_str).to_owned();
-            let tried = self.observers.iter().map(|address| (address.clone(), why(address))).collect();
+            let candidates = routes.borrow().candidates(&self.observers);
+            let tried = candidates.iter().map(|address| (address.clone(), why(address))).collect();
             return Err(ConnectError { waited: self.connect_timeout, tried });
         }
         let inner = Inner::new(self.observers.into_iter().collect(), self.client_id, routes, channels, tasks);

@@ -19,6 +19,7 @@ use super::channels::Channels;
 use super::fetcher::{corrupt, Chunk, Fetcher};
 use super::inner::Inner;
 use super::leader::LeaderPath;
+use super::outage::{Outage, Outages};
 use super::start::{StartAt, START_LIMIT};
 
 /// Bytes asked for at once, at least …
@@ -101,14 +102,17 @@ impl ConsumerBuilder {
         let (chunks, fetched) = mpsc::channel(ahead * starts.len().max(1));
         let mut tasks = BTreeMap::new();
         let mut high_watermarks = BTreeMap::new();
+        let start_offsets = starts.iter().map(|(path, offset, _)| (path.partition, *offset)).collect();
+        let outages = Outages::default();
         for (path, offset, start) in starts {
             let mark = Arc::new(AtomicU64::new(offset.get()));
             high_watermarks.insert(path.partition, Arc::clone(&mark));
             let partition = path.partition;
-            let fetcher = Fetcher::new(path, offset, bytes, chunks.clone(), mark, start == StartAt::Earliest);
+            let fetcher =
+                Fetcher::new(path, offset, bytes, chunks.clone(), mark, start == StartAt::Earliest, outages.clone());
             tasks.insert(partition, tokio::spawn(fetcher.run()).abort_handle());
         }
-        Ok(Consumer { fetched, current: None, ended: BTreeSet::new(), high_watermarks, tasks })
+        Ok(Consumer { fetched, current: None, ended: BTreeSet::new(), high_watermarks, start_offsets, outages, tasks })
     }
 }
 
@@ -158,9 +162,11 @@ impl ConsumedRecord {
 pub struct Consumer {
     fetched: mpsc::Receiver<Chunk>,
     current: Option<Open>,
-    /// Partitions whose stored bytes could not be read.
+    /// Partitions whose stored bytes could not be read, or that the application stopped.
     ended: BTreeSet<PartitionNo>,
     high_watermarks: BTreeMap<PartitionNo, Arc<AtomicU64>>,
+    start_offsets: BTreeMap<PartitionNo, Offset>,
+    outages: Outages,
     tasks: BTreeMap<PartitionNo, AbortHandle>,
 }
 
@@ -189,6 +195,28 @@ impl Consumer {
         self.high_watermarks.get(&partition).map(|mark| Offset(mark.load(Ordering::Relaxed)))
     }
 
+    /// The partitions that this consumer reads, each with the offset at which it began.
+    #[must_use]
+    pub fn start_offsets(&self) -> &BTreeMap<PartitionNo, Offset> {
+        &self.start_offsets
+    }
+
+    /// The partitions that cannot be read at the moment. [`Self::next`] does not report these: it waits while they are
+    /// retried, so an outage looks like an idle topic there.
+    #[must_use]
+    pub fn outages(&self) -> Vec<Outage> {
+        let mut outages = self.outages.list();
+        outages.retain(|outage| !self.ended.contains(&outage.partition));
+        outages
+    }
+
+    /// Stops reading a partition and discards what was prefetched from it.
+    pub fn stop(&mut self, partition: PartitionNo) {
+        self.ended.insert(partition);
+        self.tasks.remove(&partition).inspect(AbortHandle::abort);
+        self.current.take_if(|open| open.partition == partition);
+    }
+
     /// Next record of the chunk that is open.
     fn next_of_current(&mut self) -> Option<Result<ConsumedRecord, Refusal>> {
         let open = self.current.as_mut()?;
@@ -196,9 +224,8 @@ impl Consumer {
         match &next {
             None => self.current = None,
             Some(Err(_)) => {
-                self.ended.insert(open.partition);
-                self.tasks.remove(&open.partition).inspect(AbortHandle::abort);
-                self.current = None;
+                let partition = open.partition;
+                self.stop(partition);
             }
             Some(Ok(_)) => {}
         }

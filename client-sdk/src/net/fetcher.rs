@@ -3,18 +3,22 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
+use futures::FutureExt;
 use quorate_proto::batch::StoredBatchView;
-use quorate_proto::ids::{Offset, PartitionNo};
+use quorate_proto::ids::{NodeId, Offset, PartitionNo};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
 use tokio::sync::mpsc;
 
 use super::fetch::{fetch, Fetched};
-use super::leader::LeaderPath;
+use super::leader::{Leader, LeaderPath};
+use super::outage::Outages;
 use super::start::{StartAt, START_LIMIT};
 
 /// A long poll: the server answers as soon as there is a record.
 const MAX_WAIT_MS: u32 = 10_000;
+/// During an outage the server must answer at once, so that an idle partition is seen to recover.
+const PROBE_WAIT_MS: u32 = 1;
 /// Damaged on the way is fetched again; so often in a row it is damaged at rest.
 const DAMAGED_MAX: u32 = 3;
 
@@ -44,6 +48,8 @@ pub(crate) struct Fetcher {
     damaged: u32,
     /// Nothing was fetched yet, and it is to begin at the earliest record.
     earliest: bool,
+    outages: Outages,
+    last_asked: Option<NodeId>,
 }
 
 impl Fetcher {
@@ -54,8 +60,9 @@ impl Fetcher {
         chunks: mpsc::Sender<Chunk>,
         high_watermark: Arc<AtomicU64>,
         earliest: bool,
+        outages: Outages,
     ) -> Self {
-        Self { path, offset, max_bytes, chunks, high_watermark, damaged: 0, earliest }
+        Self { path, offset, max_bytes, chunks, high_watermark, damaged: 0, earliest, outages, last_asked: None }
     }
 
     /// Runs until the consumer is gone or the partition ends with an error.
@@ -70,6 +77,7 @@ impl Fetcher {
                 }
                 Ok(None) => {}
                 Err(refusal) => {
+                    self.outages.clear(partition);
                     room.send(Chunk { partition, content: Err(refusal) });
                     return;
                 }
@@ -77,13 +85,31 @@ impl Fetcher {
         }
     }
 
+    /// Waits for a leader to ask. Records an outage if the last fetch failed or no leader is known.
+    async fn leader(&mut self) -> Result<Leader, Refusal> {
+        let ready = self.path.leader().now_or_never();
+        if ready.is_none() || self.path.trouble.is_some() {
+            let cause = self.path.trouble.clone().unwrap_or_else(|| {
+                Refusal::new(Reason::NoLeader, "the partition has no leader", self.path.subject(), "see `quorate why`")
+            });
+            let address = self.last_asked.and_then(|node| self.path.address_of(node));
+            self.outages.record(self.path.partition, address, cause);
+        }
+        let leader = match ready {
+            Some(leader) => leader?,
+            None => self.path.leader().await?,
+        };
+        self.last_asked = Some(leader.node);
+        Ok(leader)
+    }
+
     /// One fetch. `None`: nothing new, or it must be tried again.
     async fn fetch(&mut self) -> Result<Option<(Offset, Vec<StoredBatchView>)>, Refusal> {
-        let leader = self.path.leader().await?;
+        let leader = self.leader().await?;
         let request = v1::FetchRequest {
             partition: Some(self.path.wire_partition()),
             offset: self.offset.get(),
-            max_wait_ms: MAX_WAIT_MS,
+            max_wait_ms: if self.outages.contains(self.path.partition) { PROBE_WAIT_MS } else { MAX_WAIT_MS },
             min_bytes: 1,
             max_bytes: self.max_bytes,
             as_records: false,
@@ -102,13 +128,14 @@ impl Fetcher {
         self.damaged = 0;
         self.earliest = false;
         self.path.succeeded();
+        self.outages.clear(self.path.partition);
         let from = self.offset;
         self.offset = Offset(answer.next_offset).max(from);
         Ok((!batches.is_empty()).then_some((from, batches)))
     }
 
     /// `Err`: the partition ends. The record that was the earliest one may have been deleted since it was asked for.
-    async fn failed(&mut self, node: quorate_proto::ids::NodeId, status: &tonic::Status) -> Result<(), Refusal> {
+    async fn failed(&mut self, node: NodeId, status: &tonic::Status) -> Result<(), Refusal> {
         match self.path.failed(node, status) {
             Err(refusal) if self.earliest && refusal.reason == Reason::OffsetOutOfRange => {
                 self.offset = self.path.list_offset(StartAt::Earliest, START_LIMIT).await?;
@@ -118,7 +145,7 @@ impl Fetcher {
         }
     }
 
-    fn damage(&mut self, node: quorate_proto::ids::NodeId, what: &str) -> Result<(), Refusal> {
+    fn damage(&mut self, node: NodeId, what: &str) -> Result<(), Refusal> {
         self.damaged += 1;
         let refusal = corrupt(self.path.partition, what);
         if self.damaged >= DAMAGED_MAX {

@@ -91,6 +91,10 @@ impl LeaderPath {
         format!("{}/{}", self.topic.name, self.partition.get())
     }
 
+    pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
+        self.inner.table().nodes.get(&node).map(|info| info.address.clone())
+    }
+
     pub(crate) fn cluster_id(&self) -> String {
         self.inner.table().cluster.to_string()
     }
@@ -160,7 +164,7 @@ impl LeaderPath {
 
     /// Learns from a refusal. `Err` if asking again cannot help.
     pub(crate) fn failed(&mut self, node: NodeId, status: &tonic::Status) -> Result<(), Refusal> {
-        let address = self.inner.table().nodes.get(&node).map_or_else(String::new, |info| info.address.clone());
+        let address = self.address_of(node).unwrap_or_default();
         let refusal = status::refusal(status, &format!("{}, {node} at {address}", self.subject()));
         if Class::of(&refusal) == Class::Final || self.is_gone(&refusal) {
             return Err(refusal);

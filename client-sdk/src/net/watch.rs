@@ -1,6 +1,6 @@
 //! Routes: pushed by every observer at once, so that losing one costs nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -24,6 +24,19 @@ pub(crate) struct RouteState {
     pub(crate) live: usize,
     /// A full picture came.
     pub(crate) known: bool,
+    /// The addresses of each observer name that has several.
+    pub(crate) resolved: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl RouteState {
+    /// The observer addresses to try: a name with several addresses is replaced by them.
+    pub(crate) fn candidates<'a>(&self, observers: impl IntoIterator<Item = &'a String>) -> Vec<String> {
+        let expand = |name: &String| match self.resolved.get(name) {
+            Some(addresses) if !addresses.is_empty() => addresses.iter().cloned().collect(),
+            _ => vec![name.clone()],
+        };
+        observers.into_iter().flat_map(expand).collect()
+    }
 }
 
 /// What all watchers share.

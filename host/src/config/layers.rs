@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::Serialize;
 use toml::{Table, Value};
 
+use super::nearest::near_miss;
 use super::{nearest, ConfigError, Effective, Layers, Setting, Source, ENV_PREFIX};
 
 /// Loads a configuration from its layers. Cross-field rules are the caller's (`validate`).
@@ -41,12 +42,13 @@ where
         let source = Source::Env(name.clone());
         let key = known.keys().find(|key| env_name(key) == *name).cloned();
         let Some(key) = key else {
-            let like: Vec<String> = known.keys().map(|key| env_name(key)).collect();
-            let like = nearest(name, like.iter().map(String::as_str)).map(str::to_owned);
+            let names: Vec<String> = known.keys().map(|key| env_name(key)).collect();
+            let bare = names.iter().map(|name| &name[ENV_PREFIX.len()..]);
+            let Some(like) = near_miss(&name[ENV_PREFIX.len()..], bare) else { continue };
             return Err(ConfigError::UnknownKey {
                 key: name.clone(),
                 source_text: "environment".into(),
-                nearest: like,
+                nearest: Some(format!("{ENV_PREFIX}{like}")),
             });
         };
         effective.insert(key.clone(), (typed(&key, text, known[&key].as_ref(), &source)?, source));
@@ -69,7 +71,10 @@ fn finish<T: DeserializeOwned>(
     }
     let value = table.try_into().map_err(|error: toml::de::Error| {
         // serde names the innermost field; the layers know where its value came from.
-        let text = error.message().to_owned();
+        let mut text = error.message().to_owned();
+        if text.contains("socket address") {
+            text.push_str("; expected ip:port, such as 127.0.0.1:7301, 0.0.0.0:7301 or [::]:7301");
+        }
         let culprit = error_key(&effective, &error.to_string());
         let (key, source_text) = culprit.unwrap_or_else(|| ("configuration".into(), "all layers".into()));
         ConfigError::BadValue { key, source_text, reason: text }

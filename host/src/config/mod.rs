@@ -2,8 +2,10 @@
 //!
 //! A configuration is a plain serde struct whose `Default` holds every default. Keys are dotted paths
 //! (`timing.fence_ms`); the environment variable of a key is `QUORATE_` and the key in capitals with `_` for `.`.
-//! Units are in the keys' names. An unknown key is an error that names the nearest known one.
+//! Units are in the keys' names. An unknown key is an error that names the nearest known one. An unknown
+//! environment variable is an error only if it is a near miss of a key: Kubernetes injects others with the same prefix.
 
+mod address;
 mod layers;
 mod nearest;
 
@@ -11,6 +13,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+pub use address::check_address;
 pub use layers::load;
 pub use nearest::nearest;
 

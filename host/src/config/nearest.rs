@@ -1,5 +1,7 @@
 //! The known word most like an unknown one.
 
+use strsim::osa_distance as distance;
+
 /// The candidate with the smallest edit distance to `word`, if it is at all like it (at most half of it differs).
 #[must_use]
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
@@ -7,20 +9,14 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     (best.0 <= word.chars().count().max(best.1.chars().count()) / 2).then_some(best.1)
 }
 
-/// Levenshtein distance.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, &y) in b.iter().enumerate() {
-            let replace = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = replace.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
+/// The candidate of which `name` is probably a misspelling: one edit away (two for a long name), or without its unit.
+pub(super) fn near_miss<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    const LONG_NAME: usize = 8;
+    let name = name.to_uppercase();
+    let edits_max = if name.len() < LONG_NAME { 1 } else { 2 };
+    let lacks_unit = |candidate: &str| matches!(candidate.strip_prefix(&name), Some("_MS" | "_S" | "_BYTES"));
+    let scored = candidates.into_iter().map(|candidate| (distance(&name, candidate), candidate));
+    scored.filter(|(edits, candidate)| *edits <= edits_max || lacks_unit(candidate)).min().map(|(_, found)| found)
 }
 
 #[cfg(test)]
@@ -33,6 +29,16 @@ mod tests {
         assert_eq!(nearest("timing.fense_ms", known), Some("timing.fence_ms"));
         assert_eq!(nearest("datadir", known), Some("data_dir"));
         assert_eq!(nearest("xyzzy", known), None);
-        assert_eq!(distance("kitten", "sitting"), 3);
+    }
+
+    #[test]
+    fn only_a_misspelled_variable_is_a_near_miss() {
+        let known = ["NAME", "DATA_DIR", "DRAIN_MS", "OBSERVERS", "METRICS_LISTEN"];
+        for typo in ["NMAE", "DATADIR", "data_dir", "DRAIN", "METRIC_LISTN"] {
+            assert!(near_miss(typo, known).is_some(), "{typo}");
+        }
+        for other in ["SERVICE_HOST", "PORT", "PORT_7301_TCP_ADDR", "OBSERVERS_PORT", "METRICS_PORT", "HOME"] {
+            assert_eq!(near_miss(other, known), None, "{other}");
+        }
     }
 }

@@ -84,7 +84,7 @@ impl BatchBuilder {
     pub fn push(&mut self, record: &Record) -> Result<(), BadRecord> {
         record.check()?;
         if !self.has_room_for(record) {
-            return Err(BadRecord::BatchFull);
+            return Err(BadRecord::BatchFull { records: self.count() + 1, bytes: self.size() + record.size_bound() });
         }
         if self.is_empty() {
             self.base_time = record.timestamp;

@@ -108,8 +108,17 @@ pub enum BadRecord {
     #[error("a time before 1970 is given")]
     TimeBefore1970,
     /// The record is fine, but this batch has no room for it: close the batch, start another.
-    #[error("the batch is full")]
-    BatchFull,
+    #[error(
+        "the batch would have {records} records and {bytes} bytes; the limits are {} records and {} bytes",
+        crate::limits::BATCH_RECORDS_MAX,
+        crate::limits::BATCH_MAX
+    )]
+    BatchFull {
+        /// Records in the batch, with this one.
+        records: usize,
+        /// Bytes of the batch before compression, with this record.
+        bytes: usize,
+    },
 }
 
 impl BadRecord {
@@ -117,7 +126,7 @@ impl BadRecord {
     #[must_use]
     pub fn refusal(&self, subject: impl Into<String>) -> Refusal {
         let (reason, action) = match self {
-            Self::BatchFull => (Reason::TooLarge, "send it in another batch"),
+            Self::BatchFull { .. } => (Reason::TooLarge, "send it in another batch"),
             Self::TimeBefore1970 => (Reason::InvalidArgument, "give microseconds since 1970, or no time"),
             _ => (
                 Reason::TooLarge,

@@ -240,7 +240,8 @@ fn limits_of_a_record_are_checked_when_it_is_pushed() {
     let fits = Record { value: Bytes::from(vec![1; RECORD_MAX - 64]), ..Record::default() };
     builder.push(&fits).unwrap();
     builder.push(&fits).unwrap();
-    assert_eq!(builder.push(&fits), Err(BadRecord::BatchFull), "three of them are more than a batch");
+    let full = builder.push(&fits).expect_err("three of them are more than a batch").to_string();
+    assert!(full.contains("3 records") && full.contains(&format!("{} bytes", crate::limits::BATCH_MAX)), "{full}");
     assert_eq!(builder.count(), 2, "a refused record leaves the batch as it was");
     let batch = builder.finish(identity());
     assert!(batch.len() <= BATCH_MAX);
@@ -253,7 +254,7 @@ fn a_batch_takes_no_more_records_than_the_limit() {
     for _ in 0..BATCH_RECORDS_MAX {
         builder.push(&small).unwrap();
     }
-    assert_eq!(builder.push(&small), Err(BadRecord::BatchFull));
+    assert!(matches!(builder.push(&small), Err(BadRecord::BatchFull { .. })));
     assert_eq!(BatchView::parse(builder.finish(identity())).unwrap().count() as usize, BATCH_RECORDS_MAX);
 }
 

@@ -124,3 +124,21 @@ fn a_record_in_flight_is_not_sent_again_past_a_gap_that_halts_it() {
         assert!(bench.sent().is_empty());
     }
 }
+
+#[test]
+fn a_record_given_up_as_unreachable_halts_its_key() {
+    let mut bench = with(OnGap::HaltKey);
+    let lost = bench.send("k", "lost");
+    bench.pump();
+    for _ in 0..100 {
+        for sent in bench.sent() {
+            bench.answer(&sent, Err(refusal(Reason::Unreachable).of_unknown_fate()));
+        }
+        bench.pass(ms(100));
+    }
+    assert_eq!(bench.outcome(lost).expect("retries ran out").expect_err("no answer").reason(), Reason::Unreachable);
+    let later = bench.send("k", "later");
+    bench.pump();
+    assert!(bench.sent().is_empty());
+    assert_eq!(bench.outcome(later).expect("ended").expect_err("not sent").reason(), Reason::RefusedUnsafe);
+}
