@@ -2,24 +2,24 @@
 
 mod bench;
 mod chaos;
+mod consume;
 mod key;
+mod produce;
 mod topic;
 mod verify;
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 
-use quorate_client::Priority;
-
-use crate::produce::fields::Selector;
-use crate::produce::rows::Format;
 use crate::span::parse_span;
 
 pub use bench::{BenchArgs, BenchCommon, BenchVerb, BurdenName, FailoverCommon, FaultName, HandoffArgs, TargetFault};
 pub use chaos::{ChaosArgs, ChaosVerb, RunOptions};
-pub use key::{Ages, ClusterVerb, KeyArgs};
+pub use consume::ConsumeArgs;
+pub use key::{ClusterVerb, KeyArgs};
+pub use produce::ProduceArgs;
 pub use topic::{RetentionArgs, TopicVerb};
 pub use verify::VerifyArgs;
 
@@ -45,7 +45,7 @@ pub struct Global {
     /// Print results and errors only
     #[arg(long, short, global = true)]
     pub quiet: bool,
-    /// Longest time the command may wait (500ms, 10s, 2m)
+    /// Time limit for the whole command (500ms, 10s, 2m)
     #[arg(long, global = true, value_parser = parse_span)]
     pub timeout: Option<Duration>,
     /// Observers, host:port, separated by commas [default: those of `quorate dev`]
@@ -54,6 +54,15 @@ pub struct Global {
     /// Log what a client command does to standard error: `info`, `quorate_client=debug` …
     #[arg(long, global = true, value_name = "FILTER")]
     pub client_log: Option<String>,
+    #[arg(skip = Instant::now())]
+    started: Instant,
+}
+
+impl Global {
+    /// What is left of `--timeout`, which counts from the start of the command.
+    pub fn time_left(&self) -> Option<Duration> {
+        self.timeout.map(|timeout| timeout.saturating_sub(self.started.elapsed()))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -104,7 +113,7 @@ pub enum Verb {
     Outcome(KeyArgs),
     /// Settle for good whether a message went in: committed, or void and never to be committed
     #[command(
-        after_help = "If the message is not in the log, its idempotency key is declared void: copies that are still on their\nway are refused (KEY_VOID), so it is safe to send it anew under another key. Harmless when repeated.\nExit code 3 if nothing could be decided.\n\nExamples:\n  quorate resolve payments payment-17 --key account-7\n  quorate resolve payments payment-17 --key account-7 --created-at 3h"
+        after_help = "If the message is not in the log, its idempotency key is declared void in every partition:\ncopies that are still in flight are refused (KEY_VOID), so it is safe to send it anew under another key. Harmless when repeated.\nExit code 3 if nothing could be decided.\n\nExamples:\n  quorate resolve payments payment-17 --key account-7\n  quorate resolve payments payment-17 --key account-7 --created-at 3h"
     )]
     Resolve(KeyArgs),
     /// Look after the cluster as a whole
@@ -123,6 +132,12 @@ pub enum Verb {
     /// Look at and check a process's configuration
     #[command(subcommand)]
     Config(ConfigVerb),
+    /// Print a shell completion script
+    #[command(alias = "completions", after_help = "Example:\n  source <(quorate completion bash)")]
+    Completion {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
 }
 
 #[derive(Debug, ClapArgs)]
@@ -333,91 +348,10 @@ pub enum TaskVerb {
 
 #[derive(Debug, ClapArgs)]
 #[command(
-    after_help = "A message is its row, byte for byte, without the line end. Columns count from 1; the first row\nis a header only if a column is given by name. Templates join fields: '{3}:{line}', where\n{line} is the line on which the row begins. The tool never makes keys unique by itself.\nWith idempotency keys the same file can be published again without duplicating anything.\nWith --producer a run that was killed can be repeated: it goes on where it stopped, and ends an\nolder one that still runs under the same name. What it published is known by its line, not\ncompared: publish changed input under another name. It stops at the first row that cannot be\npublished: a later run would take it for settled.\n\nExamples:\n  quorate produce orders --file orders.csv --format csv --key-field 3 \\\n    --idempotency-field '{3}:{line}'\n  quorate produce orders --format json --key-field account --idempotency-field id < payments.jsonl\n  echo 'one message' | quorate produce orders --key account-7 --idempotency-key payment-17\n  quorate produce orders --file orders.csv --format csv --key-field 3 --producer gw-3"
-)]
-pub struct ProduceArgs {
-    /// Topic: [namespace/]name
-    pub topic: String,
-    /// File to read [default: standard input]
-    #[arg(long, short)]
-    pub file: Option<PathBuf>,
-    /// How the input is cut into messages
-    #[arg(long, value_enum, default_value_t = Format::Lines)]
-    pub format: Format,
-    /// Field (number, name or template) that is the record key: it chooses partition and order
-    #[arg(long, conflicts_with = "key")]
-    pub key_field: Option<Selector>,
-    /// Field (number, name or template) that is the idempotency key
-    #[arg(long, conflicts_with = "idempotency_key")]
-    pub idempotency_field: Option<Selector>,
-    /// The whole input is one message with this idempotency key
-    #[arg(long)]
-    pub idempotency_key: Option<String>,
-    /// Record key of every message
-    #[arg(long)]
-    pub key: Option<String>,
-    /// Name of the producer: killed and run again on the same input, it goes on behind the last committed row. Needs no
-    /// idempotency keys, but record keys if the topic has several partitions
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["idempotency_key", "idempotency_field", "not_after"])]
-    pub producer: Option<String>,
-    /// Nothing was ever published under the name of --producer. Asked for where partitions have
-    /// forgotten producers that rested for a week
-    #[arg(long, requires = "producer")]
-    pub first_run: bool,
-    /// What is refused first while the cluster is short of room or behind: low, then normal, core last
-    #[arg(long, value_enum, default_value_t = PriorityArg::Normal)]
-    pub priority: PriorityArg,
-    /// Rows a second, at most
-    #[arg(long)]
-    pub rate: Option<f64>,
-    #[command(flatten)]
-    pub ages: Ages,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum PriorityArg {
-    Low,
-    Normal,
-    Core,
-}
-
-impl From<PriorityArg> for Priority {
-    fn from(priority: PriorityArg) -> Self {
-        match priority {
-            PriorityArg::Low => Self::Low,
-            PriorityArg::Normal => Self::Normal,
-            PriorityArg::Core => Self::Core,
-        }
-    }
-}
-
-#[derive(Debug, ClapArgs)]
-#[command(
-    after_help = "Joins no group and commits nothing. --timeout ends it; without --count it goes on until then.\n\nExamples:\n  quorate consume orders --from earliest --count 10\n  quorate consume orders --from latest --format '%p/%o %k %v'\n  quorate consume orders --from 2026-01-31T09:30:00Z --format '%T %v'\n  quorate consume orders --from 15m"
-)]
-pub struct ConsumeArgs {
-    /// Topic: [namespace/]name
-    pub topic: String,
-    /// Where to begin: earliest, latest, an offset, a time (2026-01-31T09:30:00Z), or how long ago (15m)
-    #[arg(long, default_value = "earliest")]
-    pub from: String,
-    /// Stop after so many messages
-    #[arg(long, short = 'n')]
-    pub count: Option<u64>,
-    /// This partition only
-    #[arg(long, short)]
-    pub partition: Option<u32>,
-    /// %v value, %k key, %o offset, %p partition, %h headers, %T time, %% percent; a newline follows
-    #[arg(long, default_value = "%v")]
-    pub format: String,
-}
-
-#[derive(Debug, ClapArgs)]
-#[command(
     after_help = "Any observer answers, also without a majority of them. Exit code 10 if something asked about is not\nserved.\n\nExamples:\n  quorate why orders/0\n  quorate why orders\n  quorate why"
 )]
 pub struct WhyArgs {
-    /// Topic and number, as in orders/0; a topic; or nothing: the whole cluster
+    /// Topic and number, as in orders/0; a topic (a final slash marks it as one); or nothing: the whole cluster
     pub partition: Option<String>,
 }
 

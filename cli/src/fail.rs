@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use quorate_client::{ConnectError, Reason, Refusal, SendError};
 use serde_json::json;
 
-use crate::output::{fitted, Output};
+use crate::output::{fitted, note_write, Output};
 
 /// Exit codes (`quorate --help`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +71,11 @@ impl Fail {
     /// Not done in the time given.
     pub fn deadline(message: impl Into<String>) -> Self {
         Self { reason: Reason::Deadline.as_str_name(), retryable: true, ..Self::error(message) }
+    }
+
+    /// The plan token does not belong to this change, or has expired.
+    pub fn plan_stale(message: impl Into<String>) -> Self {
+        Self { reason: Reason::PlanStale.as_str_name(), ..Self::error(message) }
     }
 
     /// The same, but it may have been done.
@@ -144,12 +149,14 @@ impl From<quorate_chaos::Error> for Fail {
 
 /// Wrong arguments, and requests for help, as clap words them; JSON too if it was asked for.
 pub fn usage(error: &clap::Error) -> ExitCode {
-    // Nothing sensible is left to do if the terminal is gone.
-    let _ = error.print();
+    let printed = error.print();
     if !error.use_stderr() {
+        note_write(printed);
         return Exit::Ok.into();
     }
-    let wants_json = std::env::args().any(|arg| arg == "--output=json" || arg == "json");
+    let args: Vec<_> = std::env::args_os().collect();
+    let wants_json =
+        args.iter().any(|arg| arg == "--output=json") || args.windows(2).any(|pair| pair == ["--output", "json"]);
     if wants_json {
         let output = Output { json: true, quiet: true };
         output.json(&json!({

@@ -4,80 +4,97 @@ use std::borrow::Cow;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorate_client::{Client, KeyLookup, KeyOutcome, LogTime, Refusal};
+use quorate_client::{Client, KeyLookup, KeyOutcome, LogTime};
+use quorate_proto::names::TopicName;
 use serde_json::{json, Value};
 
 use crate::args::{Global, KeyArgs};
-use crate::connect::client;
+use crate::connect::{client, within};
 use crate::fail::{Exit, Fail};
 use crate::output::Output;
 use crate::span::show_instant;
 
 /// How long an answer is waited for without `--timeout`.
 const LIMIT: Duration = Duration::from_secs(15);
-/// Partitions that are only asked because the record key is not known get no longer.
+/// Time limit for the partitions that the keys do not select.
 const ELSEWHERE: Duration = Duration::from_secs(3);
 
 pub async fn outcome(args: KeyArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     let asked = Asked::new(args, global).await?;
-    let found = asked.lookup.outcome().await?;
-    let found = asked.or_elsewhere(found).await?;
+    let found = asked.look_everywhere().await?;
     Ok(asked.show(&found, output))
 }
 
 pub async fn resolve(args: KeyArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     let asked = Asked::new(args, global).await?;
-    if asked.unsure() {
-        // What stands elsewhere went in, and so may what nobody can tell: nothing is to be declared void.
-        let found = asked.lookup.outcome().await?;
-        let found = asked.or_elsewhere(found).await?;
-        if !matches!(found, KeyOutcome::NotSeenYet { .. }) {
+    if asked.partitions > 1 {
+        // Void nothing if some partition has the message or cannot rule it out.
+        let found = asked.look_everywhere().await?;
+        if !matches!(found, KeyOutcome::NotSeenYet { .. } | KeyOutcome::Voided { .. }) {
             return Ok(asked.show(&found, output));
         }
     }
-    let mut decided = asked.lookup.resolve().await?;
-    if asked.unsure() && matches!(decided, KeyOutcome::Voided { .. }) {
-        // A copy with a record key may be on its way to any of them.
-        decided = weigh(decided, asked.lookup.resolve_elsewhere().await?);
+    let mut decided = asked.lookup(None).resolve().await?;
+    if matches!(decided, KeyOutcome::Voided { .. }) {
+        // The record key may be missing or mistyped, so a copy may be in flight to any partition.
+        decided = weigh(decided, asked.lookup(None).resolve_elsewhere().await?);
     }
     Ok(asked.show(&decided, output))
 }
 
-struct Asked {
+struct Asked<'a> {
     args: KeyArgs,
-    limit: Duration,
-    lookup: KeyLookup,
-    /// `None`: the routes do not name the topic yet.
-    partitions: Option<u32>,
+    global: &'a Global,
+    client: Client,
+    partitions: usize,
 }
 
-impl Asked {
-    async fn new(args: KeyArgs, global: &Global) -> Result<Self, Fail> {
-        let client: Client = client(global).await?;
-        let limit = global.timeout.unwrap_or(LIMIT);
-        let mut lookup = client.key(args.topic.as_str(), args.idempotency_key.clone()).within(limit);
-        if let Some(key) = &args.key {
+impl<'a> Asked<'a> {
+    async fn new(args: KeyArgs, global: &'a Global) -> Result<Self, Fail> {
+        let client = client(global).await?;
+        let find = async { Ok(client.list_partitions(&args.topic).await?) };
+        let partitions = within(global, "topic lookup", find).await?.len();
+        Ok(Self { args, global, client, partitions })
+    }
+
+    /// A lookup that ends after `limit`, and with `--timeout` at the latest.
+    fn lookup(&self, limit: Option<Duration>) -> KeyLookup {
+        let left = self.global.time_left().unwrap_or(LIMIT);
+        let lookup = self.client.key(self.args.topic.as_str(), self.args.idempotency_key.clone());
+        let mut lookup = lookup.within(limit.map_or(left, |limit| limit.min(left)));
+        if let Some(key) = &self.args.key {
             lookup = lookup.record_key(key.clone());
         }
-        if let Some(at) = args.created_at {
+        if let Some(at) = self.args.created_at {
             lookup = lookup.created_at(LogTime(at));
         }
-        let partitions = client.partitions(&args.topic);
-        Ok(Self { args, limit, lookup, partitions })
+        lookup
     }
 
-    /// The message may have a record key that was not given: then another partition has it.
-    fn unsure(&self) -> bool {
-        self.args.key.is_none() && self.partitions != Some(1)
-    }
-
-    /// `found`, unless another partition knows more, or cannot tell.
-    async fn or_elsewhere(&self, found: KeyOutcome) -> Result<KeyOutcome, Refusal> {
-        if !self.unsure() || matches!(found, KeyOutcome::Committed { .. }) {
+    /// The answer of the partition that the keys select, unless another one has the message or cannot rule it out.
+    async fn look_everywhere(&self) -> Result<KeyOutcome, Fail> {
+        let elsewhere = self.lookup(Some(ELSEWHERE));
+        let others = tokio::spawn(async move { elsewhere.elsewhere().await });
+        let found = self.lookup(None).outcome().await?;
+        if matches!(found, KeyOutcome::Committed { .. }) {
             return Ok(found);
         }
-        let others = self.lookup.clone().within(self.limit.min(ELSEWHERE)).elsewhere().await?;
+        let mut others = others.await.map_err(|error| Fail::error(error.to_string()))??;
+        if self.args.key.is_some() {
+            // An SDK voids a key only in the partition of its record key.
+            others.retain(|other| !matches!(other, KeyOutcome::NotSeenYet { .. }));
+        }
         Ok(weigh(found, others))
+    }
+
+    /// The message is committed, but not in the partition that `--key` selects.
+    fn has_other_record_key(&self, outcome: &KeyOutcome) -> bool {
+        let selected = || {
+            let name: TopicName = self.args.topic.parse().ok()?;
+            let routes = self.client.routes();
+            routes.topic(&name.to_string())?.partition_of(Some(self.args.key.as_ref()?.as_bytes()), None)
+        };
+        matches!(outcome, KeyOutcome::Committed { .. }) && selected().is_some_and(|own| own != outcome.partition())
     }
 
     fn show(&self, outcome: &KeyOutcome, output: &Output) -> ExitCode {
@@ -100,6 +117,7 @@ impl Asked {
             "partition": outcome.partition().get(),
             "offset": null,
             "epoch": null,
+            "other_record_key": self.has_other_record_key(outcome),
         });
         match outcome {
             KeyOutcome::Committed { offset, at, .. } => {
@@ -127,55 +145,46 @@ impl Asked {
         match outcome {
             KeyOutcome::Committed { offset, at, .. } => {
                 let when = at.map_or_else(String::new, |(_, time)| format!(", since {}", show_instant(time.0)));
-                let advice = "The message went in, once. Sending it again under this key adds nothing.";
+                let advice = if self.has_other_record_key(outcome) {
+                    "That copy has another record key than --key. Check --key before you send the message\nagain: \
+                     duplicates are detected only within a partition."
+                } else {
+                    "The message went in, once. Sending it again under this key adds nothing."
+                };
                 (format!("{place} has it at offset {}{when}", offset.get()), advice.to_owned())
             }
             KeyOutcome::NotSeenYet { as_of, .. } => {
                 let record_key = args.key.as_ref().map_or_else(String::new, |key| format!(" --key {}", in_shell(key)));
                 let advice = format!(
                     "It did not go in so far, but a copy may be on its way. To settle it for good:\n  \
-                     quorate resolve {topic} {key}{record_key}{}",
-                    self.doubt()
+                     quorate resolve {topic} {key}{record_key}"
                 );
                 (format!("{place} has not seen this key as of {}", show_instant(as_of.0)), advice)
             }
             KeyOutcome::Voided { .. } => {
-                let advice = format!(
-                    "Copies that are still on their way are refused (KEY_VOID){}. If the message is still\nwanted, send \
-                     it under a new idempotency key.",
-                    if self.unsure() { ", in every partition" } else { "" }
-                );
-                (format!("{place} does not have it and never will"), advice)
+                let advice =
+                    "Copies that are still on their way are refused (KEY_VOID). If the message is still\nwanted, \
+                              send it under a new idempotency key.";
+                (format!("{place} does not have it and never will"), advice.to_owned())
             }
             KeyOutcome::OutsideWindow { remembers_since, .. } => {
                 let advice = format!(
                     "An older copy may be in the log. If you know a time before the message was first\nsent, add it: \
                      --created-at 3h. Else look for the message:\n  quorate consume {topic} --partition {} --format \
-                     '%T %k %v'{}",
-                    outcome.partition().get(),
-                    self.doubt()
+                     '%T %i %v' --until end",
+                    outcome.partition().get()
                 );
                 (format!("{place} remembers keys since {} only", show_instant(remembers_since.0)), advice)
             }
             KeyOutcome::Indeterminate { why, .. } => {
                 let advice = format!(
                     "{} ({})\nThe message may be in or not. `quorate why {place}` says what the partition waits for; \
-                     then ask again.{}",
+                     then ask again.",
                     why.what,
-                    why.reason.as_str_name(),
-                    self.doubt()
+                    why.reason.as_str_name()
                 );
                 (format!("{place} did not answer in time"), advice)
             }
-        }
-    }
-
-    /// What a reader must know who gave no record key.
-    fn doubt(&self) -> &'static str {
-        if self.unsure() {
-            "\nIf the message has a record key, give it with --key: it decides which partition is asked."
-        } else {
-            ""
         }
     }
 }
@@ -219,7 +228,7 @@ fn exit(outcome: &KeyOutcome) -> Exit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_client::{Offset, PartitionNo};
+    use quorate_client::{Offset, PartitionNo, Refusal};
     use quorate_proto::refusal::Reason;
 
     #[test]

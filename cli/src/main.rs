@@ -9,6 +9,7 @@ mod connect;
 mod consume;
 mod dev;
 mod fail;
+mod interrupt;
 mod key;
 mod layers;
 mod leader;
@@ -27,8 +28,10 @@ mod verify;
 mod why;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
+use quorate_proto::address::check_address;
 
 use args::{Args, Verb};
 use fail::Fail;
@@ -43,14 +46,19 @@ fn main() -> ExitCode {
     quorate_host::wal::install_abort_hook();
     quorate_chaos::lifeline::watch();
     use_small_pages();
-    let args = match Args::try_parse() {
-        Ok(args) => args,
-        Err(error) => return fail::usage(&error),
+    let code = match Args::try_parse() {
+        Ok(args) => {
+            let output = Output::new(&args.global);
+            run(args, &output).unwrap_or_else(|failed| failed.report(&output))
+        }
+        Err(error) => fail::usage(&error),
     };
-    let output = Output::new(&args.global);
-    match run(args, &output) {
-        Ok(code) => code,
-        Err(failed) => failed.report(&output),
+    let Some(error) = output::write_error() else { return code };
+    fail::complain(&format!("error: cannot write to standard output: {error}; the command itself was carried out"));
+    if code == ExitCode::SUCCESS {
+        fail::Exit::Error.into()
+    } else {
+        code
     }
 }
 
@@ -69,7 +77,19 @@ fn run(args: Args, output: &Output) -> Result<ExitCode, Fail> {
         quorate_host::telemetry::init_logs(&quorate_host::telemetry::LogTarget::Stderr, filter)
             .map_err(|error| Fail::usage(error.to_string()))?;
     }
+    if !process && !matches!(args.verb, Verb::Dev(_) | Verb::Config(_) | Verb::Completion { .. }) {
+        for address in &global.observers {
+            check_address(address)
+                .map_err(|fault| Fail::usage(format!("--observers or QUORATE_OBSERVERS: {fault}")))?;
+        }
+    }
     match args.verb {
+        Verb::Completion { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Args::command(), "quorate", &mut script);
+            output.line(String::from_utf8_lossy(&script).trim_end());
+            Ok(ExitCode::SUCCESS)
+        }
         Verb::Dev(dev) => dev::run(&dev, output),
         Verb::Server(server) => server::run(&server),
         Verb::Observer(args::ObserverArgs { verb: None, process }) => observer::run(&process),
@@ -108,10 +128,14 @@ fn run(args: Args, output: &Output) -> Result<ExitCode, Fail> {
 
 /// Runs a command that talks to a cluster.
 fn client_side(command: impl std::future::Future<Output = Result<ExitCode, Fail>>) -> Result<ExitCode, Fail> {
-    tokio::runtime::Builder::new_multi_thread()
+    /// A DNS lookup cannot be cancelled, and must not delay the exit for longer than this.
+    const SHUTDOWN_LIMIT: Duration = Duration::from_millis(200);
+    let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()
-        .map_err(|e| Fail::error(format!("cannot start: {e}")))?
-        .block_on(command)
+        .map_err(|e| Fail::error(format!("cannot start: {e}")))?;
+    let result = runtime.block_on(command);
+    runtime.shutdown_timeout(SHUTDOWN_LIMIT);
+    result
 }

@@ -91,12 +91,14 @@ async fn drain(admin: &Admin, node: &str, limit: Duration, global: &Global, outp
     let id = now.id;
     while now.leaders > 0 {
         output.progress(&format!("{}: {} of {before} leaders are left", now.name, now.leaders));
-        if begun.elapsed() >= limit {
+        if begun.elapsed() >= limit || global.time_left().is_some_and(|left| left < 2 * POLL) {
             output.progress("");
             let (name, left) = (&now.name, now.leaders);
-            let why = why_left(admin, name).await.map(|why| format!(" ({why})")).unwrap_or_default();
+            let why = within(global, "node drain", async { Ok(why_left(admin, name).await) }).await;
+            let why = why.ok().flatten().map(|why| format!(" ({why})")).unwrap_or_default();
+            let waited = begun.elapsed();
             return Err(Fail::error(format!(
-                "{name} still leads {left} of {before} partitions after {limit:?}{why}; it stays drained and goes on \
+                "{name} still leads {left} of {before} partitions after {waited:.1?}{why}; it stays drained and goes on \
                  handing over: see `quorate why`, or take it back with `quorate node undrain {name}`"
             )));
         }

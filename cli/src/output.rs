@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
+use std::sync::OnceLock;
 
 use comfy_table::{presets, CellAlignment, ColumnConstraint, ContentArrangement, Table};
 use serde::Serialize;
@@ -15,6 +16,22 @@ const LABELLED: usize = 11;
 
 /// What has more of them is a sentence.
 const WORDS: usize = 3;
+
+/// The first failed write to standard output.
+static WRITE_ERROR: OnceLock<std::io::Error> = OnceLock::new();
+
+/// Records the result of a write to standard output. A closed pipe is no failure: its reader wanted no more.
+pub fn note_write(result: std::io::Result<()>) {
+    if let Some(error) = result.err().filter(|error| error.kind() != std::io::ErrorKind::BrokenPipe) {
+        WRITE_ERROR.get_or_init(|| error);
+    }
+}
+
+/// Flushes standard output and returns the first error of any write to it.
+pub fn write_error() -> Option<&'static std::io::Error> {
+    note_write(std::io::stdout().flush());
+    WRITE_ERROR.get()
+}
 
 /// How results are shown.
 #[derive(Clone, Debug)]
@@ -34,9 +51,9 @@ impl Output {
         self.line(&text);
     }
 
-    /// A line of a result. A closed pipe ends nothing: the command's work is done all the same.
+    /// A line of a result. A failed write does not stop the command, but it fails it in the end ([`write_error`]).
     pub fn line(&self, text: &str) {
-        let _ = writeln!(std::io::stdout(), "{text}");
+        note_write(writeln!(std::io::stdout(), "{text}"));
     }
 
     /// A text under a label, broken between words.

@@ -106,6 +106,22 @@ pub fn parse(text: &str) -> Result<(String, u32), Fail> {
     parts.ok_or_else(|| Fail::usage(format!("`{text}` names no partition; write topic/number, as in orders/0")))
 }
 
+/// An argument that names a topic or one partition. `orders/0` could also be topic `0` in namespace `orders`, so the
+/// existing topics decide. A final slash always marks a topic.
+pub fn topic_or_partition(text: &str, exists: impl Fn(&str) -> bool) -> Result<(String, Option<u32>), Fail> {
+    if let Some(topic) = text.strip_suffix('/') {
+        return Ok((topic.to_owned(), None));
+    }
+    let Ok((topic, number)) = parse(text) else { return Ok((text.to_owned(), None)) };
+    match (exists(text), exists(&topic)) {
+        (true, true) => Err(Fail::usage(format!(
+            "`{text}` is both a topic and a partition; write {text}/ for the topic or default/{text} for the partition"
+        ))),
+        (true, false) => Ok((text.to_owned(), None)),
+        (false, _) => Ok((topic, Some(number))),
+    }
+}
+
 /// The leader's name, or a dash.
 pub fn leader(partition: &PartitionDescription) -> String {
     if partition.leader_node == 0 {
@@ -198,6 +214,19 @@ fn show(output: &Output, p: &PartitionDescription) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_topic_with_a_numeric_name_is_not_taken_for_a_partition() {
+        let named = |text, topics: &[&str]| topic_or_partition(text, |topic| topics.contains(&topic)).ok();
+        assert_eq!(named("orders/0", &["orders"]), Some(("orders".to_owned(), Some(0))));
+        assert_eq!(named("orders/0", &["orders/0"]), Some(("orders/0".to_owned(), None)));
+        assert_eq!(named("bank/orders", &[]), Some(("bank/orders".to_owned(), None)));
+        let both = ["orders", "orders/0"];
+        assert_eq!(named("orders/0", &both), None);
+        assert_eq!(named("orders/0/", &both), Some(("orders/0".to_owned(), None)));
+        assert_eq!(named("orders/0/1", &both), Some(("orders/0".to_owned(), Some(1))));
+        assert_eq!(named("default/orders/0", &both), Some(("default/orders".to_owned(), Some(0))));
+    }
 
     #[test]
     fn a_partition_is_named_by_topic_and_number() {

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::time::LogTime;
 
-/// `500ms`, `10s`, `2m`, `1h`, `7d`; a bare number means seconds.
+/// `500ms`, `10s`, `2m`, `1h`, `7d`, `1w`; a bare number means seconds.
 pub fn parse_span(text: &str) -> Result<Duration, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
@@ -16,7 +17,8 @@ pub fn parse_span(text: &str) -> Result<Duration, String> {
         "m" | "min" => number * 60.0,
         "h" => number * 3_600.0,
         "d" => number * 86_400.0,
-        _ => return Err(format!("`{text}`: the unit is ms, s, m, h or d")),
+        "w" => number * 7.0 * 86_400.0,
+        _ => return Err(format!("`{text}`: the unit is ms, s, m, h, d or w")),
     };
     Duration::try_from_secs_f64(seconds).map_err(|_| format!("`{text}` is out of range"))
 }
@@ -53,20 +55,28 @@ pub fn parse_bound(text: &str) -> Result<Bound<u64>, String> {
     parse_size(text).map(|bytes| Bound(Some(bytes as u64)))
 }
 
-/// `200`, `1KiB`, `64k`, `2MiB`: bytes.
+/// `200`, `64k`, `1.5GiB`, `10GB`: bytes. KB, MB, GB and TB are powers of 1000; the other units are powers of 1024.
 pub fn parse_size(text: &str) -> Result<usize, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
-    let number: usize = number.parse().map_err(|_| format!("`{text}` is no size; write 200, 1KiB or 2MiB"))?;
-    let factor = match unit.trim().to_ascii_lowercase().as_str() {
+    let number: f64 = number.parse().map_err(|_| format!("`{text}` is no size; write 200, 1KiB or 2MiB"))?;
+    let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {
         "" | "b" => 1,
-        "k" | "kib" => 1 << 10,
-        "m" | "mib" => 1 << 20,
-        "g" | "gib" => 1 << 30,
-        "t" | "tib" => 1 << 40,
-        _ => return Err(format!("`{text}`: the unit is B, KiB, MiB, GiB or TiB")),
+        "k" | "ki" | "kib" => 1 << 10,
+        "m" | "mi" | "mib" => 1 << 20,
+        "g" | "gi" | "gib" => 1 << 30,
+        "t" | "ti" | "tib" => 1 << 40,
+        "kb" => 1_000,
+        "mb" => 1_000_000,
+        "gb" => 1_000_000_000,
+        "tb" => 1_000_000_000_000,
+        _ => return Err(format!("`{text}`: the unit is B, KiB, MiB, GiB, TiB, KB, MB, GB or TB")),
     };
-    number.checked_mul(factor).ok_or_else(|| format!("`{text}` is out of range"))
+    let bytes = (number * factor as f64).round();
+    if bytes >= usize::MAX as f64 {
+        return Err(format!("`{text}` is out of range"));
+    }
+    Ok(bytes as usize)
 }
 
 /// This host's wall clock, microseconds since the Unix epoch; 0 before it.
@@ -75,32 +85,9 @@ pub fn now_micros() -> i64 {
     i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// Seconds since the Unix epoch of `2026-01-31T09:30:00Z` (fractions allowed), in microseconds.
-pub fn parse_instant(text: &str) -> Option<i64> {
-    let body = text.strip_suffix('Z')?;
-    let (date, time) = body.split_once(['T', ' '])?;
-    let mut date = date.splitn(3, '-').map(str::parse::<i64>);
-    let (year, month, day) = (date.next()?.ok()?, date.next()?.ok()?, date.next()?.ok()?);
-    let mut time = time.splitn(3, ':');
-    let (hour, minute) = (time.next()?.parse::<i64>().ok()?, time.next()?.parse::<i64>().ok()?);
-    let second: f64 = time.next().unwrap_or("0").parse().ok()?;
-    let valid = (1..=12).contains(&month)
-        && (1..=31).contains(&day)
-        && (0..24).contains(&hour)
-        && (0..60).contains(&minute)
-        && (0.0..60.0).contains(&second);
-    if !valid {
-        return None;
-    }
-    // Days from civil (Howard Hinnant): March-based years make leap days the last day.
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let of_era = year.rem_euclid(400);
-    let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let days = era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468;
-    #[allow(clippy::cast_possible_truncation)]
-    let micros = (second * 1e6).round() as i64;
-    Some((days * 86_400 + hour * 3_600 + minute * 60) * 1_000_000 + micros)
+/// An RFC 3339 time with `Z` or a zone offset, in microseconds since the Unix epoch.
+fn parse_instant(text: &str) -> Option<i64> {
+    text.parse().ok().map(Timestamp::as_microsecond)
 }
 
 /// An instant, or how long it is ago (`15m`), in microseconds since the Unix epoch. Not one in the future: that would let a copy pass for
@@ -117,33 +104,49 @@ fn past(at: i64, now: i64) -> Result<i64, String> {
     Err(format!("that is in the future: it is {} now. Is it a local time, and not UTC?", show_instant(now)))
 }
 
-/// An instant, or how long it is from now (`30s`), in microseconds since the Unix epoch.
-pub fn parse_ahead(text: &str) -> Result<i64, String> {
-    near(text, now_micros(), i64::checked_add)
+/// When a record expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    /// Microseconds since the Unix epoch.
+    At(i64),
+    /// Microseconds after the record is sent.
+    After(i64),
+}
+
+impl Expiry {
+    /// The expiry time of a record that is sent now.
+    pub fn time(self) -> LogTime {
+        match self {
+            // Zero would mean that the record never expires.
+            Self::At(at) => LogTime(at.max(1)),
+            Self::After(micros) => LogTime(now_micros().saturating_add(micros)),
+        }
+    }
+}
+
+/// A time, or a duration with its unit (`30s`).
+pub fn parse_expiry(text: &str) -> Result<Expiry, String> {
+    match parse_instant(text) {
+        Some(at) => Ok(Expiry::At(at)),
+        None => near(text, 0, i64::checked_add).map(Expiry::After),
+    }
 }
 
 /// A span needs its unit: a bare number is something that was mistyped.
 pub fn near(text: &str, now: i64, shift: fn(i64, i64) -> Option<i64>) -> Result<i64, String> {
     let span = || parse_span(text).ok().filter(|_| text.ends_with(|last: char| last.is_ascii_alphabetic()));
     let shifted = || span().and_then(|span| shift(now, i64::try_from(span.as_micros()).ok()?));
-    let at = parse_instant(text).or_else(shifted);
-    at.ok_or_else(|| format!("`{text}` is no time; write 2026-01-31T09:30:00Z, or a span with its unit (15m)"))
+    parse_instant(text).or_else(shifted).ok_or_else(|| {
+        format!("`{text}` is no time; write 2026-01-31T09:30:00Z, 2026-01-31T10:30:00+01:00, or a duration (15m)")
+    })
 }
 
 /// An instant as `2026-01-31 09:30:00.123Z`.
 pub fn show_instant(micros: i64) -> String {
-    let (seconds, millis) = (micros.div_euclid(1_000_000), micros.rem_euclid(1_000_000) / 1_000);
-    let (days, of_day) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
-    let shifted = days + 719_468;
-    let (era, of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));
-    let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    let (hour, minute, second) = (of_day / 3_600, of_day / 60 % 60, of_day % 60);
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{millis:03}Z")
+    match Timestamp::from_microsecond(micros) {
+        Ok(at) => at.strftime("%Y-%m-%d %H:%M:%S%.3fZ").to_string(),
+        Err(_) => format!("{micros} µs"),
+    }
 }
 
 #[cfg(test)]
@@ -157,6 +160,7 @@ mod tests {
         assert_eq!(parse_span("3"), Ok(Duration::from_secs(3)));
         assert_eq!(parse_span("2m"), Ok(Duration::from_secs(120)));
         assert_eq!(parse_span("7d"), Ok(Duration::from_secs(7 * 86_400)));
+        assert_eq!(parse_age("1w"), parse_age("7d"));
         assert!(parse_span("2y").is_err() && parse_span("").is_err() && parse_span("-1s").is_err());
     }
 
@@ -175,7 +179,8 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_binary() {
+    fn sizes_have_binary_and_decimal_units() {
+        assert_eq!(["10GB", "10GiB", "1.5 KiB"].map(parse_size), [Ok(10_000_000_000), Ok(10 << 30), Ok(1536)]);
         assert_eq!(parse_size("200"), Ok(200));
         assert_eq!(parse_size("1KiB"), Ok(1024));
         assert!(parse_size("1kb2").is_err());
@@ -188,6 +193,10 @@ mod tests {
         assert_eq!(micros, 1_709_251_199_250_000);
         assert_eq!(show_instant(micros), "2024-02-29 23:59:59.250Z");
         assert_eq!(parse_instant("2024-13-01T00:00:00Z"), None);
-        assert_eq!(parse_instant("yesterday"), None);
+        assert_eq!(parse_instant("2024-03-01T05:29:59.250+05:30"), Some(micros));
+        assert_eq!(parse_instant(&show_instant(micros)), Some(micros));
+        for wrong in ["yesterday", "2023-02-31T00:00:00Z", "2024-01-01T00:00:00"] {
+            assert_eq!(parse_instant(wrong), None, "{wrong}");
+        }
     }
 }

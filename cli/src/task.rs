@@ -1,7 +1,7 @@
 //! `quorate task` and `quorate replica`: changes of a partition's members.
 
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_client::{Admin, PartitionNo};
 use quorate_proto::v1::TaskDescription;
@@ -81,7 +81,6 @@ pub async fn replica(verb: ReplicaVerb, global: &Global, output: &Output) -> Res
 }
 
 async fn wait(admin: &Admin, task: u64, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
-    let begun = Instant::now();
     loop {
         let found = within(global, "task wait", async { Ok(admin.describe_task(task).await?) }).await?;
         if found.ended_us != 0 {
@@ -89,7 +88,7 @@ async fn wait(admin: &Admin, task: u64, global: &Global, output: &Output) -> Res
             show(&found, output);
             return Ok(if found.state == "done" { Exit::Ok.into() } else { Exit::Error.into() });
         }
-        if global.timeout.is_some_and(|limit| begun.elapsed() >= limit) {
+        if global.time_left().is_some_and(|left| left < 2 * POLL) {
             output.progress("");
             let waits = if found.waits_for.is_empty() { "its next step".to_owned() } else { found.waits_for };
             return Err(Fail::error(format!(

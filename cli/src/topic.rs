@@ -1,9 +1,11 @@
 //! `quorate topic`.
 
+mod alter;
+
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use quorate_client::{Admin, Retention, RetentionChange, TopicId};
+use quorate_client::{Admin, Reason, Retention, RetentionChange, TopicId};
 use quorate_proto::control::KeysKept;
 use quorate_proto::v1::{DeleteTopicResponse, ListTopicsResponse, TopicDescription};
 use serde_json::{json, Value};
@@ -14,18 +16,40 @@ use crate::fail::{Exit, Fail};
 use crate::output::{size, Output};
 use crate::span::show_instant;
 
+use alter::Change;
+
 pub async fn run(verb: TopicVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
-    let admin = client(global).await?.admin();
+    let client = client(global).await?;
+    let admin = client.admin();
     match verb {
-        TopicVerb::Create { topic, partitions, retention } => {
+        TopicVerb::Create { topic, partitions, if_not_exists, retention } => {
             let keep = changed(retention).of(Retention::default());
             let call = async { Ok(admin.create_topic_keeping(&topic, partitions, keep).await?) };
-            let made = within(global, "topic create", call).await?;
-            let line = format!("created {} with {} partitions", made.name, made.partitions);
-            done(output, &made, &line);
-            tell_keys(output, &made);
+            match within(global, "topic create", call).await {
+                Err(failed) if if_not_exists && failed.is(Reason::AlreadyExists) => {
+                    let found =
+                        within(global, "topic create", async { Ok(admin.describe_topic(&topic).await?) }).await?;
+                    if found.partitions != partitions || changed(retention).of(kept(&found)) != kept(&found) {
+                        output.remark("warning: the topic has other settings than those given; it was not changed");
+                    }
+                    done(output, &found, &format!("{} exists, with {} partitions", found.name, found.partitions));
+                }
+                made => {
+                    let made = made?;
+                    done(output, &made, &format!("created {} with {} partitions", made.name, made.partitions));
+                    tell_keys(output, &made);
+                }
+            }
         }
-        TopicVerb::Alter { topic, retention } => {
+        TopicVerb::Alter { topic, retention, plan } => {
+            let before = within(global, "topic alter", async { Ok(admin.describe_topic(&topic).await?) }).await?;
+            let change = Change::new(&before, changed(retention));
+            if let Some(token) = plan {
+                change.check_token(&token)?;
+            } else if let Some(loss) = change.loss(&client, global).await {
+                change.preview(&loss, output);
+                return Ok(Exit::Error.into());
+            }
             let call = async { Ok(admin.alter_topic(&topic, changed(retention)).await?) };
             let made = within(global, "topic alter", call).await?;
             done(output, &made, &format!("{}: records are kept {}", made.name, kept(&made)));

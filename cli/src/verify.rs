@@ -13,7 +13,7 @@ use crate::args::{Global, VerifyArgs};
 use crate::connect::{client, within};
 use crate::fail::{Exit, Fail};
 use crate::output::{size, Output};
-use crate::partition::parse;
+use crate::partition::topic_or_partition;
 
 const SHOW_EVERY: Duration = Duration::from_millis(250);
 
@@ -33,7 +33,7 @@ pub async fn online(args: VerifyArgs, global: &Global, output: &Output) -> Resul
         Ok::<_, Fail>(verdicts)
     };
     let verdicts = match global.timeout {
-        Some(limit) => tokio::time::timeout(limit, work).await.unwrap_or_else(|_| {
+        Some(limit) => tokio::time::timeout(global.time_left().unwrap_or(limit), work).await.unwrap_or_else(|_| {
             Err(Fail::deadline(format!("verify: not done within {limit:?}; name fewer partitions, or give it longer")))
         }),
         None => work.await,
@@ -66,12 +66,9 @@ fn choose(all: Vec<PartitionDescription>, named: &[String]) -> Result<Vec<Partit
     let mut chosen = Vec::new();
     for name in named {
         let full = |topic: &str| if topic.contains('/') { topic.to_owned() } else { format!("default/{topic}") };
-        let topic = full(name);
-        let one = parse(name).ok().map(|(topic, number)| (full(&topic), number));
-        let is_named = |p: &&PartitionDescription| {
-            full(&p.topic) == topic
-                || one.as_ref().is_some_and(|(topic, n)| full(&p.topic) == *topic && p.partition == *n)
-        };
+        let (topic, number) = topic_or_partition(name, |topic| all.iter().any(|p| full(&p.topic) == full(topic)))?;
+        let is_named =
+            |p: &&PartitionDescription| full(&p.topic) == full(&topic) && number.is_none_or(|n| p.partition == n);
         let before = chosen.len();
         chosen.extend(all.iter().filter(is_named).cloned());
         if chosen.len() == before {
@@ -178,6 +175,12 @@ fn show(verdicts: &[Verdict], read: u64, output: &Output) {
 /// `quorate verify --data-dir`.
 pub fn offline(dir: &Path, wal: Option<&Path>, output: &Output) -> Result<ExitCode, Fail> {
     let wal = wal.map_or_else(|| dir.join("wal"), Path::to_owned);
+    if dir.join("partitions").is_dir() && !wal.is_dir() {
+        return Err(Fail::usage(format!(
+            "there is no write-ahead log at {}; if the node's configuration sets wal_dir, name it with --wal-dir DIR",
+            wal.display()
+        )));
+    }
     let mut shown = Instant::now();
     let checked = check(dir, &wal, &mut |read, total| {
         if shown.elapsed() >= SHOW_EVERY {
@@ -191,6 +194,10 @@ pub fn offline(dir: &Path, wal: Option<&Path>, output: &Output) -> Result<ExitCo
         output.json(&directory(&checked));
     } else {
         show_directory(&checked, output);
+    }
+    if !checked.unchecked.is_empty() {
+        let wal = wal.display();
+        output.remark(&format!("The log was read from {wal}. If the node's wal_dir is elsewhere, use --wal-dir DIR."));
     }
     Ok(if checked.is_sound() { Exit::Ok.into() } else { Exit::Verification.into() })
 }

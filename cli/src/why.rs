@@ -13,7 +13,7 @@ use crate::args::{Global, WhyArgs};
 use crate::connect::{client, within};
 use crate::fail::{Exit, Fail};
 use crate::output::Output;
-use crate::partition::parse;
+use crate::partition::topic_or_partition;
 use crate::span::show_instant;
 
 /// Partitions in one state of which so many different things are to be said are told with the words of one.
@@ -24,12 +24,14 @@ const NO_OBSERVER: &str =
                            Start the observers, then ask again: docs/runbooks/observers-lost.md";
 
 pub async fn run(args: WhyArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
-    let (topic, number) = target(args.partition.as_deref());
-    let admin = match client(global).await {
-        Ok(client) => client.admin(),
+    let client = match client(global).await {
+        Ok(client) => client,
         Err(failed) if failed.is(Reason::Unreachable) => return Err(failed.with(NO_OBSERVER)),
         Err(failed) => return Err(failed),
     };
+    let exists = |topic: &str| client.partitions(topic).is_some();
+    let (topic, number) = args.partition.map(|text| topic_or_partition(&text, exists)).transpose()?.unzip();
+    let (admin, number) = (client.admin(), number.flatten());
     let call = async { Ok(admin.explain(topic.as_deref(), number.map(PartitionNo)).await?) };
     let answer = within(global, "why", call).await?;
     if output.json {
@@ -47,17 +49,6 @@ fn all_is_served(answer: &ExplainResponse) -> bool {
 /// That there is no partition only the observers' leader can say: another one may just have started.
 fn knows_nothing(answer: &ExplainResponse) -> bool {
     answer.partitions == 0 && !answer.authoritative
-}
-
-/// `orders/0`, `orders`, `bank/orders/0`, `bank/orders` or nothing.
-fn target(text: Option<&str>) -> (Option<String>, Option<u32>) {
-    match text {
-        None => (None, None),
-        Some(text) => match parse(text) {
-            Ok((topic, number)) => (Some(topic), Some(number)),
-            Err(_) => (Some(text.to_owned()), None),
-        },
-    }
 }
 
 fn optional(text: &str) -> Option<&str> {
@@ -188,12 +179,5 @@ mod tests {
         for authoritative in [false, true] {
             assert_eq!(all_is_served(&ExplainResponse { authoritative, ..ExplainResponse::default() }), authoritative);
         }
-    }
-
-    #[test]
-    fn a_partition_a_topic_or_everything_can_be_asked_about() {
-        assert_eq!(target(Some("orders/2")), (Some("orders".to_owned()), Some(2)));
-        assert_eq!(target(Some("bank/orders")), (Some("bank/orders".to_owned()), None));
-        assert_eq!(target(None), (None, None));
     }
 }

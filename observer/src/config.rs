@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate_consensus::space::Marks;
 use quorate_consensus::timing::Timing;
-use quorate_host::config::check_address;
 use quorate_host::space::Disks;
+use quorate_proto::address::check_address;
 use quorate_proto::ids::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 

@@ -10,6 +10,7 @@
 //!
 //! The formats are documented byte by byte in `docs/format.md`.
 
+pub mod address;
 pub mod batch;
 pub mod control;
 pub mod convert;

@@ -2,7 +2,7 @@
 
 use clap::{Args as ClapArgs, Subcommand};
 
-use crate::span::{parse_ago, parse_ahead};
+use crate::span::{parse_ago, parse_expiry, Expiry};
 
 #[derive(Debug, ClapArgs)]
 pub struct KeyArgs {
@@ -10,7 +10,7 @@ pub struct KeyArgs {
     pub topic: String,
     /// Idempotency key of the message
     pub idempotency_key: String,
-    /// Its record key: it chose the partition. Without it the idempotency key does
+    /// Its record key, which selects the partition to ask first. The other partitions are asked as well
     #[arg(long, value_name = "RECORD_KEY")]
     pub key: Option<String>,
     /// A time before the message was first sent: 2026-01-31T09:30:00Z, or how long ago (3h). Needed only where the partition
@@ -26,9 +26,10 @@ pub struct Ages {
     /// window (24 h) is then refused (KEY_TOO_OLD) and not published twice
     #[arg(long, value_name = "TIME", value_parser = parse_ago)]
     pub key_created_at: Option<i64>,
-    /// Messages that would come later than this are refused (EXPIRED): a time, or how long from now (30s)
-    #[arg(long, value_name = "TIME", value_parser = parse_ahead)]
-    pub not_after: Option<i64>,
+    /// Messages that would come later than this are refused (EXPIRED): a time, or a duration (30s) that counts from the
+    /// moment each row is sent
+    #[arg(long, value_name = "TIME", value_parser = parse_expiry)]
+    pub not_after: Option<Expiry>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -18,6 +18,9 @@ pub enum TopicVerb {
         /// Number of partitions; cannot be changed later
         #[arg(long, default_value_t = 1)]
         partitions: u32,
+        /// Succeed if the topic exists already; it is not changed
+        #[arg(long)]
+        if_not_exists: bool,
         #[command(flatten)]
         retention: RetentionArgs,
     },
@@ -29,13 +32,16 @@ pub enum TopicVerb {
     },
     /// Change for how long a topic's records are kept, or how many keys it remembers; takes effect within seconds
     #[command(
-        after_help = "Records that are beyond the new bounds are deleted for good. What is not given stays as it is.\nFiles that were written before go as a whole: one that is larger than a new bound for the size\nstays until as much as the bound allows was published after it.\n\nExamples:\n  quorate topic alter ticks --retention-age 30d\n  quorate topic alter ticks --retention-bytes forever"
+        after_help = "Records that are beyond the new bounds are deleted for good. What is not given stays as it is.\nA change that deletes records or idempotency keys within 10 min is only previewed (exit code 1):\nrepeat it with the --plan token that the preview prints.\nFiles that were written before go as a whole: one that is larger than a new bound for the size\nstays until as much as the bound allows was published after it.\n\nExamples:\n  quorate topic alter ticks --retention-age 30d\n  quorate topic alter ticks --retention-bytes forever"
     )]
     Alter {
         /// Name: [namespace/]name
         topic: String,
         #[command(flatten)]
         retention: RetentionArgs,
+        /// Execute the previewed change with this token
+        #[arg(long, value_name = "TOKEN")]
+        plan: Option<String>,
     },
     /// Delete a topic; it can be restored for 72 h
     #[command(
@@ -66,10 +72,10 @@ pub enum TopicVerb {
 
 #[derive(Clone, Copy, Debug, ClapArgs)]
 pub struct RetentionArgs {
-    /// Delete records older than this: 90min, 12h, 7d; `forever` = none for its age
+    /// Delete records older than this: 90min, 12h, 7d, 1w; `forever` = none for its age
     #[arg(long, value_name = "AGE", value_parser = parse_age)]
     pub retention_age: Option<Bound<Duration>>,
-    /// Delete the oldest records of a partition that holds more: 500MiB, 10GiB; `forever` = none for its size
+    /// Delete the oldest records of a partition that holds more: 500MiB, 10GiB, 10GB; `forever` = none for its size
     #[arg(long, value_name = "SIZE", value_parser = parse_bound)]
     pub retention_bytes: Option<Bound<u64>>,
     /// Idempotency keys that each partition remembers at least, whatever their age; 1000000 unless given

@@ -1,12 +1,12 @@
 //! `--key-field` and `--idempotency-field`: a column by number (from 1) or name, or a template of them.
 //!
-//! `3` · `order_id` · `{3}:{line}` (`{line}` is the line on which the row begins; `{{` and `}}` are braces).
+//! `3` · `order_id` · `payment.id` · `{3}:{line}` (`{line}` is the line on which the row begins; `{{` and `}}` are braces).
 //! The tool never makes keys unique by itself: what stands in the row is the key.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::rows::{Format, Row};
@@ -29,8 +29,13 @@ enum Piece {
 
 /// Why a selector cannot be used, or a row has no such field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct FieldError(String);
+pub enum FieldError {
+    /// The row is well-formed, but the field is absent or empty.
+    #[error("{0}")]
+    Missing(String),
+    #[error("{0}")]
+    Invalid(String),
+}
 
 impl FromStr for Selector {
     type Err = FieldError;
@@ -48,24 +53,24 @@ impl Selector {
         self.pieces.iter().any(|piece| matches!(piece, Piece::Name(_)))
     }
 
-    /// Checks the selector against the input's kind, and turns names into columns.
-    pub fn bind(&self, format: Format, header: Option<&Row>) -> Result<Self, FieldError> {
+    /// Checks that input of this format has the kind of field that is selected.
+    pub fn check(&self, format: Format) -> Result<(), FieldError> {
+        let fault = self.pieces.iter().find_map(|piece| match (format, piece) {
+            (Format::Json, Piece::Column(_)) => Some("JSON members have names, not numbers"),
+            (Format::Lines | Format::Raw, Piece::Column(_) | Piece::Name(_)) => {
+                Some("this format has no fields; use --format csv or json, or {line}")
+            }
+            _ => None,
+        });
+        fault.map_or(Ok(()), |fault| Err(FieldError::Invalid(format!("`{}`: {fault}", self.text))))
+    }
+
+    /// Replaces names by the columns that a CSV header gives them.
+    pub fn bind(&self, header: &Row, delimiter: u8) -> Result<Self, FieldError> {
         let mut bound = self.clone();
         for piece in &mut bound.pieces {
-            match (format, &*piece) {
-                (Format::Csv, Piece::Name(name)) => {
-                    let header = header.ok_or_else(|| FieldError(format!("no header row names column `{name}`")))?;
-                    *piece = Piece::Column(find_column(header, name)?);
-                }
-                (Format::Json, Piece::Column(at)) => {
-                    let text = format!("`{}`: JSON members have names, not numbers ({})", self.text, at + 1);
-                    return Err(FieldError(text));
-                }
-                (Format::Lines, Piece::Column(_) | Piece::Name(_)) => {
-                    let text = format!("`{}`: lines have no fields; use --format csv or json, or {{line}}", self.text);
-                    return Err(FieldError(text));
-                }
-                _ => {}
+            if let Piece::Name(name) = piece {
+                *piece = Piece::Column(find_column(header, delimiter, name)?);
             }
         }
         Ok(bound)
@@ -83,7 +88,7 @@ impl Selector {
             }
         }
         if value.is_empty() {
-            return Err(FieldError(format!("`{}` is empty in this row", self.text)));
+            return Err(FieldError::Missing(format!("`{}` is empty in this row", self.text)));
         }
         Ok(value)
     }
@@ -103,7 +108,8 @@ fn parse_template(text: &str) -> Result<Vec<Piece>, FieldError> {
             continue;
         }
         let end = if brace == "{" { rest.find('}') } else { None };
-        let end = end.ok_or_else(|| FieldError(format!("`{text}`: a brace has no partner ({{{{ stands for {{)")))?;
+        let end =
+            end.ok_or_else(|| FieldError::Invalid(format!("`{text}`: a brace has no partner ({{{{ stands for {{)")))?;
         if !literal.is_empty() {
             pieces.push(Piece::Text(std::mem::take(&mut literal)));
         }
@@ -119,7 +125,7 @@ fn parse_template(text: &str) -> Result<Vec<Piece>, FieldError> {
 
 fn parse_field(text: &str, template: bool) -> Result<Piece, FieldError> {
     if text.is_empty() {
-        return Err(FieldError("a field has neither number nor name".to_owned()));
+        return Err(FieldError::Invalid("a field has neither number nor name".to_owned()));
     }
     if template && text == "line" {
         return Ok(Piece::Line);
@@ -128,22 +134,75 @@ fn parse_field(text: &str, template: bool) -> Result<Piece, FieldError> {
         return Ok(Piece::Name(text.to_owned()));
     }
     match text.parse::<usize>() {
-        Ok(0) => Err(FieldError("columns count from 1".to_owned())),
+        Ok(0) => Err(FieldError::Invalid("columns count from 1".to_owned())),
         Ok(number) => Ok(Piece::Column(number - 1)),
-        Err(_) => Err(FieldError(format!("`{text}` is no column number"))),
+        Err(_) => Err(FieldError::Invalid(format!("`{text}` is no column number"))),
     }
 }
 
-fn find_column(header: &Row, name: &str) -> Result<usize, FieldError> {
-    let fields = Fields::of(Format::Csv, header)?;
-    let Fields::Csv(columns) = &fields else { return Err(FieldError("no header".to_owned())) };
-    let names: Vec<Cow<'_, str>> = columns.iter().map(|c| String::from_utf8_lossy(c)).collect();
-    // A byte order mark belongs to the file, not to the first column's name.
-    let is = |found: &Cow<'_, str>| found.trim_start_matches('\u{feff}').trim() == name;
-    names
-        .iter()
-        .position(is)
-        .ok_or_else(|| FieldError(format!("no column `{name}`; the first row names: {}", names.join(", "))))
+fn find_column(header: &Row, delimiter: u8, name: &str) -> Result<usize, FieldError> {
+    let columns = columns(header, delimiter)?;
+    let names: Vec<Cow<'_, str>> = columns.iter().map(|column| String::from_utf8_lossy(column)).collect();
+    let mut found = (0..names.len()).filter(|at| names[*at].trim() == name);
+    match (found.next(), found.next()) {
+        (Some(at), None) => Ok(at),
+        (Some(_), Some(_)) => Err(FieldError::Invalid(format!("the header names column `{name}` more than once"))),
+        (None, _) => Err(FieldError::Invalid(format!("no column `{name}`; the first row names: {}", names.join(", ")))),
+    }
+}
+
+fn columns(row: &Row, delimiter: u8) -> Result<Vec<Cow<'_, [u8]>>, FieldError> {
+    if !row.bytes.contains(&b'"') {
+        return Ok(row.bytes.split(|byte| *byte == delimiter).map(Cow::Borrowed).collect());
+    }
+    let mut reader = csv::ReaderBuilder::new().has_headers(false).delimiter(delimiter).from_reader(row.bytes.as_ref());
+    let mut record = csv::ByteRecord::new();
+    reader.read_byte_record(&mut record).map_err(|e| FieldError::Invalid(format!("not a CSV row: {e}")))?;
+    Ok(record.iter().map(|field| Cow::Owned(field.to_vec())).collect())
+}
+
+/// The members of a JSON object as they are written. A map would hide a repeated name.
+pub struct Members<'a>(Vec<(String, &'a RawValue)>);
+
+impl<'de> Deserialize<'de> for Members<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Members<'de> {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(member) = map.next_entry()? {
+            self.0.push(member);
+        }
+        Ok(self)
+    }
+}
+
+impl<'a> Members<'a> {
+    /// The JSON text at a path such as `p.id`. A member whose own name has the dots takes precedence.
+    fn at(&self, path: &str) -> Result<Option<&'a str>, FieldError> {
+        if let Some(found) = self.get(path)? {
+            return Ok(Some(found));
+        }
+        let Some((name, rest)) = path.split_once('.') else { return Ok(None) };
+        let inner = self.get(name)?.and_then(|text| serde_json::from_str::<Self>(text).ok());
+        inner.map_or(Ok(None), |inner| inner.at(rest))
+    }
+
+    fn get(&self, name: &str) -> Result<Option<&'a str>, FieldError> {
+        let mut found = self.0.iter().filter(|(other, _)| other == name).map(|&(_, value)| value.get());
+        match (found.next(), found.next()) {
+            (_, Some(_)) => Err(FieldError::Invalid(format!("member `{name}` occurs more than once"))),
+            (first, None) => Ok(first),
+        }
+    }
 }
 
 /// The fields of one row.
@@ -153,49 +212,39 @@ pub enum Fields<'a> {
     /// Unquoted columns.
     Csv(Vec<Cow<'a, [u8]>>),
     /// Members of an object.
-    /// By name, each as it is written.
-    Json(BTreeMap<String, Box<RawValue>>),
+    Json(Members<'a>),
 }
 
 impl<'a> Fields<'a> {
     /// Takes a row apart.
-    pub fn of(format: Format, row: &'a Row) -> Result<Self, FieldError> {
+    pub fn of(format: Format, row: &'a Row, delimiter: u8) -> Result<Self, FieldError> {
         match format {
-            Format::Lines => Ok(Self::None),
-            Format::Csv if !row.bytes.contains(&b'"') => {
-                Ok(Self::Csv(row.bytes.split(|&b| b == b',').map(Cow::Borrowed).collect()))
-            }
-            Format::Csv => {
-                let mut reader =
-                    csv::ReaderBuilder::new().has_headers(false).flexible(true).from_reader(row.bytes.as_ref());
-                let mut record = csv::ByteRecord::new();
-                reader.read_byte_record(&mut record).map_err(|e| FieldError(format!("not a CSV row: {e}")))?;
-                Ok(Self::Csv(record.iter().map(|field| Cow::Owned(field.to_vec())).collect()))
-            }
+            Format::Lines | Format::Raw => Ok(Self::None),
+            Format::Csv => columns(row, delimiter).map(Self::Csv),
             Format::Json => {
                 let members = serde_json::from_slice(&row.bytes);
-                members.map(Self::Json).map_err(|e| FieldError(format!("not a JSON object: {e}")))
+                members.map(Self::Json).map_err(|e| FieldError::Invalid(format!("not a JSON object: {e}")))
             }
         }
     }
 
     fn column(&self, at: usize) -> Result<&[u8], FieldError> {
-        let Self::Csv(columns) = self else { return Err(FieldError("the row has no columns".to_owned())) };
+        let Self::Csv(columns) = self else { return Err(FieldError::Invalid("the row has no columns".to_owned())) };
         columns
             .get(at)
             .map(AsRef::as_ref)
-            .ok_or_else(|| FieldError(format!("no column {}: the row has {}", at + 1, columns.len())))
+            .ok_or_else(|| FieldError::Missing(format!("no column {}: the row has {}", at + 1, columns.len())))
     }
 
     fn member(&self, name: &str) -> Result<String, FieldError> {
-        let Self::Json(members) = self else { return Err(FieldError("the row has no members".to_owned())) };
-        match members.get(name).map(|value| value.get()) {
-            None | Some("null") => Err(FieldError(format!("no member `{name}`"))),
+        let Self::Json(members) = self else { return Err(FieldError::Invalid("the row has no members".to_owned())) };
+        match members.at(name)? {
+            None | Some("null") => Err(FieldError::Missing(format!("no member `{name}`"))),
             Some(text) if text.starts_with('"') => {
-                serde_json::from_str(text).map_err(|e| FieldError(format!("member `{name}`: {e}")))
+                serde_json::from_str(text).map_err(|e| FieldError::Invalid(format!("member `{name}`: {e}")))
             }
             Some(text) if text.starts_with(['{', '[']) => {
-                Err(FieldError(format!("member `{name}` is neither a text nor a number: it makes no key")))
+                Err(FieldError::Invalid(format!("member `{name}` is neither a text nor a number: it makes no key")))
             }
             // A number that is read and written anew may be another one: two payments would have one key.
             Some(text) => Ok(text.to_owned()),
@@ -212,10 +261,13 @@ mod tests {
     }
 
     fn value(selector: &str, format: Format, header: Option<&str>, data: &str) -> Result<String, FieldError> {
-        let header = header.map(|text| row(1, text));
-        let selector = selector.parse::<Selector>()?.bind(format, header.as_ref())?;
+        let mut selector = selector.parse::<Selector>()?;
+        selector.check(format)?;
+        if let Some(header) = header {
+            selector = selector.bind(&row(1, header), b',')?;
+        }
         let data = row(7, data);
-        let value = selector.value(&data, &Fields::of(format, &data)?)?;
+        let value = selector.value(&data, &Fields::of(format, &data, b',')?)?;
         Ok(String::from_utf8(value).expect("text"))
     }
 
@@ -240,7 +292,7 @@ mod tests {
         let needs = |text: &str| text.parse::<Selector>().expect("parses").needs_header();
         assert!(needs("id") && needs("{id}:{line}"));
         assert!(!needs("3") && !needs("{3}:{line}"));
-        assert_eq!(value("id", Format::Csv, Some("\u{feff}id,price"), "9,10").as_deref(), Ok("9"));
+        assert_eq!(value("id", Format::Csv, Some("id,price"), "9,10").as_deref(), Ok("9"));
         let missing = value("nr", Format::Csv, Some("id,price"), "9,10").expect_err("no such column");
         assert!(missing.to_string().contains("id, price"), "{missing}");
     }
@@ -263,6 +315,15 @@ mod tests {
         assert!(value("none", Format::Json, None, data).is_err());
         assert!(value("1", Format::Json, None, data).is_err());
         assert!(value("id", Format::Json, None, "[1]").is_err());
+    }
+
+    #[test]
+    fn nested_members_are_selected_by_path_and_repeated_ones_are_refused() {
+        let data = r#"{"p": {"id": 1.10, "q": {"id": "x"}}, "a.b": 2, "a": {"b": 3}, "twice": 1, "twice": 2}"#;
+        assert_eq!(value("{p.id}/{p.q.id}/{a.b}", Format::Json, None, data).as_deref(), Ok("1.10/x/2"));
+        for wrong in ["p.none", "p.id.x", "p.q", "twice"] {
+            assert!(value(wrong, Format::Json, None, data).is_err(), "{wrong}");
+        }
     }
 
     #[test]

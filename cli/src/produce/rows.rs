@@ -1,9 +1,11 @@
-//! Reads rows from a file or stdin without changing a byte: a message is its row, without the line end.
+//! Cuts the input into rows. A message is its row, without the line end and without a UTF-8 byte order mark.
 
 use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
 use clap::ValueEnum;
+
+use super::dialect::{self, misread};
 
 /// How the input is cut into messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -14,7 +16,11 @@ pub enum Format {
     Json,
     /// One message a line, empty lines too.
     Lines,
+    /// The whole input is one message, byte for byte.
+    Raw,
 }
+
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// A row longer than this is an error, not a reason to fill the memory; records end at 1 MiB anyway.
 const MAX_ROW: usize = 4 << 20;
@@ -32,41 +38,92 @@ pub struct Row {
 pub struct Rows<R> {
     reader: R,
     format: Format,
+    /// `None`: not given, so a comma is assumed.
+    delimiter: Option<u8>,
+    delimiter_confirmed: bool,
     lines: u64,
 }
 
 impl<R: BufRead> Rows<R> {
-    /// From a buffered reader.
-    pub fn new(reader: R, format: Format) -> Self {
-        Self { reader, format, lines: 0 }
+    pub fn new(reader: R, format: Format, delimiter: Option<u8>) -> Self {
+        Self { reader, format, delimiter, delimiter_confirmed: false, lines: 0 }
+    }
+
+    pub fn delimiter(&self) -> u8 {
+        self.delimiter.unwrap_or(b',')
     }
 
     /// The next row, `None` at the end. The last row needs no line end.
+    ///
+    /// Fails with `InvalidData` for input that would be misread, and with `UnexpectedEof` inside a quoted field.
     pub fn next_row(&mut self) -> io::Result<Option<Row>> {
+        if self.format == Format::Raw {
+            return self.whole_input();
+        }
         loop {
             let mut bytes = Vec::new();
             if !self.read_line(&mut bytes)? {
                 return Ok(None);
             }
-            let (line, mut looked_at) = (self.lines, 0);
-            // A quoted field goes on after the line end. Each byte is looked at once.
-            let mut place = Place::Begins;
-            while self.format == Format::Csv && place.after(&bytes[looked_at..]) == Place::Quoted {
-                looked_at = bytes.len();
-                if !self.read_line(&mut bytes)? {
-                    let text = format!(
-                        "the row at line {line} opens a quoted field that never ends; close the quote, or publish the \
-                         file with --format lines"
-                    );
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, text));
-                }
+            let line = self.lines;
+            // Concatenated files have a mark at the start of each.
+            if bytes.starts_with(BYTE_ORDER_MARK) && (line == 1 || self.format != Format::Lines) {
+                bytes.drain(..BYTE_ORDER_MARK.len());
+            }
+            if line == 1 {
+                dialect::check_start(&bytes, self.format).map_err(|why| misread(line, why))?;
+            }
+            if self.format != Format::Lines {
+                dialect::check_text(&bytes).map_err(|why| misread(line, why))?;
+            }
+            if self.format == Format::Csv {
+                self.finish_csv_row(line, &mut bytes)?;
             }
             strip_line_end(&mut bytes);
-            if bytes.is_empty() && self.format != Format::Lines {
-                continue;
+            if !bytes.is_empty() || self.format == Format::Lines {
+                return Ok(Some(Row { line, bytes: bytes.into() }));
             }
-            return Ok(Some(Row { line, bytes: bytes.into() }));
         }
+    }
+
+    /// Reads on while a quoted field is open, and checks the dialect.
+    fn finish_csv_row(&mut self, line: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
+        let delimiter = self.delimiter();
+        if !self.delimiter_confirmed {
+            let checked = dialect::check_delimiter(bytes, delimiter, self.delimiter.is_some());
+            self.delimiter_confirmed = checked.map_err(|why| misread(line, why))?;
+        }
+        let (mut place, mut scanned) = (Place::Begins, 0);
+        loop {
+            place = place.after(&bytes[scanned..], delimiter).map_err(|why| misread(line, why))?;
+            if place != Place::Quoted {
+                return Ok(());
+            }
+            scanned = bytes.len();
+            if !self.read_line(bytes)? {
+                let text = format!(
+                    "the row at line {line} opens a quoted field that never ends; close the quote, or publish the file \
+                     with --format lines"
+                );
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
+            }
+        }
+    }
+
+    /// Every byte of the input as one row.
+    fn whole_input(&mut self) -> io::Result<Option<Row>> {
+        if std::mem::replace(&mut self.lines, 1) > 0 {
+            return Ok(None);
+        }
+        let mut bytes = Vec::new();
+        self.reader.by_ref().take(MAX_ROW as u64 + 1).read_to_end(&mut bytes)?;
+        if bytes.len() > MAX_ROW {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("the message is longer than {MAX_ROW} bytes"),
+            ));
+        }
+        Ok(Some(Row { line: 1, bytes: bytes.into() }))
     }
 
     /// Appends one line with its line end; false at the end of the input.
@@ -84,17 +141,6 @@ impl<R: BufRead> Rows<R> {
         self.lines += 1;
         Ok(true)
     }
-}
-
-/// Everything up to the end as one message, without one final line end.
-pub fn read_whole(mut reader: impl BufRead) -> io::Result<Bytes> {
-    let mut bytes = Vec::new();
-    reader.by_ref().take(MAX_ROW as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > MAX_ROW {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the message is longer than {MAX_ROW} bytes")));
-    }
-    strip_line_end(&mut bytes);
-    Ok(bytes.into())
 }
 
 fn strip_line_end(bytes: &mut Vec<u8>) {
@@ -115,20 +161,23 @@ enum Place {
     Quoted,
     /// Behind a quote within a quoted field: its end, unless another one follows.
     QuoteInQuoted,
+    /// Behind a carriage return outside quotes: a line feed must follow.
+    CarriageReturn,
 }
 
 impl Place {
-    /// Goes on over these bytes, and says where that ends.
-    fn after(&mut self, bytes: &[u8]) -> Self {
-        for byte in bytes {
-            *self = match (*self, byte) {
-                (Self::Quoted, b'"') => Self::QuoteInQuoted,
-                (Self::Quoted, _) | (Self::Begins | Self::QuoteInQuoted, b'"') => Self::Quoted,
-                (_, b',' | b'\n') => Self::Begins,
-                _ => Self::Plain,
-            };
-        }
-        *self
+    /// The place after these bytes, or why they are not RFC 4180.
+    fn after(self, bytes: &[u8], delimiter: u8) -> Result<Self, &'static str> {
+        bytes.iter().try_fold(self, |place, &byte| match (place, byte) {
+            (Self::Quoted, b'"') => Ok(Self::QuoteInQuoted),
+            (Self::Quoted, _) | (Self::Begins | Self::QuoteInQuoted, b'"') => Ok(Self::Quoted),
+            (_, b'\n') => Ok(Self::Begins),
+            (Self::CarriageReturn, _) => Err(dialect::BARE_CARRIAGE_RETURN),
+            (_, b'\r') => Ok(Self::CarriageReturn),
+            _ if byte == delimiter => Ok(Self::Begins),
+            (Self::QuoteInQuoted, _) => Err("has text after a closing quote; write a quote inside a field as \"\""),
+            _ => Ok(Self::Plain),
+        })
     }
 }
 
@@ -137,7 +186,7 @@ mod tests {
     use super::*;
 
     fn rows(text: &str, format: Format) -> Vec<(u64, String)> {
-        let mut rows = Rows::new(text.as_bytes(), format);
+        let mut rows = Rows::new(text.as_bytes(), format, None);
         let mut all = Vec::new();
         while let Some(row) = rows.next_row().expect("reads") {
             all.push((row.line, String::from_utf8(row.bytes.to_vec()).expect("text")));
@@ -176,7 +225,7 @@ mod tests {
 
     #[test]
     fn a_quote_that_never_ends_is_an_error_and_swallows_no_rows() {
-        let mut rows = Rows::new(&b"1,a\n2,b\n3,\"c\n4,d\n"[..], Format::Csv);
+        let mut rows = Rows::new(&b"1,a\n2,b\n3,\"c\n4,d\n"[..], Format::Csv, None);
         assert_eq!(rows.next_row().expect("reads").map(|row| row.line), Some(1));
         assert_eq!(rows.next_row().expect("reads").map(|row| row.line), Some(2));
         let error = rows.next_row().expect_err("the quote is open");
@@ -192,13 +241,8 @@ mod tests {
     #[test]
     fn an_endless_row_is_an_error() {
         let endless = "x".repeat(MAX_ROW + 10);
-        assert!(Rows::new(endless.as_bytes(), Format::Lines).next_row().is_err());
+        assert!(Rows::new(endless.as_bytes(), Format::Lines, None).next_row().is_err());
         let quote = format!("\"{}", "x\n".repeat(MAX_ROW));
-        assert!(Rows::new(quote.as_bytes(), Format::Csv).next_row().is_err());
-    }
-
-    #[test]
-    fn a_whole_input_is_one_message() {
-        assert_eq!(read_whole(&b"{\n  \"a\": 1\n}\n"[..]).expect("reads"), Bytes::from("{\n  \"a\": 1\n}"));
+        assert!(Rows::new(quote.as_bytes(), Format::Csv, None).next_row().is_err());
     }
 }

@@ -12,13 +12,8 @@ const LIMIT: Duration = Duration::from_secs(10);
 const AT_ONCE: usize = 16;
 
 /// Decides each row without idempotency key; what is still open then stays unresolved, at `until` at the latest.
-///
-/// Rows with a key stay so: publishing them again is safe and tells, also whether the key had another payload.
 pub async fn settle(tally: &mut Tally, until: Option<Instant>, output: &Output) {
-    let (keyed, open): (Vec<_>, Vec<_>) = tally.open().into_iter().partition(|(_, record)| record.key().is_some());
-    for (line, record) in keyed {
-        tally.settled(line, &record, None);
-    }
+    let open = tally.open();
     if open.is_empty() {
         return;
     }

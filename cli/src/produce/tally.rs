@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use indicatif::ProgressBar;
 use quorate_chaos::measure::Latency;
 use quorate_client::{KeyOutcome, Reason, Receipt, SendError, Unresolved};
 use serde::Serialize;
@@ -12,9 +13,10 @@ use serde_json::json;
 use crate::fail::{complain, Exit};
 use crate::output::Output;
 
-/// Failures told one by one to people, …
-const TOLD: usize = 10;
-/// … and to programs; the counts are complete.
+/// Print at most this many failures within [`BURST_TIME`].
+const BURST_MAX: usize = 10;
+const BURST_TIME: Duration = Duration::from_secs(1);
+/// Failures listed in the JSON summary, at most. The counts are complete.
 const LISTED: usize = 10_000;
 /// Ranges of first copies told; JSON holds all.
 const PLACES: usize = 6;
@@ -50,22 +52,51 @@ pub struct Tally {
     took: Duration,
     /// Rows that were not committed.
     told: Vec<Failure>,
-    /// Offsets of the first copies of what was a duplicate, by partition, as ranges in the order they came.
-    originals: BTreeMap<u32, Vec<(u64, u64)>>,
+    /// Offsets of the first copies of what was a duplicate, by partition, as ranges from first to last.
+    originals: BTreeMap<u32, BTreeMap<u64, u64>>,
+    last_line: u64,
+    /// Failures that were printed.
+    printed: u64,
+    /// Start of the current burst of failures, and their number.
+    burst: Option<(Instant, usize)>,
+    bar: Option<ProgressBar>,
 }
 
 impl Tally {
-    /// A row that could not be made a message.
-    pub fn unfit(&mut self, line: u64, why: &str) {
-        self.rows += 1;
+    pub fn new(bar: ProgressBar) -> Self {
+        Self { bar: Some(bar), ..Self::default() }
+    }
+
+    /// A row was handed to the producer. Its outcome follows.
+    pub fn sent(&mut self, line: u64, bytes: usize) {
+        self.take(line);
+        if let Some(bar) = self.bar.as_ref().filter(|bar| !bar.is_hidden()) {
+            bar.inc(bytes as u64 + 1);
+            bar.set_message(format!("{} committed", self.committed));
+        }
+    }
+
+    /// A row failed without being sent.
+    pub fn not_sent(&mut self, line: u64, reason: Option<Reason>, why: &str) {
+        self.take(line);
         self.failed += 1;
-        self.tell(line, None, format!("not published: {why}"));
+        self.tell(line, reason, format!("not published: {why}"));
     }
 
     /// A row that an earlier run settled.
-    pub fn earlier(&mut self) {
-        self.rows += 1;
+    pub fn earlier(&mut self, line: u64) {
+        self.take(line);
         self.earlier += 1;
+    }
+
+    fn take(&mut self, line: u64) {
+        self.rows += 1;
+        self.last_line = line;
+    }
+
+    /// The line on which the last counted row begins; 0 if there is none.
+    pub fn last_line(&self) -> u64 {
+        self.last_line
     }
 
     /// A row was given up, or another process took the producer over: no later one is sent.
@@ -80,7 +111,6 @@ impl Tally {
 
     /// The outcome of a published row.
     pub fn outcome(&mut self, line: u64, took: Duration, outcome: Result<Receipt, SendError>) {
-        self.rows += 1;
         match outcome {
             Ok(receipt) => {
                 self.committed += 1;
@@ -92,14 +122,26 @@ impl Tally {
             }
             Err(error) => {
                 self.taken_over |= error.reason() == Reason::ProducerFenced;
-                self.halted |= self.taken_over || error.reason() == Reason::RefusedUnsafe;
+                // The SDK goes on only after the log's verdict on a single record.
+                self.halted |= !matches!(
+                    error.reason(),
+                    Reason::KeyConflict | Reason::KeyVoid | Reason::KeyTooOld | Reason::Expired
+                );
                 if error.decisive() {
                     self.failed += 1;
                 } else {
                     self.unresolved += 1;
                 }
                 match error {
-                    SendError::Unresolved(record) if self.open.len() < OPEN_MAX => self.open.push((line, record)),
+                    // A row with an idempotency key can safely be published again, so it is not resolved here.
+                    SendError::Unresolved(record) if record.key().is_none() && self.open.len() < OPEN_MAX => {
+                        self.print(line, &format!("no answer; its outcome is looked up at the end: {record}"));
+                        self.open.push((line, record));
+                    }
+                    error if error.reason() == Reason::RefusedUnsafe => {
+                        let what = "not published: an earlier row was not acknowledged".to_owned();
+                        self.tell(line, Some(error.reason()), what);
+                    }
                     error => self.tell(line, Some(error.reason()), error.to_string()),
                 }
             }
@@ -130,26 +172,42 @@ impl Tally {
 
     fn original(&mut self, partition: u32, offset: u64) {
         let ranges = self.originals.entry(partition).or_default();
-        match ranges.last_mut() {
-            Some((_, last)) if *last + 1 == offset => *last = offset,
-            _ => ranges.push((offset, offset)),
+        let last = ranges.remove(&(offset + 1)).unwrap_or(offset);
+        match ranges.range_mut(..=offset).next_back() {
+            Some((_, end)) if *end + 1 >= offset => *end = last.max(*end),
+            _ => _ = ranges.insert(offset, last),
         }
     }
 
     /// Where the first copies of the duplicates stand: `1/0-41, 2/7`.
     fn places(&self) -> Vec<String> {
-        let place = |(partition, (first, last)): (u32, (u64, u64))| {
+        let place = |(partition, (first, last)): (u32, (&u64, &u64))| {
             if first == last {
                 format!("{partition}/{first}")
             } else {
                 format!("{partition}/{first}-{last}")
             }
         };
-        let ranges = self.originals.iter().flat_map(|(p, ranges)| ranges.iter().map(|range| (*p, *range)));
+        let ranges = self.originals.iter().flat_map(|(p, ranges)| ranges.iter().map(|range| (*p, range)));
         ranges.map(place).collect()
     }
 
+    /// Prints a line about a row, unless many were printed just now. Returns whether it did.
+    fn print(&mut self, line: u64, what: &str) -> bool {
+        let burst = self.burst.take().filter(|(since, _)| since.elapsed() < BURST_TIME);
+        let (since, count) = burst.unwrap_or((Instant::now(), 0));
+        self.burst = Some((since, count + 1));
+        if count >= BURST_MAX {
+            return false;
+        }
+        let print = || complain(&format!("line {line}: {what}"));
+        self.bar.as_ref().map_or_else(print, |bar| bar.suspend(print));
+        true
+    }
+
+    /// Prints a failure at once, and keeps it for the JSON summary.
     fn tell(&mut self, line: u64, reason: Option<Reason>, what: String) {
+        self.printed += u64::from(self.print(line, &what));
         if self.told.len() < LISTED {
             self.told.push(Failure { line, reason: reason.map(|reason| reason.as_str_name()), what });
         }
@@ -158,11 +216,7 @@ impl Tally {
     /// The run is over.
     pub fn ended(&mut self, took: Duration) {
         self.took = took;
-    }
-
-    /// Rows committed so far.
-    pub fn committed(&self) -> u64 {
-        self.committed
+        self.bar.take().inspect(ProgressBar::finish_and_clear);
     }
 
     /// 0 only if every row is committed; 3 if nothing failed for certain but some fates are unknown.
@@ -180,11 +234,9 @@ impl Tally {
     }
 
     /// Failures on standard error, the verdict on standard output. `stopped`: why not all of the input was read.
-    pub fn show(&self, stopped: Option<&str>, output: &Output) {
-        for Failure { line, what, .. } in self.told.iter().take(TOLD) {
-            complain(&format!("line {line}: {what}"));
-        }
-        let more = (self.failed + self.unresolved).saturating_sub(self.told.len().min(TOLD) as u64);
+    pub fn show(&mut self, stopped: Option<&str>, output: &Output) {
+        self.told.sort_by_key(|failure| failure.line);
+        let more = (self.failed + self.unresolved).saturating_sub(self.printed);
         if more > 0 {
             complain(&format!("… and {more} more"));
         }
@@ -201,6 +253,7 @@ impl Tally {
                 "unresolved": self.unresolved,
                 "failures": self.told,
                 "stopped": stopped,
+                "last_line": self.last_line,
                 "msgs_per_s": self.msgs_per_s(),
                 "latency_ms": {"p50": latency.p50, "p99": latency.p99, "p999": latency.p999, "max": latency.max},
             }));
@@ -215,12 +268,14 @@ impl Tally {
             output.line(&self.line(latency.p99));
         }
         if let Some(why) = stopped {
-            complain(&format!("error: {why}; what is counted above was published"));
+            complain(&format!("error: reading stopped: {why}; last line taken: {}", self.last_line));
         }
     }
 
     fn line(&self, p99: f64) -> String {
-        let mut text = format!("{} rows, {} committed, {} duplicates", self.rows, self.committed, self.duplicates);
+        let Self { rows, committed, duplicates, .. } = *self;
+        let mut text =
+            format!("{rows} rows, {committed} committed ({} new, {duplicates} duplicates)", committed - duplicates);
         if self.earlier > 0 {
             text.push_str(&format!(", {} settled by earlier runs", self.earlier));
         }
@@ -284,10 +339,23 @@ mod tests {
     }
 
     #[test]
-    fn an_unfit_row_is_a_failed_row() {
+    fn a_malformed_row_is_a_failed_row() {
         let mut tally = Tally::default();
-        tally.unfit(7, "no column 3");
+        tally.not_sent(7, None, "no column 3");
         assert_eq!((tally.rows, tally.failed, tally.exit()), (1, 1, Exit::Error));
-        assert!(tally.line(0.0).starts_with("1 rows, 0 committed, 0 duplicates, 1 failed"));
+        assert!(tally.line(0.0).starts_with("1 rows, 0 committed (0 new, 0 duplicates), 1 failed"));
+    }
+
+    #[test]
+    fn duplicates_are_shown_as_part_of_the_committed_rows() {
+        let tally = Tally { rows: 5, committed: 5, duplicates: 3, ..Tally::default() };
+        assert!(tally.line(0.0).starts_with("5 rows, 5 committed (2 new, 3 duplicates), "));
+    }
+
+    #[test]
+    fn first_copies_form_ranges_in_whatever_order_they_are_answered() {
+        let mut tally = Tally::default();
+        [2, 0, 7, 1, 1, 3].into_iter().for_each(|offset| tally.original(0, offset));
+        assert_eq!(tally.places(), ["0/0-3", "0/7"]);
     }
 }

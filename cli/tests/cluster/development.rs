@@ -37,7 +37,7 @@ fn dev_serves_says_what_to_type_next_and_finds_its_data_again() {
     assert_eq!(topic["partitions"], 3);
     let publish = ["produce", "orders", "--idempotency-key", "first", "--key", "k", "--output", "json"];
     let mut first = cluster.command();
-    let sent = pipe(first.args(publish), b"kept over a restart\n").ok().json();
+    let sent = pipe(first.args(publish), b"kept over a restart").ok().json();
     assert_eq!(sent["committed"], 1);
 
     let pids = cluster.pids();

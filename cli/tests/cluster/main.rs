@@ -9,6 +9,7 @@ mod catch_up;
 mod chaos;
 mod development;
 mod disk;
+mod first_use;
 mod metrics;
 mod observers;
 mod old_files;

@@ -53,7 +53,7 @@ fn what_earlier_builds_left_on_disk_opens_with_every_record_in_its_place_and_goe
         assert!(rows.len() > 500, "{}", archive.display());
         assert!(stored(&cluster, rows.len()) == rows, "{}: records differ", archive.display());
         let new = ["produce", "orders", "--key", "account-1", "--idempotency-key", "new", "--output", "json"];
-        let done = common::pipe(cluster.command().args(new), b"after the change of builds\n").ok().json();
+        let done = common::pipe(cluster.command().args(new), b"after the change of builds").ok().json();
         assert_eq!(done["committed"], 1, "{}: {done}", archive.display());
         let all = stored(&cluster, rows.len() + 1);
         let added: Vec<_> = all.iter().filter(|row| !rows.contains(row)).collect();

@@ -171,7 +171,7 @@ fn a_time_is_where_reading_begins(cluster: &Cluster, rows: usize) {
     }
     // So long ago that it is before all, and a time to come: nothing is there yet.
     assert_eq!(times(cluster, "2h", 1)[0], all[0]);
-    let args = ["consume", "orders", "--from", "2999-01-01T00:00:00Z", "--timeout", "1s"];
+    let args = ["consume", "orders", "--from", "2999-01-01T00:00:00Z", "--until", "end"];
     assert_eq!(quorate(cluster, &args).ok().text(), "");
 }
 

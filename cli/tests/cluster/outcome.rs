@@ -33,7 +33,7 @@ fn ask(cluster: &Cluster, verb: &str, key: &str, record_key: Option<&str>) -> (D
 
 fn publish(cluster: &Cluster, key: &str, more: &[&str]) -> Done {
     let args = ["produce", "orders", "--key", "account-7", "--idempotency-key", key, "--output", "json"];
-    pipe(cluster.command().args(args).args(more), b"10 to account 8\n")
+    pipe(cluster.command().args(args).args(more), b"10 to account 8")
 }
 
 #[test]
@@ -105,8 +105,8 @@ fn keys_are_asked_for_and_decided(cluster: &Cluster) {
     assert_eq!((late.code(), &late.json()["failed"]), (1, &1.into()));
     assert!(late.stderr.contains("KEY_VOID"), "{}", late.stderr);
     assert_eq!(ask(cluster, "outcome", "lost", Some("account-7")).1, "void");
-    // Another record key stands for another message.
-    assert_eq!(ask(cluster, "outcome", "lost", Some("account-8")).1, "unknown");
+    // The record key might have been mistyped, so the verdict holds in every partition.
+    assert_eq!(ask(cluster, "outcome", "lost", Some("account-8")).1, "void");
 }
 
 fn keys_that_are_too_old_and_late_messages_are_refused_by_name(cluster: &Cluster) {
@@ -145,7 +145,7 @@ fn a_publisher_dies_and_every_row_is_settled(cluster: &Cluster) -> Vec<String> {
             other => panic!("{key}: {other}"),
         });
     assert!(committed.len() > 20 && !void.is_empty(), "{} committed, {} void", committed.len(), void.len());
-    let again = quorate(cluster, &[&args[..], &["--output", "json"]].concat());
+    let again = quorate(cluster, &[&args[..], &["--keep-going", "--output", "json"]].concat());
     let verdict = again.json();
     assert_eq!(
         (again.code(), &verdict["duplicates"], &verdict["failed"]),
@@ -154,7 +154,7 @@ fn a_publisher_dies_and_every_row_is_settled(cluster: &Cluster) -> Vec<String> {
     let failures = verdict["failures"].as_array().expect("a list");
     let told = |failure: &&serde_json::Value| failure["what"].as_str().is_some_and(|what| what.contains("orders/"));
     assert_eq!(failures.iter().filter(told).count(), void.len(), "each names its partition: {verdict}");
-    let args = ["consume", "orders", "--from", "earliest", "--timeout", "2s", "--format", "%v"];
+    let args = ["consume", "orders", "--from", "earliest", "--until", "end", "--format", "%v"];
     let read = quorate(cluster, &args).ok();
     let mut found: Vec<String> = split_rows(&read.stdout)
         .into_iter()
@@ -188,7 +188,7 @@ fn gateway(cluster: &Cluster, name: &str, file: &str, more: &[&str]) -> Command 
 
 /// Rows of these files in the log: the numbers, by file and account, in the order of the log.
 fn read_gateways(cluster: &Cluster) -> BTreeMap<String, Vec<usize>> {
-    let args = ["consume", "orders", "--from", "earliest", "--timeout", "2s", "--format", "%v"];
+    let args = ["consume", "orders", "--from", "earliest", "--until", "end", "--format", "%v"];
     let read = quorate(cluster, &args).ok();
     let mut found: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for row in split_rows(&read.stdout) {

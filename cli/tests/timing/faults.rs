@@ -133,7 +133,7 @@ fn without_an_observer_majority_publishing_stops_with_the_leases_and_goes_on_whe
     assert!(served <= Duration::from_secs(8), "leases of 8 s end: {served:?}");
     // A client asking meanwhile is told so, by a typed error.
     let args = ["produce", "leases", "--key", "k", "--idempotency-key", "typed", "--timeout", "2s", "--output", "json"];
-    let refused = quorate(&cluster, &args);
+    let refused = quorate(&cluster, &[&args[..], &["--allow-empty"]].concat());
     assert!(refused.code() == 1 || refused.code() == 3, "{refused:?}");
     let typed = ["NO_LEADER", "FENCED", "NOT_LEADER", "DEADLINE", "UNREACHABLE"];
     assert!(typed.iter().any(|reason| refused.stderr.contains(reason)), "{}", refused.stderr);

@@ -401,6 +401,15 @@ impl Admin {
         }
     }
 
+    /// True if the observer leader answers that there is no such topic. Other observers may lag, so they are not asked.
+    pub(super) async fn leader_denies_topic(&self, topic: &str) -> bool {
+        let leader = self.inner.table().observer_leader.clone();
+        let ask = |channel| async move {
+            directory(channel).describe_topic(v1::DescribeTopicRequest { topic: topic.to_owned() }).await
+        };
+        !leader.is_empty() && self.attempt(&leader, &ask).await.is_err_and(|why| why.reason == Reason::UnknownTopic)
+    }
+
     /// The observer leader first.
     fn addresses(&self) -> Vec<String> {
         let leader = self.inner.table().observer_leader.clone();

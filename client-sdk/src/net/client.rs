@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_proto::address::check_address;
 use quorate_proto::ids::{ClusterId, Offset, PartitionNo};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
@@ -89,8 +90,14 @@ impl ClientBuilder {
     /// Cancellation: safe; nothing is left behind.
     ///
     /// # Errors
-    /// [`ConnectError`] after the connect time-out; it lists each observer tried and why it failed.
+    /// [`ConnectError`] after the connect time-out; it lists each observer tried and why it failed. At once if an
+    /// address is invalid.
     pub async fn build(self) -> Result<Client, ConnectError> {
+        let check = |address: &String| Some((address.clone(), check_address(address).err()?));
+        let invalid: Vec<_> = self.observers.iter().filter_map(check).collect();
+        if self.observers.is_empty() || !invalid.is_empty() {
+            return Err(ConnectError { waited: Duration::ZERO, tried: invalid });
+        }
         let preset = RouteTable { cluster: self.cluster.unwrap_or_default(), ..RouteTable::default() };
         let (state, mut routes) = watch::channel(RouteState { table: Arc::new(preset), ..RouteState::default() });
         let watchers = Arc::new(Watchers { state, failures: Default::default() });
@@ -113,9 +120,6 @@ impl ClientBuilder {
             [tokio::spawn(follow_one(name.clone())).abort_handle(), tokio::spawn(addresses).abort_handle()]
         };
         let tasks = Tasks(self.observers.iter().flat_map(follow_name).collect());
-        if self.observers.is_empty() {
-            return Err(ConnectError { waited: Duration::ZERO, tried: Vec::new() });
-        }
         let first = async { routes.wait_for(|state| state.known).await.is_ok() };
         if !tokio::time::timeout(self.connect_timeout, first).await.unwrap_or(false) {
             let failures = watchers.failures.lock().unwrap_or_else(PoisonError::into_inner);
@@ -184,6 +188,14 @@ impl Client {
         Admin::new(Arc::clone(&self.inner))
     }
 
+    /// The partitions of a topic. Waits at most 5 s for the routes of a topic that has just been created.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`; `INVALID_ARGUMENT` for an invalid name.
+    pub async fn list_partitions(&self, topic: &str) -> Result<Vec<PartitionNo>, Refusal> {
+        Ok(self.inner.topic(topic).await?.partitions.keys().copied().collect())
+    }
+
     /// Number of partitions of a topic by the routes known now; `None` if it is unknown.
     #[must_use]
     pub fn partitions(&self, topic: &str) -> Option<u32> {
@@ -200,8 +212,22 @@ impl Client {
     /// # Errors
     /// The server's refusal; `UNREACHABLE` or `DEADLINE` when no leader answered within 15 s.
     pub async fn list_offset(&self, topic: &str, partition: PartitionNo, at: StartAt) -> Result<Offset, Refusal> {
-        let topic = self.inner.topic(topic).await?;
+        self.list_offset_within(topic, partition, at, OFFSET_WAIT).await
+    }
+
+    /// [`Self::list_offset`] with another time limit.
+    ///
+    /// # Errors
+    /// As [`Self::list_offset`].
+    pub async fn list_offset_within(
+        &self,
+        topic: &str,
+        partition: PartitionNo,
+        at: StartAt,
+        limit: Duration,
+    ) -> Result<Offset, Refusal> {
+        let topic = self.inner.topic_within(topic, limit).await?;
         let mut path = LeaderPath::new(Arc::clone(&self.inner), &topic, partition)?;
-        path.list_offset(at, OFFSET_WAIT).await
+        path.list_offset(at, limit).await
     }
 }

@@ -134,6 +134,10 @@ pub struct ConsumedRecord {
     pub idempotency_key: Option<Bytes>,
     /// The application's time stamp.
     pub timestamp: LogTime,
+    /// When the idempotency key was created, if the producer gave a time.
+    pub key_created_at: Option<LogTime>,
+    /// The expiry time, if the producer gave one.
+    pub not_after: Option<LogTime>,
     /// When it was appended, by the log's clock.
     pub log_time: LogTime,
     /// Leader epoch in which it was committed.
@@ -253,6 +257,8 @@ impl Open {
                         headers: record.headers.into_iter().map(|header| (header.name, header.value)).collect(),
                         idempotency_key: record.idempotency_key,
                         timestamp: LogTime(record.timestamp.0),
+                        key_created_at: Some(record.key_created_at).filter(|at| *at != LogTime::ZERO),
+                        not_after: Some(record.not_after).filter(|at| *at != LogTime::ZERO),
                         log_time: *log_time,
                         epoch: *epoch,
                     }));

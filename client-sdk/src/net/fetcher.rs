@@ -88,7 +88,10 @@ impl Fetcher {
     /// Waits for a leader to ask. Records an outage if the last fetch failed or no leader is known.
     async fn leader(&mut self) -> Result<Leader, Refusal> {
         let ready = self.path.leader().now_or_never();
-        if ready.is_none() || self.path.trouble.is_some() {
+        let throttled = self.path.trouble.as_ref().is_some_and(|trouble| trouble.reason == Reason::Quota);
+        if throttled {
+            self.outages.clear(self.path.partition);
+        } else if ready.is_none() || self.path.trouble.is_some() {
             let cause = self.path.trouble.clone().unwrap_or_else(|| {
                 Refusal::new(Reason::NoLeader, "the partition has no leader", self.path.subject(), "see `quorate why`")
             });

@@ -16,6 +16,8 @@ use crate::core::routes::{RouteTable, TopicRoutes};
 
 /// How long a topic that the routes do not name yet is waited for: it may have been created a moment ago.
 const TOPIC_WAIT: Duration = Duration::from_secs(5);
+/// Wait this long for pushed routes before asking the observer leader whether the topic exists.
+const ROUTES_DELAY: Duration = Duration::from_millis(100);
 
 /// A clock that nobody sets, and that goes on while the host sleeps: what was due then is over.
 #[cfg(target_os = "linux")]
@@ -84,7 +86,7 @@ impl Inner {
         Arc::clone(&self.routes.borrow().table)
     }
 
-    /// Waits until the routes name the topic.
+    /// Waits until the routes name the topic. Fails early if the observer leader does not know it.
     pub(crate) async fn topic(self: &Arc<Self>, topic: &str) -> Result<Arc<TopicRoutes>, Refusal> {
         self.topic_within(topic, TOPIC_WAIT).await
     }
@@ -98,13 +100,20 @@ impl Inner {
         let name = full_name(topic)?;
         let mut routes = self.routes.clone();
         let known = routes.wait_for(|state| state.table.topic(&name).is_some());
-        if let Ok(Ok(state)) = tokio::time::timeout(limit.min(TOPIC_WAIT), known).await {
-            if let Some(found) = state.table.topic(&name) {
-                return Ok(Arc::clone(found));
-            }
+        let known = async { known.await.ok()?.table.topic(&name).cloned() };
+        let admin = Admin::new(Arc::clone(self)).timeout(limit.min(TOPIC_WAIT));
+        let denied = async {
+            tokio::time::sleep(ROUTES_DELAY).await;
+            admin.leader_denies_topic(&name).await
+        };
+        tokio::select! {
+            biased;
+            Some(found) = known => return Ok(found),
+            true = denied => {}
+            () = tokio::time::sleep(limit.min(TOPIC_WAIT)) => {}
         }
         // The observers may know why it is not there: a directory that was lost, not a topic that was never made.
-        let asked = Admin::new(Arc::clone(self)).timeout(limit.min(TOPIC_WAIT)).describe_topic(&name).await;
+        let asked = admin.describe_topic(&name).await;
         let unknown = Refusal::new(
             Reason::UnknownTopic,
             "the directory has no such topic",

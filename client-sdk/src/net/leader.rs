@@ -241,6 +241,7 @@ impl LeaderPath {
             StartAt::Earliest => At::Earliest(true),
             StartAt::Latest => At::Latest(true),
             StartAt::Time(time) => At::LogTimeUs(time.0),
+            StartAt::LastBytes(bytes) => At::LastBytes(bytes),
         };
         let cluster_id = self.cluster_id();
         let answer = self.ask(limit, |mut log, partition| {

@@ -19,4 +19,6 @@ pub enum StartAt {
     Offset(Offset),
     /// The first record appended at this log time or later.
     Time(LogTime),
+    /// Approximately the first record of the newest so many stored bytes (in each partition).
+    LastBytes(u64),
 }

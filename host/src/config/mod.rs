@@ -5,7 +5,6 @@
 //! Units are in the keys' names. An unknown key is an error that names the nearest known one. An unknown
 //! environment variable is an error only if it is a near miss of a key: Kubernetes injects others with the same prefix.
 
-mod address;
 mod layers;
 mod nearest;
 
@@ -13,7 +12,6 @@ use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-pub use address::check_address;
 pub use layers::load;
 pub use nearest::nearest;
 

@@ -103,6 +103,12 @@ pub(super) async fn list_offsets<E: From<Request>>(
             let seen = view.view();
             found.min(seen.high_watermark.max(latest)).max(seen.low_watermark)
         }
+        At::LastBytes(bytes) => {
+            let found = shared.storage.offset_of_last(view.key, bytes).await;
+            let found =
+                found.map_err(|error| fetch::unreadable(&view, &format!("in the last {bytes} bytes"), &error))?;
+            found.min(latest).max(view.view().low_watermark)
+        }
     };
     if !view.serves(shared.clock.now(), term) {
         return Err(shared.not_serving(&view));

@@ -310,6 +310,20 @@ impl PartitionFiles {
         Ok(self.segments.get(older).map_or(self.next, |segment| segment.base))
     }
 
+    /// The offset at which the newest `bytes` begin. Assumes that the records of one segment have equal sizes.
+    pub fn offset_of_last(&self, mut bytes: u64) -> Offset {
+        let mut end = self.next;
+        for segment in self.segments.iter().rev() {
+            if segment.length > bytes {
+                let records = end.get() - segment.base.get();
+                return Offset(end.get() - records.saturating_mul(bytes).div_ceil(segment.length));
+            }
+            bytes -= segment.length;
+            end = segment.base;
+        }
+        end
+    }
+
     /// The files of the newest checkpoint, for a snapshot of it. They only grow, so a prefix stays what it is.
     pub fn snapshot(&self) -> Option<(Checkpoint, Vec<SnapshotFile>)> {
         let checkpoint = self.checkpoint.clone()?;

@@ -61,6 +61,7 @@ pub(super) enum Read {
     KeyRuns { reply: Sender<Result<(PathBuf, Vec<FileLength>), StorageError>> },
     Own { reply: Sender<Result<Own, StorageError>> },
     OffsetAt { time: LogTime, reply: oneshot::Sender<Result<Offset, StorageError>> },
+    OffsetOfLast { bytes: u64, reply: oneshot::Sender<Result<Offset, StorageError>> },
 }
 
 /// Sends commands to the storage thread.
@@ -276,6 +277,16 @@ impl StorageHandle {
     pub async fn offset_at(&self, group: GroupId, time: LogTime) -> Result<Offset, StorageError> {
         let (reply, answer) = oneshot::channel();
         self.send(Command::Read { group, read: Read::OffsetAt { time, reply } });
+        answer.await.unwrap_or(Err(StorageError::Stopped))
+    }
+
+    /// Approximately the offset at which the newest `bytes` of the group's segments begin.
+    ///
+    /// # Errors
+    /// As [`Self::segment`].
+    pub async fn offset_of_last(&self, group: GroupId, bytes: u64) -> Result<Offset, StorageError> {
+        let (reply, answer) = oneshot::channel();
+        self.send(Command::Read { group, read: Read::OffsetOfLast { bytes, reply } });
         answer.await.unwrap_or(Err(StorageError::Stopped))
     }
 

@@ -277,6 +277,9 @@ impl<F: Fn(StorageNotice)> Worker<F> {
             Read::OffsetAt { time, reply } => {
                 let _ = reply.send(self.read(group, |files| files.offset_at(time)));
             }
+            Read::OffsetOfLast { bytes, reply } => {
+                let _ = reply.send(self.read(group, |files| Ok(files.offset_of_last(bytes))));
+            }
         }
     }
 

@@ -68,6 +68,9 @@ impl Config {
         if config.webhook.as_ref().is_some_and(|url| !is_http_url(url)) {
             return Err(Error::invalid("webhook", "expected an http:// or https:// URL"));
         }
+        for address in &config.observers {
+            quorate_proto::address::check_address(address).map_err(|fault| Error::invalid("observers", fault))?;
+        }
         config.schedule.validate()?;
         config.commands.as_ref().map(Commands::validate).transpose()?;
         let weekly = config.weekly_plan(0, ClusterKind::Installed);

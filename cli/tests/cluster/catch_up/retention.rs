@@ -57,7 +57,10 @@ pub fn old_records_go_and_their_keys_stay(cluster: &Cluster) {
     assert!(refused(cluster, &["topic", "alter", TOPIC, "--retention-bytes", "4KiB"])["message"]
         .as_str()
         .is_some_and(|text| text.contains("1048576")));
-    let altered = json(cluster, &["topic", "alter", TOPIC, "--retention-bytes", "4MiB"]);
+    let alter = ["topic", "alter", TOPIC, "--retention-bytes", "4MiB", "--output", "json"];
+    let preview = quorate(cluster, &alter).json();
+    let plan = preview["plan"].as_str().expect("the change deletes records");
+    let altered = quorate(cluster, &[&alter[..], &["--plan", plan]].concat()).ok().json();
     assert_eq!((&altered["retention_bytes"], &altered["retention_age_ms"]), (&(4 << 20).into(), &Value::Null));
     let oldest = until("the oldest record is known", || describe(cluster)["oldest_record_us"].as_i64());
     // The segment in use spans too much of the new bound: it is closed, which its index shows.
