@@ -10,6 +10,7 @@ mod chaos;
 mod development;
 mod diagnostics;
 mod disk;
+mod first_use;
 mod metrics;
 mod observers;
 mod old_files;

@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_proto::address::check_address;
 use quorate_proto::ids::{ClusterId, Offset, PartitionNo};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 use super::channels::Channels;
 use super::inner::{full_name, Inner, Tasks};
 use super::leader::LeaderPath;
+use super::resolve::follow_addresses;
 use super::watch::{follow, RouteState, Watchers};
 use super::{Admin, ConsumerBuilder, KeyLookup, ProducerBuilder, StartAt};
 use crate::core::routes::RouteTable;
@@ -49,7 +51,7 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Addresses (`host:port`) of the observers; one that answers is enough.
+    /// Addresses (`host:port`) of the observers; one that answers is enough. Every address of a DNS name is tried.
     #[must_use]
     pub fn observers<I, S>(mut self, addresses: I) -> Self
     where
@@ -88,8 +90,14 @@ impl ClientBuilder {
     /// Cancellation: safe; nothing is left behind.
     ///
     /// # Errors
-    /// [`ConnectError`] after the connect time-out; it lists each observer tried and why it failed.
+    /// [`ConnectError`] after the connect time-out; it lists each observer tried and why it failed. At once if an
+    /// address is invalid.
     pub async fn build(self) -> Result<Client, ConnectError> {
+        let check = |address: &String| Some((address.clone(), check_address(address).err()?));
+        let invalid: Vec<_> = self.observers.iter().filter_map(check).collect();
+        if self.observers.is_empty() || !invalid.is_empty() {
+            return Err(ConnectError { waited: Duration::ZERO, tried: invalid });
+        }
         let preset = RouteTable { cluster: self.cluster.unwrap_or_default(), ..RouteTable::default() };
         let (state, mut routes) = watch::channel(RouteState { table: Arc::new(preset), ..RouteState::default() });
         let watchers = Arc::new(Watchers { state, failures: Default::default() });
@@ -101,19 +109,23 @@ impl ClientBuilder {
             client_version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_id: self.cluster.map(|id| id.to_string()).unwrap_or_default(),
         };
-        let follow_one = |address: &String| {
+        let follow_one = {
             let (watchers, channels) = (Arc::clone(&watchers), Arc::clone(&channels));
-            tokio::spawn(follow(watchers, channels, address.clone(), request.clone(), rand::random())).abort_handle()
+            move |address: String| {
+                follow(Arc::clone(&watchers), Arc::clone(&channels), address, request.clone(), rand::random())
+            }
         };
-        let tasks = Tasks(self.observers.iter().map(follow_one).collect());
-        if self.observers.is_empty() {
-            return Err(ConnectError { waited: Duration::ZERO, tried: Vec::new() });
-        }
+        let follow_name = |name: &String| {
+            let addresses = follow_addresses(Arc::clone(&watchers), name.clone(), follow_one.clone());
+            [tokio::spawn(follow_one(name.clone())).abort_handle(), tokio::spawn(addresses).abort_handle()]
+        };
+        let tasks = Tasks(self.observers.iter().flat_map(follow_name).collect());
         let first = async { routes.wait_for(|state| state.known).await.is_ok() };
         if !tokio::time::timeout(self.connect_timeout, first).await.unwrap_or(false) {
             let failures = watchers.failures.lock().unwrap_or_else(PoisonError::into_inner);
             let why = |address: &String| failures.get(address).map_or("no answer", String::as_str).to_owned();
-            let tried = self.observers.iter().map(|address| (address.clone(), why(address))).collect();
+            let candidates = routes.borrow().candidates(&self.observers);
+            let tried = candidates.iter().map(|address| (address.clone(), why(address))).collect();
             return Err(ConnectError { waited: self.connect_timeout, tried });
         }
         let inner = Inner::new(self.observers.into_iter().collect(), self.client_id, routes, channels, tasks);
@@ -176,6 +188,14 @@ impl Client {
         Admin::new(Arc::clone(&self.inner))
     }
 
+    /// The partitions of a topic. Waits at most 5 s for the routes of a topic that has just been created.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`; `INVALID_ARGUMENT` for an invalid name.
+    pub async fn list_partitions(&self, topic: &str) -> Result<Vec<PartitionNo>, Refusal> {
+        Ok(self.inner.topic(topic).await?.partitions.keys().copied().collect())
+    }
+
     /// Number of partitions of a topic by the routes known now; `None` if it is unknown.
     #[must_use]
     pub fn partitions(&self, topic: &str) -> Option<u32> {
@@ -192,8 +212,22 @@ impl Client {
     /// # Errors
     /// The server's refusal; `UNREACHABLE` or `DEADLINE` when no leader answered within 15 s.
     pub async fn list_offset(&self, topic: &str, partition: PartitionNo, at: StartAt) -> Result<Offset, Refusal> {
-        let topic = self.inner.topic(topic).await?;
+        self.list_offset_within(topic, partition, at, OFFSET_WAIT).await
+    }
+
+    /// [`Self::list_offset`] with another time limit.
+    ///
+    /// # Errors
+    /// As [`Self::list_offset`].
+    pub async fn list_offset_within(
+        &self,
+        topic: &str,
+        partition: PartitionNo,
+        at: StartAt,
+        limit: Duration,
+    ) -> Result<Offset, Refusal> {
+        let topic = self.inner.topic_within(topic, limit).await?;
         let mut path = LeaderPath::new(Arc::clone(&self.inner), &topic, partition)?;
-        path.list_offset(at, OFFSET_WAIT).await
+        path.list_offset(at, limit).await
     }
 }

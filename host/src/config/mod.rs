@@ -2,7 +2,8 @@
 //!
 //! A configuration is a plain serde struct whose `Default` holds every default. Keys are dotted paths
 //! (`timing.fence_ms`); the environment variable of a key is `QUORATE_` and the key in capitals with `_` for `.`.
-//! Units are in the keys' names. An unknown key is an error that names the nearest known one.
+//! Units are in the keys' names. An unknown key is an error that names the nearest known one. An unknown
+//! environment variable is an error only if it is a near miss of a key: Kubernetes injects others with the same prefix.
 
 mod layers;
 mod nearest;
