@@ -163,11 +163,13 @@ fn replicas_of_a_topic_lie_in_distinct_domains_and_preferred_leaders_rotate() {
 }
 
 #[test]
-fn a_topic_needs_three_fault_domains() {
+fn a_topic_needs_three_fault_domains_two_of_them_live() {
     let mut machine = Machine::new();
     machine.cluster();
     let two: BTreeSet<NodeId> = [NodeId(1), NodeId(2)].into();
-    assert_eq!(place(&machine.0, &two, 1).expect_err("refused").reason, Reason::Degraded);
+    let placed = place(&machine.0, &two, 4).expect("a majority is live");
+    assert!(placed.iter().all(|nodes| nodes[2] == NodeId(3)), "the node that is down never leads first: {placed:?}");
+    assert_eq!(place(&machine.0, &[NodeId(1)].into(), 1).expect_err("refused").reason, Reason::Degraded);
     let shared = vec![[NodeId(1), NodeId(1), NodeId(2)]];
     let kind = CommandKind::CreateTopic {
         name: "default/x".to_owned(),

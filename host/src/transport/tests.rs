@@ -14,7 +14,7 @@ use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::Receipt;
 use raft::eraftpb::{Entry, Message, MessageType, Snapshot};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::Notify;
+use tokio::sync::{oneshot, Notify};
 
 use super::link::Link;
 use super::*;
@@ -318,15 +318,25 @@ fn a_peer_of_another_cluster_or_an_older_incarnation_is_refused_readably() {
         let error = misled.refused().await;
         assert!(error.contains("this is node 2, not node 3"), "{error}");
 
-        let mut newer = Node::start_as(TransportConfig::new(CLUSTER, NodeId(1), Incarnation(4)));
-        newer.peers(&[(2, b.address)]);
-        newer.connected().await;
+        // On a runtime of its own, whose end closes the sockets as the end of a process would.
+        let ((connected, is_connected), (exit, must_exit)) = (oneshot::channel(), oneshot::channel::<()>());
+        let address = b.address;
+        std::thread::spawn(move || {
+            run(async {
+                let mut newer = Node::start_as(TransportConfig::new(CLUSTER, NodeId(1), Incarnation(4)));
+                newer.peers(&[(2, address)]);
+                newer.connected().await;
+                connected.send(()).unwrap();
+                let _ = must_exit.await;
+            });
+        });
+        is_connected.await.unwrap();
         let mut older = Node::start(1);
         older.peers(&[(2, b.address)]);
         let error = older.refused().await;
         assert!(error.contains("STALE_INCARNATION"), "{error}");
         assert!(b.inbox.state.lock().unwrap().envelopes.is_empty());
-        drop(newer);
+        drop(exit);
         older.connected().await;
 
         let mut wild = Node::start_as(TransportConfig::new(CLUSTER, NodeId(1), Incarnation(1 << 62)));
