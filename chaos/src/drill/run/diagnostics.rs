@@ -58,7 +58,7 @@ pub(super) fn compare_why(log: &AckLog<'_>, samples: &[WhySample]) -> Check {
         }
     }
     let detail = format!("{} answers, {during} of them about a partition that had stalled for 2 s", samples.len());
-    check("`why` agrees with the client", &contradictions, detail)
+    check("quorate why agrees with the client", &contradictions, detail)
 }
 
 /// Fails if a partition's longest outage on record, after the record with ID `after`, differs from its longest gap.
@@ -79,7 +79,7 @@ pub(super) async fn compare_slo(client: &Client, topic: &str, after: u64, log: &
     }
 }
 
-const SLO_CHECK: &str = "`slo` agrees with the client";
+const SLO_CHECK: &str = "quorate slo agrees with the client";
 
 fn judge_slo(log: &AckLog<'_>, outages: &[Outage]) -> Check {
     let (mut contradictions, mut worst) = (Vec::new(), (0.0, 0.0));
