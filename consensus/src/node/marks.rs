@@ -14,6 +14,8 @@ const NOBODY_WAITED: Duration = Duration::from_secs(1);
 const NOBODY_WAITED_HANDOFF: Duration = Duration::from_millis(100);
 /// A publish that was created this close to the last commit shows that clients have been waiting since that commit.
 const CONTINUOUS: Duration = Duration::from_secs(1);
+/// After the whole cluster was down, clients have backed off and take up to this long to reconnect.
+const RECONNECT: Duration = Duration::from_secs(4);
 /// Flushes remembered until their entries are applied: a leader has far fewer entries on their way.
 const FLUSHES: usize = 64;
 
@@ -46,6 +48,8 @@ struct Election {
     asked: Option<BootTime>,
     /// The former leader's last record, and whether entries waited behind it.
     served: Option<(BootTime, bool)>,
+    /// The first publish shows that its client had been waiting throughout.
+    client_waited: bool,
 }
 
 impl Marks {
@@ -101,6 +105,7 @@ impl Marks {
             lease: None,
             asked: None,
             served,
+            client_waited: false,
         });
     }
 
@@ -144,7 +149,14 @@ impl Marks {
         let is_close = created.since(last_commit).max(last_commit.since(created)) <= CONTINUOUS;
         if is_close && created < election.permitted && last_commit > BootTime::ZERO {
             election.served = Some((last_commit, true));
+            election.client_waited = true;
         }
+    }
+
+    /// Whether this replica was elected without having seen a commit since its start, so recently that clients may still
+    /// be reconnecting. Only their first publish can date the outage.
+    pub(super) fn awaits_reconnects(&self, now: BootTime) -> bool {
+        self.election.as_ref().is_some_and(|e| e.served.is_none() && !e.planned && now.since(e.elected) < RECONNECT)
     }
 
     /// A publish was acknowledged: the first one of an election completes its marks.
@@ -152,7 +164,8 @@ impl Marks {
         let election = self.election.take()?;
         let able = election.noop.max(election.lease).unwrap_or(election.elected);
         let limit = if election.planned { NOBODY_WAITED_HANDOFF } else { NOBODY_WAITED };
-        let rest = election.asked.map(|asked| asked.since(able)).filter(|rest| *rest > limit);
+        let rest =
+            election.asked.map(|asked| asked.since(able)).filter(|rest| *rest > limit && !election.client_waited);
         Some(election.marks(group, now.since(election.permitted).saturating_sub(rest.unwrap_or_default())))
     }
 
@@ -278,6 +291,17 @@ mod tests {
         };
         assert_eq!(served(10_002), Some(LastServed { last_us: -10_000_000, waited: true }));
         assert_eq!([served(19_000), served(1_000)], [None, None], "an idle partition, or a wrong clock");
+    }
+
+    #[test]
+    fn after_a_restart_the_outage_lasts_until_the_waiting_client_has_reconnected() {
+        let mut marks = Marks::default();
+        marks.elected(Term(7), PermitEpoch(3), false, BootTime(20_000 * MS));
+        assert!(marks.awaits_reconnects(BootTime(22_400 * MS)) && !marks.awaits_reconnects(BootTime(24_000 * MS)));
+        marks.asked(BootTime(22_400 * MS));
+        marks.waiting_since(BootTime(18_000 * MS), BootTime(18_000 * MS));
+        let told = marks.acknowledged(GroupId(2), BootTime(22_405 * MS)).expect("complete");
+        assert_eq!(told.first_ack, Duration::from_millis(2_405));
     }
 
     #[test]

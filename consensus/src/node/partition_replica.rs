@@ -270,8 +270,11 @@ impl<P: Policy> PartitionReplica<P> {
         self.feel_strain(turn);
         self.stalls.on_tick(!self.pipeline.is_empty(), turn.now);
         self.time_handoff(turn);
-        if let Some(marks) = self.marks.unasked(self.group(), turn.now) {
-            turn.tell_observers(SessionUp::Phases(marks));
+        let had_clients = self.machine.high_watermark().get() > 0;
+        if !(had_clients && self.marks.awaits_reconnects(turn.now)) {
+            if let Some(marks) = self.marks.unasked(self.group(), turn.now) {
+                turn.tell_observers(SessionUp::Phases(marks));
+            }
         }
         self.come_to_rest(turn.now);
     }

@@ -18,6 +18,8 @@ const WHY_DELAY: Duration = Duration::from_secs(2);
 /// `slo` may differ from the client by this plus a fifth of the gap. Stalls under 1 s are not recorded, and the client
 /// also waits for its own reconnects and retry delays.
 const SLO_TOLERANCE: Duration = Duration::from_secs(1);
+/// After a majority was down, the SDK has backed off, and may reconnect this long after the partition is served again.
+const RECONNECT_DELAY: Duration = Duration::from_secs(3);
 /// The observers record a failover at most 10 s after its end.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(12);
 const RECORD_POLL: Duration = Duration::from_millis(250);
@@ -44,11 +46,14 @@ fn check(name: &str, contradictions: &[String], detail: String) -> Check {
 }
 
 /// Fails if `why` called a partition served while the client had been waiting for it.
-pub(super) fn compare_why(log: &AckLog<'_>, samples: &[WhySample]) -> Check {
+pub(super) fn compare_why(log: &AckLog<'_>, samples: &[WhySample], majority_lost: bool) -> Check {
+    let grace = if majority_lost { RECONNECT_DELAY } else { Duration::ZERO };
     let (mut contradictions, mut during) = (Vec::new(), 0);
     for partition in 0..log.partitions {
         for gap in log.gaps(partition).filter(|gap| gap.end - gap.start > WHY_DELAY) {
-            for sample in samples.iter().filter(|s| s.call.start >= gap.start + WHY_DELAY && s.call.end <= gap.end) {
+            for sample in
+                samples.iter().filter(|s| s.call.start >= gap.start + WHY_DELAY && s.call.end + grace <= gap.end)
+            {
                 during += 1;
                 if !sample.troubled.contains(&partition) {
                     let waited = format_ms(ms(sample.call.start - gap.start));
@@ -115,7 +120,7 @@ mod tests {
     fn why_must_show_a_partition_that_has_stalled() {
         let passes = |at: u64, troubled: &[u32]| {
             let sample = WhySample { call: MS(at)..MS(at + 5), troubled: troubled.iter().copied().collect() };
-            with_log(|log| compare_why(log, &[sample]).passed)
+            with_log(|log| compare_why(log, &[sample], false).passed)
         };
         assert_eq!([passes(1_500, &[]), passes(4_000, &[0]), passes(4_000, &[])], [true, true, false]);
     }

@@ -312,7 +312,7 @@ impl Runner<'_> {
         report.audit = audit;
         report.findings.extend(complaints);
         if report.aborted.is_none() {
-            report.checks.push(diagnostics::compare_why(&log, &why_samples));
+            report.checks.push(diagnostics::compare_why(&log, &why_samples, plan.allow_majority));
             report.checks.push(diagnostics::compare_slo(client, &topic, known_failover, &log).await);
         }
         match checks::failovers(client, &baseline, &topic, known_failover).await {
