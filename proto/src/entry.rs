@@ -21,29 +21,11 @@ pub use resolve::KeyToResolve;
 
 /// Format version.
 pub const ENTRY_VERSION: u8 = 1;
-/// Highest feature level that this software understands.
-pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(10);
-/// What every version understands, also those that do not name their level.
+/// Highest feature level that this build supports. Raise it when a release writes something that the previous release
+/// cannot read, and write that only once the cluster's finalized level has reached it (`quorate cluster finalize`).
+pub const FEATURE_LEVEL: FeatureLevel = FIRST_LEVEL;
+/// The feature level of the first release, which every build supports.
 pub const FIRST_LEVEL: FeatureLevel = FeatureLevel(1);
-/// From here on every replica knows that a later run of a producer fences the older ones (I4).
-pub const RUNS_LEVEL: FeatureLevel = FeatureLevel(2);
-/// From here on everybody knows that one replica may be a whole membership (B2).
-pub const ALONE_LEVEL: FeatureLevel = FeatureLevel(3);
-/// From here on a topic may say how many keys its partitions remember (I7).
-pub const KEYS_LEVEL: FeatureLevel = FeatureLevel(4);
-/// From here on what a partition remembers is as good as new once a cluster time that had leapt is accepted (W5).
-pub const ACCEPTED_LEVEL: FeatureLevel = FeatureLevel(5);
-/// From here on the end of a process says nothing of an older one of its node that leads, and may run elsewhere (S2); and a partition
-/// that has forgotten no key says so also after a cluster time that had leapt is accepted (W5).
-pub const COPIES_LEVEL: FeatureLevel = FeatureLevel(6);
-/// From here on a node leaves the content of a file alone that has another name, too: replicas' snapshots share their segments.
-pub const LINKS_LEVEL: FeatureLevel = FeatureLevel(7);
-/// From here on every observer keeps the record of more failovers: one node may lead a thousand partitions.
-pub const HISTORY_LEVEL: FeatureLevel = FeatureLevel(8);
-/// From here on a `config` entry may cut the key window, for a node that remembers too many keys (I7).
-pub const CUTS_LEVEL: FeatureLevel = FeatureLevel(9);
-/// From here on the directory remembers when a leap forward was accepted, for partitions that had no leader meanwhile (W5).
-pub const LEAPS_LEVEL: FeatureLevel = FeatureLevel(10);
 /// Bytes before the metadata.
 pub const ENTRY_HEADER_LEN: usize = 32;
 /// Bytes of one batch's metadata before principal and client id.
@@ -176,10 +158,10 @@ impl EntryBuilder {
     /// # Panics
     /// If nothing was gathered.
     #[must_use]
-    pub fn finish(self, time: impl Into<EntryTime>, level: FeatureLevel) -> Bytes {
+    pub fn finish(self, time: impl Into<EntryTime>) -> Bytes {
         assert!(!self.batches.is_empty(), "an entry of batches has at least one");
         let meta_len: usize = self.batches.iter().map(|(meta, _)| meta_len(meta)).sum();
-        let mut out = header(EntryKind::Batches, time.into(), level, self.batches.len(), meta_len, self.size());
+        let mut out = header(EntryKind::Batches, time.into(), self.batches.len(), meta_len, self.size());
         self.batches.iter().for_each(|(meta, batch)| put_meta(&mut out, meta, batch.len()));
         seal(&mut out);
         for (_, batch) in &self.batches {
@@ -191,8 +173,8 @@ impl EntryBuilder {
 
     /// An entry that moves the low watermark (W6).
     #[must_use]
-    pub fn trim(low_watermark: Offset, time: impl Into<EntryTime>, level: FeatureLevel) -> Bytes {
-        let mut out = header(EntryKind::Trim, time.into(), level, 0, 8, ENTRY_HEADER_LEN + 8);
+    pub fn trim(low_watermark: Offset, time: impl Into<EntryTime>) -> Bytes {
+        let mut out = header(EntryKind::Trim, time.into(), 0, 8, ENTRY_HEADER_LEN + 8);
         out.extend_from_slice(&low_watermark.0.to_le_bytes());
         seal(&mut out);
         Bytes::from(out)
@@ -201,8 +183,7 @@ impl EntryBuilder {
     /// An entry after which every replica remembers at least so many keys (I7). `cut`: beyond those it forgets, once, all but so many.
     #[must_use]
     pub fn config(keys_min: u32, cut: Option<u32>, time: impl Into<EntryTime>) -> Bytes {
-        let level = if cut.is_some() { CUTS_LEVEL } else { KEYS_LEVEL };
-        let mut out = header(EntryKind::Config, time.into(), level, 0, 8, ENTRY_HEADER_LEN + 8);
+        let mut out = header(EntryKind::Config, time.into(), 0, 8, ENTRY_HEADER_LEN + 8);
         out.extend_from_slice(&keys_min.to_le_bytes());
         out.extend_from_slice(&cut.unwrap_or_default().to_le_bytes());
         seal(&mut out);
@@ -236,21 +217,14 @@ fn cost(meta: &BatchMeta, batch: &Bytes) -> usize {
     meta_len(meta) + batch.len()
 }
 
-fn header(
-    kind: EntryKind,
-    time: EntryTime,
-    level: FeatureLevel,
-    count: usize,
-    meta_len: usize,
-    capacity: usize,
-) -> Vec<u8> {
+fn header(kind: EntryKind, time: EntryTime, count: usize, meta_len: usize, capacity: usize) -> Vec<u8> {
     let leapt = if time.leapt { FLAG_TIME_LEAPT } else { 0 };
     let accepted = if time.accepted { FLAG_TIME_ACCEPTED } else { 0 };
     let mut out = Vec::with_capacity(capacity);
     out.extend_from_slice(&[ENTRY_VERSION, kind.number()]);
     out.extend_from_slice(&(leapt | accepted).to_le_bytes());
     out.extend_from_slice(&[0; 4]);
-    out.extend_from_slice(&level.0.to_le_bytes());
+    out.extend_from_slice(&kind.level().0.to_le_bytes());
     out.extend_from_slice(&len_u32(count).to_le_bytes());
     out.extend_from_slice(&time.log_time.0.to_le_bytes());
     out.extend_from_slice(&len_u32(meta_len).to_le_bytes());
@@ -342,11 +316,7 @@ impl EntryView {
             EntryKind::Config if self.bytes.len() != ENTRY_HEADER_LEN + 8 || self.count != 0 => {
                 Err(BadEntry::Malformed("length of a config entry"))
             }
-            EntryKind::Config
-                if self.keys_min().is_none() || (self.keys_cut().is_some() && self.level < CUTS_LEVEL) =>
-            {
-                Err(BadEntry::Malformed("number of keys"))
-            }
+            EntryKind::Config if self.keys_min().is_none() => Err(BadEntry::Malformed("number of keys")),
             _ => Ok(()),
         }
     }

@@ -9,7 +9,7 @@ use quorate_proto::batch::{
     stored_len, BatchBuilder, BatchIdentity, BatchOptions, BatchView, Codec, Record, StoredBatchView, StoredPrefix,
     Suppressed,
 };
-use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryView, KeyToResolve, FIRST_LEVEL};
+use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryView, KeyToResolve};
 use quorate_proto::file_header::{FileHeader, FileKind};
 use quorate_proto::hash::{KeyHash, PayloadHash};
 use quorate_proto::ids::{LogIndex, Offset, ProducerEpoch, ProducerId, Sequence, Term};
@@ -106,7 +106,7 @@ fn entry(random: &mut Random) -> Bytes {
         let meta = BatchMeta { principal: Bytes::from(random.bytes(30)), ..BatchMeta::default() };
         builder.push(meta, batch(random));
     }
-    builder.finish(LogTime(random.next() as i64), FIRST_LEVEL)
+    builder.finish(LogTime(random.next() as i64))
 }
 
 fn run(random: &mut Random) -> Bytes {

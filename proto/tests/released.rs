@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_proto::batch::{
     BatchBuilder, BatchIdentity, BatchOptions, Record, StoredBatchView, StoredPrefix, Suppressed,
 };
-use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryTime, EntryView, KeyToResolve, FIRST_LEVEL};
+use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryTime, EntryView, KeyToResolve};
 use quorate_proto::file_header::{FileHeader, FileKind};
 use quorate_proto::hash::{key_hash, payload_hash};
 use quorate_proto::ids::{LogIndex, Offset, OperationId, ProducerEpoch, ProducerId, Sequence, Term};
@@ -55,8 +55,8 @@ fn entries_are_as_released() {
     let mut builder = EntryBuilder::new();
     builder.push(meta.clone(), batch());
     let time = EntryTime { log_time: TIME, leapt: true, accepted: false };
-    same("entry", &builder.finish(time, FIRST_LEVEL));
-    same("trim", &EntryBuilder::trim(Offset(77), TIME, FIRST_LEVEL));
+    same("entry", &builder.finish(time));
+    same("trim", &EntryBuilder::trim(Offset(77), TIME));
     let asked = KeyToResolve { key: key_hash(b"k"), created_at: TIME };
     same("resolve", &EntryBuilder::resolve(&[(meta.clone(), asked)], TIME));
     let read = EntryView::parse(released("entry")).unwrap();

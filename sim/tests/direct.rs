@@ -11,7 +11,7 @@ use quorate_client::core::{Identity, PartitionRoute, ProducerConfig, ProducerCor
 use quorate_consensus::node::effect::ProducerReport;
 use quorate_consensus::partition::{Admission, Applied, InFlight, Partition, PartitionLimits};
 use quorate_proto::batch::{BatchOptions, BatchView};
-use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryView, FIRST_LEVEL};
+use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryView};
 use quorate_proto::hash::named_producer;
 use quorate_proto::ids::{GroupId, LogIndex, NodeId, PartitionNo, ProducerId, Term, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
@@ -44,7 +44,7 @@ impl Leader {
     fn apply(&mut self, batch: &Bytes) -> Applied {
         let mut entry = EntryBuilder::new();
         entry.push(BatchMeta::default(), batch.clone());
-        let entry = EntryView::parse(entry.finish(self.now(), FIRST_LEVEL)).expect("valid");
+        let entry = EntryView::parse(entry.finish(self.now())).expect("valid");
         let applied = self.machine.apply(self.machine.applied().0.next(), TERM, &entry).expect("the next entry");
         self.log.extend(applied.entry.batches.iter().flat_map(read).map(|(_, value)| value));
         applied

@@ -1,7 +1,7 @@
 //! Commands change the machine here, deterministically: nothing but the command and the state decides.
 
 use quorate_proto::control::{Hello, LockProof, Permit, Retention};
-use quorate_proto::entry::{COPIES_LEVEL, FIRST_LEVEL, HISTORY_LEVEL};
+use quorate_proto::entry::FIRST_LEVEL;
 use quorate_proto::ids::{
     ClusterId, FeatureLevel, GroupId, Incarnation, LogIndex, NodeId, OperationId, PartitionNo, PermitEpoch, ReplicaId,
     TaskId, Term, TopicId,
@@ -11,10 +11,7 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover, Reason};
 
 use super::command::{CommandKind, DirectoryCommand, Lease, Placement};
-use super::{
-    Directory, Node, Partition, Topic, AUDIT_KEPT, FAILOVERS_KEPT, FAILOVERS_KEPT_BEFORE, OPERATIONS_KEPT,
-    PARTITIONS_MAX,
-};
+use super::{Directory, Node, Partition, Topic, AUDIT_KEPT, FAILOVERS_KEPT, OPERATIONS_KEPT, PARTITIONS_MAX};
 use crate::policy::{Policy, Production, Rule};
 
 /// What a command did.
@@ -205,7 +202,7 @@ impl Directory {
         self.check_registration(&hello)?;
         let id = hello.node;
         let last = self.nodes.get(&id).map(Node::incarnation).unwrap_or_default();
-        let others_lead = self.level >= COPIES_LEVEL && P::keeps(Rule::DeathOfOne) && self.older_leads(id, last);
+        let others_lead = P::keeps(Rule::DeathOfOne) && self.older_leads(id, last);
         let Some(node) = self.nodes.get_mut(&id) else {
             self.nodes.insert(id, Node { registered: hello, dead: Incarnation::ZERO, draining: false });
             self.bump_topology();
@@ -366,8 +363,7 @@ impl Directory {
         failover.id = self.failovers.back().map_or(1, |last| last.id + 1);
         let id = failover.id;
         self.failovers.push_back(failover);
-        let most = if self.level >= HISTORY_LEVEL { FAILOVERS_KEPT } else { FAILOVERS_KEPT_BEFORE };
-        while self.failovers.len() > most {
+        while self.failovers.len() > FAILOVERS_KEPT {
             self.failovers.pop_front();
         }
         Applied::Failover(id)

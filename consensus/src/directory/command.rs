@@ -4,7 +4,6 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::control::{ChangePhase, Hello, Permit, Retention};
 use quorate_proto::convert::ConvertError;
-use quorate_proto::entry::FEATURE_LEVEL;
 use quorate_proto::ids::{
     ClusterId, DirectoryVersion, FeatureLevel, GroupId, Incarnation, NodeId, OperationId, PermitEpoch, ReplicaId,
     TaskId, Term, TopicId,
@@ -13,7 +12,7 @@ use quorate_proto::internal as wire;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::Failover;
 
-use super::schema::{field, CommandError, SCHEMA};
+use super::schema::{field, CommandError, KNOWN_LEVEL, SCHEMA};
 use super::topic_command::TopicCommand;
 use super::Directory;
 
@@ -213,15 +212,6 @@ impl Death {
 }
 
 impl DirectoryCommand {
-    /// The oldest schema that holds it.
-    fn schema(&self) -> u32 {
-        match &self.kind {
-            CommandKind::Topic(_) | CommandKind::Finalize(_) | CommandKind::AcceptTime { .. } => 2,
-            CommandKind::CreateTopic { retention, .. } if *retention != Retention::default() => 2,
-            _ => 1,
-        }
-    }
-
     /// The bytes of the log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -305,7 +295,7 @@ impl DirectoryCommand {
         } else {
             Bytes::copy_from_slice(&self.operation.to_bytes())
         };
-        wire::DirectoryCommand { schema: self.schema(), at_us: self.at.0, operation_id, kind: Some(kind) }
+        wire::DirectoryCommand { schema: SCHEMA, at_us: self.at.0, operation_id, kind: Some(kind) }
             .encode_to_vec()
             .into()
     }
@@ -316,7 +306,7 @@ impl DirectoryCommand {
     /// [`CommandError`]: the observer must stop.
     pub fn decode(bytes: Bytes) -> Result<Self, CommandError> {
         let raw = wire::DirectoryCommand::decode(bytes).map_err(|e| CommandError::Malformed(e.to_string()))?;
-        if !(1..=SCHEMA).contains(&raw.schema) {
+        if raw.schema != SCHEMA {
             return Err(CommandError::Schema(raw.schema));
         }
         let operation = if raw.operation_id.is_empty() {
@@ -419,7 +409,7 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
 /// A level that this software understands.
 fn known_level(number: u32) -> Result<FeatureLevel, CommandError> {
     let level = FeatureLevel(number);
-    field((level <= FEATURE_LEVEL).then_some(level), "FinalizeLevel", "feature_level")
+    field((level <= KNOWN_LEVEL).then_some(level), "FinalizeLevel", "feature_level")
 }
 
 /// A node's registration as stored. The cluster is not repeated: it is the directory's own.

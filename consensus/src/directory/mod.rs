@@ -41,8 +41,6 @@ pub use topic_command::TopicCommand;
 
 /// Failover records kept.
 pub const FAILOVERS_KEPT: usize = 5_000;
-/// The same before [`quorate_proto::entry::HISTORY_LEVEL`].
-const FAILOVERS_KEPT_BEFORE: usize = 1_000;
 /// Audit records kept.
 pub const AUDIT_KEPT: usize = 10_000;
 /// Operation ids remembered, so that a repeated call changes nothing.

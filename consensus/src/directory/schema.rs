@@ -1,10 +1,14 @@
 //! Which schema of the observers' log this software reads, and why a command cannot be read.
 
 use quorate_proto::convert::ConvertError;
+use quorate_proto::entry::FEATURE_LEVEL;
+use quorate_proto::ids::FeatureLevel;
 
-/// Newest schema of commands and of the machine's state that this software reads. It writes the oldest that holds what is to
-/// be said: observers of older software go on until something is used that they do not know.
-pub const SCHEMA: u32 = 2;
+/// Schema version of directory commands and snapshots. A build refuses any other version.
+pub const SCHEMA: u32 = 1;
+
+/// Highest feature level that a command or snapshot may name. Unit tests accept one more, to exercise an upgrade.
+pub(super) const KNOWN_LEVEL: FeatureLevel = FeatureLevel(FEATURE_LEVEL.0 + cfg!(test) as u32);
 
 /// A command that this software does not know. Applying observers stop: skipping it would make them differ.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

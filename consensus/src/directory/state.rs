@@ -15,7 +15,7 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover};
 
 use super::command::{registration_from_wire, registration_to_wire, Lease};
-use super::schema::SCHEMA;
+use super::schema::{KNOWN_LEVEL, SCHEMA};
 use super::topic_command::millis;
 use super::{Deleted, Directory, Node, Partition, Task, Topic};
 
@@ -61,7 +61,7 @@ impl Directory {
             deleted_left_ms: t.deleted.map_or(0, |deleted| millis(deleted.left)),
         };
         let state = wire::DirectoryState {
-            schema: self.schema(),
+            schema: SCHEMA,
             applied_index: self.applied.0.get(),
             applied_term: self.applied.1.get(),
             version: self.version.get(),
@@ -96,7 +96,7 @@ impl Directory {
     /// [`StateError`]: the snapshot is not used.
     pub fn decode(bytes: &[u8]) -> Result<Self, StateError> {
         let raw = wire::DirectoryState::decode(bytes).map_err(|e| StateError::Malformed(e.to_string()))?;
-        if !(1..=SCHEMA).contains(&raw.schema) {
+        if raw.schema != SCHEMA {
             return Err(StateError::Schema(raw.schema));
         }
         let mut state = Self {
@@ -153,16 +153,6 @@ impl Directory {
         Ok(state)
     }
 
-    /// The oldest schema that holds it.
-    fn schema(&self) -> u32 {
-        let plain = |topic: &Topic| topic.retention == Retention::default() && topic.deleted.is_none();
-        if self.level == FIRST_LEVEL && self.purged.is_empty() && self.topics.values().all(plain) {
-            1
-        } else {
-            2
-        }
-    }
-
     fn remember_raw(&mut self, operation: OperationId) {
         if self.known_operations.insert(operation) {
             self.operations.push_back(operation);
@@ -183,9 +173,8 @@ fn topic_from_wire(raw: wire::TopicRecord) -> Result<Topic, StateError> {
     })
 }
 
-/// Written before there were levels: it is the first.
 fn known_level(number: u64) -> Result<FeatureLevel, StateError> {
-    let level = u32::try_from(number).map(FeatureLevel).ok().filter(|level| *level <= FEATURE_LEVEL);
+    let level = u32::try_from(number).map(FeatureLevel).ok().filter(|level| *level <= KNOWN_LEVEL);
     level.map(|level| level.max(FIRST_LEVEL)).ok_or(StateError::Level(number))
 }
 

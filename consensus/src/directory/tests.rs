@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use quorate_proto::control::{Ended, Hello, LockProof, Permit, PermitKind, Retention};
-use quorate_proto::entry::{HISTORY_LEVEL, LINKS_LEVEL};
 use quorate_proto::ids::*;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{Failover, Reason};
@@ -324,19 +323,17 @@ fn commands_of_newer_software_stop_the_observer() {
 
 #[test]
 fn the_last_failovers_are_kept_and_none_twice() {
-    for (level, kept) in [(LINKS_LEVEL, 1_000), (HISTORY_LEVEL, FAILOVERS_KEPT)] {
-        let mut machine = Machine::new();
-        machine.cluster();
-        machine.apply(CommandKind::Finalize(level));
-        for term in 0..(kept as u64 + 10) {
-            let failover = Failover { group_id: 2, new_term: term, ..Failover::default() };
-            machine.apply(CommandKind::Failover(Box::new(failover.clone())));
-            let again = machine.apply(CommandKind::Failover(Box::new(failover)));
-            assert_eq!(again.result, Ok(Applied::Unchanged));
-        }
-        assert_eq!(machine.0.failovers().len(), kept);
-        assert_eq!(machine.0.failovers().back().map(|f| f.id), Some(kept as u64 + 10));
+    let kept = FAILOVERS_KEPT;
+    let mut machine = Machine::new();
+    machine.cluster();
+    for term in 0..(kept as u64 + 10) {
+        let failover = Failover { group_id: 2, new_term: term, ..Failover::default() };
+        machine.apply(CommandKind::Failover(Box::new(failover.clone())));
+        let again = machine.apply(CommandKind::Failover(Box::new(failover)));
+        assert_eq!(again.result, Ok(Applied::Unchanged));
     }
+    assert_eq!(machine.0.failovers().len(), kept);
+    assert_eq!(machine.0.failovers().back().map(|f| f.id), Some(kept as u64 + 10));
 }
 
 #[test]

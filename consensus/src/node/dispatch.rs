@@ -372,7 +372,6 @@ impl<P: Policy> NodeCore<P> {
             room: self.space.room(),
             refuses_records: self.space.refuses_records(now),
             partitions,
-            level: self.level,
             counters: &mut self.counters,
             out,
         };

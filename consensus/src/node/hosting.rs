@@ -281,7 +281,6 @@ impl<P: Policy> NodeCore<P> {
             room: self.space.room(),
             refuses_records: self.space.refuses_records(now),
             partitions: self.partitions_here(),
-            level: self.level,
             counters: &mut self.counters,
             out,
         }

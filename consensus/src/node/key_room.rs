@@ -8,7 +8,6 @@
 
 use std::time::Duration;
 
-use quorate_proto::entry::CUTS_LEVEL;
 use quorate_proto::time::BootTime;
 
 use super::dispatch::NodeCore;
@@ -42,7 +41,7 @@ impl<P: Policy> NodeCore<P> {
     /// While the node remembers too many keys, asks that the longest windows be cut.
     pub(super) fn bound_key_windows(&mut self, now: BootTime, out: &mut Vec<NodeEffect>) {
         let most = self.config.limits.node_keys_max;
-        if self.totals.remembered <= most || self.level < CUTS_LEVEL || now.since(self.cuts_asked) < EVERY {
+        if self.totals.remembered <= most || now.since(self.cuts_asked) < EVERY {
             return;
         }
         self.cuts_asked = now;
@@ -79,7 +78,7 @@ impl<P: Policy> PartitionReplica<P> {
     /// A replica has room for so many keys only. One that is behind may ask for what was done.
     pub(super) fn cut_keys(&mut self, length: u32, turn: &mut Turn<'_>) {
         let Window { keys, least } = self.key_window();
-        if turn.level >= CUTS_LEVEL && keys > least.max(length.into()) {
+        if keys > least.max(length.into()) {
             self.propose_keys(Some(length), turn);
         }
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_proto::control::{
     Assignment, ChangeReport, LeaseItem, LeaseVerdict, Permit, ReplicaReport, Role, Room, SessionUp, Strain,
 };
-use quorate_proto::ids::{FeatureLevel, GroupId, LogIndex, NodeId, PersistId, ReplicaId, Term};
+use quorate_proto::ids::{GroupId, LogIndex, NodeId, PersistId, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::Entry;
 
@@ -59,8 +59,6 @@ pub(super) struct Turn<'a> {
     pub(super) refuses_records: bool,
     /// Replicas that share the node's bounds; at least one.
     pub(super) partitions: usize,
-    /// Nothing above it goes into the log.
-    pub(super) level: FeatureLevel,
     pub(super) counters: &'a mut NodeCounters,
     pub(super) out: &'a mut Vec<NodeEffect>,
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::batch::{BatchHeader, Priority};
-use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryKind, EntryTime};
+use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryTime};
 use quorate_proto::ids::{LogIndex, Term, Ticket};
 use quorate_proto::time::BootTime;
 
@@ -146,7 +146,7 @@ impl Pipeline {
             builder.push(request.meta.clone(), request.batch.clone());
         }
         let batches = builder.count();
-        Some(Gathered { data: builder.finish(time, EntryKind::Batches.level()), batches })
+        Some(Gathered { data: builder.finish(time), batches })
     }
 
     /// `gathered` stands in the log now.

@@ -1,6 +1,5 @@
 //! Answers to linearizable reads: end offsets, what became of a key (I8), what is known of a producer (I4).
 
-use quorate_proto::entry::RUNS_LEVEL;
 use quorate_proto::ids::{GroupId, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
@@ -49,10 +48,6 @@ impl<P: Policy> PartitionReplica<P> {
         let limit = turn.config.limits.partition_reads;
         let read = Asked { ticket, term: self.replica.term(), question, as_of: self.stamp(turn).log_time };
         if let Err(refusal) = self.may_serve(turn) {
-            refuse_read(&read, refusal, turn);
-        } else if matches!(question, Question::Producer(..)) && turn.level < RUNS_LEVEL {
-            // Whoever asks is about to start a run, which a replica of the older version would take for another producer.
-            let refusal = refuse::not_finalized(&self.assignment, "taking producers over", turn.level, RUNS_LEVEL);
             refuse_read(&read, refusal, turn);
         } else if self.reads.len() >= limit {
             let refusal = refuse::busy_count(&self.assignment, "reads of this partition", limit, refuse::SOON);

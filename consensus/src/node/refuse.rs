@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_proto::control::{Assignment, Room, Strain};
-use quorate_proto::ids::{FeatureLevel, GroupId, NodeId, Term};
+use quorate_proto::ids::{GroupId, NodeId, Term};
 use quorate_proto::refusal::{Reason, Refusal};
 
 /// Advice where the end of the state is not foreseeable: a push of new routes usually comes first.
@@ -183,16 +183,6 @@ pub(super) fn late(assignment: &Assignment) -> Refusal {
         "the deadline had passed when the request came to the partition",
         subject(assignment),
         "give it a later deadline if it is still wanted",
-    )
-}
-
-/// The cluster could still go back to a version that does not understand it.
-pub(super) fn not_finalized(assignment: &Assignment, what: &str, has: FeatureLevel, needs: FeatureLevel) -> Refusal {
-    Refusal::new(
-        Reason::UnsupportedVersion,
-        format!("{what} needs {needs}, the cluster has {has}"),
-        subject(assignment),
-        "once every node and observer runs this version: `quorate cluster finalize`",
     )
 }
 

@@ -7,7 +7,7 @@
 //! One entry is in flight at a time; what comes meanwhile gathers for the next.
 
 use bytes::Bytes;
-use quorate_proto::entry::{EntryBuilder, EntryKind, EntryTime, KeyToResolve};
+use quorate_proto::entry::{EntryBuilder, EntryTime, KeyToResolve};
 use quorate_proto::ids::{LogIndex, NodeId, Term, Ticket};
 use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::refusal::Refusal;
@@ -114,10 +114,6 @@ impl<P: Policy> PartitionReplica<P> {
         let known = self.machine.fate(&request.asked, &KeysFound::new()).unwrap_or(KeyFate::Unseen);
         if known != KeyFate::Unseen {
             return Ok(known);
-        }
-        let level = EntryKind::Resolve.level();
-        if turn.level < level {
-            return Err(refuse::not_finalized(&self.assignment, "resolving keys", turn.level, level));
         }
         self.room_on_disks(turn)?;
         if self.resolves.waiting.len() >= WAITING_MAX {

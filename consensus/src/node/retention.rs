@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use quorate_proto::control::Retention;
-use quorate_proto::entry::{EntryBuilder, EntryTime, ACCEPTED_LEVEL, FIRST_LEVEL, KEYS_LEVEL};
+use quorate_proto::entry::{EntryBuilder, EntryTime};
 use quorate_proto::ids::{Offset, Term};
 use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::time::{BootTime, LogTime};
@@ -154,7 +154,7 @@ impl<P: Policy> PartitionReplica<P> {
         let set_back =
             time.log_time > LogTime::ZERO && log.since(time.log_time.max(self.machine.ages_from())) > TIME_LEAP;
         let missed = turn.cluster.missed_leap(log) && P::keeps(Rule::MissedLeap);
-        let shown = (set_back || missed) && turn.level >= ACCEPTED_LEVEL && !self.machine.ageing_stopped();
+        let shown = (set_back || missed) && !self.machine.ageing_stopped();
         EntryTime { leapt: time.leapt || shown, ..time }
     }
 
@@ -214,7 +214,7 @@ impl<P: Policy> PartitionReplica<P> {
         if low <= self.machine.low_watermark().max(proposed.unwrap_or_default()) {
             return;
         }
-        let entry = EntryBuilder::trim(low, time, FIRST_LEVEL);
+        let entry = EntryBuilder::trim(low, time);
         // If it is not taken, the next survey finds the same.
         if self.replica.propose(turn.now, entry, &mut self.effects).is_ok() {
             self.keeping.proposed = Some((term, low));
@@ -233,7 +233,7 @@ impl<P: Policy> PartitionReplica<P> {
         if self.keeping.noted == Some(term) {
             return;
         }
-        let entry = EntryBuilder::trim(self.machine.low_watermark(), time, FIRST_LEVEL);
+        let entry = EntryBuilder::trim(self.machine.low_watermark(), time);
         if self.replica.propose(turn.now, entry, &mut self.effects).is_ok() {
             self.keeping.noted = Some(term);
         }
@@ -254,7 +254,7 @@ impl<P: Policy> PartitionReplica<P> {
             return;
         }
         // What the acceptance means for keys depends on it.
-        let entry = EntryBuilder::trim(self.machine.low_watermark(), time, turn.level);
+        let entry = EntryBuilder::trim(self.machine.low_watermark(), time);
         if self.replica.propose(turn.now, entry, &mut self.effects).is_ok() {
             self.keeping.accepted = Some(term);
             self.keeping.noted = None;
@@ -265,7 +265,7 @@ impl<P: Policy> PartitionReplica<P> {
     fn note_keys(&mut self, turn: &mut Turn<'_>) {
         let wanted = self.assignment.retention.keys_kept().least;
         let proposed = self.leading.is_some_and(|term| self.keeping.keys == Some((term, wanted)));
-        if self.machine.keys_min() != wanted as usize && turn.level >= KEYS_LEVEL && !proposed {
+        if self.machine.keys_min() != wanted as usize && !proposed {
             self.propose_keys(None, turn);
         }
     }

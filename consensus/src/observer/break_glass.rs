@@ -9,7 +9,6 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use quorate_proto::control::{ChangePhase, Permit, PermitKind, Role};
-use quorate_proto::entry::ALONE_LEVEL;
 use quorate_proto::ids::{NodeId, OperationId, PartitionNo, ReplicaId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
@@ -117,12 +116,6 @@ impl<P: Policy> ObserverCore<P> {
             return refuse("that node is not heard now".to_owned(), "start the node, or name another one");
         }
         let alone = partition.alone.is_some() || members().filter(votes).count() < partition.majority();
-        let level = self.directory.level();
-        if alone && level < ALONE_LEVEL {
-            let what = format!("going on from one replica needs {ALONE_LEVEL}, the cluster has {level}");
-            let action = "once every node and observer runs this version: `quorate cluster finalize`";
-            return Err(Refusal::new(Reason::UnsupportedVersion, what, subject, action));
-        }
         let incarnation = scene.view.node(node).map(|view| view.incarnation).unwrap_or_default();
         let mut effect = Vec::new();
         let mut rests_on = format!("{} {} {}", self.cfg.cluster, partition.group, partition.config_version);

@@ -274,21 +274,15 @@ impl<P: Policy> ObserverCore<P> {
             let what = format!("{partitions} partitions, allowed are 1 to {PARTITIONS_MAX}");
             return Err(Refusal::new(Reason::InvalidArgument, what, subject, "choose another number"));
         }
-        if retention.keys.is_some() {
-            self.keys_are_known(now, &subject)?;
-        }
         // A repeated call, or a name that is taken, is decided at apply and needs no live nodes.
         let placements = if self.directory.topic_named(&name).is_some() {
             Vec::new()
         } else {
             let live: BTreeSet<NodeId> = self.view.usable(&self.directory, &self.cfg.timing, now).collect();
             let placements = place(&self.directory, &live, partitions)?;
-            // Before that nobody could ask for fewer.
-            if self.keys_are_known(now, &subject).is_ok() {
-                let holders = placements.iter().flatten().copied();
-                let keys = retention.keys_kept().least;
-                self.check_room(&name, holders, (0, keys))?;
-            }
+            let holders = placements.iter().flatten().copied();
+            let keys = retention.keys_kept().least;
+            self.check_room(&name, holders, (0, keys))?;
             placements
         };
         self.raise_level_for_the_first_topic(now, out);

@@ -1,7 +1,7 @@
 //! The finalized feature level (`3-architecture`, "Change"): nobody proposes above it, so that an upgrade can be undone until
 //! an operator finalizes it. A cluster without topics has nothing to go back to: the first one begins at what all understand.
 
-use quorate_proto::entry::{FIRST_LEVEL, KEYS_LEVEL};
+use quorate_proto::entry::FIRST_LEVEL;
 use quorate_proto::ids::{FeatureLevel, NodeId, OperationId, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
@@ -34,21 +34,6 @@ impl<P: Policy> ObserverCore<P> {
 
     fn common_level(&self, now: BootTime) -> FeatureLevel {
         self.levels(now).into_iter().map(|(_, level)| level).min().unwrap_or(FIRST_LEVEL)
-    }
-
-    /// A topic may choose how many keys its partitions remember.
-    ///
-    /// # Errors
-    /// `UNSUPPORTED_VERSION`: somebody would not follow.
-    pub(super) fn keys_are_known(&self, now: BootTime, subject: &str) -> Result<(), Refusal> {
-        let agreed = self.directory.level();
-        let level = if self.directory.is_blank() { agreed.max(self.common_level(now)) } else { agreed };
-        if level >= KEYS_LEVEL {
-            return Ok(());
-        }
-        let what = format!("a topic with a number of keys of its own needs {KEYS_LEVEL}, the cluster has {level}");
-        let action = "once every node and observer runs this version: `quorate cluster finalize`";
-        Err(Refusal::new(Reason::UnsupportedVersion, what, subject, action))
     }
 
     pub(super) fn raise_level_for_the_first_topic(&mut self, now: BootTime, out: &mut Out) {

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use quorate_proto::control::{ExitNotice, Heartbeat, Hello, SessionDown, SessionUp};
-use quorate_proto::entry::ALONE_LEVEL;
 use quorate_proto::ids::{ClusterId, DirectoryVersion, DiskId, GroupId, Incarnation, NodeId, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
@@ -234,10 +233,6 @@ impl<P: Policy> ObserverCore<P> {
     /// A partition that has a replica on this node and that no other one leads. Once the node is registered with an empty disk, the one that it
     /// had is not taken back.
     fn needs_disk_of(&self, now: BootTime, node: NodeId) -> Option<String> {
-        // Below that level nobody could go on from a single replica: only their nodes' registration helps.
-        if self.directory.level() < ALONE_LEVEL {
-            return None;
-        }
         let scene = self.scene(now);
         let needs = |partition: &&Partition| {
             // The registered disk does not hold what is lost either.

@@ -3,7 +3,6 @@
 //! The directory keeps at which cluster time that was said. Each node is told with every beat, and takes it for a few minutes of
 //! that time only (`node/cluster_time.rs`): whatever clocks do later is another leap.
 
-use quorate_proto::entry::{ACCEPTED_LEVEL, LEAPS_LEVEL};
 use quorate_proto::ids::{OperationId, Ticket};
 use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::refusal::Refusal;
@@ -29,11 +28,6 @@ pub struct TimePlan {
 
 const AGES_ANEW: &str =
     "Partitions whose ageing was stopped age again. What they hold now counts as new, so nothing is deleted for the leap.";
-const AGES_ANEW_IF_LED: &str =
-    "Partitions whose ageing was stopped age again, and what they hold counts as new. One without the alarm ages \
-     by this time at once: wait until all have it, or run `quorate cluster finalize` first.";
-const AGES_AT_ONCE: &str = "Partitions whose ageing was stopped age again: records beyond their topic's retention and keys older than the \
-                            key window, by this time, are deleted for good. After `quorate cluster finalize` nothing would be.";
 
 impl<P: Policy> ObserverCore<P> {
     fn rests_on(&self) -> String {
@@ -49,12 +43,7 @@ impl<P: Policy> ObserverCore<P> {
             return Err(self.not_leading(SUBJECT.to_owned()));
         }
         let time = self.clock.read(now);
-        let effect = match self.directory.level() {
-            level if level >= LEAPS_LEVEL => AGES_ANEW,
-            level if level >= ACCEPTED_LEVEL => AGES_ANEW_IF_LED,
-            _ => AGES_AT_ONCE,
-        };
-        Ok(TimePlan { token: token_at(&self.rests_on(), minute(time)), time, effect })
+        Ok(TimePlan { token: token_at(&self.rests_on(), minute(time)), time, effect: AGES_ANEW })
     }
 
     pub(super) fn accept_time(
@@ -68,7 +57,7 @@ impl<P: Policy> ObserverCore<P> {
         let because = "cluster time leapt again, or was accepted";
         stands(&self.rests_on(), token, minute(time), (SUBJECT, because))?;
         // Also where steady time is not known.
-        let forward = time.since(self.steady.own(now)) > TIME_LEAP && self.directory.level() >= LEAPS_LEVEL;
+        let forward = time.since(self.steady.own(now)) > TIME_LEAP;
         let command = CommandKind::AcceptTime { principal, effect: effect.to_owned(), forward };
         self.propose_admin(now, OperationId::NONE, command, ticket, SUBJECT.to_owned(), out)
     }

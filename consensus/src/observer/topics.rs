@@ -164,7 +164,6 @@ impl<P: Policy> ObserverCore<P> {
         }
         let topic = self.live_topic(name)?;
         if let Some(least) = change.keys {
-            self.keys_are_known(now, &format!("topic {name}"))?;
             // Less always fits, also where more was promised than a node may by now.
             if least > topic.retention.keys_kept().least {
                 let partitions = topic.groups.iter().filter_map(|group| self.directory.partition(*group));

@@ -1,7 +1,7 @@
 //! Applying one committed entry.
 
 use quorate_proto::batch::{BatchView, Descriptor, StoredPrefix, Suppressed};
-use quorate_proto::entry::{EntryKind, EntryView, ACCEPTED_LEVEL, COPIES_LEVEL};
+use quorate_proto::entry::{EntryKind, EntryView};
 use quorate_proto::ids::{LogIndex, Offset, ProducerId, Term};
 use quorate_proto::key_run::{self, KeyItem};
 
@@ -112,10 +112,9 @@ impl Partition {
             self.ageing_stopped = true;
         }
         if time.accepted && std::mem::replace(&mut self.ageing_stopped, false) {
-            let anew = entry.level() >= ACCEPTED_LEVEL && P::keeps(Rule::AgesAnew);
-            if anew {
+            if P::keeps(Rule::AgesAnew) {
                 self.ageing.accept(self.log_time);
-                self.keys.accepted(&self.ageing, entry.level() >= COPIES_LEVEL);
+                self.keys.accepted(&self.ageing);
             }
         }
         if !self.ageing_stopped {

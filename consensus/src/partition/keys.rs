@@ -317,10 +317,10 @@ impl KeyWindow {
         ageing.since(made).after(KEY_WINDOW) < ageing.now || self.may_have_forgotten(made)
     }
 
-    /// Cluster time was accepted: what went while it was in doubt may have been made at any time up to then. `nothing_gone`: where
+    /// Cluster time was accepted: what went while it was in doubt may have been made at any time up to then. Where
     /// nothing ever went, nothing is said to have gone.
-    pub(super) fn accepted(&mut self, ageing: &Ageing, nothing_gone: bool) {
-        if !nothing_gone || self.evicted_through > LogTime::ZERO {
+    pub(super) fn accepted(&mut self, ageing: &Ageing) {
+        if self.evicted_through > LogTime::ZERO {
             self.evicted_through = ageing.made_by(self.evicted_through);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{ENTRY_HEADER_LEN, FIRST_LEVEL, KEYS_LEVEL};
+use super::{ENTRY_HEADER_LEN, FIRST_LEVEL};
 use crate::ids::FeatureLevel;
 
 /// What an entry does.
@@ -50,9 +50,7 @@ impl EntryKind {
     #[must_use]
     pub const fn level(self) -> FeatureLevel {
         match self {
-            Self::Batches | Self::Trim => FIRST_LEVEL,
-            Self::Resolve => FeatureLevel(2),
-            Self::Config => KEYS_LEVEL,
+            Self::Batches | Self::Trim | Self::Resolve | Self::Config => FIRST_LEVEL,
             // No version applies the reserved ones.
             Self::Positions | Self::Claim | Self::Seal | Self::Trace => FeatureLevel(u32::MAX),
         }

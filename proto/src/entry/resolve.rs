@@ -33,7 +33,7 @@ impl EntryBuilder {
         let meta: usize = keys.iter().map(|(meta, _)| meta_len(meta) + KEY_LEN).sum();
         let (kind, length) = (EntryKind::Resolve, ENTRY_HEADER_LEN + meta);
         debug_assert!(length <= ENTRY_MAX, "names are bounded, so the longest fits");
-        let mut out = header(kind, time.into(), kind.level(), keys.len(), meta, length);
+        let mut out = header(kind, time.into(), keys.len(), meta, length);
         for (meta, asked) in keys {
             put_meta(&mut out, meta, 0);
             out.extend_from_slice(&asked.key.0.to_le_bytes());

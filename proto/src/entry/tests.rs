@@ -31,7 +31,7 @@ fn any_entry() -> impl Strategy<Value = (Vec<(BatchMeta, Bytes)>, EntryTime, Byt
         let mut builder = EntryBuilder::new();
         batches.iter().for_each(|(meta, body)| builder.push(meta.clone(), body.clone()));
         let size = builder.size();
-        let bytes = builder.finish(time, FEATURE_LEVEL);
+        let bytes = builder.finish(time);
         assert_eq!(bytes.len(), size, "the size was known before");
         (batches, time, bytes)
     })
@@ -78,7 +78,7 @@ fn resealed(bytes: &Bytes, at: usize, value: &[u8]) -> Bytes {
 fn small() -> Bytes {
     let mut builder = EntryBuilder::new();
     builder.push(BatchMeta::default(), Bytes::from_static(b"body"));
-    builder.finish(LogTime(5), FEATURE_LEVEL)
+    builder.finish(LogTime(5))
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_count_that_the_metadata_does_not_hold_is_refused() {
 
 #[test]
 fn a_trim_entry_carries_the_low_watermark() {
-    let view = EntryView::parse(EntryBuilder::trim(Offset(77), LogTime(3), FEATURE_LEVEL)).unwrap();
+    let view = EntryView::parse(EntryBuilder::trim(Offset(77), LogTime(3))).unwrap();
     assert_eq!((view.kind(), view.low_watermark(), view.batches().len()), (EntryKind::Trim, Some(Offset(77)), 0));
     assert_eq!(EntryView::parse(small()).unwrap().low_watermark(), None);
 }
@@ -113,15 +113,15 @@ fn a_trim_entry_carries_the_low_watermark() {
 fn a_config_entry_carries_the_number_of_keys() {
     let entry = EntryBuilder::config(70_000, None, LogTime(3));
     let view = EntryView::parse(entry.clone()).unwrap();
-    assert_eq!((view.kind(), view.level(), view.keys_min()), (EntryKind::Config, KEYS_LEVEL, Some(70_000)));
+    assert_eq!((view.kind(), view.level(), view.keys_min()), (EntryKind::Config, FIRST_LEVEL, Some(70_000)));
     assert_eq!((view.low_watermark(), view.batches().len()), (None, 0));
     assert_eq!(EntryView::parse(small()).unwrap().keys_min(), None);
     let cut = EntryView::parse(EntryBuilder::config(70_000, Some(90_000), LogTime(3))).unwrap();
     assert_eq!(
         (cut.level(), cut.keys_min(), cut.keys_cut(), view.keys_cut()),
-        (CUTS_LEVEL, Some(70_000), Some(90_000), None)
+        (FIRST_LEVEL, Some(70_000), Some(90_000), None)
     );
-    for keys in [0, 1 << 32, 1 << 32 | 1] {
+    for keys in [0, 1 << 32] {
         let found = EntryView::parse(resealed(&entry, ENTRY_HEADER_LEN, &u64::to_le_bytes(keys)));
         assert_eq!(found, Err(BadEntry::Malformed("number of keys")));
     }
@@ -142,7 +142,7 @@ fn keys_to_resolve_come_out_as_they_went_in_and_any_damage_is_noticed() {
     let all = [asked(1), asked(2), asked(3)];
     let bytes = EntryBuilder::resolve(&all, LogTime(3));
     let view = EntryView::parse(bytes.clone()).unwrap();
-    assert_eq!((view.kind(), view.level(), view.batches().len()), (EntryKind::Resolve, FeatureLevel(2), 0));
+    assert_eq!((view.kind(), view.level(), view.batches().len()), (EntryKind::Resolve, FIRST_LEVEL, 0));
     assert_eq!(view.resolves().collect::<Vec<_>>(), all);
     assert_eq!(EntryView::parse(small()).unwrap().resolves().count(), 0);
     assert!(!EntryKind::carries_records(&bytes));
@@ -174,7 +174,7 @@ fn long_names_are_cut_and_the_largest_batch_fits() {
     assert!(builder.has_room_for(&meta, &body));
     builder.push(meta.clone(), body.clone());
     assert!(!builder.has_room_for(&meta, &body));
-    let view = EntryView::parse(builder.finish(LogTime(1), FEATURE_LEVEL)).unwrap();
+    let view = EntryView::parse(builder.finish(LogTime(1))).unwrap();
     let first = view.batches().next().unwrap();
     assert_eq!((first.meta.principal.len(), first.meta.client_id.len()), (NAME_MAX, NAME_MAX));
     assert_eq!(first.batch, body);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_consensus::partition::{KeyFate, KeysOnDisk, Partition, PartitionLimits};
 use quorate_consensus::policy::Production;
 use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, Record};
-use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryView, KeyToResolve, FIRST_LEVEL};
+use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryView, KeyToResolve};
 use quorate_proto::hash::key_hash;
 use quorate_proto::ids::{Offset, ProducerEpoch, ProducerId, Sequence, Term};
 use quorate_proto::time::LogTime;
@@ -70,7 +70,7 @@ impl Node {
             BatchIdentity { producer: ProducerId::NONE, epoch: ProducerEpoch::ZERO, base_sequence: Sequence::ZERO };
         let mut entry = EntryBuilder::new();
         entry.push(BatchMeta::default(), batch.finish(anonymous));
-        let entry = EntryView::parse(entry.finish(LogTime(1_000), FIRST_LEVEL)).unwrap();
+        let entry = EntryView::parse(entry.finish(LogTime(1_000))).unwrap();
         let old = self.machine.recall(&entry, &KeysFound::new()).expect("they are new");
         let index = self.machine.applied().0.next();
         let applied = self.machine.apply_as::<Production>(index, Term(2), &entry, &old).unwrap();

@@ -4,12 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::Write;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_consensus::directory::Directory;
 use quorate_consensus::node::stored::{decode_assignment, ASSIGNMENT};
 use quorate_consensus::node::{first_members, NodeConfig, NodeCore, NodeEffect, NodeEvent};
 use quorate_consensus::replica::{bootstrap, ObserverLoss};
@@ -20,7 +18,6 @@ use quorate_host::transport::{PeerSink, Transport, TransportConfig};
 use quorate_host::turn::{mailbox, Mailbox};
 use quorate_host::wal::{self, NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalProfile};
 use quorate_proto::control::{Assignment, Hello};
-use quorate_proto::entry::{FIRST_LEVEL, LINKS_LEVEL};
 use quorate_proto::ids::{DirectoryVersion, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Ticket};
 use quorate_proto::time::BootTime;
 use tokio::sync::watch;
@@ -103,7 +100,6 @@ pub(super) fn boot(config: &ServerConfig, closing: watch::Sender<bool>) -> Resul
     let folders = storage::groups(&partitions)?;
     let fresh = recovered.groups.is_empty() && folders.is_empty() && !log_lost;
     let directory = known::load(&config.data_dir);
-    let level = Directory::decode(&directory).map_or(FIRST_LEVEL, |known| known.level());
     let node_config = NodeConfig {
         hello: hello(config, &data_dir, fresh)?,
         observers: config.observers.iter().map(|o| NodeId(o.id)).collect(),
@@ -190,7 +186,6 @@ pub(super) fn boot(config: &ServerConfig, closing: watch::Sender<bool>) -> Resul
         metrics: NodeMetrics::register(),
         gauge,
         room,
-        sharing: Arc::new(AtomicBool::new(level >= LINKS_LEVEL)),
         closing,
         close_within: config.close_within(),
         drain_within: config.drain_within(),
@@ -220,7 +215,6 @@ pub(super) fn boot(config: &ServerConfig, closing: watch::Sender<bool>) -> Resul
     };
     let limits = StagingLimits {
         room: Arc::clone(&shell.room),
-        sharing: Arc::clone(&shell.sharing),
         reserve: config.marks().soft_bytes,
         bytes_per_second: config.snapshot_bytes_per_second,
     };

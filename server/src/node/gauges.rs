@@ -1,9 +1,6 @@
 //! What a node looks at once a second: its gauges.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-use quorate_proto::entry::LINKS_LEVEL;
 
 use super::shell::Shell;
 use super::shown::rounds;
@@ -18,8 +15,6 @@ impl Shell {
             return;
         }
         self.metrics_due = now + EVERY;
-        // Never taken back.
-        self.sharing.fetch_or(self.core.level() >= LINKS_LEVEL, Ordering::Relaxed);
         let rounds = rounds(self.hosted.len());
         for (group, hosted) in &mut self.hosted {
             let view = hosted.view.view();

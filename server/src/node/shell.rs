@@ -114,8 +114,6 @@ pub(super) struct Shell {
     pub gauge: Gauge,
     /// Number of the room there is, for threads that receive snapshots.
     pub room: Arc<AtomicU32>,
-    /// Snapshots may share segments with what is here.
-    pub sharing: Arc<AtomicBool>,
     pub closing: watch::Sender<bool>,
     pub close_within: Duration,
     pub drain_within: Duration,

@@ -62,9 +62,6 @@ pub struct Stagings {
 pub struct StagingLimits {
     /// Number of the room that the disk has.
     pub room: Arc<AtomicU32>,
-    /// They may share segments with what is here: nobody goes back to a version that would empty a file because one of its names is not
-    /// needed any more.
-    pub sharing: Arc<AtomicBool>,
     /// Bytes that must stay free (B5).
     pub reserve: u64,
     /// What has to be read back is read so fast.
@@ -180,8 +177,7 @@ impl Stagings {
     /// What a snapshot need not bring: what the replica has, if it is sound.
     fn own(&self, key: GroupId) -> Own {
         let in_vain = self.in_vain.lock().unwrap_or_else(PoisonError::into_inner).contains(&key);
-        let shares = self.limits.sharing.load(Ordering::Relaxed) && !in_vain;
-        shares.then(|| self.storage.own(key).ok()).flatten().unwrap_or_default()
+        (!in_vain).then(|| self.storage.own(key).ok()).flatten().unwrap_or_default()
     }
 
     /// Opens what is there of this snapshot, or begins it.

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use prost::Message as _;
 use quorate_proto::control::RetentionChange;
-use quorate_proto::internal as wire;
 
 use super::*;
 
@@ -34,11 +32,9 @@ impl Machine {
         self.0.assignments_for(NodeId(node)).replicas.iter().map(|a| (a.group, a.deleted)).collect()
     }
 
-    /// The machine as a snapshot keeps it, and the schema that it was written with.
-    fn stored(&self) -> (Directory, u32) {
-        let bytes = self.0.encode();
-        let schema = wire::DirectoryState::decode(bytes.clone()).expect("protobuf").schema;
-        (Directory::decode(&bytes).expect("readable"), schema)
+    /// The directory after a round trip through a snapshot.
+    fn stored(&self) -> Directory {
+        Directory::decode(&self.0.encode()).expect("readable")
     }
 }
 
@@ -113,7 +109,7 @@ fn a_deleted_topic_has_no_name_and_keeps_its_replicas_and_comes_back_as_it_was()
     machine.restore(old).expect("restored");
     assert_eq!(machine.hosted_by(1), [(GroupId(2), false), (GroupId(3), true)]);
     assert_eq!(machine.id("default/t"), old);
-    assert_eq!(machine.stored().0, machine.0);
+    assert_eq!(machine.stored(), machine.0);
 }
 
 #[test]
@@ -129,7 +125,7 @@ fn the_data_go_when_no_time_is_left_and_a_node_that_was_away_hears_of_it() {
     assert_eq!((told.replicas.len(), told.retired), (0, vec![(GroupId(2), replica)]));
     assert!(machine.0.partitions().is_empty());
     assert_eq!(machine.restore(topic).expect_err("too late").reason, Reason::UnknownTopic);
-    assert_eq!(machine.stored().0, machine.0);
+    assert_eq!(machine.stored(), machine.0);
     // Its disk was replaced: nothing of it is left there.
     let mut empty = hello(2, 2);
     (empty.disk, empty.fresh) = (DiskId(99), true);
@@ -157,18 +153,4 @@ fn a_late_copy_of_a_call_changes_nothing() {
     machine.restore(TopicId(9)).expect("restored");
     assert_eq!(machine.apply_as(OperationId(2), delete).result, Ok(Applied::Unchanged));
     assert!(machine.0.topic_named("default/t").is_some());
-}
-
-#[test]
-fn older_software_reads_what_holds_nothing_new() {
-    let (mut machine, topic) = with_topic();
-    assert_eq!(machine.stored().1, 1);
-    let change = RetentionChange { age: Some(Some(HOUR)), bytes: None, keys: None };
-    machine.order(TopicCommand::Alter { topic, change, principal: String::new() }).expect("altered");
-    assert_eq!(machine.stored().1, 2);
-    let change = RetentionChange { age: Some(None), bytes: None, keys: None };
-    machine.order(TopicCommand::Alter { topic, change, principal: String::new() }).expect("altered");
-    assert_eq!(machine.stored().1, 1);
-    machine.delete(topic);
-    assert_eq!(machine.stored().1, 2);
 }

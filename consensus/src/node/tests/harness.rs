@@ -10,7 +10,6 @@ use quorate_proto::control::{
     Assignment, Assignments, Heartbeat, Hello, LeaseAnswer, LeaseRequest, LeaseVerdict, LockProof, Permit, PermitKind,
     Planned, ReplicaReport, Retention, SessionDown, SessionUp,
 };
-use quorate_proto::entry::FIRST_LEVEL;
 use quorate_proto::ids::{
     ClusterId, ConfigVersion, DirectoryVersion, DiskId, GroupId, Incarnation, NodeId, Offset, OperationId, PartitionNo,
     PermitEpoch, ProducerEpoch, ProducerId, ReplicaId, Sequence, Term, Ticket, TopicId,
@@ -164,19 +163,6 @@ impl Cluster {
         let mut cluster = Self::with_limits(limits);
         cluster.elect(1);
         assert!(cluster.serving(1), "the permitted replica serves");
-        cluster
-    }
-
-    /// As after an upgrade: the processes are new, the directory is not, and may hold nothing that the older version cannot read.
-    pub(super) fn not_finalized() -> Self {
-        let mut cluster = Self::new();
-        for id in 1..=3 {
-            cluster.kill(id);
-            cluster.restart(id);
-            let older = Assignments { level: FIRST_LEVEL, version: DirectoryVersion(2), ..assignments(id, 2) };
-            cluster.down(id, SessionDown::Assignments(older));
-        }
-        cluster.advance(2_000);
         cluster
     }
 

@@ -1,8 +1,8 @@
 //! A node that remembers too many keys has its windows cut, alike on every replica.
 
 use quorate_proto::control::{Assignment, Assignments, Retention, SessionDown};
-use quorate_proto::entry::{BatchMeta, KeyToResolve, CUTS_LEVEL, HISTORY_LEVEL};
-use quorate_proto::ids::{FeatureLevel, Ticket};
+use quorate_proto::entry::{BatchMeta, KeyToResolve};
+use quorate_proto::ids::Ticket;
 use quorate_proto::time::BootTime;
 
 use super::harness::{assignment, assignments, Cluster, GROUP};
@@ -13,11 +13,11 @@ use crate::partition::KeyFate;
 
 const PROMISED: u32 = 10;
 
-fn tell(cluster: &mut Cluster, version: u64, level: FeatureLevel) {
+fn tell(cluster: &mut Cluster, version: u64) {
     let retention = Retention { keys: Some(PROMISED), ..Retention::default() };
     for id in 1..=3 {
         let replicas = vec![Assignment { retention, ..assignment(id) }];
-        cluster.down(id, SessionDown::Assignments(Assignments { replicas, level, ..assignments(id, version) }));
+        cluster.down(id, SessionDown::Assignments(Assignments { replicas, ..assignments(id, version) }));
     }
     cluster.advance(1_500);
 }
@@ -43,7 +43,7 @@ fn keys(cluster: &Cluster) -> [usize; 3] {
 #[test]
 fn the_alarm_ends_a_day_after_the_last_key_went_although_nobody_publishes() {
     let mut cluster = Cluster::led();
-    tell(&mut cluster, 2, CUTS_LEVEL);
+    tell(&mut cluster, 2);
     fill(&mut cluster, 1, 32);
     let short = |hours: u64| {
         let later = cluster.now + std::time::Duration::from_secs(hours * 3_600);
@@ -55,7 +55,7 @@ fn the_alarm_ends_a_day_after_the_last_key_went_although_nobody_publishes() {
 #[test]
 fn a_forgotten_key_is_not_declared_void_because_it_is_said_to_be_made_in_the_future() {
     let mut cluster = Cluster::led();
-    tell(&mut cluster, 2, CUTS_LEVEL);
+    tell(&mut cluster, 2);
     fill(&mut cluster, 1, 32);
     let mut ask = |ticket: u64, key, ahead: u64| {
         let created_at = cluster.cluster_time().after(std::time::Duration::from_secs(ahead));
@@ -75,7 +75,7 @@ fn a_forgotten_key_is_not_declared_void_because_it_is_said_to_be_made_in_the_fut
 fn whichever_replica_lacks_room_all_forget_the_same_keys_for_good_and_raise_the_alarm() {
     for (small, partition_keys_in_memory) in [(1, 1_000), (3, 1_000), (3, 8)] {
         let mut cluster = Cluster::led_with(&NodeLimits { partition_keys_in_memory, ..NodeLimits::default() });
-        tell(&mut cluster, 2, CUTS_LEVEL);
+        tell(&mut cluster, 2);
         fill(&mut cluster, small, 32);
         assert_eq!(keys(&cluster), [30; 3]);
         assert!(cluster.report(1).keys.short);
@@ -94,13 +94,11 @@ fn whichever_replica_lacks_room_all_forget_the_same_keys_for_good_and_raise_the_
 }
 
 #[test]
-fn nothing_is_cut_that_was_promised_nor_before_every_version_knows_of_cuts() {
-    let mut cluster = Cluster::not_finalized();
-    cluster.elect(1);
-    tell(&mut cluster, 3, HISTORY_LEVEL);
+fn nothing_is_cut_that_was_promised() {
+    let mut cluster = Cluster::led();
+    tell(&mut cluster, 2);
     fill(&mut cluster, 2, 1);
-    assert_eq!(keys(&cluster), [50; 3]);
-    tell(&mut cluster, 4, CUTS_LEVEL);
+    cluster.advance(1_500);
     assert_eq!(keys(&cluster), [PROMISED as usize; 3]);
     let last = cluster.report(1).last_index;
     cluster.advance(3_000);

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, Record};
-use quorate_proto::control::SessionDown;
 use quorate_proto::entry::{BatchMeta, KeyToResolve};
 use quorate_proto::hash::key_hash;
 use quorate_proto::ids::{Offset, ProducerEpoch, ProducerId, Sequence, Ticket};
@@ -10,7 +9,7 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::record_exception::Kind;
 
-use super::harness::{assignments, batch, Cluster, GROUP};
+use super::harness::{batch, Cluster, GROUP};
 use crate::node::event::Resolve;
 use crate::node::NodeEvent;
 use crate::partition::KeyFate;
@@ -143,22 +142,4 @@ fn a_handoff_waits_for_the_key_that_is_being_decided() {
     cluster.outcome(2, 2, "k");
     cluster.settle();
     assert_eq!(cluster.fate(2, 2), Some(Ok(KeyFate::Void)));
-}
-
-#[test]
-fn nothing_that_the_older_version_cannot_read_goes_into_the_log_before_the_cluster_is_finalized() {
-    let mut cluster = Cluster::not_finalized();
-    cluster.elect(1);
-    let before = cluster.proposed(1);
-    cluster.resolve(1, 1, "k");
-    let refusal = cluster.fate(1, 1).expect("at once").expect_err("refused");
-    assert_eq!(refusal.reason, Reason::UnsupportedVersion);
-    assert!(refusal.action.contains("quorate cluster finalize"));
-    cluster.outcome(1, 2, "k");
-    cluster.settle();
-    assert_eq!((cluster.fate(1, 2), cluster.proposed(1)), (Some(Ok(KeyFate::Unseen)), before));
-    cluster.down(1, SessionDown::Assignments(assignments(1, 3)));
-    cluster.resolve(1, 3, "k");
-    cluster.settle();
-    assert_eq!(cluster.fate(1, 3), Some(Ok(KeyFate::Void)));
 }

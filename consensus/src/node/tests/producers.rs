@@ -41,13 +41,3 @@ fn what_is_known_of_a_producer_is_confirmed_by_the_majority_and_names_its_newest
     cluster.describe(2, 3, PRODUCER);
     assert_eq!(cluster.described(2, 3).expect("at once").expect_err("refused").reason, Reason::NotLeader);
 }
-
-#[test]
-fn no_producer_is_taken_over_while_a_replica_may_not_know_of_runs() {
-    let mut cluster = Cluster::not_finalized();
-    cluster.elect(1);
-    cluster.describe(1, 1, PRODUCER);
-    let refusal = cluster.described(1, 1).expect("at once").expect_err("refused");
-    assert_eq!(refusal.reason, Reason::UnsupportedVersion);
-    assert!(refusal.action.contains("quorate cluster finalize"));
-}

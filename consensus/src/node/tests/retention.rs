@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_proto::control::{Assignment, Assignments, Retention, Role, SessionDown};
-use quorate_proto::entry::{ALONE_LEVEL, KEYS_LEVEL};
 use quorate_proto::ids::{GroupId, Incarnation, NodeId, Offset};
 use quorate_proto::refusal::Reason;
 use quorate_proto::time::LogTime;
@@ -117,26 +116,6 @@ fn how_many_keys_are_remembered_stands_in_the_log_once_and_for_every_later_leade
     cluster.elect(2);
     cluster.advance(500);
     assert_eq!(keys_min(&cluster), [20_000; 3]);
-}
-
-#[test]
-fn an_older_version_is_told_of_no_number_of_keys() {
-    let mut cluster = Cluster::not_finalized();
-    cluster.elect(1);
-    assert!(cluster.serving(1));
-    let kept = Retention { keys: Some(20_000), ..Retention::default() };
-    let alter = |cluster: &mut Cluster, version, level| {
-        for id in 1..=3 {
-            let replicas = vec![Assignment { retention: kept, ..assignment(id) }];
-            let told = Assignments { replicas, level, ..assignments(id, version) };
-            cluster.down(id, SessionDown::Assignments(told));
-        }
-        cluster.advance(500);
-    };
-    alter(&mut cluster, 3, ALONE_LEVEL);
-    assert_eq!(keys_min(&cluster), [1_000_000; 3]);
-    alter(&mut cluster, 4, KEYS_LEVEL);
-    assert_eq!(keys_min(&cluster), [20_000; 3], "once it is finalized");
 }
 
 #[test]

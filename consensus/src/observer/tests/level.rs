@@ -1,13 +1,16 @@
 //! The finalized feature level: a new cluster begins at what everybody understands, an old one waits for its operator.
 
-use quorate_proto::entry::{FEATURE_LEVEL, FIRST_LEVEL};
+use quorate_proto::entry::FIRST_LEVEL;
 
 use super::harness::{hello, World};
 use super::*;
 use crate::observer::event::AdminRequest;
 
+/// The level of an imagined next release.
+const NEXT_LEVEL: FeatureLevel = FeatureLevel(FIRST_LEVEL.0 + 1);
+
 fn upgrade_observers(world: &mut World) {
-    world.cores.values_mut().for_each(|core| core.cfg.me.level = FEATURE_LEVEL);
+    world.cores.values_mut().for_each(|core| core.cfg.me.level = NEXT_LEVEL);
 }
 
 /// The process of a node starts again, with another version.
@@ -23,10 +26,10 @@ fn start_again(world: &mut World, node: u64, incarnation: u64, level: FeatureLev
 fn a_new_cluster_uses_what_all_its_members_understand() {
     let mut world = World::new();
     upgrade_observers(&mut world);
-    world.nodes.values_mut().for_each(|node| node.hello.level = FEATURE_LEVEL);
+    world.nodes.values_mut().for_each(|node| node.hello.level = NEXT_LEVEL);
     world.start(1);
-    assert_eq!(world.directory().level(), FEATURE_LEVEL);
-    assert_eq!(world.directory().assignments_for(NodeId(1)).level, FEATURE_LEVEL);
+    assert_eq!(world.directory().level(), NEXT_LEVEL);
+    assert_eq!(world.directory().assignments_for(NodeId(1)).level, NEXT_LEVEL);
 }
 
 #[test]
@@ -34,7 +37,7 @@ fn an_upgrade_can_be_undone_until_an_operator_finalizes_it_and_he_is_told_who_is
     let mut world = World::serving(1);
     upgrade_observers(&mut world);
     world.run(MS(500));
-    start_again(&mut world, 1, 2, FEATURE_LEVEL);
+    start_again(&mut world, 1, 2, NEXT_LEVEL);
     let ticket = world.ask_admin(&AdminRequest::Finalize);
     let refusal = world.admin[&ticket].clone().expect_err("two nodes are older");
     assert_eq!(refusal.reason, Reason::RefusedUnsafe);
@@ -42,14 +45,14 @@ fn an_upgrade_can_be_undone_until_an_operator_finalizes_it_and_he_is_told_who_is
     start_again(&mut world, 1, 3, FIRST_LEVEL);
     assert_eq!(world.directory().node(NodeId(1)).expect("known").registered.level, FIRST_LEVEL, "undone");
     for node in 1..=3 {
-        start_again(&mut world, node, 4, FEATURE_LEVEL);
+        start_again(&mut world, node, 4, NEXT_LEVEL);
     }
     assert_eq!(world.directory().level(), FIRST_LEVEL, "nobody decides it by himself");
     let ticket = world.ask_admin(&AdminRequest::Finalize);
     world.until("the answer", |w| w.admin.contains_key(&ticket));
     assert!(world.admin[&ticket].is_ok());
-    assert_eq!(world.directory().level(), FEATURE_LEVEL);
-    assert_eq!(crate::directory::Directory::decode(&world.directory().encode()).expect("reads").level(), FEATURE_LEVEL);
+    assert_eq!(world.directory().level(), NEXT_LEVEL);
+    assert_eq!(crate::directory::Directory::decode(&world.directory().encode()).expect("reads").level(), NEXT_LEVEL);
     // There is no way back now.
     world.said.clear();
     start_again(&mut world, 1, 5, FIRST_LEVEL);

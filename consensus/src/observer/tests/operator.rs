@@ -1,6 +1,5 @@
 //! What is taken back or refused because it would say more than is known: plans that were read, deaths of copies.
 
-use quorate_proto::entry::FEATURE_LEVEL;
 use quorate_proto::ids::Incarnation;
 use quorate_proto::refusal::{Reason, Refusal};
 
@@ -28,8 +27,6 @@ fn strand(world: &mut World, old: NodeId, sound: NodeId) {
 #[test]
 fn a_plan_that_gave_nobody_up_does_not_stand_once_somebody_would_be() {
     let mut world = World::new();
-    world.cores.values_mut().for_each(|core| core.cfg.me.level = FEATURE_LEVEL);
-    world.nodes.values_mut().for_each(|node| node.hello.level = FEATURE_LEVEL);
     world.start(1);
     let old = led_by(&world, group());
     let left: Vec<NodeId> = world.nodes.keys().copied().filter(|node| *node != old).collect();

@@ -3,8 +3,6 @@
 use super::*;
 use crate::directory::Directory;
 use crate::observer::event::AdminRequest;
-use quorate_proto::entry::{ACCEPTED_LEVEL, LEAPS_LEVEL};
-use quorate_proto::ids::FeatureLevel;
 use quorate_proto::time::LogTime;
 
 fn accept(world: &mut World, plan: &str) -> Result<DirectoryVersion, quorate_proto::refusal::Refusal> {
@@ -39,18 +37,10 @@ fn an_operator_accepts_cluster_time_by_a_plan_and_every_node_is_told() {
     assert_eq!(accept(&mut world, &shown.token).expect_err("it was executed").reason, Reason::PlanStale);
 }
 
-fn at_level(level: FeatureLevel) -> World {
-    let mut world = World::new();
-    world.cores.values_mut().for_each(|core| core.cfg.me.level = level);
-    world.nodes.values_mut().for_each(|node| node.hello.level = level);
-    world.start(1);
-    world.run(MS(2_000));
-    world
-}
-
 #[test]
 fn only_an_acceptance_after_a_leap_forward_is_remembered_as_one() {
-    let mut world = at_level(LEAPS_LEVEL);
+    let mut world = World::serving(1);
+    world.run(MS(2_000));
     let mut accept_after = |hours: i64| {
         world.wall_set_us += hours * 3_600_000_000;
         world.run(MS(2_000));
@@ -66,13 +56,4 @@ fn only_an_acceptance_after_a_leap_forward_is_remembered_as_one() {
     assert_eq!(remembered, back);
     let kept = Directory::decode(&world.directory().for_nodes()).expect("a copy");
     assert_eq!(kept.leap_accepted(), back, "a directory that is rebuilt from a node's copy knows it");
-}
-
-#[test]
-fn the_plan_says_to_wait_where_a_missed_leap_would_age_a_partition() {
-    for (level, warns) in [(ACCEPTED_LEVEL, true), (FeatureLevel(9), true), (LEAPS_LEVEL, false)] {
-        let world = at_level(level);
-        let plan = world.cores[&world.leader().expect("led")].time_plan(world.now).expect("a plan");
-        assert_eq!(plan.effect.contains("wait until all have it"), warns, "level {level}: {}", plan.effect);
-    }
 }

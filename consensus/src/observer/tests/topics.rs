@@ -1,7 +1,5 @@
 //! Deletion by a plan, restoration, and the end of the data.
 
-use quorate_proto::entry::FEATURE_LEVEL;
-
 use super::harness::DELETED_KEPT;
 use super::*;
 use crate::observer::event::AdminRequest;
@@ -67,17 +65,9 @@ fn create_wide(world: &mut World, operation: u128, keys: Option<u32>) -> Result<
     world.admin[&ticket].clone().map(drop)
 }
 
-fn finalized() -> World {
-    let mut world = World::new();
-    world.cores.values_mut().for_each(|core| core.cfg.me.level = FEATURE_LEVEL);
-    world.nodes.values_mut().for_each(|node| node.hello.level = FEATURE_LEVEL);
-    world.start(1);
-    world
-}
-
 #[test]
 fn keys_must_fit_the_smallest_node_and_the_disk_beside_those_that_are_still_to_come() {
-    let mut world = finalized();
+    let mut world = World::serving(1);
     let tell = |world: &mut World, keys_max, held| {
         let node = world.nodes.get_mut(&NodeId(2)).expect("known");
         (node.free_bytes, node.keys_max, node.promised_keys_held) = (650_000_000, keys_max, held);
@@ -100,12 +90,6 @@ fn keys_must_fit_the_smallest_node_and_the_disk_beside_those_that_are_still_to_c
 fn a_topic_whose_keys_do_not_fit_is_refused_and_one_that_says_how_many_is_made() {
     let ask = create_wide;
     let mut world = World::serving(1);
-    let refusal = ask(&mut world, 51, Some(100_000)).expect_err("not every member knows of that");
-    assert_eq!(refusal.reason, Reason::UnsupportedVersion);
-    assert!(world.directory().topic_named("default/wide").is_none());
-    ask(&mut world, 52, None).expect("as before: nobody could ask for fewer keys");
-
-    let mut world = finalized();
     let refusal = ask(&mut world, 53, None).expect_err("300 million keys on every node");
     assert!(refusal.action.contains("--keys 663333"), "{refusal}");
     let free = |world: &mut World, bytes| {

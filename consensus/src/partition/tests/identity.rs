@@ -134,7 +134,7 @@ fn nothing_ages_after_a_leap_of_cluster_time_until_it_is_accepted() {
     let accepted = EntryTime { log_time: leapt.log_time, leapt: false, accepted: true };
     apply_at(&mut machine, accepted, &[batch((2, 0, 1), &[plain("c")])]);
     assert!(!machine.ageing_stopped());
-    assert_eq!(machine.producer_count(), 1);
+    assert_eq!(machine.producer_count(), 2, "an idle producer ages from the acceptance on");
 }
 
 #[test]

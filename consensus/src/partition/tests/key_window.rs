@@ -1,7 +1,6 @@
 //! Idempotency keys (I7).
 
 use super::*;
-use quorate_proto::entry::{ACCEPTED_LEVEL, COPIES_LEVEL};
 
 fn knows(machine: &Partition, key: &'static str) -> bool {
     machine.keys.get(quorate_proto::hash::key_hash(key.as_bytes()), &OldKeys::default()).is_some()
@@ -229,7 +228,7 @@ fn what_is_there_when_a_leapt_time_is_accepted_ages_from_then_on() {
     let first = apply_at(&mut machine, LogTime(T0), &[batch((1, 0, 0), &[keyed("a", "x")])]);
     let second = apply_at(&mut machine, time(T0 + 1, true, false), &[batch((2, 0, 0), &[keyed("b", "x")])]);
     let month = T0 + 30 * 24 * HOUR;
-    let trim = EntryBuilder::trim(Offset::ZERO, time(month, false, true), ACCEPTED_LEVEL);
+    let trim = EntryBuilder::trim(Offset::ZERO, time(month, false, true));
     machine.apply(machine.applied().0.next(), Term(3), &EntryView::parse(trim).unwrap()).unwrap();
     let under_way = Record { key_created_at: LogTime(T0 + 2), ..keyed("c", "x") };
     let third = apply_at(&mut machine, LogTime(month + 24 * HOUR), &[batch((2, 0, 1), &[under_way])]);
@@ -250,16 +249,14 @@ fn what_is_there_when_a_leapt_time_is_accepted_ages_from_then_on() {
 /// It was made while cluster time was in doubt, and has forgotten nothing.
 #[test]
 fn a_new_partition_knows_every_key_that_it_ever_had_also_after_a_time_was_accepted() {
-    for (level, knows_all) in [(ACCEPTED_LEVEL, false), (COPIES_LEVEL, true)] {
-        let mut machine = small(9, 9, 9);
-        let time = |at, leapt, accepted| EntryTime { log_time: LogTime(at), leapt, accepted };
-        apply_at(&mut machine, time(T0 + 1, true, false), &[batch((1, 0, 0), &[keyed("a", "x")])]);
-        let trim = EntryBuilder::trim(Offset::ZERO, time(T0 + 9, false, true), level);
-        machine.apply(machine.applied().0.next(), Term(3), &EntryView::parse(trim).unwrap()).unwrap();
-        let under_way = Record { key_created_at: LogTime(T0 + 5), ..keyed("b", "x") };
-        let receipt = publish(&mut machine, (1, 0, 1), &[under_way]).unwrap();
-        assert_eq!(receipt.exceptions.is_empty(), knows_all, "{level}");
-    }
+    let mut machine = small(9, 9, 9);
+    let time = |at, leapt, accepted| EntryTime { log_time: LogTime(at), leapt, accepted };
+    apply_at(&mut machine, time(T0 + 1, true, false), &[batch((1, 0, 0), &[keyed("a", "x")])]);
+    let trim = EntryBuilder::trim(Offset::ZERO, time(T0 + 9, false, true));
+    machine.apply(machine.applied().0.next(), Term(3), &EntryView::parse(trim).unwrap()).unwrap();
+    let under_way = Record { key_created_at: LogTime(T0 + 5), ..keyed("b", "x") };
+    let receipt = publish(&mut machine, (1, 0, 1), &[under_way]).unwrap();
+    assert!(receipt.exceptions.is_empty());
 }
 
 /// A partition that is full of keys lets some go at once. Records that were under way meanwhile are none of them.
@@ -271,7 +268,7 @@ fn keys_that_go_for_want_of_room_after_a_time_was_accepted_are_as_old_as_they_ar
     apply_at(&mut machine, LogTime(T0 + 3), &[batch((1, 0, 1), &[plain("x")])]);
     apply_at(&mut machine, time(T0 + 9, true, false), &[batch((1, 0, 2), &[keyed("b", "x")])]);
     let month = T0 + 30 * 24 * HOUR;
-    let trim = EntryBuilder::trim(Offset::ZERO, time(month, false, true), ACCEPTED_LEVEL);
+    let trim = EntryBuilder::trim(Offset::ZERO, time(month, false, true));
     machine.apply(machine.applied().0.next(), Term(3), &EntryView::parse(trim).unwrap()).unwrap();
     let under_way = |key| Record { key_created_at: LogTime(T0 + 5), ..keyed(key, "x") };
     assert!(publish(&mut machine, (1, 0, 3), &[under_way("c")]).unwrap().exceptions.is_empty());

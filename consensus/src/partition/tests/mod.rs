@@ -8,7 +8,7 @@ mod resolve;
 
 use bytes::Bytes;
 use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, BatchView, Record, StoredBatchView};
-use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryTime, EntryView, FIRST_LEVEL};
+use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryTime, EntryView};
 use quorate_proto::ids::{LogIndex, Offset, ProducerEpoch, ProducerId, Sequence, Term};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
@@ -56,7 +56,7 @@ fn batch_with((producer, epoch, base): (u128, u32, u64), records: &[Record], all
 fn entry(time: impl Into<EntryTime>, batches: &[Bytes]) -> EntryView {
     let mut builder = EntryBuilder::new();
     batches.iter().for_each(|batch| builder.push(BatchMeta::default(), batch.clone()));
-    EntryView::parse(builder.finish(time, FIRST_LEVEL)).unwrap()
+    EntryView::parse(builder.finish(time)).unwrap()
 }
 
 /// Applies one entry with these batches, one second after the last.
@@ -190,7 +190,7 @@ fn the_low_watermark_moves_by_trim_entries_only_and_never_past_the_end_or_back()
     apply(&mut machine, &[batch((1, 0, 0), &[plain("a"), plain("b"), plain("c")])]);
     assert_eq!(machine.low_watermark(), Offset(0));
     for (wanted, expected) in [(2, 2), (1, 2), (99, 3)] {
-        let trim = EntryView::parse(EntryBuilder::trim(Offset(wanted), machine.log_time(), FIRST_LEVEL)).unwrap();
+        let trim = EntryView::parse(EntryBuilder::trim(Offset(wanted), machine.log_time())).unwrap();
         let applied = machine.apply(machine.applied().0.next(), Term(3), &trim).unwrap();
         assert!(applied.outcomes.is_empty() && applied.entry.batches.is_empty());
         assert_eq!(machine.low_watermark(), Offset(expected));
