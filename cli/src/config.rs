@@ -73,7 +73,7 @@ mod tests {
     /// What people copy must work.
     #[test]
     fn the_configurations_of_the_installation_page_are_valid() {
-        let page = include_str!("../../docs/installation.md");
+        let page = include_str!("../../docs/guides/install.md");
         let mut files = Vec::new();
         for block in page.split("```toml").skip(1) {
             let text = block.split("```").next().expect("a block ends");

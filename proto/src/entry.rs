@@ -1,5 +1,5 @@
 //! Payload of a Raft entry of a partition: what kind it is, when (log time), and per batch who sent it.
-//! Byte by byte: `docs/format.md`.
+//! Byte by byte: `docs/reference/formats.md`.
 //!
 //! A leader gathers batches with [`EntryBuilder`] (one copy into one buffer of exact size); every replica reads them
 //! with [`EntryView`] (batches are slices of the entry's own memory).

@@ -1,5 +1,5 @@
 //! Key runs: the keys that one entry added to a partition's key window. Storage appends them to a file beside the
-//! segments; together with the machine's state they restore the window. Byte by byte: `docs/format.md`.
+//! segments; together with the machine's state they restore the window. Byte by byte: `docs/reference/formats.md`.
 
 use bytes::Bytes;
 

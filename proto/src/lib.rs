@@ -8,7 +8,7 @@
 //! - [`convert`]: control vocabulary ↔ protobuf.
 //! - [`v1`], [`internal`]: generated protobuf messages; with feature `grpc` the services too.
 //!
-//! The formats are documented byte by byte in `docs/format.md`.
+//! The formats are documented byte by byte in `docs/reference/formats.md`.
 
 pub mod address;
 pub mod batch;

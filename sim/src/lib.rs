@@ -5,7 +5,7 @@
 //! - [`net`], [`stream`], [`disk`], [`storage`], [`time`]: the surroundings that the shells have in production.
 //! - [`mutant`]: production with one rule left out; each must be caught.
 //!
-//! What it does not cover is written down in `docs/testing.md`.
+//! What it does not cover is written down in `docs/internals/testing.md`.
 
 pub mod checker;
 pub mod client;

@@ -201,7 +201,7 @@ fn a_decompression_bomb_is_refused_by_its_header() {
     runtime().block_on(async {
         let scene = scene().await;
         let mut bomb = good_batch(b"a payload of some length");
-        // docs/format.md: codec at 22, uncompressed size at 64, CRC32C at 8 over everything from 12 on.
+        // docs/reference/formats.md: codec at 22, uncompressed size at 64, CRC32C at 8 over everything from 12 on.
         bomb[22] = 1;
         bomb[64..68].copy_from_slice(&u32::MAX.to_le_bytes());
         let crc = crc32c(&bomb[12..]);

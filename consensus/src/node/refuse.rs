@@ -199,7 +199,7 @@ pub(super) fn quarantined(assignment: &Assignment, reason: &str) -> Refusal {
 
 /// The shell let a batch through that cannot be read.
 pub(super) fn bad_batch(assignment: &Assignment, what: impl Into<String>) -> Refusal {
-    Refusal::new(Reason::BadBatch, what, subject(assignment), "build the batch as docs/format.md says")
+    Refusal::new(Reason::BadBatch, what, subject(assignment), "build the batch as docs/reference/formats.md says")
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub struct StoredBatch {
     pub base_offset: Offset,
     /// Offset after its last visible record.
     pub end_offset: Offset,
-    /// What apply wrote: base offset, leader epoch, log time, suppressed bitmap, checksum (`docs/format.md`).
+    /// What apply wrote: base offset, leader epoch, log time, suppressed bitmap, checksum (`docs/reference/formats.md`).
     pub prefix: Bytes,
     /// The batch as it came.
     pub body: Bytes,

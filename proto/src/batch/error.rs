@@ -81,7 +81,9 @@ impl BadBatch {
             Self::TooLarge(_) | Self::RecordTooLarge { .. } => "send less in one batch or smaller records",
             Self::Version(_) | Self::Unsupported(_) => "use a client that speaks this cluster's batch format",
             Self::Checksum { .. } | Self::Truncated { .. } => "send the batch again; it was damaged on the way",
-            _ => "correct the client's encoder (docs/format.md); sending the same bytes again cannot succeed",
+            _ => {
+                "correct the client's encoder (docs/reference/formats.md); sending the same bytes again cannot succeed"
+            }
         };
         Refusal::new(self.reason(), self.to_string(), subject, action)
     }

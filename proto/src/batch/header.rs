@@ -16,7 +16,7 @@ pub const BATCH_VERSION: u16 = 1;
 /// Bytes before the table of descriptors.
 pub const HEADER_LEN: usize = 136;
 
-/// Where the fields stand; `docs/format.md` has the same table.
+/// Where the fields stand; `docs/reference/formats.md` has the same table.
 mod at {
     pub const VERSION: usize = 4;
     pub const HEADER_LEN: usize = 6;

@@ -7,7 +7,7 @@
 //!                                ▼
 //!                         StoredBatchView ──records──► (Offset, Record) (consumer)
 //! ```
-//! Byte by byte: `docs/format.md`. Limits: [`crate::limits`].
+//! Byte by byte: `docs/reference/formats.md`. Limits: [`crate::limits`].
 
 mod builder;
 mod descriptor;

@@ -285,7 +285,7 @@ fn another_identity_keeps_the_records() {
     assert_eq!(view.records().unwrap().collect::<Result<Vec<_>, _>>().unwrap(), records);
 }
 
-/// The bytes of one small batch, so that a change of the format cannot pass unnoticed (`docs/format.md` explains it).
+/// The bytes of one small batch, so that a change of the format cannot pass unnoticed (`docs/reference/formats.md` explains it).
 #[test]
 fn the_format_is_what_was_released() {
     let one = Record {

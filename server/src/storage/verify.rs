@@ -1,4 +1,4 @@
-//! Reads a partition's segments back and goes over its digest chain (`docs/format.md`, digest).
+//! Reads a partition's segments back and goes over its digest chain (`docs/reference/formats.md`, digest).
 //!
 //! ```text
 //!   segment ─ begins with the digest that the machine had there      an anchor: damage before it hides nothing behind it

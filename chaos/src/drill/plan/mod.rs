@@ -1,4 +1,4 @@
-//! A drill's plan: load, faults, objectives and abort conditions. `docs/chaos.md` describes every key.
+//! A drill's plan: load, faults, objectives and abort conditions. `docs/operations/chaos.md` describes every key.
 
 mod builtin;
 mod fault;
