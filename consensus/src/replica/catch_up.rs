@@ -20,7 +20,7 @@ use quorate_proto::time::BootTime;
 use raft::eraftpb::{Entry, Snapshot};
 use raft::{ProgressState, SnapshotStatus, Storage as _};
 
-use super::durable::{encode_meta, META_KEY};
+use super::log::meta::{encode_meta, META_KEY};
 use super::membership::history_from;
 use super::{Out, Replica, SnapshotImage};
 use crate::effect::{PersistWrite, ReplicaEffect};

@@ -16,7 +16,7 @@ use quorate_proto::ids::Term;
 use quorate_proto::time::BootTime;
 use raft::StateRole;
 
-use super::lead::{Halves, Lead};
+use super::leadership::leader_state::{Halves, Lead};
 use super::ticks::{election_bounds, tick_after, tick_of, ticks_in, vote_ticks};
 use super::{Out, Replica};
 use crate::effect::{Note, ReplicaEffect};

@@ -27,7 +27,7 @@ use quorate_proto::time::BootTime;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
 use raft::StateRole;
 
-use super::lead::Lead;
+use super::leadership::leader_state::Lead;
 use super::{Out, Replica};
 use crate::effect::Note;
 use crate::policy::{Policy, Rule};

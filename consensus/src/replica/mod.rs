@@ -23,22 +23,19 @@
 
 mod catch_up;
 mod config;
-mod durable;
+mod disk_space;
+mod election;
 mod fence;
-mod gate;
 mod handoff;
-mod lead;
+mod leadership;
+mod log;
 mod membership;
-mod outbox;
 mod plausibility;
-mod reads;
+mod quiescence;
 mod ready;
 mod receive;
-mod rejoin;
+mod recovery;
 mod report;
-mod rest;
-mod room;
-mod storage;
 mod ticks;
 mod vote;
 
@@ -58,23 +55,23 @@ use raft::eraftpb::{ConfState, HardState};
 use raft::{Config, RawNode, ReadOnlyOption, StateRole};
 
 pub use config::{Mode, ObserverLoss, ProposeError, Quarantine, ReplicaConfig, CACHE_BYTES};
-pub use durable::{bootstrap, encode_meta, learner, restored, BOOTSTRAP_INDEX, BOOTSTRAP_TERM, META_KEY};
-pub use rest::AtRest;
-pub use room::without_records;
+pub use disk_space::without_records;
+pub use log::meta::{bootstrap, encode_meta, learner, restored, BOOTSTRAP_INDEX, BOOTSTRAP_TERM, META_KEY};
+pub use quiescence::AtRest;
 use ticks::{election_bounds, heartbeat_ticks, tick_after};
 
 use crate::effect::{Note, ReplicaEffect, Restored};
 use crate::policy::{Policy, Production};
 use crate::small_map::SmallMap;
-use gate::{AckBook, Facts, Permits};
-use lead::Lead;
-use outbox::Outbox;
+use election::gate::{AckBook, Facts, Permits};
+use leadership::leader_state::Lead;
+use leadership::reads::Reads;
+use log::outbox::Outbox;
+use log::store::LogStore;
 use plausibility::Claims;
-use reads::Reads;
-use rejoin::Rejoin;
+use quiescence::Beat;
+use recovery::Rejoin;
 use report::Flags;
-use rest::Beat;
-use storage::LogStore;
 use vote::Candidacy;
 
 /// A machine's state at a position of the log, for a follower that needs a snapshot.

@@ -13,8 +13,8 @@ use raft::{Error, StateRole};
 use raft_proto::ConfChangeI;
 
 use super::config::ProposeError;
-use super::durable::{encode_meta, META_KEY};
-use super::lead::Lead;
+use super::leadership::leader_state::Lead;
+use super::log::meta::{encode_meta, META_KEY};
 use super::{role_of, Out, Replica};
 use crate::effect::{Note, PersistWrite, ReadId, ReplicaEffect};
 use crate::envelope::{Envelope, Lane};

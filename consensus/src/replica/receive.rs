@@ -19,7 +19,7 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, Storage as _};
 
 use super::plausibility::{self, Known};
-use super::rest::Beat;
+use super::quiescence::Beat;
 use super::{Heard, Out, Replica};
 use crate::effect::{Note, ReplicaEffect};
 use crate::envelope::Envelope;

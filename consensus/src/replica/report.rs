@@ -10,7 +10,7 @@ use quorate_proto::control::{KeyHorizon, ReplicaReport, Strain};
 use quorate_proto::ids::{ConfigVersion, LogIndex, Offset, ReplicaId};
 use quorate_proto::time::{BootTime, LogTime};
 
-use super::lead::newest_of_majority;
+use super::leadership::leader_state::newest_of_majority;
 use super::{Out, Replica};
 use crate::effect::ReplicaEffect;
 use crate::policy::Policy;

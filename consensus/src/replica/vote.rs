@@ -23,7 +23,7 @@ use quorate_proto::time::BootTime;
 use raft::eraftpb::{Message, MessageType};
 use raft::StateRole;
 
-use super::gate::Verdict;
+use super::election::gate::Verdict;
 use super::{Heard, Out, Replica};
 use crate::effect::{Note, ReplicaEffect};
 use crate::envelope::{Envelope, Lane};

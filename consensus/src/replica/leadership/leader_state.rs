@@ -15,7 +15,7 @@ use quorate_proto::ids::{PermitEpoch, Term};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::ConfState;
 
-use super::config::ObserverLoss;
+use crate::replica::config::ObserverLoss;
 use crate::small_map::SmallMap;
 use crate::timing::Timing;
 
@@ -24,7 +24,7 @@ const FIRST_LEASE_RETRIES: u32 = 5;
 
 /// Whose contact counts in a joint membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Halves {
+pub enum Halves {
     /// C2.
     Both,
     /// Only in a mutant.
@@ -33,12 +33,12 @@ pub(super) enum Halves {
 
 /// State of one leadership, from election to its end.
 #[derive(Clone, Debug)]
-pub(super) struct Lead {
-    pub(super) term: Term,
-    pub(super) won_epoch: PermitEpoch,
-    pub(super) elected: BootTime,
+pub struct Lead {
+    pub term: Term,
+    pub won_epoch: PermitEpoch,
+    pub elected: BootTime,
     /// Index of the leader's own no-op: F1 wants it applied.
-    pub(super) noop: u64,
+    pub noop: u64,
     contact: SmallMap<u64, BootTime>,
     asked: Option<BootTime>,
     lease: Option<BootTime>,
@@ -47,19 +47,19 @@ pub(super) struct Lead {
 }
 
 impl Lead {
-    pub(super) fn new(term: Term, won_epoch: PermitEpoch, elected: BootTime, noop: u64) -> Self {
+    pub fn new(term: Term, won_epoch: PermitEpoch, elected: BootTime, noop: u64) -> Self {
         Self { term, won_epoch, elected, noop, contact: SmallMap::default(), asked: None, lease: None, logged: false }
     }
 
     /// Newest stamp that `peer` returned.
-    pub(super) fn contacted(&mut self, peer: u64, stamp: BootTime) {
+    pub fn contacted(&mut self, peer: u64, stamp: BootTime) {
         let known = self.contact.entry(peer, stamp);
         *known = stamp.max(*known);
     }
 
     /// C2: the newest stamp such that a quorum (of both halves, if joint; learners excluded; itself included) has at
     /// least that. `now` if it is the only voter.
-    pub(super) fn group_contact(&self, conf: &ConfState, halves: Halves, me: u64, now: BootTime) -> BootTime {
+    pub fn group_contact(&self, conf: &ConfState, halves: Halves, me: u64, now: BootTime) -> BootTime {
         let half = |voters: &[u64]| newest_of_majority(voters, |id| self.stamp(id, me, now));
         let incoming = half(&conf.voters);
         if conf.voters_outgoing.is_empty() || halves == Halves::Incoming {
@@ -70,7 +70,7 @@ impl Lead {
     }
 
     /// Newest stamp that a replica returned; `now` for the own one.
-    pub(super) fn stamp(&self, id: u64, me: u64, now: BootTime) -> BootTime {
+    pub fn stamp(&self, id: u64, me: u64, now: BootTime) -> BootTime {
         if id == me {
             now
         } else {
@@ -80,27 +80,27 @@ impl Lead {
 
     /// H1: the permit contained the first lease, counted from `sent` on this clock. It is asked for all the same, so
     /// that the observers log who won.
-    pub(super) fn promised(&mut self, sent: BootTime) {
+    pub fn promised(&mut self, sent: BootTime) {
         self.lease = Some(sent);
     }
 
     /// L2: counted from the moment the request was *sent*.
-    pub(super) fn granted(&mut self, sent: BootTime) {
+    pub fn granted(&mut self, sent: BootTime) {
         self.logged = true;
         self.lease = Some(self.lease.map_or(sent, |known| known.max(sent)));
     }
 
-    pub(super) fn asked(&mut self, now: BootTime) {
+    pub fn asked(&mut self, now: BootTime) {
         self.asked = Some(now);
     }
 
     /// End of the lease as the holder counts it; `ZERO` before the first.
-    pub(super) fn lease_end(&self, timing: &Timing) -> BootTime {
+    pub fn lease_end(&self, timing: &Timing) -> BootTime {
         self.lease.map_or(BootTime::ZERO, |sent| sent + timing.lease.saturating_sub(timing.lease_margin))
     }
 
     /// End of the right to serve that leases give (L6).
-    pub(super) fn lease_allows_until(&self, timing: &Timing, loss: ObserverLoss) -> BootTime {
+    pub fn lease_allows_until(&self, timing: &Timing, loss: ObserverLoss) -> BootTime {
         match (loss, self.lease) {
             (ObserverLoss::ReadIndex, Some(_)) => BootTime::MAX,
             _ => self.lease_end(timing),
@@ -108,12 +108,12 @@ impl Lead {
     }
 
     /// The observers have granted it a lease.
-    pub(super) fn is_leased(&self) -> bool {
+    pub fn is_leased(&self) -> bool {
         self.logged
     }
 
     /// When a lease is to be asked for.
-    pub(super) fn lease_deadline(&self, timing: &Timing) -> BootTime {
+    pub fn lease_deadline(&self, timing: &Timing) -> BootTime {
         match (self.lease.filter(|_| self.logged), self.asked) {
             (None, None) => self.elected,
             (None, Some(asked)) => asked + timing.lease_retry / FIRST_LEASE_RETRIES,
@@ -125,19 +125,13 @@ impl Lead {
     }
 
     /// F3: when a leader without a valid lease resigns.
-    pub(super) fn lease_resign_at(&self, timing: &Timing, loss: ObserverLoss) -> BootTime {
+    pub fn lease_resign_at(&self, timing: &Timing, loss: ObserverLoss) -> BootTime {
         let without_since = self.lease_allows_until(timing, loss).max(self.elected);
         without_since + timing.lease_resign
     }
 
     /// F1 without its no-op: until when it may serve.
-    pub(super) fn may_serve_until(
-        &self,
-        contact: BootTime,
-        timing: &Timing,
-        loss: ObserverLoss,
-        lease: bool,
-    ) -> BootTime {
+    pub fn may_serve_until(&self, contact: BootTime, timing: &Timing, loss: ObserverLoss, lease: bool) -> BootTime {
         let fence = contact + timing.fence;
         if lease {
             fence.min(self.lease_allows_until(timing, loss))
@@ -148,18 +142,18 @@ impl Lead {
 
     /// F3: when a leader without contact resigns. One that was elected by votes that took long to flush has no fresh
     /// contact yet: it does not serve, but is given the same time to find some.
-    pub(super) fn fence_resign_at(&self, contact: BootTime, timing: &Timing) -> BootTime {
+    pub fn fence_resign_at(&self, contact: BootTime, timing: &Timing) -> BootTime {
         contact.max(self.elected) + timing.fence + timing.resign
     }
 
     /// Time since `contact`, for the fence.
-    pub(super) fn is_fenced(contact: BootTime, now: BootTime, fence: Duration) -> bool {
+    pub fn is_fenced(contact: BootTime, now: BootTime, fence: Duration) -> bool {
         now.since(contact) >= fence
     }
 }
 
 /// Newest value that a majority of `ids` reaches; `ZERO` for nobody (a learner's empty membership proves nothing).
-pub(super) fn newest_of_majority(ids: &[u64], value: impl Fn(u64) -> BootTime) -> BootTime {
+pub fn newest_of_majority(ids: &[u64], value: impl Fn(u64) -> BootTime) -> BootTime {
     if ids.is_empty() {
         return BootTime::ZERO;
     }

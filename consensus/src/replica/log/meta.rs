@@ -13,8 +13,8 @@ use protobuf::Message as _;
 use quorate_proto::ids::{LogIndex, ReplicaId, Term};
 use raft::eraftpb::{ConfState, Entry, HardState};
 
-use super::config::Quarantine;
 use crate::effect::Restored;
+use crate::replica::config::Quarantine;
 
 /// Key of the pair.
 pub const META_KEY: &str = "raft";

@@ -32,10 +32,10 @@ const ENTRY_OVERHEAD: usize = 32;
 
 /// A range wanted from the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
-    pub(super) from: u64,
-    pub(super) to: u64,
-    pub(super) max_bytes: u64,
+pub struct Wanted {
+    pub from: u64,
+    pub to: u64,
+    pub max_bytes: u64,
 }
 
 #[derive(Default)]
@@ -58,7 +58,7 @@ struct Notes {
 }
 
 /// The log as raft-rs sees it.
-pub(super) struct LogStore {
+pub struct LogStore {
     hard_state: HardState,
     conf_state: ConfState,
     start: (u64, u64),
@@ -90,7 +90,7 @@ fn limited<'a>(entries: impl Iterator<Item = &'a Entry>, max: Option<u64>) -> Ve
 }
 
 impl LogStore {
-    pub(super) fn new(hard_state: HardState, conf_state: ConfState, start: (u64, u64), budget: usize) -> Self {
+    pub fn new(hard_state: HardState, conf_state: ConfState, start: (u64, u64), budget: usize) -> Self {
         Self {
             hard_state,
             conf_state,
@@ -104,7 +104,7 @@ impl LogStore {
         }
     }
 
-    pub(super) fn start(&self) -> (u64, u64) {
+    pub fn start(&self) -> (u64, u64) {
         self.start
     }
 
@@ -116,7 +116,7 @@ impl LogStore {
     ///
     /// # Panics
     /// On a gap, or if the overlap reaches into the compacted part: the log would be wrong.
-    pub(super) fn append(&mut self, entries: &[Entry]) {
+    pub fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first().map(|e| e.index) else { return };
         assert!(
             first > self.start.0 && first <= self.last + 1,
@@ -149,17 +149,17 @@ impl LogStore {
     }
 
     /// Bytes of the cached entries.
-    pub(super) fn cached_bytes(&self) -> usize {
+    pub fn cached_bytes(&self) -> usize {
         self.bytes
     }
 
     /// Drops cached entries up to `floor` beyond the budget.
-    pub(super) fn evict(&mut self, floor: u64) {
+    pub fn evict(&mut self, floor: u64) {
         self.shrink(floor, self.budget);
     }
 
     /// Drops cached entries up to `floor` until no more than `most` bytes are left.
-    pub(super) fn shrink(&mut self, floor: u64, most: usize) {
+    pub fn shrink(&mut self, floor: u64, most: usize) {
         while self.bytes > most && self.cache.front().is_some_and(|e| e.index <= floor) {
             if let Some(old) = self.cache.pop_front() {
                 self.bytes -= cost(&old);
@@ -168,7 +168,7 @@ impl LogStore {
     }
 
     /// Gives up entries up to `index`, which must be in the log.
-    pub(super) fn compact(&mut self, index: u64) {
+    pub fn compact(&mut self, index: u64) {
         if index <= self.start.0 {
             return;
         }
@@ -191,7 +191,7 @@ impl LogStore {
     }
 
     /// A snapshot takes the place of the whole log.
-    pub(super) fn reset_to(&mut self, index: u64, term: u64) {
+    pub fn reset_to(&mut self, index: u64, term: u64) {
         let (budget, conf_state, hard_state) =
             (self.budget, std::mem::take(&mut self.conf_state), std::mem::take(&mut self.hard_state));
         *self = Self::new(hard_state, conf_state, (index, term), budget);
@@ -201,19 +201,19 @@ impl LogStore {
     ///
     /// # Panics
     /// If the range begins before the cache: the floor of [`Self::evict`] was too high.
-    pub(super) fn cached(&self, low: u64, high: u64, max: u64) -> Vec<Entry> {
+    pub fn cached(&self, low: u64, high: u64, max: u64) -> Vec<Entry> {
         let first = self.cache_first();
         assert!(low >= first && high <= self.last, "{low}..={high} is not in the cache {first}..={}", self.last);
         limited(self.cache.range((low - first) as usize..=(high - first) as usize), Some(max))
     }
 
     /// Fetches to start now.
-    pub(super) fn take_wanted(&mut self) -> Vec<Wanted> {
+    pub fn take_wanted(&mut self) -> Vec<Wanted> {
         std::mem::take(&mut self.notes.get_mut().wanted)
     }
 
     /// An answer to a fetch: returns what raft-rs waits for, while the entries can be read.
-    pub(super) fn put_fetched(&mut self, from: u64, entries: Option<Vec<Entry>>) -> Vec<GetEntriesContext> {
+    pub fn put_fetched(&mut self, from: u64, entries: Option<Vec<Entry>>) -> Vec<GetEntriesContext> {
         let in_order = |entries: &Vec<Entry>| {
             !entries.is_empty() && entries.iter().zip(from..).all(|(e, i)| e.index == i && self.term(i) == Ok(e.term))
         };
@@ -227,12 +227,12 @@ impl LogStore {
     }
 
     /// Every reader of [`Self::put_fetched`] has read.
-    pub(super) fn drop_fetched(&mut self) {
+    pub fn drop_fetched(&mut self) {
         self.notes.get_mut().fetched.clear();
     }
 
     /// Forgets requests that were already under way at the last call; raft-rs asks again.
-    pub(super) fn forget_overdue(&mut self) {
+    pub fn forget_overdue(&mut self) {
         let notes = self.notes.get_mut();
         notes.fetching.retain(|from, _| !notes.old_fetches.contains(from));
         notes.building.retain(|to| !notes.old_building.contains(to));
@@ -241,12 +241,12 @@ impl LogStore {
     }
 
     /// Snapshots to build now.
-    pub(super) fn take_snapshots_wanted(&mut self) -> Vec<u64> {
+    pub fn take_snapshots_wanted(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.notes.get_mut().snapshots_wanted)
     }
 
     /// The snapshot for `to` is ready, or could not be made.
-    pub(super) fn put_snapshot(&mut self, to: u64, snapshot: Option<Snapshot>) {
+    pub fn put_snapshot(&mut self, to: u64, snapshot: Option<Snapshot>) {
         let oldest = self.start.0;
         let notes = self.notes.get_mut();
         notes.building.remove(&to);
@@ -256,7 +256,7 @@ impl LogStore {
     }
 
     /// Oldest position that a snapshot made, but not yet sent, needs the log to go on from.
-    pub(super) fn snapshot_floor(&self) -> Option<u64> {
+    pub fn snapshot_floor(&self) -> Option<u64> {
         let notes = self.notes.borrow();
         let built = notes.built.values().map(|s| s.get_metadata().index).min();
         // While one is being built its position is not known: nothing more is given up.
@@ -268,13 +268,13 @@ impl LogStore {
     }
 
     /// Some are being built, or wait to be sent.
-    pub(super) fn has_snapshots(&self) -> bool {
+    pub fn has_snapshots(&self) -> bool {
         let notes = self.notes.borrow();
         !notes.building.is_empty() || !notes.built.is_empty()
     }
 
     /// Who does not lead sends no snapshots, and nobody to those that are no members any more. Their positions would keep the log.
-    pub(super) fn keep_snapshots(&mut self, wanted: impl Fn(u64) -> bool) {
+    pub fn keep_snapshots(&mut self, wanted: impl Fn(u64) -> bool) {
         let notes = self.notes.get_mut();
         notes.building.retain(|to| wanted(*to));
         notes.built.retain(|to, _| wanted(*to));

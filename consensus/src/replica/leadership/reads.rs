@@ -25,7 +25,7 @@ struct Round {
 
 /// Reads waiting and under way.
 #[derive(Debug, Default)]
-pub(super) struct Reads {
+pub struct Reads {
     waiting: Vec<ReadId>,
     rounds: VecDeque<Round>,
     counter: u64,
@@ -33,7 +33,7 @@ pub(super) struct Reads {
 
 impl Reads {
     /// Queues a read; false if there are too many.
-    pub(super) fn queue(&mut self, read: ReadId) -> bool {
+    pub fn queue(&mut self, read: ReadId) -> bool {
         if self.waiting.len() >= MAX_WAITING {
             return false;
         }
@@ -42,7 +42,7 @@ impl Reads {
     }
 
     /// Context of a round to start now, with everything that waits.
-    pub(super) fn start(&mut self, term: Term, incarnation: Incarnation) -> Option<Vec<u8>> {
+    pub fn start(&mut self, term: Term, incarnation: Incarnation) -> Option<Vec<u8>> {
         if self.waiting.is_empty() || self.rounds.len() >= MAX_ROUNDS {
             return None;
         }
@@ -56,7 +56,7 @@ impl Reads {
     }
 
     /// A majority confirmed the round `context`: it and every earlier one are answered.
-    pub(super) fn confirmed(&mut self, context: &[u8], index: LogIndex, out: &mut Vec<ReplicaEffect>) {
+    pub fn confirmed(&mut self, context: &[u8], index: LogIndex, out: &mut Vec<ReplicaEffect>) {
         let Some(position) = self.rounds.iter().position(|r| r.context == context) else { return };
         for round in self.rounds.drain(..=position) {
             out.extend(round.reads.into_iter().map(|read| ReplicaEffect::ReadReady { read, index }));
@@ -64,7 +64,7 @@ impl Reads {
     }
 
     /// Nothing that waits can be answered by this replica.
-    pub(super) fn fail_all(&mut self, out: &mut Vec<ReplicaEffect>) {
+    pub fn fail_all(&mut self, out: &mut Vec<ReplicaEffect>) {
         let under_way = self.rounds.drain(..).flat_map(|round| round.reads);
         out.extend(under_way.chain(self.waiting.drain(..)).map(|read| ReplicaEffect::ReadLost { read }));
     }

@@ -25,7 +25,7 @@ use crate::small_map::SmallMap;
 
 /// What the gate says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub enum Verdict {
     /// The vote may be cast.
     Pass,
     /// Not now.
@@ -38,24 +38,24 @@ pub(super) enum Verdict {
 }
 
 impl Verdict {
-    pub(super) fn veto(rule: &'static str) -> Self {
+    pub fn veto(rule: &'static str) -> Self {
         Self::Veto { rule, wait: None }
     }
 
-    pub(super) fn wait(rule: &'static str, wait: Duration) -> Self {
+    pub fn wait(rule: &'static str, wait: Duration) -> Self {
         Self::Veto { rule, wait: Some(wait) }
     }
 }
 
 /// Leaderships known to be over.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Facts {
+pub struct Facts {
     released: BTreeMap<ReplicaId, Term>,
     dead: BTreeMap<ReplicaId, Incarnation>,
 }
 
 impl Facts {
-    pub(super) fn learn(&mut self, fact: Ended) {
+    pub fn learn(&mut self, fact: Ended) {
         match fact {
             Ended::Released { replica, term } => {
                 let known = self.released.entry(replica).or_default();
@@ -69,26 +69,26 @@ impl Facts {
     }
 
     /// The leadership of `replica` in `term`, held in `incarnation` of its node, is over.
-    pub(super) fn is_over(&self, replica: ReplicaId, term: Term, incarnation: Incarnation) -> bool {
+    pub fn is_over(&self, replica: ReplicaId, term: Term, incarnation: Incarnation) -> bool {
         self.is_released(replica, term) || self.is_dead(replica, incarnation)
     }
 
     /// `replica` gave up `term` (H1).
-    pub(super) fn is_released(&self, replica: ReplicaId, term: Term) -> bool {
+    pub fn is_released(&self, replica: ReplicaId, term: Term) -> bool {
         self.released.get(&replica).is_some_and(|&t| t >= term)
     }
 
     /// A planned permit counts only once the leader that is to hand over released its term (H1).
-    pub(super) fn fulfils(&self, permit: &Permit) -> bool {
+    pub fn fulfils(&self, permit: &Permit) -> bool {
         permit.planned.is_none_or(|planned| self.is_released(planned.from, planned.term))
     }
 
-    pub(super) fn is_dead(&self, replica: ReplicaId, incarnation: Incarnation) -> bool {
+    pub fn is_dead(&self, replica: ReplicaId, incarnation: Incarnation) -> bool {
         self.dead.get(&replica).is_some_and(|&i| i >= incarnation)
     }
 
     /// Releases to relay with a vote request (P1). Deaths are taken from permits only.
-    pub(super) fn releases(&self) -> Vec<Ended> {
+    pub fn releases(&self) -> Vec<Ended> {
         self.released.iter().map(|(&replica, &term)| Ended::Released { replica, term }).collect()
     }
 }
@@ -101,20 +101,20 @@ struct Ack {
 
 /// Leaders acknowledged, with the last time (V1b, V2).
 #[derive(Clone, Debug, Default)]
-pub(super) struct AckBook {
+pub struct AckBook {
     acks: SmallMap<(ReplicaId, Term), Ack>,
 }
 
 impl AckBook {
     /// `now` was read after the message was taken from its queue, and the response has not left yet (V2).
-    pub(super) fn note(&mut self, leader: ReplicaId, term: Term, incarnation: Incarnation, now: BootTime) {
+    pub fn note(&mut self, leader: ReplicaId, term: Term, incarnation: Incarnation, now: BootTime) {
         let ack = self.acks.entry((leader, term), Ack { at: now, incarnation });
         ack.at = ack.at.max(now);
         ack.incarnation = ack.incarnation.max(incarnation);
     }
 
     /// How long V1b still forbids to vote for `candidate`; zero if it does not. Forgets what passed for good.
-    pub(super) fn wait(
+    pub fn wait(
         &mut self,
         now: BootTime,
         window: Duration,
@@ -135,7 +135,7 @@ impl AckBook {
 
 /// Permits as far as this replica knows them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Permits {
+pub struct Permits {
     seen: PermitEpoch,
     spent: PermitEpoch,
     mine: Option<(Permit, BootTime)>,
@@ -144,12 +144,12 @@ pub(super) struct Permits {
 }
 
 impl Permits {
-    pub(super) fn seen(&self) -> PermitEpoch {
+    pub fn seen(&self) -> PermitEpoch {
         self.seen
     }
 
     /// Records a permit at receipt; true if its epoch is the newest so far.
-    pub(super) fn record(&mut self, permit: &Permit, now: BootTime, me: ReplicaId, incarnation: Incarnation) -> bool {
+    pub fn record(&mut self, permit: &Permit, now: BootTime, me: ReplicaId, incarnation: Incarnation) -> bool {
         if permit.epoch <= self.seen {
             return false;
         }
@@ -160,13 +160,13 @@ impl Permits {
     }
 
     /// A leader is known to have won with `epoch`: it and every older one are spent.
-    pub(super) fn spend(&mut self, epoch: PermitEpoch) {
+    pub fn spend(&mut self, epoch: PermitEpoch) {
         self.spent = self.spent.max(epoch);
         self.seen = self.seen.max(epoch);
     }
 
     /// V1a without the names. `once` is false only in a mutant.
-    pub(super) fn judge(&self, epoch: PermitEpoch, once: bool) -> Result<(), &'static str> {
+    pub fn judge(&self, epoch: PermitEpoch, once: bool) -> Result<(), &'static str> {
         if epoch < self.seen {
             return Err("permit");
         }
@@ -180,7 +180,7 @@ impl Permits {
     ///
     /// What the others said counts for the own candidacy only: its permit names this process, so it is younger than the
     /// process, and so is whatever was said with knowledge of it.
-    pub(super) fn is_clear(&self, permit: &Permit, me: (ReplicaId, Incarnation)) -> bool {
+    pub fn is_clear(&self, permit: &Permit, me: (ReplicaId, Incarnation)) -> bool {
         let stood_down = |(replica, incarnation): &(ReplicaId, Incarnation)| {
             let known = self.stood_down.get(replica);
             permit.holder() == me && known.is_some_and(|(i, epoch)| i == incarnation && *epoch >= permit.epoch)
@@ -192,19 +192,19 @@ impl Permits {
 
     /// `replica` said that it neither led nor asked for votes, and knew of `epoch`: it wins with no older permit any more.
     /// True if that is news.
-    pub(super) fn stand_down(&mut self, replica: ReplicaId, incarnation: Incarnation, epoch: PermitEpoch) -> bool {
+    pub fn stand_down(&mut self, replica: ReplicaId, incarnation: Incarnation, epoch: PermitEpoch) -> bool {
         let known = self.stood_down.entry(replica).or_default();
         let news = (incarnation, epoch) > *known;
         *known = (incarnation, epoch).max(*known);
         news
     }
 
-    pub(super) fn is_spent(&self, epoch: PermitEpoch) -> bool {
+    pub fn is_spent(&self, epoch: PermitEpoch) -> bool {
         epoch <= self.spent
     }
 
     /// The permit under which this replica may campaign now, if any, and until when.
-    pub(super) fn usable(&self, now: BootTime, valid: Duration, once: bool) -> Option<(&Permit, BootTime)> {
+    pub fn usable(&self, now: BootTime, valid: Duration, once: bool) -> Option<(&Permit, BootTime)> {
         let (permit, received) = self.mine.as_ref()?;
         let until = *received + valid;
         ((now < until || !once) && self.judge(permit.epoch, once).is_ok()).then_some((permit, until))

@@ -21,7 +21,7 @@ use crate::effect::{PersistWrite, ReplicaEffect};
 
 /// One step of the queue.
 #[derive(Debug)]
-pub(super) struct Step {
+pub struct Step {
     /// What must be flushed first.
     write: Option<PersistWrite>,
     /// Its id once it was handed out.
@@ -29,16 +29,16 @@ pub(super) struct Step {
     /// Snapshot that the owner must install before the write may be made.
     installing: Option<u64>,
     /// The `Ready` that this completes.
-    pub(super) ready: Option<u64>,
+    pub ready: Option<u64>,
     /// Messages that may leave then.
-    pub(super) messages: Vec<Message>,
+    pub messages: Vec<Message>,
     /// When the `Ready` was taken: the stamp of its vote requests.
-    pub(super) taken: BootTime,
+    pub taken: BootTime,
 }
 
 /// The queue.
 #[derive(Debug)]
-pub(super) struct Outbox {
+pub struct Outbox {
     group: GroupId,
     steps: VecDeque<Step>,
     /// Steps at the front whose write was handed out (or that have none).
@@ -49,13 +49,13 @@ pub(super) struct Outbox {
 
 impl Outbox {
     /// `first`: id of the first write.
-    pub(super) fn new(group: GroupId, first: PersistId) -> Self {
+    pub fn new(group: GroupId, first: PersistId) -> Self {
         let done = PersistId(first.get().saturating_sub(1));
         Self { group, steps: VecDeque::new(), emitted: 0, next: first, done }
     }
 
     /// Queues a step. `write` gets the next id; the id is returned.
-    pub(super) fn push(
+    pub fn push(
         &mut self,
         write: Option<PersistWrite>,
         installing: Option<u64>,
@@ -75,7 +75,7 @@ impl Outbox {
     }
 
     /// The owner installed the snapshot at `index`: completes its write. False if none such waits.
-    pub(super) fn installed(&mut self, index: u64, complete: impl FnOnce(&mut PersistWrite)) -> bool {
+    pub fn installed(&mut self, index: u64, complete: impl FnOnce(&mut PersistWrite)) -> bool {
         let Some(step) = self.steps.iter_mut().find(|s| s.installing == Some(index)) else { return false };
         step.installing = None;
         if let Some(write) = step.write.as_mut() {
@@ -85,7 +85,7 @@ impl Outbox {
     }
 
     /// Hands out every write that may be made. `flushed` acts as if each were flushed at once (a mutant).
-    pub(super) fn emit(&mut self, out: &mut Vec<ReplicaEffect>, flushed: bool) {
+    pub fn emit(&mut self, out: &mut Vec<ReplicaEffect>, flushed: bool) {
         while let Some(step) = self.steps.get_mut(self.emitted) {
             if step.installing.is_some() {
                 return;
@@ -101,17 +101,17 @@ impl Outbox {
     }
 
     /// Everything up to `id` is flushed. An id that was not handed out is no news.
-    pub(super) fn flushed(&mut self, id: PersistId) {
+    pub fn flushed(&mut self, id: PersistId) {
         self.done = self.done.max(id);
     }
 
     /// Nothing waits for a flush.
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
 
     /// The next step that is complete.
-    pub(super) fn pop(&mut self) -> Option<Step> {
+    pub fn pop(&mut self) -> Option<Step> {
         let front = self.steps.front()?;
         if self.emitted == 0 || front.needs.is_some_and(|id| id > self.done) {
             return None;

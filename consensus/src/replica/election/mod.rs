@@ -1,0 +1,3 @@
+//! Elections.
+
+pub mod gate;

@@ -1,0 +1,4 @@
+//! Leadership.
+
+pub mod leader_state;
+pub mod reads;

@@ -1,0 +1,5 @@
+//! The log.
+
+pub mod meta;
+pub mod outbox;
+pub mod store;
