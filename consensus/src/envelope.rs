@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::control::{Ended, Permit, Room};
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, OperationId, PermitEpoch, ReplicaId, Ticket};
+use quorate_proto::ids::{GroupId, Incarnation, NodeId, OperationId, PermitEpoch, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1::Receipt;
@@ -114,6 +114,14 @@ impl Probe {
             ProbeKind::Ping { padding, .. } | ProbeKind::Pong { padding, .. } => padding,
         }
     }
+}
+
+/// The `stamp` of a peer's envelope, kept so that responses in the same term can echo it (C1, V2).
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PeerStamp {
+    pub(crate) from: ReplicaId,
+    pub(crate) term: Term,
+    pub(crate) stamp: BootTime,
 }
 
 /// A Raft message between two replicas of one group. `message.from` and `.to` equal `from` and `to`.

@@ -91,6 +91,12 @@ impl Default for Timing {
 }
 
 impl Timing {
+    /// F + D: how long a leader must be silent before its followers may vote for another (protocol V1b).
+    #[must_use]
+    pub fn silence_window(&self) -> Duration {
+        self.fence + self.margin
+    }
+
     /// Checks the rules between the values.
     ///
     /// # Errors

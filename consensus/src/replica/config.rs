@@ -1,4 +1,4 @@
-//! What a replica is made with, and what can be wrong with it.
+//! A replica's configuration and errors.
 
 use std::fmt;
 
@@ -7,58 +7,58 @@ use quorate_proto::time::BootTime;
 
 use crate::timing::Timing;
 
-/// Who decides about elections.
+/// How the group elects its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// A partition: joint consent (P1, V1–V4), leases and fence (F1–F3, L2).
+    /// A partition: elections need a permit (P1, V1–V4), and serving needs a lease and an open fence (F1–F3, L2).
     Governed,
     /// The observers' own group: plain Raft with pre-vote and check-quorum.
     SelfElecting,
 }
 
-/// What a leader does that cannot renew its lease (L6).
+/// What a leader does when it cannot renew its lease (L6).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ObserverLoss {
     /// It stops serving when its lease ends.
     #[default]
     Stop,
-    /// It goes on while it has its data majority.
+    /// It keeps serving while it has contact with a quorum of replicas.
     ReadIndex,
 }
 
-/// Entries kept in memory besides those not yet applied, bytes.
+/// The default size of the entry cache, in bytes. Unapplied entries are kept even beyond it.
 pub const CACHE_BYTES: usize = 16 * 1024 * 1024;
 
-/// What a [`super::Replica`] is made with.
+/// The configuration of a [`super::Replica`].
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
-    /// The group; messages of another one are never stepped (M3).
+    /// The Raft group. Messages of other groups are never stepped (M3).
     pub group: GroupId,
     /// This replica.
     pub me: ReplicaId,
     /// Incarnation of this replica's node (B1).
     pub incarnation: Incarnation,
-    /// Durations.
+    /// The protocol's timeouts and intervals.
     pub timing: Timing,
-    /// Who decides about elections.
+    /// How the group elects its leader.
     pub mode: Mode,
-    /// First election time-out in ticks, drawn by the owner between the bounds of `timing`; later ones are drawn
-    /// from it, deterministically.
+    /// The first election timeout in ticks, drawn by the owner within the bounds of `timing`. It seeds the later
+    /// timeouts.
     pub election_ticks: usize,
     /// When this process started (V1c).
     pub started: BootTime,
-    /// The log may have lost flushed entries (B2): it only vetoes.
+    /// The log may have lost flushed entries (B2), so the replica must not vote until it has recovered.
     pub suspect_log: bool,
-    /// L6.
+    /// What to do when the lease cannot be renewed (L6).
     pub observer_loss: ObserverLoss,
-    /// Id of its first write: above those of every replica of the group that this process hosted before, so that a late
-    /// word about one of their writes says nothing about this one's.
+    /// The ID of the first write. It must exceed all write IDs of earlier replicas of this group in this process, so
+    /// that their late completions are not mistaken for this replica's.
     pub first_write: PersistId,
-    /// Entries kept in memory besides those not yet applied, bytes; [`CACHE_BYTES`] by default.
+    /// The size of the entry cache, in bytes. See [`CACHE_BYTES`].
     pub cache_bytes: usize,
 }
 
-/// This replica's data cannot be trusted: it takes no part until repaired (M3, B2). Never a crash loop.
+/// The replica's data cannot be trusted. It stays inactive until it is repaired, and the node keeps running (M3, B2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quarantine {
     /// What was found.
@@ -84,10 +84,10 @@ impl std::error::Error for Quarantine {}
 pub enum ProposeError {
     /// This replica does not lead.
     NotLeader {
-        /// Who leads, if known.
+        /// The leader, if known.
         leader: Option<ReplicaId>,
     },
-    /// Too many bytes are appended and not yet committed: wait for `Apply`.
+    /// Too many bytes are uncommitted. Retry after the next `Apply`.
     Full,
 }
 

@@ -1,250 +1,177 @@
-//! Changes of the group's members (M1): the leader's side, one Raft entry at a time.
+//! The membership that this replica has applied, and its history back to the last checkpoint (protocol M1).
 //!
-//! ```text
-//!  Learn    AddLearner(new)                              the learner gets a snapshot, then the log
-//!  Promote  joint: {new in, old out} ─► leave            both halves consent until the leave is committed
-//!           or, in place: {new in, old out} at once      the old one is closed for good
-//!  Cancel   RemoveNode(new)
-//! ```
-//! *In place*: the new replica is on the old one's node, where it learnt in its stead. Whoever proposes this heard the new one, so
-//! the old one had promised its last before, and no start opens it again (a change that is promoted is never given up). Of three
-//! old members only the two others can decide anything, and only together; any two of the new ones share a replica with them. So
-//! one step is safe, and two halves would only count a vote that nobody can cast: one more member lost between them, and nobody
-//! could ever lead, whatever the other two know.
+//! A configuration entry takes effect when it is handed to the owner for application. `leadership/reconfigure.rs`
+//! proposes these entries.
 //!
-//! *Alone*: an operator gave all members but one up (B2). That one takes itself for the whole membership at once, in memory, and
-//! makes it true for whoever reads the log with its first entry as leader. What its log says of members before that entry is void.
-//!
-//! The leave is never left to raft-rs (`auto_leave` can be lost with its leader): whoever leads a joint membership
-//! leaves it. A learner that no change names is removed. A leader never removes itself (M4): it waits, also in a joint
-//! membership, until it has handed over; the observers see to that.
+//! *Sole survivor* (B2): an operator has abandoned all members but one. The survivor immediately treats itself as the
+//! whole membership, in memory, and records that with its first entry as leader. It ignores the configuration entries
+//! before that one.
 
 use std::collections::BTreeMap;
 
-use quorate_proto::control::{Change, ChangePhase, ChangeReport};
 use quorate_proto::ids::{LogIndex, ReplicaId};
-use quorate_proto::time::BootTime;
-use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
-use raft::StateRole;
+use raft::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType};
+use raft::{RawNode, StateRole};
+use raft_proto::ConfChangeI;
 
-use super::leadership::leader_state::Lead;
-use super::{Out, Replica};
-use crate::effect::Note;
-use crate::policy::{Policy, Rule};
+use super::log::store::LogStore;
 
-/// Context of a change whose old replica is closed for good: the old membership ends with the entry that begins the new one.
-const IN_PLACE: &[u8] = b"in place";
+/// Context of a change that enters and leaves the joint membership in one entry.
+pub const IN_PLACE: &[u8] = b"in place";
+/// Context of the entry that makes the replica that it names the whole membership (B2).
+pub const SOLE_SURVIVOR: &[u8] = b"alone";
 
-/// Context of the entry by which the replica that it names is the whole membership (B2).
-const ALONE: &[u8] = b"alone";
-
-/// Entries that a learner may lag behind the commit index and still count as caught up: what is in flight.
-const IN_FLIGHT: u64 = 256;
-
-fn single(kind: ConfChangeType, replica: ReplicaId) -> ConfChangeSingle {
-    let mut change = ConfChangeSingle { node_id: replica.get(), ..ConfChangeSingle::default() };
-    change.set_change_type(kind);
-    change
+pub fn conf_change(changes: &[(ConfChangeType, ReplicaId)]) -> ConfChangeV2 {
+    let single = |&(kind, replica): &(ConfChangeType, ReplicaId)| {
+        let mut change = ConfChangeSingle { node_id: replica.get(), ..ConfChangeSingle::default() };
+        change.set_change_type(kind);
+        change
+    };
+    ConfChangeV2 { changes: changes.iter().map(single).collect(), ..ConfChangeV2::default() }
 }
 
-/// A membership of the log's history.
-pub(super) struct Membership {
-    pub(super) conf: ConfState,
-    /// Commit index when it came into force: the membership before it had decided on everything up to there.
-    pub(super) decides_after: u64,
+struct Version {
+    conf: ConfState,
+    /// The commit index when this version took effect. Earlier versions committed everything up to it.
+    commits_after: u64,
 }
 
-/// What is known of the log begins at `index`.
-pub(super) fn history_from(index: u64, conf: &ConfState) -> BTreeMap<u64, Membership> {
-    BTreeMap::from([(index, Membership { conf: conf.clone(), decides_after: index })])
+pub struct Membership {
+    conf: ConfState,
+    /// Keyed by the index of the entry that introduced the version.
+    history: BTreeMap<u64, Version>,
+    /// This replica acts as the sole survivor, and its log does not record that yet.
+    sole_survivor_pending: bool,
 }
 
-fn electorates_of(conf: &ConfState) -> Vec<Vec<ReplicaId>> {
-    let halves = [&conf.voters, &conf.voters_outgoing].into_iter().filter(|half| !half.is_empty());
-    halves.map(|half| half.iter().map(|id| ReplicaId(*id)).collect()).collect()
-}
-
-impl<P: Policy> Replica<P> {
-    /// This replica votes in the membership that it applied.
-    #[must_use]
-    pub fn is_voter(&self) -> bool {
-        let me = self.cfg.me.get();
-        self.conf.voters.contains(&me) || self.conf.voters_outgoing.contains(&me)
+impl Membership {
+    pub fn new(applied: u64, conf: ConfState) -> Self {
+        let history = BTreeMap::from([(applied, Version { conf: conf.clone(), commits_after: applied })]);
+        Self { conf, history, sole_survivor_pending: false }
     }
 
-    /// The sets of voters that must each consent by majority: one, or two while the membership is joint (C2).
-    #[must_use]
-    pub fn electorates(&self) -> Vec<Vec<ReplicaId>> {
-        electorates_of(&self.conf)
+    /// A snapshot at `index` replaces the log.
+    pub fn reset(&mut self, index: u64, conf: ConfState) {
+        *self = Self { sole_survivor_pending: self.sole_survivor_pending, ..Self::new(index, conf) };
     }
 
-    /// Those by whom the entry at an applied index, newer than the last checkpoint, was committed: not by the membership that the
-    /// log has there if the entry was committed together with the change that precedes it.
-    #[must_use]
-    pub fn electorates_at(&self, index: LogIndex) -> Vec<Vec<ReplicaId>> {
-        let mut before = self.conf_history.range(..=index.0).rev().map(|(_, membership)| membership);
-        before.find(|membership| membership.decides_after < index.0).map_or_else(Vec::new, |m| electorates_of(&m.conf))
+    /// Drops the versions that were replaced at or before the checkpoint at `index`.
+    pub fn compact(&mut self, index: u64) {
+        let keep = self.history.range(..=index).next_back().map_or(0, |(&index, _)| index);
+        self.history = self.history.split_off(&keep);
     }
 
-    /// The membership in force was entered under an earlier leader.
-    fn inherited_members(&self) -> bool {
-        let entered = self.conf_history.last_key_value().map_or(0, |(index, _)| *index);
-        self.lead.as_ref().is_some_and(|lead| entered < lead.noop)
+    pub fn conf(&self) -> &ConfState {
+        &self.conf
     }
 
-    /// B2: under a permit that says so, this replica is the whole membership.
-    pub(super) fn stand_alone(&mut self) {
-        let me = self.cfg.me.get();
-        let is_alone = |conf: &ConfState| conf.voters == [me] && conf.voters_outgoing.is_empty();
-        if !self.alone && !is_alone(&self.conf) {
-            self.reduce_to(me);
-            self.alone = is_alone(&self.conf);
+    pub fn conf_at(&self, index: LogIndex) -> ConfState {
+        self.history.range(..=index.0).next_back().map_or(&self.conf, |(_, version)| &version.conf).clone()
+    }
+
+    /// Index of the entry that introduced the current membership.
+    pub fn changed_at(&self) -> u64 {
+        self.history.last_key_value().map_or(0, |(index, _)| *index)
+    }
+
+    pub fn is_sole_survivor_pending(&self) -> bool {
+        self.sole_survivor_pending
+    }
+
+    /// All voters, sorted. Includes both halves of a joint membership.
+    pub fn voters(&self) -> Vec<ReplicaId> {
+        let mut all: Vec<_> =
+            self.conf.voters.iter().chain(&self.conf.voters_outgoing).map(|&v| ReplicaId(v)).collect();
+        all.sort_unstable();
+        all.dedup();
+        all
+    }
+
+    pub fn is_voter(&self, replica: ReplicaId) -> bool {
+        self.conf.voters.contains(&replica.0) || self.conf.voters_outgoing.contains(&replica.0)
+    }
+
+    pub fn voter_sets(&self) -> Vec<Vec<ReplicaId>> {
+        voter_sets_of(&self.conf)
+    }
+
+    /// The voter sets that committed the entry at `index`.
+    pub fn voter_sets_at(&self, index: LogIndex) -> Vec<Vec<ReplicaId>> {
+        let mut versions = self.history.range(..=index.0).rev().map(|(_, version)| version);
+        versions.find(|version| version.commits_after < index.0).map_or_else(Vec::new, |v| voter_sets_of(&v.conf))
+    }
+
+    /// Makes this replica the whole membership, under a sole-survivor permit (B2).
+    pub fn become_sole_survivor(&mut self, raw: &mut RawNode<LogStore>) {
+        let me = raw.raft.id;
+        let is_sole_voter = |conf: &ConfState| conf.voters == [me] && conf.voters_outgoing.is_empty();
+        if !self.sole_survivor_pending && !is_sole_voter(&self.conf) {
+            self.reduce_to(raw, me);
+            self.sole_survivor_pending = is_sole_voter(&self.conf);
         }
     }
 
-    /// The membership is `only`, whatever it was.
-    fn reduce_to(&mut self, only: u64) {
-        let before = self.conf.clone();
-        let mut apply = |change: &ConfChangeV2| {
-            // An error leaves it as it was, and the next try begins there.
-            if let Ok(conf) = self.raw.apply_conf_change(change) {
-                self.conf = conf;
+    /// Applies a committed entry if it changes the configuration.
+    pub fn apply(&mut self, raw: &mut RawNode<LogStore>, entry: &Entry) {
+        let change = match entry.get_entry_type() {
+            EntryType::EntryNormal => return,
+            EntryType::EntryConfChange => {
+                protobuf::Message::parse_from_bytes(&entry.data).ok().map(|c: ConfChange| c.into_v2())
             }
+            EntryType::EntryConfChangeV2 => protobuf::Message::parse_from_bytes(&entry.data).ok(),
         };
-        let one = |kind, replica| {
-            let mut change = ConfChangeV2::default();
-            change.set_changes(vec![single(kind, ReplicaId(replica))].into());
-            change
-        };
-        if !before.voters_outgoing.is_empty() {
-            apply(&ConfChangeV2::default());
-        }
-        apply(&one(ConfChangeType::AddNode, only));
-        let mut others: Vec<u64> =
-            [before.voters, before.voters_outgoing, before.learners, before.learners_next].concat();
-        others.sort_unstable();
-        others.dedup();
-        for other in others.into_iter().filter(|id| *id != only) {
-            apply(&one(ConfChangeType::RemoveNode, other));
-        }
-    }
-
-    /// Leader: proposes the next step towards what `change` wants, if one is due and none is under way. `in_place`: the new
-    /// replica is on the node of the one that goes.
-    pub fn steer_membership(&mut self, now: BootTime, change: Option<&Change>, in_place: bool, out: &mut Out) {
-        if self.lead.is_none() || self.stopped() || self.raw.raft.has_pending_conf() {
+        let change = change.unwrap_or_default();
+        if let (SOLE_SURVIVOR, [survivor]) = (change.context.as_ref(), change.get_changes()) {
+            self.reduce_to(raw, survivor.node_id);
+            self.record(raw, entry.index);
+            self.sole_survivor_pending = false;
             return;
         }
-        let Some(step) = self.next_step(change, in_place) else { return };
-        // Dropped while leadership is being transferred, or for lack of room: tried again with the next turn.
-        if self.raw.propose_conf_change(Vec::new(), step).is_ok() {
-            Self::note(out, Note::MembershipStep);
-        }
-        self.drive(now, out);
-    }
-
-    fn next_step(&self, change: Option<&Change>, in_place: bool) -> Option<ConfChangeV2> {
-        let conf = &self.conf;
-        if self.alone {
-            let mut step = ConfChangeV2 { context: ALONE.into(), ..ConfChangeV2::default() };
-            step.set_changes(vec![single(ConfChangeType::AddNode, self.cfg.me)].into());
-            return Some(step);
-        }
-        if !conf.voters_outgoing.is_empty() {
-            if !P::keeps(Rule::LeaveJoint) && self.inherited_members() {
-                return None;
-            }
-            return conf.voters.contains(&self.cfg.me.get()).then(ConfChangeV2::default);
-        }
-        let learns = |replica: ReplicaId| conf.learners.contains(&replica.get());
-        let votes = |replica: ReplicaId| conf.voters.contains(&replica.get());
-        let mut step = ConfChangeV2::default();
-        let stray = conf.learners.iter().map(|id| ReplicaId(*id)).find(|id| change.is_none_or(|c| c.add != *id));
-        if let Some(stray) = stray {
-            step.set_changes(vec![single(ConfChangeType::RemoveNode, stray)].into());
-            return Some(step);
-        }
-        let change = change?;
-        match change.phase {
-            // Also while it is promoted: a leader that had not heard of the change may have removed it as a stray.
-            ChangePhase::Learn | ChangePhase::Promote if !learns(change.add) && !votes(change.add) => {
-                step.set_changes(vec![single(ConfChangeType::AddLearnerNode, change.add)].into());
-            }
-            // A step that replaces a voter at once may follow only on a commit of the leader's own term.
-            ChangePhase::Promote if in_place && !self.raw.raft.commit_to_current_term() => return None,
-            // The old one may be no member any more: it was given up (B2).
-            ChangePhase::Promote if learns(change.add) && change.remove != self.cfg.me => {
-                step.set_transition(ConfChangeTransition::Explicit);
-                if in_place {
-                    step.context = IN_PLACE.into();
-                }
-                step.set_changes(
-                    vec![
-                        single(ConfChangeType::AddNode, change.add),
-                        single(ConfChangeType::RemoveNode, change.remove),
-                    ]
-                    .into(),
-                );
-            }
-            ChangePhase::Cancel if learns(change.add) => {
-                step.set_changes(vec![single(ConfChangeType::RemoveNode, change.add)].into());
-            }
-            _ => return None,
-        }
-        Some(step)
-    }
-
-    /// A configuration entry takes effect.
-    pub(super) fn change_members(&mut self, index: u64, change: &ConfChangeV2) {
-        if let (ALONE, [only]) = (change.context.as_ref(), change.get_changes()) {
-            self.reduce_to(only.node_id);
-            self.remember_members(index);
-            self.alone = false;
+        if self.sole_survivor_pending {
             return;
         }
-        if self.alone {
-            return;
-        }
-        let Ok(mut conf) = self.raw.apply_conf_change(change) else { return };
+        let Ok(mut conf) = raw.apply_conf_change(&change) else { return };
         if change.context.as_ref() == IN_PLACE {
-            conf = self.raw.apply_conf_change(&ConfChangeV2::default()).unwrap_or(conf);
+            conf = raw.apply_conf_change(&ConfChangeV2::default()).unwrap_or(conf);
         }
         self.conf = conf;
-        self.remember_members(index);
-        // One that was on its way out was elected for its longer log, and that held the entry which removes it. raft-rs looks for the
-        // leader among the members.
-        let raft = &mut self.raw.raft;
-        if raft.state == StateRole::Leader && raft.prs().get(self.cfg.me.get()).is_none() {
+        self.record(raw, entry.index);
+        // An outgoing replica can be elected for its longer log, and that log can hold the entry that removes it.
+        // raft-rs expects the leader to be a member.
+        let raft = &mut raw.raft;
+        if raft.state == StateRole::Leader && raft.prs().get(raft.id).is_none() {
             raft.become_follower(raft.term, raft::INVALID_ID);
         }
     }
 
-    fn remember_members(&mut self, index: u64) {
-        let decides_after = self.raw.raft.raft_log.committed;
-        self.conf_history.insert(index, Membership { conf: self.conf.clone(), decides_after });
+    fn record(&mut self, raw: &RawNode<LogStore>, index: u64) {
+        self.history.insert(index, Version { conf: self.conf.clone(), commits_after: raw.raft.raft_log.committed });
     }
 
-    /// Leader: how far the change is.
-    #[must_use]
-    pub fn change_report(&self, now: BootTime, change: &Change) -> Option<ChangeReport> {
-        let lead = self.lead.as_ref()?;
-        let ids = |ids: &[u64]| {
-            let mut ids: Vec<ReplicaId> = ids.iter().map(|id| ReplicaId(*id)).collect();
-            ids.sort_unstable();
-            ids
+    /// Replaces any membership by the single voter `survivor`.
+    fn reduce_to(&mut self, raw: &mut RawNode<LogStore>, survivor: u64) {
+        let before = self.conf.clone();
+        let mut apply = |change: &ConfChangeV2| {
+            // An error leaves the membership unchanged, and the next attempt continues from there.
+            if let Ok(conf) = raw.apply_conf_change(change) {
+                self.conf = conf;
+            }
         };
-        let progress = self.raw.raft.prs().get(change.add.get());
-        // After a snapshot raft-rs goes on probing until the next entry, which an idle partition never has: what was matched counts.
-        let heard = !Lead::is_fenced(lead.stamp(change.add.get(), self.cfg.me.get(), now), now, self.cfg.timing.fence);
-        let committed = self.raw.raft.raft_log.committed;
-        let caught_up = heard && progress.is_some_and(|pr| pr.matched > 0 && pr.matched + IN_FLIGHT >= committed);
-        Some(ChangeReport {
-            task: change.task,
-            phase: change.phase,
-            voters: ids(&self.conf.voters),
-            outgoing: ids(&self.conf.voters_outgoing),
-            learners: ids(&self.conf.learners),
-            caught_up,
-        })
+        if !before.voters_outgoing.is_empty() {
+            apply(&ConfChangeV2::default());
+        }
+        apply(&conf_change(&[(ConfChangeType::AddNode, ReplicaId(survivor))]));
+        let mut others: Vec<u64> =
+            [before.voters, before.voters_outgoing, before.learners, before.learners_next].concat();
+        others.sort_unstable();
+        others.dedup();
+        for other in others.into_iter().filter(|id| *id != survivor) {
+            apply(&conf_change(&[(ConfChangeType::RemoveNode, ReplicaId(other))]));
+        }
     }
+}
+
+fn voter_sets_of(conf: &ConfState) -> Vec<Vec<ReplicaId>> {
+    let halves = [&conf.voters, &conf.voters_outgoing].into_iter().filter(|half| !half.is_empty());
+    halves.map(|half| half.iter().map(|id| ReplicaId(*id)).collect()).collect()
 }

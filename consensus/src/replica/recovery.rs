@@ -1,225 +1,276 @@
-//! Self-electing groups: a replica whose memory is gone (B2, M1), and how it becomes one of them again.
+//! A *suspect* replica, which may have lost flushed entries or a vote, and how it is trusted again (protocol B2, M1).
 //!
-//! A partition's replica that lost its log gets a new id and the arbiter's help. The observers' own group has nobody above
-//! it, and its members are its configuration. There a replica that may have forgotten what it flushed – entries, or a vote –
-//! neither votes nor leads nor follows, until all the *other* members have answered to its present life:
+//! **In a partition**, a suspect replica refuses to vote under a normal permit (V1d). It is trusted again once it has
+//! flushed the log up to an entry of the current term of a leader that was elected after this process started.
+//!
+//! **In the observers' group** there is no arbiter, and the members are fixed. A suspect replica does not vote, lead or
+//! follow until all *other* members have answered its current incarnation (the rejoin barrier):
 //!
 //! ```text
-//!   all others sound     rejoin(T)       T: newest term among the answers. A leader of T or later is nobody's past: whoever
-//!                                        could have won with a forgotten vote is among those who answered
-//!   all others there,    attend(T, r)    full attendance: only `r`, whose log is the longest of all, may be voted for, and
-//!   some suspect                         only in a later term than T
-//!   nobody has a log     begin(T)        a new group: there was nothing to forget
+//!   no other member is suspect   T is the greatest term among the answers. The replica follows a leader of term T or
+//!                                later: any winner of a forgotten vote is among the members that answered.
+//!   all answered, some suspect   All-replica recovery: only the member with the longest log can be elected, and only
+//!                                in a term after T.
+//!   no member has a log          A new group: there was nothing to lose.
 //! ```
 //!
-//! Following, it is sound again once it has flushed everything up to a commit index of that leader's own term, and its log is as new
-//! as each of the others' was when they answered. A vote that it forgot was cast in T at the latest; before it may vote again, the leader
-//! of its present term is its vote of that term, durably.
+//! As a follower it is trusted again once it has flushed everything up to a commit index in the leader's own term, and
+//! its log is as new as every other log was at the barrier. A forgotten vote was cast in T at the latest. Before the
+//! replica votes again, it durably records the current leader as its vote in the current term.
 //!
-//! Why it is safe: an entry that was committed with a forgotten flush stands on a majority; so on a member that did not
-//! forget, and every leader elected without the forgetful one has it. While one member is forgetful, only the others elect. A
-//! message that a leader had sent before the memory was lost may arrive afterwards, and knows of less: the others' logs do not.
+//! Why this is safe: an entry that was committed with a lost flush is stored on a majority, and so on a member that
+//! lost nothing. Every leader that is elected without the suspect member therefore has it. A message that a leader sent
+//! before the loss can arrive afterwards with an older commit index, which is why the other logs are compared too.
 
-use quorate_proto::ids::{Incarnation, LogIndex, PersistId, ReplicaId, Term};
+use std::marker::PhantomData;
+
+use quorate_proto::control::{Permit, PermitKind};
+use quorate_proto::ids::{LogIndex, PermitEpoch, PersistId, ReplicaId, Term};
 use quorate_proto::time::BootTime;
-use raft::eraftpb::MessageType;
+use raft::eraftpb::{Message, MessageType};
 use raft::StateRole;
 
-use super::{Out, Replica};
+use super::log::pipeline::LogPipeline;
+use super::raft_node::{note, Effects, RaftNode};
 use crate::effect::{Note, PersistWrite, ReplicaEffect};
-use crate::envelope::Envelope;
 use crate::policy::{Policy, Rule};
 
-/// What a replica without memory was told by the others.
+/// What the other observers answered at the rejoin barrier.
 #[derive(Debug, Default)]
-pub(super) struct Rejoin {
-    /// Newest term in which it may have forgotten something; unknown until all others answered.
-    forgotten: Option<Term>,
-    /// The only one that it may vote for.
-    longest: Option<ReplicaId>,
-    /// Newest entry that any of the others had flushed when they answered.
-    newest: (Term, LogIndex),
-    /// The write after which it is sound.
-    sealing: Option<PersistId>,
+struct RejoinBarrier {
+    /// The last term in which this replica may have lost something. `None` until all others have answered.
+    max_term: Option<Term>,
+    /// The newest entry that any of the others had flushed.
+    max_flushed: (Term, LogIndex),
+    /// In an all-replica recovery, the only member that this replica may vote for.
+    longest_log: Option<ReplicaId>,
+    /// The write of the vote that ends the recovery.
+    vote_write: Option<PersistId>,
 }
 
-impl<P: Policy> Replica<P> {
-    /// It may have forgotten what it flushed: it takes no part in elections.
-    #[must_use]
+/// An append that can end the recovery if raft-rs accepts it.
+pub struct RecoveryAppend {
+    term: Term,
+    prev_index: u64,
+    prev_term: u64,
+    last_index: u64,
+    commit: u64,
+}
+
+pub struct Recovery<P> {
+    suspect: bool,
+    /// The furthest position that was ever flushed in this process, including the log at its start.
+    max_flushed: (Term, LogIndex),
+    restored_term: Term,
+    /// The term of the first leader that this process heard. Later leaders were elected after its start.
+    first_leader_term: Option<Term>,
+    /// The first permit that the observers pushed to this process. A leader that wins with this or a later permit was
+    /// elected after its start. A permit that came with a vote request may be older.
+    first_pushed_epoch: Option<PermitEpoch>,
+    /// The replica has caught up once this index is flushed, if the term has not changed.
+    catch_up_target: Option<(Term, u64)>,
+    barrier: RejoinBarrier,
+    policy: PhantomData<P>,
+}
+
+impl<P: Policy> Recovery<P> {
+    pub fn new(raft: &RaftNode) -> Self {
+        Self {
+            suspect: raft.cfg.suspect_log,
+            max_flushed: raft.last_flushed(),
+            restored_term: raft.term(),
+            first_leader_term: None,
+            first_pushed_epoch: None,
+            catch_up_target: None,
+            barrier: RejoinBarrier::default(),
+            policy: PhantomData,
+        }
+    }
+
     pub fn is_suspect(&self) -> bool {
         self.suspect
     }
 
-    /// What it may have forgotten keeps it from electing and following.
-    fn is_forgetful(&self) -> bool {
+    pub fn has_catch_up_target(&self) -> bool {
+        self.catch_up_target.is_some()
+    }
+
+    fn is_barred(&self) -> bool {
         self.suspect && P::keeps(Rule::Forgetful)
     }
 
-    /// Its log holds nothing but the beginning that all members share.
-    #[must_use]
-    pub fn is_blank(&self) -> bool {
-        self.last_index() == super::BOOTSTRAP_INDEX
-    }
-
-    /// Term, and newest flushed entry, to be told to the other members.
-    #[must_use]
-    pub fn attendance(&self) -> (Term, (Term, LogIndex)) {
-        (self.term(), self.last_flushed())
-    }
-
-    /// All other members are sound and answered to this life; `newest` is the newest term among the answers, `last` the newest
-    /// entry that any of them had flushed.
-    pub fn rejoin(&mut self, newest: Term, last: (Term, LogIndex)) {
-        if self.suspect && !self.governed() {
-            self.answered(newest, last);
-            self.rejoin.longest = None;
-        }
-    }
-
-    /// The first full answer counts: whatever was committed with a forgotten flush had been by then.
-    fn answered(&mut self, newest: Term, last: (Term, LogIndex)) -> Term {
-        if self.rejoin.forgotten.is_none() {
-            self.rejoin.newest = last;
-        }
-        *self.rejoin.forgotten.get_or_insert(newest)
-    }
-
-    /// Full attendance (B2): every member answered to every other's present life, and none lost its whole log. `longest` has
-    /// the newest one, which ends with `last`.
-    pub fn attend(
-        &mut self,
-        now: BootTime,
-        newest: Term,
-        (longest, last): (ReplicaId, (Term, LogIndex)),
-        out: &mut Out,
-    ) {
-        if !self.suspect || self.governed() || self.stopped() {
-            return;
-        }
-        let forgotten = self.answered(newest.max(self.term()), last);
-        self.rejoin.longest = Some(longest);
-        if self.term() < forgotten {
-            self.raw.raft.become_follower(forgotten.0, raft::INVALID_ID);
-        }
-        self.drive(now, out);
-    }
-
-    /// Attendance is not full any more, and not all others are sound.
-    pub fn disperse(&mut self) {
-        self.rejoin.longest = None;
-    }
-
-    /// No member has ever had a log: there is nothing to forget. Sound once its term is durable.
-    pub fn begin(&mut self, now: BootTime, newest: Term, out: &mut Out) {
-        if !self.suspect || self.governed() || self.stopped() || self.rejoin.sealing.is_some() {
-            return;
-        }
-        let term = newest.max(self.term());
-        if self.term() < term {
-            self.raw.raft.become_follower(term.0, raft::INVALID_ID);
-        }
-        self.seal(now, self.cfg.me, out);
-    }
-
-    /// A peer says that it lost its memory: what it acknowledged in an earlier life proves nothing. As leader, this replica
-    /// begins with it anew.
-    pub fn peer_forgot(&mut self, now: BootTime, peer: ReplicaId, incarnation: Incarnation, out: &mut Out) {
-        if self.governed() || self.stopped() {
-            return;
-        }
-        let newest = self.incarnations.entry(peer, Incarnation::ZERO);
-        *newest = incarnation.max(*newest);
-        let next = self.raw.raft.raft_log.last_index() + 1;
-        if self.lead.is_some() {
-            if let Some(progress) = self.raw.raft.mut_prs().get_mut(peer.0) {
-                progress.become_probe();
-                progress.matched = 0;
-                progress.next_idx = next;
-                self.raw.raft.send_append(peer.0);
-            }
-        }
-        self.drive(now, out);
-    }
-
-    /// Whether a leader's message may be stepped here.
-    pub(super) fn may_follow(&self, envelope: &Envelope) -> bool {
-        if !self.is_forgetful() || self.governed() {
+    pub fn may_follow(&self, raft: &RaftNode, message: &Message) -> bool {
+        if !self.is_barred() || raft.is_governed() {
             return true;
         }
-        let message = &envelope.message;
-        let newest = self.rejoin.forgotten.is_some_and(|term| message.term >= term.0);
-        // The leader has not heard yet how little of the log is left here.
-        let beyond = message.get_msg_type() == MessageType::MsgHeartbeat && message.commit > self.last_index().0;
-        newest && !beyond
+        let is_recent = self.barrier.max_term.is_some_and(|term| message.term >= term.0);
+        // The leader does not know yet that this log has shrunk.
+        let beyond = message.get_msg_type() == MessageType::MsgHeartbeat && message.commit > raft.log().last_index();
+        is_recent && !beyond
     }
 
-    /// Whether this replica may vote for the sender, or for itself.
-    pub(super) fn may_elect(&self, candidate: ReplicaId, term: Term) -> bool {
-        let attended = self.rejoin.longest == Some(candidate);
-        !self.is_forgetful() || (attended && self.rejoin.forgotten.is_some_and(|forgotten| term > forgotten))
+    /// Whether an observer may vote for `candidate`, which can be itself.
+    pub fn may_vote_for(&self, candidate: ReplicaId, term: Term) -> bool {
+        let has_longest_log = self.barrier.longest_log == Some(candidate);
+        !self.is_barred() || (has_longest_log && self.barrier.max_term.is_some_and(|max| term > max))
     }
 
-    /// Whether this replica may campaign.
-    pub(super) fn may_stand(&self) -> bool {
-        self.governed() || self.may_elect(self.cfg.me, self.term().next())
+    pub fn may_campaign(&self, raft: &RaftNode) -> bool {
+        raft.is_governed() || self.may_vote_for(raft.me(), raft.term().next())
     }
 
-    /// A vote request in a self-electing group.
-    pub(super) fn plain_vote_request(&mut self, now: BootTime, envelope: Envelope, out: &mut Out) {
-        if self.may_elect(envelope.from, Term(envelope.message.term)) {
-            self.cast(now, envelope, out);
-            return;
-        }
-        Self::note(out, Note::Vetoed { rule: "suspect", candidate: envelope.from });
-        if envelope.message.get_msg_type() == MessageType::MsgRequestPreVote {
-            self.reject_pre_vote(envelope.from, None, out);
-        }
+    pub fn on_permit_pushed(&mut self, epoch: PermitEpoch) {
+        self.first_pushed_epoch.get_or_insert(epoch);
     }
 
-    /// The log is as new as each of the others' was when they answered.
-    pub(super) fn has_what_others_had(&self) -> bool {
-        self.last_flushed() >= self.rejoin.newest
+    pub fn record_flushed(&mut self, raft: &RaftNode) {
+        self.max_flushed = self.max_flushed.max(raft.last_flushed());
     }
 
-    /// A leader of `term` committed an entry of its own, and everything up to it is flushed here.
-    pub(super) fn caught_up_alone(&mut self, now: BootTime, out: &mut Out) {
-        if self.rejoin.sealing.is_some() {
-            return;
-        }
-        if let Some(leader) = self.leader() {
-            self.seal(now, leader, out);
-        }
-    }
-
-    /// Makes a vote in the present term durable; then this replica has forgotten nothing.
-    fn seal(&mut self, now: BootTime, vote: ReplicaId, out: &mut Out) {
-        if self.raw.raft.vote == raft::INVALID_ID {
-            self.raw.raft.vote = vote.0;
-        }
-        let hard_state = Some(self.raw.raft.hard_state());
-        let write = PersistWrite { hard_state, ..PersistWrite::default() };
-        self.rejoin.sealing = self.outbox.push(Some(write), None, None, Vec::new(), now);
-        self.settle(now, out);
-        self.drive(now, out);
-    }
-
-    /// The write `id` is flushed.
-    pub(super) fn sealed(&mut self, id: PersistId, out: &mut Out) {
-        if self.rejoin.sealing.is_some_and(|write| write <= id) {
-            self.remembers(out);
-        }
-    }
-
-    /// It won an election of full attendance, or has caught up.
-    pub(super) fn remembers(&mut self, out: &mut Out) {
-        self.suspect = false;
-        self.rejoin = Rejoin::default();
+    /// Detects a host that was rolled back to a disk snapshot. Its data looks consistent, but the permit lists a
+    /// position that it once reported as flushed and no longer has. A deliberate truncation just before a restart looks
+    /// the same; the next leader then clears the suspicion.
+    pub fn detect_rollback(&mut self, raft: &RaftNode, permit: &Permit, is_leader: bool, out: &mut Effects) {
+        let reported = permit.flushed.iter().find(|flushed| flushed.replica == raft.me());
+        let lost = reported.filter(|flushed| (flushed.term, flushed.index) > self.max_flushed.max(raft.last_flushed()));
+        // This check would also catch a wiped disk under its old ID (M1), and so hide the mutant that allows it.
+        let is_enabled = P::keeps(Rule::PutBack) && P::keeps(Rule::NewIdAfterLoss);
+        let Some(lost) = lost.filter(|_| is_enabled && !self.suspect && !is_leader) else { return };
+        self.suspect = true;
+        note(out, Note::PutBack(lost.index));
         out.push(ReplicaEffect::ReportNow);
     }
 
-    /// The entry at this index is one of the present leader's own term.
-    pub(super) fn is_of_own_term(&self, index: u64) -> bool {
-        self.raw.raft.raft_log.term(index).is_ok_and(|term| term == self.raw.raft.term)
-            && self.raw.raft.state == StateRole::Follower
+    /// A recovery election chose the longest log. Whatever that log has lost, it is authoritative from now on.
+    pub fn on_elected(&mut self, raft: &RaftNode, permit: Option<&Permit>, out: &mut Effects) {
+        self.suspect &= permit.is_none_or(|permit| permit.kind == PermitKind::Normal);
+        if !raft.is_governed() && self.suspect {
+            self.finish(out);
+        }
+    }
+
+    /// Call before stepping a leader's message, and pass the result to [`Self::after_append`] afterwards.
+    pub fn before_leader_message(
+        &mut self,
+        raft: &RaftNode,
+        message: &Message,
+        won_epoch: PermitEpoch,
+    ) -> Option<RecoveryAppend> {
+        let (term, commit) = (Term(message.term), message.commit);
+        let first_term = *self.first_leader_term.get_or_insert(term);
+        // Only a leader that was elected after this start probes the true end of a log that lost its tail.
+        let has_new_permit = self.first_pushed_epoch.is_some_and(|epoch| won_epoch >= epoch);
+        let is_new_leader = !raft.is_governed() || has_new_permit || term > first_term.max(self.restored_term);
+        let last_index = message.index + message.entries.len() as u64;
+        let is_append = message.get_msg_type() == MessageType::MsgAppend;
+        let append =
+            RecoveryAppend { term, prev_index: message.index, prev_term: message.log_term, last_index, commit };
+        (self.suspect && is_new_leader && is_append && last_index >= commit).then_some(append)
+    }
+
+    pub fn after_append(&mut self, raft: &RaftNode, append: &RecoveryAppend) {
+        // A log with an entry of the leader's own term has everything that was acknowledged before its election. An
+        // older commit index does not prove that, and an idle partition may never be sent a newer one.
+        let index = if raft.is_governed() { append.last_index } else { append.commit };
+        let in_own_term =
+            raft.log().term(index).is_ok_and(|term| term == raft.term().0) && raft.state() == StateRole::Follower;
+        if in_own_term && raft.log().match_term(append.prev_index, append.prev_term) {
+            self.catch_up_target = Some((append.term, append.last_index));
+        }
+    }
+
+    /// Ends the recovery once the catch-up target is flushed. Returns true if a write was queued.
+    pub fn check_caught_up(
+        &mut self,
+        raft: &mut RaftNode,
+        log: &mut LogPipeline,
+        now: BootTime,
+        out: &mut Effects,
+    ) -> bool {
+        let Some((term, index)) = self.catch_up_target else { return false };
+        let is_flushed = raft.log().persisted >= index;
+        if raft.term() != term {
+            self.catch_up_target = None;
+        } else if is_flushed && raft.is_governed() {
+            self.catch_up_target = None;
+            self.suspect = false;
+            out.push(ReplicaEffect::ReportNow);
+        } else if is_flushed && raft.last_flushed() >= self.barrier.max_flushed {
+            self.catch_up_target = None;
+            if let (None, Some(leader)) = (self.barrier.vote_write, raft.leader()) {
+                self.persist_vote(raft, log, now, leader);
+                return true;
+            }
+        }
+        false
+    }
+
+    /// All other observers have answered, and none of them is suspect.
+    pub fn rejoin(&mut self, raft: &RaftNode, max_term: Term, max_flushed: (Term, LogIndex)) {
+        if self.suspect && !raft.is_governed() {
+            self.pass_barrier(max_term, max_flushed);
+            self.barrier.longest_log = None;
+        }
+    }
+
+    /// Starts an all-replica recovery. Returns false if this replica has no part in it.
+    pub fn start_group_recovery(
+        &mut self,
+        raft: &mut RaftNode,
+        max_term: Term,
+        longest_log: ReplicaId,
+        max_flushed: (Term, LogIndex),
+    ) -> bool {
+        if !self.suspect || raft.is_governed() || raft.is_stopped() {
+            return false;
+        }
+        let term = self.pass_barrier(max_term.max(raft.term()), max_flushed);
+        self.barrier.longest_log = Some(longest_log);
+        raft.raise_term(term);
+        true
+    }
+
+    pub fn cancel_group_recovery(&mut self) {
+        self.barrier.longest_log = None;
+    }
+
+    /// No observer has ever had a log. Returns true if a write was queued.
+    pub fn start_new_group(&mut self, raft: &mut RaftNode, log: &mut LogPipeline, now: BootTime, term: Term) -> bool {
+        if !self.suspect || raft.is_governed() || raft.is_stopped() || self.barrier.vote_write.is_some() {
+            return false;
+        }
+        raft.raise_term(term);
+        self.persist_vote(raft, log, now, raft.me());
+        true
+    }
+
+    /// The write `id` and all earlier ones are flushed.
+    pub fn on_persisted(&mut self, id: PersistId, out: &mut Effects) {
+        if self.barrier.vote_write.is_some_and(|write| write <= id) {
+            self.finish(out);
+        }
+    }
+
+    /// Keeps the first complete set of answers: anything committed with a lost flush was committed before them.
+    fn pass_barrier(&mut self, max_term: Term, max_flushed: (Term, LogIndex)) -> Term {
+        if self.barrier.max_term.is_none() {
+            self.barrier.max_flushed = max_flushed;
+        }
+        *self.barrier.max_term.get_or_insert(max_term)
+    }
+
+    /// Queues a durable vote in the current term, which replaces any vote that was lost.
+    fn persist_vote(&mut self, raft: &mut RaftNode, log: &mut LogPipeline, now: BootTime, vote: ReplicaId) {
+        if raft.raw.raft.vote == raft::INVALID_ID {
+            raft.raw.raft.vote = vote.0;
+        }
+        let write = PersistWrite { hard_state: Some(raft.raw.raft.hard_state()), ..PersistWrite::default() };
+        self.barrier.vote_write = log.queue_write(write, now);
+    }
+
+    fn finish(&mut self, out: &mut Effects) {
+        self.suspect = false;
+        self.barrier = RejoinBarrier::default();
+        out.push(ReplicaEffect::ReportNow);
     }
 }

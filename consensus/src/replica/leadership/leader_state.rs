@@ -1,15 +1,13 @@
-//! What a leader knows about its right to serve: contact (C1, C2), lease (L2), its own no-op (F1).
+//! The state of one term of leadership: quorum contact (protocol C1, C2), lease (L2) and the leader's no-op (F1).
 //!
 //! ```text
-//!   stamp sent ── follower processes ── echo returns          contact[p] = newest stamp returned (C1)
-//!   │◄──────────────── F ────────────────►│                   group = newest stamp that a quorum has (C2)
-//!   └ serves ─────────────────────────────┘ fenced ── R ──► resigns (F3)
+//!   stamp sent ── follower processes ── echo returns          contact of a peer = newest stamp it echoed (C1)
+//!   │◄──────────────── F ────────────────►│                   quorum contact = newest stamp a quorum echoed (C2)
+//!   └ serves ─────────────────────────────┘ fenced ── R ──► steps down (F3)
 //! ```
 //!
-//! Times are this node's own clock throughout; a stamp that comes back from a follower was read here. Contact is never
-//! the time at which a response came in: a response may have waited in a queue or a stopped process.
-
-use std::time::Duration;
+//! All times are on this node's clock. Contact is never the arrival time of a response, because the response may have
+//! waited in a queue or in a stopped process.
 
 use quorate_proto::ids::{PermitEpoch, Term};
 use quorate_proto::time::BootTime;
@@ -19,87 +17,95 @@ use crate::replica::config::ObserverLoss;
 use crate::small_map::SmallMap;
 use crate::timing::Timing;
 
-/// A first lease not answered is asked for again after a fraction of `lease_retry`: without it nothing is served.
+/// The first lease is requested this many times per `lease_retry`, because nothing is served without it.
 const FIRST_LEASE_RETRIES: u32 = 5;
 
-/// Whose contact counts in a joint membership.
+/// Which halves of a joint membership must be in contact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Halves {
-    /// C2.
+pub enum JointQuorum {
+    /// Protocol C2.
     Both,
     /// Only in a mutant.
     Incoming,
 }
 
-/// State of one leadership, from election to its end.
+/// One leadership, from the election to its end.
 #[derive(Clone, Debug)]
-pub struct Lead {
+pub struct LeaderState {
     pub term: Term,
     pub won_epoch: PermitEpoch,
-    pub elected: BootTime,
-    /// Index of the leader's own no-op: F1 wants it applied.
-    pub noop: u64,
-    contact: SmallMap<u64, BootTime>,
-    asked: Option<BootTime>,
+    elected_at: BootTime,
+    /// Index of the leader's no-op, which must be applied before it serves (F1).
+    pub noop_index: u64,
+    contacts: SmallMap<u64, BootTime>,
+    requested_at: Option<BootTime>,
     lease: Option<BootTime>,
-    /// The observers have logged a lease of this very term; one that came with a planned permit (H1) is not logged yet.
-    logged: bool,
+    /// The observers have logged a lease for this term. A lease from a planned permit (H1) is not logged yet.
+    lease_logged: bool,
 }
 
-impl Lead {
-    pub fn new(term: Term, won_epoch: PermitEpoch, elected: BootTime, noop: u64) -> Self {
-        Self { term, won_epoch, elected, noop, contact: SmallMap::default(), asked: None, lease: None, logged: false }
+impl LeaderState {
+    pub fn new(term: Term, won_epoch: PermitEpoch, elected_at: BootTime, noop_index: u64) -> Self {
+        Self {
+            term,
+            won_epoch,
+            elected_at,
+            noop_index,
+            contacts: SmallMap::default(),
+            requested_at: None,
+            lease: None,
+            lease_logged: false,
+        }
     }
 
-    /// Newest stamp that `peer` returned.
-    pub fn contacted(&mut self, peer: u64, stamp: BootTime) {
-        let known = self.contact.entry(peer, stamp);
+    /// Records a stamp that `peer` echoed.
+    pub fn record_contact(&mut self, peer: u64, stamp: BootTime) {
+        let known = self.contacts.entry(peer, stamp);
         *known = stamp.max(*known);
     }
 
-    /// C2: the newest stamp such that a quorum (of both halves, if joint; learners excluded; itself included) has at
-    /// least that. `now` if it is the only voter.
-    pub fn group_contact(&self, conf: &ConfState, halves: Halves, me: u64, now: BootTime) -> BootTime {
-        let half = |voters: &[u64]| newest_of_majority(voters, |id| self.stamp(id, me, now));
+    /// The newest stamp that a quorum of voters has reached, counting this replica as `now` (C2).
+    pub fn quorum_contact(&self, conf: &ConfState, quorum: JointQuorum, me: u64, now: BootTime) -> BootTime {
+        let half = |voters: &[u64]| newest_of_majority(voters, |id| self.contact(id, me, now));
         let incoming = half(&conf.voters);
-        if conf.voters_outgoing.is_empty() || halves == Halves::Incoming {
+        if conf.voters_outgoing.is_empty() || quorum == JointQuorum::Incoming {
             incoming
         } else {
             incoming.min(half(&conf.voters_outgoing))
         }
     }
 
-    /// Newest stamp that a replica returned; `now` for the own one.
-    pub fn stamp(&self, id: u64, me: u64, now: BootTime) -> BootTime {
+    /// The newest stamp that replica `id` echoed; `now` for this replica.
+    pub fn contact(&self, id: u64, me: u64, now: BootTime) -> BootTime {
         if id == me {
             now
         } else {
-            self.contact.get(id).unwrap_or_default()
+            self.contacts.get(id).unwrap_or_default()
         }
     }
 
-    /// H1: the permit contained the first lease, counted from `sent` on this clock. It is asked for all the same, so
-    /// that the observers log who won.
-    pub fn promised(&mut self, sent: BootTime) {
+    /// The permit contained the first lease, valid from `sent` (H1). The lease is still requested, so that the
+    /// observers log the winner.
+    pub fn on_lease_promised(&mut self, sent: BootTime) {
         self.lease = Some(sent);
     }
 
-    /// L2: counted from the moment the request was *sent*.
-    pub fn granted(&mut self, sent: BootTime) {
-        self.logged = true;
+    /// A lease counts from the time its request was *sent* (L2).
+    pub fn on_lease_granted(&mut self, sent: BootTime) {
+        self.lease_logged = true;
         self.lease = Some(self.lease.map_or(sent, |known| known.max(sent)));
     }
 
-    pub fn asked(&mut self, now: BootTime) {
-        self.asked = Some(now);
+    pub fn on_lease_requested(&mut self, now: BootTime) {
+        self.requested_at = Some(now);
     }
 
-    /// End of the lease as the holder counts it; `ZERO` before the first.
+    /// The end of the lease minus the holder's margin; zero before the first lease.
     pub fn lease_end(&self, timing: &Timing) -> BootTime {
         self.lease.map_or(BootTime::ZERO, |sent| sent + timing.lease.saturating_sub(timing.lease_margin))
     }
 
-    /// End of the right to serve that leases give (L6).
+    /// Until when the lease allows serving (L6).
     pub fn lease_allows_until(&self, timing: &Timing, loss: ObserverLoss) -> BootTime {
         match (loss, self.lease) {
             (ObserverLoss::ReadIndex, Some(_)) => BootTime::MAX,
@@ -107,64 +113,64 @@ impl Lead {
         }
     }
 
-    /// The observers have granted it a lease.
-    pub fn is_leased(&self) -> bool {
-        self.logged
+    pub fn has_logged_lease(&self) -> bool {
+        self.lease_logged
     }
 
-    /// When a lease is to be asked for.
-    pub fn lease_deadline(&self, timing: &Timing) -> BootTime {
-        match (self.lease.filter(|_| self.logged), self.asked) {
-            (None, None) => self.elected,
-            (None, Some(asked)) => asked + timing.lease_retry / FIRST_LEASE_RETRIES,
-            (Some(sent), asked) => {
+    /// When the next lease request is due.
+    pub fn lease_request_at(&self, timing: &Timing) -> BootTime {
+        match (self.lease.filter(|_| self.lease_logged), self.requested_at) {
+            (None, None) => self.elected_at,
+            (None, Some(requested_at)) => requested_at + timing.lease_retry / FIRST_LEASE_RETRIES,
+            (Some(sent), requested_at) => {
                 let renew = sent + timing.lease_renew;
-                asked.filter(|&a| a > sent).map_or(renew, |a| renew.max(a + timing.lease_retry))
+                requested_at.filter(|&a| a > sent).map_or(renew, |a| renew.max(a + timing.lease_retry))
             }
         }
     }
 
-    /// F3: when a leader without a valid lease resigns.
-    pub fn lease_resign_at(&self, timing: &Timing, loss: ObserverLoss) -> BootTime {
-        let without_since = self.lease_allows_until(timing, loss).max(self.elected);
-        without_since + timing.lease_resign
+    /// When a leader without a valid lease steps down (F3).
+    pub fn lease_step_down_at(&self, timing: &Timing, loss: ObserverLoss) -> BootTime {
+        let unleased_since = self.lease_allows_until(timing, loss).max(self.elected_at);
+        unleased_since + timing.lease_resign
     }
 
-    /// F1 without its no-op: until when it may serve.
-    pub fn may_serve_until(&self, contact: BootTime, timing: &Timing, loss: ObserverLoss, lease: bool) -> BootTime {
+    /// The serving deadline (F1), without the condition on the no-op.
+    pub fn serving_deadline(
+        &self,
+        contact: BootTime,
+        timing: &Timing,
+        loss: ObserverLoss,
+        needs_lease: bool,
+    ) -> BootTime {
         let fence = contact + timing.fence;
-        if lease {
+        if needs_lease {
             fence.min(self.lease_allows_until(timing, loss))
         } else {
             fence
         }
     }
 
-    /// F3: when a leader without contact resigns. One that was elected by votes that took long to flush has no fresh
-    /// contact yet: it does not serve, but is given the same time to find some.
-    pub fn fence_resign_at(&self, contact: BootTime, timing: &Timing) -> BootTime {
-        contact.max(self.elected) + timing.fence + timing.resign
-    }
-
-    /// Time since `contact`, for the fence.
-    pub fn is_fenced(contact: BootTime, now: BootTime, fence: Duration) -> bool {
-        now.since(contact) >= fence
+    /// When a leader without contact steps down (F3). If its votes took long to flush, a new leader has no fresh
+    /// contact. It does not serve, but gets the full time to make contact.
+    pub fn fence_step_down_at(&self, contact: BootTime, timing: &Timing) -> BootTime {
+        contact.max(self.elected_at) + timing.fence + timing.resign
     }
 }
 
-/// Newest value that a majority of `ids` reaches; `ZERO` for nobody (a learner's empty membership proves nothing).
+/// The newest time that a majority of `ids` has reached. Zero for the empty membership of a new learner.
 pub fn newest_of_majority(ids: &[u64], value: impl Fn(u64) -> BootTime) -> BootTime {
     if ids.is_empty() {
         return BootTime::ZERO;
     }
-    // Asked on every message: no allocation for a membership of usual size.
-    let mut few = [BootTime::ZERO; 8];
-    let mut many = Vec::new();
-    let values = if let Some(few) = few.get_mut(..ids.len()) {
-        few
+    // This runs for every message, so avoid allocating for a membership of normal size.
+    let mut inline = [BootTime::ZERO; 8];
+    let mut spilled = Vec::new();
+    let values = if let Some(inline) = inline.get_mut(..ids.len()) {
+        inline
     } else {
-        many.resize(ids.len(), BootTime::ZERO);
-        &mut many[..]
+        spilled.resize(ids.len(), BootTime::ZERO);
+        &mut spilled[..]
     };
     for (slot, &id) in values.iter_mut().zip(ids) {
         *slot = value(id);
@@ -188,61 +194,61 @@ mod tests {
         conf
     }
 
-    fn lead() -> Lead {
-        Lead::new(Term(3), PermitEpoch(1), at(1000), 7)
+    fn leader() -> LeaderState {
+        LeaderState::new(Term(3), PermitEpoch(1), at(1000), 7)
     }
 
     #[test]
     fn contact_is_the_newest_stamp_that_a_quorum_of_both_halves_returned() {
-        let mut lead = lead();
-        lead.contacted(2, at(500));
-        lead.contacted(3, at(700));
-        lead.contacted(2, at(400));
-        assert_eq!(lead.group_contact(&conf(&[1, 2, 3], &[]), Halves::Both, 1, at(900)), at(700));
-        assert_eq!(lead.group_contact(&conf(&[1, 2, 3, 4, 5], &[]), Halves::Both, 1, at(900)), at(500));
-        assert_eq!(lead.group_contact(&conf(&[1, 2, 3], &[1, 4, 5]), Halves::Both, 1, at(900)), BootTime::ZERO);
-        lead.contacted(4, at(600));
-        assert_eq!(lead.group_contact(&conf(&[1, 2, 3], &[1, 4, 5]), Halves::Both, 1, at(900)), at(600));
-        assert_eq!(lead.group_contact(&conf(&[1], &[]), Halves::Both, 1, at(900)), at(900));
-        assert_eq!(lead.group_contact(&conf(&[], &[]), Halves::Both, 1, at(900)), BootTime::ZERO);
+        let mut leader = leader();
+        leader.record_contact(2, at(500));
+        leader.record_contact(3, at(700));
+        leader.record_contact(2, at(400));
+        assert_eq!(leader.quorum_contact(&conf(&[1, 2, 3], &[]), JointQuorum::Both, 1, at(900)), at(700));
+        assert_eq!(leader.quorum_contact(&conf(&[1, 2, 3, 4, 5], &[]), JointQuorum::Both, 1, at(900)), at(500));
+        assert_eq!(leader.quorum_contact(&conf(&[1, 2, 3], &[1, 4, 5]), JointQuorum::Both, 1, at(900)), BootTime::ZERO);
+        leader.record_contact(4, at(600));
+        assert_eq!(leader.quorum_contact(&conf(&[1, 2, 3], &[1, 4, 5]), JointQuorum::Both, 1, at(900)), at(600));
+        assert_eq!(leader.quorum_contact(&conf(&[1], &[]), JointQuorum::Both, 1, at(900)), at(900));
+        assert_eq!(leader.quorum_contact(&conf(&[], &[]), JointQuorum::Both, 1, at(900)), BootTime::ZERO);
     }
 
     #[test]
     fn a_lease_counts_from_its_sending_and_is_renewed_at_five_seconds_then_every_half() {
-        let (timing, mut lead) = (Timing::default(), lead());
-        assert_eq!(lead.lease_deadline(&timing), at(1000));
-        lead.asked(at(1000));
-        assert_eq!(lead.lease_deadline(&timing), at(1100));
-        lead.granted(at(1000));
-        assert_eq!(lead.lease_end(&timing), at(8750));
-        assert_eq!(lead.lease_deadline(&timing), at(6000));
-        lead.asked(at(6000));
-        assert_eq!(lead.lease_deadline(&timing), at(6500));
-        lead.granted(at(6000));
-        assert_eq!((lead.lease_end(&timing), lead.lease_deadline(&timing)), (at(13_750), at(11_000)));
-        lead.granted(at(1000));
-        assert_eq!(lead.lease_end(&timing), at(13_750), "a late answer to an old request shortens nothing");
+        let (timing, mut leader) = (Timing::default(), leader());
+        assert_eq!(leader.lease_request_at(&timing), at(1000));
+        leader.on_lease_requested(at(1000));
+        assert_eq!(leader.lease_request_at(&timing), at(1100));
+        leader.on_lease_granted(at(1000));
+        assert_eq!(leader.lease_end(&timing), at(8750));
+        assert_eq!(leader.lease_request_at(&timing), at(6000));
+        leader.on_lease_requested(at(6000));
+        assert_eq!(leader.lease_request_at(&timing), at(6500));
+        leader.on_lease_granted(at(6000));
+        assert_eq!((leader.lease_end(&timing), leader.lease_request_at(&timing)), (at(13_750), at(11_000)));
+        leader.on_lease_granted(at(1000));
+        assert_eq!(leader.lease_end(&timing), at(13_750), "a late answer to an old request shortens nothing");
     }
 
     #[test]
     fn a_promised_lease_counts_from_its_report_and_is_asked_for_at_once() {
-        let (timing, mut lead) = (Timing::default(), lead());
-        lead.promised(at(600));
-        assert_eq!(lead.lease_end(&timing), at(8350));
-        assert_eq!(lead.lease_deadline(&timing), at(1000));
-        lead.asked(at(1000));
-        assert_eq!(lead.lease_deadline(&timing), at(1100));
-        lead.granted(at(1000));
-        assert_eq!((lead.lease_end(&timing), lead.lease_deadline(&timing)), (at(8750), at(6000)));
+        let (timing, mut leader) = (Timing::default(), leader());
+        leader.on_lease_promised(at(600));
+        assert_eq!(leader.lease_end(&timing), at(8350));
+        assert_eq!(leader.lease_request_at(&timing), at(1000));
+        leader.on_lease_requested(at(1000));
+        assert_eq!(leader.lease_request_at(&timing), at(1100));
+        leader.on_lease_granted(at(1000));
+        assert_eq!((leader.lease_end(&timing), leader.lease_request_at(&timing)), (at(8750), at(6000)));
     }
 
     #[test]
     fn without_a_lease_it_resigns_after_a_second_and_under_read_index_only_before_the_first() {
-        let (timing, mut lead) = (Timing::default(), lead());
-        assert_eq!(lead.lease_resign_at(&timing, ObserverLoss::Stop), at(2000));
-        assert_eq!(lead.lease_resign_at(&timing, ObserverLoss::ReadIndex), at(2000));
-        lead.granted(at(1000));
-        assert_eq!(lead.lease_resign_at(&timing, ObserverLoss::Stop), at(9750));
-        assert_eq!(lead.lease_resign_at(&timing, ObserverLoss::ReadIndex), BootTime::MAX);
+        let (timing, mut leader) = (Timing::default(), leader());
+        assert_eq!(leader.lease_step_down_at(&timing, ObserverLoss::Stop), at(2000));
+        assert_eq!(leader.lease_step_down_at(&timing, ObserverLoss::ReadIndex), at(2000));
+        leader.on_lease_granted(at(1000));
+        assert_eq!(leader.lease_step_down_at(&timing, ObserverLoss::Stop), at(9750));
+        assert_eq!(leader.lease_step_down_at(&timing, ObserverLoss::ReadIndex), BootTime::MAX);
     }
 }

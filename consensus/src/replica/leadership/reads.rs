@@ -1,10 +1,11 @@
-//! Linearizable reads by read-index (R1, L3), batched without a timer.
+//! Linearizable reads by read-index (protocol R1, L3), batched without a timer.
 //!
-//! At most [`MAX_ROUNDS`] rounds are under way; what arrives meanwhile waits for the next round, which begins after it
-//! arrived, and takes all of it. A round's context is unique per attempt (term, incarnation, counter) and never used
-//! again: raft-rs matches acknowledgements by its bytes alone. Any change of role or term fails everything that waits,
-//! because raft-rs drops its own queue silently then. Until the leader has committed in its own term raft-rs would drop
-//! a request silently too: so it waits here.
+//! At most [`MAX_ROUNDS`] rounds are in flight. Reads that arrive meanwhile share the next round, which starts after
+//! they arrived. Each round has a unique context (term, incarnation, counter), because raft-rs matches acknowledgements
+//! by those bytes alone.
+//!
+//! raft-rs silently drops its reads when the role or term changes, so all pending reads fail then. It also drops reads
+//! until the leader has committed in its own term, so they are queued here until then.
 
 use std::collections::VecDeque;
 
@@ -12,9 +13,9 @@ use quorate_proto::ids::{Incarnation, LogIndex, Term};
 
 use crate::effect::{ReadId, ReplicaEffect};
 
-/// Rounds under way at most.
+/// Maximum number of rounds in flight.
 const MAX_ROUNDS: usize = 2;
-/// Reads that wait for a round at most; more are refused at once.
+/// Maximum number of queued reads. Further reads fail immediately.
 const MAX_WAITING: usize = 16_384;
 
 #[derive(Debug)]
@@ -23,7 +24,7 @@ struct Round {
     reads: Vec<ReadId>,
 }
 
-/// Reads waiting and under way.
+/// Queued reads, and the rounds in flight.
 #[derive(Debug, Default)]
 pub struct Reads {
     waiting: Vec<ReadId>,
@@ -32,7 +33,7 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// Queues a read; false if there are too many.
+    /// Queues a read. Returns false if the queue is full.
     pub fn queue(&mut self, read: ReadId) -> bool {
         if self.waiting.len() >= MAX_WAITING {
             return false;
@@ -41,7 +42,7 @@ impl Reads {
         true
     }
 
-    /// Context of a round to start now, with everything that waits.
+    /// Starts a round with all queued reads, if one can start, and returns its context.
     pub fn start(&mut self, term: Term, incarnation: Incarnation) -> Option<Vec<u8>> {
         if self.waiting.is_empty() || self.rounds.len() >= MAX_ROUNDS {
             return None;
@@ -55,7 +56,7 @@ impl Reads {
         Some(context)
     }
 
-    /// A majority confirmed the round `context`: it and every earlier one are answered.
+    /// A majority confirmed the round `context`. Answers it and all earlier rounds.
     pub fn confirmed(&mut self, context: &[u8], index: LogIndex, out: &mut Vec<ReplicaEffect>) {
         let Some(position) = self.rounds.iter().position(|r| r.context == context) else { return };
         for round in self.rounds.drain(..=position) {
@@ -63,9 +64,9 @@ impl Reads {
         }
     }
 
-    /// Nothing that waits can be answered by this replica.
+    /// Fails all queued reads and all rounds in flight.
     pub fn fail_all(&mut self, out: &mut Vec<ReplicaEffect>) {
-        let under_way = self.rounds.drain(..).flat_map(|round| round.reads);
-        out.extend(under_way.chain(self.waiting.drain(..)).map(|read| ReplicaEffect::ReadLost { read }));
+        let in_flight = self.rounds.drain(..).flat_map(|round| round.reads);
+        out.extend(in_flight.chain(self.waiting.drain(..)).map(|read| ReplicaEffect::ReadLost { read }));
     }
 }

@@ -1,12 +1,14 @@
-//! What a group keeps in the WAL besides its entries and hard state: one key–value pair, [`META_KEY`], written in
-//! the same atomic write as the compaction or snapshot that it describes.
+//! The group's metadata record in the WAL, and the initial state of a new replica.
+//!
+//! The record is the key-value pair [`META_KEY`]. It is written atomically with the compaction or snapshot that it
+//! describes.
 //!
 //! ```text
 //! "raft" → start index u64 BE | start term u64 BE | applied u64 BE | ConfState (protobuf)
 //! ```
 //!
-//! *start* is the position that the log begins after, *applied* that of the machine's checkpoint, the membership is
-//! that at *applied*: so replaying the log from *applied* on meets each configuration entry exactly once.
+//! The log begins after *start*. *applied* is the index of the state machine's checkpoint. The membership is the one at
+//! *applied*, so a replay from there applies each configuration entry exactly once.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use protobuf::Message as _;
@@ -16,16 +18,16 @@ use raft::eraftpb::{ConfState, Entry, HardState};
 use crate::effect::Restored;
 use crate::replica::config::Quarantine;
 
-/// Key of the pair.
+/// The key of the metadata record.
 pub const META_KEY: &str = "raft";
 
-/// A new group starts after this position, so that a learner with an empty membership is always given a snapshot.
+/// A new group's log starts after this index, so a new learner always needs a snapshot, which brings it the membership.
 pub const BOOTSTRAP_INDEX: LogIndex = LogIndex(5);
 /// Term of the bootstrap position.
 pub const BOOTSTRAP_TERM: Term = Term(1);
 
-/// State of a replica of a group that was just made: an empty log after [`BOOTSTRAP_INDEX`], everybody a voter.
-/// Equal on every replica given the same members.
+/// The state of a replica of a new group: an empty log after [`BOOTSTRAP_INDEX`], with all members as voters. It is the
+/// same on every member.
 #[must_use]
 pub fn bootstrap(members: &[ReplicaId]) -> Restored {
     let hard_state = HardState { term: BOOTSTRAP_TERM.0, commit: BOOTSTRAP_INDEX.0, ..Default::default() };
@@ -43,15 +45,14 @@ pub fn bootstrap(members: &[ReplicaId]) -> Restored {
     }
 }
 
-/// State of a replica that is to learn everything from the leader (M1): no log, no members. It votes for nobody and
-/// waits for a snapshot, which no log of a group can do without ([`BOOTSTRAP_INDEX`]).
+/// The state of a new learner (M1): no log and no membership. It does not vote, and waits for a snapshot.
 #[must_use]
 pub fn learner() -> Restored {
     let hard_state = HardState { term: BOOTSTRAP_TERM.0, ..Default::default() };
     Restored { hard_state, ..Restored::default() }
 }
 
-/// Value of [`META_KEY`].
+/// Encodes the value of [`META_KEY`].
 #[must_use]
 pub fn encode_meta(start: (LogIndex, Term), applied: LogIndex, conf_state: &ConfState) -> Bytes {
     let conf = conf_state.write_to_bytes().expect("a ConfState in memory always encodes");
@@ -63,17 +64,17 @@ pub fn encode_meta(start: (LogIndex, Term), applied: LogIndex, conf_state: &Conf
     out.freeze()
 }
 
-/// What the WAL recovered for one group, put together. `entries` may begin before the start position (compaction
-/// is lazy): those are left out.
+/// Assembles a group's state from what the WAL recovered. Compaction is lazy, so `entries` may begin before the start
+/// of the log; those entries are dropped.
 ///
 /// # Errors
-/// [`Quarantine`] if the pair cannot be read.
+/// [`Quarantine`] if the metadata record cannot be decoded.
 pub fn restored(meta: &[u8], hard_state: Option<HardState>, mut entries: Vec<Entry>) -> Result<Restored, Quarantine> {
-    let word = |at: usize| -> Result<u64, Quarantine> {
+    let read_u64 = |at: usize| -> Result<u64, Quarantine> {
         let bytes = meta.get(at..at + 8).ok_or_else(|| Quarantine::new("raft meta record too short"))?;
         Ok(u64::from_be_bytes(bytes.try_into().expect("eight bytes were taken")))
     };
-    let (start, term, applied) = (word(0)?, word(8)?, word(16)?);
+    let (start, term, applied) = (read_u64(0)?, read_u64(8)?, read_u64(16)?);
     let conf_state = ConfState::parse_from_bytes(&meta[24..])
         .map_err(|e| Quarantine::new(format!("raft meta record holds no membership: {e}")))?;
     entries.retain(|e| e.index > start);

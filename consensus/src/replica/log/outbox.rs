@@ -1,14 +1,14 @@
-//! Persist before send: what each `Ready` of raft-rs wants written, and what may leave only after that (W1).
+//! Persist before send: the write of each `Ready`, and the messages that must wait for its flush (protocol W1).
 //!
 //! ```text
 //!   Ready 7: entries, hard state ─► Persist{12} ─┐ flush
-//!   Ready 8: nothing to write      ─► (waits)    │ persisted(12) ─► on_persist_ready(7), its messages
-//!   Ready 9: vote                  ─► Persist{13}                  ─► on_persist_ready(8), its messages
+//!   Ready 8: nothing to write    ─► (waits)      │ persisted(12) ─► on_persist_ready(7), its messages
+//!   Ready 9: vote                ─► Persist{13}                  ─► on_persist_ready(8), its messages
 //! ```
 //!
-//! Strictly in order, as raft-rs demands. A write of the commit index alone is not made: it rides on the next write
-//! (after a restart it is learnt again). A snapshot's write is held until the owner has installed the machine's part
-//! (`Restore` → `restored`), and everything after it: otherwise a crash between the two would leave a log that begins
+//! Steps complete strictly in order, as raft-rs requires. A change of only the commit index is not written: the next
+//! write includes it, and a restarted replica learns it again. A snapshot's write, and everything after it, waits until
+//! the owner has installed the snapshot (`Restore`). Otherwise a crash between the two would leave a log that starts
 //! after a state that does not exist.
 
 use std::collections::VecDeque;
@@ -21,47 +21,46 @@ use crate::effect::{PersistWrite, ReplicaEffect};
 
 /// One step of the queue.
 #[derive(Debug)]
-pub struct Step {
-    /// What must be flushed first.
+pub struct PendingWrite {
+    /// The write, until it is emitted.
     write: Option<PersistWrite>,
-    /// Its id once it was handed out.
-    needs: Option<PersistId>,
-    /// Snapshot that the owner must install before the write may be made.
+    /// The write that must be flushed before this step completes.
+    write_id: Option<PersistId>,
+    /// The snapshot that the owner must install before the write is emitted.
     installing: Option<u64>,
     /// The `Ready` that this completes.
     pub ready: Option<u64>,
-    /// Messages that may leave then.
+    /// Messages to send when this step completes.
     pub messages: Vec<Message>,
-    /// When the `Ready` was taken: the stamp of its vote requests.
-    pub taken: BootTime,
+    /// When the `Ready` was taken. This is the stamp of its vote requests.
+    pub ready_at: BootTime,
 }
 
-/// The queue.
 #[derive(Debug)]
 pub struct Outbox {
     group: GroupId,
-    steps: VecDeque<Step>,
-    /// Steps at the front whose write was handed out (or that have none).
+    steps: VecDeque<PendingWrite>,
+    /// The number of steps at the front that have no write left to emit.
     emitted: usize,
     next: PersistId,
-    done: PersistId,
+    flushed_through: PersistId,
 }
 
 impl Outbox {
-    /// `first`: id of the first write.
+    /// `first` is the ID of the first write.
     pub fn new(group: GroupId, first: PersistId) -> Self {
-        let done = PersistId(first.get().saturating_sub(1));
-        Self { group, steps: VecDeque::new(), emitted: 0, next: first, done }
+        let flushed_through = PersistId(first.get().saturating_sub(1));
+        Self { group, steps: VecDeque::new(), emitted: 0, next: first, flushed_through }
     }
 
-    /// Queues a step. `write` gets the next id; the id is returned.
+    /// Queues a step, and returns the ID assigned to its write.
     pub fn push(
         &mut self,
         write: Option<PersistWrite>,
         installing: Option<u64>,
         ready: Option<u64>,
         messages: Vec<Message>,
-        taken: BootTime,
+        ready_at: BootTime,
     ) -> Option<PersistId> {
         let write = write.map(|mut write| {
             write.group = self.group;
@@ -69,12 +68,12 @@ impl Outbox {
             self.next = self.next.next();
             write
         });
-        let needs = write.as_ref().map(|w| w.id);
-        self.steps.push_back(Step { write, needs, installing, ready, messages, taken });
-        needs
+        let write_id = write.as_ref().map(|w| w.id);
+        self.steps.push_back(PendingWrite { write, write_id, installing, ready, messages, ready_at });
+        write_id
     }
 
-    /// The owner installed the snapshot at `index`: completes its write. False if none such waits.
+    /// The owner has installed the snapshot at `index`. Completes its write, or returns false if none is waiting.
     pub fn installed(&mut self, index: u64, complete: impl FnOnce(&mut PersistWrite)) -> bool {
         let Some(step) = self.steps.iter_mut().find(|s| s.installing == Some(index)) else { return false };
         step.installing = None;
@@ -84,15 +83,15 @@ impl Outbox {
         true
     }
 
-    /// Hands out every write that may be made. `flushed` acts as if each were flushed at once (a mutant).
-    pub fn emit(&mut self, out: &mut Vec<ReplicaEffect>, flushed: bool) {
+    /// Emits every write that is not blocked. `assume_flushed` is true only in a mutant.
+    pub fn emit(&mut self, out: &mut Vec<ReplicaEffect>, assume_flushed: bool) {
         while let Some(step) = self.steps.get_mut(self.emitted) {
             if step.installing.is_some() {
                 return;
             }
             if let Some(write) = step.write.take() {
-                if flushed {
-                    self.done = self.done.max(write.id);
+                if assume_flushed {
+                    self.flushed_through = self.flushed_through.max(write.id);
                 }
                 out.push(ReplicaEffect::Persist(write));
             }
@@ -100,20 +99,19 @@ impl Outbox {
         }
     }
 
-    /// Everything up to `id` is flushed. An id that was not handed out is no news.
+    /// The write `id` and all earlier ones are flushed.
     pub fn flushed(&mut self, id: PersistId) {
-        self.done = self.done.max(id);
+        self.flushed_through = self.flushed_through.max(id);
     }
 
-    /// Nothing waits for a flush.
     pub fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
 
-    /// The next step that is complete.
-    pub fn pop(&mut self) -> Option<Step> {
+    /// Removes the next step if it is complete.
+    pub fn pop(&mut self) -> Option<PendingWrite> {
         let front = self.steps.front()?;
-        if self.emitted == 0 || front.needs.is_some_and(|id| id > self.done) {
+        if self.emitted == 0 || front.write_id.is_some_and(|id| id > self.flushed_through) {
             return None;
         }
         self.emitted -= 1;

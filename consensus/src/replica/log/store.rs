@@ -1,21 +1,20 @@
-//! What raft-rs reads of the log: an entry cache, the term of every live index, and no IO (`3-architecture`).
+//! raft-rs's `Storage`: an entry cache and the term of every index in the log, without IO.
 //!
 //! ```text
-//!   start            floor                                   last
-//!     │  (in the WAL only)  │  cache: everything not applied,     │
-//!     │                     │  and the newest bytes before it     │
+//!   start                 floor                                 last
+//!     │  only in the WAL    │  cache: all unapplied entries,      │
+//!     │                     │  and the newest applied ones        │
 //!     └ term runs: one (first index, term) per change of term ────┘
 //! ```
 //!
-//! - Appended entries are readable *at once*, before they are flushed: raft-rs sends and commits from here, and its
-//!   `become_leader` asserts that `last_index` and `term` reflect what was appended. An overlap replaces the old
-//!   suffix, cache and term runs alike.
-//! - An index after the owner's and raft-rs's applied index is never evicted, so every reader except a lagging
-//!   follower's `SendAppend` finds its range. For that one, `LogTemporarilyUnavailable` is answered and a fetch noted;
-//!   the owner reads the WAL and hands the entries in (`take_fetches`, `put_fetched`).
-//! - A follower beyond the start of the log makes raft-rs ask for a snapshot: noted the same way.
+//! - Appended entries are readable *before* they are flushed. raft-rs sends and commits from here, and `become_leader`
+//!   asserts that `last_index` and `term` reflect all appends.
+//! - An entry is evicted only after both the owner and raft-rs have applied it, so only an append to a lagging follower
+//!   can miss the cache. That returns `LogTemporarilyUnavailable` and records a fetch request. The owner reads the WAL
+//!   and passes the entries to `put_fetched`.
+//! - A snapshot for a follower that is behind the start of the log is requested in the same way.
 //!
-//! `raft::Storage` takes `&self`, hence the cell around the notes.
+//! The requests are in a `RefCell` because `raft::Storage` takes `&self`.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,34 +22,34 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
-/// Requests of raft-rs that one fetch may answer; later ones are dropped, the next heartbeat asks again.
+/// Maximum number of raft-rs requests that share one fetch. Others are dropped until the next heartbeat.
 const MAX_CONTEXTS_PER_FETCH: usize = 8;
-/// Fetches under way at most; the next heartbeat asks again.
+/// Maximum number of fetches in flight. Others are dropped until the next heartbeat.
 const MAX_FETCHES: usize = 8;
-/// What an entry counts besides its data, bytes.
+/// Bytes that an entry counts in addition to its data.
 const ENTRY_OVERHEAD: usize = 32;
 
-/// A range wanted from the WAL.
+/// A range of entries to read from the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct FetchRequest {
     pub from: u64,
     pub to: u64,
     pub max_bytes: u64,
 }
 
 #[derive(Default)]
-struct Notes {
-    /// Under way, by first index.
+struct Requests {
+    /// Fetches in flight, by first index.
     fetching: BTreeMap<u64, Vec<GetEntriesContext>>,
-    /// Not yet told to the owner.
-    wanted: Vec<Wanted>,
-    /// Answered, while raft-rs reads it again; `None` = gone.
+    /// Fetches that were not passed to the owner yet.
+    new_fetches: Vec<FetchRequest>,
+    /// Results, kept while raft-rs reads them. `None` means compacted.
     fetched: BTreeMap<u64, Option<Vec<Entry>>>,
-    /// Followers that need a snapshot, not yet told to the owner.
-    snapshots_wanted: Vec<u64>,
-    /// Being built.
+    /// Followers that need a snapshot and were not passed to the owner yet.
+    new_snapshots: Vec<u64>,
+    /// Followers whose snapshot is being built.
     building: BTreeSet<u64>,
-    /// Already under way when overdue requests were last looked for.
+    /// Requests that were already in flight at the last timeout check.
     old_fetches: BTreeSet<u64>,
     old_building: BTreeSet<u64>,
     /// Ready to be sent.
@@ -62,25 +61,25 @@ pub struct LogStore {
     hard_state: HardState,
     conf_state: ConfState,
     start: (u64, u64),
-    runs: VecDeque<(u64, u64)>,
+    term_runs: VecDeque<(u64, u64)>,
     last: u64,
     cache: VecDeque<Entry>,
     bytes: usize,
     budget: usize,
-    notes: RefCell<Notes>,
+    requests: RefCell<Requests>,
 }
 
-fn cost(entry: &Entry) -> usize {
+fn cached_size(entry: &Entry) -> usize {
     entry.data.len() + entry.context.len() + ENTRY_OVERHEAD
 }
 
-/// Clones entries up to `max` bytes, one at least.
-fn limited<'a>(entries: impl Iterator<Item = &'a Entry>, max: Option<u64>) -> Vec<Entry> {
+/// Clones entries up to `max` bytes, and always at least one.
+fn clone_up_to<'a>(entries: impl Iterator<Item = &'a Entry>, max: Option<u64>) -> Vec<Entry> {
     let max = max.unwrap_or(u64::MAX);
     let mut size = 0_u64;
     let mut taken = Vec::new();
     for entry in entries {
-        size = size.saturating_add(cost(entry) as u64);
+        size = size.saturating_add(cached_size(entry) as u64);
         if size > max && !taken.is_empty() {
             break;
         }
@@ -95,12 +94,12 @@ impl LogStore {
             hard_state,
             conf_state,
             start,
-            runs: VecDeque::new(),
+            term_runs: VecDeque::new(),
             last: start.0,
             cache: VecDeque::new(),
             bytes: 0,
             budget,
-            notes: RefCell::default(),
+            requests: RefCell::default(),
         }
     }
 
@@ -127,10 +126,10 @@ impl LogStore {
         self.truncate(first);
         for entry in entries {
             assert_eq!(entry.index, self.last + 1, "entries are contiguous");
-            if self.runs.back().is_none_or(|&(_, term)| term != entry.term) {
-                self.runs.push_back((entry.index, entry.term));
+            if self.term_runs.back().is_none_or(|&(_, term)| term != entry.term) {
+                self.term_runs.push_back((entry.index, entry.term));
             }
-            self.bytes += cost(entry);
+            self.bytes += cached_size(entry);
             self.last = entry.index;
             self.cache.push_back(entry.clone());
         }
@@ -139,12 +138,12 @@ impl LogStore {
     fn truncate(&mut self, first: u64) {
         while self.last >= first {
             if let Some(old) = self.cache.pop_back() {
-                self.bytes -= cost(&old);
+                self.bytes -= cached_size(&old);
             }
             self.last -= 1;
         }
-        while self.runs.back().is_some_and(|&(from, _)| from >= first) {
-            self.runs.pop_back();
+        while self.term_runs.back().is_some_and(|&(from, _)| from >= first) {
+            self.term_runs.pop_back();
         }
     }
 
@@ -153,131 +152,131 @@ impl LogStore {
         self.bytes
     }
 
-    /// Drops cached entries up to `floor` beyond the budget.
+    /// Evicts entries up to `floor` while the cache exceeds its budget.
     pub fn evict(&mut self, floor: u64) {
         self.shrink(floor, self.budget);
     }
 
-    /// Drops cached entries up to `floor` until no more than `most` bytes are left.
-    pub fn shrink(&mut self, floor: u64, most: usize) {
-        while self.bytes > most && self.cache.front().is_some_and(|e| e.index <= floor) {
+    /// Evicts entries up to `floor` until at most `max_bytes` remain.
+    pub fn shrink(&mut self, floor: u64, max_bytes: usize) {
+        while self.bytes > max_bytes && self.cache.front().is_some_and(|e| e.index <= floor) {
             if let Some(old) = self.cache.pop_front() {
-                self.bytes -= cost(&old);
+                self.bytes -= cached_size(&old);
             }
         }
     }
 
-    /// Gives up entries up to `index`, which must be in the log.
+    /// Drops the entries up to `index`, which must be in the log.
     pub fn compact(&mut self, index: u64) {
         if index <= self.start.0 {
             return;
         }
         let term = self.term(index).expect("only what was applied is compacted, hence in the log");
         self.start = (index, term);
-        while self.runs.len() >= 2 && self.runs[1].0 <= index + 1 {
-            self.runs.pop_front();
+        while self.term_runs.len() >= 2 && self.term_runs[1].0 <= index + 1 {
+            self.term_runs.pop_front();
         }
         if index == self.last {
-            self.runs.clear();
-        } else if let Some(run) = self.runs.front_mut() {
+            self.term_runs.clear();
+        } else if let Some(run) = self.term_runs.front_mut() {
             run.0 = run.0.max(index + 1);
         }
         while self.cache.front().is_some_and(|e| e.index <= index) {
             if let Some(old) = self.cache.pop_front() {
-                self.bytes -= cost(&old);
+                self.bytes -= cached_size(&old);
             }
         }
-        self.notes.get_mut().built.retain(|_, s| s.get_metadata().index >= index);
+        self.requests.get_mut().built.retain(|_, s| s.get_metadata().index >= index);
     }
 
-    /// A snapshot takes the place of the whole log.
+    /// Replaces the whole log by a snapshot.
     pub fn reset_to(&mut self, index: u64, term: u64) {
         let (budget, conf_state, hard_state) =
             (self.budget, std::mem::take(&mut self.conf_state), std::mem::take(&mut self.hard_state));
         *self = Self::new(hard_state, conf_state, (index, term), budget);
     }
 
-    /// Cached entries `low..=high`, at most `max` bytes, one at least.
+    /// Cached entries in `low..=high`, up to `max` bytes, and always at least one.
     ///
     /// # Panics
     /// If the range begins before the cache: the floor of [`Self::evict`] was too high.
     pub fn cached(&self, low: u64, high: u64, max: u64) -> Vec<Entry> {
         let first = self.cache_first();
         assert!(low >= first && high <= self.last, "{low}..={high} is not in the cache {first}..={}", self.last);
-        limited(self.cache.range((low - first) as usize..=(high - first) as usize), Some(max))
+        clone_up_to(self.cache.range((low - first) as usize..=(high - first) as usize), Some(max))
     }
 
     /// Fetches to start now.
-    pub fn take_wanted(&mut self) -> Vec<Wanted> {
-        std::mem::take(&mut self.notes.get_mut().wanted)
+    pub fn take_fetch_requests(&mut self) -> Vec<FetchRequest> {
+        std::mem::take(&mut self.requests.get_mut().new_fetches)
     }
 
-    /// An answer to a fetch: returns what raft-rs waits for, while the entries can be read.
+    /// Stores the result of a fetch, and returns the raft-rs requests that wait for it.
     pub fn put_fetched(&mut self, from: u64, entries: Option<Vec<Entry>>) -> Vec<GetEntriesContext> {
         let in_order = |entries: &Vec<Entry>| {
             !entries.is_empty() && entries.iter().zip(from..).all(|(e, i)| e.index == i && self.term(i) == Ok(e.term))
         };
         let entries = entries.filter(in_order);
-        let notes = self.notes.get_mut();
-        let contexts = notes.fetching.remove(&from).unwrap_or_default();
+        let requests = self.requests.get_mut();
+        let contexts = requests.fetching.remove(&from).unwrap_or_default();
         if !contexts.is_empty() {
-            notes.fetched.insert(from, entries);
+            requests.fetched.insert(from, entries);
         }
         contexts
     }
 
-    /// Every reader of [`Self::put_fetched`] has read.
+    /// Drops the results of [`Self::put_fetched`] after raft-rs has read them.
     pub fn drop_fetched(&mut self) {
-        self.notes.get_mut().fetched.clear();
+        self.requests.get_mut().fetched.clear();
     }
 
-    /// Forgets requests that were already under way at the last call; raft-rs asks again.
+    /// Drops the requests that were already in flight at the last call, so that raft-rs repeats them.
     pub fn forget_overdue(&mut self) {
-        let notes = self.notes.get_mut();
-        notes.fetching.retain(|from, _| !notes.old_fetches.contains(from));
-        notes.building.retain(|to| !notes.old_building.contains(to));
-        notes.old_fetches = notes.fetching.keys().copied().collect();
-        notes.old_building = notes.building.clone();
+        let requests = self.requests.get_mut();
+        requests.fetching.retain(|from, _| !requests.old_fetches.contains(from));
+        requests.building.retain(|to| !requests.old_building.contains(to));
+        requests.old_fetches = requests.fetching.keys().copied().collect();
+        requests.old_building = requests.building.clone();
     }
 
     /// Snapshots to build now.
-    pub fn take_snapshots_wanted(&mut self) -> Vec<u64> {
-        std::mem::take(&mut self.notes.get_mut().snapshots_wanted)
+    pub fn take_snapshot_requests(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.requests.get_mut().new_snapshots)
     }
 
-    /// The snapshot for `to` is ready, or could not be made.
+    /// Stores the snapshot for `to`. `None` means that it could not be built.
     pub fn put_snapshot(&mut self, to: u64, snapshot: Option<Snapshot>) {
         let oldest = self.start.0;
-        let notes = self.notes.get_mut();
-        notes.building.remove(&to);
+        let requests = self.requests.get_mut();
+        requests.building.remove(&to);
         if let Some(snapshot) = snapshot.filter(|s| s.get_metadata().index >= oldest) {
-            notes.built.insert(to, snapshot);
+            requests.built.insert(to, snapshot);
         }
     }
 
-    /// Oldest position that a snapshot made, but not yet sent, needs the log to go on from.
+    /// The log must be kept from this index for snapshots that are not sent yet.
     pub fn snapshot_floor(&self) -> Option<u64> {
-        let notes = self.notes.borrow();
-        let built = notes.built.values().map(|s| s.get_metadata().index).min();
-        // While one is being built its position is not known: nothing more is given up.
-        if notes.building.is_empty() {
+        let requests = self.requests.borrow();
+        let built = requests.built.values().map(|s| s.get_metadata().index).min();
+        // The index of a snapshot is unknown while it is built, so compact nothing.
+        if requests.building.is_empty() {
             built
         } else {
             Some(self.start.0)
         }
     }
 
-    /// Some are being built, or wait to be sent.
+    /// True if a snapshot is being built or waits to be sent.
     pub fn has_snapshots(&self) -> bool {
-        let notes = self.notes.borrow();
-        !notes.building.is_empty() || !notes.built.is_empty()
+        let requests = self.requests.borrow();
+        !requests.building.is_empty() || !requests.built.is_empty()
     }
 
-    /// Who does not lead sends no snapshots, and nobody to those that are no members any more. Their positions would keep the log.
-    pub fn keep_snapshots(&mut self, wanted: impl Fn(u64) -> bool) {
-        let notes = self.notes.get_mut();
-        notes.building.retain(|to| wanted(*to));
-        notes.built.retain(|to, _| wanted(*to));
+    /// Drops the snapshots that will never be sent, because they would block compaction.
+    pub fn retain_snapshots(&mut self, keep: impl Fn(u64) -> bool) {
+        let requests = self.requests.get_mut();
+        requests.building.retain(|to| keep(*to));
+        requests.built.retain(|to, _| keep(*to));
     }
 }
 
@@ -300,24 +299,28 @@ impl Storage for LogStore {
         assert!(high <= self.last + 1, "raft-rs reads {low}..{high} of a log up to {}", self.last);
         let first = self.cache_first();
         if low >= first {
-            return Ok(limited(self.cache.range((low - first) as usize..(high - first) as usize), max));
+            return Ok(clone_up_to(self.cache.range((low - first) as usize..(high - first) as usize), max));
         }
         if !context.can_async() {
             return Err(Error::Store(StorageError::Unavailable));
         }
-        let mut notes = self.notes.borrow_mut();
-        match notes.fetched.get(&low) {
-            Some(Some(entries)) => return Ok(limited(entries.iter().take_while(|e| e.index < high), max)),
+        let mut requests = self.requests.borrow_mut();
+        match requests.fetched.get(&low) {
+            Some(Some(entries)) => return Ok(clone_up_to(entries.iter().take_while(|e| e.index < high), max)),
             Some(None) => return Err(Error::Store(StorageError::Compacted)),
             None => {}
         }
-        if let Some(contexts) = notes.fetching.get_mut(&low) {
+        if let Some(contexts) = requests.fetching.get_mut(&low) {
             if contexts.len() < MAX_CONTEXTS_PER_FETCH {
                 contexts.push(context);
             }
-        } else if notes.fetching.len() < MAX_FETCHES {
-            notes.fetching.insert(low, vec![context]);
-            notes.wanted.push(Wanted { from: low, to: high.min(first), max_bytes: max.unwrap_or(u64::MAX) });
+        } else if requests.fetching.len() < MAX_FETCHES {
+            requests.fetching.insert(low, vec![context]);
+            requests.new_fetches.push(FetchRequest {
+                from: low,
+                to: high.min(first),
+                max_bytes: max.unwrap_or(u64::MAX),
+            });
         }
         Err(Error::Store(StorageError::LogTemporarilyUnavailable))
     }
@@ -332,8 +335,8 @@ impl Storage for LogStore {
         if index > self.last {
             return Err(Error::Store(StorageError::Unavailable));
         }
-        let after = self.runs.partition_point(|&(from, _)| from <= index);
-        Ok(self.runs[after - 1].1)
+        let after = self.term_runs.partition_point(|&(from, _)| from <= index);
+        Ok(self.term_runs[after - 1].1)
     }
 
     fn first_index(&self) -> raft::Result<u64> {
@@ -345,13 +348,13 @@ impl Storage for LogStore {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        let mut notes = self.notes.borrow_mut();
-        if notes.built.get(&to).is_some_and(|s| s.get_metadata().index >= request_index) {
-            return Ok(notes.built.remove(&to).expect("it was just found"));
+        let mut requests = self.requests.borrow_mut();
+        if requests.built.get(&to).is_some_and(|s| s.get_metadata().index >= request_index) {
+            return Ok(requests.built.remove(&to).expect("it was just found"));
         }
-        notes.built.remove(&to);
-        if notes.building.insert(to) {
-            notes.snapshots_wanted.push(to);
+        requests.built.remove(&to);
+        if requests.building.insert(to) {
+            requests.new_snapshots.push(to);
         }
         Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
     }
@@ -420,7 +423,7 @@ mod tests {
         let ask = |log: &LogStore| log.entries(8, 21, Some(100), GetEntriesContext::empty(true));
         assert!(matches!(ask(&log), Err(Error::Store(StorageError::LogTemporarilyUnavailable))));
         assert!(matches!(ask(&log), Err(Error::Store(StorageError::LogTemporarilyUnavailable))));
-        assert_eq!(log.take_wanted(), vec![Wanted { from: 8, to: 13, max_bytes: 100 }]);
+        assert_eq!(log.take_fetch_requests(), vec![FetchRequest { from: 8, to: 13, max_bytes: 100 }]);
         let contexts = log.put_fetched(8, Some((8..=12).map(|i| entry(i, 2, 10)).collect()));
         assert_eq!(contexts.len(), 2);
         assert_eq!(ask(&log).unwrap().iter().map(|e| e.index).collect::<Vec<_>>(), vec![8, 9]);
@@ -445,7 +448,7 @@ mod tests {
         log.append(&(6..=20).map(|i| entry(i, 2, 10)).collect::<Vec<_>>());
         assert!(log.snapshot(0, 3).is_err());
         assert!(log.snapshot(0, 3).is_err());
-        assert_eq!(log.take_snapshots_wanted(), vec![3]);
+        assert_eq!(log.take_snapshot_requests(), vec![3]);
         assert_eq!(log.snapshot_floor(), Some(5));
         let mut snapshot = Snapshot::default();
         snapshot.mut_metadata().index = 9;

@@ -5,15 +5,15 @@ use quorate_proto::time::BootTime;
 
 use super::harness::{led, Cluster};
 use crate::policy::Production;
-use crate::replica::report::Flags;
+use crate::replica::changes::ReportFlags;
 
-fn state(cluster: &Cluster) -> Vec<(ReplicaReport, Flags, [BootTime; 3])> {
+fn state(cluster: &Cluster) -> Vec<(ReplicaReport, ReportFlags, [BootTime; 3])> {
     let now = cluster.now;
     let look = |id| {
         let replica = cluster.replica(id);
         // A follower's idle ticks may fall on other instants: its flags show when one found something.
-        let tick = if replica.rests(now) { BootTime::ZERO } else { replica.next_deadline(now) };
-        (replica.report(now), replica.flags, [replica.serve_until(), replica.fence_until(now), tick])
+        let tick = if replica.is_idle_follower(now) { BootTime::ZERO } else { replica.next_deadline(now) };
+        (replica.report(now), replica.report_flags(), [replica.serve_until(), replica.fence_until(now), tick])
     };
     cluster.alive().into_iter().map(look).collect()
 }

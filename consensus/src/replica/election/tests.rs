@@ -1,0 +1,118 @@
+//! The vote gate's tables, without a replica.
+
+use std::time::Duration;
+
+use quorate_proto::control::{Ended, Permit};
+use quorate_proto::ids::{Incarnation, PermitEpoch, ReplicaId, Term};
+use quorate_proto::time::BootTime;
+
+use super::acks::LeaderAcks;
+use super::permits::Permits;
+use crate::replica::leadership::ended::EndedLeaderships;
+
+const WINDOW: Duration = Duration::from_millis(1350);
+
+fn at(ms: u64) -> BootTime {
+    BootTime(ms * 1_000_000)
+}
+
+fn permit(epoch: u64, candidate: u64) -> Permit {
+    Permit {
+        group: quorate_proto::ids::GroupId(9),
+        epoch: PermitEpoch(epoch),
+        candidate: ReplicaId(candidate),
+        candidate_incarnation: Incarnation(1),
+        config_version: quorate_proto::ids::ConfigVersion(1),
+        basis: Vec::new(),
+        clear: false,
+        open: Vec::new(),
+        flushed: Vec::new(),
+        kind: quorate_proto::control::PermitKind::Normal,
+        planned: None,
+    }
+}
+
+#[test]
+fn every_leader_ever_acknowledged_must_be_over_or_silent() {
+    let (mut acks, mut ended) = (LeaderAcks::default(), EndedLeaderships::default());
+    acks.record(ReplicaId(1), Term(3), Incarnation(1), at(1000));
+    acks.record(ReplicaId(2), Term(4), Incarnation(1), at(1500));
+    let candidate = (ReplicaId(3), Incarnation(1), Term(5));
+    let wait = acks.wait(at(2000), WINDOW, &ended, ReplicaId(9), candidate);
+    assert_eq!(wait, Duration::from_millis(850) + Duration::from_nanos(1));
+    ended.record(Ended::Released { replica: ReplicaId(2), term: Term(4) });
+    let wait = acks.wait(at(2000), WINDOW, &ended, ReplicaId(9), candidate);
+    assert_eq!(wait, Duration::from_millis(350) + Duration::from_nanos(1), "the older leader still counts");
+    ended.record(Ended::Dead { replica: ReplicaId(1), incarnation: Incarnation(1) });
+    assert!(acks.wait(at(2000), WINDOW, &ended, ReplicaId(9), candidate).is_zero());
+}
+
+#[test]
+fn exactly_f_plus_d_of_silence_is_not_enough() {
+    let (mut acks, ended) = (LeaderAcks::default(), EndedLeaderships::default());
+    acks.record(ReplicaId(1), Term(3), Incarnation(1), at(1000));
+    let candidate = (ReplicaId(3), Incarnation(1), Term(5));
+    assert!(!acks.wait(at(2350), WINDOW, &ended, ReplicaId(9), candidate).is_zero());
+    assert!(acks.wait(BootTime(2_350_000_001), WINDOW, &ended, ReplicaId(9), candidate).is_zero());
+}
+
+#[test]
+fn a_death_says_nothing_about_a_newer_incarnation_and_a_release_nothing_about_a_newer_term() {
+    let mut ended = EndedLeaderships::default();
+    ended.record(Ended::Dead { replica: ReplicaId(1), incarnation: Incarnation(4) });
+    ended.record(Ended::Released { replica: ReplicaId(2), term: Term(7) });
+    assert!(ended.contains(ReplicaId(1), Term(9), Incarnation(4)));
+    assert!(!ended.contains(ReplicaId(1), Term(9), Incarnation(5)));
+    assert!(ended.contains(ReplicaId(2), Term(6), Incarnation(1)));
+    assert!(!ended.contains(ReplicaId(2), Term(8), Incarnation(1)));
+}
+
+#[test]
+fn the_leader_itself_may_come_back_in_a_later_term_but_not_as_another_incarnation() {
+    let (mut acks, ended) = (LeaderAcks::default(), EndedLeaderships::default());
+    acks.record(ReplicaId(1), Term(3), Incarnation(1), at(1000));
+    let me = ReplicaId(9);
+    assert!(acks.wait(at(1100), WINDOW, &ended, me, (ReplicaId(1), Incarnation(1), Term(4))).is_zero());
+    assert!(!acks.wait(at(1100), WINDOW, &ended, me, (ReplicaId(1), Incarnation(1), Term(3))).is_zero());
+    assert!(!acks.wait(at(1100), WINDOW, &ended, me, (ReplicaId(1), Incarnation(2), Term(4))).is_zero());
+}
+
+#[test]
+fn a_permit_is_clear_once_every_earlier_holder_stood_down_for_this_very_candidate() {
+    let mut permits = Permits::default();
+    let (me, other) = ((ReplicaId(1), Incarnation(1)), (ReplicaId(2), Incarnation(4)));
+    let mut own = permit(7, 1);
+    assert!(!permits.is_clear(&own, me), "without names nothing is known");
+    own.open = vec![me, other];
+    assert!(!permits.is_clear(&own, me));
+    assert!(permits.stand_down(other.0, other.1, PermitEpoch(6)));
+    assert!(!permits.is_clear(&own, me), "it did not know of this permit");
+    assert!(permits.stand_down(other.0, Incarnation(5), PermitEpoch(7)));
+    assert!(!permits.is_clear(&own, me), "another process of it said so");
+    let mut permits = Permits::default();
+    assert!(
+        permits.stand_down(other.0, other.1, PermitEpoch(8)) && !permits.stand_down(other.0, other.1, PermitEpoch(7))
+    );
+    assert!(permits.is_clear(&own, me));
+    let theirs = Permit { open: vec![other], ..permit(7, 3) };
+    assert!(!permits.is_clear(&theirs, me), "said to a candidate, not to a voter");
+    assert!(permits.is_clear(&Permit { open: vec![me], ..theirs }, me), "this process knows itself");
+}
+
+#[test]
+fn a_permit_lapses_five_seconds_after_its_first_receipt_and_dies_when_spent_or_overtaken() {
+    let valid = Duration::from_secs(5);
+    let mut permits = Permits::default();
+    assert!(permits.record(&permit(3, 1), at(0), ReplicaId(1), Incarnation(1)));
+    assert!(!permits.record(&permit(3, 1), at(4000), ReplicaId(1), Incarnation(1)), "received again");
+    assert!(permits.usable(at(4999), valid, true).is_some());
+    assert!(permits.usable(at(5000), valid, true).is_none());
+    assert!(permits.record(&permit(4, 1), at(5000), ReplicaId(1), Incarnation(1)));
+    permits.spend(PermitEpoch(4));
+    assert!(permits.usable(at(5001), valid, true).is_none());
+    assert_eq!(permits.check_epoch(PermitEpoch(4), true), Err("spent"));
+    assert!(permits.record(&permit(5, 1), at(6000), ReplicaId(1), Incarnation(1)));
+    assert!(permits.record(&permit(6, 2), at(6001), ReplicaId(1), Incarnation(1)));
+    assert!(permits.usable(at(6002), valid, true).is_none(), "a newer permit names another replica");
+    assert_eq!(permits.check_epoch(PermitEpoch(5), true), Err("permit"));
+}
