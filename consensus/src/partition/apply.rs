@@ -6,7 +6,7 @@ use quorate_proto::ids::{LogIndex, Offset, ProducerId, Term};
 use quorate_proto::key_run::{self, KeyItem};
 
 use super::applied_entry::{AppliedEntry, StoredBatch};
-use super::keys::{KnownKey, OldKeys};
+use super::key_window::{KnownKey, OldKeys};
 use super::outcome::{duplicate_receipt, push_fate, refuse_batch, BatchResult, Fate, FateRun};
 use super::producers::Verdict;
 use super::{Applied, ApplyError, BatchOutcome, Partition};

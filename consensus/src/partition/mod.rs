@@ -9,18 +9,17 @@
 //!   state() + key runs ─► restore()                                           checkpoint, snapshot
 //! ```
 
-mod ageing;
 mod applied_entry;
 mod apply;
+mod checkpoint;
 mod digest;
 mod error;
-mod in_flight;
-mod keys;
+mod expiry;
+mod key_lookup;
+mod key_window;
 mod outcome;
 mod producers;
-mod recall;
 mod resolve;
-mod state;
 
 use quorate_proto::batch::BatchHeader;
 use quorate_proto::control::KeysKept;
@@ -30,21 +29,21 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::Receipt;
 
 pub use applied_entry::{AppliedEntry, StoredBatch};
+pub use checkpoint::{key_blocks, KeysOnDisk};
 pub use digest::Digest;
 pub use error::{ApplyError, RestoreError};
-pub use in_flight::{Admission, InFlight};
-pub use keys::{
+pub use key_window::{
     BlockId, BlockName, IndexedKey, KeyBlock, KeyPlace, KeyTable, KeysFound, KnownKey, OldKeys, SortedKeys,
 };
+pub use producers::in_flight::{Admission, InFlight};
 pub use producers::KnownProducer;
 pub use resolve::KeyFate;
-pub use state::{key_blocks, KeysOnDisk};
 
 use crate::policy::{Policy, Production, Rule};
-use ageing::Ageing;
-use in_flight::InFlightProducer;
-use keys::KeyWindow;
+use expiry::Ageing;
+use key_window::KeyWindow;
 use outcome::{refuse_batch, BatchRefusal};
+use producers::in_flight::InFlightProducer;
 use producers::{Producers, Verdict};
 
 /// The fate of one batch: `Ok` = committed (records that did not get the next offset stand in its exceptions);

@@ -6,7 +6,7 @@ use quorate_proto::ids::Offset;
 use quorate_proto::key_run::{KeyItem, VOID};
 use quorate_proto::time::LogTime;
 
-use super::keys::{KeyPlace, KeysFound, KnownKey, OldKeys};
+use super::key_window::{KeyPlace, KeysFound, KnownKey, OldKeys};
 use super::Partition;
 use crate::policy::{Policy, Rule};
 

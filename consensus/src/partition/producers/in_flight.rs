@@ -26,9 +26,9 @@ pub struct InFlight {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct InFlightProducer {
-    pub(super) epoch: ProducerEpoch,
-    pub(super) next: Sequence,
+pub(in crate::partition) struct InFlightProducer {
+    pub(in crate::partition) epoch: ProducerEpoch,
+    pub(in crate::partition) next: Sequence,
     batches: u32,
 }
 
@@ -77,7 +77,7 @@ impl InFlight {
         self.producers.is_empty()
     }
 
-    pub(super) fn get(&self, producer: ProducerId) -> Option<InFlightProducer> {
+    pub(in crate::partition) fn get(&self, producer: ProducerId) -> Option<InFlightProducer> {
         self.producers.get(&producer).copied()
     }
 }

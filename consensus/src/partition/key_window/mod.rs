@@ -13,7 +13,7 @@
 
 mod ages;
 mod block;
-mod seen;
+mod filter;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -28,11 +28,11 @@ use quorate_proto::key_run::{KeyItem, KeyRun, VOID};
 use quorate_proto::limits::KEY_WINDOW;
 use quorate_proto::time::LogTime;
 
-use super::ageing::Ageing;
+use super::expiry::Ageing;
 use super::PartitionLimits;
 use ages::{Age, Ages, Reading};
 pub use block::{BlockId, BlockName, IndexedKey, KeyBlock, KeyPlace, SortedKeys};
-use seen::Seen;
+use filter::Seen;
 pub use table::KeyTable;
 use table::Link;
 

@@ -9,7 +9,7 @@ use quorate_proto::entry::EntryView;
 use quorate_proto::limits::KEY_WINDOW;
 use quorate_proto::time::LogTime;
 
-use super::keys::{KeyBlock, KeyPlace, KeyTable, KeysFound, OldKeys};
+use super::key_window::{KeyBlock, KeyPlace, KeyTable, KeysFound, OldKeys};
 use super::Partition;
 
 impl Partition {

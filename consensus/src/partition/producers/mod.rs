@@ -3,6 +3,8 @@
 //! A named producer is one, whichever run of it publishes: (run, epoch) of a batch is compared as one number, so a later run
 //! fences the older ones as a higher epoch does. Ids that are random share nothing with any other, and their run never changes.
 
+pub(super) mod in_flight;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_proto::batch::BatchIdentity;
@@ -11,7 +13,7 @@ use quorate_proto::limits::{PARTITION_RESULTS, PRODUCER_IDLE, PRODUCER_OUTCOME_R
 use quorate_proto::produced::ProducedRecord;
 use quorate_proto::time::LogTime;
 
-use super::ageing::Ageing;
+use super::expiry::Ageing;
 use super::outcome::{BatchRefusal, BatchResult};
 use crate::policy::{Policy, Rule};
 

@@ -14,8 +14,8 @@ use quorate_proto::key_run::KeyRun;
 use quorate_proto::produced::ProducedRecord;
 use quorate_proto::time::LogTime;
 
-use super::ageing::Ageing;
-use super::keys::{BlockName, Kept, KeyBlock, KeyWindow};
+use super::expiry::Ageing;
+use super::key_window::{BlockName, Kept, KeyBlock, KeyWindow};
 use super::outcome::{BatchResult, FateRun};
 use super::producers::{Producer, Producers};
 use super::{Digest, Partition, PartitionLimits, RestoreError};
