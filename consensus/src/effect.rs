@@ -1,4 +1,4 @@
-//! What a [`crate::replica`] asks its owner to do, in order.
+//! The effects that a [`crate::replica::Replica`] asks its owner to execute.
 
 use bytes::Bytes;
 use quorate_proto::control::{Role, Strain};
@@ -8,30 +8,30 @@ use raft::eraftpb::{ConfState, Entry, HardState};
 
 use crate::envelope::{Envelope, Lane};
 
-/// One durable write of one group. The WAL executes the writes of a group in order, merges writes of many
-/// groups into one flush, and reports `Persisted{group, id}` only after that flush returned without error (W1).
+/// One atomic, durable write of one group. The WAL executes a group's writes in order, and flushes the writes of many
+/// groups together. It reports a write as persisted only after that flush has succeeded (protocol W1).
 ///
 /// Order of the parts within one atomic write: `clear`, `entries`, `compact_through`, `hard_state`, `puts`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PersistWrite {
     /// The group.
     pub group: GroupId,
-    /// Given back on completion; grows by one per write of a group.
+    /// Reported on completion. It increases by one with each write of the group.
     pub id: PersistId,
-    /// Forget the group's whole log first (before a snapshot takes its place). Key–value pairs stay.
+    /// Delete the group's whole log first, because a snapshot replaces it. Key-value pairs are kept.
     pub clear: bool,
-    /// Appended; an overlap replaces the old suffix.
+    /// Entries to append. An overlap replaces the old suffix.
     pub entries: Vec<Entry>,
     /// Entries up to and including this one may be dropped.
     pub compact_through: Option<LogIndex>,
-    /// Raft's term, vote, commit. Always with `commit >=` the first index − 1.
+    /// Raft's term, vote and commit index. The commit index is never before the start of the log.
     pub hard_state: Option<HardState>,
     /// Key–value pairs of the group (configuration, checkpoint, snapshot position …).
     pub puts: Vec<(&'static str, Bytes)>,
 }
 
 impl PersistWrite {
-    /// Nothing to write: such a write needs no flush.
+    /// True if there is nothing to write, so that no flush is needed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         !self.clear
@@ -42,61 +42,61 @@ impl PersistWrite {
     }
 }
 
-/// What a group's log held when the process started, as recovered from the WAL.
+/// A group's state as recovered from the WAL at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Restored {
     /// Term, vote, commit.
     pub hard_state: HardState,
     /// Membership as of `applied`.
     pub conf_state: ConfState,
-    /// Position that the log starts after: everything up to it is in the machine's checkpoint.
+    /// The log starts after this position. The state machine's checkpoint covers everything up to it.
     pub compacted: (LogIndex, Term),
     /// Entries after `compacted.0`, contiguous, complete.
     pub entries: Vec<Entry>,
-    /// Applied index of the machine's checkpoint; the replica re-emits what is committed after it.
+    /// The applied index of the checkpoint. The replica emits the committed entries after it again.
     pub applied: LogIndex,
 }
 
-/// Names a linearizable read within its replica.
+/// Identifies a linearizable read within its replica.
 pub type ReadId = Ticket;
 
-/// What a replica asks for. Effects are executed in order. Those that must wait for a flush are not emitted
-/// before [`crate::replica`] was told of it: the core itself holds them back.
+/// An action for the replica's owner. Effects must be executed in order. The replica itself holds back those that must
+/// wait for a flush.
 #[derive(Clone, Debug)]
 pub enum ReplicaEffect {
     /// Write and flush; then call `persisted(id)`.
     Persist(PersistWrite),
-    /// Hand to the transport.
+    /// Send a message to a peer.
     Send {
-        /// Which connection.
+        /// The traffic class.
         lane: Lane,
-        /// What. The receiver's node follows from `envelope.to`.
+        /// The message. The destination node follows from `envelope.to`.
         envelope: Box<Envelope>,
     },
-    /// Committed entries in order without gaps, empty and configuration entries included. Apply them, then call
-    /// `applied(last index)`: in this turn, unless one must wait for something that is on a disk.
+    /// Committed entries in order and without gaps, including empty and configuration entries. Apply them and call
+    /// `applied(last index)`, in the same iteration of the event loop unless a disk read is needed.
     Apply(Vec<Entry>),
-    /// Replace the machine by this snapshot; then call `restored(index)`.
+    /// Replace the state machine by this snapshot, then call `restored(index)`.
     Restore {
         /// Position of the snapshot.
         index: LogIndex,
         /// Its term.
         term: Term,
-        /// The machine's state.
+        /// The state machine's data.
         data: Bytes,
     },
-    /// Entries older than the cache are wanted for a follower: read them and call `entries_fetched`.
+    /// A follower needs entries that are not cached. Read them from the WAL and call `entries_fetched`.
     Fetch {
-        /// First index wanted.
+        /// The first index.
         from: LogIndex,
         /// One past the last.
         to: LogIndex,
-        /// Bytes at most (at least one entry).
+        /// The size limit. At least one entry must be returned.
         max_bytes: u64,
     },
-    /// A follower needs a snapshot: build one at the machine's applied index and call `snapshot_built`.
+    /// A follower needs a snapshot. Build one at the applied index and call `snapshot_built`.
     BuildSnapshot {
-        /// For whom.
+        /// The follower.
         to: ReplicaId,
     },
     /// A linearizable read may be answered once applied ≥ `index` (R1).
@@ -106,12 +106,12 @@ pub enum ReplicaEffect {
         /// Applied index to wait for.
         index: LogIndex,
     },
-    /// The read can't be answered by this replica any more.
+    /// This replica can no longer answer the read.
     ReadLost {
         /// Which read.
         read: ReadId,
     },
-    /// Role, leader or term changed. Pending requests of an older term are undecided (W4).
+    /// The role, leader or term changed. The outcome of pending requests from an older term is unknown (W4).
     RoleChanged {
         /// New role.
         role: Role,
@@ -120,61 +120,62 @@ pub enum ReplicaEffect {
         /// Leader, if known.
         leader: Option<ReplicaId>,
     },
-    /// New value for the readers' atomic word (F1). Emitted *before* any effect that gives leadership up.
+    /// The new serving deadline, for readers on other threads (F1). It precedes any effect that gives the leadership
+    /// away.
     ServeUntil(BootTime),
-    /// This replica released `term` (F3, H1): tell the observers at once.
+    /// This replica released `term` (F3, H1). Tell the observers immediately.
     Released {
-        /// The term that is over.
+        /// The released term.
         term: Term,
-        /// For lack of contact.
+        /// The leader stepped down for lack of quorum contact.
         for_fence: bool,
     },
     /// Ask the observers for a permit (V4).
     AskPermit,
-    /// Something in the report changed that observers must hear at once (P2).
+    /// Send a report to the observers immediately (P2).
     ReportNow,
-    /// This replica's data cannot be trusted; it takes no further part (M3). Log, report, repair.
+    /// The replica's data cannot be trusted, and it has stopped (M3). Log the reason and report it for repair.
     Quarantine(String),
-    /// For operators, metrics and the simulator's coverage counters.
+    /// An event for logs, metrics and the simulator's coverage counters.
     Note(Note),
 }
 
-/// Things worth counting.
+/// An event that is logged or counted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
-    /// The vote gate refused.
+    /// The vote gate refused a vote.
     Vetoed {
-        /// Rule: "permit", "spent", "silence", "boot", "suspect", "serving".
+        /// The rule: "permit", "spent", "unreleased", "silence", "boot", "suspect" or "serving".
         rule: &'static str,
         /// Candidate refused.
         candidate: ReplicaId,
     },
-    /// A planned handoff did not come to its end (H2).
+    /// A planned handoff did not complete (H2).
     HandoffFailed(&'static str),
-    /// This log does not reach the entry that the replica had reported as flushed: it was put back from an old copy (B2).
+    /// The log lacks this entry, which the replica once reported as flushed: its disk was rolled back (B2).
     PutBack(LogIndex),
     /// A permit was received and recorded.
     PermitSeen(PermitEpoch),
     /// This replica won an election.
     Elected(Term),
-    /// Leader resigned (F3).
+    /// The leader stepped down (F3).
     Resigned(&'static str),
-    /// Fence closed or opened for contact.
+    /// The fence closed (`true`) or reopened (`false`).
     Fenced(bool),
-    /// A message that may not be stepped was dropped (M3).
+    /// A message was dropped without being stepped (M3).
     Dropped(&'static str),
-    /// A message that cannot be true, or is not believed yet, was refused (M3).
+    /// A message was dropped because it is implausible, or its claim is not confirmed yet (M3).
     Implausible {
         /// The sender that it names.
         from: ReplicaId,
         /// The field that is wrong.
         field: &'static str,
     },
-    /// The leader proposed a step of a change of members (M1).
+    /// The leader proposed a step of a membership change (M1).
     MembershipStep,
-    /// What a leader refuses because its log is behind.
+    /// The leader's overload level changed, because its log is falling behind or has recovered.
     Strained(Strain),
-    /// A peer has no receiver for what this node sent it: another group, replica or incarnation lives there (M3).
+    /// A peer answered `STALE_INCARNATION`: it hosts another group, replica or incarnation (M3).
     ToldStale {
         /// The peer's node.
         by: NodeId,

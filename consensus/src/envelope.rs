@@ -1,4 +1,4 @@
-//! Raft messages with what the protocol adds to them.
+//! Messages between replicas: a Raft message and the fields that Quorate's protocol adds to it.
 
 use std::time::Duration;
 
@@ -10,51 +10,51 @@ use quorate_proto::time::BootTime;
 use quorate_proto::v1::Receipt;
 use raft::eraftpb::{Message, MessageType};
 
-/// Which connection a message takes. Order is kept within a lane only.
+/// The traffic class of a message. Each class has its own connection, and order is kept only within a class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
-    /// Votes, heartbeats, responses, read-index: small, never behind a backlog.
+    /// Votes, heartbeats, responses and read-index. These are small and never queue behind bulk data.
     Control,
     /// Appends.
     Bulk,
-    /// Snapshots; opened when needed.
+    /// Snapshots. The connection is opened on demand.
     Snapshot,
 }
 
-/// A publish that a leader held while it handed over, for the winner (H1).
+/// A publish that the old leader held during a handoff and forwards to the new leader (H1).
 #[derive(Clone, Debug, PartialEq)]
 pub struct ForwardedPublish {
-    /// Names the answer, at the sender.
+    /// Identifies the response at the sender.
     pub ticket: Ticket,
-    /// As in [`crate::node::event::Publish`].
+    /// The encoded record batch.
     pub batch: Bytes,
-    /// Who sent it to the old leader.
+    /// The principal that sent it to the old leader.
     pub principal: Bytes,
     /// Application instance.
     pub client_id: Bytes,
     /// Connection that it came on.
     pub connection: u64,
-    /// Identity of the request over retries of the transport.
+    /// Identifies the request across transport retries.
     pub operation: OperationId,
-    /// What is left of its deadline; `None` = it has none.
+    /// The remaining time until its deadline, if it has one.
     pub deadline: Option<Duration>,
 }
 
-/// The winner's answer to a forwarded publish.
+/// The new leader's response to a forwarded publish.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ForwardedAnswer {
-    /// The sender's name for it.
+    /// The ticket of the forwarded publish.
     pub ticket: Ticket,
-    /// Its fate.
+    /// Its outcome.
     pub result: Result<Receipt, Refusal>,
 }
 
-/// What rides along between the two leaders of a planned handoff (H1). The Raft message is then an empty `MsgHup`.
+/// The payload between the two leaders of a planned handoff (H1). The Raft message is then an empty `MsgHup`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Forwarded {
-    /// Old leader to winner.
+    /// From the old leader to the new one.
     pub publishes: Vec<ForwardedPublish>,
-    /// Winner to old leader.
+    /// From the new leader to the old one.
     pub answers: Vec<ForwardedAnswer>,
 }
 
@@ -127,7 +127,7 @@ pub(crate) struct PeerStamp {
 /// A Raft message between two replicas of one group. `message.from` and `.to` equal `from` and `to`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Envelope {
-    /// Partition incarnation; another one is answered `STALE_INCARNATION` and never stepped (M3).
+    /// The Raft group. A message for another group is answered with `STALE_INCARNATION` and never stepped (M3).
     pub group: GroupId,
     /// Sending replica.
     pub from: ReplicaId,
@@ -135,37 +135,38 @@ pub struct Envelope {
     pub to: ReplicaId,
     /// Incarnation of the sender's node.
     pub from_incarnation: Incarnation,
-    /// Sender's clock, read before the message was handed over (C1, V2). On appends, heartbeats, vote requests.
+    /// On appends, heartbeats and vote requests: the sender's clock, read before sending (C1, V2).
     pub stamp: Option<BootTime>,
-    /// On responses: newest stamp of the receiver that the sender processed in this term (C1).
+    /// On responses: the receiver's newest stamp that the sender has processed in this term (C1).
     pub echo: Option<BootTime>,
-    /// On messages of a leader: the epoch it won with (P1).
+    /// On a leader's messages: the permit epoch that elected it (P1).
     pub won_epoch: PermitEpoch,
     /// On vote and pre-vote requests: the permit (V1a).
     pub permit: Option<Box<Permit>>,
-    /// Releases relayed with a vote request or time-out-now (P1, H1), or the sender's own (F3).
+    /// The sender's own release (F3), or releases relayed with a vote request or `MsgTimeoutNow` (P1, H1).
     pub ended: Vec<Ended>,
-    /// On a crafted pre-vote reject: how long until this voter's gate may pass (P2).
+    /// On a vetoed pre-vote: the time until the veto ends (P2).
     pub veto_wait: Option<Duration>,
-    /// On a pre-vote response: the newest permit epoch that the sender knows, if it neither leads nor asks for votes; else
-    /// zero. It never wins again with an older permit (V1c).
+    /// On a pre-vote response: the newest permit epoch that the sender knows, or zero if it is a leader or candidate.
+    /// The sender will never win with an older permit (V1c).
     pub stood_down: PermitEpoch,
     /// Publishes and answers of a planned handoff.
     pub forwarded: Option<Box<Forwarded>>,
-    /// `STALE_INCARNATION`: the answer to a message that has no receiver here (M3). Nothing else in it counts.
+    /// Marks a `STALE_INCARNATION` response (M3). The other fields are ignored then.
     pub stale: bool,
-    /// Room on the sender's disks (B5).
+    /// Free space on the sender's disks (B5).
     pub room: Room,
-    /// To a leader, with an empty `MsgHup`: the sender has room for so many keys of this partition only (I7). Never zero.
+    /// To a leader, with an empty `MsgHup`: the sender has capacity for only this many of the partition's keys (I7).
+    /// Never zero.
     pub cut_keys_to: Option<u32>,
     /// A link measurement. The group and replica IDs are zero then, and the Raft message is empty.
     pub probe: Option<Box<Probe>>,
-    /// The message itself.
+    /// The Raft message.
     pub message: Message,
 }
 
 impl Envelope {
-    /// Around a message, with nothing of the protocol's beside it.
+    /// Wraps a message, with all protocol fields empty.
     #[must_use]
     pub fn bare(group: GroupId, from_incarnation: Incarnation, message: Message) -> Self {
         Self {
@@ -189,13 +190,13 @@ impl Envelope {
         }
     }
 
-    /// Around a link measurement.
+    /// Wraps a link measurement.
     #[must_use]
     pub fn of_probe(from_incarnation: Incarnation, probe: Probe) -> Self {
         Self { probe: Some(Box::new(probe)), ..Self::bare(GroupId::ZERO, from_incarnation, Message::default()) }
     }
 
-    /// The answer to this message where nobody may step it (M3). The answer itself is never answered.
+    /// The `STALE_INCARNATION` response to this message (M3). It is never answered itself.
     #[must_use]
     pub fn stale_answer(&self, incarnation: Incarnation) -> Self {
         let mut message = Message { from: self.to.get(), to: self.from.get(), ..Message::default() };

@@ -1,18 +1,18 @@
-//! The pure cores of Quorate: everything that replicas and observers must agree on, as single-threaded,
-//! deterministic code that takes `(now, event)` and pushes ordered effects. No clock, randomness, IO or
-//! await lives here; shells (`server`, `observer`) and the simulator (`sim`) drive the same code.
+//! The pure cores of Quorate: everything that replicas and observers must agree on.
+//!
+//! A core is single-threaded and deterministic. It takes `(now, event)` and pushes ordered effects. It has no clock,
+//! randomness, IO or `await`, so the shells (`server`, `observer`) and the simulator (`sim`) run the same code.
 //!
 //! ```text
 //!   observer::ObserverCore            node::NodeCore
-//!    ├ directory (machine)             ├ session, leases held, heartbeat token
-//!    ├ arbiter (permits)               └ node::PartitionReplica, one per replica hosted
-//!    ├ lease (grants)                      ├ publish pipeline (admission, gathering, answers)
-//!    └ replica::Replica (self-electing)    ├ partition (the log machine)
-//!                                          └ replica::Replica (governed: gate, fence)
+//!    ├ directory (state machine)       ├ observer session, leases
+//!    ├ arbiter (permits)               └ node::PartitionReplica, one per hosted replica
+//!    ├ lease (grants)                      ├ publish pipeline (admission, batching, responses)
+//!    └ replica::Replica (self-electing)    ├ partition (state machine)
+//!                                          └ replica::Replica (governed: vote gate, fence)
 //! ```
 //!
-//! `now` is given with every event; the shell reads it *after* it took the event from its queue and does not
-//! cache it over several events (protocol V2).
+//! The shell reads `now` *after* it has dequeued the event, and again for every event (protocol V2).
 
 pub mod arbiter;
 pub mod directory;

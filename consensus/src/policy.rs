@@ -1,25 +1,27 @@
-//! Mutants for the simulator are types, never cargo features (features unify into the server).
+//! Switches for the simulator's mutants, each of which breaks one protocol rule.
+//!
+//! They are types and not Cargo features, because feature unification would build them into the server.
 
 use std::fmt::Debug;
 
-/// A rule that a mutant can leave out. Each is asked for in one place, or in the few that make it up.
+/// A rule that a mutant can disable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Rule {
     /// V1c: a restarted voter waits F + D, unless the permit is `clear`.
     BootWait,
-    /// V1c: an empty memory proves nothing (an `all()` over no leader at all must not pass).
+    /// V1c: the boot wait applies even if the voter remembers no leader.
     EmptyMemory,
-    /// V1b: every leader ever acknowledged must be over or silent.
+    /// V1b: every leader that was acknowledged must have ended or be silent.
     Silence,
     /// V1d: a suspect log does not vote.
     SuspectVeto,
-    /// B2: a log that does not reach what its replica reported was put back from an old copy, and is suspect.
+    /// B2: a log that is shorter than its replica reported was rolled back, and is suspect.
     PutBack,
-    /// B2: an observer that lost its memory neither votes nor follows until all others answered.
+    /// B2: an observer that lost data neither votes nor follows until all others have answered.
     Forgetful,
     /// V2: granting a vote counts as acknowledging the winner.
     VoteAcknowledges,
-    /// V2: the shell reads the clock anew for each event that it hands over.
+    /// V2: the shell reads the clock again for each event.
     FreshClock,
     /// C1: contact is the echoed send stamp, not the time of receipt.
     ContactStamp,
@@ -27,11 +29,11 @@ pub enum Rule {
     FirstContact,
     /// C2: in a joint membership a majority of both halves must be in contact.
     BothHalves,
-    /// W1: nothing counts before its flush.
+    /// W1: nothing is acknowledged before it is flushed.
     FlushBeforeAck,
     /// W3: a key counts as seen only when applied.
     KeysAtApply,
-    /// I4: a later run of a named producer fences the older ones.
+    /// I4: a later session of a named producer fences the earlier ones.
     LaterRunFences,
     /// I7: keys of the window that are not in memory are looked up before an entry is applied.
     OldKeysAsked,
@@ -39,31 +41,31 @@ pub enum Rule {
     VoidsRemembered,
     /// I3: a batch beyond the next sequence is refused.
     NoSequenceGap,
-    /// W5: when wall clocks are set, log time goes on as before until an operator accepts the new time.
+    /// W5: after a clock jump, log time continues as before until an operator accepts the new time.
     OldTimeGoesOn,
-    /// W5: what is there when a time that had leapt is accepted ages from then on.
+    /// W5: when a clock jump is accepted, expiry restarts for all existing data.
     AgesAnew,
-    /// W5: a log that had no leader between a leap and its acceptance ages anew too.
+    /// W5: expiry also restarts for a log that had no leader between a clock jump and its acceptance.
     MissedLeap,
-    /// R1, F1: nothing is read before the own no-op is applied and the majority confirmed the read.
+    /// R1, F1: reads wait until the leader's no-op is applied and a majority has confirmed them.
     ReadsWait,
-    /// F1: the lease is part of the right to serve. (A checker also looks at the right without it.)
+    /// F1: serving requires a lease. A checker also tests the fence without it.
     Lease,
-    /// F3: a leader without contact or lease resigns.
+    /// F3: a leader without contact or lease steps down.
     Resign,
-    /// F3: a leader without a valid lease resigns.
+    /// F3: a leader without a valid lease steps down.
     LeaseResign,
     /// H1, F3: a release is final.
     ReleaseFinal,
     /// P1: a permit elects at most one leader, and only for 5 s.
     PermitOnce,
-    /// H1: a planned permit counts only once the leader that is to hand over released its term.
+    /// H1: a planned permit is valid only after the old leader has released its term.
     ReleaseFirst,
     /// P1: permits and their basis are handed out only once they are committed.
     CommittedPermit,
-    /// P2: a candidate that failed, resigned or hears nobody comes last.
+    /// P2: a candidate that failed, stepped down or hears no quorum is chosen last.
     FailedLast,
-    /// H1: a leader is handed only to a node that is well.
+    /// H1: a leadership is handed only to a healthy node.
     FitTarget,
     /// H2: publishes are held back for a handoff for a second at most.
     HandoffDeadline,
@@ -71,27 +73,27 @@ pub enum Rule {
     SlowLeaderMoves,
     /// S4: a leader's links count as slow only if the followers reach each other well.
     SlowLinkWitness,
-    /// Case 10: a copy of an administrator's call that was executed is answered, and not executed again.
+    /// A retried administrative call is answered without being executed again.
     CallsOnce,
     /// L3: a lease is renewed only once a majority confirmed that this observer still leads.
     RenewalConfirmed,
-    /// M1: what was hosted on a disk that is gone never comes back under its old replica id.
+    /// M1: a replica whose disk was lost never returns under its old ID.
     NewIdAfterLoss,
-    /// S2: a newer incarnation proves the death of an older one only by the same lock on the same boot.
+    /// S2: a newer incarnation proves the death of an older one only if it holds the same lock on the same boot.
     DeathProof,
-    /// S2: the end of a process says nothing of an older one that leads, unless both had the same lock.
+    /// S2: the exit of a process proves nothing about an older one, unless both held the same lock.
     DeathOfOne,
-    /// M1: whoever leads a joint membership leaves it, also if an earlier leader entered it.
+    /// M1: any leader of a joint membership leaves it, even if an earlier leader entered it.
     LeaveJoint,
-    /// M5: a rebuilt directory is raised beyond everything that the lost one may have given out.
+    /// M5: a rebuilt directory's counters exceed everything that the lost one may have issued.
     RaisedBeyond,
-    /// B6: a replica whose stored records are damaged is set aside.
+    /// B6: a replica with damaged records is quarantined.
     DamagedAside,
-    /// B6: what fails its checksum is not passed on. The shells test it.
+    /// B6: data that fails its checksum is not passed on. The shells check this.
     Checksums,
 }
 
-/// Which rules are kept. Production keeps all of them, by construction.
+/// Decides which rules are enforced. [`Production`] enforces all of them.
 pub trait Policy: Copy + Debug + Default + Send + 'static {
     /// False only in a mutant.
     #[must_use]
@@ -101,7 +103,7 @@ pub trait Policy: Copy + Debug + Default + Send + 'static {
     }
 }
 
-/// The rules as written.
+/// Enforces every rule.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Production;
 impl Policy for Production {}

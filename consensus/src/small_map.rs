@@ -1,12 +1,12 @@
-//! A map for what a replica keeps about each member of its group.
+//! A map for a replica's per-member state.
 
 use smallvec::SmallVec;
 
-/// Entries that lie in the map itself: the members of a group that is not being changed.
+/// The number of entries stored inline: the members of a group without a membership change.
 const INLINE: usize = 3;
 
-/// Sorted by key. A node reads thousands of these a second, each long after the last time: a tree's node elsewhere in memory would
-/// cost more than all that is done with it.
+/// A vector sorted by key. A node reads thousands of these per second, each with a cold cache, so a pointer to a tree
+/// node would cost more than the lookup.
 #[derive(Clone, Debug)]
 pub(crate) struct SmallMap<K, V>(SmallVec<[(K, V); INLINE]>);
 
@@ -21,7 +21,7 @@ impl<K: Ord + Copy, V: Copy> SmallMap<K, V> {
         self.iter().find(|(known, _)| *known == key).map(|(_, value)| value)
     }
 
-    /// The value of `key`, which is `first` if it had none.
+    /// The value of `key`, after inserting `first` if it had none.
     pub(crate) fn entry(&mut self, key: K, first: V) -> &mut V {
         let at = self.0.partition_point(|(known, _)| *known < key);
         if self.0.get(at).is_none_or(|(known, _)| *known != key) {
@@ -38,7 +38,7 @@ impl<K: Ord + Copy, V: Copy> SmallMap<K, V> {
         self.0.retain(|(_, value)| keep(*value));
     }
 
-    /// From the least key on.
+    /// In key order.
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (K, V)> + '_ {
         self.0.iter().copied()
     }

@@ -1,36 +1,38 @@
-//! Room on a node's disks (B5): from what the system says to what the node may do. The same for data nodes and observers.
+//! Turns measurements of free disk space into a level with hysteresis (protocol B5), for data nodes and observers.
 //!
 //! ```text
-//!  free   ──────────── soft + ¼ ──── soft ─────────── hard + ¼ ──── hard ────────────────────── 0
-//!  falling    ample                  scarce                         full    ballast released when less than
-//!  rising     ample ◄────┘           scarce ◄───────────┘           full    its own size is left; made again when ample
+//!  free space   ────── soft + ¼ ────── soft ────── hard + ¼ ────── hard ────── 0
+//!  falling      sufficient             │ low                       │ full
+//!  rising       sufficient │ low                   │ full
 //! ```
-//! The ballast counts as used whether it is there or not: releasing it must not look like recovery.
+//!
+//! The ballast is a reserve file. It is deleted when the disk is full and less than its size is free, and is recreated
+//! once space is sufficient. It always counts as used, so that deleting it does not look like a recovery.
 
 use std::time::Duration;
 
 use quorate_proto::control::Room;
 use quorate_proto::time::BootTime;
 
-/// A level is left only when a quarter more than its mark is free.
+/// A level is left only when free space exceeds its threshold by a quarter.
 const HYSTERESIS: u64 = 4;
-/// Inodes that must be left before the ballast goes: what a start needs.
+/// The ballast is deleted if fewer inodes are free. A restart needs this many.
 const BALLAST_INODES: u64 = 16;
-/// A replica whose disk is full still takes what its leader had under way, until the leader has heard of it for sure.
+/// A full replica keeps accepting in-flight appends for this long, until its leader is sure to know.
 pub const GRACE: Duration = Duration::from_secs(1);
 
-/// Free space at which the node changes what it does. Zero bytes or inodes: that mark does not exist.
+/// Thresholds of free space. Zero disables a threshold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Marks {
-    /// Fewer free bytes: no publishes are taken, leaders go elsewhere.
+    /// Below this, publishes are refused and leaders are moved away.
     pub soft_bytes: u64,
-    /// Fewer free bytes: nothing that carries records is appended.
+    /// Below this, no entry with records is appended.
     pub hard_bytes: u64,
     /// As `soft_bytes`, for inodes.
     pub soft_inodes: u64,
     /// As `hard_bytes`, for inodes.
     pub hard_inodes: u64,
-    /// Size of the ballast, bytes; zero = none.
+    /// Size of the ballast in bytes; zero for none.
     pub ballast_bytes: u64,
 }
 
@@ -48,10 +50,10 @@ impl Default for Marks {
 }
 
 impl Marks {
-    /// Checks the rules between the values, by the names that they have in the configuration.
+    /// Checks the constraints between the values.
     ///
     /// # Errors
-    /// One text per clash.
+    /// One message per violated constraint, using the names of the configuration keys.
     pub fn validate(&self) -> Result<(), Vec<String>> {
         let mut clashes = Vec::new();
         let mut more = |a: (&str, u64), b: (&str, u64)| {
@@ -70,27 +72,27 @@ impl Marks {
     }
 }
 
-/// What is free on the file system of one directory.
+/// Free space on the file system of one directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Free {
-    /// Bytes for this process.
+    /// Bytes available to this process.
     pub bytes: u64,
     /// Inodes; `None` where the file system does not count them.
     pub inodes: Option<u64>,
-    /// Bytes of the ballast that are there.
+    /// Current size of the ballast, in bytes.
     pub ballast: u64,
 }
 
-/// What is to be done with the ballast.
+/// An action on the ballast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ballast {
-    /// Remove it: its room is needed.
+    /// Delete it, because its space is needed.
     Release,
-    /// Make it again.
+    /// Recreate it.
     Restore,
 }
 
-/// What is known of the disks.
+/// Tracks the disk space level of a node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Space {
     room: Room,
@@ -98,7 +100,7 @@ pub struct Space {
 }
 
 impl Space {
-    /// Takes a measurement of every directory. True if the room changed.
+    /// Records a measurement of all directories. Returns true if the level changed.
     pub fn measured(&mut self, now: BootTime, disks: &[Free], marks: &Marks) -> bool {
         let (falling, rising) = (worst(disks, marks, 0), worst(disks, marks, HYSTERESIS));
         let room = self.room.clamp(falling, rising);
@@ -110,19 +112,19 @@ impl Space {
         changed
     }
 
-    /// The room there is.
+    /// The current level.
     #[must_use]
     pub fn room(&self) -> Room {
         self.room
     }
 
-    /// Nothing that carries records is appended any more: the disk is full for longer than [`GRACE`].
+    /// True if the disk has been full for [`GRACE`], so that no more records are appended.
     #[must_use]
     pub fn refuses_records(&self, now: BootTime) -> bool {
         self.room == Room::Full && now.since(self.since) >= GRACE
     }
 
-    /// What is to be done with the ballast after a measurement.
+    /// The action that a measurement calls for, if any.
     #[must_use]
     pub fn ballast(&self, disks: &[Free], marks: &Marks) -> Option<Ballast> {
         let there = disks.iter().any(|free| free.ballast > 0);
@@ -137,11 +139,11 @@ impl Space {
     }
 }
 
-/// The least room of all disks; with `hysteresis`, marks count for so much of themselves more.
+/// The worst level of all disks. A non-zero `hysteresis` raises each threshold by that fraction of itself.
 fn worst(disks: &[Free], marks: &Marks, hysteresis: u64) -> Room {
     let raised = |mark: u64| mark.saturating_add(mark.checked_div(hysteresis).unwrap_or(0));
     let below = |free: &Free, bytes: u64, inodes: u64| {
-        // As if the ballast were there.
+        // Count the ballast as used, even if it is deleted.
         let usable = (free.bytes + free.ballast).saturating_sub(marks.ballast_bytes);
         usable < raised(bytes) || free.inodes.is_some_and(|free| free < raised(inodes))
     };

@@ -1,59 +1,59 @@
-//! The protocol's durations with their defaults and the rules between them (`1-mission`, `2-protocol`).
+//! The protocol's timeouts and intervals, their defaults, and the constraints between them.
 
 use std::time::Duration;
 
-/// All durations of the protocol. Every field is validated by [`Timing::validate`].
+/// All durations of the protocol. [`Timing::validate`] checks the constraints between them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// One Raft tick.
     pub tick: Duration,
-    /// Raft heartbeat of a leader.
+    /// Interval of a leader's Raft heartbeats.
     pub raft_heartbeat: Duration,
-    /// Autonomous time-out: earliest. A replica then *asks* for a permit (V4).
+    /// Minimum election timeout of a partition. When it fires, the replica only *requests* a permit (V4).
     pub election_min: Duration,
-    /// Autonomous time-out: latest.
+    /// Maximum election timeout of a partition.
     pub election_max: Duration,
     /// F: a leader without majority contact for this long stops serving.
     pub fence: Duration,
-    /// D: margin for scheduling between fence and vote.
+    /// D: scheduling margin between the old leader's fence and a vote for another.
     pub margin: Duration,
-    /// R: a fenced leader resigns after this much more.
+    /// R: a fenced leader steps down after this additional time.
     pub resign: Duration,
-    /// A leader without a valid lease resigns after this.
+    /// A leader without a valid lease steps down after this time.
     pub lease_resign: Duration,
-    /// Lease as the observers grant it.
+    /// Duration of a lease, as the observers count it.
     pub lease: Duration,
-    /// The holder counts this much less.
+    /// The holder treats its lease as shorter by this margin.
     pub lease_margin: Duration,
-    /// First renewal.
+    /// Age at which a lease is renewed.
     pub lease_renew: Duration,
-    /// Further renewals.
+    /// Interval between retries of a renewal.
     pub lease_retry: Duration,
-    /// Data node → observers.
+    /// Interval of a data node's heartbeats to the observers.
     pub node_heartbeat: Duration,
     /// Missed heartbeats that make a node suspect.
     pub missed_heartbeats: u32,
     /// A permit is valid this long from its first receipt, on the candidate's clock.
     pub permit_valid: Duration,
-    /// A permit holder tries again this often.
+    /// Interval between a permit holder's election attempts.
     pub campaign_retry: Duration,
-    /// Oldest report that makes a candidate.
+    /// Maximum age of the report from which a candidate is chosen.
     pub report_age: Duration,
-    /// Arbiter's net, and the observers' exchange of last-heard tables.
+    /// Interval of the arbiter's periodic check, and of the observers' exchange of last-contact times.
     pub arbiter_tick: Duration,
-    /// M2: a member that is lost for so long is repaired without being asked.
+    /// A member that has been lost for this long is replaced automatically (M2).
     pub repair_after: Duration,
-    /// A deleted topic's data stay for so long.
+    /// How long a deleted topic's data is kept.
     pub deleted_kept: Duration,
-    /// WAL flush in flight for longer: fence and hand away (B4).
+    /// A leader whose WAL flush takes longer than this stops serving and hands its leadership over (B4).
     pub wal_stall: Duration,
-    /// A flush this recent is proof of life (L4).
+    /// A flush within this time proves that a node can write (L4).
     pub write_proof: Duration,
-    /// Observers' own election time-out: earliest.
+    /// Minimum election timeout of the observers' group.
     pub observer_election_min: Duration,
-    /// Observers' own election time-out: latest.
+    /// Maximum election timeout of the observers' group.
     pub observer_election_max: Duration,
-    /// Observers' tick.
+    /// One Raft tick of the observers' group.
     pub observer_tick: Duration,
 }
 
@@ -97,10 +97,10 @@ impl Timing {
         self.fence + self.margin
     }
 
-    /// Checks the rules between the values.
+    /// Checks the constraints between the values.
     ///
     /// # Errors
-    /// One text per clash, naming both values.
+    /// One message per violated constraint, naming both values.
     pub fn validate(&self) -> Result<(), Vec<String>> {
         let mut clashes = Vec::new();
         let mut less = |a: (&str, Duration), b: (&str, Duration)| {

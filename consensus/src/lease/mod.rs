@@ -1,8 +1,8 @@
 //! The observer leader's side of leases (protocol L1, L3, L5).
 //!
-//! Grants are commands of the directory; renewals are not logged. This table holds, on the observer leader only, until
-//! when each granted lease runs *here*. It is never shorter than what the holder counts: the holder starts at the
-//! instant it sent the request and takes off a margin (L2), the table starts when the answer leaves.
+//! Grants are directory commands, but renewals are not logged. Only the observer leader keeps this table of expiry
+//! times. A lease never ends earlier here than for its holder: the holder counts from sending the request and subtracts
+//! a margin (L2), while the table counts from sending the response.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,16 +13,17 @@ use quorate_proto::time::BootTime;
 
 use crate::directory::{Directory, Lease};
 
-/// What is to be done with one lease item.
+/// The decision on one lease request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Judgement {
-    /// The newest lease, held by the one that asks: renew it, after a read-index begun after the request came (L3).
+    /// The requester holds the newest lease. Renew it, after a read-index that started after the request arrived (L3).
     Renew,
-    /// The winner of an election that has no lease yet: propose the grant (L1).
+    /// The requester won an election and has no lease yet. Propose the grant (L1).
     Grant(Lease),
-    /// Final: a greater term has the lease, or this one was released, or it lapsed and a later permit is committed.
+    /// Final refusal: a greater term has the lease, the term was released, or the lease expired and a later permit is
+    /// committed.
     Superseded,
-    /// Ask again.
+    /// The requester should retry.
     NotNow,
 }
 
@@ -33,31 +34,30 @@ pub struct LeaseTable {
 }
 
 impl LeaseTable {
-    /// L5: a new observer leader treats all leases as full.
+    /// A new observer leader assumes that all leases were just renewed (L5).
     pub fn take_over(&mut self, directory: &Directory, now: BootTime, lease: Duration) {
         self.until =
             directory.partitions().values().filter(|p| p.lease.is_some()).map(|p| (p.group, now + lease)).collect();
     }
 
-    /// Granted or renewed; the answer leaves now.
+    /// Records a grant or renewal whose response is sent now.
     pub fn extend(&mut self, group: GroupId, now: BootTime, lease: Duration) {
         self.until.insert(group, now + lease);
     }
 
-    /// Rest of the lease; `None` if there was none, zero if it lapsed.
+    /// The remaining time of the lease: zero if it has expired, `None` if there was none.
     #[must_use]
     pub fn remaining(&self, group: GroupId, now: BootTime) -> Option<Duration> {
         self.until.get(&group).map(|until| until.since(now))
     }
 
-    /// There was a lease and it ran out (S1).
+    /// True if there was a lease and it has expired (S1).
     #[must_use]
     pub fn lapsed(&self, group: GroupId, now: BootTime) -> bool {
         self.until.get(&group).is_some_and(|until| *until <= now)
     }
 
-    /// Judges one item by the directory as applied. `permit_pending`: a permit for the partition is proposed and not
-    /// yet applied, so that a lapsed lease must not be taken up again.
+    /// Decides one request, based on the applied directory.
     #[must_use]
     pub fn judge(&self, directory: &Directory, asker: Asker, item: &LeaseItem, now: BootTime) -> Judgement {
         let Some(partition) = directory.partition(item.group) else { return Judgement::NotNow };
@@ -78,7 +78,7 @@ impl LeaseTable {
             if !asker.write_proof {
                 return Judgement::NotNow;
             }
-            // L2: one that lapsed may be taken again while no later permit is committed.
+            // An expired lease can be renewed until a later permit is committed (L2).
             return match (self.lapsed(item.group, now), partition.permit_epoch > last.epoch) {
                 (true, true) => Judgement::Superseded,
                 (true, false) if asker.permit_pending => Judgement::NotNow,
@@ -97,16 +97,16 @@ impl LeaseTable {
     }
 }
 
-/// Who asks for a lease, and how.
+/// The node that requests a lease.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker {
     /// The node.
     pub node: NodeId,
-    /// Its incarnation, by its session.
+    /// The incarnation of its session.
     pub incarnation: Incarnation,
-    /// It flushed within the last second (L4).
+    /// It has flushed within the last second (L4).
     pub write_proof: bool,
-    /// A permit for the partition is proposed and not yet applied.
+    /// A permit for the partition is proposed but not applied, so an expired lease must not be renewed.
     pub permit_pending: bool,
 }
 

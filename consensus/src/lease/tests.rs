@@ -1,4 +1,4 @@
-//! L1–L5 on the observer leader's side, item by item.
+//! The observer leader's decisions on lease requests (L1–L5).
 
 use quorate_proto::ids::{ConfigVersion, PartitionNo, PermitEpoch, ReplicaId, Term};
 

@@ -1,4 +1,4 @@
-//! What applying an entry leaves to be stored.
+//! The part of an applied entry that is stored.
 
 use bytes::Bytes;
 use quorate_proto::ids::{LogIndex, Offset, Term};
@@ -6,17 +6,16 @@ use quorate_proto::time::LogTime;
 
 use super::digest::Digest;
 
-/// One entry as applied: what storage appends and the tail cache keeps.
+/// An applied entry, as storage appends it and the tail cache keeps it.
 #[derive(Clone, Debug)]
 pub struct AppliedEntry {
-    /// Raft index; entry boundaries are kept in segments.
+    /// The Raft index. Segments keep the boundaries between entries.
     pub index: LogIndex,
-    /// Raft term; also the batches' leader epoch.
+    /// The Raft term, which is also the batches' leader epoch.
     pub term: Term,
     /// Log time of the entry.
     pub log_time: LogTime,
-    /// Batches that got at least one offset, in order; each is the stored form of `proto::batch` in two parts
-    /// (what apply wrote, then the batch as it came, shared, not copied).
+    /// The batches that got at least one offset, in order.
     pub batches: Vec<StoredBatch>,
     /// Keys that the entry added to the key window, for the key runs.
     pub keys: Bytes,
@@ -24,15 +23,15 @@ pub struct AppliedEntry {
     pub digest: Digest,
 }
 
-/// A batch with what apply wrote in front of it.
+/// A batch in the stored form of `proto::batch`: a prefix and the original bytes.
 #[derive(Clone, Debug)]
 pub struct StoredBatch {
     /// Offset of its first visible record.
     pub base_offset: Offset,
     /// Offset after its last visible record.
     pub end_offset: Offset,
-    /// What apply wrote: base offset, leader epoch, log time, suppressed bitmap, checksum (`docs/reference/formats.md`).
+    /// Base offset, leader epoch, log time, bitmap of suppressed records and checksum (`docs/reference/formats.md`).
     pub prefix: Bytes,
-    /// The batch as it came.
+    /// The batch as the producer sent it; shared, not copied.
     pub body: Bytes,
 }

@@ -13,30 +13,31 @@ use super::{Applied, ApplyError, BatchOutcome, Partition};
 use crate::policy::{Policy, Production, Rule};
 
 impl Partition {
-    /// Applies an entry without payload, or one of Raft's own (configuration): only the position moves.
+    /// Applies an empty entry or a Raft configuration entry. Only the applied position changes.
     ///
     /// # Errors
-    /// It is not the next entry.
+    /// The entry is not the next one.
     pub fn apply_empty(&mut self, index: LogIndex, term: Term) -> Result<(), ApplyError> {
         self.expect_next(index)?;
         self.applied = (index, term);
         Ok(())
     }
 
-    /// Applies the next committed entry. All decisions fall here, from the log alone (W3, I3–I7).
+    /// Applies the next committed entry. Every decision depends only on the log (W3, I3–I7).
     ///
     /// # Errors
-    /// The entry cannot be applied by this software or its bytes are damaged: the replica must stop. The machine may
-    /// have applied a part of the entry and must not be used any more.
+    /// The entry is damaged or not supported by this version. It may be partly applied, so the replica must stop and
+    /// discard this state machine.
     ///
     /// # Panics
-    /// If some keys are in the key index only: then [`Self::recall`] comes first.
+    /// If some keys are only in the key index. Use [`Self::recall`] and [`Self::apply_as`] then.
     pub fn apply(&mut self, index: LogIndex, term: Term, entry: &EntryView) -> Result<Applied, ApplyError> {
         assert!(!self.keys.has_blocks(), "keys in the index are looked up before an entry is applied");
         self.apply_as::<Production>(index, term, entry, &OldKeys::default())
     }
 
-    /// The same under a policy. `old`: what [`Self::recall`] gave for this entry since the last one was applied.
+    /// Like [`Self::apply`], under a policy. `old` must come from [`Self::recall`] for this entry, called after the
+    /// previous entry was applied.
     ///
     /// # Errors
     /// As [`Self::apply`].
@@ -104,7 +105,7 @@ impl Partition {
         }
     }
 
-    /// W5: log time never goes back. Ageing stands still after a leap until it is accepted, and begins anew then.
+    /// Log time never decreases. After a clock jump, expiry pauses until the jump is accepted, and then restarts (W5).
     fn advance_time<P: Policy>(&mut self, entry: &EntryView) {
         let time = entry.time();
         self.log_time = self.log_time.max(time.log_time);
@@ -163,7 +164,7 @@ impl Partition {
         Ok(receipt)
     }
 
-    /// Decides record by record (I7); keys of records that get an offset are in the window afterwards.
+    /// Decides the outcome of each record (I7), and adds the keys of accepted records to the window.
     fn settle_records(&mut self, batch: &BatchView, old: &OldKeys, new_keys: &mut Vec<KeyItem>) -> Vec<FateRun> {
         let (mut fates, mut next, first_key) = (Vec::new(), self.next_offset, new_keys.len());
         for (index, descriptor) in (0u32..).zip(batch.descriptors()) {
@@ -190,8 +191,8 @@ impl Partition {
         }
     }
 
-    /// Why a record gets no offset; `None` = it gets the next one. What was applied before is answered so even if
-    /// it would be refused today.
+    /// Why a record gets no offset, or `None` if it gets the next one. A duplicate is reported as such even if it would
+    /// be refused now.
     fn settle(&self, record: &Descriptor, old: &OldKeys) -> Option<Fate> {
         if !record.key.is_none() {
             match self.keys.get(record.key, old) {
@@ -235,8 +236,8 @@ impl Partition {
     }
 }
 
-/// All-or-nothing: records that were fine, and copies of records of this very batch, are refused together with the
-/// first refused one. Copies of what stood in the log before stay duplicates.
+/// Refuses an all-or-nothing batch. Valid records, and duplicates within the batch, share the first refusal. Duplicates
+/// of earlier records stay duplicates.
 fn refuse_all(count: u32, log_end: Offset, own: &[FateRun], first: Fate) -> Vec<FateRun> {
     let shared = if let Fate::Conflict(_) = first { Fate::ConflictWithin } else { first };
     let (mut fates, mut own) = (Vec::new(), own.iter().flat_map(FateRun::each).peekable());

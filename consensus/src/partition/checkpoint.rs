@@ -1,4 +1,4 @@
-//! The machine's state as protobuf, without the key window: that is restored from key runs.
+//! Saves and restores the state machine as protobuf. The key window is restored from key runs instead.
 
 use std::sync::Arc;
 
@@ -20,12 +20,12 @@ use super::outcome::{BatchResult, FateRun};
 use super::producers::{Producer, Producers};
 use super::{Digest, Partition, PartitionLimits, RestoreError};
 
-/// Version of `PartitionState` that this software writes; it reads this one and older.
+/// The version of `PartitionState` that this software writes, and the newest that it reads.
 pub(super) const SCHEMA: u32 = 1;
 
 impl Partition {
-    /// Everything but the key window. With the key runs of all entries from [`Partition::key_runs_from`] to the
-    /// applied index it restores the machine exactly.
+    /// The state without the key window. A restore also needs the key runs from [`Partition::key_runs_from`] to the
+    /// applied index.
     #[must_use]
     pub fn state(&self) -> PartitionState {
         PartitionState {
@@ -59,11 +59,11 @@ impl Partition {
         Bytes::from(self.state().encode_to_vec())
     }
 
-    /// The machine as it was when `state` was taken. `runs`: the key runs in order, any number in each piece of
-    /// bytes, from [`Partition::key_runs_from`] or earlier; runs after the state's applied index are passed over.
+    /// Restores the state machine. `runs` holds the key runs in order, any number per chunk, starting at
+    /// [`Partition::key_runs_from`] or earlier. Runs after the state's applied index are ignored.
     ///
     /// # Errors
-    /// Newer schema, damage, missing keys.
+    /// The schema is newer, the data is damaged, or keys are missing.
     pub fn restore(
         label: impl Into<String>,
         state: &[u8],
@@ -73,7 +73,7 @@ impl Partition {
         Self::restore_with_limits(label, state, keys, PartitionLimits::default())
     }
 
-    /// The same with other bounds, equal to those that the machine had, and with what the key index holds.
+    /// Like [`Self::restore`], with the blocks of the key index, and with the limits that the saved state machine had.
     ///
     /// # Errors
     /// As [`Self::restore`].
@@ -128,18 +128,18 @@ impl Partition {
     }
 }
 
-/// What a machine's key window is restored from.
+/// The data from which a key window is restored.
 #[derive(Clone, Debug, Default)]
 pub struct KeysOnDisk {
     /// The blocks that [`key_blocks`] names, or none.
     pub blocks: Vec<Arc<KeyBlock>>,
-    /// Key runs in order, any number in each piece: those after the blocks, or earlier ones too.
+    /// Key runs in order, any number per chunk. They must cover everything after the blocks, and may start earlier.
     pub runs: Vec<Bytes>,
-    /// A number that no client knows ([`Partition::seeded`]).
+    /// The secret hash seed ([`Partition::seeded`]).
     pub seed: u64,
 }
 
-/// The blocks of the key index that the machine in `state` goes by, oldest first; none where it cannot be read.
+/// The key index blocks that `state` refers to, oldest first. Empty if `state` cannot be decoded.
 #[must_use]
 pub fn key_blocks(state: &Bytes) -> Vec<BlockName> {
     PartitionState::decode(state.clone())

@@ -1,11 +1,11 @@
-//! Digest chain over what a partition stored.
+//! The hash chain over a partition's stored batches.
 
 use std::fmt;
 
 use bytes::Bytes;
 
-/// BLAKE3 chain: hash of the previous digest, the stored prefix and the batch as it came, for each batch that got
-/// an offset. So it is a function of the log up to the high watermark; all zero at offset 0.
+/// For each stored batch, the BLAKE3 hash of the previous digest, the prefix and the body. It therefore depends only on
+/// the log up to the high watermark. All zeros at offset 0.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest([u8; 32]);
 
@@ -24,7 +24,7 @@ impl Digest {
         Bytes::copy_from_slice(&self.0)
     }
 
-    /// From 32 bytes.
+    /// `None` unless `bytes` has 32 bytes.
     #[must_use]
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         Some(Self(bytes.try_into().ok()?))

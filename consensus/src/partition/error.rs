@@ -1,33 +1,33 @@
-//! What stops a replica: it cannot apply an entry, or not restore a state.
+//! Errors that stop a replica: an entry cannot be applied, or a state cannot be restored.
 
 use quorate_proto::batch::BadBatch;
 use quorate_proto::entry::EntryKind;
 use quorate_proto::ids::{LogIndex, Offset};
 use quorate_proto::key_run::BadKeyRun;
 
-/// An entry cannot be applied here. The replica stops: skipping it would diverge from the others.
+/// An entry cannot be applied. The replica must stop, because skipping the entry would diverge from the others.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     /// Entries must come in order without gaps.
     #[error("{found} came where {expected} was due")]
     Gap {
-        /// Index due.
+        /// The next index.
         expected: LogIndex,
-        /// Index that came.
+        /// The entry's index.
         found: LogIndex,
     },
-    /// A kind that the format knows and this version does not do.
+    /// The format defines this kind of entry, but this version does not implement it.
     #[error("{index}: entries of kind `{kind}` are not supported by this version: use a newer version")]
     Unsupported {
-        /// Where.
+        /// The entry's index.
         index: LogIndex,
-        /// What.
+        /// The entry's kind.
         kind: EntryKind,
     },
-    /// A batch was checked before it was proposed: here its bytes are not what they were.
+    /// A batch was valid when it was proposed, but this replica's copy is not.
     #[error("{index}, batch {batch}: this replica's copy is damaged: {error}")]
     Damaged {
-        /// Where.
+        /// The entry's index.
         index: LogIndex,
         /// Which batch of the entry, from 0.
         batch: usize,
@@ -37,7 +37,7 @@ pub enum ApplyError {
     /// Offsets would overflow.
     #[error("{index}: no offsets left after {next}")]
     OffsetsExhausted {
-        /// Where.
+        /// The entry's index.
         index: LogIndex,
         /// Next offset.
         next: Offset,
@@ -51,7 +51,7 @@ pub enum RestoreError {
     #[error("partition state has schema {0}; this software reads up to {supported}: use a newer version",
         supported = super::checkpoint::SCHEMA)]
     Newer(u32),
-    /// Not a state.
+    /// The state cannot be decoded.
     #[error("partition state damaged: {0}")]
     Damaged(String),
     /// A key run is damaged.
@@ -65,7 +65,7 @@ pub enum RestoreError {
         /// Index that followed.
         found: LogIndex,
     },
-    /// Fewer keys in the runs than the window had.
+    /// The runs hold fewer keys than the window had.
     #[error("the key runs hold {found} keys up to {applied}; the window had {expected}")]
     KeysMissing {
         /// Keys that the state announces.

@@ -1,12 +1,14 @@
-//! How things age (W5): in log time, which stands still for them after a leap of cluster time until an operator accepts it.
+//! The clock by which keys and producers expire (protocol W5).
+//!
+//! It follows log time, but pauses after a clock jump until an operator accepts the new time.
 
 use quorate_proto::time::LogTime;
 
-/// Up to when things have aged, and what the time that was accepted last means for what was there.
+/// The time up to which things have expired, and the last accepted clock jump.
 ///
 /// ```text
-///   log time   ───────── doubted ─ ─ ─ ─ ─ ─ from ──────────────── now
-///                           │ clocks were set │ accepted: whatever is older counts as new
+///   log time   ───────── paused ─ ─ ─ ─ ─ ─ restarted ──────────────── now
+///                           │ clock jump      │ accepted: anything older counts as new
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ageing {
@@ -16,7 +18,8 @@ pub(super) struct Ageing {
 }
 
 impl Ageing {
-    /// Log time `at` is accepted. Of several doubts the first one counts: that may say of a key that it is younger than it is, never older.
+    /// Accepts log time `at`. Of several jumps the first pause is kept, so a key can seem younger than it is, but never
+    /// older.
     pub(super) fn accept(&mut self, at: LogTime) {
         if self.from == LogTime::ZERO {
             self.doubted = self.now;
@@ -24,13 +27,13 @@ impl Ageing {
         self.from = at;
     }
 
-    /// From when on something ages that is of `at`.
+    /// The time from which the age of something that dates from `at` is counted.
     pub(super) fn since(&self, at: LogTime) -> LogTime {
         at.max(self.from)
     }
 
-    /// When something was made at the latest that was applied at `at`: whoever made it may have gone by the time that was accepted
-    /// afterwards.
+    /// The latest possible creation time of something that was applied at `at`. Its creator may already have used the
+    /// time that was accepted later.
     pub(super) fn made_by(&self, at: LogTime) -> LogTime {
         if at >= self.doubted {
             at.max(self.from)

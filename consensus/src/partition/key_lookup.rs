@@ -1,4 +1,4 @@
-//! What the key index must be asked before an entry can be applied, and what it said.
+//! Lookups in the on-disk key index, which must precede applying an entry, and spilling of keys into that index.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,15 +13,15 @@ use super::key_window::{KeyBlock, KeyPlace, KeyTable, KeysFound, OldKeys};
 use super::Partition;
 
 impl Partition {
-    /// Keys of the entry that the window holds outside the memory, by what the key index answered so far. Nearly always there
-    /// is nothing to ask: a new key has its like in the index once in a million.
+    /// The entry's keys that are in the window but not in memory, given the key index's results so far. A disk read is
+    /// rarely needed: one new key in a million is a false positive.
     ///
     /// # Errors
-    /// Places that the index must be asked for first, each once.
+    /// The locations that must be read from the key index first, without duplicates.
     pub fn recall(&self, entry: &EntryView, found: &KeysFound) -> Result<OldKeys, Vec<KeyPlace>> {
         let mut keys = Vec::new();
         for part in entry.batches() {
-            // Damage is for apply to find.
+            // `apply` reports damaged batches.
             let Ok(batch) = BatchView::parse_verified(part.batch) else { continue };
             keys.reserve(batch.count() as usize);
             keys.extend(batch.descriptors().map(|record| record.key).filter(|key| !key.is_none()));
@@ -40,14 +40,14 @@ impl Partition {
         Err(asks)
     }
 
-    /// How far back the key window reaches at log time `now`: that passes also while nothing is published.
+    /// How far back the key window reaches at log time `now`, which advances even while nothing is published.
     #[must_use]
     pub fn key_horizon(&self, now: LogTime) -> KeyHorizon {
         let since = self.remembers_since();
         KeyHorizon { since, short: since > LogTime::ZERO && since.after(KEY_WINDOW) >= self.aged_to(now) }
     }
 
-    /// The same as a span of log time; `None`: no key was ever forgotten.
+    /// The same as a duration. `None` if no key was ever evicted.
     #[must_use]
     pub fn key_age(&self, now: LogTime) -> Option<Duration> {
         let since = Some(self.remembers_since()).filter(|since| *since > LogTime::ZERO)?;
@@ -62,18 +62,19 @@ impl Partition {
         }
     }
 
-    /// Keys that take up memory as a whole.
+    /// The number of keys that are fully in memory.
     #[must_use]
     pub fn keys_in_memory(&self) -> usize {
         self.keys.held()
     }
 
-    /// The oldest keys in memory, if more than `most` are there: they are to go into the key index. Then [`Self::indexed`].
+    /// The oldest keys in memory, if more keys than the limit are there. The owner writes them to the key index and
+    /// then calls [`Self::indexed`].
     pub fn surplus_keys(&mut self, most: usize) -> Option<Arc<KeyTable>> {
         self.keys.surplus(most)
     }
 
-    /// The key index holds what [`Self::surplus_keys`] gave. False if they left the window meanwhile.
+    /// The keys from [`Self::surplus_keys`] are in the key index. Returns false if they have left the window meanwhile.
     pub fn indexed(&mut self, block: Arc<KeyBlock>) -> bool {
         self.keys.indexed(block)
     }

@@ -1,13 +1,18 @@
-//! The log machine of a partition: turns committed entries into offsets, duplicates, refusals, digests.
-//! Pure and deterministic: the same entries give the same outcomes and state on every replica (W3).
+//! The state machine of a partition. It assigns offsets to committed records, and detects duplicates.
 //!
-//! ```text
-//!   admit(header, in-flight) ─► Append │ Answer(first receipt) │ Refuse      leader, before proposing (I6)
-//!   recall(entry, found) ─► old keys │ places to ask the key index for        every replica, before it applies
-//!   apply(index, term, entry) ─► outcome per batch or key + AppliedEntry      every replica, in log order
-//!   fate(key) ─► committed │ void │ unseen │ forgotten                        leader, after a read-index (I8)
-//!   state() + key runs ─► restore()                                           checkpoint, snapshot
-//! ```
+//! It is deterministic: the same entries give the same outcomes and the same state on every replica (protocol W3).
+//!
+//! | module | concern |
+//! |---|---|
+//! | `apply` | applying one committed entry, on every replica |
+//! | `applied_entry`, `digest` | what an entry leaves to be stored, and the hash chain over it |
+//! | `outcome` | outcomes of records and batches, and the receipts and refusals that report them |
+//! | `producers` | idempotent producers: epochs, sequences and remembered results |
+//! | `key_window` | the window of recent idempotency keys |
+//! | `key_lookup` | lookups in the on-disk key index, which precede `apply` |
+//! | `resolve` | the outcome of an idempotency key, and voiding it |
+//! | `expiry` | the clock by which keys and producers expire |
+//! | `checkpoint` | saving and restoring the state |
 
 mod applied_entry;
 mod apply;
@@ -46,14 +51,14 @@ use outcome::{refuse_batch, BatchRefusal};
 use producers::in_flight::InFlightProducer;
 use producers::{Producers, Verdict};
 
-/// The fate of one batch: `Ok` = committed (records that did not get the next offset stand in its exceptions);
-/// `Err` = nothing of it was stored.
+/// The outcome of one batch. `Ok` means committed; records without a new offset are listed in the receipt's exceptions.
+/// `Err` means that nothing was stored.
 pub type BatchOutcome = Result<Receipt, Refusal>;
 
-/// What applying one entry did.
+/// The result of applying one entry.
 #[derive(Clone, Debug)]
 pub struct Applied {
-    /// One per batch of the entry, in order. `durable_on` of the receipts is empty: the machine cannot know it.
+    /// One per batch, in order. The receipts' `durable_on` is empty, because the state machine does not know it.
     pub outcomes: Vec<BatchOutcome>,
     /// One per key of a `resolve` entry, in order.
     pub fates: Vec<KeyFate>,
@@ -61,14 +66,14 @@ pub struct Applied {
     pub entry: AppliedEntry,
 }
 
-/// Bounds of the machine's memory. All replicas of a partition must use the same.
+/// Limits on the state machine's memory. They must be equal on all replicas of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionLimits {
-    /// The window never shrinks below this many keys, whatever their age.
+    /// The key window keeps at least this many keys, regardless of their age.
     pub keys_min: usize,
-    /// The window never grows beyond this many keys.
+    /// The key window holds at most this many keys.
     pub keys_max: usize,
-    /// Producers remembered.
+    /// Maximum number of producers that are tracked.
     pub producers_max: usize,
 }
 
@@ -85,17 +90,17 @@ impl PartitionLimits {
     }
 }
 
-/// The machine.
+/// The state machine of one partition.
 #[derive(Clone, Debug)]
 pub struct Partition {
     /// `topic/partition`, for refusals only.
     label: String,
     limits: PartitionLimits,
-    /// What the newest config entry said of the key window; 0 = there was none.
+    /// The key window's minimum size from the newest configuration entry; 0 if there was none.
     keys_min: u32,
     applied: (LogIndex, Term),
     log_time: LogTime,
-    /// Stands still while `ageing_stopped` (W5).
+    /// Does not advance while expiry is paused (W5).
     ageing: Ageing,
     ageing_stopped: bool,
     low_watermark: Offset,
@@ -107,14 +112,13 @@ pub struct Partition {
 }
 
 impl Partition {
-    /// A new partition whose log starts after `start` (index and term of the group's first snapshot).
-    /// `label` is `topic/partition`, for the texts of refusals.
+    /// An empty partition whose log starts after `start`. `label` is `topic/partition`, for use in refusals.
     #[must_use]
     pub fn new(label: impl Into<String>, start: (LogIndex, Term)) -> Self {
         Self::with_limits(label, start, PartitionLimits::default())
     }
 
-    /// The same with other bounds, which must be equal on all replicas.
+    /// Like [`Self::new`], with limits that must be equal on all replicas.
     #[must_use]
     pub fn with_limits(label: impl Into<String>, start: (LogIndex, Term), limits: PartitionLimits) -> Self {
         Self {
@@ -134,20 +138,20 @@ impl Partition {
         }
     }
 
-    /// The same machine, new as it is, whose memory of keys is spread by a number that no client knows.
+    /// Sets the secret seed of the key window's hash function. The partition must be empty.
     #[must_use]
     pub fn seeded(self, seed: u64) -> Self {
         Self { keys: KeyWindow::new(seed), ..self }
     }
 
-    /// Judges a batch before it is proposed, against what is applied and what is in flight (I3, I6). Apply decides
-    /// again. [`Admission::Answer`] may be given by the serving leader only (W3).
+    /// Checks a batch against applied and in-flight batches before it is proposed (I3, I6). Applying it checks again.
+    /// Only the serving leader may send an [`Admission::Answer`] (W3).
     #[must_use]
     pub fn admit(&self, header: &BatchHeader, in_flight: &InFlight) -> Admission {
         self.admit_as::<Production>(header, in_flight)
     }
 
-    /// The same under a policy.
+    /// Like [`Self::admit`], under a policy.
     #[must_use]
     pub fn admit_as<P: Policy>(&self, header: &BatchHeader, in_flight: &InFlight) -> Admission {
         let id = &header.identity;
@@ -163,7 +167,7 @@ impl Partition {
                 let why = BatchRefusal::OutOfSequence { expected };
                 return Admission::Refuse(refuse_batch(&self.label, header, why));
             }
-            // A copy of something still in flight is appended as well: apply answers it with the first result.
+            // A duplicate of an in-flight batch is appended too. Applying it returns the first result.
             if id.base_sequence >= expected || !self.producers.has_applied(id) {
                 return Admission::Append;
             }
@@ -187,7 +191,7 @@ impl Partition {
         self.next_offset
     }
 
-    /// First offset that may still be read (W6).
+    /// The first offset that can still be read (W6).
     #[must_use]
     pub fn low_watermark(&self) -> Offset {
         self.low_watermark
@@ -199,62 +203,61 @@ impl Partition {
         self.log_time
     }
 
-    /// Ageing is stopped because cluster time leapt (W5): raise an alarm.
+    /// True if expiry is paused after a clock jump (W5). The owner should raise an alarm.
     #[must_use]
     pub fn ageing_stopped(&self) -> bool {
         self.ageing_stopped
     }
 
-    /// What is older counts as being from then (W5).
+    /// Anything older expires as if it dated from this time (W5).
     #[must_use]
     pub fn ages_from(&self) -> LogTime {
         self.ageing.from
     }
 
-    /// Digest chain at the high watermark: equal on all replicas at equal high watermarks.
+    /// The digest at the high watermark. Replicas with the same high watermark have the same digest.
     #[must_use]
     pub fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// Producers remembered.
+    /// The number of producers that are tracked.
     #[must_use]
     pub fn producer_count(&self) -> usize {
         self.producers.len()
     }
 
-    /// What is known of a producer, whichever run of it `id` names.
+    /// The state of a producer. `id` may name any of its sessions.
     #[must_use]
     pub fn producer(&self, id: ProducerId) -> Option<KnownProducer> {
         self.producers.get(id)
     }
 
-    /// Producers that were used later than this are all known; zero: all that ever were.
+    /// All producers that were active after this time are still tracked. Zero if none was ever evicted.
     #[must_use]
     pub fn producers_since(&self) -> LogTime {
         self.producers.forgotten
     }
 
-    /// The window holds at least so many keys, once there were so many.
+    /// The minimum size of the key window.
     #[must_use]
     pub fn keys_min(&self) -> usize {
         self.limits.keys_min
     }
 
-    /// From here on the window has another size. What is too much goes with this very entry.
+    /// Resizes the key window. The entry being applied evicts any excess.
     fn keep_keys(&mut self, keys_min: u32) {
         self.keys_min = keys_min;
         self.limits = self.limits.keeping(KeysKept::at_least(keys_min));
     }
 
-    /// Keys in the window.
+    /// The number of keys in the window.
     #[must_use]
     pub fn key_count(&self) -> usize {
         self.keys.len()
     }
 
-    /// Key runs of entries before this one are not needed any more: storage may delete them. `None` = no key is
-    /// in the window.
+    /// Storage may delete the key runs of entries before this index. `None` if the window is empty.
     #[must_use]
     pub fn key_runs_from(&self) -> Option<LogIndex> {
         self.keys.oldest_run()

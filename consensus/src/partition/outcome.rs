@@ -1,4 +1,4 @@
-//! Fates of records and batches, remembered compactly and told to clients.
+//! Outcomes of records and batches: their compact stored form, and the receipts and refusals for clients.
 
 use std::time::Duration;
 
@@ -9,22 +9,21 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{record_exception, Receipt, RecordException};
 
-/// Refused records of one receipt that come with a full text; the rest have reason and fate only, so that a receipt
-/// stays below the message limit.
+/// Only this many refused records per receipt get a full message, so that the receipt stays below the size limit.
 const TEXTS_MAX: usize = 16;
 
 /// Why a record got no offset of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// Same key, same payload: the first copy stands there.
+    /// Same key and payload as the record at this offset.
     Duplicate(Offset),
-    /// Same key, other payload: the first copy stands there.
+    /// Same key as the record at this offset, but another payload.
     Conflict(Offset),
-    /// Like `Conflict`, but the first copy was a record of the same all-or-nothing batch and is not stored either.
+    /// Like `Conflict`, but the first record is in the same all-or-nothing batch and is not stored either.
     ConflictWithin,
     /// The key is older than the window's horizon.
     TooOld {
-        /// Keys of its age have left the window: a first copy may stand in the log.
+        /// Keys of this age have been evicted, so an earlier copy may be in the log.
         forgotten: bool,
     },
     /// The key is void (I8).
@@ -34,7 +33,7 @@ pub(super) enum Fate {
 }
 
 impl Fate {
-    /// Refused, not merely known.
+    /// False for a duplicate.
     pub(super) fn is_refusal(self) -> bool {
         !matches!(self, Self::Duplicate(_))
     }
@@ -46,7 +45,7 @@ impl Fate {
         }
     }
 
-    /// The same fate, `by` records later in a run.
+    /// The outcome of the record `by` positions later in a range.
     fn later(self, by: u32) -> Self {
         let later = |offset: Offset| Offset(offset.0.saturating_add(u64::from(by)));
         match self {
@@ -92,25 +91,25 @@ impl Fate {
     }
 }
 
-/// Records `index .. index + count` of a batch met the same fate; offsets of first copies go up by one per record.
+/// The records `index..index + count` of a batch have the same outcome. Its offset, if any, rises by one per record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FateRun {
     pub(super) index: u32,
     pub(super) count: u32,
     pub(super) fate: Fate,
-    /// Not this record's own fate: another record of an all-or-nothing batch was refused for it.
+    /// The record was refused only because another record of its all-or-nothing batch was.
     pub(super) with_batch: bool,
 }
 
 const WITH_BATCH: u32 = 16;
 
 impl FateRun {
-    /// Kind as in `PartitionState`.
+    /// The outcome's code in `PartitionState`.
     pub(super) fn kind(&self) -> u32 {
         self.fate.number() + if self.with_batch { WITH_BATCH } else { 0 }
     }
 
-    /// Record by record.
+    /// The index and outcome of each record.
     pub(super) fn each(&self) -> impl Iterator<Item = (u32, Fate)> + '_ {
         (0..self.count).map(|i| (self.index + i, self.fate.later(i)))
     }
@@ -125,7 +124,7 @@ impl FateRun {
     }
 }
 
-/// Adds a record's fate, joining it to the run before where it continues it.
+/// Adds a record's outcome, extending the last range if possible.
 pub(super) fn push_fate(runs: &mut Vec<FateRun>, index: u32, fate: Fate, with_batch: bool) {
     if let Some(last) = runs.last_mut() {
         let continues = last.index + last.count == index && last.with_batch == with_batch;
@@ -180,7 +179,7 @@ impl BatchResult {
     }
 }
 
-/// Receipt for a batch that was applied before; `None` = so long ago that its offsets are forgotten.
+/// The receipt for a duplicate batch. `result` is `None` if its offsets are no longer known.
 pub(super) fn duplicate_receipt(header: &BatchHeader, result: Option<&BatchResult>) -> Receipt {
     match result {
         Some(result) => result.receipt(true),
@@ -257,13 +256,13 @@ pub(super) enum BatchRefusal {
     OutOfSequence { expected: Sequence },
     /// A newer epoch of the producer is known (I4).
     Fenced { newest: ProducerEpoch },
-    /// A later run of the producer is known (I4).
+    /// A later session of the producer is known (I4).
     TakenOver,
     /// Too many producers, none of them idle (I5).
     Quota { producers: usize },
 }
 
-/// As told to the client.
+/// The refusal for the client.
 pub(super) fn refuse_batch(label: &str, header: &BatchHeader, why: BatchRefusal) -> Refusal {
     let id = &header.identity;
     let subject = format!("{label}, producer {}, {}, {}", id.producer, id.epoch, id.base_sequence);
@@ -276,7 +275,8 @@ pub(super) fn refuse_batch(label: &str, header: &BatchHeader, why: BatchRefusal)
                 "send the missing batches first, or raise the producer's epoch and start at sequence 0",
             );
             refusal.expected = Some(expected);
-            // What lies below was decided earlier, but not under these bounds: only the producer can know.
+            // An earlier sequence was decided before, but in a differently split batch. Only the producer knows its
+            // outcome.
             refusal.maybe_applied = id.base_sequence < expected;
             refusal
         }

@@ -1,4 +1,4 @@
-//! Fates of idempotency keys (I8): what the window knows of one, and what `resolve` decides.
+//! The outcome of an idempotency key (protocol I8): looking it up, and deciding it with a `resolve` entry.
 
 use quorate_proto::entry::KeyToResolve;
 use quorate_proto::hash::PayloadHash;
@@ -10,25 +10,25 @@ use super::key_window::{KeyPlace, KeysFound, KnownKey, OldKeys};
 use super::Partition;
 use crate::policy::{Policy, Rule};
 
-/// What became of a key, by the log up to the applied entry.
+/// The outcome of a key, as of the last applied entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyFate {
-    /// Its record stands there, with this payload. Final.
+    /// The record is committed at this offset, with this payload. Final.
     Committed(Offset, PayloadHash),
-    /// It is not in the log and never will be: copies are refused `KEY_VOID`. Final as long as the window reaches back;
-    /// beyond that for records that say when their key was made: they are refused `KEY_TOO_OLD` then.
+    /// The record is not in the log, and retries are refused with `KEY_VOID`. Final while the key is in the window.
+    /// After that, it stays final only for records with a key creation time, which are refused with `KEY_TOO_OLD`.
     Void,
-    /// It was never applied; a copy may still come.
+    /// The key was never applied, but a record with it may still arrive.
     Unseen,
-    /// Keys of its age have left the window: a copy may stand in the log. Nothing is decided.
+    /// Keys of this age have left the window, so the record may or may not be in the log.
     Forgotten,
 }
 
 impl Partition {
-    /// What became of a key, by what the key index answered so far.
+    /// The outcome of a key, given the key index's results so far.
     ///
     /// # Errors
-    /// Places that it must be asked for first.
+    /// The locations that must be read from the key index first.
     pub fn fate(&self, asked: &KeyToResolve, found: &KeysFound) -> Result<KeyFate, Vec<KeyPlace>> {
         let (mut old, mut asks) = (OldKeys::default(), Vec::new());
         self.keys.recall(asked.key, found, &mut old, &mut asks);
@@ -43,13 +43,13 @@ impl Partition {
         match self.keys.get(asked.key, old) {
             Some(KnownKey::Committed { offset, payload }) => KeyFate::Committed(offset, payload),
             Some(KnownKey::Void) => KeyFate::Void,
-            // A key of which nobody says when it was made may be of any age.
+            // A key without a creation time may be of any age.
             None if self.forgets() && self.keys.may_have_forgotten(asked.created_at) => KeyFate::Forgotten,
             None => KeyFate::Unseen,
         }
     }
 
-    /// Keys applied later than this are all remembered; zero: all that ever were.
+    /// All keys applied after this time are in the window. Zero if none was ever evicted.
     #[must_use]
     pub fn remembers_since(&self) -> LogTime {
         self.keys.evicted_through()
@@ -59,7 +59,7 @@ impl Partition {
         self.remembers_since() > LogTime::ZERO
     }
 
-    /// Decides a key that was never applied: it is void from here on.
+    /// Returns the outcome of a key, and voids it if it was never applied.
     pub(super) fn resolve<P: Policy>(
         &mut self,
         asked: &KeyToResolve,

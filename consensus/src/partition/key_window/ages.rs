@@ -1,4 +1,6 @@
-//! When keys were applied, run by run: what eviction goes by. A few bytes a run, because there may be one for each key.
+//! When each run of keys was applied. Eviction is based on this.
+//!
+//! A run takes only a few bytes, because there can be one per key.
 
 use quorate_proto::ids::LogIndex;
 use quorate_proto::time::LogTime;
@@ -12,14 +14,14 @@ pub(super) struct Age {
     pub(super) keys: u32,
 }
 
-/// Runs in log order, each as three varints: index and log time less those of the run before, number of keys.
+/// Runs in log order, each as three varints: index delta, log time delta, number of keys.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ages {
     bytes: Vec<u8>,
     last: (LogIndex, LogTime),
 }
 
-/// A place between two runs.
+/// A position between two runs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Reading {
     at: usize,
@@ -27,7 +29,7 @@ pub(super) struct Reading {
 }
 
 impl Ages {
-    /// As [`Self::bytes`] gave them.
+    /// The inverse of [`Self::bytes`].
     pub(super) fn from_bytes(bytes: Vec<u8>) -> Self {
         Self { bytes, last: Default::default() }
     }
@@ -36,7 +38,7 @@ impl Ages {
         &self.bytes
     }
 
-    /// Adds a run. Log time never falls (W5), indexes rise.
+    /// Appends a run. Log time never decreases (W5), and indexes increase.
     pub(super) fn push(&mut self, age: Age) {
         let (index, time) = self.last;
         varint::put(&mut self.bytes, age.index.0.wrapping_sub(index.0));
@@ -45,7 +47,7 @@ impl Ages {
         self.last = (age.index, age.log_time);
     }
 
-    /// The run after `reading`, which moves behind it.
+    /// Reads the run at the cursor and advances the cursor.
     pub(super) fn next(&self, reading: &mut Reading) -> Option<Age> {
         let mut at = reading.at;
         let index = LogIndex(reading.last.0 .0.wrapping_add(varint::get(&self.bytes, &mut at)?));

@@ -1,8 +1,8 @@
-//! Keys that lie in the key index: in memory stays only where each one lies, and 24 bits of its hash.
+//! A block of keys in the on-disk key index. Memory holds only 24 bits of each key's hash, in index order.
 //!
 //! ```text
-//!   hash of a key ─► bucket (16 keys on average) ─► the same 24 bits there? ─ no ─► never seen: no disk is asked
-//!                                                                      └ yes ─► its place in the index (1 key in 10⁶ for nothing)
+//!   key hash ─► bucket (16 keys on average) ─► 24 bits match? ─ no ─► not in this block, no disk read
+//!                                                             └ yes ─► read that location (1 false positive in 10⁶)
 //! ```
 
 use quorate_proto::hash::{KeyHash, PayloadHash};
@@ -13,7 +13,7 @@ use quorate_proto::key_run::{KeyItem, KeyRun};
 use super::ages::{Age, Ages};
 use super::table::{spread, KeyTable, Link};
 
-/// Keys of one bucket, on average.
+/// Average number of keys per bucket.
 const BUCKET: usize = 16;
 /// Version of [`KeyBlock::to_bytes`].
 const VERSION: u32 = 1;
@@ -23,17 +23,17 @@ const KEY_LEN: usize = 36;
 const HASHED_AT_ONCE: usize = 1_024;
 const SORTED_APART: usize = 256;
 
-/// Which keys a block holds: all that these entries added. A function of the log alone, so a block is the same whoever
-/// made it, and whenever.
+/// Identifies a block: all keys that a range of entries added. It depends only on the log, so it is the same on every
+/// replica and after a rebuild.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BlockName {
-    /// Entry that added the first ones.
+    /// The first entry of the range.
     pub from: LogIndex,
-    /// Entry that added the last ones.
+    /// The last entry of the range.
     pub through: LogIndex,
-    /// How many.
+    /// The number of keys.
     pub keys: u32,
-    /// What tells the block from every other one.
+    /// The hash of the contents.
     pub id: BlockId,
 }
 
@@ -41,29 +41,29 @@ pub struct BlockName {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BlockId(pub u64);
 
-/// Where a key lies in the index.
+/// The location of a key in the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyPlace {
     /// Its block.
     pub block: BlockId,
-    /// Place in the block.
+    /// Its slot in the block.
     pub at: u32,
 }
 
-/// A key as it lies there.
+/// A key as stored in the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexedKey {
-    /// What was applied.
+    /// The key, its payload hash and its offset.
     pub item: KeyItem,
-    /// As how manieth of its block.
+    /// Its position within the block in the order of application.
     pub number: u32,
 }
 
 impl IndexedKey {
-    /// Bytes of one.
+    /// The encoded size in bytes.
     pub const LEN: usize = KEY_LEN;
 
-    /// As stored.
+    /// Encodes the key.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; KEY_LEN] {
         let mut out = [0; KEY_LEN];
@@ -74,7 +74,7 @@ impl IndexedKey {
         out
     }
 
-    /// What [`Self::to_bytes`] gave; `None` for another length.
+    /// The inverse of [`Self::to_bytes`]. `None` if the length is wrong.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; KEY_LEN] = bytes.try_into().ok()?;
@@ -87,28 +87,28 @@ impl IndexedKey {
     }
 }
 
-/// The keys of a block in the order of their places, each as [`IndexedKey::to_bytes`] gives it.
+/// The encoded keys of a block, in slot order.
 #[derive(Clone, Debug, Default)]
 pub struct SortedKeys(Vec<[u8; KEY_LEN]>);
 
 impl SortedKeys {
-    /// The key at a place.
+    /// The key in a slot.
     #[must_use]
     pub fn get(&self, at: u32) -> Option<IndexedKey> {
         self.0.get(at as usize).and_then(|bytes| IndexedKey::from_bytes(bytes))
     }
 
-    /// Each with its place.
+    /// Each key with its slot.
     pub fn iter(&self) -> impl Iterator<Item = (u32, IndexedKey)> + '_ {
         (0..).map_while(|at| Some((at, self.get(at)?)))
     }
 
-    /// For the index: so many keys a piece, fewer in the last one.
+    /// The encoded keys in chunks of `keys` keys. The last chunk may be shorter.
     pub fn pieces(&self, keys: usize) -> impl Iterator<Item = &[u8]> {
         self.0.chunks(keys).map(|piece| piece.as_flattened())
     }
 
-    /// How many these are.
+    /// The number of keys.
     #[must_use]
     pub fn count(&self) -> usize {
         self.0.len()
@@ -119,14 +119,14 @@ fn word(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?))
 }
 
-/// What stays in memory of a block.
+/// The in-memory summary of a block.
 #[derive(Clone)]
 pub struct KeyBlock {
     name: BlockName,
     seed: u64,
-    /// Place after the last key of each bucket.
+    /// The slot after the last key of each bucket.
     ends: Vec<u32>,
-    /// 24 bits of each key's hash, by place.
+    /// 24 bits of each key's hash, by slot.
     high: Vec<u16>,
     low: Vec<u8>,
     pub(super) ages: Ages,
@@ -139,8 +139,7 @@ impl std::fmt::Debug for KeyBlock {
 }
 
 impl KeyBlock {
-    /// Sorts the keys of a table for the index. Takes about as long as reading them: not for the thread that owns the
-    /// machine.
+    /// Sorts the keys of a table for the index. This is too slow for the thread that owns the state machine.
     #[must_use]
     pub fn of(table: &KeyTable) -> (Self, SortedKeys) {
         let keys = sorted(table);
@@ -166,8 +165,8 @@ impl KeyBlock {
         (block, SortedKeys(keys))
     }
 
-    /// The block `name` again, out of the key runs of its entries; runs of others are passed over. `None`: they hold other
-    /// keys than it did.
+    /// Rebuilds the block `name` from key runs, ignoring those of other entries. `None` if the runs hold different
+    /// keys.
     #[must_use]
     pub fn again(name: &BlockName, runs: impl IntoIterator<Item = KeyRun>, seed: u64) -> Option<(Self, SortedKeys)> {
         let mut table = KeyTable::new(seed, 0);
@@ -178,19 +177,19 @@ impl KeyBlock {
         (name_of(&table) == *name).then(|| Self::of(&table))
     }
 
-    /// Which keys it holds.
+    /// The block's identity.
     #[must_use]
     pub fn name(&self) -> &BlockName {
         &self.name
     }
 
-    /// With which number its keys were spread: to make it again.
+    /// The hash seed, which is needed to rebuild the block.
     #[must_use]
     pub fn seed(&self) -> u64 {
         self.seed
     }
 
-    /// Where `key` lies if it is here.
+    /// The locations at which `key` may be.
     pub(super) fn places(&self, key: KeyHash) -> impl Iterator<Item = KeyPlace> + '_ {
         let hash = spread(key, self.seed);
         let at = bucket(hash, self.ends.len());
@@ -201,13 +200,13 @@ impl KeyBlock {
         (from..to).filter(same).map(|at| KeyPlace { block: self.name.id, at: at as u32 })
     }
 
-    /// The key may lie at that place. If not, whatever was read there is not this block.
+    /// True if `key` may be at this location. If not, data read from there does not belong to this block.
     #[must_use]
     pub fn may_hold(&self, place: KeyPlace, key: KeyHash) -> bool {
         self.places(key).any(|own| own == place)
     }
 
-    /// For the index, from where the next start takes it.
+    /// Encodes the summary. It is stored in the index and loaded at the next start.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let BlockName { from, through, keys, id } = self.name;
@@ -227,7 +226,7 @@ impl KeyBlock {
         out
     }
 
-    /// What [`Self::to_bytes`] gave; `None` on any doubt.
+    /// The inverse of [`Self::to_bytes`]. `None` if the bytes are damaged or of another version.
     #[must_use]
     pub fn from_bytes(mut bytes: Vec<u8>) -> Option<Self> {
         let sum = word(&bytes, HEADER - 8)?;
@@ -259,8 +258,8 @@ impl KeyBlock {
     }
 }
 
-/// The keys of a table in the order of their hashes. First they are parted by a few bits of those: each part is then sorted within a
-/// processor's cache, where sorting all at once reads every key from anywhere.
+/// The keys of a table in hash order. They are first partitioned by the top bits, so that each part is sorted within
+/// the CPU cache.
 fn sorted(table: &KeyTable) -> Vec<[u8; KEY_LEN]> {
     let part_of = |key: KeyHash| bucket(spread(key, table.seed), SORTED_APART);
     let mut starts = [0_usize; SORTED_APART + 1];
@@ -274,7 +273,7 @@ fn sorted(table: &KeyTable) -> Vec<[u8; KEY_LEN]> {
         keys[*next] = IndexedKey { item: *item, number }.to_bytes();
         *next += 1;
     }
-    // Each part begins now where the next one began.
+    // Each start now points to the end of its part.
     let mut from = 0;
     for end in &starts[..SORTED_APART] {
         sort_part(&mut keys[from..*end], table.seed);
@@ -283,8 +282,8 @@ fn sorted(table: &KeyTable) -> Vec<[u8; KEY_LEN]> {
     keys
 }
 
-/// Stable. Hashes are even, so counting by their next bits puts nearly every key in its place, and few are left to compare (bucket sort:
-/// Cormen et al., *Introduction to Algorithms*, 8.4).
+/// A stable bucket sort (Cormen et al., *Introduction to Algorithms*, 8.4). Hashes are uniform, so counting by their
+/// next bits leaves few keys to compare.
 fn sort_part(keys: &mut [[u8; KEY_LEN]], seed: u64) {
     let slots = 4 * keys.len();
     let slot_of = |hash: u64| bucket(hash.wrapping_mul(SORTED_APART as u64), slots);
@@ -321,7 +320,7 @@ fn bucket(hash: u64, buckets: usize) -> usize {
 fn name_of(table: &KeyTable) -> BlockName {
     let mut hasher = blake3::Hasher::new();
     hasher.update(table.ages.bytes());
-    // Many at a time: long pieces are hashed several times as fast.
+    // Hash in large chunks, which is several times faster.
     let mut piece = Vec::with_capacity(HASHED_AT_ONCE * KEY_LEN);
     for (count, item) in (1..).zip(table.items()) {
         piece.extend_from_slice(&IndexedKey { item: *item, number: 0 }.to_bytes());
@@ -348,7 +347,7 @@ fn first_word(hash: &blake3::Hash) -> u64 {
 }
 
 impl KeyTable {
-    /// Adds the keys of a stored run, to be sorted: no chain leads to them.
+    /// Adds the keys of a stored run for sorting, without hash chains.
     pub(super) fn push_run(&mut self, run: &KeyRun) {
         run.items().for_each(|item| self.insert(&item, Link::default()));
         let keys = u32::try_from(run.count()).expect("a run has fewer keys");
@@ -373,7 +372,7 @@ impl From<&StoredName> for BlockName {
 mod tests {
     use super::*;
 
-    /// A block that is made again must have the places that any version gave it.
+    /// A rebuilt block must have the same slots as the original, whichever version built it.
     #[test]
     fn keys_lie_in_the_order_of_their_hashes_and_copies_in_the_order_applied() {
         for count in [0, 1, 300, 50_000] {

@@ -1,15 +1,19 @@
-//! Which keys the window may hold, and where in memory: one look into memory says of a new key that it is new, and takes it in.
+//! A filter over the key window. One memory access shows that a key is new, and inserts it.
 //!
 //! ```text
-//!   numbers    ─ gone ─│ first ───────────── the window ───────────────── next
-//!   a filter       [       earlier keys       │       later keys       ] …
-//!   a bucket       48 bits for the earlier │ its last key │ 48 bits for the later
-//!                                                └─► link ─► link ─► …   beside the keys, in their tables
+//!   numbers    ─ evicted ─│ first ───────────── the window ───────────────── next
+//!   a filter         [       earlier keys       │       later keys       ] …
+//!   a bucket         48 bits for the earlier │ its last key │ 48 bits for the later
+//!                                                   └─► link ─► link ─► …   stored with the keys, in their tables
 //! ```
-//! Blocked Bloom filters (Putze, Sanders, Singler: *Cache-, Hash- and Space-Efficient Bloom Filters*, 2007) of two generations, with
-//! the heads of hash chains as in DEFLATE (RFC 1951, 4): a chain leads to ever older keys, and nothing is deleted from it. A window
-//! that keeps its length has one filter, whose earlier generation has left when the later one is full. One that grows gets more, and
-//! each costs a new key a look. Small ones are therefore not kept: their keys go into the next one.
+//!
+//! It is a blocked Bloom filter (Putze, Sanders, Singler: *Cache-, Hash- and Space-Efficient Bloom Filters*, 2007) with
+//! two generations. Each bucket also holds the head of a hash chain, as in DEFLATE (RFC 1951, 4): a chain leads to ever
+//! older keys, and nothing is deleted from it.
+//!
+//! A window of constant size needs one filter, whose earlier generation is evicted by the time the later one is full. A
+//! growing window adds filters, and each costs one more memory access per key. Small filters are therefore rebuilt at a
+//! larger size instead of being kept.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -18,27 +22,27 @@ use quorate_proto::hash::KeyHash;
 
 use super::table::{spread, KeyTable, Link};
 
-/// Fewest keys of a generation.
+/// Minimum number of keys per generation.
 const SMALLEST: usize = BUCKET_KEYS << 9;
-/// Most: a filter of 8 MiB.
+/// Maximum number of keys per generation, which makes a filter of 8 MiB.
 const LARGEST: usize = BUCKET_KEYS << 19;
-/// Keys of one generation in a bucket: 16 bits for each. To a full one, one new key of two hundred looks like an old one.
+/// Keys per bucket and generation, at 16 bits each. A full generation has a false positive rate of 1 in 200.
 const BUCKET_KEYS: usize = 3;
-/// Bits of a generation, the lowest of a bucket being those of the later one.
+/// Bits per bucket and generation. The later generation has the lowest bits.
 const BITS: u32 = 48;
-/// Where those of the earlier one begin.
+/// The first bit of the earlier generation.
 const EARLIER: u32 = u128::BITS - BITS;
 const HEAD: u128 = (u32::MAX as u128) << BITS;
-/// While no key has left, a generation is for so many times the keys that there are.
+/// Until the first eviction, a new generation is sized for this multiple of the current keys.
 const GROWTH: usize = 2;
-/// Most keys that are put into another filter at once: it takes about a millisecond.
+/// Maximum number of keys to rehash into a new filter, which takes about 1 ms.
 const MOVED: u64 = 100_000;
 
 #[derive(Clone)]
 struct Filter {
-    /// Numbers of the earlier generation. The later one follows it, …
+    /// The key numbers of the earlier generation. The later generation follows it.
     earlier: Range<u64>,
-    /// … and has none from this one on.
+    /// The end of the later generation.
     end: u64,
     buckets: Vec<u128>,
 }
@@ -54,12 +58,12 @@ impl Filter {
         self.buckets.len() * BUCKET_KEYS
     }
 
-    /// Which bucket a key is in, by the high bits of its hash.
+    /// The bucket of a key, from the high bits of its hash.
     fn place(&self, hash: u64) -> usize {
         ((u128::from(hash) * self.buckets.len() as u128) >> 64) as usize
     }
 
-    /// Adds a key. Returns which bucket that changed, and what this was.
+    /// Adds a key. Returns the changed bucket and its previous value.
     fn insert(&mut self, hash: u64, number: u64) -> (usize, u128) {
         let place = self.place(hash);
         let before = self.buckets[place];
@@ -67,7 +71,7 @@ impl Filter {
         (place, before)
     }
 
-    /// Among which numbers a key may be, and the chain that leads there.
+    /// The range of numbers in which the key may be, and its hash chain.
     fn look(&self, hash: u64, bits: u64) -> Option<(Range<u64>, Link)> {
         let bucket = self.buckets[self.place(hash)];
         let [earlier, later] = [bucket >> EARLIER, bucket].map(|word| word as u64 & bits == bits);
@@ -77,14 +81,14 @@ impl Filter {
         })
     }
 
-    /// The earlier generation is forgotten, the later one takes its place, and a new one begins with `next`.
+    /// Drops the earlier generation, moves the later one into its place, and starts a new one at `next`.
     fn turn(&mut self, next: u64) {
         self.buckets.iter_mut().for_each(|bucket| *bucket = *bucket << EARLIER | *bucket & HEAD);
         self.earlier = self.earlier.end..next;
     }
 }
 
-/// A generation for a window of this length. A little more: entries differ in length.
+/// The generation size for a window of this length, with slack because entries differ in size.
 fn room_for(held: usize) -> usize {
     held + held / 16
 }
@@ -93,19 +97,19 @@ fn head(bucket: u128) -> Link {
     Link((bucket >> BITS) as u32)
 }
 
-/// Four of a generation's bits, by the low bytes of a hash.
+/// Four of a generation's bits, chosen by the low bytes of a hash.
 fn bits(hash: u64) -> u64 {
     (hash as u32).to_le_bytes().iter().fold(0, |all, byte| all | 1 << ((u32::from(*byte) * BITS) >> 8))
 }
 
-/// Keys from the number [`Self::from`] on.
+/// The filters for all keys from the number [`Self::from`] on.
 #[derive(Clone)]
 pub(super) struct Seen {
     seed: u64,
     from: u64,
     filters: VecDeque<Filter>,
     newest: Filter,
-    /// Buckets that the keys of an entry changed, which is not closed yet, and what these were.
+    /// The buckets changed by the unfinished entry, with their previous values.
     changed: Vec<(usize, u128)>,
 }
 
@@ -116,31 +120,31 @@ impl std::fmt::Debug for Seen {
 }
 
 impl Seen {
-    /// Nothing yet; the next key has the number `from`, and the window is known to hold `held`.
+    /// An empty filter, sized for a window of the given length. The next key has the number `from`.
     pub(super) fn starting(seed: u64, from: u64, held: usize) -> Self {
         Self { seed, from, filters: VecDeque::new(), newest: Filter::new(from, room_for(held)), changed: Vec::new() }
     }
 
-    /// Of keys with smaller numbers it says nothing.
+    /// Keys with smaller numbers are not covered.
     pub(super) fn from(&self) -> u64 {
         self.from
     }
 
-    /// Adds the next key. What this returns is to be kept beside it.
+    /// Adds the next key. Returns the link to store with it.
     pub(super) fn insert(&mut self, key: KeyHash, number: u64) -> Link {
         let (place, before) = self.newest.insert(spread(key, self.seed), number);
         self.changed.push((place, before));
         head(before)
     }
 
-    /// Takes back the last `count` keys of an entry that is not closed yet: nothing of them stays.
+    /// Removes the last `count` keys of the unfinished entry, without a trace.
     pub(super) fn take_back(&mut self, count: usize) {
         for (place, before) in self.changed.drain(self.changed.len() - count..).rev() {
             self.newest.buckets[place] = before;
         }
     }
 
-    /// Closes an entry. The window reaches from `first` to the end of `recent`.
+    /// Finishes an entry. The window reaches from `first` to the end of `recent`.
     pub(super) fn close(&mut self, first: u64, recent: &mut KeyTable) {
         self.changed.clear();
         let (next, earlier, capacity) = (recent.end(), &self.newest.earlier, self.newest.capacity());
@@ -161,8 +165,8 @@ impl Seen {
         }
     }
 
-    /// The first that `find` gives. It is told among which numbers `key` may be, and a chain that has it if it is there; nearly always
-    /// nothing. No other key from the number [`Self::from`] on is this one.
+    /// Calls `find` with each range of numbers that may hold `key`, and its hash chain, until it returns a result. For
+    /// a new key there is nearly always no such range.
     pub(super) fn search<T>(&self, key: KeyHash, mut find: impl FnMut(Range<u64>, Link) -> Option<T>) -> Option<T> {
         let hash = spread(key, self.seed);
         let bits = bits(hash);
@@ -174,8 +178,7 @@ impl Seen {
         self.newest.look(hash, bits).and_then(|(among, chain)| find(among, chain))
     }
 
-    /// Reads the buckets of these keys. Close after each other the reads wait for memory together; what is done with each key
-    /// afterwards would keep them apart.
+    /// Prefetches the buckets of these keys. Back-to-back reads overlap their cache misses.
     pub(super) fn touch(&self, keys: &[KeyHash]) {
         for filter in self.filters.iter().chain([&self.newest]) {
             let bucket = |key: &KeyHash| filter.buckets[filter.place(spread(*key, self.seed))] as u64;
@@ -183,7 +186,7 @@ impl Seen {
         }
     }
 
-    /// Keys with smaller numbers need not be found any more.
+    /// Drops the filters that cover only keys before `first`.
     pub(super) fn forget_before(&mut self, first: u64) {
         while self.filters.front().is_some_and(|filter| filter.end <= first) {
             self.filters.pop_front();

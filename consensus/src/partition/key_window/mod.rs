@@ -1,15 +1,20 @@
-//! The key window (I7): which idempotency keys were applied, with what payload, at which offset.
+//! The key window (protocol I7): the recently applied idempotency keys, each with its payload hash and offset.
 //!
-//! Every key has a number in the sequence of all keys ever applied. The window is always the end of that sequence, so a key
-//! counts if its number is high enough: nothing has to be deleted for one to leave.
+//! All keys ever applied are numbered consecutively, and the window is always a suffix of that sequence. Eviction only
+//! raises the first number, and deletes nothing.
 //!
 //! ```text
-//!   numbers    ──── gone ────│ first ─────────────── the window ─────────────── next
-//!   entries              [ block ][ block ][ block ] [ table ] [ recent ]
-//!                          in the key index, asked       in memory
-//!                          before an entry is applied
+//!   numbers    ─── evicted ───│ first ─────────────── the window ─────────────── next
+//!   parts                [ block ][ block ][ block ] [ table ] [ recent ]
+//!                          in the key index on disk      in memory
 //! ```
-//! Where that border runs is each replica's own business: what the window answers does not depend on it.
+//!
+//! Each replica decides for itself how much stays in memory. The answers do not depend on that.
+//!
+//! - `table`: keys in memory.
+//! - `block`: keys in the on-disk index, with a small summary in memory.
+//! - `filter`: a Bloom filter with hash chains, which recognises nearly every new key in one memory access.
+//! - `ages`: when the keys were applied.
 
 mod ages;
 mod block;
@@ -36,17 +41,17 @@ use filter::Seen;
 pub use table::KeyTable;
 use table::Link;
 
-/// A table is closed at this many keys, so that none takes long to be sorted, written, or freed.
+/// A table is sealed at this many keys, so that sorting, writing and freeing it stay quick.
 const TABLE_KEYS: usize = 1 << 19;
 
-/// What the window knows of a key.
+/// The state of a key in the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KnownKey {
-    /// First copy.
+    /// A record with this key is committed.
     Committed {
-        /// Where it stands.
+        /// The record's offset.
         offset: Offset,
-        /// With which payload.
+        /// The hash of its payload.
         payload: PayloadHash,
     },
     /// It can never be applied (I8).
@@ -62,14 +67,14 @@ impl From<&KeyItem> for KnownKey {
     }
 }
 
-/// What the index answered.
+/// The results of reads from the key index.
 pub type KeysFound = BTreeMap<KeyPlace, IndexedKey>;
 
-/// Keys of one entry or question that the window holds and the memory does not.
+/// The keys of one entry or query that are in the window but not in memory.
 #[derive(Clone, Debug, Default)]
 pub struct OldKeys(BTreeMap<KeyHash, KeyItem>);
 
-/// Keys of entries that follow each other.
+/// The keys of consecutive entries.
 #[derive(Clone, Debug)]
 enum Part {
     Indexed(Arc<KeyBlock>),
@@ -85,7 +90,7 @@ impl Part {
     }
 }
 
-/// The oldest run of which a key is in the window.
+/// The oldest run that still has a key in the window.
 #[derive(Clone, Copy, Debug)]
 struct Oldest {
     age: Age,
@@ -98,23 +103,23 @@ pub(super) struct KeyWindow {
     seed: u64,
     /// Number of the oldest key.
     first: u64,
-    /// Closed parts with the number of their first key: those in the index, then those in memory.
+    /// Sealed parts, each with the number of its first key: first those in the index, then those in memory.
     parts: VecDeque<(u64, Part)>,
     recent: KeyTable,
-    /// All that is in memory, and what went into the index out of it. Blocks that were there when the window was restored are older.
+    /// Covers all keys in memory and those spilled from it, but not the blocks that the window was restored from.
     seen: Seen,
     oldest: Option<Oldest>,
-    /// Behind the oldest run, in the first part.
+    /// The position after the oldest run, in the first part.
     reading: Reading,
-    /// Log time of the newest key that left.
+    /// Log time of the newest evicted key.
     evicted_through: LogTime,
 }
 
-/// What a checkpoint says of the window.
+/// The window's fields in a checkpoint.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Kept {
     pub(super) count: u64,
-    /// Keys ever applied; less than `count`: written by a version that did not count them.
+    /// The number of keys ever applied.
     pub(super) applied: u64,
     pub(super) evicted_through: LogTime,
 }
@@ -137,7 +142,7 @@ impl KeyWindow {
         }
     }
 
-    /// Number of the next key: so many were ever applied.
+    /// The number of the next key, which equals the number of keys ever applied.
     pub(super) fn next(&self) -> u64 {
         self.recent.end()
     }
@@ -164,7 +169,7 @@ impl KeyWindow {
         self.seen.search(key, |among, chain| self.follow(chain, key, among.start.max(self.first)..among.end))
     }
 
-    /// Looks for `key` along a chain, among those of these numbers that are in memory.
+    /// Searches a hash chain for `key`, among the in-memory keys with these numbers.
     #[cold]
     fn follow(&self, mut link: Link, key: KeyHash, among: Range<u64>) -> Option<&KeyItem> {
         let mut number = self.next();
@@ -179,17 +184,18 @@ impl KeyWindow {
         }
     }
 
-    /// What the window knows of a key about which the index was asked: `old` is what that gave.
+    /// Looks a key up. `old` must hold the result of [`Self::recall`] for it.
     pub(super) fn get(&self, key: KeyHash, old: &OldKeys) -> Option<KnownKey> {
         self.in_memory(key).or_else(|| old.0.get(&key)).map(KnownKey::from)
     }
 
-    /// Some keys are in the index only.
+    /// True if some keys are only in the index.
     pub(super) fn has_blocks(&self) -> bool {
         matches!(self.parts.front(), Some((_, Part::Indexed(_))))
     }
 
-    /// Adds `key` to `old` if the index holds it, by what it answered so far; what it must still be asked goes to `asks`.
+    /// Adds `key` to `old` if the results in `found` show it in the index. Appends the locations that must still be
+    /// read to the last argument.
     pub(super) fn recall(&self, key: KeyHash, found: &KeysFound, old: &mut OldKeys, asks: &mut Vec<KeyPlace>) {
         let before = asks.len();
         let mut ask = |among: Range<u64>| {
@@ -206,36 +212,36 @@ impl KeyWindow {
                 }
             }
         };
-        // Older than the filters.
+        // The filters do not cover the restored blocks.
         ask(0..self.seen.from());
         self.seen.search(key, |among, _| {
             ask(among);
             None::<()>
         });
         if asks.len() > before && self.in_memory(key).is_some() {
-            // An older copy was forgotten before this one was applied.
+            // The key is in memory, so any older copy has been evicted.
             asks.truncate(before);
         }
     }
 
-    /// Has at hand what is needed for these keys: see [`Seen::touch`].
+    /// Prefetches the filter buckets of these keys.
     pub(super) fn touch(&self, keys: &[KeyHash]) {
         self.seen.touch(keys);
     }
 
-    /// Remembers a key that the window does not hold. Its entry must be closed with [`Self::push_run`].
+    /// Inserts a key that is not in the window. Its entry must be finished with [`Self::push_run`].
     pub(super) fn insert(&mut self, item: &KeyItem) {
         let link = self.seen.insert(item.key, self.next());
         self.recent.insert(item, link);
     }
 
-    /// Takes back the last keys that [`Self::insert`] put in, before their entry was closed.
+    /// Removes the last `count` keys of the unfinished entry.
     pub(super) fn take_back(&mut self, count: usize) {
         self.seen.take_back(count);
         self.recent.take_back(count);
     }
 
-    /// Closes an entry: it inserted so many keys.
+    /// Finishes an entry that inserted `keys` keys.
     pub(super) fn push_run(&mut self, index: LogIndex, log_time: LogTime, keys: usize) {
         if keys == 0 {
             return;
@@ -256,13 +262,13 @@ impl KeyWindow {
         let next = KeyTable::new(self.seed, self.next());
         let mut recent = std::mem::replace(&mut self.recent, next);
         if let (true, Some(Oldest { age, end })) = (self.parts.is_empty(), self.oldest) {
-            // Key runs before it may be gone already: nobody could make the block again.
+            // Earlier key runs may be deleted already, and the block could not be rebuilt without them.
             recent.begin_at(age, end - u64::from(age.keys), &mut self.reading);
         }
         self.parts.push_back((recent.start(), Part::Memory(Arc::new(recent))));
     }
 
-    /// Lets keys go that are too old or too many. What stays depends only on all keys so far and on `ageing`.
+    /// Evicts expired and excess keys. The result depends only on the applied keys and the expiry clock.
     pub(super) fn evict(&mut self, ageing: &Ageing, limits: &PartitionLimits) {
         while let Some(Oldest { age, end }) = self.oldest {
             let aged = ageing.since(age.log_time).after(KEY_WINDOW) < ageing.now;
@@ -280,7 +286,7 @@ impl KeyWindow {
         }
     }
 
-    /// Goes on to the run that holds the first key of the window. Parts of which no key is left go as a whole.
+    /// Advances to the run that holds the window's first key, and drops the parts before it.
     fn advance(&mut self) {
         loop {
             let (start, ages) = match self.parts.front() {
@@ -298,7 +304,7 @@ impl KeyWindow {
                 }
                 None if self.parts.pop_front().is_some() => self.reading = Reading::default(),
                 None => {
-                    // Every key left: so do their remains.
+                    // All keys are evicted, so free their memory.
                     self.recent = KeyTable::new(self.seed, self.next());
                     (self.oldest, self.reading) = (None, Reading::default());
                     return;
@@ -307,25 +313,24 @@ impl KeyWindow {
         }
     }
 
-    /// A key made then may have been applied and forgotten.
+    /// True if a key created at this time may have been applied and evicted.
     pub(super) fn may_have_forgotten(&self, made: LogTime) -> bool {
         made <= self.evicted_through
     }
 
-    /// A key made then is older than the window promises, or than what it still holds.
+    /// True if a key created at this time is older than the window guarantees, or older than what it still holds.
     pub(super) fn is_beyond(&self, made: LogTime, ageing: &Ageing) -> bool {
         ageing.since(made).after(KEY_WINDOW) < ageing.now || self.may_have_forgotten(made)
     }
 
-    /// Cluster time was accepted: what went while it was in doubt may have been made at any time up to then. Where
-    /// nothing ever went, nothing is said to have gone.
+    /// A clock jump was accepted. Keys evicted during the pause may have been created at any time up to now.
     pub(super) fn accepted(&mut self, ageing: &Ageing) {
         if self.evicted_through > LogTime::ZERO {
             self.evicted_through = ageing.made_by(self.evicted_through);
         }
     }
 
-    /// The entry from which on key runs are needed. A closed part is made again out of all its runs, also those that left.
+    /// The first entry whose key run is still needed. Rebuilding a sealed part needs all its runs, even evicted ones.
     pub(super) fn oldest_run(&self) -> Option<LogIndex> {
         let oldest = self.oldest?;
         Some(match self.parts.front() {
@@ -339,19 +344,19 @@ impl KeyWindow {
         self.evicted_through
     }
 
-    /// Keys that take up memory as a whole.
+    /// The number of keys that are fully in memory.
     pub(super) fn held(&self) -> usize {
         self.recent.len() + self.tables().map(|table| table.len()).sum::<usize>()
     }
 
-    /// The oldest keys in memory, if more than `most` are there: they are to go into the index. At least half of `most`
-    /// stay, because copies mostly come soon.
+    /// The oldest table, to be spilled to the index, if more keys than the limit are in memory. At least half the limit
+    /// stays in memory, because most retries come soon.
     pub(super) fn surplus(&mut self, most: usize) -> Option<Arc<KeyTable>> {
         self.close_at(most / 2);
         (self.held() > most).then(|| self.tables().last().cloned()).flatten()
     }
 
-    /// The index holds a table. False if the window has none like it (any more).
+    /// Replaces a table by its block in the index. Returns false if the window no longer has that table.
     pub(super) fn indexed(&mut self, block: Arc<KeyBlock>) -> bool {
         let name = *block.name();
         let blocks = self.blocks().count();
@@ -373,7 +378,7 @@ impl KeyWindow {
         self.blocks().map(|(_, block)| block.name())
     }
 
-    /// The window again, out of its blocks and the runs after them. `None` if there are too few keys, or one stands twice.
+    /// Restores the window from its blocks and the runs after them. `None` if keys are missing or one occurs twice.
     pub(super) fn restore(seed: u64, kept: &Kept, blocks: Vec<Arc<KeyBlock>>, runs: &[KeyRun]) -> Option<Self> {
         let covered = blocks.last().map_or(LogIndex::ZERO, |block| block.name().through);
         let runs = &runs[runs.partition_point(|run| run.index <= covered)..];

@@ -1,5 +1,6 @@
-//! Keys in memory: items in the order applied, each with a link to an earlier one (`seen.rs`). Whole tables come and go; nothing
-//! is ever deleted from one but what its own entry takes back.
+//! Keys in memory, in the order of application, each with a hash chain link to an earlier key (see `filter.rs`).
+//!
+//! Tables are dropped as a whole. Single keys are removed only when their own entry rolls them back.
 
 use std::fmt;
 
@@ -9,11 +10,11 @@ use quorate_proto::key_run::KeyItem;
 
 use super::ages::{Age, Ages, Reading};
 
-/// Items are kept in pieces, so that growing copies little.
+/// Items are stored in chunks of this size, so that growing copies little.
 const PIECE: usize = 4_096;
 
-/// A number as good as random for anybody who does not know `seed`: keys are hashes that clients send, and one who chose
-/// them to meet in one place would make every look-up long.
+/// A seeded hash of a key. Clients choose the keys, and without a secret seed they could force collisions that make
+/// every lookup slow.
 pub(super) fn spread(key: KeyHash, seed: u64) -> u64 {
     let (low, high) = (key.0 as u64 ^ seed, (key.0 >> 64) as u64 ^ seed.rotate_left(32) ^ 0x9e37_79b9_7f4a_7c15);
     let product = u128::from(low) * u128::from(high);
@@ -21,8 +22,8 @@ pub(super) fn spread(key: KeyHash, seed: u64) -> u64 {
     mixed ^ (mixed >> 32)
 }
 
-/// Leads to a key: the low bits of the number after its own. One that was never set, or 2³² keys ago, leads to any earlier key or
-/// to none, which costs a search some steps and changes no answer.
+/// A hash chain link: the low 32 bits of the key's number plus one. An unset or wrapped link leads to an arbitrary
+/// earlier key or to none, which costs a few steps but never changes a result.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Link(pub u32);
 
@@ -31,28 +32,28 @@ impl Link {
         Self((number + 1) as u32)
     }
 
-    /// The number of its key, which is a smaller one than `end`.
+    /// The number of the linked key, which is less than `end`.
     pub(super) fn before(self, end: u64) -> Option<u64> {
         end.checked_sub(u64::from((end as u32).wrapping_sub(self.0)) + 1)
     }
 }
 
-/// Keys that were applied one after the other, with all that the window knows of them.
+/// Consecutively applied keys, held in memory.
 #[derive(Clone)]
 pub struct KeyTable {
     pub(super) seed: u64,
     /// Number of the first key.
     pub(super) first: u64,
-    /// Entry that added the first ones, once there are some.
+    /// The first entry that added keys.
     pub(super) from: LogIndex,
-    /// Entry that added the last ones.
+    /// The last entry that added keys.
     pub(super) through: LogIndex,
     pub(super) ages: Ages,
     pieces: Vec<Vec<KeyItem>>,
     len: u32,
-    /// So many had left the window when the table was closed, and are no part of what goes into the index.
+    /// The number of keys that were evicted before the table was sealed. They are not written to the index.
     gone: u32,
-    /// Of each item, in pieces like theirs.
+    /// The link of each item, chunked like the items.
     links: Vec<Vec<Link>>,
 }
 
@@ -91,33 +92,34 @@ impl KeyTable {
         &self.pieces[at as usize / PIECE][at as usize % PIECE]
     }
 
-    /// Gives every key, in the order applied, the link that `link` says for it and its number.
+    /// Replaces the link of every key, in order, by the result of `link` for the key and its number.
     pub(super) fn link_anew(&mut self, mut link: impl FnMut(KeyHash, u64) -> Link) {
         let all = self.pieces.iter().flatten().zip(self.links.iter_mut().flatten());
         all.zip(self.first..).for_each(|((item, kept), number)| *kept = link(item.key, number));
     }
 
-    /// Number of the first key that is to go into the index.
+    /// The number of the first key to be written to the index.
     pub(super) fn start(&self) -> u64 {
         self.first + u64::from(self.gone)
     }
 
-    /// What is to go into the index, in the order applied.
+    /// The keys to be written to the index, in order.
     pub(super) fn items(&self) -> impl Iterator<Item = &KeyItem> {
         (0..self.count()).map(|number| self.to_index(number))
     }
 
-    /// One of them.
+    /// One of [`Self::items`].
     pub(super) fn to_index(&self, number: u32) -> &KeyItem {
         self.item(self.gone + number)
     }
 
-    /// How many these are.
+    /// The number of [`Self::items`].
     pub(super) fn count(&self) -> u32 {
         self.len - self.gone
     }
 
-    /// Leaves out the runs before `oldest`, the first key of which has the number `start`; `reading` stands behind it.
+    /// Excludes the runs before `oldest`, whose first key has the number `start`. The cursor must be just after
+    /// `oldest`.
     pub(super) fn begin_at(&mut self, oldest: Age, start: u64, reading: &mut Reading) {
         if start == self.start() {
             return;
@@ -138,11 +140,11 @@ impl KeyTable {
         Some((self.pieces.get(at / PIECE)?.get(at % PIECE)?, self.links[at / PIECE][at % PIECE]))
     }
 
-    /// Adds a key. One that stands here already was forgotten since.
+    /// Adds a key. Any earlier copy in this table has been evicted.
     pub(super) fn insert(&mut self, item: &KeyItem, link: Link) {
         let piece = self.len() / PIECE;
         if piece == self.pieces.len() {
-            // Small tables stay small; later pieces are filled.
+            // Preallocate only the later chunks, so that small tables stay small.
             let room = if piece == 0 { 0 } else { PIECE };
             self.pieces.push(Vec::with_capacity(room));
             self.links.push(Vec::with_capacity(room));
@@ -152,7 +154,7 @@ impl KeyTable {
         self.len += 1;
     }
 
-    /// Takes back the last `count` keys.
+    /// Removes the last `count` keys.
     pub(super) fn take_back(&mut self, count: usize) {
         for _ in 0..count {
             self.len -= 1;
@@ -162,7 +164,7 @@ impl KeyTable {
         }
     }
 
-    /// Closes an entry: it added the last `keys` keys.
+    /// Finishes an entry that added the last `age.keys` keys.
     pub(super) fn close_run(&mut self, age: Age) {
         if self.through == LogIndex::ZERO {
             self.from = age.index;

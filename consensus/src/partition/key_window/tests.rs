@@ -1,4 +1,4 @@
-//! The window against a plain map, with enough keys for filters to be moved, turned, added and dropped.
+//! Compares the window with a plain map, using enough keys to rehash, rotate, add and drop filters.
 
 use quorate_proto::ids::Term;
 use quorate_proto::key_run::encode;
@@ -25,7 +25,7 @@ impl Filling {
         Self { window: KeyWindow::starting(7, first, LogTime::ZERO), ageing, index: KeysFound::new(), runs: Vec::new() }
     }
 
-    /// One entry; a key without a name is named by its number. `length` keys stay.
+    /// Applies one entry and keeps `length` keys. A key without a name is named by its number.
     pub fn apply(&mut self, names: impl Iterator<Item = Option<u64>>, length: usize) {
         let before = self.window.next();
         let new =

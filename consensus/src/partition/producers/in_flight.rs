@@ -1,4 +1,4 @@
-//! What a leader has proposed and not applied yet, per producer (I6).
+//! The batches that a leader has proposed but not applied yet, per producer (protocol I6).
 
 use std::collections::BTreeMap;
 
@@ -10,16 +10,16 @@ use quorate_proto::v1::Receipt;
 /// What to do with a batch that arrived at the leader.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Admission {
-    /// Propose it, and count it with [`InFlight::add`].
+    /// Propose it, and track it with [`InFlight::add`].
     Append,
-    /// It was applied before: this is its first result. Only the serving leader may give it (W3).
+    /// It is a duplicate, and this is the first result. Only the serving leader may send it (W3).
     Answer(Receipt),
     /// Do not propose it.
     Refuse(Refusal),
 }
 
-/// Producers with batches admitted and not yet applied. Its owner adds each batch that it admits, takes it out when
-/// its entry was applied, and clears everything when leadership ends.
+/// Producers with batches that are admitted but not applied. The owner adds each admitted batch, removes it once it is
+/// applied, and clears everything when its leadership ends.
 #[derive(Clone, Debug, Default)]
 pub struct InFlight {
     producers: BTreeMap<ProducerId, InFlightProducer>,
@@ -33,7 +33,7 @@ pub(in crate::partition) struct InFlightProducer {
 }
 
 impl InFlight {
-    /// Nothing in flight.
+    /// An empty set.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -56,7 +56,7 @@ impl InFlight {
         entry.batches += 1;
     }
 
-    /// A batch that was added is decided: applied, or given up before it was proposed.
+    /// An added batch was applied, or was abandoned before it was proposed.
     pub fn done(&mut self, header: &BatchHeader) {
         if let Some(entry) = self.producers.get_mut(&header.identity.producer) {
             entry.batches -= 1;
@@ -66,12 +66,12 @@ impl InFlight {
         }
     }
 
-    /// Leadership ended.
+    /// Removes everything, because the leadership has ended.
     pub fn clear(&mut self) {
         self.producers.clear();
     }
 
-    /// Nothing in flight.
+    /// True if no batch is in flight.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty()

@@ -1,7 +1,9 @@
-//! What a partition remembers of its producers (I2–I5).
+//! The idempotent producers of a partition: their epochs, sequences and recent results (protocol I2–I5).
 //!
-//! A named producer is one, whichever run of it publishes: (run, epoch) of a batch is compared as one number, so a later run
-//! fences the older ones as a higher epoch does. Ids that are random share nothing with any other, and their run never changes.
+//! All sessions of a named producer share one entry. Batches are ordered by (session, epoch), so a later session fences
+//! the earlier ones just as a higher epoch does. A producer with a random ID has only one session.
+//!
+//! `in_flight` tracks the batches that a leader has proposed but not applied.
 
 pub(super) mod in_flight;
 
@@ -17,16 +19,16 @@ use super::expiry::Ageing;
 use super::outcome::{BatchRefusal, BatchResult};
 use crate::policy::{Policy, Rule};
 
-/// What a partition knows of a producer.
+/// The state of a producer in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KnownProducer {
-    /// Its latest run.
+    /// The ID of its latest session.
     pub id: ProducerId,
-    /// The epoch of that.
+    /// The epoch of that session.
     pub epoch: ProducerEpoch,
-    /// What the next batch of that epoch must begin with.
+    /// The next expected sequence.
     pub next: Sequence,
-    /// Newest record, of any run and epoch, that got an offset.
+    /// The newest record that got an offset, in any session and epoch.
     pub newest: Option<ProducedRecord>,
 }
 
@@ -35,15 +37,15 @@ pub struct KnownProducer {
 pub(super) struct Producer {
     pub(super) run: ProducerRun,
     pub(super) epoch: ProducerEpoch,
-    /// First sequence known of this epoch (I5).
+    /// The first sequence seen in this epoch (I5).
     pub(super) floor: Sequence,
     pub(super) next: Sequence,
     pub(super) last_use: LogTime,
     /// Newest last.
     pub(super) results: VecDeque<BatchResult>,
-    /// Outlives runs and epochs.
+    /// Kept across sessions and epochs.
     pub(super) newest: Option<ProducedRecord>,
-    /// Runs of fates in all results.
+    /// The number of outcome ranges in `results`.
     fate_runs: usize,
 }
 
@@ -52,17 +54,17 @@ impl Producer {
         Self { run, epoch, floor, next: floor, last_use, results: VecDeque::new(), newest: None, fate_runs: 0 }
     }
 
-    /// What its batches are compared by.
+    /// The value by which batches are fenced.
     fn standing(&self) -> (ProducerRun, ProducerEpoch) {
         (self.run, self.epoch)
     }
 
-    /// What its results take up, in results.
+    /// The memory that its results use, counted in results.
     fn weight(&self) -> usize {
         self.results.len() + self.fate_runs
     }
 
-    /// Remembers a result; the oldest go when there are too many.
+    /// Adds a result, and drops the oldest ones beyond the limits.
     pub(super) fn remember(&mut self, result: BatchResult) {
         self.fate_runs += result.fates.len();
         self.results.push_back(result);
@@ -76,14 +78,14 @@ impl Producer {
     }
 }
 
-/// What I3–I5 say of a batch.
+/// The result of the sequence check (I3–I5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict<'a> {
-    /// It is the next one.
+    /// The batch is the next in sequence.
     Accept,
-    /// It was applied; `None` = its result is forgotten.
+    /// The batch was applied before. `None` if its result has been dropped.
     Duplicate(Option<&'a BatchResult>),
-    /// It is not to be stored.
+    /// The batch must not be stored.
     Refuse(BatchRefusal),
 }
 
@@ -91,20 +93,20 @@ fn standing(id: &BatchIdentity) -> (ProducerRun, ProducerEpoch) {
     (id.producer.run(), id.epoch)
 }
 
-/// All producers of a partition, by what their runs have in common.
+/// All producers of a partition, keyed by their ID without the session.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Producers {
     known: BTreeMap<ProducerId, Producer>,
     /// Least recently used first.
     by_use: BTreeSet<(LogTime, ProducerId)>,
-    /// What all results take up, in results.
+    /// The memory that all results use, counted in results.
     weight: usize,
-    /// Last use of the one that was forgotten last.
+    /// The latest activity of any evicted producer.
     pub(super) forgotten: LogTime,
 }
 
 impl Producers {
-    /// Nobody is known; the one that was used last of all forgotten ones was used then.
+    /// An empty table. The argument is the latest activity of any evicted producer.
     pub(super) fn after(forgotten: LogTime) -> Self {
         Self { forgotten, ..Self::default() }
     }
@@ -117,27 +119,27 @@ impl Producers {
         self.known.iter().map(|(id, producer)| (id.in_run(producer.run), producer))
     }
 
-    /// What is known of a producer, whichever run of it `id` names.
+    /// The state of a producer. `id` may name any of its sessions.
     pub(super) fn get(&self, id: ProducerId) -> Option<KnownProducer> {
         let known = self.known.get(&id.any_run())?;
         Some(KnownProducer { id: id.in_run(known.run), epoch: known.epoch, next: known.next, newest: known.newest })
     }
 
-    /// Puts back a restored producer. False if it is there already.
+    /// Inserts a restored producer. Returns false if it is present already.
     pub(super) fn restore(&mut self, id: ProducerId, producer: Producer) -> bool {
         let id = id.any_run();
         self.weight += producer.weight();
         self.by_use.insert((producer.last_use, id)) && self.known.insert(id, producer).is_none()
     }
 
-    /// True if this epoch's sequence is below what is applied: its fate is decided.
+    /// True if the batch lies before the applied position, so that its outcome is decided.
     pub(super) fn has_applied(&self, id: &BatchIdentity) -> bool {
         let decided = |p: &Producer| (p.standing(), p.next) > (standing(id), id.base_sequence);
         self.known.get(&id.producer.any_run()).is_some_and(decided)
     }
 
-    /// Judges a batch against what is applied. Room for a new producer is not looked at: only an entry's log time
-    /// can tell (see [`Self::make_room`]).
+    /// Checks a batch against the applied state. The limit on producers depends on the entry's log time, so
+    /// [`Self::make_room`] checks it later.
     pub(super) fn judge<P: Policy>(&self, id: &BatchIdentity, count: u32) -> Verdict<'_> {
         let Some(known) = self.known.get(&id.producer.any_run()) else {
             return Verdict::Accept;
@@ -166,15 +168,15 @@ impl Producers {
         if let Some(result) = known.results.iter().rev().find(same) {
             return Verdict::Duplicate(Some(result));
         }
-        // Below the remembered results it was applied under this epoch; among them it would be another cut of the
-        // same sequences, which no retry makes.
+        // A batch before the remembered results was applied in this epoch. A batch that overlaps them splits the same
+        // sequences differently, which a retry never does.
         match known.results.front() {
             Some(oldest) if id.end(count) > oldest.base => refused,
             _ => Verdict::Duplicate(None),
         }
     }
 
-    /// Forgets what was idle for too long (I5).
+    /// Evicts the producers that have been idle for too long (I5).
     pub(super) fn expire(&mut self, ageing: &Ageing) {
         while let Some((last_use, id)) = self.by_use.first().copied() {
             if ageing.since(last_use).after(PRODUCER_IDLE) >= ageing.now {
@@ -190,7 +192,7 @@ impl Producers {
         self.forgotten = self.forgotten.max(last_use);
     }
 
-    /// Makes sure that `id` can be remembered, forgetting the longest idle producer if needed and allowed (I5).
+    /// Ensures that `id` can be tracked, evicting the longest idle producer if that is needed and allowed (I5).
     pub(super) fn make_room(&mut self, id: ProducerId, ageing: &Ageing, max: usize) -> Result<(), BatchRefusal> {
         if self.known.contains_key(&id.any_run()) {
             return Ok(());
@@ -232,7 +234,7 @@ impl Producers {
         }
     }
 
-    /// A copy of a batch whose result is forgotten is still known as one (I2), only not where its records lie.
+    /// Drops the results of the longest idle producers. Their retries are still detected (I2), but get no offsets.
     fn forget_results(&mut self) {
         for (_, id) in &self.by_use {
             if self.weight <= PARTITION_RESULTS / 8 * 7 {

@@ -1,4 +1,4 @@
-//! Random histories: the machine against a plain model, and against itself restored at any point.
+//! Random histories: the state machine against a plain model, and against a restored copy of itself.
 
 use std::collections::BTreeMap;
 

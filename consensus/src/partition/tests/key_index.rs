@@ -1,4 +1,4 @@
-//! The window answers the same whether its keys lie in memory or in the key index.
+//! The window gives the same answers whether its keys are in memory or in the key index.
 
 use std::collections::BTreeMap;
 

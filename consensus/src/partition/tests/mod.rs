@@ -1,4 +1,4 @@
-//! What the machine promises, sentence by sentence.
+//! Tests of the state machine's guarantees.
 
 mod history;
 mod identity;

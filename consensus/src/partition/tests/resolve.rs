@@ -1,4 +1,4 @@
-//! Fates of keys (I8).
+//! Outcomes of keys (I8).
 
 use proptest::prelude::*;
 use quorate_proto::entry::KeyToResolve;

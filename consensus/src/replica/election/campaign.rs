@@ -190,7 +190,7 @@ impl<P: Policy> CampaignHandler<'_, P> {
     pub fn on_timeout_now(&mut self, envelope: Envelope, out: &mut Effects) {
         let term = Term(envelope.message.term);
         let is_released = envelope.ended.iter().any(
-            |ended| matches!(*ended, Ended::Released { replica, term: last } if replica == envelope.from && last >= term),
+            |ended| matches!(*ended, Ended::Released { replica, term: t } if replica == envelope.from && t >= term),
         );
         let is_ready = self.raft.state() == StateRole::Follower && !self.is_installing && term == self.raft.term();
         match self.usable_permit() {

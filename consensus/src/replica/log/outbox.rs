@@ -19,7 +19,7 @@ use raft::eraftpb::Message;
 
 use crate::effect::{PersistWrite, ReplicaEffect};
 
-/// One step of the queue.
+/// A write, if any, and what waits for its flush.
 #[derive(Debug)]
 pub struct PendingWrite {
     /// The write, until it is emitted.

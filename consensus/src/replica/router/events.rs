@@ -327,7 +327,7 @@ impl<P: Policy> Replica<P> {
     }
 
     /// Persists the state machine's checkpoint at `applied` (in `puts`), and drops the entries before it that are no
-    /// longer needed. Returns the ID of the write, or `None` if a newer checkpoint or a snapshot has overtaken this one.
+    /// longer needed. Returns the ID of the write, or `None` if a newer checkpoint or a snapshot has overtaken it.
     ///
     /// # Panics
     /// If the owner has not reported `applied` as applied.

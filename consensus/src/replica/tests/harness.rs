@@ -1,4 +1,4 @@
-//! A cluster of replicas with one clock, a wire that can be cut, and disks that forget what was not flushed.
+//! A cluster of replicas with one clock, links that can be cut, and disks that lose unflushed writes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Rules of the replica, each by a small scene; and a random walk that looks for two serving leaders.
+//! Scenario tests of the replica's rules, and a random walk that searches for two serving leaders.
 
 mod boot;
 mod election;

@@ -1,4 +1,4 @@
-//! Messages at rest: handled in short, they leave what they leave the whole way.
+//! The fast path of a quiescent group must have the same results as the full path.
 
 use quorate_proto::control::{ReplicaReport, Room};
 use quorate_proto::time::BootTime;

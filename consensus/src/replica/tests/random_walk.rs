@@ -1,5 +1,5 @@
-//! A random walk with cuts, crashes, slow disks, pauses of one process and permits by a careless referee: at no instant
-//! two replicas may serve, and no two machines may disagree. Not the simulator: a quick look for panics.
+//! A random walk with partitions, crashes, slow disks, pauses and careless permits. Two replicas must never serve at
+//! the same time, and state machines must never disagree. It is a quick check; the simulator is the thorough one.
 
 use std::collections::BTreeMap;
 
