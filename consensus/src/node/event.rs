@@ -10,10 +10,10 @@ use quorate_proto::ids::{GroupId, LogIndex, NodeId, OperationId, PersistId, Prod
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{ConfState, Entry};
 
-use super::config::MachineImage;
-use super::effect::KeyQuestion;
-use super::retention::Held;
 use crate::envelope::Envelope;
+use crate::node::config::MachineImage;
+use crate::node::effect::KeyQuestion;
+use crate::node::retention::Held;
 use crate::partition::{KeyBlock, KeysFound};
 use crate::space::Free;
 

@@ -7,18 +7,18 @@ use quorate_proto::control::{Assignment, ChangeReport};
 use quorate_proto::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use quorate_proto::time::BootTime;
 
-use super::dispatch::NodeCore;
-use super::effect::NodeEffect;
-use super::hosting::Hosted;
-use super::partition_replica::{PartitionReplica, Turn};
-use super::stored::{encode_assignment, ASSIGNMENT};
 use crate::envelope::Envelope;
+use crate::node::core::NodeCore;
+use crate::node::effect::NodeEffect;
+use crate::node::hosting::Hosted;
+use crate::node::partition_replica::{PartitionReplica, Turn};
+use crate::node::stored::{encode_assignment, ASSIGNMENT};
 use crate::policy::Policy;
 
 impl<P: Policy> PartitionReplica<P> {
     /// Why a message has no receiver here (M3). Replica ids grow: a sender beyond all known ones is one that the
     /// directory made since, and its node is the one that the message came from.
-    pub(super) fn stranger(&mut self, from: NodeId, envelope: &Envelope) -> Option<&'static str> {
+    pub(crate) fn stranger(&mut self, from: NodeId, envelope: &Envelope) -> Option<&'static str> {
         let why = self.replica.stranger(envelope);
         if why.is_some() || self.nodes.get(envelope.from).is_some() {
             return why;
@@ -32,7 +32,7 @@ impl<P: Policy> PartitionReplica<P> {
     }
 
     /// The directory's newer picture of this very replica.
-    pub(super) fn reassigned(&mut self, assignment: Assignment, turn: &mut Turn<'_>) {
+    pub(crate) fn reassigned(&mut self, assignment: Assignment, turn: &mut Turn<'_>) {
         if assignment == self.assignment {
             return;
         }
@@ -48,7 +48,7 @@ impl<P: Policy> PartitionReplica<P> {
     }
 
     /// Leader: the next step of a change, or the end of what an earlier leader began.
-    pub(super) fn steer(&mut self, turn: &Turn<'_>) {
+    pub(crate) fn steer(&mut self, turn: &Turn<'_>) {
         if self.leading.is_some() {
             let change = self.assignment.change.as_ref();
             let in_place = change.is_some_and(|change| self.nodes.get(change.remove) == Some(change.node));
@@ -61,13 +61,13 @@ impl<P: Policy> PartitionReplica<P> {
         }
     }
 
-    pub(super) fn change_report(&self, now: BootTime) -> Option<ChangeReport> {
+    pub(crate) fn change_report(&self, now: BootTime) -> Option<ChangeReport> {
         self.assignment.change.as_ref().and_then(|change| self.replica.change_report(now, change))
     }
 
     /// A follower needs a snapshot. One that became a member after the last checkpoint could not take it (raft-rs
     /// ignores a snapshot whose membership lacks the receiver): a newer checkpoint comes first, and Raft asks again.
-    pub(super) fn build_snapshot(&mut self, to: ReplicaId, turn: &mut Turn<'_>) {
+    pub(crate) fn build_snapshot(&mut self, to: ReplicaId, turn: &mut Turn<'_>) {
         let durable = self.checkpoints.durable();
         let conf = self.replica.membership_at(durable);
         // A young partition has no checkpoint at all.
@@ -86,7 +86,7 @@ impl<P: Policy> PartitionReplica<P> {
 impl<P: Policy> NodeCore<P> {
     /// Ends what the node does for a replica: it gives leadership up, and everybody who waits is answered. Its data
     /// stay.
-    pub(super) fn stop_replica(&mut self, group: GroupId, now: BootTime, out: &mut Vec<NodeEffect>) {
+    pub(crate) fn stop_replica(&mut self, group: GroupId, now: BootTime, out: &mut Vec<NodeEffect>) {
         self.visit(group, now, out, |partition, turn| {
             partition.replica.release(turn.now, "replaced", &mut partition.effects);
             partition.run(turn);
@@ -100,7 +100,7 @@ impl<P: Policy> NodeCore<P> {
     }
 
     /// The directory says that a replica's successor is promoted: its data may go (M1).
-    pub(super) fn retire(&mut self, group: GroupId, replica: ReplicaId, now: BootTime, out: &mut Vec<NodeEffect>) {
+    pub(crate) fn retire(&mut self, group: GroupId, replica: ReplicaId, now: BootTime, out: &mut Vec<NodeEffect>) {
         if self.partitions.get(&group).is_some_and(|hosted| hosted.replica() == replica) {
             self.stop_replica(group, now, out);
         }

@@ -7,7 +7,7 @@ use quorate_proto::ids::{GroupId, NodeId, Term};
 use quorate_proto::refusal::{Reason, Refusal};
 
 /// Advice where the end of the state is not foreseeable: a push of new routes usually comes first.
-pub(super) const SOON: Duration = Duration::from_millis(100);
+pub(crate) const SOON: Duration = Duration::from_millis(100);
 /// Advice of a fenced leader: it reopens or resigns within R = 300 ms (F3).
 const FENCE_RETRY: Duration = Duration::from_millis(50);
 /// Shortest advice of one that was just elected.
@@ -17,12 +17,12 @@ const FIRST_RETRY: Duration = Duration::from_millis(2);
 const FULL_RETRY: Duration = Duration::from_millis(250);
 
 /// `topic/partition`, as every text names it.
-pub(super) fn subject(assignment: &Assignment) -> String {
+pub(crate) fn subject(assignment: &Assignment) -> String {
     format!("{}/{}", assignment.topic, assignment.partition.get())
 }
 
 /// The partition is not hosted here.
-pub(super) fn not_hosted(group: GroupId, node: NodeId) -> Refusal {
+pub(crate) fn not_hosted(group: GroupId, node: NodeId) -> Refusal {
     Refusal::new(
         Reason::StaleIncarnation,
         "this node hosts no replica of the partition",
@@ -33,13 +33,13 @@ pub(super) fn not_hosted(group: GroupId, node: NodeId) -> Refusal {
 }
 
 /// What the key index was asked for has left the key window.
-pub(super) fn keys_moved(assignment: &Assignment) -> Refusal {
+pub(crate) fn keys_moved(assignment: &Assignment) -> Refusal {
     let what = "the partition forgot old keys while it looked for this one";
     Refusal::new(Reason::Busy, what, subject(assignment), "ask again").retry_after(SOON)
 }
 
 /// The topic is deleted, and not restored yet.
-pub(super) fn deleted(assignment: &Assignment) -> Refusal {
+pub(crate) fn deleted(assignment: &Assignment) -> Refusal {
     Refusal::new(
         Reason::UnknownTopic,
         "the topic was deleted",
@@ -50,7 +50,7 @@ pub(super) fn deleted(assignment: &Assignment) -> Refusal {
 }
 
 /// The replica does not lead; the leader, if known, is named.
-pub(super) fn not_leader(assignment: &Assignment, leader: Option<NodeId>) -> Refusal {
+pub(crate) fn not_leader(assignment: &Assignment, leader: Option<NodeId>) -> Refusal {
     match leader {
         Some(leader) => Refusal::new(
             Reason::NotLeader,
@@ -70,7 +70,7 @@ pub(super) fn not_leader(assignment: &Assignment, leader: Option<NodeId>) -> Ref
 }
 
 /// Leadership ended while the request was undecided (W4).
-pub(super) fn undecided(assignment: &Assignment, leader: Option<NodeId>, term: Term) -> Refusal {
+pub(crate) fn undecided(assignment: &Assignment, leader: Option<NodeId>, term: Term) -> Refusal {
     let mut refusal = not_leader(assignment, leader).of_unknown_fate();
     refusal.what = format!("leadership of {term} ended before the fate of the request was decided");
     refusal.action = "send it again under the same identity: the answer tells its one true fate".into();
@@ -84,7 +84,7 @@ fn fence_retry(elected: Option<Duration>) -> Duration {
 }
 
 /// A leader that may not serve now (F1). `elected`: how long ago, if it has not acknowledged anything since.
-pub(super) fn fenced(assignment: &Assignment, node: NodeId, elected: Option<Duration>) -> Refusal {
+pub(crate) fn fenced(assignment: &Assignment, node: NodeId, elected: Option<Duration>) -> Refusal {
     Refusal::new(
         Reason::Fenced,
         "the leader may not serve: contact to a majority or its lease is missing",
@@ -95,7 +95,7 @@ pub(super) fn fenced(assignment: &Assignment, node: NodeId, elected: Option<Dura
 }
 
 /// A planned handoff did not come to its end (H2).
-pub(super) fn handed_over(assignment: &Assignment, leader: Option<NodeId>) -> Refusal {
+pub(crate) fn handed_over(assignment: &Assignment, leader: Option<NodeId>) -> Refusal {
     Refusal::new(
         Reason::Handoff,
         "the leader handed over and the next one did not take the request",
@@ -107,7 +107,7 @@ pub(super) fn handed_over(assignment: &Assignment, leader: Option<NodeId>) -> Re
 }
 
 /// The node is closing.
-pub(super) fn closing(assignment: &Assignment, node: NodeId) -> Refusal {
+pub(crate) fn closing(assignment: &Assignment, node: NodeId) -> Refusal {
     Refusal::new(
         Reason::Handoff,
         "the node is closing and takes no more publishes",
@@ -118,7 +118,7 @@ pub(super) fn closing(assignment: &Assignment, node: NodeId) -> Refusal {
 }
 
 /// The leader's disk is nearly full (B5).
-pub(super) fn storage_full(assignment: &Assignment, node: NodeId, room: Room) -> Refusal {
+pub(crate) fn storage_full(assignment: &Assignment, node: NodeId, room: Room) -> Refusal {
     Refusal::new(
         Reason::StorageFull,
         format!("the disk of the leader's node is {room}"),
@@ -129,7 +129,7 @@ pub(super) fn storage_full(assignment: &Assignment, node: NodeId, room: Room) ->
 }
 
 /// A majority of the replicas could not append it (B5).
-pub(super) fn replicas_full(assignment: &Assignment) -> Refusal {
+pub(crate) fn replicas_full(assignment: &Assignment) -> Refusal {
     Refusal::new(
         Reason::StorageFull,
         "the disks of a majority of the replicas are full",
@@ -140,7 +140,7 @@ pub(super) fn replicas_full(assignment: &Assignment) -> Refusal {
 }
 
 /// A bound is reached.
-pub(super) fn busy(assignment: &Assignment, what: &str, bytes: u64, limit: u64, delay: Duration) -> Refusal {
+pub(crate) fn busy(assignment: &Assignment, what: &str, bytes: u64, limit: u64, delay: Duration) -> Refusal {
     Refusal::new(
         Reason::Busy,
         format!("{what}: {bytes} of {limit} bytes"),
@@ -151,7 +151,7 @@ pub(super) fn busy(assignment: &Assignment, what: &str, bytes: u64, limit: u64, 
 }
 
 /// Too many requests of one kind wait.
-pub(super) fn busy_count(assignment: &Assignment, what: &str, limit: usize, delay: Duration) -> Refusal {
+pub(crate) fn busy_count(assignment: &Assignment, what: &str, limit: usize, delay: Duration) -> Refusal {
     Refusal::new(
         Reason::Busy,
         format!("{what}: {limit} wait already"),
@@ -162,7 +162,7 @@ pub(super) fn busy_count(assignment: &Assignment, what: &str, limit: usize, dela
 }
 
 /// The log is behind (degraded mode).
-pub(super) fn behind(assignment: &Assignment, strain: Strain, waits: Duration, delay: Duration) -> Refusal {
+pub(crate) fn behind(assignment: &Assignment, strain: Strain, waits: Duration, delay: Duration) -> Refusal {
     Refusal::new(
         Reason::Degraded,
         format!(
@@ -177,7 +177,7 @@ pub(super) fn behind(assignment: &Assignment, strain: Strain, waits: Duration, d
 }
 
 /// It came after its deadline.
-pub(super) fn late(assignment: &Assignment) -> Refusal {
+pub(crate) fn late(assignment: &Assignment) -> Refusal {
     Refusal::new(
         Reason::Deadline,
         "the deadline had passed when the request came to the partition",
@@ -187,7 +187,7 @@ pub(super) fn late(assignment: &Assignment) -> Refusal {
 }
 
 /// The replica was set aside.
-pub(super) fn quarantined(assignment: &Assignment, reason: &str) -> Refusal {
+pub(crate) fn quarantined(assignment: &Assignment, reason: &str) -> Refusal {
     Refusal::new(
         Reason::NoLeader,
         format!("this replica is set aside: {reason}"),
@@ -198,7 +198,7 @@ pub(super) fn quarantined(assignment: &Assignment, reason: &str) -> Refusal {
 }
 
 /// The shell let a batch through that cannot be read.
-pub(super) fn bad_batch(assignment: &Assignment, what: impl Into<String>) -> Refusal {
+pub(crate) fn bad_batch(assignment: &Assignment, what: impl Into<String>) -> Refusal {
     Refusal::new(Reason::BadBatch, what, subject(assignment), "build the batch as docs/reference/formats.md says")
 }
 

@@ -6,7 +6,7 @@ use quorate_proto::control::{Assignment, Retention};
 use quorate_proto::ids::{ConfigVersion, GroupId, NodeId, PartitionNo, ReplicaId, TopicId};
 use quorate_proto::internal;
 
-use super::config::MachineImage;
+use crate::node::config::MachineImage;
 use crate::partition::{KeysOnDisk, Partition, PartitionLimits};
 use crate::replica::Quarantine;
 
@@ -72,13 +72,13 @@ pub fn decode_assignment(bytes: Bytes) -> Result<Assignment, BadAssignment> {
 }
 
 /// The machine that `image` holds. `seed`: see [`Partition::seeded`].
-pub(super) fn restore_machine(
+pub(crate) fn restore_machine(
     assignment: &Assignment,
     image: MachineImage,
     seed: u64,
 ) -> Result<Partition, Quarantine> {
     let keys = KeysOnDisk { blocks: image.key_blocks, runs: image.key_runs, seed };
-    let label = super::refuse::subject(assignment);
+    let label = crate::node::refuse::subject(assignment);
     Partition::restore_with_limits(label, &image.state, keys, PartitionLimits::default())
         .map_err(|error| Quarantine { reason: error.to_string() })
 }

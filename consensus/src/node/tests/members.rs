@@ -9,7 +9,7 @@ use raft::eraftpb::Message;
 
 use super::harness::{assignment, assignments, batch, Cluster, GROUP};
 use super::host::node;
-use super::rest::remembers;
+use super::quiescence::remembers;
 use crate::envelope::Envelope;
 use crate::node::{NodeEvent, NodeLimits};
 

@@ -1,19 +1,19 @@
 //! The node's core among its peers, one test per rule.
 
+mod disk_space;
 mod handoff;
 mod harness;
 mod host;
 mod implausible;
-mod key_room;
+mod key_capacity;
 mod keys;
 mod leases;
-mod life;
+mod lifecycle;
 mod members;
 mod old_keys;
 mod producers;
 mod publishing;
-mod rest;
+mod quiescence;
 mod retention;
-mod space;
 mod storage;
-mod window;
+mod wal_window;

@@ -1,0 +1,3 @@
+pub(crate) mod checkpoints;
+pub(crate) mod key_index;
+pub(crate) mod queue;

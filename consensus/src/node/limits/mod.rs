@@ -1,0 +1,3 @@
+pub(crate) mod key_capacity;
+pub(crate) mod load;
+pub(crate) mod wal_window;

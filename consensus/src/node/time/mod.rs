@@ -1,0 +1,2 @@
+pub(crate) mod cluster_time;
+pub(crate) mod log_clock;
