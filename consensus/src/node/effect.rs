@@ -279,3 +279,9 @@ pub enum NodeEffect {
         note: Note,
     },
 }
+
+impl NodeEffect {
+    pub(crate) fn session(to: Observers, message: SessionUp) -> Self {
+        Self::Session { to, message: Box::new(message) }
+    }
+}

@@ -13,7 +13,7 @@ use raft::eraftpb::{ConfState, Entry};
 use crate::envelope::Envelope;
 use crate::node::config::MachineImage;
 use crate::node::effect::KeyQuestion;
-use crate::node::retention::Held;
+use crate::node::retention::segments::Held;
 use crate::partition::{KeyBlock, KeysFound};
 use crate::space::Free;
 

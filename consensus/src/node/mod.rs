@@ -1,8 +1,31 @@
-//! The data node's core: [`NodeCore`] owns every replica that the node hosts, its session with the observers,
-//! the leases it holds, and its heartbeat token. Shells and simulator feed [`NodeEvent`]s and execute [`NodeEffect`]s.
+//! The pure core of a data node. A shell, or the simulator, feeds [`NodeEvent`]s to [`NodeCore`] and executes the
+//! [`NodeEffect`]s that it returns.
+//!
+//! Two routers hold the parts and pass events to them. Each part owns its state and the decisions about it.
+//!
+//! ```text
+//!   core                  NodeCore, the router of the node
+//!   ├ hosting             which replicas the node hosts
+//!   ├ scheduler           which partitions need a tick, a report or work at the end of the iteration
+//!   ├ session             heartbeats, reports and lease requests to the observers
+//!   ├ peers               the other data nodes, and slow links to them
+//!   ├ wal_health          WAL stalls and failures
+//!   ├ limits              node-wide bounds, and each partition's share of them
+//!   ├ time                cluster time and log time
+//!   └ partition_replica   PartitionReplica, the router of one partition
+//!     ├ local             the Raft replica and its state machine; every part below acts on them
+//!     ├ publish           admission, batching and answers for publishes and resolves
+//!     ├ read              linearizable reads
+//!     ├ apply             the apply queue, the key index, checkpoints and snapshots
+//!     ├ retention         expiry of records and idempotency keys
+//!     ├ handoff           planned transfer of leadership
+//!     └ membership        replica changes
+//! ```
+//! A partition's parts see their node only through the borrowed `Context`.
 
 mod apply;
 mod config;
+mod context;
 mod core;
 pub mod effect;
 pub mod event;

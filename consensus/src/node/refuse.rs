@@ -7,14 +7,14 @@ use quorate_proto::ids::{GroupId, NodeId, Term};
 use quorate_proto::refusal::{Reason, Refusal};
 
 /// Advice where the end of the state is not foreseeable: a push of new routes usually comes first.
-pub(crate) const SOON: Duration = Duration::from_millis(100);
+pub(crate) const DEFAULT_RETRY: Duration = Duration::from_millis(100);
 /// Advice of a fenced leader: it reopens or resigns within R = 300 ms (F3).
 const FENCE_RETRY: Duration = Duration::from_millis(50);
 /// Shortest advice of one that was just elected.
-const FIRST_RETRY: Duration = Duration::from_millis(2);
+const FENCE_RETRY_MIN: Duration = Duration::from_millis(2);
 
 /// Advice while a disk is full: a leader that can move has moved by then.
-const FULL_RETRY: Duration = Duration::from_millis(250);
+const DISK_FULL_RETRY: Duration = Duration::from_millis(250);
 
 /// `topic/partition`, as every text names it.
 pub(crate) fn subject(assignment: &Assignment) -> String {
@@ -29,13 +29,13 @@ pub(crate) fn not_hosted(group: GroupId, node: NodeId) -> Refusal {
         format!("{group}, {node}"),
         "fetch the routes anew and send it to the leader they name",
     )
-    .retry_after(SOON)
+    .retry_after(DEFAULT_RETRY)
 }
 
 /// What the key index was asked for has left the key window.
-pub(crate) fn keys_moved(assignment: &Assignment) -> Refusal {
+pub(crate) fn key_window_moved(assignment: &Assignment) -> Refusal {
     let what = "the partition forgot old keys while it looked for this one";
-    Refusal::new(Reason::Busy, what, subject(assignment), "ask again").retry_after(SOON)
+    Refusal::new(Reason::Busy, what, subject(assignment), "ask again").retry_after(DEFAULT_RETRY)
 }
 
 /// The topic is deleted, and not restored yet.
@@ -46,7 +46,7 @@ pub(crate) fn deleted(assignment: &Assignment) -> Refusal {
         subject(assignment),
         "use another topic, or restore it (`quorate topic list --deleted`)",
     )
-    .retry_after(SOON)
+    .retry_after(DEFAULT_RETRY)
 }
 
 /// The replica does not lead; the leader, if known, is named.
@@ -65,12 +65,12 @@ pub(crate) fn not_leader(assignment: &Assignment, leader: Option<NodeId>) -> Ref
             subject(assignment),
             "wait for the routes to name a leader",
         )
-        .retry_after(SOON),
+        .retry_after(DEFAULT_RETRY),
     }
 }
 
 /// Leadership ended while the request was undecided (W4).
-pub(crate) fn undecided(assignment: &Assignment, leader: Option<NodeId>, term: Term) -> Refusal {
+pub(crate) fn outcome_unknown(assignment: &Assignment, leader: Option<NodeId>, term: Term) -> Refusal {
     let mut refusal = not_leader(assignment, leader).of_unknown_fate();
     refusal.what = format!("leadership of {term} ended before the fate of the request was decided");
     refusal.action = "send it again under the same identity: the answer tells its one true fate".into();
@@ -80,7 +80,7 @@ pub(crate) fn undecided(assignment: &Assignment, leader: Option<NodeId>, term: T
 /// Clients may hear of a new leader before it serves, which is a matter of milliseconds: each is to ask again after as long as it
 /// has led already.
 fn fence_retry(elected: Option<Duration>) -> Duration {
-    elected.map_or(FENCE_RETRY, |elected| elected.clamp(FIRST_RETRY, FENCE_RETRY))
+    elected.map_or(FENCE_RETRY, |elected| elected.clamp(FENCE_RETRY_MIN, FENCE_RETRY))
 }
 
 /// A leader that may not serve now (F1). `elected`: how long ago, if it has not acknowledged anything since.
@@ -95,7 +95,7 @@ pub(crate) fn fenced(assignment: &Assignment, node: NodeId, elected: Option<Dura
 }
 
 /// A planned handoff did not come to its end (H2).
-pub(crate) fn handed_over(assignment: &Assignment, leader: Option<NodeId>) -> Refusal {
+pub(crate) fn handoff_failed(assignment: &Assignment, leader: Option<NodeId>) -> Refusal {
     Refusal::new(
         Reason::Handoff,
         "the leader handed over and the next one did not take the request",
@@ -103,18 +103,18 @@ pub(crate) fn handed_over(assignment: &Assignment, leader: Option<NodeId>) -> Re
         "send it again under the same identity, to the leader that the routes name",
     )
     .led_by(leader)
-    .retry_after(SOON)
+    .retry_after(DEFAULT_RETRY)
 }
 
 /// The node is closing.
-pub(crate) fn closing(assignment: &Assignment, node: NodeId) -> Refusal {
+pub(crate) fn shutting_down(assignment: &Assignment, node: NodeId) -> Refusal {
     Refusal::new(
         Reason::Handoff,
         "the node is closing and takes no more publishes",
         format!("{}, {node}", subject(assignment)),
         "send it to the new leader once the routes name it",
     )
-    .retry_after(SOON)
+    .retry_after(DEFAULT_RETRY)
 }
 
 /// The leader's disk is nearly full (B5).
@@ -125,7 +125,7 @@ pub(crate) fn storage_full(assignment: &Assignment, node: NodeId, room: Room) ->
         format!("{}, {node}", subject(assignment)),
         "try again: leadership moves to a node with room, if there is one; see docs/runbooks/disk-full.md",
     )
-    .retry_after(FULL_RETRY)
+    .retry_after(DISK_FULL_RETRY)
 }
 
 /// A majority of the replicas could not append it (B5).
@@ -136,7 +136,7 @@ pub(crate) fn replicas_full(assignment: &Assignment) -> Refusal {
         subject(assignment),
         "make room on their nodes, see `quorate node list` and docs/runbooks/disk-full.md; writing goes on by itself",
     )
-    .retry_after(FULL_RETRY)
+    .retry_after(DISK_FULL_RETRY)
 }
 
 /// A bound is reached.
@@ -162,14 +162,10 @@ pub(crate) fn busy_count(assignment: &Assignment, what: &str, limit: usize, dela
 }
 
 /// The log is behind (degraded mode).
-pub(crate) fn behind(assignment: &Assignment, strain: Strain, waits: Duration, delay: Duration) -> Refusal {
+pub(crate) fn degraded(assignment: &Assignment, level: Strain, lag: Duration, delay: Duration) -> Refusal {
     Refusal::new(
         Reason::Degraded,
-        format!(
-            "the log is behind, its oldest entry waits for {} ms: {} is refused",
-            waits.as_millis(),
-            strain.refused()
-        ),
+        format!("the log is behind, its oldest entry waits for {} ms: {} is refused", lag.as_millis(), level.refused()),
         subject(assignment),
         "send it again after the given delay; see docs/runbooks/log-behind.md",
     )
@@ -177,7 +173,7 @@ pub(crate) fn behind(assignment: &Assignment, strain: Strain, waits: Duration, d
 }
 
 /// It came after its deadline.
-pub(crate) fn late(assignment: &Assignment) -> Refusal {
+pub(crate) fn deadline_exceeded(assignment: &Assignment) -> Refusal {
     Refusal::new(
         Reason::Deadline,
         "the deadline had passed when the request came to the partition",
@@ -194,7 +190,7 @@ pub(crate) fn quarantined(assignment: &Assignment, reason: &str) -> Refusal {
         subject(assignment),
         "wait for the routes to name another leader",
     )
-    .retry_after(SOON)
+    .retry_after(DEFAULT_RETRY)
 }
 
 /// The shell let a batch through that cannot be read.

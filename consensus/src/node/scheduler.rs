@@ -1,11 +1,12 @@
-//! Which partitions a node looks at, and when. One at rest costs its messages and little else.
+//! Decides which partitions the node attends to, and when. An idle partition costs little more than its heartbeats.
 //!
 //! ```text
-//!   event ─► the partition handles it ─► something is left for the end of the turn ─► looked at again then
-//!                                    └─► nothing is ─► ticked when time alone gives it something to do
+//!   event ─► handled by the partition ─► work is left for the end of the iteration ─► flushed then
+//!                                    └─► no work is left ─► ticked at its next deadline
 //! ```
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use quorate_proto::ids::GroupId;
 use quorate_proto::time::BootTime;
@@ -13,67 +14,121 @@ use quorate_proto::time::BootTime;
 use crate::node::partition_replica::PartitionReplica;
 use crate::policy::Policy;
 
-/// What is to be done, by partition.
-#[derive(Debug, Default)]
-pub(crate) struct Agenda {
-    /// Something is left for the end of this turn.
-    pub(crate) touched: Vec<GroupId>,
-    /// They wait for room in the node's window, each once.
-    pub(crate) line: VecDeque<GroupId>,
-    /// When each live partition wants its next tick, by group: looked through from end to end a hundred times a second.
+/// A gap of more tick intervals than this between two ticks means that the process was paused.
+const PAUSE_TICKS: u32 = 4;
+
+/// The work that is due, by partition.
+#[derive(Debug)]
+pub(crate) struct Scheduler {
+    /// Partitions with work at the end of this iteration.
+    to_flush: Vec<GroupId>,
+    /// Partitions that must be reported to the observers at the end of this iteration (P2).
+    to_report: Vec<GroupId>,
+    /// The next tick of each live partition, sorted by group. A vector, because it is scanned 100 times a second.
     ticks: Vec<(GroupId, BootTime)>,
-    /// They have writes that are not flushed yet (B4).
+    /// Partitions with unflushed writes (B4).
     writing: BTreeSet<GroupId>,
-    /// Their leases wait for a proof that the log can be written (L4).
-    pub(crate) unproven: BTreeSet<GroupId>,
-    /// The observers must hear of them at once (P2).
-    pub(crate) reports: Vec<GroupId>,
+    last_tick: BootTime,
+    next_tick: BootTime,
 }
 
-impl Agenda {
-    /// Those that want a tick now.
+impl Scheduler {
+    pub(crate) fn new(now: BootTime) -> Self {
+        Self {
+            to_flush: Vec::new(),
+            to_report: Vec::new(),
+            ticks: Vec::new(),
+            writing: BTreeSet::new(),
+            last_tick: now,
+            next_tick: now,
+        }
+    }
+
+    /// When the node needs its next tick. That is at once if work was queued after the last flush.
+    pub(crate) fn deadline(&self) -> BootTime {
+        if self.to_flush.is_empty() {
+            self.next_tick
+        } else {
+            BootTime::ZERO
+        }
+    }
+
+    /// The partitions whose tick is due.
     pub(crate) fn due(&self, now: BootTime) -> Vec<GroupId> {
         self.ticks.iter().filter(|(_, at)| *at <= now).map(|(group, _)| *group).collect()
     }
 
-    /// When the next one wants a tick.
-    pub(crate) fn next(&self) -> BootTime {
-        self.ticks.iter().map(|(_, at)| *at).min().unwrap_or(BootTime::MAX)
+    /// Whether the process was paused since the last tick.
+    pub(crate) fn was_paused(&self, now: BootTime, tick: Duration) -> bool {
+        now.since(self.last_tick) > tick * PAUSE_TICKS
     }
 
-    /// The partition has handled everything of this turn: when its next tick is due.
-    pub(crate) fn settle<P: Policy>(&mut self, partition: &mut PartitionReplica<P>, now: BootTime) -> BootTime {
-        partition.touched = false;
-        if std::mem::take(&mut partition.report_now) {
-            self.reports.push(partition.group());
+    pub(crate) fn finish_tick(&mut self, now: BootTime, tick: Duration) {
+        self.last_tick = now;
+        self.next_tick = self.ticks.iter().map(|(_, at)| *at).fold(now + tick / 2, BootTime::min);
+    }
+
+    /// The partition has no work left in this iteration: schedules its next tick, and a report if it asked for one.
+    pub(crate) fn schedule<P: Policy>(&mut self, partition: &mut PartitionReplica<P>, now: BootTime) {
+        let group = partition.local().group();
+        if partition.local_mut().take_report_request() {
+            self.queue_report(group);
         }
-        let due = partition.due(now);
-        partition.next_tick = due;
-        match self.ticks.binary_search_by_key(&partition.group(), |(group, _)| *group) {
+        let due = partition.next_deadline(now);
+        partition.wake_state().on_scheduled(due);
+        match self.ticks.binary_search_by_key(&group, |(group, _)| *group) {
             Ok(at) => self.ticks[at].1 = due,
-            Err(at) => self.ticks.insert(at, (partition.group(), due)),
+            Err(at) => self.ticks.insert(at, (group, due)),
         }
-        due
+        self.next_tick = self.next_tick.min(due);
     }
 
-    /// Whether it has unflushed writes.
-    pub(crate) fn writes(&mut self, group: GroupId, writes: bool) {
-        if writes {
+    /// Queues the partition for the end of this iteration, at most once.
+    pub(crate) fn queue_flush<P: Policy>(&mut self, partition: &mut PartitionReplica<P>) {
+        if partition.wake_state().queue_flush() {
+            self.to_flush.push(partition.local().group());
+        }
+    }
+
+    pub(crate) fn take_flushes(&mut self) -> Vec<GroupId> {
+        std::mem::take(&mut self.to_flush)
+    }
+
+    /// Takes back the buffer of [`Self::take_flushes`]. Partitions queued since then wait for the next iteration.
+    pub(crate) fn recycle_flushes(&mut self, mut buffer: Vec<GroupId>) {
+        buffer.clear();
+        buffer.append(&mut self.to_flush);
+        self.to_flush = buffer;
+    }
+
+    pub(crate) fn queue_report(&mut self, group: GroupId) {
+        self.to_report.push(group);
+    }
+
+    /// The partitions to report, sorted and without duplicates.
+    pub(crate) fn take_reports(&mut self) -> Vec<GroupId> {
+        let mut groups = std::mem::take(&mut self.to_report);
+        groups.sort_unstable();
+        groups.dedup();
+        groups
+    }
+
+    pub(crate) fn set_writing(&mut self, group: GroupId, writing: bool) {
+        if writing {
             self.writing.insert(group);
         } else {
             self.writing.remove(&group);
         }
     }
 
-    /// All that have unflushed writes.
+    /// The partitions with unflushed writes.
     pub(crate) fn writing(&self) -> impl Iterator<Item = GroupId> + '_ {
         self.writing.iter().copied()
     }
 
-    /// It is not live here any more.
-    pub(crate) fn forget(&mut self, group: GroupId) {
-        self.ticks.retain(|(known, _)| *known != group);
+    /// The partition is no longer live on this node.
+    pub(crate) fn remove(&mut self, group: GroupId) {
+        self.ticks.retain(|(scheduled, _)| *scheduled != group);
         self.writing.remove(&group);
-        self.line.retain(|waits| *waits != group);
     }
 }

@@ -35,7 +35,7 @@ pub struct PartitionStatus {
 
 impl PartitionStatus {
     /// Of a replica that is set aside (M3).
-    pub(crate) fn aside(assignment: &Assignment, report: ReplicaReport) -> Self {
+    pub(crate) fn quarantined(assignment: &Assignment, report: ReplicaReport) -> Self {
         debug_assert_eq!(report.role, Role::Quarantined);
         Self {
             keys: 0,

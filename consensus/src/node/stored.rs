@@ -72,7 +72,7 @@ pub fn decode_assignment(bytes: Bytes) -> Result<Assignment, BadAssignment> {
 }
 
 /// The machine that `image` holds. `seed`: see [`Partition::seeded`].
-pub(crate) fn restore_machine(
+pub(crate) fn restore_state_machine(
     assignment: &Assignment,
     image: MachineImage,
     seed: u64,

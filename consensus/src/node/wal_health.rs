@@ -1,4 +1,7 @@
-//! What the node knows of its WAL: the heartbeat token (B4), stalls, failure (B3), proof of life (L4).
+//! Tracks the health of the node's WAL: stalls (protocol B4), failure (B3), and proof that it can be written (L4).
+//!
+//! Each node heartbeat is sent only after a token has passed through the WAL's queue. So a stalled WAL stops the
+//! heartbeats.
 
 use std::time::Duration;
 
@@ -6,36 +9,37 @@ use quorate_proto::time::BootTime;
 
 use crate::timing::Timing;
 
-/// State of the WAL as events showed it.
+/// The state of the WAL, as far as its events show it.
 #[derive(Debug, Default)]
-pub(crate) struct Disk {
-    /// Newest token handed out.
+pub(crate) struct WalHealth {
+    /// The newest sequence number of a token or a heartbeat.
     seq: u64,
-    /// The token in the queue, and since when. One at a time: a WAL that does not return it gets no more.
+    /// The token in the queue, and when it was issued. There is at most one.
     token: Option<(u64, BootTime)>,
-    /// When the next token is due.
     next_token: BootTime,
-    /// Age of the oldest flush in flight as the last token saw it.
+    /// The age of the oldest flush in flight when the last token passed.
     token_age: Duration,
-    /// End of the newest flush.
+    /// When the oldest unflushed write was issued, as of the last check.
+    oldest_write: Option<BootTime>,
+    /// When the newest flush ended.
     last_flush: BootTime,
-    /// A canary is in the queue since then; it counts as "at most one a second".
+    /// When the canary write in the queue was issued.
     canary: Option<BootTime>,
     stalled: bool,
     poisoned: bool,
     damaged: bool,
 }
 
-/// A change that the whole node must act on.
+/// A change that all replicas of the node must act on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DiskChange {
+pub(crate) enum WalChange {
     Stalled,
     Recovered,
 }
 
-impl Disk {
-    /// A token to hand out now, if one is due (one beat = one token, B4).
-    pub(crate) fn token_due(&mut self, now: BootTime, timing: &Timing) -> Option<u64> {
+impl WalHealth {
+    /// Issues the token for the next heartbeat, if that is due and the last token has returned.
+    pub(crate) fn issue_token(&mut self, now: BootTime, timing: &Timing) -> Option<u64> {
         if now < self.next_token || self.poisoned {
             return None;
         }
@@ -43,9 +47,9 @@ impl Disk {
         if self.token.is_some() {
             return None;
         }
-        self.seq += 1;
-        self.token = Some((self.seq, now));
-        Some(self.seq)
+        let seq = self.next_seq();
+        self.token = Some((seq, now));
+        Some(seq)
     }
 
     /// When the next token is due.
@@ -57,82 +61,84 @@ impl Disk {
         }
     }
 
-    /// A new session should not wait for the next beat.
-    pub(crate) fn beat_soon(&mut self, now: BootTime) {
+    /// Makes the next heartbeat due now.
+    pub(crate) fn heartbeat_soon(&mut self, now: BootTime) {
         self.next_token = self.next_token.min(now);
     }
 
-    /// Number for a report outside the beat.
+    /// The sequence number for the next heartbeat.
     pub(crate) fn next_seq(&mut self) -> u64 {
         self.seq += 1;
         self.seq
     }
 
-    /// The token is back. False for one that was not out.
-    pub(crate) fn token_back(&mut self, seq: u64, age: Duration) -> bool {
-        if self.token.is_none_or(|(out, _)| out != seq) {
+    /// A token has returned. Returns false if it is not the one in the queue.
+    pub(crate) fn on_token(&mut self, seq: u64, age: Duration) -> bool {
+        if self.token.take_if(|(issued, _)| *issued == seq).is_none() {
             return false;
         }
-        self.token = None;
         self.token_age = age;
         true
     }
 
-    /// A flush ended without error.
-    pub(crate) fn flushed(&mut self, at: BootTime) {
+    pub(crate) fn on_flushed(&mut self, at: BootTime) {
         self.last_flush = self.last_flush.max(at);
     }
 
-    /// The canary is back.
-    pub(crate) fn canary_back(&mut self, at: BootTime) {
+    pub(crate) fn on_canary_flushed(&mut self, at: BootTime) {
         self.canary = None;
-        self.flushed(at);
+        self.on_flushed(at);
     }
 
-    /// An append or flush failed.
-    pub(crate) fn poison(&mut self) {
+    /// An append or a flush has failed.
+    pub(crate) fn on_poisoned(&mut self) {
         self.poisoned = true;
     }
 
-    /// Its files were found damaged (B6): as a stall that does not end.
-    pub(crate) fn damage(&mut self) {
+    /// The WAL's files are damaged (B6). This counts as a stall that never ends.
+    pub(crate) fn on_damaged(&mut self) {
         self.damaged = true;
     }
 
-    /// No error and no stall.
-    pub(crate) fn ok(&self) -> bool {
+    pub(crate) fn is_ok(&self) -> bool {
         !self.poisoned && !self.stalled
     }
 
-    /// Proof of life of the write path for a lease (L4).
-    pub(crate) fn write_proof(&self, now: BootTime, timing: &Timing) -> bool {
-        self.ok() && self.last_flush != BootTime::ZERO && now.since(self.last_flush) <= timing.write_proof
+    /// Whether a flush succeeded recently enough to request a lease (L4).
+    pub(crate) fn has_write_proof(&self, now: BootTime, timing: &Timing) -> bool {
+        self.is_ok() && self.last_flush != BootTime::ZERO && now.since(self.last_flush) <= timing.write_proof
     }
 
-    /// True if a canary should be written to get that proof.
-    pub(crate) fn want_canary(&mut self, now: BootTime) -> bool {
-        if self.canary.is_some() || !self.ok() {
+    /// Returns true if the caller should write a canary to obtain that proof. At most one is in the queue.
+    pub(crate) fn issue_canary(&mut self, now: BootTime) -> bool {
+        if self.canary.is_some() || !self.is_ok() {
             return false;
         }
         self.canary = Some(now);
         true
     }
 
-    /// Age of the oldest thing in the WAL queue: `oldest_write` is when the oldest unflushed write was handed out.
-    pub(crate) fn age(&self, now: BootTime, oldest_write: Option<BootTime>) -> Duration {
+    /// The age of the oldest item in the WAL's queue.
+    pub(crate) fn queue_age(&self, now: BootTime) -> Duration {
         let token = self.token.map(|(_, at)| at);
-        let oldest = [token, oldest_write, self.canary].into_iter().flatten().min();
+        let oldest = [token, self.oldest_write, self.canary].into_iter().flatten().min();
         oldest.map_or(Duration::ZERO, |at| now.since(at)).max(self.token_age)
     }
 
-    /// Judges stall and recovery (B4).
-    pub(crate) fn judge(&mut self, age: Duration, timing: &Timing) -> Option<DiskChange> {
-        let stalled = self.damaged || age > timing.wal_stall;
+    /// Detects a stall or a recovery. `oldest_write`: when the oldest unflushed write of any replica was issued.
+    pub(crate) fn check(
+        &mut self,
+        oldest_write: Option<BootTime>,
+        now: BootTime,
+        timing: &Timing,
+    ) -> Option<WalChange> {
+        self.oldest_write = oldest_write;
+        let stalled = self.damaged || self.queue_age(now) > timing.wal_stall;
         if stalled == self.stalled || self.poisoned {
             return None;
         }
         self.stalled = stalled;
-        Some(if stalled { DiskChange::Stalled } else { DiskChange::Recovered })
+        Some(if stalled { WalChange::Stalled } else { WalChange::Recovered })
     }
 }
 
@@ -144,40 +150,40 @@ mod tests {
 
     #[test]
     fn a_token_that_does_not_come_back_stops_the_beat_and_shows_the_stall() {
-        let (mut disk, timing) = (Disk::default(), Timing::default());
+        let (mut wal, timing) = (WalHealth::default(), Timing::default());
         let start = BootTime(1_000_000_000);
-        let seq = disk.token_due(start, &timing).expect("the first beat is due at once");
-        assert_eq!(disk.token_due(start + 500 * MS, &timing), None);
-        assert_eq!(disk.judge(disk.age(start + 900 * MS, None), &timing), None);
+        let seq = wal.issue_token(start, &timing).expect("the first beat is due at once");
+        assert_eq!(wal.issue_token(start + 500 * MS, &timing), None);
+        assert_eq!(wal.check(None, start + 900 * MS, &timing), None);
         let late = start + 1_100 * MS;
-        assert_eq!(disk.judge(disk.age(late, None), &timing), Some(DiskChange::Stalled));
-        assert!(!disk.ok());
-        assert!(!disk.write_proof(late, &timing));
-        assert!(disk.token_back(seq, Duration::ZERO));
-        assert_eq!(disk.judge(disk.age(late, None), &timing), Some(DiskChange::Recovered));
-        assert!(disk.token_due(late, &timing).is_some());
+        assert_eq!(wal.check(None, late, &timing), Some(WalChange::Stalled));
+        assert!(!wal.is_ok());
+        assert!(!wal.has_write_proof(late, &timing));
+        assert!(wal.on_token(seq, Duration::ZERO));
+        assert_eq!(wal.check(None, late, &timing), Some(WalChange::Recovered));
+        assert!(wal.issue_token(late, &timing).is_some());
     }
 
     #[test]
     fn an_old_flush_in_flight_is_a_stall_though_tokens_return() {
-        let (mut disk, timing) = (Disk::default(), Timing::default());
+        let (mut wal, timing) = (WalHealth::default(), Timing::default());
         let start = BootTime(1_000_000_000);
-        let seq = disk.token_due(start, &timing).expect("due");
-        assert!(disk.token_back(seq, 1_200 * MS));
-        assert_eq!(disk.judge(disk.age(start, None), &timing), Some(DiskChange::Stalled));
+        let seq = wal.issue_token(start, &timing).expect("due");
+        assert!(wal.on_token(seq, 1_200 * MS));
+        assert_eq!(wal.check(None, start, &timing), Some(WalChange::Stalled));
     }
 
     #[test]
     fn proof_of_life_is_a_flush_within_the_last_second() {
-        let (mut disk, timing) = (Disk::default(), Timing::default());
+        let (mut wal, timing) = (WalHealth::default(), Timing::default());
         let start = BootTime(5_000_000_000);
-        assert!(!disk.write_proof(start, &timing));
-        assert!(disk.want_canary(start));
-        assert!(!disk.want_canary(start), "one at a time");
-        disk.canary_back(start + MS);
-        assert!(disk.write_proof(start + 900 * MS, &timing));
-        assert!(!disk.write_proof(start + 1_100 * MS, &timing));
-        disk.poison();
-        assert!(!disk.write_proof(start + 2 * MS, &timing));
+        assert!(!wal.has_write_proof(start, &timing));
+        assert!(wal.issue_canary(start));
+        assert!(!wal.issue_canary(start), "one at a time");
+        wal.on_canary_flushed(start + MS);
+        assert!(wal.has_write_proof(start + 900 * MS, &timing));
+        assert!(!wal.has_write_proof(start + 1_100 * MS, &timing));
+        wal.on_poisoned();
+        assert!(!wal.has_write_proof(start + 2 * MS, &timing));
     }
 }

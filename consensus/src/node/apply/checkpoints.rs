@@ -1,127 +1,172 @@
-//! When a partition's machine is checkpointed: the applied log that no checkpoint covers stays bounded, so that
-//! a restart replays a bounded tail and the WAL can drop the rest.
+//! Decides when a partition's state machine is checkpointed and how far its log is compacted. The applied log that no
+//! checkpoint covers (the tail) stays bounded, and so does the replay after a restart.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_proto::ids::LogIndex;
 use quorate_proto::time::BootTime;
 
-/// What an applied entry costs in the log beside its payload; lets idle terms (no-ops) count as well.
+use crate::node::context::Context;
+use crate::node::effect::NodeEffect;
+use crate::node::local::LocalReplica;
+use crate::policy::Policy;
+
+/// Bytes charged per applied entry on top of its payload, so that no-ops count too.
 const ENTRY_OVERHEAD: u64 = 64;
 
-/// A follower that is being served out of the log.
+/// A follower that is catching up from the log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Served {
-    /// It needs what comes after this.
-    pub(crate) from: LogIndex,
-    /// About so many bytes are kept for it at most.
-    pub(crate) most: u64,
+struct CatchUp {
+    /// It needs the entries after this index.
+    from: LogIndex,
+    /// Roughly the most bytes that are retained for it.
+    max_bytes: u64,
 }
 
-/// Bookkeeping of one partition's checkpoints.
+/// The checkpoints of one partition.
 #[derive(Debug)]
 pub(crate) struct Checkpoints {
-    /// Newest one that is durable.
+    /// The index of the newest durable checkpoint.
     durable: LogIndex,
-    /// Asked for, not yet durable, with the bytes that it will cover.
-    asked: Option<(LogIndex, u64)>,
-    /// Applied bytes that `durable` does not cover.
-    tail: u64,
-    /// When the last one was asked for.
-    last: BootTime,
-    /// Applied entries that are still in the log, with their cost; what was there at the start counts as one.
+    /// The checkpoint being written: its index, and the bytes of the tail that it covers.
+    in_progress: Option<(LogIndex, u64)>,
+    tail_bytes: u64,
+    last_started: BootTime,
+    /// The applied entries still in the log, each with its cost. The entries from before the start count as one.
     log: VecDeque<(LogIndex, u64)>,
-    /// Sum of the costs.
+    /// The sum of those costs.
     log_bytes: u64,
-    /// A follower needs one that is newer than any.
-    wanted: bool,
+    /// A checkpoint is due as soon as the tail is not empty.
+    requested: bool,
 }
 
 impl Checkpoints {
     pub(crate) fn new(durable: LogIndex, now: BootTime) -> Self {
         let log = VecDeque::from([(durable, 0)]);
-        Self { durable, asked: None, tail: 0, last: now, log, log_bytes: 0, wanted: false }
+        Self { durable, in_progress: None, tail_bytes: 0, last_started: now, log, log_bytes: 0, requested: false }
     }
 
-    /// The entry at `index` was applied.
-    pub(crate) fn applied(&mut self, index: LogIndex, payload: usize) {
-        let cost = payload as u64 + ENTRY_OVERHEAD;
-        self.tail += cost;
+    pub(crate) fn on_applied(&mut self, index: LogIndex, payload_bytes: usize) {
+        let cost = payload_bytes as u64 + ENTRY_OVERHEAD;
+        self.tail_bytes += cost;
         self.log_bytes += cost;
         self.log.push_back((index, cost));
     }
 
-    /// Applied bytes without checkpoint.
-    pub(crate) fn tail(&self) -> u64 {
-        self.tail
+    /// A snapshot at `index` has replaced the state machine.
+    pub(crate) fn on_snapshot_installed(&mut self, index: LogIndex, now: BootTime) {
+        *self = Self::new(index, now);
+    }
+
+    pub(crate) fn tail_bytes(&self) -> u64 {
+        self.tail_bytes
     }
 
     /// Bytes of the log that the durable checkpoint covers.
-    pub(crate) fn kept(&self) -> u64 {
-        self.log_bytes.saturating_sub(self.tail)
+    pub(crate) fn retained_bytes(&self) -> u64 {
+        self.log_bytes.saturating_sub(self.tail_bytes)
     }
 
-    /// Newest durable checkpoint.
+    /// The index of the newest durable checkpoint.
     pub(crate) fn durable(&self) -> LogIndex {
         self.durable
     }
 
-    /// One is due: the tail is over its bound, or old.
-    pub(crate) fn due(&self, now: BootTime, bound: u64, every: Duration) -> bool {
-        self.asked.is_none() && self.tail > 0 && (self.wanted || self.tail > bound || now.since(self.last) >= every)
+    /// Makes a checkpoint due as soon as it would contain something new.
+    pub(crate) fn request(&mut self) {
+        self.requested = true;
     }
 
-    /// One is due as soon as there is something new in it.
-    pub(crate) fn want(&mut self) {
-        self.wanted = true;
+    /// Whether a checkpoint was requested, or the tail is longer than `threshold` or older than `interval`.
+    pub(crate) fn is_due(&self, now: BootTime, threshold: u64, interval: Duration) -> bool {
+        self.in_progress.is_none()
+            && self.tail_bytes > 0
+            && (self.requested || self.tail_bytes > threshold || now.since(self.last_started) >= interval)
     }
 
-    /// One at `index` is being made.
-    pub(crate) fn ask(&mut self, index: LogIndex, now: BootTime) {
-        self.wanted = false;
-        self.asked = Some((index, self.tail));
-        self.last = now;
+    /// Starts a checkpoint if one is due and all applied entries are flushed locally. A state machine that is ahead of
+    /// its own log could not be restored.
+    pub(crate) fn start_if_due<P: Policy>(&mut self, threshold: u64, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+        let (index, term) = local.state_machine().applied();
+        let is_due = self.is_due(ctx.now, threshold, ctx.config.limits.checkpoint_every);
+        if !is_due || local.failure().is_some() || local.raft().persisted_index() < index {
+            return;
+        }
+        self.start(index, ctx.now);
+        let state = local.state_machine().state_bytes();
+        ctx.out.push(NodeEffect::Checkpoint { group: local.group(), index, term, state });
     }
 
-    /// The one at `index` is durable in storage. Tells through which index the log may go, `retain` bytes of it being
-    /// kept for followers, and more for one that is `served`; `None` if the checkpoint is not the one that was asked for.
-    pub(crate) fn done(&mut self, index: LogIndex, retain: u64, served: Option<Served>) -> Option<LogIndex> {
-        let (asked, bytes) = self.asked.filter(|(asked, _)| *asked == index)?;
-        self.asked = None;
-        self.tail = self.tail.saturating_sub(bytes);
-        self.durable = asked;
-        Some(self.let_go(retain, served))
+    /// Storage has made the checkpoint at `index` durable: compacts the log, and writes `puts` with that.
+    pub(crate) fn on_checkpointed<P: Policy>(
+        &mut self,
+        index: LogIndex,
+        puts: Vec<(&'static str, Bytes)>,
+        local: &mut LocalReplica<P>,
+        ctx: &Context<'_>,
+    ) {
+        let limits = &ctx.config.limits;
+        let retain = limits.retain_bytes.min(limits.node_retain_bytes / ctx.partitions as u64);
+        if let Some(through) = self.finish(index, retain, self.catch_up(local, ctx)) {
+            local.step(|raft, out| raft.compact_through(ctx.now, index, through, puts, out));
+        }
     }
 
-    /// Nothing that the durable checkpoint covers is kept any more, but for a follower that is being served. Tells through which index the
-    /// log may go.
-    pub(crate) fn give_up(&mut self, served: Option<Served>) -> LogIndex {
-        let through = self.let_go(0, served);
-        match served.map(|served| served.from).filter(|from| *from < self.durable) {
-            Some(served) => through.max(served),
+    /// The WAL needs space: drops the entries retained for followers, which then need a snapshot. Entries that must
+    /// stay for a snapshot in flight are dropped when the WAL asks again.
+    pub(crate) fn compact_fully<P: Policy>(&mut self, local: &mut LocalReplica<P>, ctx: &Context<'_>) {
+        let through = self.drop_retained(self.catch_up(local, ctx));
+        if local.raft().log_start() < through {
+            local.step(|raft, out| raft.compact_through(ctx.now, self.durable, through, Vec::new(), out));
+        }
+    }
+
+    /// A follower that is catching up may use the budget that the node's other partitions leave.
+    fn catch_up<P: Policy>(&self, local: &LocalReplica<P>, ctx: &Context<'_>) -> Option<CatchUp> {
+        let others = ctx.node_usage.retained_log_bytes.saturating_sub(self.retained_bytes());
+        let max_bytes = ctx.config.limits.node_served_bytes.saturating_sub(others);
+        local.raft().served_from(ctx.now).map(|from| CatchUp { from, max_bytes })
+    }
+
+    fn start(&mut self, index: LogIndex, now: BootTime) {
+        self.requested = false;
+        self.in_progress = Some((index, self.tail_bytes));
+        self.last_started = now;
+    }
+
+    /// Returns the index through which the log may be compacted, or `None` if `index` is not the checkpoint in progress.
+    fn finish(&mut self, index: LogIndex, retain: u64, catch_up: Option<CatchUp>) -> Option<LogIndex> {
+        let (_, bytes) = self.in_progress.take_if(|(started, _)| *started == index)?;
+        self.tail_bytes = self.tail_bytes.saturating_sub(bytes);
+        self.durable = index;
+        Some(self.drop_oldest(retain, catch_up))
+    }
+
+    /// Retains only what `catch_up` needs. Returns the index through which the log may be compacted.
+    fn drop_retained(&mut self, catch_up: Option<CatchUp>) -> LogIndex {
+        let through = self.drop_oldest(0, catch_up);
+        match catch_up.map(|follower| follower.from).filter(|from| *from < self.durable) {
+            Some(from) => through.max(from),
             None => self.durable,
         }
     }
 
-    /// The oldest entries that the durable checkpoint covers go, as long as `retain` bytes are left.
-    fn let_go(&mut self, retain: u64, served: Option<Served>) -> LogIndex {
+    /// Drops the oldest entries that the durable checkpoint covers, leaving `retain` bytes and what `catch_up` needs.
+    fn drop_oldest(&mut self, retain: u64, catch_up: Option<CatchUp>) -> LogIndex {
         let mut through = LogIndex::ZERO;
         while let Some((first, cost)) = self.log.front().copied() {
-            let needed = served.is_some_and(|served| first > served.from && self.log_bytes - cost < served.most);
-            if first > self.durable || self.log_bytes - cost < retain || needed {
+            let remaining = self.log_bytes - cost;
+            let is_needed = catch_up.is_some_and(|follower| first > follower.from && remaining < follower.max_bytes);
+            if first > self.durable || remaining < retain || is_needed {
                 break;
             }
             self.log.pop_front();
-            self.log_bytes -= cost;
+            self.log_bytes = remaining;
             through = first;
         }
         through
-    }
-
-    /// A snapshot at `index` took the machine's place.
-    pub(crate) fn replaced(&mut self, index: LogIndex, now: BootTime) {
-        *self = Self::new(index, now);
     }
 }
 
@@ -134,46 +179,46 @@ mod tests {
     #[test]
     fn a_long_tail_or_an_old_one_asks_for_a_checkpoint_once() {
         let start = BootTime(1);
-        let mut points = Checkpoints::new(LogIndex(5), start);
-        assert!(!points.due(start + EVERY, 1_000, EVERY), "nothing was applied");
-        points.applied(LogIndex(6), 10);
-        assert!(!points.due(start, 1_000, EVERY));
-        assert!(points.due(start + EVERY, 1_000, EVERY));
-        points.applied(LogIndex(7), 1_000);
-        assert!(points.due(start, 1_000, EVERY));
-        points.ask(LogIndex(7), start);
-        assert!(!points.due(start + EVERY, 1_000, EVERY));
-        points.applied(LogIndex(8), 5);
-        assert_eq!(points.done(LogIndex(7), 0, None), Some(LogIndex(7)));
-        assert_eq!(points.tail(), 5 + ENTRY_OVERHEAD);
-        assert_eq!(points.durable(), LogIndex(7));
+        let mut checkpoints = Checkpoints::new(LogIndex(5), start);
+        assert!(!checkpoints.is_due(start + EVERY, 1_000, EVERY), "nothing was applied");
+        checkpoints.on_applied(LogIndex(6), 10);
+        assert!(!checkpoints.is_due(start, 1_000, EVERY));
+        assert!(checkpoints.is_due(start + EVERY, 1_000, EVERY));
+        checkpoints.on_applied(LogIndex(7), 1_000);
+        assert!(checkpoints.is_due(start, 1_000, EVERY));
+        checkpoints.start(LogIndex(7), start);
+        assert!(!checkpoints.is_due(start + EVERY, 1_000, EVERY));
+        checkpoints.on_applied(LogIndex(8), 5);
+        assert_eq!(checkpoints.finish(LogIndex(7), 0, None), Some(LogIndex(7)));
+        assert_eq!(checkpoints.tail_bytes(), 5 + ENTRY_OVERHEAD);
+        assert_eq!(checkpoints.durable(), LogIndex(7));
     }
 
     #[test]
     fn a_checkpoint_from_before_a_snapshot_is_ignored() {
-        let mut points = Checkpoints::new(LogIndex(5), BootTime(1));
-        points.applied(LogIndex(6), 10);
-        points.ask(LogIndex(6), BootTime(1));
-        points.replaced(LogIndex(90), BootTime(2));
-        assert_eq!(points.done(LogIndex(6), 0, None), None);
-        assert_eq!(points.durable(), LogIndex(90));
+        let mut checkpoints = Checkpoints::new(LogIndex(5), BootTime(1));
+        checkpoints.on_applied(LogIndex(6), 10);
+        checkpoints.start(LogIndex(6), BootTime(1));
+        checkpoints.on_snapshot_installed(LogIndex(90), BootTime(2));
+        assert_eq!(checkpoints.finish(LogIndex(6), 0, None), None);
+        assert_eq!(checkpoints.durable(), LogIndex(90));
     }
 
     #[test]
     fn a_stretch_of_the_log_is_kept_for_followers() {
-        let mut points = Checkpoints::new(LogIndex(5), BootTime(1));
+        let mut checkpoints = Checkpoints::new(LogIndex(5), BootTime(1));
         for index in 6..=15 {
-            points.applied(LogIndex(index), 100 - ENTRY_OVERHEAD as usize);
+            checkpoints.on_applied(LogIndex(index), 100 - ENTRY_OVERHEAD as usize);
         }
-        points.ask(LogIndex(15), BootTime(1));
-        assert_eq!(points.done(LogIndex(15), 300, None), Some(LogIndex(12)));
-        points.applied(LogIndex(16), 100);
-        points.ask(LogIndex(16), BootTime(2));
-        assert_eq!(points.done(LogIndex(16), 10_000, None), Some(LogIndex::ZERO), "nothing more may go");
-        points.applied(LogIndex(17), 100);
-        points.give_up(None);
+        checkpoints.start(LogIndex(15), BootTime(1));
+        assert_eq!(checkpoints.finish(LogIndex(15), 300, None), Some(LogIndex(12)));
+        checkpoints.on_applied(LogIndex(16), 100);
+        checkpoints.start(LogIndex(16), BootTime(2));
+        assert_eq!(checkpoints.finish(LogIndex(16), 10_000, None), Some(LogIndex::ZERO), "nothing more may go");
+        checkpoints.on_applied(LogIndex(17), 100);
+        checkpoints.drop_retained(None);
         assert_eq!(
-            points.log.front().map(|(index, _)| *index),
+            checkpoints.log.front().map(|(index, _)| *index),
             Some(LogIndex(17)),
             "all that a checkpoint covers went"
         );
@@ -181,18 +226,18 @@ mod tests {
 
     #[test]
     fn a_follower_that_is_served_out_of_the_log_finds_what_it_needs() {
-        let served = |from| Some(Served { from: LogIndex(from), most: 20_000 });
-        let mut points = Checkpoints::new(LogIndex(5), BootTime(1));
+        let catch_up = |from| Some(CatchUp { from: LogIndex(from), max_bytes: 20_000 });
+        let mut checkpoints = Checkpoints::new(LogIndex(5), BootTime(1));
         for index in 6..=15 {
-            points.applied(LogIndex(index), 1_000);
+            checkpoints.on_applied(LogIndex(index), 1_000);
         }
-        points.ask(LogIndex(15), BootTime(1));
-        assert_eq!(points.done(LogIndex(15), 0, served(9)), Some(LogIndex(9)), "it got a snapshot at 9");
-        assert_eq!(points.give_up(served(11)), LogIndex(11));
-        points.applied(LogIndex(16), 20_000);
-        assert_eq!(points.kept(), 4 * (1_000 + ENTRY_OVERHEAD), "what counts for the node's bound");
-        points.ask(LogIndex(16), BootTime(2));
-        assert_eq!(points.done(LogIndex(16), 0, served(11)), Some(LogIndex(15)), "too much is too much");
-        assert_eq!(points.give_up(None), LogIndex(16));
+        checkpoints.start(LogIndex(15), BootTime(1));
+        assert_eq!(checkpoints.finish(LogIndex(15), 0, catch_up(9)), Some(LogIndex(9)), "it got a snapshot at 9");
+        assert_eq!(checkpoints.drop_retained(catch_up(11)), LogIndex(11));
+        checkpoints.on_applied(LogIndex(16), 20_000);
+        assert_eq!(checkpoints.retained_bytes(), 4 * (1_000 + ENTRY_OVERHEAD), "what counts for the node's bound");
+        checkpoints.start(LogIndex(16), BootTime(2));
+        assert_eq!(checkpoints.finish(LogIndex(16), 0, catch_up(11)), Some(LogIndex(15)), "too much is too much");
+        assert_eq!(checkpoints.drop_retained(None), LogIndex(16));
     }
 }

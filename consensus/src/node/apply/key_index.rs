@@ -1,91 +1,53 @@
-//! What a node's core wants of the key index: keys that do not fit into memory go there, and are looked up there.
+//! A partition's requests to the key index, which holds the idempotency keys that do not fit into memory.
 
 use std::sync::Arc;
 
 use quorate_proto::ids::GroupId;
-use quorate_proto::time::BootTime;
 
-use crate::node::core::NodeCore;
+use crate::node::context::Context;
 use crate::node::effect::{KeyQuestion, NodeEffect};
-use crate::node::partition_replica::{PartitionReplica, Turn};
-use crate::node::read::refuse_read;
-use crate::node::refuse;
-use crate::partition::{KeyBlock, KeyPlace, KeysFound};
+use crate::node::local::LocalReplica;
+use crate::partition::{KeyBlock, KeyPlace};
 use crate::policy::Policy;
 
-/// Questions and tables under way.
+/// Numbers the lookups, and keeps at most one spill in flight.
 #[derive(Debug)]
-pub(crate) struct KeyIndex {
-    asked: KeyQuestion,
-    indexing: bool,
+pub(crate) struct KeyIndexClient {
+    last_lookup: KeyQuestion,
+    spilling: bool,
 }
 
-impl KeyIndex {
-    /// `first`: above every question that another replica of the group asked here.
-    pub(crate) fn new(first: u64) -> Self {
-        Self { asked: KeyQuestion(first), indexing: false }
+impl KeyIndexClient {
+    /// `first_id` must be above the ID of every lookup by an earlier replica of the group on this node.
+    pub(crate) fn new(first_id: u64) -> Self {
+        Self { last_lookup: KeyQuestion(first_id), spilling: false }
     }
-}
 
-impl<P: Policy> NodeCore<P> {
-    /// While the node holds too many, partitions at rest too give up what is more than their share.
-    pub(crate) fn index_idle_keys(&mut self, now: BootTime, out: &mut Vec<NodeEffect>) {
-        if self.totals.keys <= self.config.limits.node_keys_in_memory {
+    /// Asks for the keys at `places`. Returns the ID that the answer will carry.
+    pub(crate) fn look_up(&mut self, group: GroupId, places: Vec<KeyPlace>, ctx: &mut Context<'_>) -> KeyQuestion {
+        self.last_lookup.0 += 1;
+        ctx.out.push(NodeEffect::FindKeys { group, question: self.last_lookup, places });
+        self.last_lookup
+    }
+
+    pub(crate) fn is_spilling(&self) -> bool {
+        self.spilling
+    }
+
+    /// Hands the oldest keys to the index if more than `max` are in memory.
+    pub(crate) fn spill<P: Policy>(&mut self, max: usize, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+        if self.spilling || local.failure().is_some() {
             return;
         }
-        let most = self.keys_in_memory_max();
-        let live = self.partitions.iter().filter_map(|(group, hosted)| Some((*group, hosted.live()?)));
-        let over =
-            live.filter(|(_, partition)| partition.machine.keys_in_memory() > most && !partition.key_index.indexing);
-        for group in over.map(|(group, _)| group).collect::<Vec<_>>() {
-            // Whoever is looked at does so.
-            self.visit(group, now, out, |_, _| {});
+        if let Some(table) = local.state_machine_mut().surplus_keys(max) {
+            self.spilling = true;
+            ctx.out.push(NodeEffect::IndexKeys { group: local.group(), table });
         }
     }
 
-    pub(crate) fn keys_indexed(
-        &mut self,
-        group: GroupId,
-        block: Arc<KeyBlock>,
-        now: BootTime,
-        out: &mut Vec<NodeEffect>,
-    ) {
-        self.visit(group, now, out, |partition, _| {
-            partition.key_index.indexing = false;
-            // False where the keys left the window meanwhile, or a snapshot took the machine's place.
-            partition.machine.indexed(block);
-        });
-    }
-}
-
-impl<P: Policy> PartitionReplica<P> {
-    /// Hands the oldest keys over if more than `most` are in memory.
-    pub(crate) fn index_surplus(&mut self, most: usize, turn: &mut Turn<'_>) {
-        if self.key_index.indexing || self.failed.is_some() {
-            return;
-        }
-        if let Some(table) = self.machine.surplus_keys(most) {
-            self.key_index.indexing = true;
-            turn.out.push(NodeEffect::IndexKeys { group: self.group(), table });
-        }
-    }
-
-    pub(crate) fn ask_index(&mut self, places: Vec<KeyPlace>, turn: &mut Turn<'_>) -> KeyQuestion {
-        let question = KeyQuestion(self.key_index.asked.0 + 1);
-        self.key_index.asked = question;
-        turn.out.push(NodeEffect::FindKeys { group: self.group(), question, places });
-        question
-    }
-
-    /// The index answered about the key of a read: it may be told now, if this replica still serves.
-    pub(crate) fn read_key_found(&mut self, question: KeyQuestion, found: KeysFound, turn: &mut Turn<'_>) {
-        let Some((read, mut known)) = self.reads.found(question) else { return };
-        if found.is_empty() {
-            // The window moved on meanwhile, and with it what lies where.
-            refuse_read(&read, refuse::keys_moved(&self.assignment), turn);
-            return;
-        }
-        known.extend(found);
-        self.answer_read(read, known, turn);
+    pub(crate) fn on_spilled<P: Policy>(&mut self, block: Arc<KeyBlock>, local: &mut LocalReplica<P>) {
+        self.spilling = false;
+        // The block is ignored if its keys have left the window, or if a snapshot has replaced the state machine.
+        local.state_machine_mut().indexed(block);
     }
 }

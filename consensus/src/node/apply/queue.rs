@@ -1,182 +1,168 @@
-//! Committed entries on their way into the machine.
+//! Applies committed entries to the state machine.
 //!
 //! ```text
-//!   committed ─► first in the queue ─► old keys to look up? ─ no ─► applied, in the turn of the commit
+//!   committed ─► head of the queue ─► old keys to look up? ─ no ─► applied, in the iteration of the commit
 //!                      ▲                       └ yes ─► FindKeys … KeysFound ─┐
 //!                      └──────────────────────────────────────────────────────┘
 //! ```
-//! The machine may not read a disk, and all it decides depends on the order of the log: so the entries behind one that waits
-//! wait too. Other partitions go on. Whatever needs the machine's state goes by its applied index and therefore waits as well:
-//! answers, reads, checkpoints, the right to serve (F1: the own no-op), a handoff (H1: nothing in flight).
+//! The state machine cannot read the disk and must see entries in log order. So an entry that waits for the key index
+//! blocks the entries behind it, but no other partition. Everything that depends on the applied index waits too:
+//! answers, reads, checkpoints, the right to serve (F1) and a handoff (H1).
 
 use std::collections::{BTreeSet, VecDeque};
 
 use quorate_proto::entry::EntryView;
-use quorate_proto::ids::{LogIndex, Term, Ticket};
+use quorate_proto::ids::{LogIndex, Term};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{Entry, EntryType};
 
-use crate::node::effect::{AppliedEntry, KeyQuestion, NodeEffect};
-use crate::node::partition_replica::{PartitionReplica, Turn};
-use crate::node::publish::pipeline::Pending;
-use crate::partition::{BatchOutcome, KeyFate, KeyPlace, KeysFound, OldKeys};
+use crate::node::apply::checkpoints::Checkpoints;
+use crate::node::apply::key_index::KeyIndexClient;
+use crate::node::context::Context;
+use crate::node::effect::{KeyQuestion, NodeEffect};
+use crate::node::local::LocalReplica;
+use crate::partition::{Applied, BatchOutcome, KeyFate, KeyPlace, KeysFound, OldKeys};
 use crate::policy::{Policy, Rule};
 
-/// Handed out by the log, not yet applied.
-#[derive(Debug, Default)]
-pub(crate) struct Applying {
-    entries: VecDeque<Entry>,
-    bytes: u64,
-    /// What the first of them waits for.
-    asked: Option<KeyQuestion>,
-    /// Answers about its keys.
-    found: KeysFound,
-    /// Where the index was asked for them.
-    tried: BTreeSet<KeyPlace>,
+/// The outcomes of the requests in one applied entry.
+#[derive(Debug)]
+pub(crate) struct EntryResult {
+    pub(crate) term: Term,
+    pub(crate) index: LogIndex,
+    /// One for each published batch, in order.
+    pub(crate) batch_outcomes: Vec<BatchOutcome>,
+    /// One for each resolved key, in order.
+    pub(crate) key_outcomes: Vec<KeyFate>,
 }
 
-impl Applying {
-    /// Bytes that wait: whoever sends more is held up by them.
+/// Why an entry is not applied now.
+enum ApplyHalt {
+    /// The keys at these positions of the key index are needed first.
+    NeedsKeys(Vec<KeyPlace>),
+    /// The entry can never be applied (M3).
+    Failed(String),
+}
+
+/// The committed entries that are not applied yet.
+#[derive(Debug, Default)]
+pub(crate) struct ApplyQueue {
+    entries: VecDeque<Entry>,
+    bytes: u64,
+    /// The lookup that the first entry waits for.
+    lookup: Option<KeyQuestion>,
+    /// The results of the first entry's lookups so far.
+    found: KeysFound,
+    /// The positions that those lookups asked for.
+    requested: BTreeSet<KeyPlace>,
+}
+
+impl ApplyQueue {
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    fn next(&mut self) -> Option<Entry> {
-        let entry = self.entries.pop_front()?;
-        self.bytes -= entry.data.len() as u64;
-        Some(entry)
+    pub(crate) fn push(&mut self, entries: Vec<Entry>) {
+        self.bytes += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
+        self.entries.extend(entries);
     }
 
-    fn put_back(&mut self, entry: Entry) {
-        self.bytes += entry.data.len() as u64;
-        self.entries.push_front(entry);
-    }
-}
-
-/// What one entry did: for storage, and for those who wait.
-struct EntryDone {
-    index: LogIndex,
-    appended: Option<AppliedEntry>,
-    answers: Vec<(Pending, BatchOutcome)>,
-    resolved: Vec<(Ticket, KeyFate)>,
-}
-
-/// Why an entry is not applied now.
-enum Halt {
-    /// The key index must say what lies there.
-    Asks(Vec<KeyPlace>),
-    /// It never can be (M3).
-    Fails(String),
-}
-
-impl<P: Policy> PartitionReplica<P> {
-    /// Applies committed entries in order, now or once the key index has answered.
-    pub(crate) fn apply(&mut self, entries: Vec<Entry>, turn: &mut Turn<'_>) {
-        self.applying.bytes += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
-        self.applying.entries.extend(entries);
-        self.apply_next(turn);
+    /// Discards everything, because a snapshot replaces the state machine.
+    pub(crate) fn clear(&mut self) {
+        *self = Self::default();
     }
 
-    /// A snapshot takes the place of the machine: nothing before it is applied any more.
-    pub(crate) fn apply_nothing(&mut self) {
-        self.applying = Applying::default();
+    pub(crate) fn awaits(&self, lookup: KeyQuestion) -> bool {
+        self.lookup == Some(lookup)
     }
 
-    /// The key index answered. `None`: whoever asked is gone.
-    pub(crate) fn keys_found(&mut self, question: KeyQuestion, found: KeysFound, turn: &mut Turn<'_>) {
-        if self.applying.asked == Some(question) {
-            self.applying.asked = None;
-            self.applying.found.extend(found);
-            self.apply_next(turn);
-        } else {
-            self.read_key_found(question, found, turn);
+    /// The key index answered the lookup that the queue [awaits](Self::awaits).
+    pub(crate) fn on_keys_found(&mut self, found: KeysFound) {
+        self.lookup = None;
+        self.found.extend(found);
+    }
+
+    /// Applies entries until the queue is empty or blocked, and hands their records to storage. Returns one result per
+    /// applied entry, or `None` if the queue was already blocked or the replica had failed.
+    pub(crate) fn apply<P: Policy>(
+        &mut self,
+        checkpoints: &mut Checkpoints,
+        key_index: &mut KeyIndexClient,
+        local: &mut LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) -> Option<Vec<EntryResult>> {
+        if local.failure().is_some() || self.lookup.is_some() {
+            return None;
         }
-    }
-
-    fn apply_next(&mut self, turn: &mut Turn<'_>) {
-        if self.failed.is_some() || self.applying.asked.is_some() {
-            return;
-        }
-        let mut appended = Vec::new();
-        let mut answers: Vec<(Ticket, LogIndex, BatchOutcome)> = Vec::new();
-        let mut resolved = Vec::new();
-        let mut last = None;
-        while let Some(entry) = self.applying.next() {
-            match self.apply_entry(&entry, turn.now) {
-                Ok(done) => {
-                    turn.counters.applied += 1;
-                    last = Some(done.index);
-                    appended.extend(done.appended);
-                    answers.extend(done.answers.into_iter().map(|(p, outcome)| (p.ticket, done.index, outcome)));
-                    resolved.extend(done.resolved);
+        let (mut results, mut to_store) = (Vec::new(), Vec::new());
+        while let Some(entry) = self.entries.pop_front() {
+            self.bytes -= entry.data.len() as u64;
+            let (term, index) = (Term(entry.term), LogIndex(entry.index));
+            match self.apply_entry(&entry, local, ctx.now) {
+                Ok(applied) => {
+                    ctx.counters.applied += 1;
+                    checkpoints.on_applied(index, entry.data.len());
+                    let mut result = EntryResult { term, index, batch_outcomes: Vec::new(), key_outcomes: Vec::new() };
+                    if let Some(applied) = applied {
+                        (result.batch_outcomes, result.key_outcomes) = (applied.outcomes, applied.fates);
+                        if !applied.entry.batches.is_empty() || !applied.entry.keys.is_empty() {
+                            to_store.push(applied.entry);
+                        }
+                    }
+                    results.push(result);
+                    continue;
                 }
-                Err(Halt::Asks(places)) if places.iter().any(|place| self.applying.tried.contains(place)) => {
-                    self.failed = Some("the key index does not have a block that this replica goes by".to_owned());
-                    break;
+                Err(ApplyHalt::NeedsKeys(places)) if places.iter().any(|place| self.requested.contains(place)) => {
+                    local.fail("the key index lacks a block that this replica needs".to_owned());
                 }
-                Err(Halt::Asks(places)) => {
-                    self.applying.put_back(entry);
-                    self.applying.tried.extend(places.iter().copied());
-                    self.applying.asked = Some(self.ask_index(places, turn));
-                    break;
+                Err(ApplyHalt::NeedsKeys(places)) => {
+                    self.bytes += entry.data.len() as u64;
+                    self.entries.push_front(entry);
+                    self.requested.extend(places.iter().copied());
+                    self.lookup = Some(key_index.look_up(local.group(), places, ctx));
                 }
-                Err(Halt::Fails(reason)) => {
-                    // Skipping the entry would diverge from the other replicas (M3).
-                    self.failed = Some(reason);
-                    break;
-                }
+                // Skipping the entry would diverge from the other replicas (M3).
+                Err(ApplyHalt::Failed(reason)) => local.fail(reason),
             }
+            break;
         }
-        if !appended.is_empty() {
-            turn.out.push(NodeEffect::Append { group: self.group(), entries: appended });
+        if !to_store.is_empty() {
+            ctx.out.push(NodeEffect::Append { group: local.group(), entries: to_store });
         }
-        if self.machine.low_watermark() != self.view.low_watermark {
-            self.trimmed();
-        }
-        self.show(turn);
-        self.answer_applied(answers, turn);
-        for (ticket, fate) in resolved {
-            self.tell_fate(ticket, fate, turn);
-        }
-        if let Some(last) = last {
-            self.replica.applied(turn.now, last, &mut self.effects);
-        }
-        self.answer_reads(turn);
+        Some(results)
     }
 
-    fn apply_entry(&mut self, entry: &Entry, now: BootTime) -> Result<EntryDone, Halt> {
+    /// Returns `None` for a no-op or a membership change.
+    fn apply_entry<P: Policy>(
+        &mut self,
+        entry: &Entry,
+        local: &mut LocalReplica<P>,
+        now: BootTime,
+    ) -> Result<Option<Applied>, ApplyHalt> {
         let (index, term) = (LogIndex(entry.index), Term(entry.term));
+        let state = local.state_machine_mut();
         if entry.get_entry_type() != EntryType::EntryNormal || entry.data.is_empty() {
-            self.machine.apply_empty(index, term).map_err(|error| Halt::Fails(error.to_string()))?;
-            self.checkpoints.applied(index, entry.data.len());
+            state.apply_empty(index, term).map_err(|error| ApplyHalt::Failed(error.to_string()))?;
             if entry.data.is_empty() {
-                self.marks.noop_applied(term, now);
+                local.election_timings().on_noop_applied(term, now);
             }
-            return Ok(EntryDone { index, appended: None, answers: Vec::new(), resolved: Vec::new() });
+            return Ok(None);
         }
-        let view = EntryView::parse(entry.data.clone()).map_err(|error| Halt::Fails(format!("{index}: {error}")))?;
-        let old = if P::keeps(Rule::OldKeysAsked) {
-            self.machine.recall(&view, &self.applying.found).map_err(Halt::Asks)?
+        let view =
+            EntryView::parse(entry.data.clone()).map_err(|error| ApplyHalt::Failed(format!("{index}: {error}")))?;
+        let old_keys = if P::keeps(Rule::OldKeysAsked) {
+            state.recall(&view, &self.found).map_err(ApplyHalt::NeedsKeys)?
         } else {
             OldKeys::default()
         };
-        let applied = self.machine.apply_as::<P>(index, term, &view, &old);
-        let applied = applied.map_err(|error| Halt::Fails(error.to_string()))?;
-        self.applying.found.clear();
-        self.applying.tried.clear();
-        self.clock.applied(self.machine.log_time(), self.machine.ageing_stopped(), now);
-        self.checkpoints.applied(index, entry.data.len());
-        let waiting = self.pipeline.applied(term, index, now);
-        // Without a leader these are what a start replays.
-        if !applied.entry.batches.is_empty() && self.replica.leader().is_some() {
-            self.marks.record_applied(index, now);
+        let applied = state.apply_as::<P>(index, term, &view, &old_keys);
+        let applied = applied.map_err(|error| ApplyHalt::Failed(error.to_string()))?;
+        self.found.clear();
+        self.requested.clear();
+        local.on_log_time_advanced(now);
+        // Without a leader, this is the replay after a restart.
+        if !applied.entry.batches.is_empty() && local.raft().leader().is_some() {
+            local.election_timings().on_record_applied(index, now);
         }
-        let nothing = applied.entry.batches.is_empty() && applied.entry.keys.is_empty();
-        Ok(EntryDone {
-            index,
-            appended: (!nothing).then_some(applied.entry),
-            answers: waiting.into_iter().zip(applied.outcomes).collect(),
-            resolved: self.resolves.applied(term, index).into_iter().zip(applied.fates).collect(),
-        })
+        Ok(Some(applied))
     }
 }

@@ -1,485 +1,459 @@
-//! [`NodeCore`]: dispatch of events to the parts of a data node, and the end of a turn.
+//! [`NodeCore`]: routes a data node's events to its parts and to its partitions.
+//!
+//! This file has the event loop. `messages` routes what peers and observers send, `lifecycle` starts and stops
+//! replicas, and `queries` has the read-only API.
 
-pub(crate) mod queries;
+mod lifecycle;
+mod messages;
+mod queries;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_proto::control::PeerInfo;
-use quorate_proto::entry::FIRST_LEVEL;
-use quorate_proto::ids::{DirectoryVersion, FeatureLevel, GroupId, NodeId, ReplicaId};
+use quorate_proto::control::{Heartbeat, SessionUp};
+use quorate_proto::ids::{GroupId, Ticket};
+use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 
 use crate::node::config::NodeConfig;
-use crate::node::effect::NodeEffect;
-use crate::node::event::{NodeEvent, Publish};
-use crate::node::hosting::rng::SplitMix;
-use crate::node::hosting::Hosted;
-use crate::node::limits::load::Totals;
-use crate::node::partition_replica::quiescence::Rest;
-use crate::node::partition_replica::{PartitionReplica, Turn};
-use crate::node::peers::links::{LinkMonitor, Outgoing};
-use crate::node::publish::pipeline::DrainRate;
-use crate::node::read::pending::Question;
-use crate::node::refuse;
-use crate::node::scheduler::Agenda;
-use crate::node::session::cached_directory::Known;
-use crate::node::session::reported::Told;
-use crate::node::status::{NodeCounters, NodeStatus, PartitionStatus};
+use crate::node::context::Context;
+use crate::node::effect::{NodeEffect, Observers};
+use crate::node::event::NodeEvent;
+use crate::node::hosting::{Hosted, HostedReplicas};
+use crate::node::limits::key_capacity::KeyCapacity;
+use crate::node::limits::load::{NodeLoad, Usage};
+use crate::node::limits::wal_window::{Allowance, WalWindowQueue};
+use crate::node::partition_replica::PartitionReplica;
+use crate::node::peers::Peers;
+use crate::node::read::Query;
+use crate::node::retention::key_window::key_window_size;
+use crate::node::scheduler::Scheduler;
+use crate::node::session::leases::LeaseRequester;
+use crate::node::session::ObserverSessions;
+use crate::node::status::NodeCounters;
 use crate::node::time::cluster_time::ClusterTime;
-use crate::node::wal_health::{Disk, DiskChange};
+use crate::node::wal_health::{WalChange, WalHealth};
 use crate::policy::{Policy, Production, Rule};
 use crate::replica::SnapshotImage;
 use crate::space::{Free, Space};
 
-/// A closing node waits this long for its undecided publishes before it releases its leaders.
-const CLOSE_PATIENCE: Duration = Duration::from_millis(500);
+/// During a shutdown, leaders wait this long for their pending publishes before they release their terms.
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
-/// A gap of more ticks than this between two ticks is a pause of the process.
-const PAUSE_TICKS: u32 = 4;
-
-/// The pure core of a data node: owns every replica that the node hosts. Events in, ordered effects out; no clock,
-/// no randomness but the seed, no IO.
+/// The pure core of a data node, which owns all its replicas. It takes events and returns ordered effects. It has no
+/// clock, no IO, and no randomness other than its seed.
 ///
-/// A shell's turn: drain the mailbox with one [`Self::handle`] per event, each with a fresh clock reading (V2),
-/// then [`Self::flush`] once, then execute the effects in order.
+/// In each event-loop iteration the shell calls [`Self::handle`] for every event in its mailbox, then [`Self::flush`]
+/// once, and then executes the effects in order.
 #[derive(Debug)]
 pub struct NodeCore<P: Policy = Production> {
-    pub(crate) config: NodeConfig,
-    pub(crate) started: BootTime,
-    pub(crate) rng: SplitMix,
-    pub(crate) partitions: BTreeMap<GroupId, Hosted<P>>,
-    /// Replicas hosted since the start, also those that were replaced.
-    pub(crate) hostings: u64,
-    /// Replicas whose data lie on this disk while another one is hosted in their place (M1).
-    pub(crate) kept: BTreeSet<(GroupId, ReplicaId)>,
-    pub(crate) agenda: Agenda,
-    /// What the observers know of them.
-    pub(crate) told: Told,
-    /// When leases that are due soon were looked for last (L3).
-    pub(crate) renewed: BootTime,
-    /// When it last asked that key windows be cut.
-    pub(crate) cuts_asked: BootTime,
-    pub(crate) cluster: ClusterTime,
-    pub(crate) disk: Disk,
-    pub(crate) space: Space,
-    /// Where records and keys lie.
-    pub(crate) free_bytes: u64,
-    /// Snapshots that come in.
-    pub(crate) receiving: Vec<(GroupId, u64)>,
-    /// When the oldest unflushed write of the node was handed out, as of the last tick.
-    pub(crate) oldest_write: Option<BootTime>,
-    /// When the last frame came from each peer.
-    pub(crate) heard: BTreeMap<NodeId, BootTime>,
-    pub(crate) peers: Vec<PeerInfo>,
-    pub(crate) links: LinkMonitor,
-    pub(crate) assignments_version: DirectoryVersion,
-    /// The cluster's finalized feature level, as far as this node was told.
-    pub(crate) level: FeatureLevel,
-    /// The directory that the node keeps (M5).
-    pub(crate) known: Known,
-    /// The node wants to be rid of its leaders (H2).
-    pub(crate) draining: bool,
-    /// The observer leader says that no other node can take them.
-    pub(crate) nobody_else: bool,
-    /// Since when the node is closing.
-    pub(crate) closing: Option<BootTime>,
-    /// What all replicas take together.
-    pub(crate) totals: Totals,
-    /// How fast publishes are decided.
-    pub(crate) drain: DrainRate,
-    /// Bytes that wait for the storage thread.
-    pub(crate) storage_queue: u64,
-    last_tick: BootTime,
-    deadline: BootTime,
-    pub(crate) counters: NodeCounters,
+    config: NodeConfig,
+    replicas: HostedReplicas<P>,
+    scheduler: Scheduler,
+    sessions: ObserverSessions,
+    leases: LeaseRequester,
+    peers: Peers,
+    cluster_time: ClusterTime,
+    wal: WalHealth,
+    disks: Space,
+    load: NodeLoad,
+    wal_window: WalWindowQueue,
+    key_capacity: KeyCapacity,
+    shutdown_started: Option<BootTime>,
+    counters: NodeCounters,
 }
 
 impl<P: Policy> NodeCore<P> {
-    /// A node that hosts nothing yet. `now`: start of the process, for V1c.
+    /// Creates a node without replicas. `now` is the start of the process (protocol V1c).
     #[must_use]
     pub fn new(config: NodeConfig, now: BootTime) -> Self {
         Self {
-            rng: SplitMix::new(config.seed),
-            known: Known::new(config.directory.clone()),
-            links: LinkMonitor::new(config.timing.tick / 2, P::keeps(Rule::SlowLinkWitness), now),
-            config,
-            started: now,
-            partitions: BTreeMap::new(),
-            hostings: 0,
-            kept: BTreeSet::new(),
-            agenda: Agenda::default(),
-            told: Told::default(),
-            renewed: BootTime::ZERO,
-            cuts_asked: BootTime::ZERO,
-            cluster: ClusterTime::default(),
-            disk: Disk::default(),
-            space: Space::default(),
-            free_bytes: 0,
-            receiving: Vec::new(),
-            oldest_write: None,
-            heard: BTreeMap::new(),
-            peers: Vec::new(),
-            assignments_version: DirectoryVersion::ZERO,
-            level: FIRST_LEVEL,
-            draining: false,
-            nobody_else: false,
-            closing: None,
-            totals: Totals::default(),
-            drain: DrainRate::default(),
-            storage_queue: 0,
-            last_tick: now,
-            deadline: now,
+            replicas: HostedReplicas::new(config.seed, now),
+            scheduler: Scheduler::new(now),
+            sessions: ObserverSessions::new(config.directory.clone()),
+            leases: LeaseRequester::default(),
+            peers: Peers::new::<P>(&config, now),
+            cluster_time: ClusterTime::default(),
+            wal: WalHealth::default(),
+            disks: Space::default(),
+            load: NodeLoad::default(),
+            wal_window: WalWindowQueue::default(),
+            key_capacity: KeyCapacity::default(),
+            shutdown_started: None,
             counters: NodeCounters::default(),
+            config,
         }
     }
 
-    /// Takes one event. `now` is read after the event was taken from its queue, anew for each event (V2).
+    /// Handles one event. The shell must read `now` after it takes the event from its queue, for each event (V2).
     pub fn handle(&mut self, now: BootTime, event: NodeEvent, out: &mut Vec<NodeEffect>) {
         match event {
-            NodeEvent::Publish(publish) => self.publish(publish, now, out),
-            NodeEvent::Peer { from, envelope } => self.peer(from, envelope, now, out),
-            NodeEvent::Persisted { group, id, at } => {
-                self.disk.flushed(at);
-                self.visit(group, now, out, |partition, turn| partition.persisted(id, turn));
-            }
             NodeEvent::Tick => self.tick(now, out),
-            NodeEvent::PeerLost(node) => self.visit_all(now, out, |partition, turn| partition.peer_lost(node, turn)),
+            NodeEvent::Drain => {
+                self.sessions.start_draining();
+                self.wal.heartbeat_soon(now);
+            }
+            NodeEvent::Shutdown => {
+                self.shutdown_started.get_or_insert(now);
+                self.dispatch_all(now, out, |p, ctx| p.on_shutdown(ctx));
+            }
+
+            // Clients.
+            NodeEvent::Publish(publish) => {
+                let ticket = publish.ticket;
+                if let Err(refusal) = self.request(publish.group, now, out, |p, ctx| p.publish(publish, ctx)) {
+                    self.counters.refused += 1;
+                    out.push(NodeEffect::Answer { ticket, result: Err(refusal) });
+                }
+            }
+            NodeEvent::Resolve(resolve) => {
+                let ticket = resolve.ticket;
+                if let Err(refusal) = self.request(resolve.group, now, out, |p, ctx| p.resolve(resolve, ctx)) {
+                    out.push(NodeEffect::KeyAnswer { ticket, result: Err(refusal) });
+                }
+            }
+            NodeEvent::ReadLatest { ticket, group } => self.read(group, ticket, Query::EndOffset, now, out),
+            NodeEvent::Outcome { ticket, group, asked: key } => self.read(group, ticket, Query::Key(key), now, out),
+            NodeEvent::DescribeProducer { ticket, group, producer } => {
+                self.read(group, ticket, Query::Producer(producer), now, out);
+            }
+
+            // Peers and observers.
+            NodeEvent::Peer { from, envelope } => self.on_peer_message(from, envelope, now, out),
+            NodeEvent::PeerLost(node) => self.dispatch_all(now, out, |p, ctx| p.on_peer_lost(node, ctx)),
+            NodeEvent::SessionUp(observer) => {
+                self.sessions.on_opened(observer, &self.config.hello, &self.replicas, now, out);
+                self.wal.heartbeat_soon(now);
+            }
+            NodeEvent::SessionLost(observer) => self.sessions.on_closed(observer),
+            NodeEvent::Session { observer, message } => self.on_observer_message(observer, *message, now, out),
+
+            // The WAL.
+            NodeEvent::Persisted { group, id, at } => {
+                self.wal.on_flushed(at);
+                self.dispatch(group, now, out, |p, _| p.on_persisted(id, now));
+            }
             NodeEvent::TokenBack { seq, age } => {
-                if self.disk.token_back(seq, age) {
-                    self.judge_disk(now, out);
-                    self.beat(seq, now, out);
+                if self.wal.on_token(seq, age) {
+                    self.check_wal(now, out);
+                    let (health, last_heard) = (self.health(seq, now), self.peers.last_heard());
+                    self.sessions.send_heartbeat(health, &mut self.replicas, last_heard, &self.config.timing, out);
                 }
             }
             NodeEvent::CanaryFlushed { at } => {
-                self.disk.canary_back(at);
-                self.touch_unproven();
+                self.wal.on_canary_flushed(at);
+                for group in self.leases.on_write_proof() {
+                    if let Some(partition) = self.replicas.live_mut(group) {
+                        self.scheduler.queue_flush(partition);
+                    }
+                }
             }
             NodeEvent::WalPoisoned => {
-                self.disk.poison();
-                self.visit_all(now, out, |partition, turn| partition.poisoned(turn));
+                self.wal.on_poisoned();
+                self.dispatch_all(now, out, |p, ctx| p.on_wal_poisoned(ctx));
             }
             NodeEvent::LogDamaged => {
-                self.disk.damage();
-                self.judge_disk(now, out);
+                self.wal.on_damaged();
+                self.check_wal(now, out);
             }
-            NodeEvent::ReadLatest { ticket, group } => self.read(group, ticket, Question::End, now, out),
-            NodeEvent::Outcome { ticket, group, asked } => {
-                self.read(group, ticket, Question::Key(asked), now, out);
-            }
-            NodeEvent::DescribeProducer { ticket, group, producer } => {
-                self.read(group, ticket, Question::Producer(producer), now, out);
-            }
-            NodeEvent::Resolve(request) => self.resolve(request, now, out),
-            NodeEvent::SessionUp(observer) => self.session_up(observer, now, out),
-            NodeEvent::SessionLost(observer) => self.told.closed(observer),
-            NodeEvent::Session { observer, message } => self.session_down(observer, *message, now, out),
-            NodeEvent::Space(disks) => self.measured(&disks, now, out),
-            NodeEvent::Drain => {
-                self.draining = true;
-                self.disk.beat_soon(now);
-            }
-            NodeEvent::Shutdown => {
-                self.closing.get_or_insert(now);
-                self.visit_all(now, out, |partition, turn| partition.refuse_waiting(turn));
-            }
-            other => self.storage_event(now, other, out),
-        }
-    }
-
-    /// What the storage and the log reader report.
-    fn storage_event(&mut self, now: BootTime, event: NodeEvent, out: &mut Vec<NodeEffect>) {
-        match event {
-            NodeEvent::EntriesFetched { group, from, entries } => {
-                self.visit(group, now, out, |partition, turn| partition.entries_fetched(from, entries, turn));
-            }
-            NodeEvent::Checkpointed { group, index, puts } => {
-                self.visit(group, now, out, |partition, turn| partition.checkpointed(index, puts, turn));
-            }
+            NodeEvent::EntriesFetched { group, from, entries } => self.dispatch(group, now, out, |p, _| {
+                p.local_mut().step(|raft, out| raft.entries_fetched(now, from, entries, out));
+            }),
             NodeEvent::CompactWanted(groups) => {
                 for group in groups {
-                    self.visit(group, now, out, |partition, turn| partition.give_up_old_log(turn));
+                    self.dispatch(group, now, out, |p, ctx| p.on_compaction_wanted(ctx));
                 }
+            }
+
+            // Storage and the key index.
+            NodeEvent::Space(disks) => self.on_disk_space(&disks, now, out),
+            NodeEvent::Checkpointed { group, index, puts } => {
+                self.dispatch(group, now, out, |p, ctx| p.on_checkpointed(index, puts, ctx));
             }
             NodeEvent::SnapshotBuilt { group, to, index, term, conf_state, data } => {
                 let image = SnapshotImage { index, term, conf_state, data };
-                self.visit(group, now, out, |partition, turn| partition.snapshot_built(to, image, turn));
+                self.dispatch(group, now, out, |p, _| p.on_snapshot_built(to, image, now));
             }
             NodeEvent::SnapshotSent { group, to, ok } => {
-                self.visit(group, now, out, |partition, turn| partition.snapshot_sent(to, ok, turn));
+                self.dispatch(group, now, out, |p, _| p.on_snapshot_sent(to, ok, now));
             }
             NodeEvent::SnapshotInstalled { group, index, image, puts } => {
-                self.visit(group, now, out, |partition, turn| {
-                    partition.snapshot_installed(index, image, puts, turn);
-                });
+                self.dispatch(group, now, out, |p, ctx| p.on_snapshot_installed(index, image, puts, ctx));
             }
-            NodeEvent::KeysIndexed { group, block } => self.keys_indexed(group, block, now, out),
-            NodeEvent::KeysFound { group, question, found } => {
-                self.visit(group, now, out, |partition, turn| partition.keys_found(question, found, turn));
+            NodeEvent::KeysIndexed { group, block } => self.dispatch(group, now, out, |p, _| p.on_keys_indexed(block)),
+            NodeEvent::KeysFound { group, question: lookup, found } => {
+                self.dispatch(group, now, out, |p, ctx| p.on_keys_found(lookup, found, ctx));
             }
-            NodeEvent::Surveyed { group, held } => {
-                self.visit(group, now, out, |partition, turn| partition.surveyed(held, turn));
+            NodeEvent::Surveyed { group, held: survey } => {
+                self.dispatch(group, now, out, |p, ctx| p.on_survey(survey, ctx));
             }
-            NodeEvent::Damaged { group, reason } if P::keeps(Rule::DamagedAside) => {
-                self.visit(group, now, out, |partition, _| partition.failed = Some(reason));
+            NodeEvent::Damaged { group, reason } => {
+                if P::keeps(Rule::DamagedAside) {
+                    self.dispatch(group, now, out, |p, _| p.local_mut().fail(reason));
+                }
             }
             NodeEvent::StorageBacklog { group, bytes } => {
-                self.visit(group, now, out, |partition, _| partition.backlog = bytes);
-            }
-            _ => {}
-        }
-    }
-
-    fn publish(&mut self, publish: Publish, now: BootTime, out: &mut Vec<NodeEffect>) {
-        let (group, ticket, node) = (publish.group, publish.ticket, self.config.hello.node);
-        if !self.visit(group, now, out, |partition, turn| partition.publish(publish, turn)) {
-            self.counters.refused += 1;
-            out.push(NodeEffect::Answer { ticket, result: Err(self.not_here(group, node)) });
-        }
-    }
-
-    /// Why a request for `group` cannot be taken by this node at all.
-    pub(crate) fn not_here(&self, group: GroupId, node: NodeId) -> quorate_proto::refusal::Refusal {
-        match self.partitions.get(&group) {
-            Some(Hosted::Aside { assignment, reason }) => refuse::quarantined(assignment, reason),
-            _ => refuse::not_hosted(group, node),
-        }
-    }
-
-    fn tick(&mut self, now: BootTime, out: &mut Vec<NodeEffect>) {
-        let heard = std::mem::take(&mut self.heard);
-        // W5: leaders write a leap into their logs at once.
-        let may_rest = !self.cluster.entry_time(now).leapt;
-        for group in self.agenda.due(now) {
-            if let Some(partition) = self.partitions.get_mut(&group).and_then(Hosted::live_mut).filter(|_| may_rest) {
-                if partition.tick_at_rest(now, out) {
-                    self.agenda.settle(partition, now);
-                    continue;
-                }
-            }
-            if !self.visit(group, now, out, |partition, turn| partition.tick(&heard, turn)) {
-                self.agenda.forget(group);
-            } else if let Some(partition) = self.partitions.get(&group).and_then(Hosted::live) {
-                if partition.commits_slowly(now) {
-                    let nodes = partition.assignment.members.iter().map(|(_, node)| *node);
-                    self.links.on_slow_commit(nodes.filter(|node| *node != self.config.hello.node), now);
-                }
+                self.dispatch(group, now, out, |p, _| p.local_mut().set_storage_backlog(bytes));
             }
         }
-        self.heard = heard;
-        let mut probes = Outgoing::new();
-        self.links.on_tick(now, &mut probes);
-        self.send_probes(probes, now, out);
-        // After a pause of the whole process the token's return waits in the mailbox: that is no stall of the disk.
-        if now.since(self.last_tick) <= self.config.timing.tick * PAUSE_TICKS {
-            self.judge_disk(now, out);
-        }
-        self.last_tick = now;
-        self.index_idle_keys(now, out);
-        self.bound_key_windows(now, out);
-        self.shed_entries();
-        if let Some(since) = self.closing {
-            let patient = now.since(since) < CLOSE_PATIENCE;
-            self.visit_all(now, out, |partition, turn| partition.close(patient, turn));
-        }
-        self.deadline = self.agenda.next().min(now + self.config.timing.tick / 2);
     }
 
-    /// B5: what is free on the disks. A change is told at once: leaders go elsewhere.
-    fn measured(&mut self, disks: &[Free], now: BootTime, out: &mut Vec<NodeEffect>) {
-        let marks = self.config.limits.marks;
-        self.free_bytes = disks.first().map_or(0, |disk| disk.bytes);
-        if self.space.measured(now, disks, &marks) {
-            let room = self.space.room();
-            out.push(NodeEffect::Room(room));
-            self.visit_all(now, out, |partition, _| partition.set_room(room));
-        }
-        out.extend(self.space.ballast(disks, &marks).map(NodeEffect::Ballast));
-    }
-
-    /// B4: a stalled WAL must not lead. Heartbeats stop by themselves, because their token does not return.
-    fn judge_disk(&mut self, now: BootTime, out: &mut Vec<NodeEffect>) {
-        let writing = self.agenda.writing().filter_map(|group| self.partitions.get(&group)?.live());
-        self.oldest_write = writing.filter_map(PartitionReplica::oldest_write).min();
-        let age = self.disk.age(now, self.oldest_write);
-        if let Some(change) = self.disk.judge(age, &self.config.timing) {
-            let stalled = change == DiskChange::Stalled;
-            self.visit_all(now, out, |partition, turn| partition.stalled(stalled, turn));
-        }
-    }
-
-    /// Ends a turn: call it after the mailbox was drained. Proposes what gathered, asks for leases, reports changes,
-    /// starts the beat.
+    /// Ends an event-loop iteration: proposes queued requests, requests leases, reports changes, and starts a heartbeat
+    /// if one is due. Call it after the mailbox is drained.
     pub fn flush(&mut self, now: BootTime, out: &mut Vec<NodeEffect>) {
-        self.serve_line(now, out);
-        let mut groups = std::mem::take(&mut self.agenda.touched);
-        let bound = self.checkpoint_bound();
-        let close = self.closing.is_some();
-        for group in &groups {
-            let (allowance, mut joins) = (self.allowance(), false);
-            self.visit(*group, now, out, |partition, turn| {
-                joins = partition.propose_within(allowance, turn);
-                partition.propose_resolves(turn);
-                partition.checkpoint_if_due(bound, turn);
-                if close {
-                    partition.close(true, turn);
-                }
-            });
-            self.agenda.line.extend(joins.then_some(*group));
+        for _ in 0..self.wal_window.len() {
+            let allowance = self.wal_allowance();
+            let Some(group) = self.wal_window.pop(allowance) else { break };
+            if self.try_dispatch(group, now, out, |p, ctx| p.on_wal_window_free(allowance, ctx)) == Some(true) {
+                self.wal_window.push(group);
+            }
         }
-        self.ask_leases(&groups, now, out);
-        for group in &groups {
-            self.settle(*group, now);
+        let groups = self.scheduler.take_flushes();
+        let threshold = self.load.checkpoint_threshold(&self.config.limits, self.replicas.share_count());
+        for &group in &groups {
+            let allowance = self.wal_window.behind_queue(self.wal_allowance());
+            if self.try_dispatch(group, now, out, |p, ctx| p.flush(allowance, threshold, ctx)) == Some(true) {
+                self.wal_window.push(group);
+            }
         }
-        self.report_changes(now, out);
-        if let Some(seq) = self.disk.token_due(now, &self.config.timing) {
+        self.request_leases(&groups, now, out);
+        for &group in &groups {
+            if let Some(partition) = self.replicas.live_mut(group) {
+                self.scheduler.schedule(partition, now);
+            }
+        }
+        self.scheduler.recycle_flushes(groups);
+        let changed = self.scheduler.take_reports();
+        if !changed.is_empty() {
+            let seq = self.wal.next_seq();
+            let health = self.health(seq, now);
+            self.sessions.send_changes(health, &changed, &mut self.replicas, self.peers.last_heard(), out);
+        }
+        if let Some(seq) = self.wal.issue_token(now, &self.config.timing) {
             out.push(NodeEffect::WalToken { seq });
         }
-        groups.clear();
-        // What was touched since waits for the next turn.
-        groups.append(&mut self.agenda.touched);
-        self.agenda.touched = groups;
     }
 
-    /// Takes over what a partition wants of its node after the turn.
-    fn settle(&mut self, group: GroupId, now: BootTime) {
-        if let Some(Hosted::Live(partition)) = self.partitions.get_mut(&group) {
-            self.deadline = self.deadline.min(self.agenda.settle(partition, now));
-        }
+    /// The latest time at which the core needs a `Tick`.
+    #[must_use]
+    pub fn next_deadline(&self) -> BootTime {
+        self.scheduler.deadline().min(self.wal.deadline()).min(self.peers.deadline())
     }
 
-    /// Lets a partition handle something and executes what follows. False if it is not (or no more) live here.
-    pub(crate) fn visit(
+    /// Sets the bytes that all partitions have queued for the storage thread.
+    pub fn storage_waits(&mut self, bytes: u64) {
+        self.load.set_storage_backlog(bytes);
+    }
+
+    /// Sets the snapshots being received, each with the bytes received so far. The next heartbeat reports them.
+    pub fn receives(&mut self, snapshots: Vec<(GroupId, u64)>) {
+        self.sessions.set_incoming_snapshots(snapshots);
+    }
+
+    /// Wakes a partition for one event, runs everything that follows from it, and updates the node's bookkeeping.
+    /// Returns `None` if the partition is not live here.
+    fn try_dispatch<T>(
         &mut self,
         group: GroupId,
         now: BootTime,
         out: &mut Vec<NodeEffect>,
-        act: impl FnOnce(&mut PartitionReplica<P>, &mut Turn<'_>),
-    ) -> bool {
-        let (bound, keys, partitions) = (self.checkpoint_bound(), self.keys_in_memory_max(), self.partitions_here());
-        let Some(Hosted::Live(partition)) = self.partitions.get_mut(&group) else {
-            return false;
-        };
-        partition.rest = Rest::default();
-        let before = Totals::of(partition);
-        let (wrote, decided) = (partition.oldest_write().is_some(), partition.pipeline.decided());
-        let mut turn = Turn {
+        handle: impl FnOnce(&mut PartitionReplica<P>, &mut Context<'_>) -> T,
+    ) -> Option<T> {
+        let (limits, partitions) = (&self.config.limits, self.replicas.share_count());
+        let checkpoint_threshold = self.load.checkpoint_threshold(limits, partitions);
+        let max_keys_in_memory = self.load.max_keys_in_memory(limits, partitions);
+        let shutting_down = self.shutdown_started.is_some();
+        let partition = self.replicas.live_mut(group)?;
+        partition.wake_state().wake();
+        let (usage_before, completed_before) = (partition.usage(), partition.completed_bytes());
+        let was_writing = partition.local().oldest_write().is_some();
+
+        let mut ctx = Context {
             now,
             config: &self.config,
-            cluster: &self.cluster,
-            totals: self.totals,
-            storage_queue: self.storage_queue,
-            node_drain: &self.drain,
-            closing: self.closing.is_some(),
-            room: self.space.room(),
-            refuses_records: self.space.refuses_records(now),
+            cluster_time: &self.cluster_time,
+            last_heard: self.peers.last_heard(),
+            node_usage: self.load.usage(),
+            node_storage_backlog: self.load.storage_backlog(),
+            node_drain_rate: self.load.drain_rate(),
             partitions,
+            shutting_down,
+            disk_space: self.disks.room(),
+            refuses_records: self.disks.refuses_records(now),
             counters: &mut self.counters,
             out,
         };
-        act(partition, &mut turn);
-        partition.run(&mut turn);
-        partition.advance_handoff(&mut turn);
-        partition.run(&mut turn);
-        partition.report_now |= partition.stalls.take_changed();
-        partition.index_surplus(keys, &mut turn);
-        let failed = partition.fail(&mut turn);
-        let decided = partition.pipeline.decided() - decided;
-        if decided > 0 {
-            self.drain.drained(decided, now);
+        let result = handle(partition, &mut ctx);
+        let failure = partition.finish_event(max_keys_in_memory, &mut ctx);
+
+        self.load.on_completed(partition.completed_bytes() - completed_before, now);
+        self.load.update(usage_before, partition.usage());
+        let is_writing = partition.local().oldest_write().is_some();
+        if is_writing != was_writing {
+            self.scheduler.set_writing(group, is_writing);
         }
-        self.totals.change(before, Totals::of(partition));
-        let writes = partition.oldest_write().is_some();
-        if writes != wrote {
-            self.agenda.writes(group, writes);
+        if shutting_down || partition.needs_flush(checkpoint_threshold, limits, now) {
+            self.scheduler.queue_flush(partition);
+        } else if !partition.wake_state().is_flush_queued() {
+            self.scheduler.schedule(partition, now);
         }
-        if self.closing.is_some() || partition.waits_for_turn(bound, &self.config, now) {
-            if !std::mem::replace(&mut partition.touched, true) {
-                self.agenda.touched.push(group);
-            }
-        } else if !partition.touched {
-            self.deadline = self.deadline.min(self.agenda.settle(partition, now));
+        if let Some(reason) = failure {
+            self.load.update(partition.usage(), Usage::default());
+            let assignment = partition.local().assignment().clone();
+            self.quarantine(assignment, reason, out);
         }
-        if let Some(reason) = failed {
-            self.totals.change(Totals::of(partition), Totals::default());
-            let assignment = partition.assignment.clone();
-            self.set_aside(group, assignment, reason, out);
-        }
-        true
+        Some(result)
     }
 
-    pub(crate) fn visit_all(
+    /// Passes an event to a partition, or drops it if the partition is not live here.
+    pub(super) fn dispatch(
+        &mut self,
+        group: GroupId,
+        now: BootTime,
+        out: &mut Vec<NodeEffect>,
+        handle: impl FnOnce(&mut PartitionReplica<P>, &mut Context<'_>),
+    ) {
+        self.try_dispatch(group, now, out, handle);
+    }
+
+    fn dispatch_all(
         &mut self,
         now: BootTime,
         out: &mut Vec<NodeEffect>,
-        mut act: impl FnMut(&mut PartitionReplica<P>, &mut Turn<'_>),
+        mut handle: impl FnMut(&mut PartitionReplica<P>, &mut Context<'_>),
     ) {
-        for group in self.partitions.keys().copied().collect::<Vec<_>>() {
-            self.visit(group, now, out, &mut act);
+        for group in self.replicas.groups().collect::<Vec<_>>() {
+            self.dispatch(group, now, out, &mut handle);
         }
     }
 
-    /// A replica is hosted no more: what it counted for the node.
-    pub(crate) fn forget_totals(&mut self, partition: &PartitionReplica<P>) {
-        self.agenda.forget(partition.group());
-        self.totals.change(Totals::of(partition), Totals::default());
+    /// Passes a client's request to a partition, or refuses it if the partition is not live here.
+    fn request(
+        &mut self,
+        group: GroupId,
+        now: BootTime,
+        out: &mut Vec<NodeEffect>,
+        handle: impl FnOnce(&mut PartitionReplica<P>, &mut Context<'_>),
+    ) -> Result<(), Refusal> {
+        self.try_dispatch(group, now, out, handle)
+            .ok_or_else(|| self.replicas.unavailable(group, self.config.hello.node))
     }
 
-    /// The log was written: leases that waited for that are asked for when the turn ends (L4).
-    fn touch_unproven(&mut self) {
-        for group in std::mem::take(&mut self.agenda.unproven) {
-            if let Some(Hosted::Live(partition)) = self.partitions.get_mut(&group) {
-                if !std::mem::replace(&mut partition.touched, true) {
-                    self.agenda.touched.push(group);
+    fn read(&mut self, group: GroupId, ticket: Ticket, query: Query, now: BootTime, out: &mut Vec<NodeEffect>) {
+        if let Err(refusal) = self.request(group, now, out, |p, ctx| p.read(ticket, query, ctx)) {
+            out.push(query.refused(ticket, refusal));
+        }
+    }
+
+    fn tick(&mut self, now: BootTime, out: &mut Vec<NodeEffect>) {
+        for group in self.scheduler.due(now) {
+            self.tick_partition(group, now, out);
+        }
+        self.peers.on_tick(now, out);
+        self.report_degraded_peers(now);
+        // After a pause of the whole process, the returned token may still be in the mailbox. That is not a stall.
+        if !self.scheduler.was_paused(now, self.config.timing.tick) {
+            self.check_wal(now, out);
+        }
+        self.enforce_memory_limits(now, out);
+        if let Some(started) = self.shutdown_started {
+            let timed_out = now.since(started) >= SHUTDOWN_GRACE;
+            self.dispatch_all(now, out, |p, _| p.release_for_shutdown(timed_out, now));
+        }
+        self.scheduler.finish_tick(now, self.config.timing.tick);
+    }
+
+    fn tick_partition(&mut self, group: GroupId, now: BootTime, out: &mut Vec<NodeEffect>) {
+        let Some(partition) = self.replicas.live_mut(group) else { return self.unschedule(group) };
+        // A clock jump needs a full tick, so that leaders record it in their logs at once (W5).
+        if !self.cluster_time.has_jumped() && partition.tick_quiescent(now, out) {
+            return self.scheduler.schedule(partition, now);
+        }
+        self.dispatch(group, now, out, |p, ctx| p.tick(ctx));
+        if let Some(partition) = self.replicas.live(group) {
+            self.peers.on_commit_wait(partition.commit_wait(now), partition.local().assignment(), now);
+        }
+    }
+
+    /// Applies the node-wide limits on keys in memory, on all keys, and on cached entries, also to idle partitions.
+    fn enforce_memory_limits(&mut self, now: BootTime, out: &mut Vec<NodeEffect>) {
+        if self.load.has_too_many_keys_in_memory(&self.config.limits) {
+            let max = self.load.max_keys_in_memory(&self.config.limits, self.replicas.share_count());
+            let over_limit = self.replicas.iter_live().filter(|p| p.needs_key_spill(max));
+            for group in over_limit.map(|p| p.local().group()).collect::<Vec<_>>() {
+                // A partition spills its keys at the end of any event.
+                self.dispatch(group, now, out, |_, _| {});
+            }
+        }
+        let windows = self.replicas.iter_live().map(|p| (p.local().group(), key_window_size(p.local())));
+        let (keys, max) = (self.load.usage().keys, self.config.limits.node_keys_max);
+        for (group, length) in self.key_capacity.windows_to_shrink(keys, max, windows, now) {
+            self.counters.key_cuts += 1;
+            self.dispatch(group, now, out, |p, ctx| p.request_key_window_shrink(length, ctx));
+        }
+        if let Some(share) = self.load.entry_cache_share(&self.config.limits, self.replicas.share_count()) {
+            for partition in self.replicas.iter_mut().filter_map(Hosted::live_mut) {
+                let before = partition.usage();
+                if before.cached_log_bytes > share {
+                    // Followers that need the evicted entries get them from the WAL's files.
+                    partition.local_mut().raft_mut().shrink_cache(share / 2);
+                    self.load.update(before, partition.usage());
                 }
             }
         }
     }
 
-    /// When the core wants a `Tick` at the latest.
-    #[must_use]
-    pub fn next_deadline(&self) -> BootTime {
-        // What was touched after the end of its turn waits for the next one.
-        let left = if self.agenda.touched.is_empty() { BootTime::MAX } else { BootTime::ZERO };
-        left.min(self.deadline).min(self.disk.deadline()).min(self.links.deadline())
+    /// Free disk space was measured (B5). Replicas report a change of level at once, so that leaders move elsewhere.
+    fn on_disk_space(&mut self, disks: &[Free], now: BootTime, out: &mut Vec<NodeEffect>) {
+        let thresholds = self.config.limits.marks;
+        self.sessions.set_free_bytes(disks.first().map_or(0, |disk| disk.bytes));
+        if self.disks.measured(now, disks, &thresholds) {
+            let level = self.disks.room();
+            out.push(NodeEffect::Room(level));
+            self.dispatch_all(now, out, |p, _| p.local_mut().set_disk_space(level));
+        }
+        out.extend(self.disks.ballast(disks, &thresholds).map(NodeEffect::Ballast));
     }
 
-    /// What was given at the start.
-    #[must_use]
-    pub fn config(&self) -> &NodeConfig {
-        &self.config
-    }
-
-    /// State of the node.
-    #[must_use]
-    pub fn status(&self, now: BootTime) -> NodeStatus {
-        let aside = |(group, hosted): (&GroupId, &Hosted<P>)| hosted.live().is_none().then_some(*group);
-        NodeStatus {
-            replicas: self.partitions.len(),
-            leaders: self.partitions.values().filter_map(Hosted::live).filter(|p| p.leading.is_some()).count(),
-            wal_age: self.disk.age(now, self.oldest_write),
-            disk_ok: self.disk.ok(),
-            room: self.space.room(),
-            nobody_else: self.nobody_else,
-            pending_bytes: self.totals.pending,
-            quarantined: self.partitions.iter().filter_map(aside).collect(),
-            counters: self.counters,
+    /// Tells all replicas when the WAL stalls or recovers. A node with a stalled WAL must not lead (B4).
+    fn check_wal(&mut self, now: BootTime, out: &mut Vec<NodeEffect>) {
+        let writes = self.scheduler.writing().filter_map(|group| self.replicas.live(group)?.local().oldest_write());
+        if let Some(change) = self.wal.check(writes.min(), now, &self.config.timing) {
+            self.dispatch_all(now, out, |p, _| p.local_mut().set_wal_stalled(change == WalChange::Stalled, now));
         }
     }
 
-    /// Groups hosted, those set aside included.
-    pub fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
-        self.partitions.keys().copied()
+    fn wal_allowance(&self) -> Allowance {
+        Allowance::new(&self.config.limits, self.load.usage(), self.replicas.share_count())
     }
 
-    /// State of one replica.
-    #[must_use]
-    pub fn partition(&self, group: GroupId, now: BootTime) -> Option<PartitionStatus> {
-        match self.partitions.get(&group)? {
-            Hosted::Live(partition) => Some(partition.status(now)),
-            Hosted::Aside { assignment, .. } => {
-                Some(PartitionStatus::aside(assignment, self.partitions.get(&group)?.report(now)))
-            }
+    fn request_leases(&mut self, groups: &[GroupId], now: BootTime, out: &mut Vec<NodeEffect>) {
+        let request = self.leases.next_request(groups, &self.replicas, &mut self.wal, &self.config.timing, now, out);
+        let Some(request) = request else { return };
+        for item in &request.items {
+            self.dispatch(item.group, now, out, |p, _| p.local_mut().raft_mut().lease_asked(now));
+        }
+        out.push(NodeEffect::session(Observers::All, SessionUp::Lease(request)));
+    }
+
+    fn report_degraded_peers(&mut self, now: BootTime) {
+        if self.peers.take_degraded_changed() {
+            self.wal.heartbeat_soon(now);
+        }
+    }
+
+    /// A heartbeat with the node's health. The sessions add the replica reports.
+    fn health(&self, seq: u64, now: BootTime) -> Heartbeat {
+        Heartbeat {
+            seq,
+            sent: now,
+            wal_age: self.wal.queue_age(now),
+            disk_ok: self.wal.is_ok(),
+            draining: self.shutdown_started.is_some(),
+            room: self.disks.room(),
+            keys_max: self.config.limits.node_keys_max,
+            promised_keys_held: self.load.usage().guaranteed_keys,
+            degraded_peers: self.peers.degraded(),
+            ..Heartbeat::default()
         }
     }
 }

@@ -1,70 +1,140 @@
-//! What checkers ask of a replica after every event: cheap, and never asked by a shell.
+//! The read-only API of [`NodeCore`].
 
 use std::time::Duration;
 
 use quorate_proto::control::Role;
-use quorate_proto::ids::{GroupId, LogIndex, Offset, PermitEpoch, ReplicaId, Term};
+use quorate_proto::ids::{FeatureLevel, GroupId, LogIndex, Offset, PermitEpoch, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 
-use crate::node::core::NodeCore;
-use crate::node::hosting::Hosted;
-use crate::node::partition_replica::PartitionReplica;
-use crate::partition::Digest;
+use super::NodeCore;
+use crate::node::config::NodeConfig;
+use crate::node::status::{NodeStatus, PartitionStatus};
+use crate::partition::{Digest, Partition};
 use crate::policy::Policy;
+use crate::replica::Replica;
 
+/// For the shell and its metrics.
 impl<P: Policy> NodeCore<P> {
-    fn live(&self, group: GroupId) -> Option<&PartitionReplica<P>> {
-        self.partitions.get(&group).and_then(Hosted::live)
+    /// The configuration given at the start.
+    #[must_use]
+    pub fn config(&self) -> &NodeConfig {
+        &self.config
     }
 
-    /// Until when a leader is within its fence, lease and no-op ignored; `ZERO` if it does not lead.
+    /// The cluster's finalized feature level, which every current and future member supports.
+    #[must_use]
+    pub const fn level(&self) -> FeatureLevel {
+        self.sessions.feature_level()
+    }
+
+    /// Whether a suspect WAL can be trusted again (protocol B2): every replica here is live and has caught up.
+    #[must_use]
+    pub fn trusts_its_log(&self, now: BootTime) -> bool {
+        self.replicas.all_logs_trusted(now)
+    }
+
+    /// The state of the node.
+    #[must_use]
+    pub fn status(&self, now: BootTime) -> NodeStatus {
+        NodeStatus {
+            replicas: self.replicas.groups().len(),
+            leaders: self.replicas.iter_live().filter(|partition| partition.local().is_leader()).count(),
+            wal_age: self.wal.queue_age(now),
+            disk_ok: self.wal.is_ok(),
+            room: self.disks.room(),
+            nobody_else: self.sessions.has_no_drain_target(),
+            pending_bytes: self.load.usage().pending_bytes,
+            quarantined: self.groups().filter(|group| self.replicas.live(*group).is_none()).collect(),
+            counters: self.counters,
+        }
+    }
+
+    /// The hosted groups, including the quarantined ones.
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
+        self.replicas.groups()
+    }
+
+    /// The state of one replica.
+    #[must_use]
+    pub fn partition(&self, group: GroupId, now: BootTime) -> Option<PartitionStatus> {
+        self.replicas.get(group).map(|hosted| hosted.status(now))
+    }
+}
+
+/// For the simulator's checkers, which call these after every event.
+impl<P: Policy> NodeCore<P> {
+    fn raft(&self, group: GroupId) -> Option<&Replica<P>> {
+        self.replicas.live(group).map(|partition| partition.local().raft())
+    }
+
+    pub(crate) fn state_machine(&self, group: GroupId) -> Option<&Partition> {
+        self.replicas.live(group).map(|partition| partition.local().state_machine())
+    }
+
+    /// Until when the leader is within its fence, ignoring its lease and its no-op; `ZERO` if the replica does not lead.
     #[must_use]
     pub fn fence_until(&self, group: GroupId, now: BootTime) -> BootTime {
-        self.live(group).map_or(BootTime::ZERO, |partition| partition.replica.fence_until(now))
+        self.raft(group).map_or(BootTime::ZERO, |raft| raft.fence_until(now))
     }
 
-    /// For how long publishes have been held back for a planned handoff (H2).
+    /// How long publishes have been held back for a planned handoff (protocol H2).
     #[must_use]
     pub fn held_for(&self, group: GroupId, now: BootTime) -> Duration {
-        self.live(group).map_or(Duration::ZERO, |partition| partition.handoff.held_for(now))
+        self.replicas.live(group).map_or(Duration::ZERO, |partition| partition.handoff_elapsed(now))
     }
 
-    /// Term and permit epoch in which the replica leads.
+    /// The term and the permit epoch in which the replica leads.
     #[must_use]
     pub fn leads(&self, group: GroupId) -> Option<(Term, PermitEpoch)> {
-        let replica = &self.live(group)?.replica;
-        (replica.role() == Role::Leader).then(|| (replica.term(), replica.won_epoch()))
+        self.raft(group).filter(|raft| raft.role() == Role::Leader).map(|raft| (raft.term(), raft.won_epoch()))
     }
 
-    /// Raft term of the replica.
+    /// The replica's Raft term.
     #[must_use]
     pub fn term(&self, group: GroupId) -> Option<Term> {
-        self.live(group).map(|partition| partition.replica.term())
+        self.raft(group).map(|raft| raft.term())
     }
 
-    /// The sets of voters by whose majorities the replica goes (C2).
+    /// The voter sets of which the replica needs a majority: two during a joint configuration (protocol C2).
     #[must_use]
     pub fn electorates(&self, group: GroupId) -> Vec<Vec<ReplicaId>> {
-        self.live(group).map(|partition| partition.replica.electorates()).unwrap_or_default()
+        self.raft(group).map(|raft| raft.electorates()).unwrap_or_default()
     }
 
-    /// Those by whom an applied entry may have been committed.
+    /// The voter sets that may have committed the applied entry at `index`.
     #[must_use]
     pub fn electorates_at(&self, group: GroupId, index: LogIndex) -> Vec<Vec<ReplicaId>> {
-        self.live(group).map(|partition| partition.replica.electorates_at(index)).unwrap_or_default()
+        self.raft(group).map(|raft| raft.electorates_at(index)).unwrap_or_default()
     }
 
-    /// Digest of the machine at its high watermark.
+    /// The state machine's high watermark, and its digest there.
     #[must_use]
     pub fn digest(&self, group: GroupId) -> Option<(Offset, Digest)> {
-        let machine = &self.live(group)?.machine;
-        Some((machine.high_watermark(), machine.digest()))
+        self.state_machine(group).map(|state| (state.high_watermark(), state.digest()))
     }
 
-    /// Position of the machine: applied index, first and last offset that may be read.
+    /// The state machine's applied index, low watermark and high watermark.
     #[must_use]
     pub fn range(&self, group: GroupId) -> Option<(LogIndex, Offset, Offset)> {
-        let machine = &self.live(group)?.machine;
-        Some((machine.applied().0, machine.low_watermark(), machine.high_watermark()))
+        self.state_machine(group).map(|state| (state.applied().0, state.low_watermark(), state.high_watermark()))
+    }
+}
+
+#[cfg(test)]
+impl<P: Policy> NodeCore<P> {
+    pub(crate) fn config_mut(&mut self) -> &mut NodeConfig {
+        &mut self.config
+    }
+
+    pub(crate) fn replica_mut(&mut self, group: GroupId) -> &mut crate::node::partition_replica::PartitionReplica<P> {
+        self.replicas.live_mut(group).expect("the replica is live")
+    }
+
+    pub(crate) fn load_mut(&mut self) -> &mut crate::node::limits::load::NodeLoad {
+        &mut self.load
+    }
+
+    pub(crate) fn ticks_due(&self, at: BootTime) -> usize {
+        self.scheduler.due(at).len()
     }
 }

@@ -1,46 +1,51 @@
-//! Which replicas the node hosts: found on disk, or assigned by the directory.
+//! The replicas that the node hosts: found on disk at start, or assigned by the directory (protocol M1, M3).
+//!
+//! `rng` supplies the jitter of their election timeouts.
 
 pub(crate) mod rng;
 
-use quorate_proto::control::{Assignment, Assignments, ChangePhase, PeerInfo, ReplicaReport, Role};
-use quorate_proto::ids::{ConfigVersion, FeatureLevel, GroupId, PersistId, ReplicaId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_proto::control::{Assignment, ChangePhase, ReplicaReport, Role};
+use quorate_proto::ids::{ConfigVersion, GroupId, NodeId, PersistId, ReplicaId};
+use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 
-use crate::effect::Restored;
-use crate::node::config::MachineImage;
-use crate::node::core::NodeCore;
+use crate::node::config::NodeConfig;
 use crate::node::effect::{NodeEffect, View};
-use crate::node::limits::load::Totals;
-use crate::node::partition_replica::{Opening, PartitionReplica, Turn};
-use crate::node::stored::{encode_assignment, ASSIGNMENT};
+use crate::node::limits::load::Usage;
+use crate::node::local::{InitialState, OpenOptions};
+use crate::node::partition_replica::PartitionReplica;
+use crate::node::refuse;
+use crate::node::status::PartitionStatus;
 use crate::policy::Policy;
-use crate::replica::{bootstrap, learner};
+use crate::replica::{bootstrap, learner, Quarantine};
+use crate::timing::Timing;
+use rng::SplitMix;
 
-/// Version of the members that a partition was made with.
+/// The version of the membership with which a partition is created.
 const FIRST_CONFIG: ConfigVersion = ConfigVersion(1);
 
-/// Members that a partition was made with: all but one that is to join them.
+/// The members with which a partition was created: all except one that is joining.
 #[must_use]
 pub fn first_members(assignment: &Assignment) -> Vec<ReplicaId> {
-    let joins = assignment.change.map(|change| change.add);
-    assignment.members.iter().map(|(replica, _)| *replica).filter(|replica| Some(*replica) != joins).collect()
+    let joining = assignment.change.map(|change| change.add);
+    assignment.members.iter().map(|(replica, _)| *replica).filter(|replica| Some(*replica) != joining).collect()
 }
 
-/// How readers see a replica that is set aside.
-fn aside(assignment: &Assignment) -> View {
-    View { role: Role::Quarantined, deleted: assignment.deleted, ..View::default() }
+fn quarantined_view(assignment: &Assignment) -> NodeEffect {
+    let view = View { role: Role::Quarantined, deleted: assignment.deleted, ..View::default() };
+    NodeEffect::View { group: assignment.group, view }
 }
 
-/// A replica of this node.
+/// A replica on this node.
 #[derive(Debug)]
 pub(crate) enum Hosted<P: Policy> {
-    /// Takes part.
     Live(Box<PartitionReplica<P>>),
-    /// Set aside because its data cannot be trusted (M3): its files stay, it is reported, it answers nobody.
-    Aside {
-        /// What it was.
+    /// Its data cannot be trusted (M3). It keeps its files and is reported, but serves nobody.
+    Quarantined {
         assignment: Box<Assignment>,
-        /// What was found.
         reason: String,
     },
 }
@@ -49,28 +54,28 @@ impl<P: Policy> Hosted<P> {
     pub(crate) fn live(&self) -> Option<&PartitionReplica<P>> {
         match self {
             Self::Live(partition) => Some(partition),
-            Self::Aside { .. } => None,
+            Self::Quarantined { .. } => None,
         }
     }
 
     pub(crate) fn live_mut(&mut self) -> Option<&mut PartitionReplica<P>> {
         match self {
             Self::Live(partition) => Some(partition),
-            Self::Aside { .. } => None,
+            Self::Quarantined { .. } => None,
         }
     }
 
-    pub(crate) fn replica(&self) -> ReplicaId {
+    pub(crate) fn id(&self) -> ReplicaId {
         match self {
-            Self::Live(partition) => partition.assignment.replica,
-            Self::Aside { assignment, .. } => assignment.replica,
+            Self::Live(partition) => partition.local().id(),
+            Self::Quarantined { assignment, .. } => assignment.replica,
         }
     }
 
     pub(crate) fn report(&self, now: BootTime) -> ReplicaReport {
         match self {
             Self::Live(partition) => partition.report(now),
-            Self::Aside { assignment, .. } => ReplicaReport {
+            Self::Quarantined { assignment, .. } => ReplicaReport {
                 group: assignment.group,
                 replica: assignment.replica,
                 role: Role::Quarantined,
@@ -79,212 +84,190 @@ impl<P: Policy> Hosted<P> {
             },
         }
     }
+
+    pub(crate) fn status(&self, now: BootTime) -> PartitionStatus {
+        match self {
+            Self::Live(partition) => partition.status(now),
+            Self::Quarantined { assignment, .. } => PartitionStatus::quarantined(assignment, self.report(now)),
+        }
+    }
 }
 
-impl<P: Policy> NodeCore<P> {
-    /// Hosts a replica that was found on disk at start. Call it before the first event.
-    ///
-    /// `assignment`: as stored under [`ASSIGNMENT`] in the group's key–value pairs.
-    /// `image`: the newest checkpoint; `None` if there was none yet. Entries after it are applied again, so the
-    /// effects contain the `Append`s of everything committed after the checkpoint.
-    pub fn open(
-        &mut self,
-        assignment: Assignment,
-        restored: Restored,
-        image: Option<MachineImage>,
-        now: BootTime,
-        out: &mut Vec<NodeEffect>,
-    ) {
-        let suspect_log = self.config().suspect_log;
-        self.host(assignment, restored, image, suspect_log, now, out);
+/// What an assignment from the directory requires.
+pub(crate) enum AssignmentAction {
+    Ignore,
+    /// Pass it to the live replica.
+    Update,
+    /// Start the replica.
+    Start,
+    /// Stop the hosted replica, and start the assigned one in its place.
+    Replace,
+}
+
+/// How an assigned replica starts.
+pub(crate) enum StartPlan {
+    /// With an empty log.
+    Create(Box<InitialState>),
+    /// From its retained data. That takes a restart of the process, because only a start checks a log (B2).
+    Restart,
+    Quarantine(String),
+}
+
+/// All replicas of the node, by group.
+#[derive(Debug)]
+pub(crate) struct HostedReplicas<P: Policy> {
+    replicas: BTreeMap<GroupId, Hosted<P>>,
+    /// Replicas whose data stays on disk until their successor on this node is promoted (M1).
+    retained: BTreeSet<(GroupId, ReplicaId)>,
+    /// The number of replicas opened since the process started.
+    opened: u64,
+    started: BootTime,
+    rng: SplitMix,
+}
+
+impl<P: Policy> HostedReplicas<P> {
+    pub(crate) fn new(seed: u64, started: BootTime) -> Self {
+        Self { replicas: BTreeMap::new(), retained: BTreeSet::new(), opened: 0, started, rng: SplitMix::new(seed) }
     }
 
-    /// Sets a replica aside that was found on disk at start and cannot be opened: it must not be made anew under
-    /// its old id (M1, M3). Call it before the first event.
-    pub fn open_aside(&mut self, assignment: Assignment, reason: String, out: &mut Vec<NodeEffect>) {
-        out.push(NodeEffect::Open(assignment.clone()));
-        self.set_aside(assignment.group, assignment, reason, out);
+    /// The number of replicas that share the node's limits; at least 1.
+    pub(crate) fn share_count(&self) -> usize {
+        self.replicas.len().max(1)
     }
 
-    /// Data of a replica were found at start beside those of its successor. Call it before the first event.
-    pub fn keep(&mut self, group: GroupId, replica: ReplicaId) {
-        self.kept.insert((group, replica));
+    pub(crate) fn get(&self, group: GroupId) -> Option<&Hosted<P>> {
+        self.replicas.get(&group)
     }
 
-    /// What made the log suspect is made good (B2): every replica here takes part and has caught up. One that is set aside, or whose
-    /// data are only kept, may be the one that lost its tail: opened by a start that trusts its log, it would vote.
-    #[must_use]
-    pub fn trusts_its_log(&self, now: BootTime) -> bool {
-        let caught_up = |hosted: &Hosted<P>| hosted.live().is_some_and(|live| !live.replica.report(now).suspect_log);
-        self.kept.is_empty() && !self.partitions.is_empty() && self.partitions.values().all(caught_up)
+    pub(crate) fn get_mut(&mut self, group: GroupId) -> Option<&mut Hosted<P>> {
+        self.replicas.get_mut(&group)
     }
 
-    /// What every member of the cluster understands, now and later.
-    #[must_use]
-    pub const fn level(&self) -> FeatureLevel {
-        self.level
+    pub(crate) fn live(&self, group: GroupId) -> Option<&PartitionReplica<P>> {
+        self.get(group)?.live()
     }
 
-    /// The directory's picture: older ones are ignored, unknown replicas are made.
-    pub(crate) fn assigned(&mut self, assignments: Assignments, now: BootTime, out: &mut Vec<NodeEffect>) {
-        if assignments.version < self.assignments_version {
-            return;
+    pub(crate) fn live_mut(&mut self, group: GroupId) -> Option<&mut PartitionReplica<P>> {
+        self.get_mut(group)?.live_mut()
+    }
+
+    /// All groups, including the quarantined ones.
+    pub(crate) fn groups(&self) -> impl ExactSizeIterator<Item = GroupId> + '_ {
+        self.replicas.keys().copied()
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Hosted<P>> {
+        self.replicas.values_mut()
+    }
+
+    pub(crate) fn iter_live(&self) -> impl Iterator<Item = &PartitionReplica<P>> {
+        self.replicas.values().filter_map(Hosted::live)
+    }
+
+    /// The refusal for a request to a group that is not live here.
+    pub(crate) fn unavailable(&self, group: GroupId, node: NodeId) -> Refusal {
+        match self.get(group) {
+            Some(Hosted::Quarantined { assignment, reason }) => refuse::quarantined(assignment, reason),
+            _ => refuse::not_hosted(group, node),
         }
-        self.assignments_version = assignments.version;
-        // A finalized level is never taken back.
-        self.level = self.level.max(assignments.level);
-        self.learn_peers(assignments.peers, out);
-        // First: what is assigned may be the replica whose place a given-up learner held.
-        for (group, replica) in assignments.retired {
-            self.retire(group, replica, now, out);
-        }
-        for assignment in assignments.replicas {
-            let group = assignment.group;
-            match self.partitions.get_mut(&group).map(|hosted| (hosted.replica(), hosted)) {
-                None => self.take_up(assignment, now, out),
-                Some((replica, hosted)) if replica == assignment.replica => match hosted {
-                    Hosted::Aside { assignment: known, .. } => {
-                        if known.deleted != assignment.deleted {
-                            out.push(NodeEffect::View { group, view: aside(&assignment) });
-                        }
-                        **known = assignment;
-                    }
-                    Hosted::Live(_) => {
-                        self.visit(group, now, out, |partition, turn| partition.reassigned(assignment, turn));
-                    }
-                },
-                // M1: another replica, with a new id, takes its place; the old data stay until that is promoted.
-                Some((replica, _)) if replica < assignment.replica => {
-                    self.kept.insert((group, replica));
-                    self.stop_replica(group, now, out);
-                    self.take_up(assignment, now, out);
+    }
+
+    /// Whether every replica is live and has caught up (B2). A quarantined or retained replica may be the one that lost
+    /// its tail, and it would vote if a later start trusted its log.
+    pub(crate) fn all_logs_trusted(&self, now: BootTime) -> bool {
+        let caught_up = |hosted: &Hosted<P>| hosted.live().is_some_and(|p| !p.local().raft().report(now).suspect_log);
+        self.retained.is_empty() && !self.replicas.is_empty() && self.replicas.values().all(caught_up)
+    }
+
+    /// Compares an assignment with what is hosted. A quarantined replica adopts it here.
+    pub(crate) fn on_assignment(&mut self, assignment: &Assignment, out: &mut Vec<NodeEffect>) -> AssignmentAction {
+        let Some(hosted) = self.replicas.get_mut(&assignment.group) else { return AssignmentAction::Start };
+        let id = hosted.id();
+        match hosted {
+            _ if id > assignment.replica => AssignmentAction::Ignore,
+            _ if id < assignment.replica => {
+                self.retained.insert((assignment.group, id));
+                AssignmentAction::Replace
+            }
+            Hosted::Live(_) => AssignmentAction::Update,
+            Hosted::Quarantined { assignment: old, .. } => {
+                if old.deleted != assignment.deleted {
+                    out.push(quarantined_view(assignment));
                 }
-                Some(_) => {}
+                (**old).clone_from(assignment);
+                AssignmentAction::Ignore
             }
         }
     }
 
-    /// A replica that is not hosted yet. Only that of a new partition begins by itself, and one that is to become a
-    /// member learns everything. Any other one was here once, also one that is being promoted: it may have voted. If its data were
-    /// kept for the case that its successor is given up, a start opens them: only a start judges a log (B2). Else they are gone (M1).
-    fn take_up(&mut self, assignment: Assignment, now: BootTime, out: &mut Vec<NodeEffect>) {
-        let group = assignment.group;
-        if self.kept.contains(&(group, assignment.replica)) {
-            out.push(NodeEffect::Reopen { group, replica: assignment.replica });
-            return;
+    /// Only a founding member of a new partition and a learner may start with an empty log. Any other replica, including
+    /// one that is being promoted, has been here before and may have voted (M1).
+    pub(crate) fn plan_start(&self, assignment: &Assignment, config: &NodeConfig) -> StartPlan {
+        if self.retained.contains(&(assignment.group, assignment.replica)) {
+            return StartPlan::Restart;
         }
-        let joins = assignment.change.filter(|change| change.add == assignment.replica);
-        let learns = joins.is_some_and(|change| change.phase != ChangePhase::Promote);
-        if !learns && (joins.is_some() || assignment.config_version > FIRST_CONFIG) {
-            out.push(NodeEffect::Open(assignment.clone()));
-            let reason = match joins {
-                Some(_) => "its data are not here, and it may have voted already".to_owned(),
-                None => format!("its data are not here, and {} is not its first membership", assignment.config_version),
-            };
-            self.set_aside(group, assignment, reason, out);
-            return;
-        }
-        let restored = if learns {
-            learner()
-        } else {
-            let members: Vec<ReplicaId> = first_members(&assignment);
-            bootstrap(&members)
-        };
-        let stored = encode_assignment(&assignment);
-        let lost = !learns && (self.config.log_lost || self.config.lost_groups.contains(&group));
-        self.host(assignment, restored, None, lost, now, out);
-        self.visit(group, now, out, |partition, turn| partition.record(vec![(ASSIGNMENT, stored)], turn));
-    }
-
-    fn learn_peers(&mut self, peers: Vec<PeerInfo>, out: &mut Vec<NodeEffect>) {
-        if peers != self.peers {
-            self.peers.clone_from(&peers);
-            out.push(NodeEffect::Peers(peers));
+        let create = |log, suspect_log| StartPlan::Create(Box::new(InitialState { log, image: None, suspect_log }));
+        match assignment.change.filter(|change| change.add == assignment.replica) {
+            Some(change) if change.phase != ChangePhase::Promote => create(learner(), false),
+            Some(_) => StartPlan::Quarantine("its data are not here, and it may have voted already".to_owned()),
+            None if assignment.config_version > FIRST_CONFIG => StartPlan::Quarantine(format!(
+                "its data are not here, and {} is not its first membership",
+                assignment.config_version
+            )),
+            None => {
+                let log_was_lost = config.log_lost || config.lost_groups.contains(&assignment.group);
+                create(bootstrap(&first_members(assignment)), log_was_lost)
+            }
         }
     }
 
-    fn host(
+    /// Opens a replica and hosts it. Returns its initial usage.
+    pub(crate) fn open(
         &mut self,
         assignment: Assignment,
-        restored: Restored,
-        image: Option<MachineImage>,
-        suspect_log: bool,
+        state: InitialState,
+        config: &NodeConfig,
         now: BootTime,
-        out: &mut Vec<NodeEffect>,
-    ) {
-        let group = assignment.group;
-        out.push(NodeEffect::Open(assignment.clone()));
-        let opening = Opening {
-            assignment: assignment.clone(),
-            restored,
-            image,
-            election_ticks: self.draw_election_ticks(),
-            suspect_log,
-            first_write: self.next_first_write(),
+    ) -> Result<Usage, Quarantine> {
+        self.opened += 1;
+        let options = OpenOptions {
+            election_ticks: self.draw_election_ticks(&config.timing),
+            // No replica makes 2^40 writes, so the IDs never overlap with those of an earlier one.
+            first_write: PersistId((self.opened << 40) + 1),
             started: self.started,
         };
-        let opened = {
-            let turn = self.turn(now, out);
-            PartitionReplica::open(opening, &turn)
-        };
-        match opened {
-            Ok(partition) => {
-                self.totals.change(Totals::default(), Totals::of(&partition));
-                self.partitions.insert(group, Hosted::Live(Box::new(partition)));
-                self.visit(group, now, out, |partition, turn| {
-                    partition.set_room(turn.room);
-                    partition.show(turn);
-                });
-            }
-            Err(quarantine) => self.set_aside(group, assignment, quarantine.reason, out),
-        }
+        let group = assignment.group;
+        let partition = PartitionReplica::open(assignment, state, options, config, now)?;
+        let usage = partition.usage();
+        self.replicas.insert(group, Hosted::Live(Box::new(partition)));
+        Ok(usage)
     }
 
-    /// The group takes no further part: it serves nobody, keeps its files, and is reported.
-    pub(crate) fn set_aside(
-        &mut self,
-        group: GroupId,
-        assignment: Assignment,
-        reason: String,
-        out: &mut Vec<NodeEffect>,
-    ) {
-        out.push(NodeEffect::ServeUntil { group, until: BootTime::ZERO });
-        out.push(NodeEffect::View { group, view: aside(&assignment) });
-        out.push(NodeEffect::Quarantined { group, reason: reason.clone() });
-        self.partitions.insert(group, Hosted::Aside { assignment: Box::new(assignment), reason });
-        self.agenda.forget(group);
-        self.agenda.reports.push(group);
-    }
-
-    /// Far enough above the last hosting's: no replica makes so many writes.
-    fn next_first_write(&mut self) -> PersistId {
-        self.hostings += 1;
-        PersistId((self.hostings << 40) + 1)
-    }
-
-    fn draw_election_ticks(&mut self) -> usize {
-        let timing = &self.config.timing;
+    fn draw_election_ticks(&mut self, timing: &Timing) -> usize {
         let tick = timing.tick.as_millis().max(1);
-        let ticks = |span: std::time::Duration| u64::try_from(span.as_millis() / tick).unwrap_or(u64::MAX);
-        let (low, high) = (ticks(timing.election_min), ticks(timing.election_max));
-        usize::try_from(self.rng.within(low, high)).unwrap_or(usize::MAX)
+        let ticks = |timeout: Duration| u64::try_from(timeout.as_millis() / tick).unwrap_or(u64::MAX);
+        usize::try_from(self.rng.within(ticks(timing.election_min), ticks(timing.election_max))).unwrap_or(usize::MAX)
     }
 
-    /// The surroundings of one event, for code that does not go through [`Self::visit`].
-    fn turn<'a>(&'a mut self, now: BootTime, out: &'a mut Vec<NodeEffect>) -> Turn<'a> {
-        Turn {
-            now,
-            config: &self.config,
-            cluster: &self.cluster,
-            totals: self.totals,
-            storage_queue: self.storage_queue,
-            node_drain: &self.drain,
-            closing: self.closing.is_some(),
-            room: self.space.room(),
-            refuses_records: self.space.refuses_records(now),
-            partitions: self.partitions_here(),
-            counters: &mut self.counters,
-            out,
-        }
+    /// Hosts the group as quarantined, in place of its live replica if it has one.
+    pub(crate) fn quarantine(&mut self, assignment: Assignment, reason: String, out: &mut Vec<NodeEffect>) {
+        let group = assignment.group;
+        out.push(NodeEffect::ServeUntil { group, until: BootTime::ZERO });
+        out.push(quarantined_view(&assignment));
+        out.push(NodeEffect::Quarantined { group, reason: reason.clone() });
+        self.replicas.insert(group, Hosted::Quarantined { assignment: Box::new(assignment), reason });
+    }
+
+    pub(crate) fn remove(&mut self, group: GroupId) -> Option<Hosted<P>> {
+        self.replicas.remove(&group)
+    }
+
+    pub(crate) fn retain_data(&mut self, group: GroupId, replica: ReplicaId) {
+        self.retained.insert((group, replica));
+    }
+
+    pub(crate) fn delete_data(&mut self, group: GroupId, replica: ReplicaId, out: &mut Vec<NodeEffect>) {
+        self.retained.remove(&(group, replica));
+        out.push(NodeEffect::Retire { group, replica });
     }
 }

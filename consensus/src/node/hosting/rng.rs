@@ -1,6 +1,6 @@
-//! The core's only source of variety: splitmix64 over the injected seed.
+//! The core's only source of randomness: splitmix64 over the injected seed.
 
-/// Deterministic: the same seed gives the same draws.
+/// The same seed gives the same sequence.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SplitMix(u64);
 
@@ -19,11 +19,9 @@ impl SplitMix {
 
     /// A number in `low..high`; `low` if the range is empty.
     pub(crate) fn within(&mut self, low: u64, high: u64) -> u64 {
-        let span = high.saturating_sub(low);
-        if span == 0 {
-            low
-        } else {
-            low + self.next() % span
+        match high.saturating_sub(low) {
+            0 => low,
+            width => low + self.next() % width,
         }
     }
 }

@@ -1,71 +1,73 @@
-//! The node's window: how much all its leaders together may have waiting for its write-ahead log.
+//! Bounds the bytes that all leaders of a node together have waiting for the WAL.
 //!
-//! Votes, heartbeat tokens and the answers to heartbeats wait in the log's queue behind records (W1, B4). A thousand partitions, each
-//! within its own bound, can make that queue seconds long, and a disk that is merely busy then costs every leadership. So what does not
-//! fit waits where it harms nobody: gathered, before the log. Only this node's flush frees room, which all partitions wait for anyway: one
-//! that finds no majority holds none (case 29). What other leaders send is held back by the shell, which stops reading their appends.
+//! Votes, heartbeat tokens and heartbeat responses queue behind records in the WAL (W1, B4). A thousand partitions,
+//! each within its own limit, can make that queue seconds long. A disk that is merely busy would then cost every
+//! leadership. So publishes that do not fit wait before they are proposed.
 //!
 //! ```text
-//!   gathered ─► within its fair share of the window? ───────────────────────────► proposed
-//!                 └ no ─► room in the window, and nobody in line? ─ no ─► in line ──┘ first come, first served
+//!   admitted ─► within the partition's share of the window? ───────────────────────► proposed
+//!                 └ no ─► window not full, and the queue empty? ─ no ─► queued (FIFO) ──┘
 //! ```
+//! The local flush frees the window, so a partition without a majority holds none of it. Appends from other leaders
+//! are limited by the shell, which stops reading them.
 
-use quorate_proto::time::BootTime;
+use std::collections::VecDeque;
 
-use crate::node::core::NodeCore;
-use crate::node::effect::NodeEffect;
-use crate::node::partition_replica::{PartitionReplica, Turn};
-use crate::policy::Policy;
+use quorate_proto::ids::GroupId;
 
-/// What a partition may propose now, in bytes.
+use crate::node::config::NodeLimits;
+use crate::node::limits::load::Usage;
+
+/// How many bytes a partition may propose now.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
-    /// Entries are proposed until they have filled this.
-    room: u64,
-    /// One that has no more than this undecided needs no room.
+    /// The free part of the window.
+    free: u64,
+    /// A partition with at most this many pending bytes may propose even if the window is full.
     share: u64,
 }
 
-impl<P: Policy> PartitionReplica<P> {
-    /// Proposes what has gathered as far as it is allowed. True if it has to join the line for the rest.
-    pub(crate) fn propose_within(&mut self, allowance: Allowance, turn: &mut Turn<'_>) -> bool {
-        let small = self.pipeline.bytes() <= allowance.share;
-        let most = if small { u64::MAX } else { self.pipeline.unflushed_bytes().saturating_add(allowance.room) };
-        self.propose_gathered(most, turn);
-        let joins = self.pipeline.waiting() && self.pipeline.unflushed_bytes() >= most && self.in_line.is_none();
-        if joins {
-            self.in_line = Some(turn.now);
+impl Allowance {
+    /// The allowance of a partition that no other is ahead of.
+    pub(crate) fn new(limits: &NodeLimits, node_usage: Usage, partitions: usize) -> Self {
+        let window = limits.node_unflushed_bytes;
+        Self { free: window.saturating_sub(node_usage.unflushed_bytes), share: window / partitions as u64 }
+    }
+
+    /// The unflushed bytes at which a partition must stop proposing, given what it has now.
+    pub(crate) fn max_unflushed(self, pending_bytes: u64, unflushed_bytes: u64) -> u64 {
+        if pending_bytes <= self.share {
+            u64::MAX
+        } else {
+            unflushed_bytes.saturating_add(self.free)
         }
-        joins
     }
 }
 
-impl<P: Policy> NodeCore<P> {
-    fn allowance_of_first(&self) -> Allowance {
-        let window = self.config.limits.node_unflushed_bytes;
-        Allowance { room: window.saturating_sub(self.totals.unflushed), share: window / self.partitions_here() as u64 }
+/// The partitions that wait for the window, each at most once.
+#[derive(Debug, Default)]
+pub(crate) struct WalWindowQueue(VecDeque<GroupId>);
+
+impl WalWindowQueue {
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
     }
 
-    /// Of a partition that is not the first in line.
-    pub(crate) fn allowance(&self) -> Allowance {
-        let first = self.allowance_of_first();
-        Allowance { room: if self.agenda.line.is_empty() { first.room } else { 0 }, ..first }
+    pub(crate) fn push(&mut self, group: GroupId) {
+        self.0.push_back(group);
     }
 
-    /// Those that stand in line propose, as far as there is room.
-    pub(crate) fn serve_line(&mut self, now: BootTime, out: &mut Vec<NodeEffect>) {
-        for _ in 0..self.agenda.line.len() {
-            let allowance = self.allowance_of_first();
-            if allowance.room == 0 {
-                return;
-            }
-            let Some(group) = self.agenda.line.pop_front() else { return };
-            let mut again = false;
-            self.visit(group, now, out, |partition, turn| {
-                partition.in_line = None;
-                again = partition.propose_within(allowance, turn);
-            });
-            self.agenda.line.extend(again.then_some(group));
-        }
+    /// Takes the first partition, unless the window is full.
+    pub(crate) fn pop(&mut self, allowance: Allowance) -> Option<GroupId> {
+        (allowance.free > 0).then(|| self.0.pop_front())?
+    }
+
+    /// What remains of `allowance` for a partition that must not overtake the queue.
+    pub(crate) fn behind_queue(&self, allowance: Allowance) -> Allowance {
+        Allowance { free: if self.0.is_empty() { allowance.free } else { 0 }, ..allowance }
+    }
+
+    pub(crate) fn remove(&mut self, group: GroupId) {
+        self.0.retain(|queued| *queued != group);
     }
 }

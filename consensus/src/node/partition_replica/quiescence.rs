@@ -1,92 +1,114 @@
-//! A partition to which nothing happens but heartbeats: what its node leaves out for it.
+//! The fast path for a partition that only exchanges heartbeats.
 //!
 //! ```text
-//!   any visit ─► awake ─► a whole tick finds a leader with nothing to do ─► for a second its ticks send heartbeats, and no more
-//!                     └─► a beat reports it ─► further beats do not look, until a date passes or other nodes are heard
+//!   any event ─► awake ─► a full tick finds an idle leader ─► for 1 s its ticks only send heartbeats
+//!                     └─► a node heartbeat reports it ─► no new report until its next tick or a change in the peers heard
 //! ```
-//!
-//! Peers and observers are sent the same either way: `node/tests/rest.rs` compares them.
+//! Peers and observers receive the same messages on either path; `node/tests/quiescence.rs` compares them.
 
 use std::time::Duration;
 
-use quorate_proto::control::{ReplicaReport, Strain};
+use quorate_proto::control::ReplicaReport;
 use quorate_proto::ids::NodeId;
 use quorate_proto::time::BootTime;
 
 use crate::envelope::{Envelope, Lane};
 use crate::node::effect::NodeEffect;
-use crate::node::partition_replica::PartitionReplica;
+use crate::node::local::LocalReplica;
 use crate::policy::Policy;
 use crate::replica::AtRest;
 
-/// Retention, checkpoints and the log's clock are looked at this often, as a follower's are.
-const WHOLE_TICK_EVERY: Duration = Duration::from_secs(1);
+/// A quiescent leader takes a full tick this often, like a follower, for retention, checkpoints and the log clock.
+const FULL_TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What was found since the last visit; the default is awake.
+/// When a partition next needs attention, and what may be skipped until then. The default is awake.
 #[derive(Debug, Default)]
-pub(crate) struct Rest {
-    /// Ticks before this send heartbeats alone.
-    until: BootTime,
-    /// The observers have its report.
+pub(crate) struct WakeState {
+    /// Ticks before this time only send heartbeats.
+    quiescent_until: BootTime,
+    /// The observers have a report that only an event or a tick can change.
     reported: bool,
+    /// The partition is in the scheduler's list for the end of this iteration.
+    flush_queued: bool,
+    /// The time of its next scheduled tick; `ZERO` before the first.
+    next_tick: BootTime,
 }
 
-impl<P: Policy> PartitionReplica<P> {
-    /// A whole tick ends.
-    pub(crate) fn come_to_rest(&mut self, now: BootTime) {
-        let calm = self.strain == Strain::None && self.in_line.is_none() && !self.machine.ageing_stopped();
-        if self.leading.is_some()
-            && calm
-            && self.stalls.is_idle()
-            && !self.is_on_the_move()
-            && !self.marks.has_election()
-        {
-            self.rest.until = now + WHOLE_TICK_EVERY;
-        }
+impl WakeState {
+    pub(crate) fn wake(&mut self) {
+        (self.quiescent_until, self.reported) = (BootTime::ZERO, false);
     }
 
-    /// A leader's tick that sends heartbeats alone. False: it goes the whole way.
-    pub(crate) fn tick_at_rest(&mut self, now: BootTime, out: &mut Vec<NodeEffect>) -> bool {
-        let (group, nodes) = (self.group(), &self.nodes);
-        let pass_on = |left| match left {
+    pub(super) fn quiesce(&mut self, now: BootTime) {
+        self.quiescent_until = now + FULL_TICK_INTERVAL;
+    }
+
+    pub(crate) fn is_flush_queued(&self) -> bool {
+        self.flush_queued
+    }
+
+    /// Returns false if the partition was already queued.
+    pub(crate) fn queue_flush(&mut self) -> bool {
+        !std::mem::replace(&mut self.flush_queued, true)
+    }
+
+    /// The partition has no work left until `next_tick`.
+    pub(crate) fn on_scheduled(&mut self, next_tick: BootTime) {
+        (self.flush_queued, self.next_tick) = (false, next_tick);
+    }
+
+    /// A node heartbeat carries `report`, which [stays valid](report_is_stable) or not.
+    pub(crate) fn on_reported(&mut self, stays_valid: bool) {
+        self.reported = stays_valid;
+    }
+
+    /// Whether the last report still holds, provided that the same peers are heard. A tick is due whenever the fence,
+    /// the lease or a leader's silence would change it.
+    pub(crate) fn is_report_current(&self, now: BootTime) -> bool {
+        self.reported && now < self.next_tick
+    }
+
+    /// A quiescent leader's tick. Returns false if a full tick is needed.
+    pub(super) fn tick<P: Policy>(
+        &self,
+        local: &mut LocalReplica<P>,
+        now: BootTime,
+        out: &mut Vec<NodeEffect>,
+    ) -> bool {
+        let group = local.group();
+        let (raft, nodes) = local.raft_and_nodes();
+        let emit = |effect| match effect {
             AtRest::Nothing => {}
             AtRest::Send(envelope) => {
                 out.extend(nodes.get(envelope.to).map(|node| NodeEffect::Send { node, lane: Lane::Control, envelope }));
             }
             AtRest::ServeUntil(until) => out.push(NodeEffect::ServeUntil { group, until }),
         };
-        now < self.rest.until && !self.touched && self.replica.tick_at_rest(now, pass_on)
+        now < self.quiescent_until && !self.flush_queued && raft.tick_at_rest(now, emit)
     }
+}
 
-    /// A message from the replica on `node` that says nothing new. False: it goes the whole way.
-    pub(crate) fn receive_at_rest(
-        &mut self,
-        node: NodeId,
-        envelope: &Envelope,
-        now: BootTime,
-        out: &mut Vec<NodeEffect>,
-    ) -> bool {
-        let group = envelope.group;
-        match self.replica.at_rest(now, envelope) {
-            None => return false,
-            Some(AtRest::Nothing) => {}
-            Some(AtRest::Send(envelope)) => out.push(NodeEffect::Send { node, lane: Lane::Control, envelope }),
-            Some(AtRest::ServeUntil(until)) => out.push(NodeEffect::ServeUntil { group, until }),
-        }
-        true
+/// Handles a message from `node` that carries nothing new. Returns false if the partition must be woken for it.
+pub(crate) fn receive_quiescent<P: Policy>(
+    local: &mut LocalReplica<P>,
+    node: NodeId,
+    envelope: &Envelope,
+    now: BootTime,
+    out: &mut Vec<NodeEffect>,
+) -> bool {
+    match local.raft_mut().at_rest(now, envelope) {
+        None => return false,
+        Some(AtRest::Nothing) => {}
+        Some(AtRest::Send(envelope)) => out.push(NodeEffect::Send { node, lane: Lane::Control, envelope }),
+        Some(AtRest::ServeUntil(until)) => out.push(NodeEffect::ServeUntil { group: envelope.group, until }),
     }
+    true
+}
 
-    /// A beat has its report. What in it ends with time, and on no date that a tick is due for, must be looked at again.
-    pub(crate) fn was_reported(&mut self, report: &ReplicaReport) {
-        let fades = report.leader_silent || report.resigned_for_fence || report.keys.short || report.change.is_some();
-        // A voter that the directory dropped is heard no more, whichever nodes are.
-        let placed = self.replica.voters().into_iter().all(|voter| self.nodes.get(voter).is_some());
-        self.rest.reported = report.leader.is_some() && placed && !fades;
-    }
-
-    /// Its report is as in the last beat, provided that the same nodes are heard. Fence, lease and a leader's silence are dates of
-    /// its ticks.
-    pub(crate) fn is_as_reported(&self, now: BootTime) -> bool {
-        self.rest.reported && now < self.next_tick
-    }
+/// Whether `report` contains nothing that can change between two ticks merely because time passes.
+pub(crate) fn report_is_stable<P: Policy>(report: &ReplicaReport, local: &LocalReplica<P>) -> bool {
+    let expires = report.leader_silent || report.resigned_for_fence || report.keys.short || report.change.is_some();
+    // A voter that the directory has dropped stops being heard, even if the same nodes are.
+    let all_placed = local.raft().voters().into_iter().all(|voter| local.node_of(voter).is_some());
+    report.leader.is_some() && all_placed && !expires
 }

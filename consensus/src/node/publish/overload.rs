@@ -1,62 +1,58 @@
-//! Degraded mode: a leader whose log is behind takes less, lowest priority first (mission, Q29).
+//! Degraded mode: a leader whose log is behind sheds load, lowest priority first.
 //!
-//! What counts is how long the oldest entry has waited: for room in the node's window, for its flush here, or for a majority of the replicas.
+//! The measure is the lag: how long the oldest entry has waited for the WAL window, the local flush or a majority.
 //!
 //! ```text
-//!   None ──(bound)──► Low ──(2 ×)──► Normal ──(4 ×)──► Core        a step back once less than half of it is waited for
+//!   None ──(threshold)──► Low ──(2 ×)──► Normal ──(4 ×)──► Core       a level ends below half of its threshold
 //! ```
-//! It needs no clock to end: with nothing new to take, what waits is decided, and then nothing waits any more.
+//! No timer is needed to recover: without new publishes the waiting entries commit, and the lag drops to zero.
 
 use std::time::Duration;
 
-use quorate_proto::batch::BatchHeader;
 use quorate_proto::control::Strain;
-use quorate_proto::refusal::Refusal;
 
 use crate::effect::Note;
-use crate::node::effect::NodeEffect;
-use crate::node::partition_replica::{PartitionReplica, Turn};
-use crate::node::refuse;
+use crate::node::context::Context;
+use crate::node::local::LocalReplica;
 use crate::policy::Policy;
 
-/// From how many times the bound on, highest first.
-const STEPS: [(Strain, u32); 3] = [(Strain::Core, 4), (Strain::Normal, 2), (Strain::Low, 1)];
+/// Each level and the multiple of the threshold at which it begins, highest first.
+const LEVELS: [(Strain, u32); 3] = [(Strain::Core, 4), (Strain::Normal, 2), (Strain::Low, 1)];
 
-/// What follows on `known` when the oldest entry has waited for `waits`.
-fn next(known: Strain, waits: Duration, bound: Duration) -> Strain {
-    let reached = STEPS.iter().find(|(_, times)| waits >= bound * *times);
-    let kept = STEPS.iter().find(|(strain, times)| *strain <= known && waits * 2 >= bound * *times);
-    reached.max(kept).map_or(Strain::None, |(strain, _)| *strain)
+fn next_level(current: Strain, lag: Duration, threshold: Duration) -> Strain {
+    let reached = LEVELS.iter().find(|(_, times)| lag >= threshold * *times);
+    let kept = LEVELS.iter().find(|(level, times)| *level <= current && lag * 2 >= threshold * *times);
+    reached.max(kept).map_or(Strain::None, |(level, _)| *level)
 }
 
-impl<P: Policy> PartitionReplica<P> {
-    /// Looks at how far the log is behind.
-    pub(crate) fn feel_strain(&mut self, turn: &mut Turn<'_>) {
-        let strain = next(self.strain, self.waits(turn), turn.config.limits.degraded_after);
-        if strain != self.strain {
-            self.strain = strain;
-            self.report_now = true;
-            // Whoever leads no more did not catch up: the next leader says how it does.
-            if self.leading.is_some() {
-                turn.out.push(NodeEffect::Note { group: self.group(), note: Note::Strained(strain) });
+/// The priorities that one leader currently refuses.
+#[derive(Debug, Default)]
+pub(super) struct LoadShedder {
+    level: Strain,
+    lag: Duration,
+}
+
+impl LoadShedder {
+    pub(super) fn level(&self) -> Strain {
+        self.level
+    }
+
+    /// The lag at the last update.
+    pub(super) fn lag(&self) -> Duration {
+        self.lag
+    }
+
+    pub(super) fn update<P: Policy>(&mut self, lag: Duration, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+        self.lag = lag;
+        let level = next_level(self.level, lag, ctx.config.limits.degraded_after);
+        if level != self.level {
+            self.level = level;
+            local.request_report();
+            // A replica that stepped down has not caught up, so it does not announce a recovery.
+            if local.is_leader() {
+                ctx.note(local.group(), Note::Strained(level));
             }
         }
-    }
-
-    fn waits(&self, turn: &Turn<'_>) -> Duration {
-        let since = |at: Option<_>| at.map_or(Duration::ZERO, |at| turn.now.since(at));
-        if self.leading.is_none() {
-            return Duration::ZERO;
-        }
-        since(self.pipeline.oldest_proposed()).max(since(self.oldest_write())).max(since(self.in_line))
-    }
-
-    /// What is refused so that the rest is decided in time.
-    pub(crate) fn keeps_up(&self, header: &BatchHeader, turn: &Turn<'_>) -> Result<(), Refusal> {
-        if !self.strain.refuses(header.priority) {
-            return Ok(());
-        }
-        Err(refuse::behind(&self.assignment, self.strain, self.waits(turn), self.pipeline.busy_delay()))
     }
 }
 
@@ -66,14 +62,14 @@ mod tests {
 
     #[test]
     fn the_lowest_priority_goes_first_and_comes_back_last() {
-        let bound = Duration::from_millis(500);
-        let mut strain = Strain::None;
+        let threshold = Duration::from_millis(500);
+        let mut level = Strain::None;
         let waited = [0, 499, 500, 999, 1_000, 1_999, 2_000, 1_000, 999, 500, 499, 250, 249, 0];
-        let felt = waited.map(|ms| {
-            strain = next(strain, Duration::from_millis(ms), bound);
-            strain.number()
+        let levels = waited.map(|ms| {
+            level = next_level(level, Duration::from_millis(ms), threshold);
+            level.number()
         });
-        assert_eq!(felt, [0, 0, 1, 1, 2, 2, 3, 3, 2, 2, 1, 1, 0, 0]);
-        assert_eq!(next(Strain::Core, Duration::ZERO, bound), Strain::None, "all at once when nothing waits");
+        assert_eq!(levels, [0, 0, 1, 1, 2, 2, 3, 3, 2, 2, 1, 1, 0, 0]);
+        assert_eq!(next_level(Strain::Core, Duration::ZERO, threshold), Strain::None, "all at once when nothing waits");
     }
 }

@@ -1,222 +1,291 @@
-//! Admission of publishes at their arrival, and what goes into the log at the end of a turn.
+//! [`Publisher`]: takes a partition's publishes from arrival to answer. Each one is answered exactly once.
 
-use bytes::Bytes;
-use quorate_proto::batch::{BatchHeader, BatchView};
-use quorate_proto::control::Room;
+use std::time::Duration;
+
+use quorate_proto::batch::BatchHeader;
+use quorate_proto::control::{SessionUp, Strain};
 use quorate_proto::entry::BatchMeta;
+use quorate_proto::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
-use quorate_proto::time::LogTime;
+use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::Receipt;
 
+use crate::node::apply::queue::EntryResult;
+use crate::node::context::Context;
 use crate::node::effect::NodeEffect;
 use crate::node::event::Publish;
-use crate::node::limits::load::open_to;
-use crate::node::partition_replica::{PartitionReplica, Turn};
-use crate::node::publish::pipeline::{share, Pipeline, Request};
+use crate::node::limits::wal_window::Allowance;
+use crate::node::local::LocalReplica;
+use crate::node::publish::admission::{Accepted, AdmissionControl};
+use crate::node::publish::forwarded::ForwardedAnswers;
+use crate::node::publish::overload::LoadShedder;
+use crate::node::publish::pipeline::{Pipeline, Request};
+use crate::node::publish::stalls::StallTracker;
 use crate::node::refuse;
-use crate::partition::Admission;
-use crate::policy::{Policy, Rule};
+use crate::policy::Policy;
 
-/// What becomes of a publish at its arrival.
-enum Arrival {
-    Admitted(BatchHeader),
-    /// It was applied before: the first result again (I3).
-    Known(BatchHeader, Receipt),
+/// The publishes of one partition.
+#[derive(Debug, Default)]
+pub(crate) struct Publisher {
+    admission: AdmissionControl,
+    shedder: LoadShedder,
+    pipeline: Pipeline,
+    forwarded: ForwardedAnswers,
+    stalls: StallTracker,
+    /// Since when the partition has been queued for the node's WAL window.
+    window_wait: Option<BootTime>,
 }
 
-impl<P: Policy> PartitionReplica<P> {
-    /// A publish arrived. It is answered now, or once its fate is decided: exactly once.
-    pub(crate) fn publish(&mut self, publish: Publish, turn: &mut Turn<'_>) {
-        let Err(publish) = self.hold(publish, turn) else { return };
-        self.feel_strain(turn);
-        match self.admit(&publish, turn) {
-            Ok(Arrival::Admitted(header)) => {
-                turn.counters.admitted += 1;
-                self.marks.asked(turn.now);
-                self.date_first_publish(&header, turn);
-                self.stalls.on_admitted(self.replica.term(), turn.now);
-                if !P::keeps(Rule::KeysAtApply) {
-                    self.early_keys.remember(&publish.batch);
-                }
-                self.pipeline.admit(request(publish, header, self.stamp(turn).log_time));
+impl Publisher {
+    /// Admits a publish to the pipeline, or answers it now.
+    pub(crate) fn publish<P: Policy>(&mut self, publish: Publish, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+        self.update_overload(local, ctx);
+        match self.admission.admit(&publish, &self.pipeline, &self.shedder, local, ctx) {
+            Ok(Accepted::New(header)) => {
+                ctx.counters.admitted += 1;
+                local.election_timings().on_publish_admitted(ctx.now);
+                date_outage(&header, local, ctx);
+                self.stalls.on_admitted(local.raft().term(), ctx.now);
+                self.pipeline.push(to_request(publish, header, local.next_entry_time(ctx).log_time));
             }
-            Ok(Arrival::Known(header, receipt)) => {
-                self.date_first_publish(&header, turn);
-                turn.counters.duplicates += 1;
-                self.answer(publish.ticket, Ok(receipt), turn);
+            Ok(Accepted::Duplicate(header, receipt)) => {
+                date_outage(&header, local, ctx);
+                ctx.counters.duplicates += 1;
+                self.answer(publish.ticket, Ok(receipt), local, ctx);
             }
             Err(refusal) => {
-                if let Some(term) = self.leading {
-                    self.stalls.on_refused(term, &refusal, turn.now);
+                if let Some(term) = local.leader_term() {
+                    self.stalls.on_refused(term, &refusal, ctx.now);
                 }
-                self.answer(publish.ticket, Err(refusal), turn);
+                self.answer(publish.ticket, Err(refusal), local, ctx);
             }
         }
     }
 
-    /// The age of the first publishes after an election shows since when clients have been waiting.
-    fn date_first_publish(&mut self, header: &BatchHeader, turn: &Turn<'_>) {
-        if self.marks.has_election() {
-            let time = self.stamp(turn).log_time;
-            let instant = |then: LogTime| turn.now - time.since(then);
-            self.marks.waiting_since(instant(LogTime(header.base_time.0.max(0))), instant(self.machine.log_time()));
+    /// Proposes queued publishes within `allowance`. Returns true if the partition must now join the queue for the WAL
+    /// window.
+    ///
+    /// Nothing is proposed during a handoff, nor while the leader is fenced: if it then resigns, the queued publishes
+    /// can still be refused as definitely not applied.
+    pub(crate) fn propose<P: Policy>(
+        &mut self,
+        allowance: Allowance,
+        handing_off: bool,
+        local: &mut LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) -> bool {
+        let pipeline = &mut self.pipeline;
+        let max = allowance.max_unflushed(pipeline.bytes(), pipeline.unflushed_bytes());
+        while !handing_off
+            && pipeline.has_queued()
+            && pipeline.unflushed_bytes() < max
+            && local.serving_term(ctx.now).is_some()
+        {
+            let Some(entry) = pipeline.next_entry(local.next_entry_time(ctx), &ctx.config.limits) else { break };
+            let Some(position) = local.propose(entry.data.clone(), ctx.now) else { break };
+            ctx.counters.proposed += 1;
+            pipeline.on_proposed(&entry, position, ctx.now);
         }
+        let must_queue = pipeline.has_queued() && pipeline.unflushed_bytes() >= max && self.window_wait.is_none();
+        if must_queue {
+            self.window_wait = Some(ctx.now);
+        }
+        must_queue
     }
 
-    fn admit(&self, publish: &Publish, turn: &Turn<'_>) -> Result<Arrival, Refusal> {
-        self.may_serve(turn)?;
-        if publish.deadline != quorate_proto::time::BootTime::ZERO && publish.deadline <= turn.now {
-            return Err(refuse::late(&self.assignment));
-        }
-        let batch = BatchView::parse_verified(publish.batch.clone())
-            .map_err(|error| refuse::bad_batch(&self.assignment, error.to_string()))?;
-        let header = *batch.header();
-        if !P::keeps(Rule::KeysAtApply) && self.early_keys.knows(&batch) {
-            let (base_offset, count) = (self.machine.high_watermark().get(), header.count);
-            let known =
-                Receipt { base_offset, count, duplicate_batch: true, offsets_known: true, ..Receipt::default() };
-            return Ok(Arrival::Known(header, known));
-        }
-        match self.machine.admit_as::<P>(&header, self.pipeline.in_flight()) {
-            Admission::Answer(receipt) => Ok(Arrival::Known(header, receipt)),
-            Admission::Refuse(refusal) => Err(refusal),
-            Admission::Append => {
-                self.keeps_up(&header, turn)?;
-                self.room_on_disks(turn)?;
-                self.room_for(&header, &publish.batch, turn)?;
-                Ok(Arrival::Admitted(header))
-            }
-        }
+    /// The partition has left the queue for the WAL window.
+    pub(crate) fn on_dequeued(&mut self) {
+        self.window_wait = None;
     }
 
-    /// Only the serving leader of a node that stays takes publishes and reads (F1, W3).
-    pub(crate) fn may_serve(&self, turn: &Turn<'_>) -> Result<(), Refusal> {
-        if self.assignment.deleted {
-            return Err(refuse::deleted(&self.assignment));
-        }
-        if self.leading.is_none() {
-            // However a leadership ends, it is released.
-            let released = self.released.map(|release| turn.now.since(release.at));
-            return Err(refuse::not_leader(&self.assignment, self.leader_node()).released(released));
-        }
-        if turn.closing {
-            return Err(refuse::closing(&self.assignment, turn.config.hello.node));
-        }
-        if !self.replica.serving(turn.now) {
-            return Err(self.fenced(turn));
-        }
-        Ok(())
+    /// The log is flushed locally up to `index`.
+    pub(crate) fn on_flushed(&mut self, index: LogIndex) {
+        self.pipeline.on_flushed(index);
     }
 
-    pub(crate) fn fenced(&self, turn: &Turn<'_>) -> Refusal {
-        refuse::fenced(&self.assignment, turn.config.hello.node, self.marks.since_elected(turn.now))
-    }
-
-    /// B5: no publishes where the disk is nearly full (the leader is on its way elsewhere), nor where a majority of the
-    /// replicas would not append them.
-    pub(crate) fn room_on_disks(&self, turn: &Turn<'_>) -> Result<(), Refusal> {
-        if turn.room != Room::Ample {
-            return Err(refuse::storage_full(&self.assignment, turn.config.hello.node, turn.room));
+    /// Answers the publishes of applied entries, taking their outcomes out of `results`. A fenced leader may do this
+    /// (F2), because a publish is answered only by an entry of the term in which it was admitted.
+    pub(crate) fn on_applied<P: Policy>(
+        &mut self,
+        results: &mut [EntryResult],
+        local: &mut LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) {
+        let mut answers = Vec::new();
+        for result in results {
+            let (index, publishes) = (result.index, self.pipeline.on_applied(result.term, result.index, ctx.now));
+            let outcomes = publishes.into_iter().zip(result.batch_outcomes.drain(..));
+            answers.extend(outcomes.map(|(pending, outcome)| (pending.ticket, index, outcome)));
         }
-        if !self.replica.majority_has_room() {
-            return Err(refuse::replicas_full(&self.assignment));
-        }
-        Ok(())
-    }
-
-    /// Every queue is bounded in bytes; what does not fit is refused with a delay, never queued elsewhere.
-    fn room_for(&self, header: &BatchHeader, batch: &Bytes, turn: &Turn<'_>) -> Result<(), Refusal> {
-        let limits = &turn.config.limits;
-        let size = batch.len() as u64;
-        let own = share(limits.partition_pending_bytes, header.priority);
-        let of_node = |limit, own: u64| share(open_to(limit, own + size, turn.partitions), header.priority);
-        let node = of_node(limits.node_pending_bytes, self.pipeline.bytes());
-        let storage = share(limits.storage_backlog_bytes, header.priority);
-        let storages = of_node(limits.node_storage_backlog_bytes, self.backlog);
-        let bounds = [
-            ("publishes of this partition wait", self.pipeline.bytes(), own, self.pipeline.busy_delay()),
-            ("publishes of this node wait", turn.totals.pending, node, turn.node_drain.time_for(turn.totals.pending)),
-            // What is applied here is written there: it gains on it at this rate at most.
-            ("its storage is behind", self.backlog, storage, self.pipeline.time_for(self.backlog)),
-            (
-                "the node's storage is behind",
-                turn.storage_queue,
-                storages,
-                turn.node_drain.time_for(turn.storage_queue),
-            ),
-        ];
-        for (what, used, limit, delay) in bounds {
-            // An idle queue takes a batch of any legal size.
-            if used > 0 && used + size > limit {
-                return Err(refuse::busy(&self.assignment, what, used, limit, delay));
-            }
-        }
-        let requests = share(limits.partition_pending_requests as u64, header.priority).max(1) as usize;
-        if self.pipeline.requests() >= requests {
-            let delay = self.pipeline.busy_delay();
-            return Err(refuse::busy_count(&self.assignment, "publishes of this partition", requests, delay));
-        }
-        Ok(())
-    }
-
-    /// Proposes what gathered, as far as slots are free and less than `most` bytes are unflushed. While fenced nothing new goes
-    /// into the log: what waits is then still decisively refused if this leader resigns.
-    pub(crate) fn propose_gathered(&mut self, most: u64, turn: &mut Turn<'_>) {
-        if self.handoff.holds() {
+        if answers.is_empty() {
             return;
         }
-        let goes_on = |pipeline: &Pipeline| pipeline.waiting() && pipeline.unflushed_bytes() < most;
-        while self.leading.is_some() && goes_on(&self.pipeline) && self.replica.serving(turn.now) {
-            let time = self.stamp(turn);
-            let Some(gathered) = self.pipeline.gather(time, &turn.config.limits) else {
-                return;
-            };
-            match self.replica.propose(turn.now, gathered.data.clone(), &mut self.effects) {
-                Ok((term, index)) => {
-                    turn.counters.proposed += 1;
-                    self.pipeline.proposed(&gathered, (term, index), turn.now);
-                }
-                // Too much is uncommitted, or leadership just ended: the next turn sees.
-                Err(_) => return,
+        self.stalls.on_committed(!self.pipeline.is_empty(), ctx.now);
+        let matched = local.raft().report(ctx.now).matched;
+        let mut durable: (LogIndex, Vec<u64>) = (LogIndex::ZERO, Vec::new());
+        for (ticket, index, outcome) in answers {
+            if durable.0 != index {
+                durable = (index, durable_on(index, &matched, local));
             }
+            let result = outcome.map(|receipt| Receipt { durable_on: durable.1.clone(), ..receipt });
+            self.answer(ticket, result, local, ctx);
         }
     }
 
-    /// Refuses what was admitted and not proposed, because the node is closing.
-    pub(crate) fn refuse_waiting(&mut self, turn: &mut Turn<'_>) {
-        for pending in self.pipeline.give_up_waiting() {
-            let refusal = refuse::closing(&self.assignment, turn.config.hello.node);
-            self.answer(pending.ticket, Err(refusal), turn);
+    /// Every answer to a publish passes through here.
+    pub(crate) fn answer<P: Policy>(
+        &mut self,
+        ticket: Ticket,
+        result: Result<Receipt, Refusal>,
+        local: &mut LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) {
+        let committed = result.is_ok();
+        match self.forwarded.take_origin(ticket) {
+            Some((replica, ticket)) => self.forwarded.push(replica, ticket, result),
+            None => ctx.out.push(NodeEffect::Answer { ticket, result }),
         }
-        self.refuse_waiting_resolves(turn);
-    }
-
-    /// Asks for a checkpoint if one is due and everything applied is flushed here: a machine ahead of its own log
-    /// could not be restored.
-    pub(crate) fn checkpoint_if_due(&mut self, bound: u64, turn: &mut Turn<'_>) {
-        let due = self.checkpoints.due(turn.now, bound, turn.config.limits.checkpoint_every);
-        let (index, term) = self.machine.applied();
-        if !due || self.installing || self.failed.is_some() || self.replica.persisted_index() < index {
+        if !committed {
+            ctx.counters.refused += 1;
             return;
         }
-        self.checkpoints.ask(index, turn.now);
-        let state = self.machine.state_bytes();
-        turn.out.push(NodeEffect::Checkpoint { group: self.group(), index, term, state });
+        ctx.counters.committed += 1;
+        let group = local.group();
+        if let Some(timings) = local.election_timings().on_acknowledged(group, ctx.now) {
+            ctx.send_to_observers(SessionUp::Phases(timings));
+        }
+    }
+
+    /// The leadership of `term` ended: refuses all publishes (W4). The SDK retries them with the same identity.
+    pub(crate) fn on_step_down<P: Policy>(
+        &mut self,
+        term: Term,
+        leader: Option<NodeId>,
+        local: &mut LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) {
+        self.stalls.on_step_down(ctx.now);
+        let (proposed, queued) = self.pipeline.on_step_down();
+        for pending in proposed {
+            self.answer(pending.ticket, Err(refuse::outcome_unknown(local.assignment(), leader, term)), local, ctx);
+        }
+        for pending in queued {
+            self.answer(pending.ticket, Err(local.stepped_down_refusal(leader, ctx)), local, ctx);
+        }
+    }
+
+    /// The node is shutting down: refuses the publishes that are not proposed yet.
+    pub(crate) fn on_shutdown<P: Policy>(&mut self, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+        for request in self.pipeline.take_queued() {
+            self.answer(request.ticket, Err(refuse::shutting_down(local.assignment(), ctx.node())), local, ctx);
+        }
+    }
+
+    /// Removes the publishes that are not proposed yet, to forward them to the next leader (H1).
+    pub(crate) fn take_queued(&mut self, group: GroupId) -> impl Iterator<Item = Publish> {
+        self.pipeline.take_queued().into_iter().map(move |request| to_publish(request, group))
+    }
+
+    pub(crate) fn on_tick<P: Policy>(&mut self, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+        self.update_overload(local, ctx);
+        self.stalls.on_tick(!self.pipeline.is_empty(), ctx.now);
+    }
+
+    fn update_overload<P: Policy>(&mut self, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+        let waiting = [self.pipeline.oldest_proposed(), local.oldest_write(), self.window_wait];
+        let oldest = waiting.into_iter().flatten().min().filter(|_| local.is_leader());
+        self.shedder.update(oldest.map_or(Duration::ZERO, |at| ctx.now.since(at)), local, ctx);
+    }
+
+    /// Whether no publish is queued or proposed.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.pipeline.is_empty()
+    }
+
+    pub(crate) fn has_queued(&self) -> bool {
+        self.pipeline.has_queued()
+    }
+
+    /// When the oldest entry that is not applied yet was proposed.
+    pub(crate) fn oldest_proposed(&self) -> Option<BootTime> {
+        self.pipeline.oldest_proposed()
+    }
+
+    /// Whether an overload, a stall or a wait for the WAL window is in progress.
+    pub(crate) fn needs_ticks(&self) -> bool {
+        self.shedder.level() != Strain::None || self.window_wait.is_some() || !self.stalls.is_idle()
+    }
+
+    pub(crate) fn pending_bytes(&self) -> u64 {
+        self.pipeline.bytes()
+    }
+
+    pub(crate) fn pending_requests(&self) -> usize {
+        self.pipeline.requests()
+    }
+
+    pub(crate) fn unflushed_bytes(&self) -> u64 {
+        self.pipeline.unflushed_bytes()
+    }
+
+    /// Bytes applied since the replica was opened.
+    pub(crate) fn completed_bytes(&self) -> u64 {
+        self.pipeline.completed_bytes()
+    }
+
+    pub(crate) fn overload_level(&self) -> Strain {
+        self.shedder.level()
+    }
+
+    pub(crate) fn stalls(&self) -> &StallTracker {
+        &self.stalls
+    }
+
+    /// Whether [`Self::stalls`] has something new to report since the last call.
+    pub(crate) fn take_stalls_changed(&mut self) -> bool {
+        self.stalls.take_changed()
+    }
+
+    pub(crate) fn forwarded_answers(&mut self) -> &mut ForwardedAnswers {
+        &mut self.forwarded
+    }
+
+    pub(crate) fn has_forwarded_answers(&self) -> bool {
+        self.forwarded.has_unsent()
     }
 }
 
-fn request(publish: Publish, header: BatchHeader, received: LogTime) -> Request {
-    Request {
-        ticket: publish.ticket,
-        header,
-        meta: BatchMeta {
-            principal: publish.principal,
-            client_id: publish.client_id,
-            connection: publish.connection,
-            priority: header.priority,
-            operation: publish.operation,
-            received,
-        },
-        batch: publish.batch,
+/// The age of the first publishes after an election shows since when clients have been waiting.
+fn date_outage<P: Policy>(header: &BatchHeader, local: &mut LocalReplica<P>, ctx: &Context<'_>) {
+    if local.is_newly_elected() {
+        let time = local.next_entry_time(ctx).log_time;
+        let to_boot_time = |then: LogTime| ctx.now - time.since(then);
+        let last_entry = to_boot_time(local.state_machine().log_time());
+        local.election_timings().date_outage(to_boot_time(LogTime(header.base_time.0.max(0))), last_entry);
     }
+}
+
+/// The nodes that are known to have flushed `index`.
+fn durable_on<P: Policy>(index: LogIndex, matched: &[(ReplicaId, LogIndex)], local: &LocalReplica<P>) -> Vec<u64> {
+    let mut nodes: Vec<u64> = matched
+        .iter()
+        .filter(|(replica, at)| *replica != local.id() && *at >= index)
+        .map(|(replica, _)| *replica)
+        .chain((local.raft().persisted_index() >= index).then_some(local.id()))
+        .filter_map(|replica| local.node_of(replica).map(NodeId::get))
+        .collect();
+    nodes.sort_unstable();
+    nodes
+}
+
+fn to_request(publish: Publish, header: BatchHeader, received: LogTime) -> Request {
+    let Publish { ticket, batch, principal, client_id, connection, operation, .. } = publish;
+    let meta = BatchMeta { principal, client_id, connection, priority: header.priority, operation, received };
+    Request { ticket, header, meta, batch }
+}
+
+fn to_publish(request: Request, group: GroupId) -> Publish {
+    let Request { ticket, batch, meta: BatchMeta { principal, client_id, connection, operation, .. }, .. } = request;
+    // It was admitted in time, so it has no deadline any more.
+    Publish { ticket, group, batch, principal, client_id, connection, operation, deadline: BootTime::ZERO }
 }

@@ -1,175 +1,153 @@
-//! Keys to resolve, between arrival and answer, on the leader (I8).
+//! Requests to decide the outcome of an idempotency key, from arrival to answer (protocol I8).
 //!
 //! ```text
-//!   resolve ─► decided here already? answered at once
-//!      └─────► waiting ──(end of turn, none in flight)──► one entry ──(applied)──► answered
+//!   resolve ─► outcome already known? ─► answered at once
+//!      └─────► queued ──(end of the iteration, no entry in flight)──► one entry ──(applied)──► answered
 //! ```
-//! One entry is in flight at a time; what comes meanwhile gathers for the next.
 
-use bytes::Bytes;
-use quorate_proto::entry::{EntryBuilder, EntryTime, KeyToResolve};
-use quorate_proto::ids::{LogIndex, NodeId, Term, Ticket};
+use quorate_proto::entry::{EntryBuilder, KeyToResolve};
+use quorate_proto::ids::{NodeId, Term, Ticket};
 use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::refusal::Refusal;
-use quorate_proto::time::{BootTime, LogTime};
+use quorate_proto::time::LogTime;
 
-use crate::node::core::NodeCore;
+use crate::node::apply::queue::EntryResult;
+use crate::node::context::Context;
 use crate::node::effect::{KeyReport, NodeEffect};
 use crate::node::event::Resolve;
-use crate::node::partition_replica::{PartitionReplica, Turn};
+use crate::node::local::LocalReplica;
+use crate::node::publish::proposals::Proposals;
 use crate::node::refuse;
 use crate::partition::{KeyFate, KeysFound};
 use crate::policy::Policy;
 
-/// Keys of one entry.
+/// The maximum number of keys in one entry.
 const ENTRY_KEYS: usize = 1_024;
-/// Keys that may wait: four entries.
-const WAITING_MAX: usize = 4 * ENTRY_KEYS;
+/// The maximum number of queued requests.
+const QUEUED_MAX: usize = 4 * ENTRY_KEYS;
 
-/// An entry whose fate is open.
-#[derive(Debug)]
-struct Proposed {
-    term: Term,
-    index: LogIndex,
-    tickets: Vec<Ticket>,
-}
-
-/// What is admitted and undecided.
+/// The resolve requests of one partition. Each one is answered exactly once.
 #[derive(Debug, Default)]
-pub(crate) struct Resolves {
-    waiting: Vec<Resolve>,
-    proposed: Option<Proposed>,
+pub(crate) struct Resolver {
+    queued: Vec<Resolve>,
+    /// At most one entry.
+    proposed: Proposals<Vec<Ticket>>,
 }
 
-impl Resolves {
-    /// Nothing is in the log whose fate is open.
-    pub(crate) fn nothing_proposed(&self) -> bool {
-        self.proposed.is_none()
+impl Resolver {
+    pub(crate) fn has_proposed(&self) -> bool {
+        !self.proposed.is_empty()
     }
 
-    /// Nothing is undecided.
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.proposed.is_none()
+        self.queued.is_empty() && self.proposed.is_empty()
     }
 
-    /// The next entry, if there is something for one and none is in flight.
-    fn gather(&self, time: EntryTime) -> Option<Bytes> {
-        if self.waiting.is_empty() || self.proposed.is_some() {
-            return None;
-        }
-        let keys: Vec<_> = self.waiting.iter().take(ENTRY_KEYS).map(|one| (one.meta.clone(), one.asked)).collect();
-        Some(EntryBuilder::resolve(&keys, time))
-    }
-
-    /// What [`Self::gather`] gave stands in the log now.
-    fn proposed(&mut self, term: Term, index: LogIndex) {
-        let count = self.waiting.len().min(ENTRY_KEYS);
-        let tickets = self.waiting.drain(..count).map(|one| one.ticket).collect();
-        self.proposed = Some(Proposed { term, index, tickets });
-    }
-
-    /// The entry at (`term`, `index`) was applied: whom to answer, in the order of its keys. Empty if it was not
-    /// proposed here in this term.
-    pub(crate) fn applied(&mut self, term: Term, index: LogIndex) -> Vec<Ticket> {
-        let own = |proposed: &mut Proposed| (proposed.term, proposed.index) == (term, index);
-        self.proposed.take_if(own).map_or_else(Vec::new, |proposed| proposed.tickets)
-    }
-
-    fn take_waiting(&mut self) -> Vec<Ticket> {
-        self.waiting.drain(..).map(|one| one.ticket).collect()
-    }
-}
-
-impl<P: Policy> NodeCore<P> {
-    pub(crate) fn resolve(&mut self, request: Resolve, now: BootTime, out: &mut Vec<NodeEffect>) {
-        let (group, ticket) = (request.group, request.ticket);
-        if !self.visit(group, now, out, |partition, turn| partition.resolve(request, turn)) {
-            let result = Err(self.not_here(group, self.config.hello.node));
-            out.push(NodeEffect::KeyAnswer { ticket, result });
-        }
-    }
-}
-
-impl<P: Policy> PartitionReplica<P> {
-    /// Decide the fate of a key. Answered now, or once its entry is applied: exactly once.
-    fn resolve(&mut self, mut request: Resolve, turn: &mut Turn<'_>) {
-        request.asked = believed(request.asked, self.stamp(turn).log_time);
-        match self.admit_resolve(&request, turn) {
+    /// Queues a request, or answers it now.
+    pub(crate) fn resolve<P: Policy>(&mut self, mut request: Resolve, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+        let now = local.next_entry_time(ctx).log_time;
+        request.asked = without_future_date(request.asked, now);
+        match self.admit(&request, local, ctx) {
             Ok(KeyFate::Unseen) => {
-                request.meta.received = self.stamp(turn).log_time;
-                self.resolves.waiting.push(request);
+                request.meta.received = now;
+                self.queued.push(request);
             }
-            Ok(known) => self.tell_fate(request.ticket, known, turn),
-            Err(refusal) => refuse_all([request.ticket], &refusal, turn),
+            Ok(known) => answer(request.ticket, known, local, ctx),
+            Err(refusal) => refuse_all([request.ticket], &refusal, ctx),
         }
     }
 
-    /// What the leader has applied and still holds in memory is not decided again: a call that is repeated soon costs no entry.
-    fn admit_resolve(&self, request: &Resolve, turn: &Turn<'_>) -> Result<KeyFate, Refusal> {
-        self.may_serve(turn)?;
-        if request.deadline <= turn.now {
-            return Err(refuse::late(&self.assignment));
+    /// Returns the outcome if it is in memory, so that a prompt retry costs no entry. An outcome that is only in the
+    /// key index is found when the entry is applied.
+    fn admit<P: Policy>(
+        &self,
+        request: &Resolve,
+        local: &LocalReplica<P>,
+        ctx: &Context<'_>,
+    ) -> Result<KeyFate, Refusal> {
+        local.check_serving(ctx)?;
+        if request.deadline <= ctx.now {
+            return Err(refuse::deadline_exceeded(local.assignment()));
         }
-        // What only the key index can tell is told when the entry is applied.
-        let known = self.machine.fate(&request.asked, &KeysFound::new()).unwrap_or(KeyFate::Unseen);
+        let known = local.state_machine().fate(&request.asked, &KeysFound::new()).unwrap_or(KeyFate::Unseen);
         if known != KeyFate::Unseen {
             return Ok(known);
         }
-        self.room_on_disks(turn)?;
-        if self.resolves.waiting.len() >= WAITING_MAX {
-            return Err(refuse::busy_count(&self.assignment, "keys to resolve", WAITING_MAX, refuse::SOON));
+        local.check_disk_space(ctx)?;
+        if self.queued.len() >= QUEUED_MAX {
+            return Err(refuse::busy_count(local.assignment(), "keys to resolve", QUEUED_MAX, refuse::DEFAULT_RETRY));
         }
         Ok(known)
     }
 
-    /// Proposes what waits. While fenced or handing over nothing new goes into the log.
-    pub(crate) fn propose_resolves(&mut self, turn: &Turn<'_>) {
-        if self.handoff.holds() || self.leading.is_none() || !self.replica.serving(turn.now) {
+    /// Proposes the queued requests, unless an entry is in flight or the leader is fenced or handing off.
+    pub(crate) fn propose<P: Policy>(&mut self, handing_off: bool, local: &mut LocalReplica<P>, ctx: &Context<'_>) {
+        if self.queued.is_empty() || self.has_proposed() || handing_off || local.serving_term(ctx.now).is_none() {
             return;
         }
-        let time = self.stamp(turn);
-        let Some(data) = self.resolves.gather(time) else { return };
-        // Too much is uncommitted, or leadership just ended: the next turn sees.
-        if let Ok((term, index)) = self.replica.propose(turn.now, data, &mut self.effects) {
-            self.resolves.proposed(term, index);
+        let keys: Vec<_> =
+            self.queued.iter().take(ENTRY_KEYS).map(|request| (request.meta.clone(), request.asked)).collect();
+        if let Some(position) = local.propose(EntryBuilder::resolve(&keys, local.next_entry_time(ctx)), ctx.now) {
+            self.proposed.push(position, self.queued.drain(..keys.len()).map(|request| request.ticket).collect());
         }
     }
 
-    /// What is decided may be told by a fenced leader too (F2): it stands in the log.
-    pub(crate) fn tell_fate(&self, ticket: Ticket, fate: KeyFate, turn: &mut Turn<'_>) {
-        let report = KeyReport {
-            fate,
-            term: self.replica.term(),
-            as_of: self.machine.log_time(),
-            remembers_since: self.machine.remembers_since(),
-        };
-        turn.out.push(NodeEffect::KeyAnswer { ticket, result: Ok(report) });
-    }
-
-    /// Leadership ended: whoever waits asks the next leader, whose answer is final whatever became of this call.
-    pub(crate) fn end_resolves(&mut self, leader: Option<NodeId>, term: Term, turn: &mut Turn<'_>) {
-        if let Some(proposed) = self.resolves.proposed.take() {
-            refuse_all(proposed.tickets, &refuse::undecided(&self.assignment, leader, term), turn);
+    /// Answers the requests of applied entries. A fenced leader may do this too (F2): the outcomes are committed.
+    pub(crate) fn on_applied<P: Policy>(
+        &mut self,
+        results: &[EntryResult],
+        local: &LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) {
+        for result in results {
+            let tickets = self.proposed.take_applied((result.term, result.index)).unwrap_or_default();
+            for (ticket, outcome) in tickets.into_iter().zip(&result.key_outcomes) {
+                answer(ticket, *outcome, local, ctx);
+            }
         }
-        let waiting = self.resolves.take_waiting();
-        refuse_all(waiting, &self.refusal_of_a_former_leader(leader, turn), turn);
     }
 
-    /// The node is closing.
-    pub(crate) fn refuse_waiting_resolves(&mut self, turn: &mut Turn<'_>) {
-        let waiting = self.resolves.take_waiting();
-        refuse_all(waiting, &refuse::closing(&self.assignment, turn.config.hello.node), turn);
+    /// The leadership of `term` ended. Clients ask the next leader, whose answer is final in either case.
+    pub(crate) fn on_step_down<P: Policy>(
+        &mut self,
+        term: Term,
+        leader: Option<NodeId>,
+        local: &LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) {
+        for tickets in self.proposed.abandon() {
+            refuse_all(tickets, &refuse::outcome_unknown(local.assignment(), leader, term), ctx);
+        }
+        self.refuse_queued(&local.stepped_down_refusal(leader, ctx), ctx);
+    }
+
+    pub(crate) fn on_shutdown<P: Policy>(&mut self, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+        self.refuse_queued(&refuse::shutting_down(local.assignment(), ctx.node()), ctx);
+    }
+
+    fn refuse_queued(&mut self, refusal: &Refusal, ctx: &mut Context<'_>) {
+        refuse_all(self.queued.drain(..).map(|request| request.ticket), refusal, ctx);
     }
 }
 
-/// No key was made in the future: who says so has a wrong clock or time zone, and has not said how old it is. Else a key that was committed
-/// and forgotten would be declared void.
-pub(crate) fn believed(asked: KeyToResolve, now: LogTime) -> KeyToResolve {
-    let future = asked.created_at > now.after(TIME_LEAP);
-    KeyToResolve { created_at: if future { LogTime::ZERO } else { asked.created_at }, ..asked }
+/// Treats a creation time in the future as unknown, because the client's clock or time zone is wrong. Otherwise a key
+/// that was committed and later forgotten would be declared void.
+pub(crate) fn without_future_date(key: KeyToResolve, now: LogTime) -> KeyToResolve {
+    let is_future = key.created_at > now.after(TIME_LEAP);
+    KeyToResolve { created_at: if is_future { LogTime::ZERO } else { key.created_at }, ..key }
 }
 
-fn refuse_all(tickets: impl IntoIterator<Item = Ticket>, refusal: &Refusal, turn: &mut Turn<'_>) {
+fn answer<P: Policy>(ticket: Ticket, outcome: KeyFate, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+    let report = KeyReport {
+        fate: outcome,
+        term: local.raft().term(),
+        as_of: local.state_machine().log_time(),
+        remembers_since: local.state_machine().remembers_since(),
+    };
+    ctx.out.push(NodeEffect::KeyAnswer { ticket, result: Ok(report) });
+}
+
+fn refuse_all(tickets: impl IntoIterator<Item = Ticket>, refusal: &Refusal, ctx: &mut Context<'_>) {
     let answer = |ticket| NodeEffect::KeyAnswer { ticket, result: Err(refusal.clone()) };
-    turn.out.extend(tickets.into_iter().map(answer));
+    ctx.out.extend(tickets.into_iter().map(answer));
 }

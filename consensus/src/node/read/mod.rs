@@ -1,119 +1,170 @@
-//! Answers to linearizable reads: end offsets, what became of a key (I8), what is known of a producer (I4).
+//! Linearizable reads (protocol R1): the end offset, the outcome of a key (I8), and the state of a producer (I4).
+//!
+//! ```text
+//!   read ─► read index confirmed ─► applied ─► still serving in the same term? (F2) ─► answered
+//!                                                  ▲                     └ old key ─► key index ─┐
+//!                                                  └─────────────────────────────────────────────┘
+//! ```
+//! `pending` holds the reads between these steps.
 
-pub(crate) mod pending;
+mod pending;
 
-use quorate_proto::ids::{GroupId, Ticket};
+use quorate_proto::ids::{LogIndex, Ticket};
 use quorate_proto::refusal::Refusal;
-use quorate_proto::time::BootTime;
 
-use crate::node::core::NodeCore;
-use crate::node::effect::{KeyReport, NodeEffect, ProducerReport};
-use crate::node::partition_replica::{PartitionReplica, Turn};
-use crate::node::publish::resolves::believed;
-use crate::node::read::pending::{Asked, Question};
+use crate::node::apply::key_index::KeyIndexClient;
+use crate::node::context::Context;
+use crate::node::effect::{KeyQuestion, KeyReport, NodeEffect, ProducerReport};
+use crate::node::local::LocalReplica;
+use crate::node::publish::resolves::without_future_date;
 use crate::node::refuse;
 use crate::partition::KeysFound;
 use crate::policy::{Policy, Rule};
+pub(crate) use pending::Query;
+use pending::{PendingReads, Read};
 
-/// The effect that answers a question.
-fn answer(ticket: Ticket, question: Question, refusal: Refusal) -> NodeEffect {
-    match question {
-        Question::End => NodeEffect::ReadAnswer { ticket, result: Err(refusal) },
-        Question::Key(..) => NodeEffect::KeyAnswer { ticket, result: Err(refusal) },
-        Question::Producer(..) => NodeEffect::ProducerAnswer { ticket, result: Err(refusal) },
-    }
+/// The linearizable reads of one partition. Each one is answered exactly once.
+#[derive(Debug, Default)]
+pub(crate) struct Reader {
+    pending: PendingReads,
 }
 
-impl<P: Policy> NodeCore<P> {
-    pub(crate) fn read(
+impl Reader {
+    pub(crate) fn read<P: Policy>(
         &mut self,
-        group: GroupId,
         ticket: Ticket,
-        question: Question,
-        now: BootTime,
-        out: &mut Vec<NodeEffect>,
+        query: Query,
+        key_index: &mut KeyIndexClient,
+        local: &mut LocalReplica<P>,
+        ctx: &mut Context<'_>,
     ) {
-        if !self.visit(group, now, out, |partition, turn| partition.read(ticket, question, turn)) {
-            let refusal = self.not_here(group, self.config.hello.node);
-            out.push(answer(ticket, question, refusal));
-        }
-    }
-}
-
-/// The read is not answered here.
-pub(crate) fn refuse_read(read: &Asked, refusal: Refusal, turn: &mut Turn<'_>) {
-    turn.out.push(answer(read.ticket, read.question, refusal));
-}
-
-impl<P: Policy> PartitionReplica<P> {
-    fn read(&mut self, ticket: Ticket, question: Question, turn: &mut Turn<'_>) {
-        let limit = turn.config.limits.partition_reads;
-        let read = Asked { ticket, term: self.replica.term(), question, as_of: self.stamp(turn).log_time };
-        if let Err(refusal) = self.may_serve(turn) {
-            refuse_read(&read, refusal, turn);
-        } else if self.reads.len() >= limit {
-            let refusal = refuse::busy_count(&self.assignment, "reads of this partition", limit, refuse::SOON);
-            refuse_read(&read, refusal, turn);
+        let limit = ctx.config.limits.partition_reads;
+        let read = Read { ticket, term: local.raft().term(), query, as_of: local.next_entry_time(ctx).log_time };
+        if let Err(refusal) = local.check_serving(ctx) {
+            refuse_read(&read, refusal, ctx);
+        } else if self.pending.len() >= limit {
+            let what = "reads of this partition";
+            refuse_read(&read, refuse::busy_count(local.assignment(), what, limit, refuse::DEFAULT_RETRY), ctx);
         } else if !P::keeps(Rule::ReadsWait) {
-            self.tell(read, KeysFound::new(), turn);
-        } else if turn.config.lease_reads {
-            // R1: what was committed at arrival is applied before it is answered, and the serving test follows (F2).
-            self.reads.ask(read);
-            self.reads.confirmed(ticket, self.replica.committed());
-            self.answer_reads(turn);
+            self.answer(read, KeysFound::new(), key_index, local, ctx);
+        } else if ctx.config.lease_reads {
+            // The lease stands in for the majority's confirmation. The commit index must still be applied first.
+            self.pending.insert(read);
+            self.on_confirmed(ticket, local.raft().committed(), key_index, local, ctx);
         } else {
-            self.reads.ask(read);
-            self.replica.read_index(turn.now, ticket, &mut self.effects);
+            self.pending.insert(read);
+            local.step(|raft, out| raft.read_index(ctx.now, ticket, out));
         }
     }
 
-    /// Answers reads whose index is applied.
-    pub(crate) fn answer_reads(&mut self, turn: &mut Turn<'_>) {
-        for read in self.reads.ready(self.machine.applied().0) {
-            self.answer_read(read, KeysFound::new(), turn);
+    /// The read may be answered once `index` is applied.
+    pub(crate) fn on_confirmed<P: Policy>(
+        &mut self,
+        ticket: Ticket,
+        index: LogIndex,
+        key_index: &mut KeyIndexClient,
+        local: &LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) {
+        self.pending.confirm(ticket, index);
+        self.answer_ready(key_index, local, ctx);
+    }
+
+    /// Answers the reads whose index is applied.
+    pub(crate) fn answer_ready<P: Policy>(
+        &mut self,
+        key_index: &mut KeyIndexClient,
+        local: &LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) {
+        for read in self.pending.take_ready(local.state_machine().applied().0) {
+            self.answer_if_serving(read, KeysFound::new(), key_index, local, ctx);
         }
     }
 
-    /// State first, then the serving test (F2), in the term of the read's arrival.
-    pub(crate) fn answer_read(&mut self, read: Asked, found: KeysFound, turn: &mut Turn<'_>) {
-        let term = self.replica.term();
-        let serving = self.leading == Some(term) && self.replica.serving(turn.now);
-        match (serving && read.term == term, self.leading) {
-            (true, _) => self.tell(read, found, turn),
-            (false, Some(_)) => refuse_read(&read, self.fenced(turn), turn),
-            (false, None) => refuse_read(&read, refuse::not_leader(&self.assignment, self.leader_node()), turn),
+    /// The key index answered `lookup`. Does nothing unless a read is waiting for it.
+    pub(crate) fn on_keys_found<P: Policy>(
+        &mut self,
+        lookup: KeyQuestion,
+        found: KeysFound,
+        key_index: &mut KeyIndexClient,
+        local: &LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) {
+        let Some((read, mut known)) = self.pending.take_lookup(lookup) else { return };
+        if found.is_empty() {
+            // The key window has moved on, so the positions that were looked up are out of date.
+            refuse_read(&read, refuse::key_window_moved(local.assignment()), ctx);
+            return;
+        }
+        known.extend(found);
+        self.answer_if_serving(read, known, key_index, local, ctx);
+    }
+
+    /// Raft cannot confirm this read any more.
+    pub(crate) fn on_lost<P: Policy>(&mut self, ticket: Ticket, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+        if let Some(read) = self.pending.remove(ticket) {
+            refuse_read(&read, local.not_leader_refusal(), ctx);
         }
     }
 
-    pub(crate) fn lose_read(&mut self, ticket: Ticket, turn: &mut Turn<'_>) {
-        if let Some(read) = self.reads.lost(ticket) {
-            refuse_read(&read, refuse::not_leader(&self.assignment, self.leader_node()), turn);
+    pub(crate) fn refuse_all(&mut self, refusal: &Refusal, ctx: &mut Context<'_>) {
+        for read in self.pending.take_all() {
+            refuse_read(&read, refusal.clone(), ctx);
         }
     }
 
-    /// The one place where a read is answered: from the state as applied, once the key index has said what it must.
-    fn tell(&mut self, read: Asked, found: KeysFound, turn: &mut Turn<'_>) {
-        let Asked { ticket, term, question, as_of } = read;
-        let effect = match question {
-            Question::End => NodeEffect::ReadAnswer { ticket, result: Ok((self.machine.high_watermark(), term)) },
-            Question::Key(asked) => match self.machine.fate(&believed(asked, as_of), &found) {
-                Ok(fate) => {
-                    let remembers_since = self.machine.remembers_since();
-                    let report = KeyReport { fate, term, as_of, remembers_since };
+    /// The replica must still serve, in the term in which the read arrived (F2).
+    fn answer_if_serving<P: Policy>(
+        &mut self,
+        read: Read,
+        found: KeysFound,
+        key_index: &mut KeyIndexClient,
+        local: &LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) {
+        if read.term == local.raft().term() && local.serving_term(ctx.now) == Some(read.term) {
+            self.answer(read, found, key_index, local, ctx);
+        } else if local.is_leader() {
+            refuse_read(&read, local.fenced_refusal(ctx), ctx);
+        } else {
+            refuse_read(&read, local.not_leader_refusal(), ctx);
+        }
+    }
+
+    /// Answers from the applied state, or starts a lookup in the key index if `found` is not enough.
+    fn answer<P: Policy>(
+        &mut self,
+        read: Read,
+        found: KeysFound,
+        key_index: &mut KeyIndexClient,
+        local: &LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) {
+        let Read { ticket, term, query, as_of } = read;
+        let state = local.state_machine();
+        let effect = match query {
+            Query::EndOffset => NodeEffect::ReadAnswer { ticket, result: Ok((state.high_watermark(), term)) },
+            Query::Key(key) => match state.fate(&without_future_date(key, as_of), &found) {
+                Ok(outcome) => {
+                    let report = KeyReport { fate: outcome, term, as_of, remembers_since: state.remembers_since() };
                     NodeEffect::KeyAnswer { ticket, result: Ok(report) }
                 }
                 Err(places) => {
-                    let question = self.ask_index(places, turn);
-                    self.reads.look(question, read, found);
+                    self.pending.await_lookup(key_index.look_up(local.group(), places, ctx), read, found);
                     return;
                 }
             },
-            Question::Producer(id) => {
-                let (known, remembers_since) = (self.machine.producer(id), self.machine.producers_since());
+            Query::Producer(id) => {
+                let (known, remembers_since) = (state.producer(id), state.producers_since());
                 let report = ProducerReport { known, term, as_of, remembers_since };
                 NodeEffect::ProducerAnswer { ticket, result: Ok(report) }
             }
         };
-        turn.out.push(effect);
+        ctx.out.push(effect);
     }
+}
+
+fn refuse_read(read: &Read, refusal: Refusal, ctx: &mut Context<'_>) {
+    ctx.out.push(read.query.refused(read.ticket, refusal));
 }

@@ -1,97 +1,101 @@
-//! Linearizable reads (R1): read-index, then wait until applied, then the serving test (F2).
+//! The reads that wait for the read index, for the state machine or for the key index.
 
 use std::collections::BTreeMap;
 
 use quorate_proto::entry::KeyToResolve;
 use quorate_proto::ids::{LogIndex, ProducerId, Term, Ticket};
+use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
 
-use crate::node::effect::KeyQuestion;
+use crate::node::effect::{KeyQuestion, NodeEffect};
 use crate::partition::KeysFound;
 
-/// What a read wants to know.
+/// What a read asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Question {
+pub(crate) enum Query {
     /// The offset after the last record.
-    End,
-    /// What became of a key (I8).
+    EndOffset,
+    /// The outcome of an idempotency key (I8).
     Key(KeyToResolve),
-    /// What is known of a producer (I4).
+    /// The state of a producer (I4).
     Producer(ProducerId),
 }
 
-/// A read that waits, with the term at its arrival: the answer must come in the same one (F2).
+impl Query {
+    /// The effect that refuses this kind of read.
+    pub(crate) fn refused(self, ticket: Ticket, refusal: Refusal) -> NodeEffect {
+        match self {
+            Self::EndOffset => NodeEffect::ReadAnswer { ticket, result: Err(refusal) },
+            Self::Key(..) => NodeEffect::KeyAnswer { ticket, result: Err(refusal) },
+            Self::Producer(..) => NodeEffect::ProducerAnswer { ticket, result: Err(refusal) },
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Asked {
-    pub(crate) ticket: Ticket,
-    pub(crate) term: Term,
-    pub(crate) question: Question,
-    /// The log's time at its arrival.
-    pub(crate) as_of: LogTime,
+pub(super) struct Read {
+    pub(super) ticket: Ticket,
+    /// The term at arrival. The read must be answered in the same term (F2).
+    pub(super) term: Term,
+    pub(super) query: Query,
+    /// The log time at arrival.
+    pub(super) as_of: LogTime,
 }
 
-/// Reads of one partition that wait.
 #[derive(Debug, Default)]
-pub(crate) struct Reads {
-    /// Asked of the replica.
-    asked: BTreeMap<Ticket, Asked>,
-    /// Confirmed by the majority; wait until the machine has applied the index.
-    waiting: Vec<(Ticket, LogIndex)>,
-    /// Applied as well; wait for the key index, by what it said so far.
-    looking: BTreeMap<KeyQuestion, (Asked, KeysFound)>,
+pub(super) struct PendingReads {
+    /// Reads that wait for their confirmation or for the state machine.
+    reads: BTreeMap<Ticket, Read>,
+    /// Those of `reads` that are confirmed, each with the index that must be applied first.
+    confirmed: Vec<(Ticket, LogIndex)>,
+    /// Reads that wait for the key index, each with the results of its earlier lookups.
+    lookups: BTreeMap<KeyQuestion, (Read, KeysFound)>,
 }
 
-impl Reads {
-    pub(crate) fn len(&self) -> usize {
-        self.asked.len() + self.looking.len()
+impl PendingReads {
+    pub(super) fn len(&self) -> usize {
+        self.reads.len() + self.lookups.len()
     }
 
-    pub(crate) fn ask(&mut self, read: Asked) {
-        self.asked.insert(read.ticket, read);
+    pub(super) fn insert(&mut self, read: Read) {
+        self.reads.insert(read.ticket, read);
     }
 
-    /// The majority confirmed leadership; the read may be answered once `index` is applied.
-    pub(crate) fn confirmed(&mut self, ticket: Ticket, index: LogIndex) {
-        if self.asked.contains_key(&ticket) {
-            self.waiting.push((ticket, index));
+    pub(super) fn confirm(&mut self, ticket: Ticket, index: LogIndex) {
+        if self.reads.contains_key(&ticket) {
+            self.confirmed.push((ticket, index));
         }
     }
 
-    /// Reads that may be answered now.
-    pub(crate) fn ready(&mut self, applied: LogIndex) -> Vec<Asked> {
-        let Self { asked, waiting, .. } = self;
+    /// Removes the confirmed reads whose index is applied.
+    pub(super) fn take_ready(&mut self, applied: LogIndex) -> Vec<Read> {
         let mut ready = Vec::new();
-        waiting.retain(|(ticket, index)| {
-            let wait = *index > applied;
-            if !wait {
-                ready.extend(asked.remove(ticket));
+        self.confirmed.retain(|(ticket, index)| {
+            if *index <= applied {
+                ready.extend(self.reads.remove(ticket));
             }
-            wait
+            *index > applied
         });
         ready
     }
 
-    /// The key index is asked before this read can be answered.
-    pub(crate) fn look(&mut self, question: KeyQuestion, read: Asked, found: KeysFound) {
-        self.looking.insert(question, (read, found));
+    pub(super) fn await_lookup(&mut self, lookup: KeyQuestion, read: Read, found: KeysFound) {
+        self.lookups.insert(lookup, (read, found));
     }
 
-    /// The read for which the key index was asked this, with what was known before.
-    pub(crate) fn found(&mut self, question: KeyQuestion) -> Option<(Asked, KeysFound)> {
-        self.looking.remove(&question)
+    pub(super) fn take_lookup(&mut self, lookup: KeyQuestion) -> Option<(Read, KeysFound)> {
+        self.lookups.remove(&lookup)
     }
 
-    /// This read can't be answered. `None`: it was answered already.
-    pub(crate) fn lost(&mut self, ticket: Ticket) -> Option<Asked> {
-        self.waiting.retain(|(waiting, _)| *waiting != ticket);
-        self.asked.remove(&ticket)
+    /// `None` if the read was already answered.
+    pub(super) fn remove(&mut self, ticket: Ticket) -> Option<Read> {
+        self.confirmed.retain(|(confirmed, _)| *confirmed != ticket);
+        self.reads.remove(&ticket)
     }
 
-    /// None of them can be answered any more.
-    pub(crate) fn end(&mut self) -> Vec<Asked> {
-        self.waiting.clear();
-        let looking = std::mem::take(&mut self.looking).into_values().map(|(read, _)| read);
-        std::mem::take(&mut self.asked).into_values().chain(looking).collect()
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Read> {
+        let Self { reads, lookups, .. } = std::mem::take(self);
+        reads.into_values().chain(lookups.into_values().map(|(read, _)| read))
     }
 }
 
@@ -99,25 +103,25 @@ impl Reads {
 mod tests {
     use super::*;
 
-    const READ: Asked = Asked { ticket: Ticket(1), term: Term(3), question: Question::End, as_of: LogTime(9) };
+    const READ: Read = Read { ticket: Ticket(1), term: Term(3), query: Query::EndOffset, as_of: LogTime(9) };
 
     #[test]
     fn a_read_waits_for_its_index() {
-        let mut reads = Reads::default();
-        reads.ask(READ);
-        reads.confirmed(Ticket(1), LogIndex(9));
-        assert!(reads.ready(LogIndex(8)).is_empty());
-        assert_eq!(reads.ready(LogIndex(9)), [READ]);
+        let mut reads = PendingReads::default();
+        reads.insert(READ);
+        reads.confirm(Ticket(1), LogIndex(9));
+        assert!(reads.take_ready(LogIndex(8)).is_empty());
+        assert_eq!(reads.take_ready(LogIndex(9)), [READ]);
         assert_eq!(reads.len(), 0);
     }
 
     #[test]
     fn a_lost_read_is_answered_once() {
-        let mut reads = Reads::default();
-        reads.ask(READ);
-        reads.confirmed(Ticket(1), LogIndex(9));
-        assert_eq!(reads.lost(Ticket(1)), Some(READ));
-        assert_eq!(reads.lost(Ticket(1)), None);
-        assert!(reads.ready(LogIndex(9)).is_empty());
+        let mut reads = PendingReads::default();
+        reads.insert(READ);
+        reads.confirm(Ticket(1), LogIndex(9));
+        assert_eq!(reads.remove(Ticket(1)), Some(READ));
+        assert_eq!(reads.remove(Ticket(1)), None);
+        assert!(reads.take_ready(LogIndex(9)).is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! The directory as this node saw it last (M5): kept for observers that lost theirs, all of them.
+//! The node's copy of the directory, from which the observers rebuild theirs if all of them lose it (protocol M5).
 
 use bytes::Bytes;
 use quorate_proto::control::SessionUp;
@@ -6,57 +6,49 @@ use quorate_proto::ids::{DirectoryVersion, NodeId};
 use quorate_proto::time::LogTime;
 
 use crate::directory::Directory;
-use crate::node::core::NodeCore;
 use crate::node::effect::{NodeEffect, Observers};
-use crate::policy::Policy;
 
-/// The newest one.
+/// The newest directory that an observer has sent.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Known {
+pub(super) struct CachedDirectory {
     version: DirectoryVersion,
-    born: LogTime,
+    /// Distinguishes a directory from one that was created anew.
+    created_at: LogTime,
     snapshot: Bytes,
 }
 
-impl Known {
-    /// What the disk held. One that cannot be read is none.
-    pub(crate) fn new(snapshot: Bytes) -> Self {
+impl CachedDirectory {
+    /// An unreadable snapshot counts as none.
+    pub(super) fn new(snapshot: Bytes) -> Self {
         match Directory::decode(&snapshot) {
             Ok(directory) if !snapshot.is_empty() => {
-                Self { version: directory.version(), born: directory.born(), snapshot }
+                Self { version: directory.version(), created_at: directory.born(), snapshot }
             }
             _ => Self::default(),
         }
     }
 
-    pub(crate) fn version(&self) -> DirectoryVersion {
+    pub(super) fn version(&self) -> DirectoryVersion {
         self.version
     }
 
-    pub(crate) fn born(&self) -> LogTime {
-        self.born
+    pub(super) fn created_at(&self) -> LogTime {
+        self.created_at
     }
 
-    /// This one is kept, the other one shown: it may take its place only if it is the same one, later.
-    fn gives_way_to(&self, shown: &Self) -> bool {
-        shown.version > self.version && (self.version == DirectoryVersion::ZERO || shown.born == self.born)
-    }
-}
-
-impl<P: Policy> NodeCore<P> {
-    /// An observer shows its directory, or (by an empty one) asks for what this node keeps.
-    pub(crate) fn directory(&mut self, from: NodeId, snapshot: Bytes, out: &mut Vec<NodeEffect>) {
+    /// An observer sends its directory, or an empty snapshot to ask for this copy. Only a later version of the same
+    /// directory replaces the copy.
+    pub(super) fn on_message(&mut self, from: NodeId, snapshot: Bytes, out: &mut Vec<NodeEffect>) {
         if snapshot.is_empty() {
-            if !self.known.snapshot.is_empty() {
-                let message = Box::new(SessionUp::Directory(self.known.snapshot.clone()));
-                out.push(NodeEffect::Session { to: Observers::One(from), message });
+            if !self.snapshot.is_empty() {
+                out.push(NodeEffect::session(Observers::One(from), SessionUp::Directory(self.snapshot.clone())));
             }
             return;
         }
-        let shown = Known::new(snapshot);
-        if self.known.gives_way_to(&shown) {
-            out.push(NodeEffect::KeepDirectory(shown.snapshot.clone()));
-            self.known = shown;
+        let new = Self::new(snapshot);
+        if new.version > self.version && (self.version == DirectoryVersion::ZERO || new.created_at == self.created_at) {
+            out.push(NodeEffect::KeepDirectory(new.snapshot.clone()));
+            *self = new;
         }
     }
 }

@@ -1,223 +1,198 @@
-//! What the node tells the observers: who it is, beats, reports, leases, releases.
+//! The node's sessions with the observers: its hello, heartbeats, replica reports and release notices.
+//!
+//! - `reported`: what the observers already know, so that heartbeats carry only changes.
+//! - `cached_directory`: the node's copy of the directory.
+//! - `leases`: lease requests.
 
-pub(crate) mod cached_directory;
-pub(crate) mod reported;
+mod cached_directory;
+pub(crate) mod leases;
+mod reported;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_proto::control::{
-    Heartbeat, Hello, LeaseAnswer, LeaseItem, LeaseRequest, ReplicaReport, SessionDown, SessionUp,
-};
-use quorate_proto::ids::{GroupId, NodeId};
+use bytes::Bytes;
+use quorate_proto::control::{Assignments, Heartbeat, Hello, ReplicaReport, SessionUp};
+use quorate_proto::entry::FIRST_LEVEL;
+use quorate_proto::ids::{DirectoryVersion, FeatureLevel, GroupId, NodeId};
 use quorate_proto::time::BootTime;
 
-use crate::node::core::NodeCore;
 use crate::node::effect::{NodeEffect, Observers};
-use crate::node::hosting::Hosted;
-use crate::node::partition_replica::quiescence::Rest;
+use crate::node::hosting::HostedReplicas;
+use crate::node::partition_replica::quiescence::report_is_stable;
 use crate::policy::Policy;
+use crate::timing::Timing;
+use cached_directory::CachedDirectory;
+use reported::ReportedState;
 
-/// A release goes with every beat for so long: the observer leader that heard it may have died of the same fault.
-/// Longer than the observers' own election takes; the observers take a release once, however often they hear it.
-const RELEASE_REPEATED: Duration = Duration::from_secs(3);
+/// A release notice is repeated with every heartbeat for this long, because the observer leader that received it may
+/// have died of the same fault. This outlasts an election among the observers. They ignore duplicates.
+const RELEASE_REPEATED_FOR: Duration = Duration::from_secs(3);
 
-fn tell(to: Observers, message: SessionUp) -> NodeEffect {
-    NodeEffect::Session { to, message: Box::new(message) }
+/// The node's side of its sessions with all observers.
+#[derive(Debug)]
+pub(crate) struct ObserverSessions {
+    reported: ReportedState,
+    directory: CachedDirectory,
+    assignments_version: DirectoryVersion,
+    /// The cluster's finalized feature level, as far as this node knows.
+    feature_level: FeatureLevel,
+    /// The snapshots being received, each with the bytes received so far.
+    incoming_snapshots: Vec<(GroupId, u64)>,
+    /// Free space on the disk that holds records and keys.
+    free_bytes: u64,
+    /// The node wants its leaders moved elsewhere (H2).
+    draining: bool,
+    /// The observer leader has said that no other node can take them.
+    no_drain_target: bool,
 }
 
-impl<P: Policy> NodeCore<P> {
-    /// A session opened: who I am, what I released (the notice may have been lost), and a beat without delay.
-    pub(crate) fn session_up(&mut self, observer: NodeId, now: BootTime, out: &mut Vec<NodeEffect>) {
-        self.told.opened(observer);
-        let to = Observers::One(observer);
-        let hello = Hello { knows: self.known.version(), knows_born: self.known.born(), ..self.config.hello.clone() };
-        out.push(tell(to, SessionUp::Hello(hello)));
-        let live = self.partitions.values().filter_map(Hosted::live);
-        out.extend(live.filter_map(|partition| partition.release_notice(now)).map(|notice| tell(to, notice)));
-        self.disk.beat_soon(now);
+impl ObserverSessions {
+    /// `directory`: the encoded copy found on disk; empty if there is none.
+    pub(crate) fn new(directory: Bytes) -> Self {
+        Self {
+            reported: ReportedState::default(),
+            directory: CachedDirectory::new(directory),
+            assignments_version: DirectoryVersion::ZERO,
+            feature_level: FIRST_LEVEL,
+            incoming_snapshots: Vec::new(),
+            free_bytes: 0,
+            draining: false,
+            no_drain_target: false,
+        }
     }
 
-    /// A message from an observer.
-    pub(crate) fn session_down(
+    pub(crate) const fn feature_level(&self) -> FeatureLevel {
+        self.feature_level
+    }
+
+    pub(crate) fn has_no_drain_target(&self) -> bool {
+        self.no_drain_target
+    }
+
+    pub(crate) fn start_draining(&mut self) {
+        self.draining = true;
+    }
+
+    pub(crate) fn set_incoming_snapshots(&mut self, snapshots: Vec<(GroupId, u64)>) {
+        self.incoming_snapshots = snapshots;
+    }
+
+    pub(crate) fn set_free_bytes(&mut self, bytes: u64) {
+        self.free_bytes = bytes;
+    }
+
+    /// A session has opened: sends the hello, and repeats all release notices, which may have been lost.
+    pub(crate) fn on_opened<P: Policy>(
         &mut self,
-        from: NodeId,
-        message: SessionDown,
+        observer: NodeId,
+        hello: &Hello,
+        replicas: &HostedReplicas<P>,
         now: BootTime,
         out: &mut Vec<NodeEffect>,
     ) {
-        match message {
-            // Its time says nothing of when it was asked for: the first beat's acknowledgement follows.
-            SessionDown::Welcome { .. } => {}
-            SessionDown::Refused { reason, fatal, raise_above } => {
-                if let Some(above) = raise_above {
-                    out.push(NodeEffect::RaiseIncarnation(above));
-                } else if fatal {
-                    out.push(NodeEffect::Fatal(reason));
-                }
-            }
-            SessionDown::Permits(permits) => {
-                for permit in permits {
-                    self.visit(permit.group, now, out, |partition, turn| partition.permit(permit, turn));
-                }
-            }
-            SessionDown::Lease(answer) => self.lease_answered(&answer, now, out),
-            SessionDown::Assignments(assignments) => self.assigned(assignments, now, out),
-            SessionDown::Directory(snapshot) => self.directory(from, snapshot, out),
-            SessionDown::HeartbeatAck {
-                seq,
-                sent,
-                cluster_time,
-                nobody_else,
-                time_accepted,
-                leap_accepted,
-                remembers,
-                ..
-            } => {
-                self.told.taken(from, seq, remembers);
-                self.cluster.learn(cluster_time, sent, now);
-                self.cluster.accept(time_accepted, now);
-                self.cluster.remember_leap(leap_accepted, now);
-                self.nobody_else |= nobody_else;
+        self.reported.on_session_opened(observer);
+        let to = Observers::One(observer);
+        let hello = Hello { knows: self.directory.version(), knows_born: self.directory.created_at(), ..hello.clone() };
+        out.push(NodeEffect::session(to, SessionUp::Hello(hello)));
+        let notices = replicas.iter_live().filter_map(|partition| partition.local().release_notice(now));
+        out.extend(notices.map(|notice| NodeEffect::session(to, notice)));
+    }
+
+    pub(crate) fn on_closed(&mut self, observer: NodeId) {
+        self.reported.on_session_closed(observer);
+    }
+
+    pub(crate) fn on_heartbeat_ack(&mut self, observer: NodeId, seq: u64, accepts_deltas: bool, no_drain_target: bool) {
+        self.reported.on_ack(observer, seq, accepts_deltas);
+        self.no_drain_target |= no_drain_target;
+    }
+
+    pub(crate) fn on_directory(&mut self, observer: NodeId, snapshot: Bytes, out: &mut Vec<NodeEffect>) {
+        self.directory.on_message(observer, snapshot, out);
+    }
+
+    /// Returns false if newer assignments have already arrived.
+    pub(crate) fn accept_assignments(&mut self, assignments: &Assignments) -> bool {
+        if assignments.version < self.assignments_version {
+            return false;
+        }
+        self.assignments_version = assignments.version;
+        // A finalized level never decreases.
+        self.feature_level = self.feature_level.max(assignments.level);
+        true
+    }
+
+    /// Sends the periodic heartbeat. `health` has its sequence number, its time and the node's health.
+    pub(crate) fn send_heartbeat<P: Policy>(
+        &mut self,
+        health: Heartbeat,
+        replicas: &mut HostedReplicas<P>,
+        last_heard: &BTreeMap<NodeId, BootTime>,
+        timing: &Timing,
+        out: &mut Vec<NodeEffect>,
+    ) {
+        let now = health.sent;
+        for local in replicas.iter_live().map(|partition| partition.local()) {
+            if local.released_at().is_some_and(|at| now.since(at) < RELEASE_REPEATED_FOR) {
+                out.extend(local.release_notice(now).map(|notice| NodeEffect::session(Observers::All, notice)));
             }
         }
-    }
-
-    fn lease_answered(&mut self, answer: &LeaseAnswer, now: BootTime, out: &mut Vec<NodeEffect>) {
-        self.cluster.learn(answer.cluster_time, answer.sent, now);
-        self.cluster.remember_leap(answer.leap_accepted, now);
-        self.cluster.compare(answer.steady_time, answer.sent, now);
-        for (group, term, verdict) in &answer.results {
-            self.visit(*group, now, out, |partition, turn| {
-                partition.lease_answered(*term, *verdict, answer.sent, turn);
-            });
-        }
-    }
-
-    /// The beat: its token came back through the WAL queue (B4).
-    pub(crate) fn beat(&mut self, seq: u64, now: BootTime, out: &mut Vec<NodeEffect>) {
-        let live = self.partitions.values().filter_map(Hosted::live);
-        let fresh = live.filter(|p| p.released.is_some_and(|release| now.since(release.at) < RELEASE_REPEATED));
-        out.extend(
-            fresh.filter_map(|partition| partition.release_notice(now)).map(|notice| tell(Observers::All, notice)),
-        );
-        let everything = self.told.says_everything(seq, now, |group| self.partitions.contains_key(&group));
-        let reports = self.beat_reports(everything, now);
-        let beat = Heartbeat { rest_as_before: !everything, ..self.heartbeat(seq, reports, now) };
-        out.push(tell(Observers::All, SessionUp::Heartbeat(beat)));
-    }
-
-    /// The reports of a beat: all, or those that are new.
-    fn beat_reports(&mut self, everything: bool, now: BootTime) -> Vec<ReplicaReport> {
-        let heard = self.heard.iter().filter(|(_, at)| now.since(**at) < self.config.timing.fence);
-        let spares = self.told.hears_the_same(heard.map(|(node, _)| *node).collect()) && !everything;
+        let is_full = self.reported.needs_full_report(health.seq, now, |group| replicas.get(group).is_some());
+        let reachable = last_heard.iter().filter(|(_, at)| now.since(**at) < timing.fence).map(|(node, _)| *node);
+        let skip_quiescent = self.reported.same_peers_reachable(reachable.collect()) && !is_full;
         let mut reports = Vec::new();
-        for hosted in self.partitions.values_mut() {
+        for hosted in replicas.iter_mut() {
             if let Some(partition) = hosted.live_mut() {
-                partition.hear(&self.heard);
-                if spares && partition.is_as_reported(now) {
-                    debug_assert!(!self.told.is_new(&mut partition.report(now), now), "a report changed at rest");
+                partition.local_mut().update_last_heard(last_heard);
+                if skip_quiescent && partition.wake_state().is_report_current(now) {
+                    debug_assert!(!self.reported.record(&mut partition.report(now), now), "a quiescent report changed");
                     continue;
                 }
             }
             let mut report = hosted.report(now);
             if let Some(partition) = hosted.live_mut() {
-                partition.was_reported(&report);
+                let is_stable = report_is_stable(&report, partition.local());
+                partition.wake_state().on_reported(is_stable);
             }
-            if self.told.is_new(&mut report, now) || everything {
+            if self.reported.record(&mut report, now) || is_full {
                 reports.push(report);
             }
         }
-        reports
+        self.send(Heartbeat { rest_as_before: !is_full, ..health }, reports, out);
     }
 
-    /// What changed, at once (P2).
-    pub(crate) fn report_changes(&mut self, now: BootTime, out: &mut Vec<NodeEffect>) {
-        if self.agenda.reports.is_empty() {
-            return;
-        }
-        let mut groups = std::mem::take(&mut self.agenda.reports);
-        groups.sort_unstable();
-        groups.dedup();
-        for group in &groups {
-            if let Some(partition) = self.partitions.get_mut(group).and_then(Hosted::live_mut) {
-                partition.hear(&self.heard);
-                partition.rest = Rest::default();
+    /// Reports `groups` at once, between two periodic heartbeats (P2).
+    pub(crate) fn send_changes<P: Policy>(
+        &mut self,
+        health: Heartbeat,
+        groups: &[GroupId],
+        replicas: &mut HostedReplicas<P>,
+        last_heard: &BTreeMap<NodeId, BootTime>,
+        out: &mut Vec<NodeEffect>,
+    ) {
+        let mut reports = Vec::new();
+        for group in groups {
+            let Some(hosted) = replicas.get_mut(*group) else { continue };
+            if let Some(partition) = hosted.live_mut() {
+                partition.local_mut().update_last_heard(last_heard);
+                partition.wake_state().wake();
             }
+            let mut report = hosted.report(health.sent);
+            self.reported.record(&mut report, health.sent);
+            reports.push(report);
         }
-        let reports = groups.iter().filter_map(|group| self.partitions.get(group)).map(|hosted| hosted.report(now));
-        let mut reports: Vec<ReplicaReport> = reports.collect();
-        for report in &mut reports {
-            self.told.is_new(report, now);
-        }
-        let seq = self.disk.next_seq();
-        let beat = Heartbeat { partial: true, ..self.heartbeat(seq, reports, now) };
-        out.push(tell(Observers::All, SessionUp::Heartbeat(beat)));
-        groups.clear();
-        self.agenda.reports = groups;
+        self.send(Heartbeat { partial: true, ..health }, reports, out);
     }
 
-    /// These snapshots come in, and so many bytes of each are there: the observers are told with the next beat.
-    pub fn receives(&mut self, snapshots: Vec<(GroupId, u64)>) {
-        self.receiving = snapshots;
-    }
-
-    fn heartbeat(&self, seq: u64, reports: Vec<ReplicaReport>, now: BootTime) -> Heartbeat {
-        Heartbeat {
-            seq,
-            sent: now,
-            wal_age: self.disk.age(now, self.oldest_write),
-            disk_ok: self.disk.ok(),
-            draining: self.draining || self.closing.is_some(),
+    fn send(&self, heartbeat: Heartbeat, reports: Vec<ReplicaReport>, out: &mut Vec<NodeEffect>) {
+        let heartbeat = Heartbeat {
             reports,
-            room: self.space.room(),
+            draining: self.draining || heartbeat.draining,
             free_bytes: self.free_bytes,
-            keys_max: self.config.limits.node_keys_max,
-            promised_keys_held: self.totals.promised,
-            receiving: self.receiving.clone(),
-            degraded_peers: self.links.degraded(),
-            ..Heartbeat::default()
-        }
-    }
-
-    /// Asks for the leases that are due among `groups`, in one message (L3). Without proof of a recent flush a
-    /// canary goes first (L4): its return asks again.
-    pub(crate) fn ask_leases(&mut self, groups: &[GroupId], now: BootTime, out: &mut Vec<NodeEffect>) {
-        if !self.disk.ok() {
-            return;
-        }
-        let mut items: Vec<LeaseItem> = groups
-            .iter()
-            .filter_map(|group| self.partitions.get(group).and_then(Hosted::live)?.lease_due(now))
-            .collect();
-        if items.is_empty() {
-            return;
-        }
-        if !self.disk.write_proof(now, &self.config.timing) {
-            self.agenda.unproven.extend(items.iter().map(|item| item.group));
-            if self.disk.want_canary(now) {
-                out.push(NodeEffect::Canary);
-            }
-            return;
-        }
-        self.add_renewals_due_soon(&mut items, now);
-        for item in &items {
-            self.visit(item.group, now, out, |partition, turn| partition.replica.lease_asked(turn.now));
-        }
-        let request = LeaseRequest { sent: now, write_proof: true, items };
-        out.push(tell(Observers::All, SessionUp::Lease(request)));
-    }
-
-    /// L3: leases whose renewal is due soon go with those that are due now. A node with hundreds of leaders so comes to
-    /// renew them all in one request, which costs the observers one read-index.
-    fn add_renewals_due_soon(&mut self, items: &mut Vec<LeaseItem>, now: BootTime) {
-        let ahead = self.config.timing.lease_retry * 2;
-        if now.since(self.renewed) < ahead {
-            return;
-        }
-        self.renewed = now;
-        let live = self.partitions.values().filter_map(Hosted::live);
-        let soon = live.filter_map(|partition| partition.replica.renewal_due(now + ahead));
-        let soon: Vec<LeaseItem> = soon.filter(|item| items.iter().all(|known| known.group != item.group)).collect();
-        items.extend(soon);
+            receiving: self.incoming_snapshots.clone(),
+            ..heartbeat
+        };
+        out.push(NodeEffect::session(Observers::All, SessionUp::Heartbeat(heartbeat)));
     }
 }

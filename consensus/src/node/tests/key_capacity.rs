@@ -32,12 +32,12 @@ fn publish(cluster: &mut Cluster, leader: u64, producer: u128, key: u128) -> boo
 /// Fifty keys, of which node `small` has room for `most`.
 fn fill(cluster: &mut Cluster, small: u64, most: u64) {
     assert!((1..=50).all(|key| publish(cluster, 1, key, key)));
-    cluster.nodes.get_mut(&small).expect("a node").core.config.limits.node_keys_max = most;
+    cluster.nodes.get_mut(&small).expect("a node").core.config_mut().limits.node_keys_max = most;
     cluster.advance(1_500);
 }
 
 fn keys(cluster: &Cluster) -> [usize; 3] {
-    [1, 2, 3].map(|id| cluster.nodes[&id].core.partitions[&GROUP].live().expect("hosted").machine.key_count())
+    [1, 2, 3].map(|id| cluster.nodes[&id].core.state_machine(GROUP).expect("hosted").key_count())
 }
 
 #[test]

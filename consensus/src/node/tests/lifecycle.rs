@@ -257,7 +257,7 @@ fn a_partition_at_rest_is_ticked_seldom_and_silence_is_noticed_all_the_same() {
     for _ in 0..40 {
         let soon = cluster.now + ms(50);
         for (id, node) in &cluster.nodes {
-            *ticks.entry(*id).or_default() += node.core.agenda.due(soon).len();
+            *ticks.entry(*id).or_default() += node.core.ticks_due(soon);
         }
         cluster.advance(50);
     }
@@ -286,8 +286,8 @@ fn an_entry_that_cannot_be_applied_sets_the_replica_aside() {
     let now = cluster.now;
     let mut out = Vec::new();
     let core = &mut cluster.nodes.get_mut(&1).expect("a node").core;
-    core.visit(GROUP, now, &mut out, |partition, turn| {
-        partition.replica.propose(turn.now, garbage, &mut partition.effects).expect("it leads");
+    core.dispatch(GROUP, now, &mut out, |partition, _| {
+        partition.local_mut().propose(garbage, now).expect("it leads");
     });
     let effects = std::mem::take(&mut out);
     cluster.run_effects(1, effects);

@@ -99,8 +99,8 @@ fn a_learner_at_rest_tells_whom_its_node_hears_with_the_next_beat() {
     let (mut cluster, _) = begun(4);
     remembers(&mut cluster, 4);
     // A replica that knows of a change never rests.
-    let learner = cluster.nodes.get_mut(&4).and_then(|node| node.core.partitions.get_mut(&GROUP)?.live_mut());
-    learner.expect("hosted").assignment.change = None;
+    let learner = cluster.nodes.get_mut(&4).expect("a node").core.replica_mut(GROUP);
+    learner.local_mut().assignment_mut().change = None;
     let (mut told, mut changes) = (false, 0);
     for step in 0..600 {
         // Its leader's node alone is no majority. Now and then a frame comes from another one, which visits no partition.

@@ -7,6 +7,7 @@ use quorate_proto::refusal::Reason;
 use quorate_proto::time::BootTime;
 
 use super::harness::{batch, sized_batch, Cluster};
+use crate::node::limits::load::Usage;
 use crate::node::{NodeEvent, NodeLimits};
 
 fn anonymous(priority: Priority, size: usize) -> bytes::Bytes {
@@ -171,7 +172,8 @@ fn a_partition_that_is_stuck_leaves_a_part_of_the_nodes_budget_to_the_others() {
         for id in [2, 3] {
             cluster.nodes.get_mut(&id).expect("a node").hang = true;
         }
-        cluster.nodes.get_mut(&1).expect("a node").core.totals.pending += others;
+        let load = cluster.nodes.get_mut(&1).expect("a node").core.load_mut();
+        load.update(Usage::default(), Usage { pending_bytes: others, ..Usage::default() });
         let mut last = cluster.publish(1, anonymous(Priority::Core, 1_000));
         while cluster.answer(1, last).is_none() {
             last = cluster.publish(1, anonymous(Priority::Core, 1_000));
@@ -271,7 +273,7 @@ fn a_read_of_the_end_is_confirmed_by_the_majority() {
 #[test]
 fn a_read_by_lease_asks_nobody_and_ends_with_the_fence() {
     let mut cluster = Cluster::led();
-    cluster.nodes.get_mut(&1).expect("a node").core.config.lease_reads = true;
+    cluster.nodes.get_mut(&1).expect("a node").core.config_mut().lease_reads = true;
     cluster.publish(1, batch(0, 0, 3));
     cluster.settle();
     cluster.cuts.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);

@@ -5,8 +5,6 @@ use quorate_proto::ids::{NodeId, Offset};
 use quorate_proto::time::LogTime;
 
 use super::harness::{batch, ms, Cluster, GROUP};
-use crate::node::hosting::Hosted;
-use crate::node::partition_replica::quiescence::Rest;
 use crate::node::NodeEvent;
 
 /// Two clusters in lock step; in the second one nothing ever rests.
@@ -31,12 +29,12 @@ impl Pair {
         for _ in 0..millis / 50 {
             let [resting, awake] = &mut self.clusters;
             for node in awake.nodes.values_mut() {
-                node.core.partitions.get_mut(&GROUP).and_then(Hosted::live_mut).expect("hosted").rest = Rest::default();
+                node.core.replica_mut(GROUP).wake_state().wake();
             }
             let [one, other] = [&mut *resting, awake].map(step);
             assert_eq!(one, other);
-            let first = resting.nodes[&1].core.partitions[&GROUP].live().expect("hosted");
-            self.rested += usize::from(first.is_as_reported(resting.now));
+            let first = resting.nodes.get_mut(&1).expect("a node").core.replica_mut(GROUP);
+            self.rested += usize::from(first.wake_state().is_report_current(resting.now));
         }
     }
 }

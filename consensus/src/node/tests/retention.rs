@@ -95,7 +95,7 @@ fn records_age_in_log_time() {
 }
 
 fn keys_min(cluster: &Cluster) -> [usize; 3] {
-    [1, 2, 3].map(|id| cluster.nodes[&id].core.partitions[&GROUP].live().expect("hosted").machine.keys_min())
+    [1, 2, 3].map(|id| cluster.nodes[&id].core.state_machine(GROUP).expect("hosted").keys_min())
 }
 
 #[test]
@@ -278,8 +278,7 @@ fn a_topic_that_is_made_while_clocks_are_wrong_begins_with_the_right_time() {
         let right = cluster.cluster_time().0 - cluster.clocks_set_us;
         // As a replica that was just made: neither its log nor its clock knows a time.
         for node in cluster.nodes.values_mut() {
-            let replica = node.core.partitions.get_mut(&GROUP).and_then(|hosted| hosted.live_mut()).expect("hosted");
-            replica.clock = Default::default();
+            node.core.replica_mut(GROUP).local_mut().reset_clock();
         }
         cluster.elect(1);
         publish(&mut cluster, 0..1);

@@ -1,59 +1,107 @@
-//! A log's own time, carried on by this node's clock: what leaders go by while nobody knows whether cluster time is right (W5).
+//! The time of one log, advanced by this node's clock. Leaders stamp entries with it while cluster time is untrusted
+//! (protocol W5).
 
 use std::time::Duration;
 
+use quorate_proto::entry::EntryTime;
 use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::time::{BootTime, LogTime};
 
-/// Read off cluster time or the log anew after this long: this node's clock may run a little faster.
-const ANEW: Duration = Duration::from_secs(3_600);
+use crate::node::time::cluster_time::ClusterTime;
+use crate::partition::Partition;
+use crate::policy::{Policy, Rule};
 
-/// See the module.
+/// After this long an earlier time is accepted too, because this node's clock may run slightly fast.
+const RESYNC_AFTER: Duration = Duration::from_secs(3_600);
+
+/// Cluster time as one partition sees it. Two kinds of clock jump show only in the log:
+/// - The clocks were set back while the node was down. The log is ahead of them, even after an acceptance.
+/// - The partition had no leader from a jump until after its acceptance. The log ends before both.
+pub(crate) fn cluster_time_for<P: Policy>(state: &Partition, cluster: &ClusterTime, now: BootTime) -> EntryTime {
+    let (time, log) = (cluster.entry_time(now), state.log_time());
+    let set_back = time.log_time > LogTime::ZERO && log.since(time.log_time.max(state.ages_from())) > TIME_LEAP;
+    let missed = cluster.missed_jump(log) && P::keeps(Rule::MissedLeap);
+    let log_shows_jump = (set_back || missed) && !state.ageing_stopped();
+    EntryTime { leapt: time.leapt || log_shows_jump, ..time }
+}
+
+/// Extrapolates a log's time between entries.
 #[derive(Debug, Default)]
 pub(crate) struct LogClock {
-    /// The log's time, and when it was that.
-    known: Option<(LogTime, BootTime)>,
-    /// The log says that cluster time leapt, and not yet that somebody accepted it.
-    doubted: bool,
-    /// Cluster time set this clock forward by more than a leap, as after a start, and no entry has said yet that it is that late.
+    /// A log time, and the local time at which it held.
+    anchor: Option<(LogTime, BootTime)>,
+    /// The log records a clock jump and no acceptance of it.
+    expiry_paused: bool,
+    /// Cluster time moved this clock far forward, as after a start, and no entry has confirmed that yet.
     unconfirmed: bool,
 }
 
 impl LogClock {
-    /// It is at least this late: by cluster time that nobody doubts, or by an entry that was applied. That was stamped a little earlier,
-    /// so whatever came soonest counts.
-    pub(crate) fn learn(&mut self, time: LogTime, now: BootTime) {
-        let old = self.known.is_none_or(|(_, at)| now.since(at) >= ANEW);
-        if time > LogTime::ZERO && (old || time > self.read(now)) {
-            self.unconfirmed |= time.since(self.read(now)) > TIME_LEAP;
-            self.known = Some((time, now));
+    /// Follows cluster time while that is trusted.
+    pub(crate) fn sync<P: Policy>(&mut self, state: &Partition, cluster: &ClusterTime, now: BootTime) {
+        let time = cluster_time_for::<P>(state, cluster, now);
+        if time.leapt || state.ageing_stopped() {
+            self.start_at(state.log_time(), now);
+        } else {
+            self.advance_to(time.log_time, now);
         }
     }
 
-    /// The machine got as far as `time`; `doubted`: cluster time leapt before. Who hears of the leap only now, as it started since and the
-    /// log was not read yet, may have learned the wrong time from the cluster. The entry that tells of it has the log's own. A replica that
-    /// was only cut off keeps its clock: that is right, and the entry old.
-    pub(crate) fn applied(&mut self, time: LogTime, doubted: bool, now: BootTime) {
-        if doubted && !self.doubted && self.unconfirmed {
-            self.known = None;
+    /// The timestamp for the next entry. While cluster time is untrusted, the log's own time continues. A clock that
+    /// is wrong for a while therefore expires no record and leaves no trace.
+    pub(crate) fn next_entry_time<P: Policy>(
+        &self,
+        state: &Partition,
+        cluster: &ClusterTime,
+        now: BootTime,
+    ) -> EntryTime {
+        let time = cluster_time_for::<P>(state, cluster, now);
+        if !P::keeps(Rule::OldTimeGoesOn) {
+            return time.log_time.into();
         }
-        self.doubted = doubted;
-        self.learn(time, now);
+        if time.leapt || state.ageing_stopped() {
+            // Until the log records the jump, this clock may hold the new time, if the node started after the jump.
+            let without_jump = cluster.without_jump(now).filter(|_| !state.ageing_stopped());
+            let own = without_jump.unwrap_or_else(|| self.read(now));
+            EntryTime { log_time: own.max(state.log_time()), ..time }
+        } else {
+            time
+        }
+    }
+
+    /// The state machine has reached `time`. A node that started after a jump may have taken the wrong time from the
+    /// cluster, so it resets to the entry that records the jump. A replica that was only disconnected keeps its clock,
+    /// which is more recent than that entry.
+    pub(crate) fn on_applied(&mut self, time: LogTime, expiry_paused: bool, now: BootTime) {
+        if expiry_paused && !self.expiry_paused && self.unconfirmed {
+            self.anchor = None;
+        }
+        self.expiry_paused = expiry_paused;
+        self.advance_to(time, now);
         if self.read(now).since(time) <= TIME_LEAP {
             self.unconfirmed = false;
         }
     }
 
-    /// Nothing else is known since the start but where the log ends.
-    pub(crate) fn begin(&mut self, time: LogTime, now: BootTime) {
-        if self.known.is_none() {
-            self.learn(time, now);
+    /// The log's time at `now`; zero if unknown.
+    pub(crate) fn read(&self, now: BootTime) -> LogTime {
+        self.anchor.map_or(LogTime::ZERO, |(time, at)| time.after(now.since(at)))
+    }
+
+    /// Takes `time` as a lower bound. Every sample is a little old, so the one that gives the latest reading wins.
+    fn advance_to(&mut self, time: LogTime, now: BootTime) {
+        let is_stale = self.anchor.is_none_or(|(_, at)| now.since(at) >= RESYNC_AFTER);
+        if time > LogTime::ZERO && (is_stale || time > self.read(now)) {
+            self.unconfirmed |= time.since(self.read(now)) > TIME_LEAP;
+            self.anchor = Some((time, now));
         }
     }
 
-    /// The log's time at `now`; zero if nothing is known.
-    pub(crate) fn read(&self, now: BootTime) -> LogTime {
-        self.known.map_or(LogTime::ZERO, |(time, at)| time.after(now.since(at)))
+    /// Starts from the end of the log if nothing else is known.
+    fn start_at(&mut self, time: LogTime, now: BootTime) {
+        if self.anchor.is_none() {
+            self.advance_to(time, now);
+        }
     }
 }
 
@@ -65,15 +113,15 @@ mod tests {
     fn it_goes_on_between_entries_however_late_these_are_applied() {
         let (mut clock, ms) = (LogClock::default(), |ms: u64| BootTime(5_000_000_000 + ms * 1_000_000));
         let stamp = |ms: i64| LogTime(1_000_000 + ms * 1_000);
-        clock.begin(stamp(0), ms(9));
+        clock.start_at(stamp(0), ms(9));
         for n in 1..1_000 {
             // Stamped by the clock itself, applied 5 ms later.
-            clock.learn(clock.read(ms(n * 10)), ms(n * 10 + 5));
+            clock.advance_to(clock.read(ms(n * 10)), ms(n * 10 + 5));
         }
         assert_eq!(clock.read(ms(10_000)), stamp(9_991));
-        clock.learn(stamp(10_000), ms(10_002));
+        clock.advance_to(stamp(10_000), ms(10_002));
         assert_eq!(clock.read(ms(20_002)), stamp(20_000), "an entry that came sooner is nearer to the truth");
-        clock.begin(stamp(0), ms(8_000_000));
+        clock.start_at(stamp(0), ms(8_000_000));
         assert_eq!(clock.read(ms(8_000_002)), stamp(8_000_000), "where the log ends says nothing any more");
     }
 
@@ -81,10 +129,10 @@ mod tests {
     fn who_hears_of_a_leap_only_from_the_log_forgets_what_the_cluster_said() {
         let (mut clock, ms) = (LogClock::default(), |ms: u64| BootTime(5_000_000_000 + ms * 1_000_000));
         let (right, wrong) = (LogTime(1_000_000), LogTime(700_000_000_000));
-        clock.learn(wrong, ms(0));
-        clock.applied(right, true, ms(1));
+        clock.advance_to(wrong, ms(0));
+        clock.on_applied(right, true, ms(1));
         assert_eq!(clock.read(ms(1)), right);
-        clock.applied(right, true, ms(2));
+        clock.on_applied(right, true, ms(2));
         assert_eq!(clock.read(ms(2)), right.after(Duration::from_millis(1)), "it goes on from there");
     }
 
@@ -92,12 +140,12 @@ mod tests {
     fn who_was_cut_off_when_time_leapt_keeps_its_clock() {
         let (mut clock, ms) = (LogClock::default(), |ms: u64| BootTime(5_000_000_000 + ms * 1_000_000));
         let (begun, away) = (LogTime(700_000_000_000), Duration::from_secs(3_000));
-        clock.applied(LogTime(1_000_000), false, ms(0));
+        clock.on_applied(LogTime(1_000_000), false, ms(0));
         // As after a start: it was down for days, and the next record says that it is that late.
-        clock.learn(begun, ms(1));
-        clock.applied(begun, false, ms(2));
+        clock.advance_to(begun, ms(1));
+        clock.on_applied(begun, false, ms(2));
         let later = ms(2) + away;
-        clock.applied(begun.after(Duration::from_secs(300)), true, later);
+        clock.on_applied(begun.after(Duration::from_secs(300)), true, later);
         assert_eq!(clock.read(later), begun.after(away + Duration::from_millis(1)), "not as old as the entry");
     }
 }

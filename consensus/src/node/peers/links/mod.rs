@@ -21,7 +21,7 @@ use crate::envelope::{Probe, ProbeKind, PROBE_PADDING_MAX};
 use link::Link;
 
 /// A commit or a round trip that takes longer than this is slow.
-pub(crate) const SLOW: Duration = Duration::from_millis(100);
+pub(super) const SLOW: Duration = Duration::from_millis(100);
 /// Interval between alerts, and between pings on one link.
 const INTERVAL: Duration = Duration::from_millis(50);
 /// One slow commit causes alerts for this long, and one alert causes pings for this long.
@@ -34,11 +34,11 @@ const TEST_BYTES_MIN: u64 = 64 << 10;
 const TEST_BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(8));
 
 /// Probes to send, each with its receiver.
-pub(crate) type Outgoing = Vec<(NodeId, Probe)>;
+pub(super) type Outgoing = Vec<(NodeId, Probe)>;
 
 /// The link measurements of one data node.
 #[derive(Debug)]
-pub(crate) struct LinkMonitor {
+pub(super) struct LinkMonitor {
     lag: EventLoopLag,
     next_round: BootTime,
     next_sequence: u64,
@@ -104,7 +104,7 @@ impl EventLoopLag {
 
 impl LinkMonitor {
     /// `tick_interval`: the longest time between two calls of [`Self::on_tick`] on an idle machine.
-    pub(crate) fn new(tick_interval: Duration, needs_witness: bool, now: BootTime) -> Self {
+    pub(super) fn new(tick_interval: Duration, needs_witness: bool, now: BootTime) -> Self {
         Self {
             lag: EventLoopLag { tick_interval, last_tick: now, worst: (Duration::ZERO, now) },
             next_round: now,
@@ -118,19 +118,19 @@ impl LinkMonitor {
     }
 
     /// A partition that this node leads commits slowly.
-    pub(crate) fn on_slow_commit(&mut self, followers: impl IntoIterator<Item = NodeId>, now: BootTime) {
+    pub(super) fn on_slow_commit(&mut self, followers: impl IntoIterator<Item = NodeId>, now: BootTime) {
         self.alerted.extend(followers.into_iter().map(|node| (node, now + ALERT_DURATION)));
     }
 
     /// Log entries arrived from a peer. `bytes` is called only while that link is being measured.
-    pub(crate) fn on_entries(&mut self, from: NodeId, bytes: impl FnOnce() -> u64) {
+    pub(super) fn on_entries(&mut self, from: NodeId, bytes: impl FnOnce() -> u64) {
         if let Some(link) = self.links.get_mut(&from) {
             link.on_entries(bytes());
         }
     }
 
     /// A probe arrived. The caller has checked that `from` and the nodes in an alert are other nodes of the cluster.
-    pub(crate) fn on_probe(
+    pub(super) fn on_probe(
         &mut self,
         (from, incarnation): (NodeId, Incarnation),
         probe: Probe,
@@ -158,7 +158,7 @@ impl LinkMonitor {
     }
 
     /// Time passes: sends the alerts, pings and capacity tests that are due.
-    pub(crate) fn on_tick(&mut self, now: BootTime, out: &mut Outgoing) {
+    pub(super) fn on_tick(&mut self, now: BootTime, out: &mut Outgoing) {
         self.lag.on_tick(now);
         if now < self.deadline() {
             return;
@@ -187,7 +187,7 @@ impl LinkMonitor {
     }
 
     /// When [`Self::on_tick`] has work to do next.
-    pub(crate) fn deadline(&self) -> BootTime {
+    pub(super) fn deadline(&self) -> BootTime {
         if self.alerted.is_empty() && self.suspects.is_empty() {
             BootTime::MAX
         } else {
@@ -196,12 +196,12 @@ impl LinkMonitor {
     }
 
     /// The peers that this node reports as degraded.
-    pub(crate) fn degraded(&self) -> Vec<NodeId> {
+    pub(super) fn degraded(&self) -> Vec<NodeId> {
         self.suspects.iter().filter(|(_, suspect)| suspect.degraded.is_some()).map(|(node, _)| *node).collect()
     }
 
     /// Whether [`Self::degraded`] has changed since the last call.
-    pub(crate) fn take_changed(&mut self) -> bool {
+    pub(super) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
 

@@ -1,0 +1,240 @@
+//! Decides which records may be deleted, and when (protocol W6).
+//!
+//! ```text
+//!  tick ─► Survey ─► Surveyed (segments on disk) ─► every replica: Roll, if the active segment is too old or large
+//!                                                └► serving leader: proposes `trim`, if a limit is exceeded
+//!  trim applied on every replica ─► low watermark ─► checkpoint ─► storage deletes the whole segments below it
+//! ```
+//! Ages are measured in log time. After a clock jump nothing is deleted until an operator accepts the new time (W5).
+//! Existing records then age from the acceptance.
+
+use std::time::Duration;
+
+use quorate_proto::control::Retention;
+use quorate_proto::entry::{EntryBuilder, EntryTime};
+use quorate_proto::ids::{Offset, Term};
+use quorate_proto::time::{BootTime, LogTime};
+
+use crate::node::context::Context;
+use crate::node::effect::NodeEffect;
+use crate::node::local::LocalReplica;
+use crate::policy::Policy;
+
+/// The maximum number of closed segments in one survey. Later ones are trimmed after the next survey.
+pub const SURVEYED_MAX: usize = 16;
+/// A segment covers at most a quarter of each retention limit, which bounds how much is kept beyond that limit.
+const SEGMENTS_PER_LIMIT: u32 = 4;
+/// The survey interval for long retention times.
+const SURVEY_INTERVAL_MAX: Duration = Duration::from_secs(600);
+
+/// The segments that one replica has on disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Held {
+    /// The size of all segments, in bytes.
+    pub bytes: u64,
+    /// The oldest closed segments, oldest first; at most [`SURVEYED_MAX`].
+    pub closed: Vec<HeldSegment>,
+    /// The active segment: the log time of its first entry, and its size in bytes. `None` while it is empty.
+    pub open: Option<(LogTime, u64)>,
+    /// The log time of the oldest readable record.
+    pub oldest: Option<LogTime>,
+}
+
+/// A segment that is no longer appended to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HeldSegment {
+    /// The offset after its last record.
+    pub end: Offset,
+    /// Its size in bytes.
+    pub bytes: u64,
+    /// The log time of its last entry.
+    pub newest: LogTime,
+}
+
+impl Held {
+    /// Treats everything older than `start` as written at `start` (W5).
+    fn no_older_than(mut self, start: LogTime) -> Self {
+        self.closed.iter_mut().for_each(|segment| segment.newest = segment.newest.max(start));
+        self.open = self.open.map(|(since, bytes)| (since.max(start), bytes));
+        self
+    }
+}
+
+/// The end of the last segment that may be deleted.
+fn trim_point(retention: Retention, survey: &Held, now: LogTime) -> Option<Offset> {
+    let mut remaining = survey.bytes;
+    let mut low = None;
+    for segment in &survey.closed {
+        let is_expired = retention.age.is_some_and(|age| segment.newest.after(age) < now);
+        let is_surplus = retention.bytes.is_some_and(|bytes| remaining.saturating_sub(segment.bytes) >= bytes);
+        if !is_expired && !is_surplus {
+            break;
+        }
+        remaining = remaining.saturating_sub(segment.bytes);
+        low = Some(segment.end);
+    }
+    low
+}
+
+/// Whether the active segment covers so much of a limit that it could not be deleted in time.
+fn should_roll(retention: Retention, survey: &Held, now: LogTime) -> bool {
+    survey.open.is_some_and(|(since, bytes)| {
+        retention.age.is_some_and(|age| since.after(age / SEGMENTS_PER_LIMIT) < now)
+            || retention.bytes.is_some_and(|limit| bytes >= limit / u64::from(SEGMENTS_PER_LIMIT))
+    })
+}
+
+fn survey_interval(retention: Retention, min: Duration) -> Duration {
+    match retention.age {
+        Some(age) if retention.bytes.is_none() => (age / 64).clamp(min, SURVEY_INTERVAL_MAX.max(min)),
+        _ => min,
+    }
+}
+
+/// Applies a topic's retention limits to one replica's segments.
+#[derive(Debug, Default)]
+pub(crate) struct LogTrimmer {
+    /// When the newest survey was requested.
+    last_survey: Option<BootTime>,
+    /// The active segment was rolled in the current round of surveys.
+    rolled: bool,
+    survey: Held,
+    /// The newest trim that this replica proposed.
+    proposed: Option<(Term, Offset)>,
+}
+
+impl LogTrimmer {
+    /// Requests a survey if one is due. With unlimited retention, surveys stop once the oldest record is known.
+    pub(crate) fn survey_if_due<P: Policy>(&mut self, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+        let (retention, state) = (local.assignment().retention, local.state_machine());
+        let is_empty = state.low_watermark() == state.high_watermark();
+        let is_settled = is_empty || (retention.is_forever() && self.survey.oldest.is_some());
+        let interval = survey_interval(retention, ctx.config.limits.survey_every);
+        if !is_settled && self.last_survey.is_none_or(|at| ctx.now.since(at) >= interval) {
+            self.rolled = false;
+            self.request_survey(local, ctx);
+        }
+    }
+
+    fn request_survey<P: Policy>(&mut self, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+        self.last_survey = Some(ctx.now);
+        ctx.out.push(NodeEffect::Survey { group: local.group(), low: local.state_machine().low_watermark() });
+    }
+
+    /// Storage has answered a survey: rolls the active segment or proposes a trim.
+    pub(crate) fn on_survey<P: Policy>(
+        &mut self,
+        survey: Held,
+        handing_off: bool,
+        local: &mut LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) {
+        let (retention, state) = (local.assignment().retention, local.state_machine());
+        self.survey = survey.no_older_than(state.ages_from());
+        let time = local.cluster_time(ctx);
+        if local.assignment().deleted || state.ageing_stopped() || time.leapt {
+            return;
+        }
+        // Cluster time may still be unknown, and log time never decreases.
+        let now = time.log_time.max(state.log_time());
+        if !self.rolled && should_roll(retention, &self.survey, now) {
+            self.rolled = true;
+            ctx.out.push(NodeEffect::Roll(local.group()));
+            self.request_survey(local, ctx);
+        } else if let Some(low) = trim_point(retention, &self.survey, now).filter(|_| !handing_off) {
+            self.propose_trim(low.min(state.high_watermark()), time, local, ctx.now);
+        }
+    }
+
+    /// Only the serving leader moves the low watermark, and only through an entry (W6).
+    fn propose_trim<P: Policy>(&mut self, low: Offset, time: EntryTime, local: &mut LocalReplica<P>, now: BootTime) {
+        let Some(term) = local.serving_term(now) else { return };
+        let proposed = self.proposed.filter(|(in_term, _)| *in_term == term).map(|(_, low)| low);
+        if low <= local.state_machine().low_watermark().max(proposed.unwrap_or_default()) {
+            return;
+        }
+        // If the proposal is dropped, the next survey repeats it.
+        if local.propose(EntryBuilder::trim(low, time), now).is_some() {
+            self.proposed = Some((term, low));
+        }
+    }
+
+    /// The low watermark has moved, so the oldest record is a different one.
+    pub(crate) fn on_trimmed(&mut self) {
+        self.survey.oldest = None;
+        self.survey_soon();
+    }
+
+    /// Makes a survey due at the next tick.
+    pub(crate) fn survey_soon(&mut self) {
+        self.last_survey = None;
+    }
+
+    /// The log time of the oldest record; zero if there is none or it is not known yet.
+    pub(crate) fn oldest_record(&self) -> LogTime {
+        self.survey.oldest.unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3_600);
+
+    fn at(hours: u32) -> LogTime {
+        LogTime(1_000_000).after(HOUR * hours)
+    }
+
+    /// Closed segments of 100 bytes and ten records, one an hour; the one in use has 10 bytes.
+    fn survey(closed: u32) -> Held {
+        let segment = |n| HeldSegment { end: Offset(u64::from(n) * 10 + 10), bytes: 100, newest: at(n) };
+        Held {
+            bytes: u64::from(closed) * 100 + 10,
+            closed: (0..closed).map(segment).collect(),
+            open: Some((at(closed), 10)),
+            oldest: Some(at(0)),
+        }
+    }
+
+    fn limits(age: Option<Duration>, bytes: Option<u64>) -> Retention {
+        Retention { age, bytes, keys: None }
+    }
+
+    #[test]
+    fn only_segments_whose_newest_record_is_too_old_go() {
+        let day = limits(Some(HOUR * 24), None);
+        assert_eq!(trim_point(day, &survey(5), at(24)), None, "exactly as old as promised");
+        assert_eq!(trim_point(day, &survey(5), at(25)), Some(Offset(10)));
+        assert_eq!(trim_point(day, &survey(5), at(99)), Some(Offset(50)), "never the one in use");
+        assert_eq!(trim_point(Retention::default(), &survey(5), at(99)), None);
+    }
+
+    #[test]
+    fn at_least_the_promised_bytes_stay() {
+        assert_eq!(trim_point(limits(None, Some(310)), &survey(5), at(5)), Some(Offset(20)));
+        assert_eq!(trim_point(limits(None, Some(311)), &survey(5), at(5)), Some(Offset(10)));
+        assert_eq!(trim_point(limits(None, Some(511)), &survey(5), at(5)), None);
+        let both = limits(Some(HOUR), Some(400));
+        assert_eq!(trim_point(both, &survey(5), at(5)), Some(Offset(40)), "whichever bound is passed first");
+    }
+
+    #[test]
+    fn a_segment_spans_a_quarter_of_a_bound_at_most() {
+        let quiet = Held { closed: Vec::new(), ..survey(0) };
+        assert!(!should_roll(limits(Some(HOUR * 4), None), &quiet, at(1)));
+        assert!(should_roll(limits(Some(HOUR * 4), None), &quiet, at(2)));
+        assert!(
+            should_roll(limits(None, Some(40)), &quiet, at(0)) && !should_roll(limits(None, Some(44)), &quiet, at(0))
+        );
+        assert!(!should_roll(limits(Some(HOUR), None), &Held { open: None, ..quiet }, at(99)), "nothing is in it");
+    }
+
+    #[test]
+    fn what_is_kept_for_long_is_looked_at_seldom() {
+        let every = Duration::from_secs(10);
+        assert_eq!(survey_interval(limits(Some(HOUR * 24 * 7), None), every), SURVEY_INTERVAL_MAX);
+        assert_eq!(survey_interval(limits(Some(HOUR), None), every), HOUR / 64);
+        assert_eq!(survey_interval(limits(Some(HOUR * 24 * 7), Some(1)), every), every);
+    }
+}
