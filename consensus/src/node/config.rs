@@ -1,4 +1,4 @@
-//! What a data node's core is told at its start, and its bounds.
+//! The configuration and the limits of a data node's core.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,87 +14,88 @@ use crate::replica::ObserverLoss;
 use crate::space::Marks;
 use crate::timing::Timing;
 
-/// What a data node's core is told at its start.
+/// The configuration of a data node's core.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// Who the node is; sent first on every session. Its incarnation is already durable (B1).
+    /// The node's identity, sent first in every session. Its incarnation is already durable (B1).
     pub hello: Hello,
     /// The observers that the shell holds sessions with.
     pub observers: Vec<NodeId>,
-    /// Durations of the protocol.
+    /// The protocol's timeouts and intervals.
     pub timing: Timing,
-    /// Bounds of queues and logs.
+    /// Limits on queues, logs and memory.
     pub limits: NodeLimits,
-    /// Jitter of the election time-outs is drawn from this (the core has no randomness of its own).
+    /// Seeds the jitter of election timeouts. The core has no other randomness.
     pub seed: u64,
-    /// The WAL may have lost flushed entries (B2): replicas opened from it only veto until they caught up.
+    /// The WAL may have lost flushed entries (B2). Replicas opened from it veto elections until they have caught up.
     pub suspect_log: bool,
-    /// Groups whose files are here but whose log is gone: made anew under their old ids they only veto, until they have
-    /// caught up with a leader elected since (B2).
+    /// Groups that have files here but no log. They are recreated under their old IDs, and veto elections until they
+    /// have caught up with a leader that was elected since (B2).
     pub lost_groups: BTreeSet<GroupId>,
-    /// The newest directory that the node keeps, encoded; empty = none (M5).
+    /// The node's encoded copy of the directory; empty if it has none (M5).
     pub directory: Bytes,
-    /// The log lost flushed writes, perhaps whole groups: what is not found may have been there (B2).
+    /// The WAL lost flushed writes, perhaps whole groups. Any group that is missing may have been here (B2).
     pub log_lost: bool,
-    /// What leaders do that cannot renew their lease (L6).
+    /// What a leader does when it cannot renew its lease (L6).
     pub observer_loss: ObserverLoss,
-    /// Linearizable reads rest on the leader's lease and fence alone (R1), without asking the majority.
+    /// Linearizable reads rely on the leader's lease and fence instead of a round trip to the majority (R1).
     pub lease_reads: bool,
 }
 
-/// Every bound of the node's core. All in bytes unless said otherwise.
+/// The limits of a data node's core, in bytes unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeLimits {
-    /// Publishes admitted and undecided, per partition; beyond it `BUSY`.
+    /// Pending (admitted and unanswered) publishes per partition. Further ones are refused with `BUSY`.
     pub partition_pending_bytes: u64,
-    /// The same for the whole node: one budget, lowest priority refused first. Its last quarter is for partitions that have little
-    /// in it.
+    /// Pending publishes of the whole node. The lowest priority is refused first. The last quarter is reserved for
+    /// partitions that have little pending.
     pub node_pending_bytes: u64,
-    /// Publishes admitted and undecided, per partition, as a count.
+    /// The number of pending publishes per partition.
     pub partition_pending_requests: usize,
-    /// An entry gathers batches up to this; a larger batch is an entry of its own.
+    /// The size up to which batches are combined into one entry. A larger batch gets an entry of its own.
     pub entry_bytes: usize,
-    /// Entries proposed and not yet flushed locally; what comes meanwhile gathers.
+    /// The number of entries per partition that are proposed and not flushed locally. Further publishes queue up.
     pub unflushed_entries: usize,
-    /// Entries proposed and not yet committed.
+    /// Entries per partition that are proposed and not committed.
     pub uncommitted_bytes: u64,
-    /// Entries of all partitions that are proposed and not yet flushed locally; what comes meanwhile gathers.
+    /// Entries of all partitions that are proposed and not flushed locally: the WAL window.
     pub node_unflushed_bytes: u64,
-    /// Applied log that no checkpoint covers, per partition; beyond it one is asked for.
+    /// A partition takes a checkpoint once it has applied this much since the last one.
     pub checkpoint_bytes: u64,
-    /// The same summed over the node; beyond it the largest tail is asked for.
+    /// The same for the whole node. Beyond it, every partition with more than an equal share takes a checkpoint.
     pub node_checkpoint_bytes: u64,
-    /// Log that a checkpoint covers and that is kept all the same, per partition: a follower that is a little behind
-    /// then needs no snapshot.
+    /// Checkpointed log that each partition retains, so that a slightly lagging follower needs no snapshot.
     pub retain_bytes: u64,
-    /// The same summed over the node: of many partitions each keeps its fair share.
+    /// The same for the whole node. Each partition retains at most an equal share.
     pub node_retain_bytes: u64,
-    /// More is kept for followers that are being served out of the log, until the node keeps so much in all. Where more is published
-    /// while a snapshot is on its way, the next one brings what is missing, which is less each time.
+    /// The node retains up to this much log in total for followers that are catching up. A follower that needs more
+    /// gets another, smaller, incremental snapshot.
     pub node_served_bytes: u64,
-    /// A partition that applied anything gets a checkpoint at least this often.
+    /// A partition that has applied anything takes a checkpoint at least this often.
     pub checkpoint_every: Duration,
-    /// What lies on a partition's disk is looked at this often, if its records are not kept for ever.
+    /// The shortest interval between two retention checks of a partition.
     pub survey_every: Duration,
-    /// Bytes waiting in the storage queue of one partition beyond which publishes are refused `BUSY`.
+    /// The storage queue of one partition. Beyond it, publishes are refused with `BUSY`.
     pub storage_backlog_bytes: u64,
     /// The same for the whole node.
     pub node_storage_backlog_bytes: u64,
-    /// Log entries that the whole node keeps in memory besides those not yet applied.
+    /// The entry cache of the whole node, not counting entries that are still to be applied.
     pub node_cache_bytes: usize,
-    /// A leader whose oldest entry waits for so long for room in the log, a flush or a majority refuses low priority; normal after twice and
-    /// core after four times that. By default both of the first come before a stalled log costs the leadership (B4).
+    /// A leader refuses low priority once its oldest entry has waited this long for the WAL window, a flush or a
+    /// majority. It refuses normal priority after twice as long, and core priority after four times. By default the
+    /// first two happen before a stalled WAL ends the leadership (B4).
     pub degraded_after: Duration,
-    /// Linearizable reads waiting, per partition.
+    /// The number of pending linearizable reads per partition.
     pub partition_reads: usize,
-    /// Idempotency keys that a partition keeps in memory; older ones of its window are looked up in the key index. By default
-    /// the million that every window holds fit, with the table of which some have left already.
+    /// The number of idempotency keys that a partition keeps in memory. Older ones are looked up in the key index. The
+    /// default fits the million keys that a window guarantees, plus one partly expired table.
     pub partition_keys_in_memory: usize,
-    /// The same for the whole node; beyond it each partition has its fair share.
+    /// The same for the whole node. Beyond it, each partition gets an equal share.
     pub node_keys_in_memory: usize,
-    /// Keys that all windows of the node remember together, in memory or in the key index; beyond it the longest are cut.
+    /// The number of keys in all key windows of the node, in memory or in the key index. Beyond it, the longest windows
+    /// shrink.
     pub node_keys_max: u64,
-    /// Free space at which the node changes what it does (B5).
+    /// The thresholds of free disk space (B5).
     pub marks: Marks,
 }
 
@@ -129,14 +130,14 @@ impl Default for NodeLimits {
     }
 }
 
-/// The machine of a replica as storage recovered it: a `Checkpoint` effect's `state` and the key runs
-/// (`AppliedEntry::keys`) up to the same index, oldest first. Runs that blocks of the key index cover may be left out.
+/// A state machine as storage recovered it: the `state` of a `Checkpoint` effect, and the key runs
+/// (`AppliedEntry::keys`) up to the same index. Runs that blocks of the key index cover may be left out.
 #[derive(Clone, Debug, Default)]
 pub struct MachineImage {
-    /// `PartitionState`, encoded, as in the last `Checkpointed`.
+    /// The encoded `PartitionState` of the last durable checkpoint.
     pub state: Bytes,
     /// The blocks of the key index that `state` names (`partition::key_blocks`), or none.
     pub key_blocks: Vec<Arc<KeyBlock>>,
-    /// Key runs of the entries up to it.
+    /// The key runs of the entries up to the checkpoint, oldest first.
     pub key_runs: Vec<Bytes>,
 }

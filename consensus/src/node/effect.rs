@@ -1,4 +1,4 @@
-//! What a data node's core asks its shell to do, in order.
+//! The effects that a data node's core returns to its shell.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::space::Ballast;
 
 pub use crate::partition::{AppliedEntry, StoredBatch};
 
-/// To whom a session message goes.
+/// The receivers of a session message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Observers {
     /// Every observer with an open session.
@@ -25,46 +25,46 @@ pub enum Observers {
     One(NodeId),
 }
 
-/// What readers on other threads need of a partition, published as a whole.
+/// The state of a partition that readers on other threads need. It is replaced atomically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct View {
     /// Offset after the last applied record.
     pub high_watermark: Offset,
     /// First offset that may still be read.
     pub low_watermark: Offset,
-    /// Term.
+    /// The Raft term.
     pub term: Term,
-    /// What this replica is.
+    /// This replica's role.
     pub role: Role,
-    /// Node that leads, if known.
+    /// The leader's node, if known.
     pub leader: Option<NodeId>,
-    /// Its topic is deleted: no client finds it. It may be restored.
+    /// The topic is deleted and hidden from clients. It can still be restored.
     pub deleted: bool,
 }
 
-/// What a partition's leader says of an idempotency key (I8).
+/// The leader's answer about an idempotency key (protocol I8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyReport {
-    /// What became of it.
+    /// The key's outcome.
     pub fate: KeyFate,
-    /// Leader epoch in which it was asked.
+    /// The term of the leader that answered.
     pub term: Term,
-    /// Everything committed before this is taken into account.
+    /// The answer reflects everything committed before this time.
     pub as_of: LogTime,
-    /// Keys applied later than this are all remembered; zero: all that ever were.
+    /// All keys applied after this time are remembered. Zero if no key was ever forgotten.
     pub remembers_since: LogTime,
 }
 
-/// What a partition's leader says of a producer (I4).
+/// The leader's answer about a producer (protocol I4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerReport {
-    /// What is known; `None`: nothing.
+    /// The producer's state; `None` if the producer is unknown.
     pub known: Option<KnownProducer>,
-    /// Leader epoch in which it was asked.
+    /// The term of the leader that answered.
     pub term: Term,
-    /// Everything committed before this is taken into account.
+    /// The answer reflects everything committed before this time.
     pub as_of: LogTime,
-    /// Producers that were used later than this are all known; zero: all that ever were.
+    /// All producers used after this time are remembered. Zero if no producer was ever forgotten.
     pub remembers_since: LogTime,
 }
 
@@ -79,93 +79,94 @@ impl From<&ProducerReport> for DescribeProducerResponse {
         Self { producer_id, producer_epoch, next_sequence: next.0, newest, as_of_us, remembers_since_us }
     }
 }
-/// Names a question to the key index within its group.
+
+/// Identifies a key index lookup within its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyQuestion(pub u64);
 
-/// An order to the shell. Effects are executed in the order given.
+/// A command to the shell. Effects must be executed in order.
 #[derive(Debug)]
 pub enum NodeEffect {
-    /// Write and flush; then `NodeEvent::Persisted`.
+    /// Write and flush this, then send `NodeEvent::Persisted`.
     Persist(PersistWrite),
-    /// Pass through the WAL queue without writing; then `NodeEvent::TokenBack` (B4).
+    /// Pass a token through the WAL's queue without writing, then send `NodeEvent::TokenBack` (B4).
     WalToken {
-        /// Which.
+        /// The token's sequence number.
         seq: u64,
     },
-    /// Write and flush something small, because nothing else was flushed for a while; then `CanaryFlushed` (L4).
+    /// Write and flush a small record to prove that the WAL works, then send `CanaryFlushed` (L4).
     Canary,
-    /// To a peer's replica. Lost messages are allowed; order within a lane is kept.
+    /// Send a message to a peer. It may be lost, but not reordered within its traffic class.
     Send {
-        /// Which node.
+        /// The receiver.
         node: NodeId,
-        /// Which connection.
+        /// The traffic class, which selects the connection.
         lane: Lane,
-        /// What.
+        /// The message.
         envelope: Box<Envelope>,
     },
-    /// To observers.
+    /// Send a message to observers.
     Session {
-        /// To whom.
+        /// The receivers.
         to: Observers,
-        /// What.
+        /// The message.
         message: Box<SessionUp>,
     },
-    /// Addresses of the peers, when they change.
+    /// The peers' addresses have changed.
     Peers(Vec<PeerInfo>),
-    /// The answer to a `Publish`. `Ok`: committed, and in this replica's machine.
+    /// The answer to a `Publish`. `Ok` means committed, and applied on this replica.
     Answer {
-        /// Which request.
+        /// The request's ticket.
         ticket: Ticket,
-        /// Its fate.
+        /// Its outcome.
         result: Result<Receipt, Refusal>,
     },
-    /// The answer to a `ReadLatest`: the high watermark, linearizable.
+    /// The answer to a `ReadLatest`.
     ReadAnswer {
-        /// Which request.
+        /// The request's ticket.
         ticket: Ticket,
-        /// Offset and leader epoch.
+        /// The high watermark and the leader's term.
         result: Result<(Offset, Term), Refusal>,
     },
     /// The answer to an `Outcome` or a `Resolve`.
     KeyAnswer {
-        /// Which request.
+        /// The request's ticket.
         ticket: Ticket,
-        /// What became of the key.
+        /// The key's outcome.
         result: Result<KeyReport, Refusal>,
     },
     /// The answer to a `DescribeProducer`.
     ProducerAnswer {
-        /// Which request.
+        /// The request's ticket.
         ticket: Ticket,
-        /// What is known of it.
+        /// The producer's state.
         result: Result<ProducerReport, Refusal>,
     },
-    /// A replica is hosted now: make its files and views. Emitted before any other effect of the group. If another
-    /// replica of the group was hosted before, its data stay until it is retired, and are not mixed with these.
+    /// Create the files and views of a newly hosted replica. This precedes all its other effects. The data of an
+    /// earlier replica of the group must be kept apart until that one is retired.
     Open(Assignment),
-    /// Applied entries, in order: append to the segment, put into the tail cache.
+    /// Append these applied entries, in order, to the active segment and the tail cache.
     Append {
         /// The group.
         group: GroupId,
         /// The entries.
         entries: Vec<AppliedEntry>,
     },
-    /// New view for readers. Emitted after the `Append` that it covers.
+    /// Give readers a new view. It follows the `Append` that it covers.
     View {
         /// The group.
         group: GroupId,
         /// The view.
         view: View,
     },
-    /// Store in the readers' atomic word (F1). Emitted before any effect that gives leadership up.
+    /// Store the serving deadline that readers check (F1). This precedes any effect that gives up leadership.
     ServeUntil {
         /// The group.
         group: GroupId,
-        /// Serve before this; `ZERO` = do not.
+        /// Readers may be served before this time; `ZERO` means not at all.
         until: BootTime,
     },
-    /// Read entries from the WAL; then `EntriesFetched`.
+    /// Read entries from the WAL, then send `EntriesFetched`.
     Fetch {
         /// The group.
         group: GroupId,
@@ -173,11 +174,10 @@ pub enum NodeEffect {
         from: LogIndex,
         /// One past the last.
         to: LogIndex,
-        /// Bytes at most.
+        /// The maximum number of bytes to read.
         max_bytes: u64,
     },
-    /// The applied tail grew past its bound: write a checkpoint. `state` is the machine at `index`
-    /// (`PartitionState` without keys: they are in the key runs). Then `Checkpointed`.
+    /// Write a checkpoint, then send `Checkpointed`.
     Checkpoint {
         /// The group.
         group: GroupId,
@@ -185,97 +185,96 @@ pub enum NodeEffect {
         index: LogIndex,
         /// Its term.
         term: Term,
-        /// The machine's state.
+        /// The encoded `PartitionState` at `index`. It has no idempotency keys; those are in the key runs.
         state: Bytes,
     },
-    /// Put these keys into the key index, sorted by `KeyBlock::of`; then `KeysIndexed`.
+    /// Put these keys into the key index, sorted by `KeyBlock::of`, then send `KeysIndexed`.
     IndexKeys {
         /// The group.
         group: GroupId,
         /// The keys.
         table: Arc<KeyTable>,
     },
-    /// Tell which keys lie there in the key index; then `KeysFound`. Entries wait for it.
+    /// Look up keys in the key index, then send `KeysFound`. An entry or a read is waiting for it.
     FindKeys {
         /// The group.
         group: GroupId,
-        /// Names the answer.
+        /// Identifies the answer.
         question: KeyQuestion,
-        /// Where to look.
+        /// The positions of the keys.
         places: Vec<KeyPlace>,
     },
-    /// Tell what lies on the disk of the group; then `Surveyed` (W6).
+    /// List the group's segments, then send `Surveyed` (W6).
     Survey {
         /// The group.
         group: GroupId,
         /// First offset that may still be read.
         low: Offset,
     },
-    /// Append to a new segment from here on, so that the one in use can be deleted in time (W6).
+    /// Start a new segment, so that the active one can be deleted in time (W6).
     Roll(GroupId),
-    /// Make a snapshot of the storage at its newest checkpoint for a follower; then `SnapshotBuilt`.
+    /// Build a snapshot from the newest checkpoint, then send `SnapshotBuilt`.
     BuildSnapshot {
         /// The group.
         group: GroupId,
-        /// For whom.
+        /// The follower that needs it.
         to: ReplicaId,
     },
-    /// Put a received snapshot in place of the group's files; then `SnapshotInstalled`.
+    /// Replace the group's files with a received snapshot, then send `SnapshotInstalled`.
     InstallSnapshot {
         /// The group.
         group: GroupId,
-        /// Its position.
+        /// The snapshot's index.
         index: LogIndex,
         /// Its term.
         term: Term,
-        /// The machine's state.
+        /// The encoded `PartitionState` at `index`. It has no idempotency keys; those are in the key runs.
         data: Bytes,
     },
-    /// A snapshot of the group at this position came, and is not installed: a leader of an older term sent it, say. Its files may go.
+    /// Delete the files of a received snapshot that will not be installed, e.g. because its sender's term is old.
     DiscardSnapshot {
         /// The group.
         group: GroupId,
-        /// Its position.
+        /// The snapshot's index.
         index: LogIndex,
     },
-    /// The directory has no more use for this replica's data (M1): delete them, also if it was not hosted any more.
-    /// May come again and again.
+    /// Delete a replica's data, whether or not it is still hosted (M1). This effect may be repeated.
     Retire {
         /// The group.
         group: GroupId,
         /// The replica; another one of the group may be hosted now.
         replica: ReplicaId,
     },
-    /// This replica is wanted again, because the one that was to take its place on this node was given up, and its data lie
-    /// on this disk: hand the leaders over, end the process, start again; the start opens it. May come again and again.
+    /// Hand over all leaders and restart the process, so that it opens this replica's retained data. The replica is
+    /// needed again because its replacement on this node was abandoned. This effect may be repeated.
     Reopen {
         /// The group.
         group: GroupId,
         /// The replica.
         replica: ReplicaId,
     },
-    /// The node's incarnation must be greater than this (M1, a replaced disk): store it, end the process, start again.
+    /// Store an incarnation greater than this and restart the process. The node's disk was replaced (M1).
     RaiseIncarnation(Incarnation),
-    /// Keep the directory, for observers that lose theirs (M5); it replaces what was kept before.
+    /// Store this copy of the directory in place of the previous one, for observers that lose theirs (M5).
     KeepDirectory(Bytes),
-    /// The replica is set aside (M3): keep its files, report it.
+    /// A replica is quarantined (M3). Keep its files and report it.
     Quarantined {
         /// The group.
         group: GroupId,
-        /// Why.
+        /// The reason.
         reason: String,
     },
-    /// The room on the disks changed (B5).
+    /// The level of free disk space has changed (B5).
     Room(Room),
-    /// Remove the ballast, or make it again (B5).
+    /// Delete or recreate the ballast files (B5).
     Ballast(Ballast),
-    /// The observers refuse this identity for good: stop the process, the supervisor must not restart it.
+    /// The observers reject this node's identity permanently. Stop the process; the supervisor must not restart it.
     Fatal(String),
-    /// For operators, metrics and coverage.
+    /// An event for logs, metrics and the simulator's coverage.
     Note {
         /// The group.
         group: GroupId,
-        /// What.
+        /// The event.
         note: Note,
     },
 }

@@ -1,4 +1,4 @@
-//! What happens to a data node.
+//! The events that a shell feeds to a data node's core.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,132 +17,133 @@ use crate::node::retention::segments::Held;
 use crate::partition::{KeyBlock, KeysFound};
 use crate::space::Free;
 
-/// One publish: a verified batch that waits for its fate. The answer names `ticket`, exactly once.
+/// A request to append a verified record batch. It gets exactly one answer, which carries `ticket`.
 #[derive(Clone, Debug)]
 pub struct Publish {
-    /// Unique within the process.
+    /// Identifies the answer; unique within the process.
     pub ticket: Ticket,
     /// The partition.
     pub group: GroupId,
-    /// Record batch as it came; the shell checked its header and CRC with `proto::batch`.
+    /// The record batch as received. The shell has checked its header and CRC with `proto::batch`.
     pub batch: Bytes,
-    /// Who sent it, e.g. `anonymous@127.0.0.1`.
+    /// The sender's principal, e.g. `anonymous@127.0.0.1`.
     pub principal: Bytes,
-    /// Application instance, as it names itself.
+    /// The client ID that the application chose.
     pub client_id: Bytes,
-    /// Connection it came on.
+    /// The connection on which it arrived.
     pub connection: u64,
-    /// Identity of this request over retries of the transport.
+    /// The request's ID, which stays the same across transport retries.
     pub operation: OperationId,
-    /// Not admitted any more after this.
+    /// The request is refused if it reaches the partition at or after this time.
     pub deadline: BootTime,
 }
 
-/// A key whose fate is to be decided (I8). The answer names `ticket`, exactly once.
+/// A request to decide the outcome of an idempotency key (protocol I8). It gets exactly one answer, which carries
+/// `ticket`.
 #[derive(Clone, Debug)]
 pub struct Resolve {
-    /// Unique within the process.
+    /// Identifies the answer; unique within the process.
     pub ticket: Ticket,
     /// The partition.
     pub group: GroupId,
-    /// Which key.
+    /// The idempotency key.
     pub asked: KeyToResolve,
-    /// Who asks; `received` is set by the core.
+    /// The sender's identity. The core sets `received`.
     pub meta: BatchMeta,
-    /// Not admitted any more after this.
+    /// The request is refused if it reaches the partition at or after this time.
     pub deadline: BootTime,
 }
 
-/// An event with everything a [`super::NodeEffect`] of earlier asked for, or from outside.
+/// An input from outside, or the completion of an earlier [`super::NodeEffect`].
 #[derive(Debug)]
 pub enum NodeEvent {
-    /// At least every `Timing::tick`/2; the core keeps its own deadlines.
+    /// Time has passed. Send it at `NodeCore::next_deadline`, and at least every `Timing::tick` / 2.
     Tick,
     /// A Raft message from a peer.
     Peer {
-        /// The node that it came from: where an answer goes that no replica can give (M3).
+        /// The sender's node. A message for an unknown replica is answered there (M3).
         from: NodeId,
         /// The message.
         envelope: Box<Envelope>,
     },
-    /// The connection to a peer broke: suspicion may start, proof it is not (S2).
+    /// The connection to a peer broke. This may start a suspicion, but proves nothing (S2).
     PeerLost(NodeId),
-    /// The write `id` of `group` is flushed. `at`: when the flush ended.
+    /// A write is flushed.
     Persisted {
         /// The group.
         group: GroupId,
-        /// Which write.
+        /// The write's ID.
         id: PersistId,
         /// When its flush ended.
         at: BootTime,
     },
-    /// The heartbeat token came back through the WAL queue (B4). `age`: of the oldest flush in flight then.
+    /// The heartbeat token has passed through the WAL's queue (B4).
     TokenBack {
-        /// Which token.
+        /// The token's sequence number.
         seq: u64,
-        /// Age of the oldest flush in flight.
+        /// The age of the oldest flush in flight at that time.
         age: Duration,
     },
-    /// The canary flush ended (L4).
+    /// The canary write is flushed (L4).
     CanaryFlushed {
-        /// When.
+        /// When its flush ended.
         at: BootTime,
     },
-    /// An append or flush failed (B3): serve no more, release all leases. The shell exits with 74 afterwards.
+    /// A WAL append or flush failed (B3). All replicas stop serving and release their leases. The shell then exits with
+    /// status 74.
     WalPoisoned,
-    /// The WAL was found damaged by reading it back (B6): lead nothing any more. The next start takes it for suspect.
+    /// Reading the WAL back found damage (B6). The node stops leading, and the next start treats the log as suspect.
     LogDamaged,
     /// A publish.
     Publish(Publish),
-    /// A linearizable end offset is wanted (R1).
+    /// A linearizable read of the end offset (R1).
     ReadLatest {
-        /// Names the answer.
+        /// Identifies the answer.
         ticket: Ticket,
         /// The partition.
         group: GroupId,
     },
-    /// What became of a key? Only looks; linearizable (I8, R1).
+    /// A linearizable read of an idempotency key's outcome (I8, R1). Unlike `Resolve`, it changes nothing.
     Outcome {
-        /// Names the answer.
+        /// Identifies the answer.
         ticket: Ticket,
         /// The partition.
         group: GroupId,
-        /// Which key.
+        /// The idempotency key.
         asked: KeyToResolve,
     },
-    /// What is known of a producer? Only looks; linearizable (I4, R1).
+    /// A linearizable read of a producer's state (I4, R1).
     DescribeProducer {
-        /// Names the answer.
+        /// Identifies the answer.
         ticket: Ticket,
         /// The partition.
         group: GroupId,
-        /// Which producer, whatever its run.
+        /// The producer, in any of its sessions.
         producer: ProducerId,
     },
-    /// Decide the fate of a key (I8).
+    /// A request to decide the outcome of an idempotency key (I8).
     Resolve(Resolve),
-    /// The session with an observer is open (send `Hello` first: the effect for it is emitted).
+    /// A session with an observer has opened. The core answers with the `Hello` to send first.
     SessionUp(NodeId),
-    /// It broke.
+    /// The session with an observer has ended.
     SessionLost(NodeId),
     /// A message from an observer.
     Session {
-        /// Who.
+        /// The sender.
         observer: NodeId,
-        /// What.
+        /// The message.
         message: Box<SessionDown>,
     },
-    /// Entries asked for by `Fetch`; `None` if they are compacted away (a snapshot follows).
+    /// The result of a `Fetch`.
     EntriesFetched {
         /// The group.
         group: GroupId,
-        /// First index asked for.
+        /// The first index that was requested.
         from: LogIndex,
-        /// The entries.
+        /// The entries; `None` if they are compacted, in which case the follower gets a snapshot.
         entries: Option<Vec<Entry>>,
     },
-    /// The storage has everything of `group` up to `index` on disk (segments flushed) and `state` describes it:
-    /// the log may be compacted to there.
+    /// A `Checkpoint` is durable, and so are the segments up to its index. The log may be compacted up to there.
     Checkpointed {
         /// The group.
         group: GroupId,
@@ -151,85 +152,85 @@ pub enum NodeEvent {
         /// Key–value pairs to put in the same write as the compaction.
         puts: Vec<(&'static str, Bytes)>,
     },
-    /// Old entries of these groups hold files of the node's log in place, which therefore grows: nothing that a checkpoint
-    /// covers is kept for followers any more.
+    /// Old entries of these groups keep WAL files from being purged. The groups drop the checkpointed entries that they
+    /// retain for followers.
     CompactWanted(Vec<GroupId>),
-    /// The snapshot asked for by `BuildSnapshot` stands ready in storage; `data` is the machine's state in it.
+    /// The result of a `BuildSnapshot`: the snapshot is ready in storage.
     SnapshotBuilt {
         /// The group.
         group: GroupId,
-        /// For whom.
+        /// The follower that needs it.
         to: ReplicaId,
-        /// Its position.
+        /// The snapshot's index.
         index: LogIndex,
         /// Its term.
         term: Term,
         /// Membership at `index`.
         conf_state: ConfState,
-        /// Machine state (what `Restore` gets on the other side).
+        /// The encoded state machine, which the receiver gets in `InstallSnapshot`.
         data: Bytes,
     },
-    /// Sending it ended.
+    /// Sending a snapshot has ended.
     SnapshotSent {
         /// The group.
         group: GroupId,
-        /// To whom.
+        /// The follower.
         to: ReplicaId,
-        /// It arrived whole and was taken.
+        /// The follower received and accepted all of it.
         ok: bool,
     },
-    /// The storage installed what `InstallSnapshot` asked for: its files stand in place and are flushed.
+    /// The result of an `InstallSnapshot`: the snapshot's files are in place and flushed.
     SnapshotInstalled {
         /// The group.
         group: GroupId,
-        /// Its position.
+        /// The snapshot's index.
         index: LogIndex,
-        /// The machine as it stands in the snapshot, key runs included.
+        /// The state machine in the snapshot, including its key runs.
         image: MachineImage,
-        /// Key–value pairs (the storage's checkpoint) for the same write that makes the log start at the snapshot.
+        /// Storage's checkpoint, to put in the same write that restarts the log at the snapshot.
         puts: Vec<(&'static str, Bytes)>,
     },
-    /// The storage's queue for `group` holds this many bytes not yet written (back-pressure).
+    /// The size of a group's storage queue, for backpressure.
     StorageBacklog {
         /// The group.
         group: GroupId,
-        /// Bytes waiting.
+        /// Bytes that are not written yet.
         bytes: u64,
     },
-    /// What `IndexKeys` gave is in the key index: `FindKeys` finds it there.
+    /// The result of an `IndexKeys`: `FindKeys` can now find those keys.
     KeysIndexed {
         /// The group.
         group: GroupId,
-        /// Where each of them lies.
+        /// The position of each key.
         block: Arc<KeyBlock>,
     },
-    /// What `FindKeys` asked for.
+    /// The result of a `FindKeys`.
     KeysFound {
         /// The group.
         group: GroupId,
-        /// Which question.
+        /// The lookup's ID.
         question: KeyQuestion,
-        /// The key at each place.
+        /// The key at each requested position.
         found: KeysFound,
     },
-    /// What `Survey` asked for.
+    /// The result of a `Survey`.
     Surveyed {
         /// The group.
         group: GroupId,
-        /// What lies on its disk.
+        /// Its segments on disk.
         held: Held,
     },
-    /// The stored records of `group` are damaged (B6): its replica is set aside.
+    /// A group's stored records are damaged (B6). Its replica is quarantined.
     Damaged {
         /// The group.
         group: GroupId,
         /// What was found.
         reason: String,
     },
-    /// What is free on the node's disks, once a second (B5). The first one before anything else.
+    /// The free space on the node's disks (B5). Send it before any other event, and then once a second.
     Space(Vec<Free>),
-    /// Ask the observers to hand this node's leaders over (H2); it goes on serving meanwhile.
+    /// Asks the observers to move this node's leaders elsewhere (H2). The node keeps serving meanwhile.
     Drain,
-    /// Stop taking publishes; leaders that are left resign.
+    /// The node stops accepting publishes, and its remaining leaders resign.
     Shutdown,
 }

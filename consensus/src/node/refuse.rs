@@ -1,4 +1,5 @@
-//! The node core's own refusals, each in four parts. Texts are made only when something is refused.
+//! The refusals of the node's core. Each has a reason, what happened, its subject, and what to do. The texts are only
+//! formatted when a request is refused.
 
 use std::time::Duration;
 
@@ -6,17 +7,17 @@ use quorate_proto::control::{Assignment, Room, Strain};
 use quorate_proto::ids::{GroupId, NodeId, Term};
 use quorate_proto::refusal::{Reason, Refusal};
 
-/// Advice where the end of the state is not foreseeable: a push of new routes usually comes first.
+/// The retry delay when the end of the condition is unknown. New routes usually reach the client sooner.
 pub(crate) const DEFAULT_RETRY: Duration = Duration::from_millis(100);
-/// Advice of a fenced leader: it reopens or resigns within R = 300 ms (F3).
+/// The retry delay of a fenced leader, which recovers or resigns within 300 ms (F3).
 const FENCE_RETRY: Duration = Duration::from_millis(50);
-/// Shortest advice of one that was just elected.
+/// The shortest retry delay of a newly elected leader.
 const FENCE_RETRY_MIN: Duration = Duration::from_millis(2);
 
-/// Advice while a disk is full: a leader that can move has moved by then.
+/// The retry delay while a disk is full. A leader that can move has moved by then.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(250);
 
-/// `topic/partition`, as every text names it.
+/// The partition's name in messages: `topic/partition`.
 pub(crate) fn subject(assignment: &Assignment) -> String {
     format!("{}/{}", assignment.topic, assignment.partition.get())
 }
@@ -32,7 +33,7 @@ pub(crate) fn not_hosted(group: GroupId, node: NodeId) -> Refusal {
     .retry_after(DEFAULT_RETRY)
 }
 
-/// What the key index was asked for has left the key window.
+/// The keys that were looked up in the key index have left the key window.
 pub(crate) fn key_window_moved(assignment: &Assignment) -> Refusal {
     let what = "the partition forgot old keys while it looked for this one";
     Refusal::new(Reason::Busy, what, subject(assignment), "ask again").retry_after(DEFAULT_RETRY)
@@ -69,7 +70,7 @@ pub(crate) fn not_leader(assignment: &Assignment, leader: Option<NodeId>) -> Ref
     }
 }
 
-/// Leadership ended while the request was undecided (W4).
+/// Leadership ended after the request was proposed and before it was applied (W4).
 pub(crate) fn outcome_unknown(assignment: &Assignment, leader: Option<NodeId>, term: Term) -> Refusal {
     let mut refusal = not_leader(assignment, leader).of_unknown_fate();
     refusal.what = format!("leadership of {term} ended before the fate of the request was decided");
@@ -77,13 +78,12 @@ pub(crate) fn outcome_unknown(assignment: &Assignment, leader: Option<NodeId>, t
     refusal
 }
 
-/// Clients may hear of a new leader before it serves, which is a matter of milliseconds: each is to ask again after as long as it
-/// has led already.
+/// Clients can learn of a new leader a few milliseconds before it serves. They retry after as long as it has led.
 fn fence_retry(elected: Option<Duration>) -> Duration {
     elected.map_or(FENCE_RETRY, |elected| elected.clamp(FENCE_RETRY_MIN, FENCE_RETRY))
 }
 
-/// A leader that may not serve now (F1). `elected`: how long ago, if it has not acknowledged anything since.
+/// The leader is fenced (F1). `elected`: the time since its election, if it has acknowledged nothing since.
 pub(crate) fn fenced(assignment: &Assignment, node: NodeId, elected: Option<Duration>) -> Refusal {
     Refusal::new(
         Reason::Fenced,
@@ -94,7 +94,7 @@ pub(crate) fn fenced(assignment: &Assignment, node: NodeId, elected: Option<Dura
     .retry_after(fence_retry(elected))
 }
 
-/// A planned handoff did not come to its end (H2).
+/// A planned handoff failed (H2).
 pub(crate) fn handoff_failed(assignment: &Assignment, leader: Option<NodeId>) -> Refusal {
     Refusal::new(
         Reason::Handoff,
@@ -106,7 +106,7 @@ pub(crate) fn handoff_failed(assignment: &Assignment, leader: Option<NodeId>) ->
     .retry_after(DEFAULT_RETRY)
 }
 
-/// The node is closing.
+/// The node is shutting down.
 pub(crate) fn shutting_down(assignment: &Assignment, node: NodeId) -> Refusal {
     Refusal::new(
         Reason::Handoff,
@@ -139,7 +139,7 @@ pub(crate) fn replicas_full(assignment: &Assignment) -> Refusal {
     .retry_after(DISK_FULL_RETRY)
 }
 
-/// A bound is reached.
+/// A queue's limit in bytes is reached.
 pub(crate) fn busy(assignment: &Assignment, what: &str, bytes: u64, limit: u64, delay: Duration) -> Refusal {
     Refusal::new(
         Reason::Busy,
@@ -150,7 +150,7 @@ pub(crate) fn busy(assignment: &Assignment, what: &str, bytes: u64, limit: u64, 
     .retry_after(delay)
 }
 
-/// Too many requests of one kind wait.
+/// A queue's limit in requests is reached.
 pub(crate) fn busy_count(assignment: &Assignment, what: &str, limit: usize, delay: Duration) -> Refusal {
     Refusal::new(
         Reason::Busy,
@@ -172,7 +172,7 @@ pub(crate) fn degraded(assignment: &Assignment, level: Strain, lag: Duration, de
     .retry_after(delay)
 }
 
-/// It came after its deadline.
+/// The request reached the partition after its deadline.
 pub(crate) fn deadline_exceeded(assignment: &Assignment) -> Refusal {
     Refusal::new(
         Reason::Deadline,
@@ -182,7 +182,7 @@ pub(crate) fn deadline_exceeded(assignment: &Assignment) -> Refusal {
     )
 }
 
-/// The replica was set aside.
+/// The replica is quarantined.
 pub(crate) fn quarantined(assignment: &Assignment, reason: &str) -> Refusal {
     Refusal::new(
         Reason::NoLeader,
@@ -193,7 +193,7 @@ pub(crate) fn quarantined(assignment: &Assignment, reason: &str) -> Refusal {
     .retry_after(DEFAULT_RETRY)
 }
 
-/// The shell let a batch through that cannot be read.
+/// The batch passed the shell's checks but cannot be parsed.
 pub(crate) fn bad_batch(assignment: &Assignment, what: impl Into<String>) -> Refusal {
     Refusal::new(Reason::BadBatch, what, subject(assignment), "build the batch as docs/reference/formats.md says")
 }

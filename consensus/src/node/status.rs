@@ -6,35 +6,35 @@ use quorate_proto::control::{Assignment, ReplicaReport, Role, Room};
 use quorate_proto::ids::{GroupId, LogIndex};
 use quorate_proto::time::BootTime;
 
-/// One replica as metrics see it.
+/// The state of one replica.
 #[derive(Clone, Debug)]
 pub struct PartitionStatus {
-    /// What the node hosts.
+    /// The replica's assignment.
     pub assignment: Assignment,
     /// As reported to the observers.
     pub report: ReplicaReport,
-    /// F1 holds before this; `ZERO` = the replica does not serve.
+    /// The replica may serve before this time (F1); `ZERO` if it does not serve.
     pub serve_until: BootTime,
-    /// Age of the contact with a majority, on a leader (C2).
+    /// On a leader: the time since its last contact with a majority (C2).
     pub contact_age: Option<Duration>,
-    /// Bytes of publishes admitted and undecided.
+    /// Bytes of publishes that are admitted and not yet answered.
     pub pending_bytes: u64,
-    /// Requests admitted and undecided.
+    /// The number of those publishes.
     pub pending_requests: usize,
     /// Bytes applied since the last checkpoint.
     pub unchecked_bytes: u64,
     /// Index of the last checkpoint.
     pub checkpoint: LogIndex,
-    /// Idempotency keys remembered …
+    /// The number of idempotency keys in the key window.
     pub keys: usize,
-    /// … and those of them that are in memory, with some that were forgotten.
+    /// The number of keys in memory, including some that have left the window.
     pub keys_in_memory: usize,
-    /// So far back all of them are, in log time; `None`: none was ever forgotten.
+    /// How far back the key window reaches, in log time; `None` if no key was ever forgotten.
     pub key_age: Option<Duration>,
 }
 
 impl PartitionStatus {
-    /// Of a replica that is set aside (M3).
+    /// The status of a quarantined replica (M3).
     pub(crate) fn quarantined(assignment: &Assignment, report: ReplicaReport) -> Self {
         debug_assert_eq!(report.role, Role::Quarantined);
         Self {
@@ -66,15 +66,15 @@ pub struct NodeCounters {
     pub proposed: u64,
     /// Entries applied.
     pub applied: u64,
-    /// Answers that waited for nothing: the batch was known (I3).
+    /// Duplicate batches that were answered at admission (I3).
     pub duplicates: u64,
     /// Elections won.
     pub elected: u64,
-    /// Times that a leader released its term.
+    /// Terms that leaders released.
     pub released: u64,
     /// Peer messages for groups, replicas or incarnations that are not here (M3).
     pub strangers: u64,
-    /// Times that it asked for a key window to be cut.
+    /// Requests to shrink a key window.
     pub key_cuts: u64,
     /// Messages of this node that a peer answered with `STALE_INCARNATION` (M3).
     pub stale_answers: u64,
@@ -85,20 +85,20 @@ pub struct NodeCounters {
 pub struct NodeStatus {
     /// Replicas hosted.
     pub replicas: usize,
-    /// Those that lead.
+    /// Replicas that lead.
     pub leaders: usize,
-    /// It is draining, and the observer leader knows no other node that could take its leaders.
+    /// The node is draining, and the observer leader knows no other node that can take its leaders.
     pub nobody_else: bool,
-    /// Age of the oldest flush in flight, as the last token saw it (B4).
+    /// The age of the oldest item in the WAL's queue (B4).
     pub wal_age: Duration,
-    /// The WAL failed (B3) or stalls (B4).
+    /// False if the WAL has failed (B3) or is stalled (B4).
     pub disk_ok: bool,
-    /// Room on the disks (B5).
+    /// The level of free disk space (B5).
     pub room: Room,
-    /// Publishes admitted and undecided, bytes.
+    /// Bytes of publishes that are admitted and not yet answered.
     pub pending_bytes: u64,
-    /// Groups set aside (M3).
+    /// The quarantined groups (M3).
     pub quarantined: Vec<GroupId>,
-    /// Since the start.
+    /// Counters since the start.
     pub counters: NodeCounters,
 }

@@ -1,4 +1,4 @@
-//! What the node's core keeps in the key–value pairs of a group beside what its replica keeps there.
+//! Encodes and decodes what the node stores for a group in addition to its Raft log.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -10,8 +10,8 @@ use crate::node::config::MachineImage;
 use crate::partition::{KeysOnDisk, Partition, PartitionLimits};
 use crate::replica::Quarantine;
 
-/// Key of the group's [`Assignment`]: written when the replica is first opened and when its members change, so
-/// that a node finds its replicas again without asking anybody.
+/// The key of the group's [`Assignment`] in the WAL. It is written when the replica is created and whenever the
+/// assignment changes, so that a node finds its replicas at start without the observers.
 pub const ASSIGNMENT: &str = "assignment";
 
 /// A stored assignment that can't be read.
@@ -19,7 +19,7 @@ pub const ASSIGNMENT: &str = "assignment";
 #[error("stored assignment can't be read: {0}")]
 pub struct BadAssignment(String);
 
-/// As stored under [`ASSIGNMENT`].
+/// Encodes the value for [`ASSIGNMENT`].
 #[must_use]
 pub fn encode_assignment(assignment: &Assignment) -> Bytes {
     internal::Assignment {
@@ -71,7 +71,7 @@ pub fn decode_assignment(bytes: Bytes) -> Result<Assignment, BadAssignment> {
     })
 }
 
-/// The machine that `image` holds. `seed`: see [`Partition::seeded`].
+/// Restores the state machine in `image`. For `seed`, see [`Partition::seeded`].
 pub(crate) fn restore_state_machine(
     assignment: &Assignment,
     image: MachineImage,

@@ -136,7 +136,7 @@ impl Checkpoints {
         self.last_started = now;
     }
 
-    /// Returns the index through which the log may be compacted, or `None` if `index` is not the checkpoint in progress.
+    /// Returns the index through which the log may be compacted, or `None` if that checkpoint is not in progress.
     fn finish(&mut self, index: LogIndex, retain: u64, catch_up: Option<CatchUp>) -> Option<LogIndex> {
         let (_, bytes) = self.in_progress.take_if(|(started, _)| *started == index)?;
         self.tail_bytes = self.tail_bytes.saturating_sub(bytes);

@@ -71,7 +71,7 @@ impl<P: Policy> NodeCore<P> {
         self.replicas.live(group).map(|partition| partition.local().state_machine())
     }
 
-    /// Until when the leader is within its fence, ignoring its lease and its no-op; `ZERO` if the replica does not lead.
+    /// Until when the leader is within its fence, ignoring lease and no-op; `ZERO` if the replica does not lead.
     #[must_use]
     pub fn fence_until(&self, group: GroupId, now: BootTime) -> BootTime {
         self.raft(group).map_or(BootTime::ZERO, |raft| raft.fence_until(now))

@@ -155,7 +155,7 @@ impl OutgoingHandoff {
         None
     }
 
-    /// Releases the term once the target has flushed the whole log and no request is `in_flight`. Returns whether it did.
+    /// Releases the term once the target has flushed the whole log and no request is `in_flight`. True if it did.
     pub(crate) fn release_if_ready<P: Policy>(
         &mut self,
         in_flight: bool,

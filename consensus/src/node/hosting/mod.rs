@@ -200,7 +200,7 @@ impl<P: Policy> HostedReplicas<P> {
         }
     }
 
-    /// Only a founding member of a new partition and a learner may start with an empty log. Any other replica, including
+    /// Only a founding member of a new partition and a learner may start with an empty log. Any other replica, even
     /// one that is being promoted, has been here before and may have voted (M1).
     pub(crate) fn plan_start(&self, assignment: &Assignment, config: &NodeConfig) -> StartPlan {
         if self.retained.contains(&(assignment.group, assignment.replica)) {

@@ -1,7 +1,7 @@
 //! Bounds the idempotency keys of all key windows of a node together (protocol I7). Each key costs memory and disk.
 //!
 //! ```text
-//!   node over its limit ─► one length for its longest windows ─► their leaders ─► `config` entry ─► all replicas shrink
+//!   node over its limit ─► a length for its longest windows ─► their leaders ─► `config` entry ─► replicas shrink
 //! ```
 //! All replicas must forget the same keys, so a node can only ask, and repeats that while it has too many. No window
 //! shrinks below what its topic guarantees. One that then covers less than 24 h raises the usual alarm.

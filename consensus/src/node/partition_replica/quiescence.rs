@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   any event ─► awake ─► a full tick finds an idle leader ─► for 1 s its ticks only send heartbeats
-//!                     └─► a node heartbeat reports it ─► no new report until its next tick or a change in the peers heard
+//!                     └─► a node heartbeat reports it ─► no new report until its next tick or a change of peers
 //! ```
 //! Peers and observers receive the same messages on either path; `node/tests/quiescence.rs` compares them.
 

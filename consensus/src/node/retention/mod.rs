@@ -1,4 +1,4 @@
-//! Expiry of records and idempotency keys. The leader decides by proposing an entry, so all replicas drop the same data.
+//! Expiry of records and idempotency keys. The leader proposes an entry, so all replicas drop the same data.
 //!
 //! - `segments`: trims the log by age and size (protocol W6).
 //! - `key_window`: sets the number of idempotency keys that are remembered (I7).

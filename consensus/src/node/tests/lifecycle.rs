@@ -214,7 +214,7 @@ fn an_assignment_opens_a_replica_once() {
     assert_eq!(cluster.nodes[&1].opened, [GROUP]);
 }
 
-/// Case 4: a directory that forgot a partition is no reason to delete it.
+/// A directory that forgot a partition is no reason to delete it.
 #[test]
 fn a_replica_that_the_directory_does_not_name_is_kept_goes_on_and_is_reported() {
     let mut cluster = Cluster::led();

@@ -103,7 +103,7 @@ fn a_learner_at_rest_tells_whom_its_node_hears_with_the_next_beat() {
     learner.local_mut().assignment_mut().change = None;
     let (mut told, mut changes) = (false, 0);
     for step in 0..600 {
-        // Its leader's node alone is no majority. Now and then a frame comes from another one, which visits no partition.
+        // Its leader's node alone is no majority. Occasional frames from another node wake no partition.
         if step % 47 == 46 {
             let envelope =
                 Box::new(Envelope { stale: true, ..Envelope::bare(GROUP, Incarnation(1), Message::default()) });

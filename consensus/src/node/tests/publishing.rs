@@ -164,7 +164,6 @@ fn a_full_partition_is_busy_lowest_priority_first() {
     assert_eq!(cluster.answer(1, core), None, "core comes last");
 }
 
-/// Case 29.
 #[test]
 fn a_partition_that_is_stuck_leaves_a_part_of_the_nodes_budget_to_the_others() {
     let stuck = |others: u64| {

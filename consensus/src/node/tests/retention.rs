@@ -311,7 +311,7 @@ fn a_deleted_topics_replicas_go_on_and_serve_no_client_until_it_is_restored() {
     assert!(!cluster.nodes[&1].view.deleted);
 }
 
-/// Case 18: the same name and number, another incarnation.
+/// The same name and number, another incarnation.
 #[test]
 fn messages_of_a_recreated_partition_reach_no_replica_of_its_namesake() {
     let mut cluster = Cluster::led();

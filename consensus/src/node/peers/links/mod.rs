@@ -1,4 +1,5 @@
-//! Finds a leader whose commits are slow because of its own network links (protocol S4, `docs/operations/slow-links.md`).
+//! Finds a leader whose commits are slow because of its own network links
+//! (protocol S4, `docs/operations/slow-links.md`).
 //!
 //! ```text
 //!   leader     an entry waits too long for its commit ─► alert to its followers
