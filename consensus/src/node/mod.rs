@@ -1,49 +1,54 @@
-//! The data node's core: [`NodeCore`] owns every replica that the node hosts, its session with the observers,
-//! the leases it holds, and its heartbeat token. Shells and simulator feed [`NodeEvent`]s and execute [`NodeEffect`]s.
+//! The pure core of a data node. A shell, or the simulator, feeds [`NodeEvent`]s to [`NodeCore`] and executes the
+//! [`NodeEffect`]s that it returns.
+//!
+//! Two routers hold the parts and pass events to them. Each part owns its state and the decisions about it.
+//!
+//! ```text
+//!   core                  NodeCore, the router of the node
+//!   ├ hosting             which replicas the node hosts
+//!   ├ scheduler           which partitions need a tick, a report or work at the end of the iteration
+//!   ├ session             heartbeats, reports and lease requests to the observers
+//!   ├ peers               the other data nodes, and slow links to them
+//!   ├ wal_health          WAL stalls and failures
+//!   ├ limits              node-wide bounds, and each partition's share of them
+//!   ├ time                cluster time and log time
+//!   └ partition_replica   PartitionReplica, the router of one partition
+//!     ├ local             the Raft replica and its state machine; every part below acts on them
+//!     ├ publish           admission, batching and answers for publishes and resolves
+//!     ├ read              linearizable reads
+//!     ├ apply             the apply queue, the key index, checkpoints and snapshots
+//!     ├ retention         expiry of records and idempotency keys
+//!     ├ handoff           planned transfer of leadership
+//!     └ membership        replica changes
+//! ```
+//! A partition's parts see their node only through the borrowed `Context`.
 
-mod agenda;
-mod applying;
-mod checkpoints;
-mod cluster_time;
+mod apply;
 mod config;
-mod disk;
-mod dispatch;
-mod early_keys;
+mod context;
+mod core;
 pub mod effect;
 pub mod event;
-mod execute;
 mod handoff;
 mod hosting;
-mod inspect;
-mod key_index;
-mod key_room;
-mod known;
-mod links;
-mod log_clock;
-mod marks;
+mod limits;
+mod local;
 mod membership;
 mod partition_replica;
-mod pipeline;
+mod peers;
 mod publish;
-mod reading;
-mod reads;
-mod receiving;
+mod read;
 mod refuse;
-mod resolves;
-mod rest;
 pub mod retention;
-mod rng;
+mod scheduler;
 mod session;
-mod shares;
-mod stalls;
 mod status;
 pub mod stored;
-mod strain;
-mod told;
-mod window;
+mod time;
+mod wal_health;
 
+pub use self::core::NodeCore;
 pub use config::{MachineImage, NodeConfig, NodeLimits};
-pub use dispatch::NodeCore;
 pub use effect::NodeEffect;
 pub use event::NodeEvent;
 pub use hosting::first_members;

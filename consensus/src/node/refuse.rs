@@ -1,4 +1,5 @@
-//! The node core's own refusals, each in four parts. Texts are made only when something is refused.
+//! The refusals of the node's core. Each has a reason, what happened, its subject, and what to do. The texts are only
+//! formatted when a request is refused.
 
 use std::time::Duration;
 
@@ -6,51 +7,51 @@ use quorate_proto::control::{Assignment, Room, Strain};
 use quorate_proto::ids::{GroupId, NodeId, Term};
 use quorate_proto::refusal::{Reason, Refusal};
 
-/// Advice where the end of the state is not foreseeable: a push of new routes usually comes first.
-pub(super) const SOON: Duration = Duration::from_millis(100);
-/// Advice of a fenced leader: it reopens or resigns within R = 300 ms (F3).
+/// The retry delay when the end of the condition is unknown. New routes usually reach the client sooner.
+pub(crate) const DEFAULT_RETRY: Duration = Duration::from_millis(100);
+/// The retry delay of a fenced leader, which recovers or resigns within 300 ms (F3).
 const FENCE_RETRY: Duration = Duration::from_millis(50);
-/// Shortest advice of one that was just elected.
-const FIRST_RETRY: Duration = Duration::from_millis(2);
+/// The shortest retry delay of a newly elected leader.
+const FENCE_RETRY_MIN: Duration = Duration::from_millis(2);
 
-/// Advice while a disk is full: a leader that can move has moved by then.
-const FULL_RETRY: Duration = Duration::from_millis(250);
+/// The retry delay while a disk is full. A leader that can move has moved by then.
+const DISK_FULL_RETRY: Duration = Duration::from_millis(250);
 
-/// `topic/partition`, as every text names it.
-pub(super) fn subject(assignment: &Assignment) -> String {
+/// The partition's name in messages: `topic/partition`.
+pub(crate) fn subject(assignment: &Assignment) -> String {
     format!("{}/{}", assignment.topic, assignment.partition.get())
 }
 
 /// The partition is not hosted here.
-pub(super) fn not_hosted(group: GroupId, node: NodeId) -> Refusal {
+pub(crate) fn not_hosted(group: GroupId, node: NodeId) -> Refusal {
     Refusal::new(
         Reason::StaleIncarnation,
         "this node hosts no replica of the partition",
         format!("{group}, {node}"),
         "fetch the routes anew and send it to the leader they name",
     )
-    .retry_after(SOON)
+    .retry_after(DEFAULT_RETRY)
 }
 
-/// What the key index was asked for has left the key window.
-pub(super) fn keys_moved(assignment: &Assignment) -> Refusal {
+/// The keys that were looked up in the key index have left the key window.
+pub(crate) fn key_window_moved(assignment: &Assignment) -> Refusal {
     let what = "the partition forgot old keys while it looked for this one";
-    Refusal::new(Reason::Busy, what, subject(assignment), "ask again").retry_after(SOON)
+    Refusal::new(Reason::Busy, what, subject(assignment), "ask again").retry_after(DEFAULT_RETRY)
 }
 
 /// The topic is deleted, and not restored yet.
-pub(super) fn deleted(assignment: &Assignment) -> Refusal {
+pub(crate) fn deleted(assignment: &Assignment) -> Refusal {
     Refusal::new(
         Reason::UnknownTopic,
         "the topic was deleted",
         subject(assignment),
         "use another topic, or restore it (`quorate topic list --deleted`)",
     )
-    .retry_after(SOON)
+    .retry_after(DEFAULT_RETRY)
 }
 
 /// The replica does not lead; the leader, if known, is named.
-pub(super) fn not_leader(assignment: &Assignment, leader: Option<NodeId>) -> Refusal {
+pub(crate) fn not_leader(assignment: &Assignment, leader: Option<NodeId>) -> Refusal {
     match leader {
         Some(leader) => Refusal::new(
             Reason::NotLeader,
@@ -65,26 +66,25 @@ pub(super) fn not_leader(assignment: &Assignment, leader: Option<NodeId>) -> Ref
             subject(assignment),
             "wait for the routes to name a leader",
         )
-        .retry_after(SOON),
+        .retry_after(DEFAULT_RETRY),
     }
 }
 
-/// Leadership ended while the request was undecided (W4).
-pub(super) fn undecided(assignment: &Assignment, leader: Option<NodeId>, term: Term) -> Refusal {
+/// Leadership ended after the request was proposed and before it was applied (W4).
+pub(crate) fn outcome_unknown(assignment: &Assignment, leader: Option<NodeId>, term: Term) -> Refusal {
     let mut refusal = not_leader(assignment, leader).of_unknown_fate();
     refusal.what = format!("leadership of {term} ended before the fate of the request was decided");
     refusal.action = "send it again under the same identity: the answer tells its one true fate".into();
     refusal
 }
 
-/// Clients may hear of a new leader before it serves, which is a matter of milliseconds: each is to ask again after as long as it
-/// has led already.
+/// Clients can learn of a new leader a few milliseconds before it serves. They retry after as long as it has led.
 fn fence_retry(elected: Option<Duration>) -> Duration {
-    elected.map_or(FENCE_RETRY, |elected| elected.clamp(FIRST_RETRY, FENCE_RETRY))
+    elected.map_or(FENCE_RETRY, |elected| elected.clamp(FENCE_RETRY_MIN, FENCE_RETRY))
 }
 
-/// A leader that may not serve now (F1). `elected`: how long ago, if it has not acknowledged anything since.
-pub(super) fn fenced(assignment: &Assignment, node: NodeId, elected: Option<Duration>) -> Refusal {
+/// The leader is fenced (F1). `elected`: the time since its election, if it has acknowledged nothing since.
+pub(crate) fn fenced(assignment: &Assignment, node: NodeId, elected: Option<Duration>) -> Refusal {
     Refusal::new(
         Reason::Fenced,
         "the leader may not serve: contact to a majority or its lease is missing",
@@ -94,8 +94,8 @@ pub(super) fn fenced(assignment: &Assignment, node: NodeId, elected: Option<Dura
     .retry_after(fence_retry(elected))
 }
 
-/// A planned handoff did not come to its end (H2).
-pub(super) fn handed_over(assignment: &Assignment, leader: Option<NodeId>) -> Refusal {
+/// A planned handoff failed (H2).
+pub(crate) fn handoff_failed(assignment: &Assignment, leader: Option<NodeId>) -> Refusal {
     Refusal::new(
         Reason::Handoff,
         "the leader handed over and the next one did not take the request",
@@ -103,44 +103,44 @@ pub(super) fn handed_over(assignment: &Assignment, leader: Option<NodeId>) -> Re
         "send it again under the same identity, to the leader that the routes name",
     )
     .led_by(leader)
-    .retry_after(SOON)
+    .retry_after(DEFAULT_RETRY)
 }
 
-/// The node is closing.
-pub(super) fn closing(assignment: &Assignment, node: NodeId) -> Refusal {
+/// The node is shutting down.
+pub(crate) fn shutting_down(assignment: &Assignment, node: NodeId) -> Refusal {
     Refusal::new(
         Reason::Handoff,
         "the node is closing and takes no more publishes",
         format!("{}, {node}", subject(assignment)),
         "send it to the new leader once the routes name it",
     )
-    .retry_after(SOON)
+    .retry_after(DEFAULT_RETRY)
 }
 
 /// The leader's disk is nearly full (B5).
-pub(super) fn storage_full(assignment: &Assignment, node: NodeId, room: Room) -> Refusal {
+pub(crate) fn storage_full(assignment: &Assignment, node: NodeId, room: Room) -> Refusal {
     Refusal::new(
         Reason::StorageFull,
         format!("the disk of the leader's node is {room}"),
         format!("{}, {node}", subject(assignment)),
         "try again: leadership moves to a node with room, if there is one; see docs/runbooks/disk-full.md",
     )
-    .retry_after(FULL_RETRY)
+    .retry_after(DISK_FULL_RETRY)
 }
 
 /// A majority of the replicas could not append it (B5).
-pub(super) fn replicas_full(assignment: &Assignment) -> Refusal {
+pub(crate) fn replicas_full(assignment: &Assignment) -> Refusal {
     Refusal::new(
         Reason::StorageFull,
         "the disks of a majority of the replicas are full",
         subject(assignment),
         "make room on their nodes, see `quorate node list` and docs/runbooks/disk-full.md; writing goes on by itself",
     )
-    .retry_after(FULL_RETRY)
+    .retry_after(DISK_FULL_RETRY)
 }
 
-/// A bound is reached.
-pub(super) fn busy(assignment: &Assignment, what: &str, bytes: u64, limit: u64, delay: Duration) -> Refusal {
+/// A queue's limit in bytes is reached.
+pub(crate) fn busy(assignment: &Assignment, what: &str, bytes: u64, limit: u64, delay: Duration) -> Refusal {
     Refusal::new(
         Reason::Busy,
         format!("{what}: {bytes} of {limit} bytes"),
@@ -150,8 +150,8 @@ pub(super) fn busy(assignment: &Assignment, what: &str, bytes: u64, limit: u64, 
     .retry_after(delay)
 }
 
-/// Too many requests of one kind wait.
-pub(super) fn busy_count(assignment: &Assignment, what: &str, limit: usize, delay: Duration) -> Refusal {
+/// A queue's limit in requests is reached.
+pub(crate) fn busy_count(assignment: &Assignment, what: &str, limit: usize, delay: Duration) -> Refusal {
     Refusal::new(
         Reason::Busy,
         format!("{what}: {limit} wait already"),
@@ -162,22 +162,18 @@ pub(super) fn busy_count(assignment: &Assignment, what: &str, limit: usize, dela
 }
 
 /// The log is behind (degraded mode).
-pub(super) fn behind(assignment: &Assignment, strain: Strain, waits: Duration, delay: Duration) -> Refusal {
+pub(crate) fn degraded(assignment: &Assignment, level: Strain, lag: Duration, delay: Duration) -> Refusal {
     Refusal::new(
         Reason::Degraded,
-        format!(
-            "the log is behind, its oldest entry waits for {} ms: {} is refused",
-            waits.as_millis(),
-            strain.refused()
-        ),
+        format!("the log is behind, its oldest entry waits for {} ms: {} is refused", lag.as_millis(), level.refused()),
         subject(assignment),
         "send it again after the given delay; see docs/runbooks/log-behind.md",
     )
     .retry_after(delay)
 }
 
-/// It came after its deadline.
-pub(super) fn late(assignment: &Assignment) -> Refusal {
+/// The request reached the partition after its deadline.
+pub(crate) fn deadline_exceeded(assignment: &Assignment) -> Refusal {
     Refusal::new(
         Reason::Deadline,
         "the deadline had passed when the request came to the partition",
@@ -186,19 +182,19 @@ pub(super) fn late(assignment: &Assignment) -> Refusal {
     )
 }
 
-/// The replica was set aside.
-pub(super) fn quarantined(assignment: &Assignment, reason: &str) -> Refusal {
+/// The replica is quarantined.
+pub(crate) fn quarantined(assignment: &Assignment, reason: &str) -> Refusal {
     Refusal::new(
         Reason::NoLeader,
         format!("this replica is set aside: {reason}"),
         subject(assignment),
         "wait for the routes to name another leader",
     )
-    .retry_after(SOON)
+    .retry_after(DEFAULT_RETRY)
 }
 
-/// The shell let a batch through that cannot be read.
-pub(super) fn bad_batch(assignment: &Assignment, what: impl Into<String>) -> Refusal {
+/// The batch passed the shell's checks but cannot be parsed.
+pub(crate) fn bad_batch(assignment: &Assignment, what: impl Into<String>) -> Refusal {
     Refusal::new(Reason::BadBatch, what, subject(assignment), "build the batch as docs/reference/formats.md says")
 }
 

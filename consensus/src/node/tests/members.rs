@@ -9,7 +9,7 @@ use raft::eraftpb::Message;
 
 use super::harness::{assignment, assignments, batch, Cluster, GROUP};
 use super::host::node;
-use super::rest::remembers;
+use super::quiescence::remembers;
 use crate::envelope::Envelope;
 use crate::node::{NodeEvent, NodeLimits};
 
@@ -99,11 +99,11 @@ fn a_learner_at_rest_tells_whom_its_node_hears_with_the_next_beat() {
     let (mut cluster, _) = begun(4);
     remembers(&mut cluster, 4);
     // A replica that knows of a change never rests.
-    let learner = cluster.nodes.get_mut(&4).and_then(|node| node.core.partitions.get_mut(&GROUP)?.live_mut());
-    learner.expect("hosted").assignment.change = None;
+    let learner = cluster.nodes.get_mut(&4).expect("a node").core.replica_mut(GROUP);
+    learner.local_mut().assignment_mut().change = None;
     let (mut told, mut changes) = (false, 0);
     for step in 0..600 {
-        // Its leader's node alone is no majority. Now and then a frame comes from another one, which visits no partition.
+        // Its leader's node alone is no majority. Occasional frames from another node wake no partition.
         if step % 47 == 46 {
             let envelope =
                 Box::new(Envelope { stale: true, ..Envelope::bare(GROUP, Incarnation(1), Message::default()) });

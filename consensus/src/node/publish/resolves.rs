@@ -1,0 +1,153 @@
+//! Requests to decide the outcome of an idempotency key, from arrival to answer (protocol I8).
+//!
+//! ```text
+//!   resolve ─► outcome already known? ─► answered at once
+//!      └─────► queued ──(end of the iteration, no entry in flight)──► one entry ──(applied)──► answered
+//! ```
+
+use quorate_proto::entry::{EntryBuilder, KeyToResolve};
+use quorate_proto::ids::{NodeId, Term, Ticket};
+use quorate_proto::limits::TIME_LEAP;
+use quorate_proto::refusal::Refusal;
+use quorate_proto::time::LogTime;
+
+use crate::node::apply::queue::EntryResult;
+use crate::node::context::Context;
+use crate::node::effect::{KeyReport, NodeEffect};
+use crate::node::event::Resolve;
+use crate::node::local::LocalReplica;
+use crate::node::publish::proposals::Proposals;
+use crate::node::refuse;
+use crate::partition::{KeyFate, KeysFound};
+use crate::policy::Policy;
+
+/// The maximum number of keys in one entry.
+const ENTRY_KEYS: usize = 1_024;
+/// The maximum number of queued requests.
+const QUEUED_MAX: usize = 4 * ENTRY_KEYS;
+
+/// The resolve requests of one partition. Each one is answered exactly once.
+#[derive(Debug, Default)]
+pub(crate) struct Resolver {
+    queued: Vec<Resolve>,
+    /// At most one entry.
+    proposed: Proposals<Vec<Ticket>>,
+}
+
+impl Resolver {
+    pub(crate) fn has_proposed(&self) -> bool {
+        !self.proposed.is_empty()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queued.is_empty() && self.proposed.is_empty()
+    }
+
+    /// Queues a request, or answers it now.
+    pub(crate) fn resolve<P: Policy>(&mut self, mut request: Resolve, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+        let now = local.next_entry_time(ctx).log_time;
+        request.asked = without_future_date(request.asked, now);
+        match self.admit(&request, local, ctx) {
+            Ok(KeyFate::Unseen) => {
+                request.meta.received = now;
+                self.queued.push(request);
+            }
+            Ok(known) => answer(request.ticket, known, local, ctx),
+            Err(refusal) => refuse_all([request.ticket], &refusal, ctx),
+        }
+    }
+
+    /// Returns the outcome if it is in memory, so that a prompt retry costs no entry. An outcome that is only in the
+    /// key index is found when the entry is applied.
+    fn admit<P: Policy>(
+        &self,
+        request: &Resolve,
+        local: &LocalReplica<P>,
+        ctx: &Context<'_>,
+    ) -> Result<KeyFate, Refusal> {
+        local.check_serving(ctx)?;
+        if request.deadline <= ctx.now {
+            return Err(refuse::deadline_exceeded(local.assignment()));
+        }
+        let known = local.state_machine().fate(&request.asked, &KeysFound::new()).unwrap_or(KeyFate::Unseen);
+        if known != KeyFate::Unseen {
+            return Ok(known);
+        }
+        local.check_disk_space(ctx)?;
+        if self.queued.len() >= QUEUED_MAX {
+            return Err(refuse::busy_count(local.assignment(), "keys to resolve", QUEUED_MAX, refuse::DEFAULT_RETRY));
+        }
+        Ok(known)
+    }
+
+    /// Proposes the queued requests, unless an entry is in flight or the leader is fenced or handing off.
+    pub(crate) fn propose<P: Policy>(&mut self, handing_off: bool, local: &mut LocalReplica<P>, ctx: &Context<'_>) {
+        if self.queued.is_empty() || self.has_proposed() || handing_off || local.serving_term(ctx.now).is_none() {
+            return;
+        }
+        let keys: Vec<_> =
+            self.queued.iter().take(ENTRY_KEYS).map(|request| (request.meta.clone(), request.asked)).collect();
+        if let Some(position) = local.propose(EntryBuilder::resolve(&keys, local.next_entry_time(ctx)), ctx.now) {
+            self.proposed.push(position, self.queued.drain(..keys.len()).map(|request| request.ticket).collect());
+        }
+    }
+
+    /// Answers the requests of applied entries. A fenced leader may do this too (F2): the outcomes are committed.
+    pub(crate) fn on_applied<P: Policy>(
+        &mut self,
+        results: &[EntryResult],
+        local: &LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) {
+        for result in results {
+            let tickets = self.proposed.take_applied((result.term, result.index)).unwrap_or_default();
+            for (ticket, outcome) in tickets.into_iter().zip(&result.key_outcomes) {
+                answer(ticket, *outcome, local, ctx);
+            }
+        }
+    }
+
+    /// The leadership of `term` ended. Clients ask the next leader, whose answer is final in either case.
+    pub(crate) fn on_step_down<P: Policy>(
+        &mut self,
+        term: Term,
+        leader: Option<NodeId>,
+        local: &LocalReplica<P>,
+        ctx: &mut Context<'_>,
+    ) {
+        for tickets in self.proposed.abandon() {
+            refuse_all(tickets, &refuse::outcome_unknown(local.assignment(), leader, term), ctx);
+        }
+        self.refuse_queued(&local.stepped_down_refusal(leader, ctx), ctx);
+    }
+
+    pub(crate) fn on_shutdown<P: Policy>(&mut self, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+        self.refuse_queued(&refuse::shutting_down(local.assignment(), ctx.node()), ctx);
+    }
+
+    fn refuse_queued(&mut self, refusal: &Refusal, ctx: &mut Context<'_>) {
+        refuse_all(self.queued.drain(..).map(|request| request.ticket), refusal, ctx);
+    }
+}
+
+/// Treats a creation time in the future as unknown, because the client's clock or time zone is wrong. Otherwise a key
+/// that was committed and later forgotten would be declared void.
+pub(crate) fn without_future_date(key: KeyToResolve, now: LogTime) -> KeyToResolve {
+    let is_future = key.created_at > now.after(TIME_LEAP);
+    KeyToResolve { created_at: if is_future { LogTime::ZERO } else { key.created_at }, ..key }
+}
+
+fn answer<P: Policy>(ticket: Ticket, outcome: KeyFate, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+    let report = KeyReport {
+        fate: outcome,
+        term: local.raft().term(),
+        as_of: local.state_machine().log_time(),
+        remembers_since: local.state_machine().remembers_since(),
+    };
+    ctx.out.push(NodeEffect::KeyAnswer { ticket, result: Ok(report) });
+}
+
+fn refuse_all(tickets: impl IntoIterator<Item = Ticket>, refusal: &Refusal, ctx: &mut Context<'_>) {
+    let answer = |ticket| NodeEffect::KeyAnswer { ticket, result: Err(refusal.clone()) };
+    ctx.out.extend(tickets.into_iter().map(answer));
+}
