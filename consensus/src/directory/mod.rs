@@ -5,16 +5,16 @@
 //! release or a grant is never taken back, so an observer that lags may refuse by what it knows, but must not consent.
 
 mod apply;
-mod change;
+mod membership;
 mod command;
-mod key_room;
+mod key_capacity;
 mod model;
 mod placement;
 mod rebuild;
-mod rights;
+mod leadership;
 mod schema;
-mod state;
-mod time;
+mod snapshot;
+mod accept_time;
 mod topic_command;
 mod topics;
 
@@ -29,14 +29,14 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover};
 
 pub use apply::{Applied, Outcome};
-pub use change::{Task, TASKS_KEPT};
+pub use membership::{Task, TASKS_KEPT};
 pub use command::{CommandKind, Death, DirectoryCommand, Lease, Placement, REPLICAS};
-pub(crate) use key_room::per_node;
+pub(crate) use key_capacity::per_node;
 pub use model::{Deleted, Node, Partition, Route, Topic};
 pub use placement::place;
 pub use rebuild::Traces;
 pub use schema::{CommandError, SCHEMA};
-pub use state::StateError;
+pub use snapshot::StateError;
 pub use topic_command::TopicCommand;
 
 /// Failover records kept.

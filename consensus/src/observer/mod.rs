@@ -5,40 +5,26 @@
 //!              (what was heard)     (proposed)   (commit)                              routes: only from here
 //! ```
 
-mod apply;
-mod attendance;
-mod break_glass;
-mod clock;
+mod admin;
 mod config;
+mod control;
 mod core;
-mod disk;
 pub mod effect;
 pub mod event;
-mod failover;
-mod handoff;
-mod leading;
-mod leases;
-mod level;
+mod health;
+mod log;
+mod nodes;
 mod outages;
-mod pending;
-mod rebuild;
-mod repair;
-mod rounds;
-mod session;
-mod steady;
-mod succession;
 mod time;
-mod topics;
-mod why;
 
 pub use self::config::{observer_of, replica_of, ObserverConfig, StartError, SNAPSHOT_ENTRIES};
 pub use self::core::ObserverCore;
-pub use break_glass::BreakGlassPlan;
+pub use admin::break_glass::BreakGlassPlan;
 pub use effect::ObserverEffect;
 pub use event::ObserverEvent;
-pub use rebuild::RebuildPlan;
-pub use time::TimePlan;
-pub use topics::DeletionPlan;
+pub use admin::rebuild::RebuildPlan;
+pub use admin::accept_time::TimePlan;
+pub use admin::topics::DeletionPlan;
 
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,7 @@
 mod facts;
 mod remarks;
 mod state;
-mod words;
+mod render;
 
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ pub fn explain(facts: &Facts) -> Explanation {
         Verdict::Leaderless { cause, .. } if !state.is_serving() && facts.observers.have_majority() => Some(*cause),
         _ => None,
     };
-    let words = words::words(facts, state);
+    let words = render::words(facts, state);
     let since = since(facts, state);
     let leader = facts.leader.as_ref().filter(|_| state.is_serving()).map(|leader| leader.node.clone());
     Explanation {

@@ -19,11 +19,11 @@ use quorate_proto::ids::{GroupId, LogIndex, NodeId, Ticket};
 use quorate_proto::time::BootTime;
 use tokio::sync::watch;
 
-use super::inlets::{FromPeers, FromWal, MAILBOX};
-use super::memory::{self, Judgement, FLUSHES};
+use super::event_log::Story;
+use super::log_integrity::{self, Judgement, FLUSHES};
 use super::metrics::Metrics;
+use super::senders::{FromPeers, FromWal, MAILBOX};
 use super::shell::{FileJob, Shell};
-use super::story::Story;
 use crate::config::ObserverConfig;
 use crate::error::ObserverError;
 use crate::event::ShellEvent;
@@ -118,10 +118,11 @@ fn remember(
     notices: &Arc<dyn WalNotices>,
 ) -> Result<Remembered, ObserverError> {
     let dir = &config.data_dir;
-    let before = memory::read(dir).map_err(|e| ObserverError::io("cannot read the marker of a suspect log", e))?;
+    let before =
+        log_integrity::read(dir).map_err(|e| ObserverError::io("cannot read the marker of a suspect log", e))?;
     let why = match open_log(config, clock, notices) {
         Ok((wal, mut recovered)) => {
-            let judgement = memory::judge(before, &recovered, data_dir.since_judged());
+            let judgement = log_integrity::judge(before, &recovered, data_dir.since_judged());
             keep(dir, &judgement)?;
             let group = recovered.groups.remove(&GroupId::DIRECTORY).unwrap_or_default();
             match core(config, data_dir, group, judgement.memory, clock.now()) {
@@ -138,7 +139,7 @@ fn remember(
         }
         Err(error) => return Err(error.into()),
     };
-    let aside = memory::set_aside(dir, data_dir.incarnation())
+    let aside = log_integrity::set_aside(dir, data_dir.incarnation())
         .map_err(|e| ObserverError::io("cannot set the damaged log aside", e))?;
     tracing::error!(why, kept = %aside.display(), "log and snapshots cannot be read: they are set aside");
     let judgement = Judgement::new(Memory::Lost, format!("{why}; kept in {}", aside.display()));
@@ -171,7 +172,7 @@ fn keep(dir: &Path, judgement: &Judgement) -> Result<(), ObserverError> {
             "the write-ahead log lost flushed entries: this observer votes only after all others answered and it caught up"
         ),
     }
-    memory::write(dir, judgement).map_err(|e| ObserverError::io("cannot write the marker of a suspect log", e))
+    log_integrity::write(dir, judgement).map_err(|e| ObserverError::io("cannot write the marker of a suspect log", e))
 }
 
 fn core(

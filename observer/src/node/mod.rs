@@ -1,12 +1,12 @@
 //! The observer's process: start, turns, stop.
 
 mod boot;
-mod inlets;
-mod memory;
+mod event_log;
+mod log_integrity;
 mod metrics;
+mod senders;
 mod serve;
 mod shell;
-mod story;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -23,9 +23,9 @@ use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::memory;
+use super::event_log::Story;
+use super::log_integrity;
 use super::metrics::Metrics;
-use super::story::Story;
 use crate::config::ObserverConfig;
 use crate::event::{OpenedSession, Request, ShellEvent};
 use crate::files::SnapshotFile;
@@ -237,7 +237,7 @@ impl Shell {
             return;
         }
         tracing::info!("{text}");
-        if let Err(error) = memory::clear(&self.config.data_dir) {
+        if let Err(error) = log_integrity::clear(&self.config.data_dir) {
             // The next start only waits for the others once more.
             tracing::warn!(%error, "the marker of a suspect log could not be removed");
         }
@@ -249,7 +249,7 @@ impl Shell {
                 why,
                 "this log contradicts what the other observers know: starting again without trust in it"
             );
-            let written = memory::write_suspicion(&self.config.data_dir, &why);
+            let written = log_integrity::write_suspicion(&self.config.data_dir, &why);
             if let Err(error) = written {
                 self.fatal = Some(format!("the marker of a suspect log could not be written: {error}"));
             }

@@ -1,17 +1,17 @@
 //! The observers together: who may decide, when, and what reaches the data nodes.
 
 mod disk;
-mod disks;
+mod storage;
 mod handoff;
 mod harness;
-mod level;
-mod memory;
-mod operator;
+mod feature_level;
+mod rejoin;
+mod break_glass;
 mod outages;
-mod reach;
+mod reachability;
 mod rebuild;
 mod repair;
-mod time;
+mod accept_time;
 mod topics;
 mod why;
 

@@ -22,7 +22,7 @@ use quorate_proto::ids::{DirectoryVersion, GroupId, Incarnation, NodeId, PermitE
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::{Failover, Phase};
 
-use super::outages::Outages;
+use crate::observer::outages::stalls::Outages;
 use crate::arbiter::{Cause, ClusterView, Suspicion};
 use crate::directory::{Directory, Lease};
 
@@ -65,7 +65,7 @@ struct Won {
 
 /// Failovers in progress, on the observer leader.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Failovers {
+pub(in crate::observer) struct Failovers {
     progress: BTreeMap<GroupId, Progress>,
     /// Not yet recorded when the next one of their partition began.
     overtaken: Vec<(GroupId, Progress)>,
@@ -73,12 +73,12 @@ pub(super) struct Failovers {
 
 impl Failovers {
     /// The old leader's death is in the log.
-    pub(super) fn death(&mut self, group: GroupId, suspicion: Suspicion, directory: &Directory, now: BootTime) {
+    pub(in crate::observer) fn death(&mut self, group: GroupId, suspicion: Suspicion, directory: &Directory, now: BootTime) {
         self.entry(group, suspicion, directory).death.get_or_insert(now);
     }
 
     /// A permit is in the log and on its way.
-    pub(super) fn permit(&mut self, permit: &Permit, suspicion: Suspicion, directory: &Directory, now: BootTime) {
+    pub(in crate::observer) fn permit(&mut self, permit: &Permit, suspicion: Suspicion, directory: &Directory, now: BootTime) {
         let progress = self.entry(permit.group, suspicion, directory);
         // A leader whose forced handoff runs out of time releases its term: the cause is still its links.
         if progress.suspicion.cause != Cause::SlowLinks {
@@ -94,12 +94,12 @@ impl Failovers {
     }
 
     /// Nothing came of it that was not seen before. A death that came in between, and who won since, stay.
-    pub(super) fn forget(&mut self, group: GroupId) {
+    pub(in crate::observer) fn forget(&mut self, group: GroupId) {
         self.progress.retain(|of, progress| *of != group || progress.won.is_some() || progress.death.is_some());
     }
 
     /// The old leader goes on. A permit of it may still elect: it is recorded when that is over.
-    pub(super) fn withdraw(&mut self, group: GroupId, now: BootTime) {
+    pub(in crate::observer) fn withdraw(&mut self, group: GroupId, now: BootTime) {
         if let Some(progress) = self.progress.get_mut(&group).filter(|p| p.won.is_none()) {
             progress.withdrawn.get_or_insert(now);
         }
@@ -128,7 +128,7 @@ impl Failovers {
     }
 
     /// The first lease of the new leader is granted.
-    pub(super) fn lease(
+    pub(in crate::observer) fn lease(
         &mut self,
         group: GroupId,
         node: NodeId,
@@ -143,7 +143,7 @@ impl Failovers {
 
     /// The log of the observers says that another replica leads, and this observer took no part in it: it does not lead, or was
     /// elected in the middle of it. If nobody else records the failover, it does, with what it knows.
-    pub(super) fn witnessed(
+    pub(in crate::observer) fn witnessed(
         &mut self,
         group: GroupId,
         (node, lease): (NodeId, Lease),
@@ -157,30 +157,30 @@ impl Failovers {
     }
 
     /// The failover to the leader of `term` is on record.
-    pub(super) fn recorded(&mut self, group: GroupId, term: u64) {
+    pub(in crate::observer) fn recorded(&mut self, group: GroupId, term: u64) {
         if self.progress.get(&group).is_some_and(|p| p.won.is_some_and(|won| won.lease.term.get() <= term)) {
             self.progress.remove(&group);
         }
     }
 
     /// A failover of this partition is in progress.
-    pub(super) fn knows(&self, group: GroupId) -> bool {
+    pub(in crate::observer) fn knows(&self, group: GroupId) -> bool {
         self.progress.contains_key(&group)
     }
 
     /// This observer leads from now on. What is older the one before had the time to record.
-    pub(super) fn take_over(&mut self, now: BootTime) {
+    pub(in crate::observer) fn take_over(&mut self, now: BootTime) {
         self.progress.retain(|_, progress| progress.won.is_some_and(|won| now.since(won.at) < PATIENCE * 2));
     }
 
     /// This observer leads no more: what it was about is for another one to see.
-    pub(super) fn step_down(&mut self) {
+    pub(in crate::observer) fn step_down(&mut self) {
         self.progress.retain(|_, progress| progress.won.is_some());
     }
 
     /// The new leader's marks. They may come before its lease is in the log: a planned handoff's target serves on the
     /// lease that its permit carries (H1).
-    pub(super) fn marks(&mut self, marks: ElectionMarks) {
+    pub(in crate::observer) fn marks(&mut self, marks: ElectionMarks) {
         let progress = self.progress.get_mut(&marks.group);
         if let Some(progress) = progress.filter(|p| p.permits.iter().any(|(epoch, _)| *epoch == marks.permit_epoch)) {
             let newer = progress.marks.is_none_or(|known| marks.term > known.term);
@@ -189,7 +189,7 @@ impl Failovers {
     }
 
     /// Routes of `version` went out.
-    pub(super) fn routes_pushed(&mut self, version: DirectoryVersion, now: BootTime) {
+    pub(in crate::observer) fn routes_pushed(&mut self, version: DirectoryVersion, now: BootTime) {
         for progress in self.progress.values_mut() {
             if progress.won.is_some_and(|won| won.version <= version) {
                 progress.routes.get_or_insert(now);
@@ -198,7 +198,7 @@ impl Failovers {
     }
 
     /// Records of those that are over.
-    pub(super) fn finished(&mut self, scene: &Recorder<'_>) -> Vec<Failover> {
+    pub(in crate::observer) fn finished(&mut self, scene: &Recorder<'_>) -> Vec<Failover> {
         let now = scene.now;
         let over: Vec<GroupId> = self
             .progress
@@ -230,7 +230,7 @@ fn process_of(group: GroupId, suspicion: Suspicion, directory: &Directory) -> Op
 }
 
 /// What a record is made from.
-pub(super) struct Recorder<'a> {
+pub(in crate::observer) struct Recorder<'a> {
     pub directory: &'a Directory,
     pub view: &'a ClusterView,
     pub outages: &'a Outages,

@@ -4,7 +4,7 @@ use quorate_proto::ids::{GroupId, Incarnation, NodeId, ReplicaId, Term, Ticket};
 
 /// Why an entry was proposed: what is to be done when it is applied, or lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Pending {
+pub(in crate::observer) enum Pending {
     /// Nobody waits for it.
     Plain,
     /// A node registers.

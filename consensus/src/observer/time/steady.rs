@@ -9,14 +9,14 @@ use std::time::Duration;
 use quorate_proto::ids::NodeId;
 use quorate_proto::time::{BootTime, LogTime};
 
-use super::clock::ClusterClock;
+use crate::observer::time::clock::ClusterClock;
 
 /// What is kept for the next start may be off by so much.
 const KEPT_WITHIN: Duration = Duration::from_secs(10);
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct SteadyTime {
+pub(in crate::observer) struct SteadyTime {
     me: NodeId,
     observers: usize,
     /// What each observer takes it to be.
@@ -26,7 +26,7 @@ pub(super) struct SteadyTime {
 
 impl SteadyTime {
     /// `kept`: what [`Self::follow`] returned last on this boot of the host.
-    pub(super) fn new(me: NodeId, observers: usize, kept: Option<(LogTime, BootTime)>, now: BootTime) -> Self {
+    pub(in crate::observer) fn new(me: NodeId, observers: usize, kept: Option<(LogTime, BootTime)>, now: BootTime) -> Self {
         // An image of the host that was put back has the same boot, and an earlier clock.
         let kept = kept.filter(|(_, at)| *at <= now);
         let mut clocks = ClusterClock::default();
@@ -37,7 +37,7 @@ impl SteadyTime {
     }
 
     /// Another observer's table came; zero: it knows none.
-    pub(super) fn heard(&mut self, observer: NodeId, time: LogTime, now: BootTime) {
+    pub(in crate::observer) fn heard(&mut self, observer: NodeId, time: LogTime, now: BootTime) {
         if time != LogTime::ZERO {
             self.clocks.observe(observer, time, now);
         }
@@ -45,7 +45,7 @@ impl SteadyTime {
 
     /// Goes with the `walls` unless they leapt; `accepted` is when an operator last said that they are right. Returns what is
     /// to be kept for the next start, if that changed.
-    pub(super) fn follow(
+    pub(in crate::observer) fn follow(
         &mut self,
         walls: &ClusterClock,
         accepted: LogTime,
@@ -69,12 +69,12 @@ impl SteadyTime {
     }
 
     /// What this observer takes it to be; zero: it knows none.
-    pub(super) fn own(&self, now: BootTime) -> LogTime {
+    pub(in crate::observer) fn own(&self, now: BootTime) -> LogTime {
         self.clocks.of(self.me, now).unwrap_or_default()
     }
 
     /// What data nodes are told: what a majority agrees on, and its own until a majority was heard. Else zero.
-    pub(super) fn told(&self, now: BootTime) -> LogTime {
+    pub(in crate::observer) fn told(&self, now: BootTime) -> LogTime {
         let unheard = self.clocks.told(now, self.observers) == LogTime::ZERO;
         self.clocks.agreed(now, self.observers).unwrap_or(if unheard { self.own(now) } else { LogTime::ZERO })
     }

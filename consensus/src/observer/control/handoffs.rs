@@ -15,8 +15,8 @@ use quorate_proto::ids::{GroupId, NodeId, OperationId, PartitionNo, PermitEpoch,
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 
-use super::core::{ObserverCore, Out};
-use super::ObserverEffect;
+use crate::observer::core::{ObserverCore, Out};
+use crate::observer::ObserverEffect;
 use crate::arbiter::{plan, serving_leader, target, Cause, Leader, Scene, Suspicion};
 use crate::directory::{CommandKind, Lease, Partition};
 use crate::policy::Policy;
@@ -40,7 +40,7 @@ struct Move {
 
 /// An operator's wish.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked {
+pub(in crate::observer) struct Asked {
     /// Names the answer.
     ticket: Ticket,
     /// The leader belongs there from now on; else anywhere.
@@ -51,7 +51,7 @@ pub(super) struct Asked {
 
 /// Handoffs under way.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Moves {
+pub(in crate::observer) struct Moves {
     running: BTreeMap<GroupId, Move>,
     /// Handoffs that failed in a row, and when the last one did.
     failed: BTreeMap<GroupId, (u32, BootTime)>,
@@ -61,7 +61,7 @@ pub(super) struct Moves {
 
 impl Moves {
     /// The partition's leader is on its way, and nothing says that it will not arrive.
-    pub(super) fn holds(&self, scene: &Scene<'_>, group: GroupId) -> bool {
+    pub(in crate::observer) fn holds(&self, scene: &Scene<'_>, group: GroupId) -> bool {
         self.running.get(&group).is_some_and(|moving| {
             let alive = |node: NodeId| scene.directory.node(node).is_some_and(crate::directory::Node::is_live);
             let released =
@@ -72,7 +72,7 @@ impl Moves {
     }
 
     /// The handoff under way: from whom, to which node, since when.
-    pub(super) fn running(&self, group: GroupId) -> Option<(Leader, NodeId, BootTime)> {
+    pub(in crate::observer) fn running(&self, group: GroupId) -> Option<(Leader, NodeId, BootTime)> {
         self.running.get(&group).map(|moving| (moving.from, moving.to, moving.since))
     }
 
@@ -88,7 +88,7 @@ impl Moves {
 }
 
 impl<P: Policy> ObserverCore<P> {
-    pub(super) fn scene(&self, now: BootTime) -> Scene<'_> {
+    pub(in crate::observer) fn scene(&self, now: BootTime) -> Scene<'_> {
         Scene::under::<P>(&self.directory, &self.view, &self.leases.table, &self.cfg.timing, now)
     }
 
@@ -100,15 +100,15 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// No handoff or election of the partition is under way, and none failed just now.
-    pub(super) fn may_move(&self, now: BootTime, group: GroupId) -> bool {
+    pub(in crate::observer) fn may_move(&self, now: BootTime, group: GroupId) -> bool {
         !self.moves.running.contains_key(&group) && !self.arbiter.is_pending(group) && !self.moves.paused(group, now)
     }
 
-    pub(super) fn is_moving(&self, now: BootTime, group: GroupId) -> bool {
+    pub(in crate::observer) fn is_moving(&self, now: BootTime, group: GroupId) -> bool {
         self.moves.holds(&self.scene(now), group)
     }
 
-    pub(super) fn named(&self, (topic, number): (&str, PartitionNo)) -> Result<&Partition, Refusal> {
+    pub(in crate::observer) fn named(&self, (topic, number): (&str, PartitionNo)) -> Result<&Partition, Refusal> {
         let group = self.directory.topic_named(topic).and_then(|t| t.groups.get(number.get() as usize));
         group.and_then(|group| self.directory.partition(*group)).ok_or_else(|| {
             let action = "check it with `quorate topic describe`";
@@ -121,7 +121,7 @@ impl<P: Policy> ObserverCore<P> {
         })
     }
 
-    pub(super) fn node_id(&self, text: &str) -> Result<NodeId, Refusal> {
+    pub(in crate::observer) fn node_id(&self, text: &str) -> Result<NodeId, Refusal> {
         self.directory.node_named(text).map(|node| node.registered.node).ok_or_else(|| {
             let names: Vec<&str> = self.directory.nodes().values().map(|n| n.registered.name.as_str()).collect();
             let what = format!("there is no such data node; there are {}", names.join(", "));
@@ -130,7 +130,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// An operator moves a leader.
-    pub(super) fn hand_over(
+    pub(in crate::observer) fn hand_over(
         &mut self,
         now: BootTime,
         ticket: Ticket,
@@ -160,7 +160,7 @@ impl<P: Policy> ObserverCore<P> {
         Ok(())
     }
 
-    pub(super) fn drain(
+    pub(in crate::observer) fn drain(
         &mut self,
         now: BootTime,
         ticket: Ticket,
@@ -176,7 +176,7 @@ impl<P: Policy> ObserverCore<P> {
         self.propose_admin(now, OperationId::NONE, command, ticket, subject, out)
     }
 
-    pub(super) fn unpin(
+    pub(in crate::observer) fn unpin(
         &mut self,
         now: BootTime,
         ticket: Ticket,
@@ -193,7 +193,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Drained nodes and pins: leaders that ought to be elsewhere, several at a time.
-    pub(super) fn begin_moves(&mut self, now: BootTime, out: &mut Out) {
+    pub(in crate::observer) fn begin_moves(&mut self, now: BootTime, out: &mut Out) {
         let room = AT_ONCE.saturating_sub(self.moves.running.len());
         if !self.leading || room == 0 {
             return;
@@ -214,7 +214,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// The node leads partitions, and none of them has or can get a handoff under way.
-    pub(super) fn cannot_drain(&self, now: BootTime, node: NodeId) -> bool {
+    pub(in crate::observer) fn cannot_drain(&self, now: BootTime, node: NodeId) -> bool {
         let scene = self.scene(now);
         let leads = |p: &&Partition| self.directory.leader_of(p.group).is_some_and(|(leader, _)| leader == node);
         let mut led = self.directory.partitions().values().filter(leads).peekable();
@@ -223,7 +223,7 @@ impl<P: Policy> ObserverCore<P> {
             && led.all(|p| !self.moves.running.contains_key(&p.group) && target(&scene, p).is_none())
     }
 
-    pub(super) fn begin(&mut self, now: BootTime, moves: Vec<(Permit, NodeId)>, asked: Option<Asked>, out: &mut Out) {
+    pub(in crate::observer) fn begin(&mut self, now: BootTime, moves: Vec<(Permit, NodeId)>, asked: Option<Asked>, out: &mut Out) {
         let mut permits = Vec::with_capacity(moves.len());
         for (permit, to) in moves {
             let Some(planned) = permit.planned else { continue };
@@ -237,7 +237,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// The permit is logged: the handoff begins here, as far as its record goes.
-    pub(super) fn move_permitted(&mut self, now: BootTime, permit: &Permit) {
+    pub(in crate::observer) fn move_permitted(&mut self, now: BootTime, permit: &Permit) {
         let moving = self.moves.running.get(&permit.group).filter(|m| m.epoch == permit.epoch);
         if let Some((moving, planned)) = moving.zip(permit.planned) {
             let cause = if planned.forced { Cause::SlowLinks } else { Cause::Handoff };
@@ -247,7 +247,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// A lease is logged: somebody won.
-    pub(super) fn move_ended(&mut self, now: BootTime, group: GroupId, lease: Lease, out: &mut Out) {
+    pub(in crate::observer) fn move_ended(&mut self, now: BootTime, group: GroupId, lease: Lease, out: &mut Out) {
         let Some(moving) = self.moves.running.get(&group) else { return };
         if (lease.replica, lease.term) == (moving.from.replica, moving.from.term) {
             return; // The old one, granted once more.
@@ -257,7 +257,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// What is over its deadline did not succeed.
-    pub(super) fn judge_moves(&mut self, now: BootTime, out: &mut Out) {
+    pub(in crate::observer) fn judge_moves(&mut self, now: BootTime, out: &mut Out) {
         let scene = self.scene(now);
         let over: Vec<GroupId> =
             self.moves.running.keys().copied().filter(|group| !self.moves.holds(&scene, *group)).collect();
@@ -318,7 +318,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Observer leadership ended: the outcome is not seen here.
-    pub(super) fn forget_moves(&mut self, out: &mut Out) {
+    pub(in crate::observer) fn forget_moves(&mut self, out: &mut Out) {
         for (group, moving) in std::mem::take(&mut self.moves.running) {
             if let Some(Asked { ticket, .. }) = moving.asked {
                 let refusal = self.not_leading(self.directory.label(group)).of_unknown_fate();

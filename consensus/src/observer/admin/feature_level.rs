@@ -7,9 +7,9 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1::Reason;
 
-use super::core::{ObserverCore, Out};
-use super::pending::Pending;
-use super::ObserverEffect;
+use crate::observer::core::{ObserverCore, Out};
+use crate::observer::log::pending::Pending;
+use crate::observer::ObserverEffect;
 use crate::directory::CommandKind;
 use crate::policy::Policy;
 
@@ -36,7 +36,7 @@ impl<P: Policy> ObserverCore<P> {
         self.levels(now).into_iter().map(|(_, level)| level).min().unwrap_or(FIRST_LEVEL)
     }
 
-    pub(super) fn raise_level_for_the_first_topic(&mut self, now: BootTime, out: &mut Out) {
+    pub(in crate::observer) fn raise_level_for_the_first_topic(&mut self, now: BootTime, out: &mut Out) {
         let level = self.common_level(now);
         if self.directory.is_blank() && level > self.directory.level() {
             self.propose(now, CommandKind::Finalize(level), Pending::Plain, out);
@@ -44,7 +44,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// An operator wants what everybody understands by now.
-    pub(super) fn finalize(&mut self, now: BootTime, ticket: Ticket, out: &mut Out) -> Result<(), Refusal> {
+    pub(in crate::observer) fn finalize(&mut self, now: BootTime, ticket: Ticket, out: &mut Out) -> Result<(), Refusal> {
         if !self.leading {
             return Err(self.not_leading(SUBJECT.to_owned()));
         }

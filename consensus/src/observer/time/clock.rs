@@ -15,7 +15,7 @@ const STALE: Duration = Duration::from_secs(24 * 3_600);
 
 /// The observers' wall clocks.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ClusterClock {
+pub(in crate::observer) struct ClusterClock {
     distances: BTreeMap<NodeId, (i64, BootTime)>,
 }
 
@@ -25,12 +25,12 @@ fn micros(at: BootTime) -> i64 {
 
 impl ClusterClock {
     /// `observer`'s wall clock showed `wall` just now.
-    pub(super) fn observe(&mut self, observer: NodeId, wall: LogTime, now: BootTime) {
+    pub(in crate::observer) fn observe(&mut self, observer: NodeId, wall: LogTime, now: BootTime) {
         self.distances.insert(observer, (wall.0.saturating_sub(micros(now)), now));
     }
 
     /// What data nodes are told: nothing (zero) until a majority's clocks are known. One clock alone may be any.
-    pub(super) fn told(&self, now: BootTime, observers: usize) -> LogTime {
+    pub(in crate::observer) fn told(&self, now: BootTime, observers: usize) -> LogTime {
         if self.distances.len() * 2 > observers {
             self.read(now)
         } else {
@@ -39,20 +39,20 @@ impl ClusterClock {
     }
 
     /// Cluster time now; of two clocks the earlier one.
-    pub(super) fn read(&self, now: BootTime) -> LogTime {
+    pub(in crate::observer) fn read(&self, now: BootTime) -> LogTime {
         let mut shown: Vec<LogTime> = self.shown(now).collect();
         shown.sort_unstable();
         shown.get(shown.len().saturating_sub(1) / 2).copied().unwrap_or_default()
     }
 
     /// The same, if a majority's clocks are less than a leap away from it.
-    pub(super) fn agreed(&self, now: BootTime, observers: usize) -> Option<LogTime> {
+    pub(in crate::observer) fn agreed(&self, now: BootTime, observers: usize) -> Option<LogTime> {
         let time = self.read(now);
         (self.shown(now).filter(|shown| !shown.is_leap_from(time)).count() * 2 > observers).then_some(time)
     }
 
     /// What `observer`'s clock shows now.
-    pub(super) fn of(&self, observer: NodeId, now: BootTime) -> Option<LogTime> {
+    pub(in crate::observer) fn of(&self, observer: NodeId, now: BootTime) -> Option<LogTime> {
         self.distances.get(&observer).map(|(distance, _)| LogTime(micros(now).saturating_add(*distance)))
     }
 

@@ -6,7 +6,7 @@ use quorate_proto::control::{Memory, Role, Room};
 use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
 use quorate_proto::time::BootTime;
 
-use super::core::ObserverCore;
+use crate::observer::core::ObserverCore;
 use crate::arbiter::{
     assess, full_attendance, plan, reported_leader, Health, Leader, Scene, Seen, BROKEN_GRACE, NEEDS_OPERATOR,
 };
@@ -283,7 +283,7 @@ impl<P: Policy> ObserverCore<P> {
         (!used && age <= self.cfg.timing.permit_valid).then_some(PermitFacts { candidate, age, clear: permit.clear })
     }
 
-    pub(super) fn node_name(&self, node: NodeId) -> String {
+    pub(in crate::observer) fn node_name(&self, node: NodeId) -> String {
         self.directory.node(node).map_or_else(|| node.to_string(), |n| n.registered.name.clone())
     }
 }

@@ -14,8 +14,8 @@ use quorate_proto::ids::{GroupId, NodeId, OperationId, PartitionNo, ReplicaId, T
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 
-use super::core::{ObserverCore, Out};
-use super::pending::Pending;
+use crate::observer::core::{ObserverCore, Out};
+use crate::observer::log::pending::Pending;
 use crate::arbiter::{loss, next_step, place, plan, safe_without, Loss, Next};
 use crate::directory::{CommandKind, Partition};
 use crate::policy::Policy;
@@ -29,7 +29,7 @@ const ON_PURPOSE: &str = "an operator asked for it";
 
 /// The observer leader's memory of losses.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Repairs {
+pub(in crate::observer) struct Repairs {
     /// Since when each member is lost, and how.
     lost: BTreeMap<(GroupId, ReplicaId), (Loss, BootTime)>,
     /// Since when the node of a new replica is away.
@@ -44,14 +44,14 @@ pub(super) struct Repairs {
 
 impl Repairs {
     /// A proposal about the partition's members came to its end.
-    pub(super) fn settled(&mut self, group: GroupId) {
+    pub(in crate::observer) fn settled(&mut self, group: GroupId) {
         self.proposed.remove(&group);
     }
 }
 
 impl<P: Policy> ObserverCore<P> {
     /// The round's look at every partition's members.
-    pub(super) fn repair(&mut self, now: BootTime, out: &mut Out) {
+    pub(in crate::observer) fn repair(&mut self, now: BootTime, out: &mut Out) {
         let groups: Vec<GroupId> = self.directory.partitions().keys().copied().collect();
         let running = self.directory.partitions().values().filter(|p| p.change.is_some()).count();
         let mut room = AT_ONCE.saturating_sub(running + self.repairs.proposed.len());
@@ -209,7 +209,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// The operator's `replica replace` and `replica move`.
-    pub(super) fn replace(
+    pub(in crate::observer) fn replace(
         &mut self,
         now: BootTime,
         ticket: Ticket,
@@ -244,7 +244,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// The operator gives a change up.
-    pub(super) fn cancel_task(
+    pub(in crate::observer) fn cancel_task(
         &mut self,
         now: BootTime,
         ticket: Ticket,

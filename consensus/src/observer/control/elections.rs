@@ -9,15 +9,15 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::Reason;
 
-use super::core::{ObserverCore, Out};
-use super::event::AdminRequest;
-use super::failover::Recorder;
-use super::handoff::Moves;
-use super::pending::Pending;
-use super::repair::Repairs;
-use super::rounds::Rounds;
-use super::topics::Ageing;
-use super::ObserverEffect;
+use crate::observer::core::{ObserverCore, Out};
+use crate::observer::event::AdminRequest;
+use crate::observer::outages::failovers::Recorder;
+use crate::observer::control::handoffs::Moves;
+use crate::observer::log::pending::Pending;
+use crate::observer::control::repairs::Repairs;
+use crate::observer::control::scan::Rounds;
+use crate::observer::admin::topics::Ageing;
+use crate::observer::ObserverEffect;
 use crate::arbiter::{Arbiter, Scene};
 use crate::directory::{place, Applied, CommandKind, Death, DirectoryCommand, PARTITIONS_MAX};
 use crate::policy::{Policy, Rule};
@@ -25,7 +25,7 @@ use crate::replica::ProposeError;
 
 impl<P: Policy> ObserverCore<P> {
     /// Proposes a command; `false` if it was not appended (the caller or the next round tries again).
-    pub(super) fn propose(&mut self, now: BootTime, kind: CommandKind, pending: Pending, out: &mut Out) -> bool {
+    pub(in crate::observer) fn propose(&mut self, now: BootTime, kind: CommandKind, pending: Pending, out: &mut Out) -> bool {
         self.propose_as(now, OperationId::NONE, kind, pending, out).is_ok()
     }
 
@@ -44,7 +44,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// This observer leads from here on: its own first entry is applied, so everything older is too.
-    pub(super) fn take_over(&mut self, now: BootTime, out: &mut Out) {
+    pub(in crate::observer) fn take_over(&mut self, now: BootTime, out: &mut Out) {
         self.leading = true;
         self.arbiter = Arbiter::default();
         self.failovers.take_over(now);
@@ -62,7 +62,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Leadership ended. What was proposed may still be committed by another leader: of unknown fate.
-    pub(super) fn step_down(&mut self, out: &mut Out) {
+    pub(in crate::observer) fn step_down(&mut self, out: &mut Out) {
         self.leading = false;
         self.failovers.step_down();
         self.leases.step_down();
@@ -85,7 +85,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// The net under all events, every arbiter tick (S3).
-    pub(super) fn round(&mut self, now: BootTime, out: &mut Out) {
+    pub(in crate::observer) fn round(&mut self, now: BootTime, out: &mut Out) {
         let sessions: Vec<Ticket> = self.sessions.keys().copied().collect();
         for session in sessions {
             self.register(now, session, out);
@@ -105,7 +105,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Registers the node of a session, if the directory does not have it so.
-    pub(super) fn register(&mut self, now: BootTime, session: Ticket, out: &mut Out) {
+    pub(in crate::observer) fn register(&mut self, now: BootTime, session: Ticket, out: &mut Out) {
         let Some(hello) = self.sessions.get(&session).and_then(|s| s.hello.clone()) else { return };
         let known = self.directory.node(hello.node).is_some_and(|n| n.registered == *hello);
         if known || self.registering.contains(&hello.node) {
@@ -121,13 +121,13 @@ impl<P: Policy> ObserverCore<P> {
         }
     }
 
-    pub(super) fn examine_all(&mut self, now: BootTime, out: &mut Out) {
+    pub(in crate::observer) fn examine_all(&mut self, now: BootTime, out: &mut Out) {
         let groups: Vec<GroupId> = self.directory.partitions().keys().copied().collect();
         self.examine(now, groups, out);
     }
 
     /// Looks at partitions and proposes the permits that are due, in one command.
-    pub(super) fn examine(&mut self, now: BootTime, groups: impl IntoIterator<Item = GroupId>, out: &mut Out) {
+    pub(in crate::observer) fn examine(&mut self, now: BootTime, groups: impl IntoIterator<Item = GroupId>, out: &mut Out) {
         let scene = Scene::under::<P>(&self.directory, &self.view, &self.leases.table, &self.cfg.timing, now);
         let (arbiter, moves) = (&mut self.arbiter, &self.moves);
         // A handoff is not disturbed while its own deadline runs (H2).
@@ -142,14 +142,14 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// One record for the death of a node and the permits for all its partitions (P1).
-    pub(super) fn propose_death(&mut self, now: BootTime, death: Death, out: &mut Out) {
+    pub(in crate::observer) fn propose_death(&mut self, now: BootTime, death: Death, out: &mut Out) {
         let scene = Scene::under::<P>(&self.directory, &self.view, &self.leases.table, &self.cfg.timing, now);
         let hit = self.arbiter.examine_death(&scene, death.node, death.incarnation);
         let permits = hit.into_iter().filter_map(|(_, permit)| permit).collect();
         self.propose_permits(now, Some(death), permits, out);
     }
 
-    pub(super) fn propose_permits(&mut self, now: BootTime, death: Option<Death>, permits: Vec<Permit>, out: &mut Out) {
+    pub(in crate::observer) fn propose_permits(&mut self, now: BootTime, death: Option<Death>, permits: Vec<Permit>, out: &mut Out) {
         let groups: Vec<GroupId> = permits.iter().map(|p| p.group).collect();
         let died = death.as_ref().map(|d| (d.node, d.incarnation));
         let pending = Pending::Permits { groups: groups.clone(), death: died };
@@ -179,7 +179,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Hands committed, applied permits to the nodes of *all* replicas of each partition (P1).
-    pub(super) fn push_permits(&self, permits: &[Permit], out: &mut Out) {
+    pub(in crate::observer) fn push_permits(&self, permits: &[Permit], out: &mut Out) {
         let mut by_session: std::collections::BTreeMap<Ticket, Vec<Permit>> = std::collections::BTreeMap::new();
         for permit in permits {
             let Some(partition) = self.directory.partition(permit.group) else { continue };
@@ -196,7 +196,7 @@ impl<P: Policy> ObserverCore<P> {
         }
     }
 
-    pub(super) fn record_failovers(&mut self, now: BootTime, out: &mut Out) {
+    pub(in crate::observer) fn record_failovers(&mut self, now: BootTime, out: &mut Out) {
         if !self.leading {
             return;
         }
@@ -212,7 +212,7 @@ impl<P: Policy> ObserverCore<P> {
         }
     }
 
-    pub(super) fn admin(&mut self, now: BootTime, ticket: Ticket, request: AdminRequest, out: &mut Out) {
+    pub(in crate::observer) fn admin(&mut self, now: BootTime, ticket: Ticket, request: AdminRequest, out: &mut Out) {
         let result = match request {
             AdminRequest::Once { operation, request } => {
                 if !self.answered_before(ticket, operation, out) {
@@ -291,7 +291,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Proposes what an administrator wants; answered once applied.
-    pub(super) fn propose_admin(
+    pub(in crate::observer) fn propose_admin(
         &mut self,
         now: BootTime,
         operation: OperationId,

@@ -1,6 +1,6 @@
 //! S1 and P2, fact by fact.
 
-mod reach;
+mod reachability;
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use super::*;
 use crate::directory::{CommandKind, Directory, DirectoryCommand};
 use crate::lease::LeaseTable;
 
-mod attendance;
+mod recovery;
 
 const GROUP: GroupId = GroupId(2);
 const MS: fn(u64) -> Duration = Duration::from_millis;

@@ -16,8 +16,8 @@ use quorate_proto::ids::PersistId;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 
-use super::core::{ObserverCore, Out};
-use super::ObserverEffect;
+use crate::observer::core::{ObserverCore, Out};
+use crate::observer::ObserverEffect;
 use crate::policy::Policy;
 use crate::space::{Free, Space};
 use crate::timing::Timing;
@@ -30,7 +30,7 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// What events showed of the disk.
 #[derive(Debug, Default)]
-pub(super) struct Disk {
+pub(in crate::observer) struct Disk {
     /// Writes not yet flushed, and when they were handed out.
     writes: VecDeque<(PersistId, BootTime)>,
     last_tick: BootTime,
@@ -40,24 +40,24 @@ pub(super) struct Disk {
 
 impl Disk {
     /// A write was handed out.
-    pub(super) fn written(&mut self, id: PersistId, now: BootTime) {
+    pub(in crate::observer) fn written(&mut self, id: PersistId, now: BootTime) {
         self.writes.push_back((id, now));
     }
 
     /// Everything up to `id` is flushed.
-    pub(super) fn flushed(&mut self, id: PersistId) {
+    pub(in crate::observer) fn flushed(&mut self, id: PersistId) {
         while self.writes.front().is_some_and(|(first, _)| *first <= id) {
             self.writes.pop_front();
         }
     }
 
     /// The oldest write in flight takes too long.
-    pub(super) fn stalled(&self) -> bool {
+    pub(in crate::observer) fn stalled(&self) -> bool {
         self.stalled
     }
 
     /// Room there is (B5).
-    pub(super) fn room(&self) -> Room {
+    pub(in crate::observer) fn room(&self) -> Room {
         self.space.room()
     }
 
@@ -75,7 +75,7 @@ impl Disk {
 
 impl<P: Policy> ObserverCore<P> {
     /// B4, at every tick.
-    pub(super) fn judge_disk(&mut self, now: BootTime) {
+    pub(in crate::observer) fn judge_disk(&mut self, now: BootTime) {
         if self.disk.judge(now, &self.cfg.timing) {
             let stalled = self.disk.stalled();
             self.with_replica(|replica, fx| replica.hold_serving(now, stalled, fx));
@@ -83,7 +83,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// B5.
-    pub(super) fn measured(&mut self, now: BootTime, disks: &[Free], out: &mut Out) {
+    pub(in crate::observer) fn measured(&mut self, now: BootTime, disks: &[Free], out: &mut Out) {
         let marks = self.cfg.marks;
         if self.disk.space.measured(now, disks, &marks) {
             let room = self.disk.room();
@@ -94,7 +94,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// B5: nothing is added to the directory while the leader's disk is nearly full, nor while a majority's are full.
-    pub(super) fn room_to_add(&self, subject: &str) -> Result<(), Refusal> {
+    pub(in crate::observer) fn room_to_add(&self, subject: &str) -> Result<(), Refusal> {
         let what = match self.disk.room() {
             Room::Ample if self.replica.majority_has_room() => return Ok(()),
             Room::Ample => "the disks of a majority of the observers are full".to_owned(),

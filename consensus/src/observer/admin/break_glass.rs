@@ -13,7 +13,7 @@ use quorate_proto::ids::{NodeId, OperationId, PartitionNo, ReplicaId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 
-use super::core::{ObserverCore, Out};
+use crate::observer::core::{ObserverCore, Out};
 use crate::arbiter::{present, serving_leader, NEEDS_OPERATOR};
 use crate::directory::CommandKind;
 use crate::policy::Policy;
@@ -36,7 +36,7 @@ pub struct BreakGlassPlan {
 }
 
 /// The token of a plan that was shown in this minute of cluster time.
-pub(super) fn token_at(rests_on: &str, minute: i64) -> String {
+pub(in crate::observer) fn token_at(rests_on: &str, minute: i64) -> String {
     let digest = blake3::hash(format!("{rests_on} minute {minute}").as_bytes()).to_hex();
     let digits = digest.as_str()[..6].to_uppercase();
     format!("{}-{}", &digits[..4], &digits[4..])
@@ -46,7 +46,7 @@ pub(super) fn token_at(rests_on: &str, minute: i64) -> String {
 ///
 /// # Errors
 /// `PLAN_STALE` with `because`: what may have changed since the plan was shown.
-pub(super) fn stands(
+pub(in crate::observer) fn stands(
     rests_on: &str,
     token: &str,
     minute: i64,
@@ -62,7 +62,7 @@ pub(super) fn stands(
 }
 
 /// Minute of cluster time.
-pub(super) fn minute(time: LogTime) -> i64 {
+pub(in crate::observer) fn minute(time: LogTime) -> i64 {
     time.0.div_euclid(MINUTE_US)
 }
 
@@ -168,7 +168,7 @@ impl<P: Policy> ObserverCore<P> {
 
     /// Executes a plan: the permit is logged with its audit record.
     #[allow(clippy::too_many_arguments)]
-    pub(super) fn break_glass(
+    pub(in crate::observer) fn break_glass(
         &mut self,
         now: BootTime,
         ticket: Ticket,

@@ -8,14 +8,14 @@ use quorate_proto::control::Room;
 use quorate_proto::ids::{NodeId, ReplicaId};
 use quorate_proto::time::BootTime;
 
-use super::config::{observer_of, replica_of};
-use super::core::ObserverCore;
+use crate::observer::config::{observer_of, replica_of};
+use crate::observer::core::ObserverCore;
 use crate::policy::Policy;
 use crate::timing::Timing;
 
 /// When leadership may be passed on once more: a transfer that came to nothing is repeated later.
 #[derive(Debug, Default)]
-pub(super) struct Succession {
+pub(in crate::observer) struct Succession {
     next: BootTime,
 }
 
@@ -31,7 +31,7 @@ impl Succession {
 
 impl<P: Policy> ObserverCore<P> {
     /// At every arbiter tick, and at once when the disk hangs. A follower has nothing to pass on.
-    pub(super) fn pass_leadership_on(&mut self, now: BootTime) {
+    pub(in crate::observer) fn pass_leadership_on(&mut self, now: BootTime) {
         if !self.leading {
             return;
         }

@@ -44,7 +44,7 @@ pub struct World {
     pub memory: Vec<(NodeId, Memory, String)>,
     /// Observers that want another life.
     pub again: Vec<(NodeId, Incarnation, Option<String>)>,
-    pub disks: BTreeMap<NodeId, super::disks::Disk>,
+    pub disks: BTreeMap<NodeId, super::storage::Disk>,
     pub snapshot_entries: u64,
     pub restored: Vec<NodeId>,
     sessions: BTreeMap<(NodeId, Ticket), NodeId>,
@@ -124,7 +124,7 @@ impl World {
             again: Vec::new(),
             disks: members
                 .iter()
-                .map(|node| (*node, super::disks::Disk { incarnation: 1, ..Default::default() }))
+                .map(|node| (*node, super::storage::Disk { incarnation: 1, ..Default::default() }))
                 .collect(),
             snapshot_entries: entries,
             restored: Vec::new(),

@@ -3,6 +3,8 @@
 //! Every observer keeps what it heard (`view`), so that a new leader decides at once; only the leader proposes, permits
 //! and answers leases, and nothing leaves it that is not committed and applied (P1, L3).
 
+mod routing;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -12,22 +14,22 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::Reason;
 
-use super::attendance::Memories;
-use super::clock::ClusterClock;
-use super::config::{observer_of, replica_of, ObserverConfig, StartError};
-use super::disk::Disk;
-use super::failover::Failovers;
-use super::handoff::Moves;
-use super::leases::Leases;
-use super::outages::Outages;
-use super::pending::Pending;
-use super::repair::Repairs;
-use super::rounds::Rounds;
-use super::session::{Session, Stranger};
-use super::steady::SteadyTime;
-use super::succession::Succession;
-use super::topics::Ageing;
-use super::{ObserverEffect, ObserverEvent};
+use crate::observer::health::rejoin::Memories;
+use crate::observer::time::clock::ClusterClock;
+use crate::observer::config::{observer_of, replica_of, ObserverConfig, StartError};
+use crate::observer::health::disk::Disk;
+use crate::observer::outages::failovers::Failovers;
+use crate::observer::control::handoffs::Moves;
+use crate::observer::control::leases::Leases;
+use crate::observer::outages::stalls::Outages;
+use crate::observer::log::pending::Pending;
+use crate::observer::control::repairs::Repairs;
+use crate::observer::control::scan::Rounds;
+use crate::observer::nodes::registration::{Session, Stranger};
+use crate::observer::time::steady::SteadyTime;
+use crate::observer::health::leader_transfer::Succession;
+use crate::observer::admin::topics::Ageing;
+use crate::observer::{ObserverEffect, ObserverEvent};
 use crate::arbiter::{Arbiter, ClusterView};
 use crate::directory::{Directory, StateError};
 use crate::effect::{Note, ReplicaEffect, Restored};
@@ -38,54 +40,54 @@ use crate::replica::{bootstrap, Mode, ObserverLoss, Replica, ReplicaConfig};
 /// The directory's log is compacted at every snapshot; what is younger fits this cache, so nothing is ever fetched.
 const CACHE_BYTES: usize = 64 * 1024 * 1024;
 
-pub(super) type Out = Vec<ObserverEffect>;
+pub(in crate::observer) type Out = Vec<ObserverEffect>;
 
 /// One observer. `now` is read after its event was taken from the queue (V2); effects are executed in order.
 #[derive(Debug)]
 pub struct ObserverCore<P: Policy = Production> {
-    pub(super) cfg: ObserverConfig,
-    pub(super) replica: Replica<P>,
+    pub(in crate::observer) cfg: ObserverConfig,
+    pub(in crate::observer) replica: Replica<P>,
     /// Effects of the replica that are not yet carried out.
-    pub(super) queue: VecDeque<ReplicaEffect>,
-    pub(super) directory: Directory,
-    pub(super) view: ClusterView,
-    pub(super) clock: ClusterClock,
-    pub(super) steady: SteadyTime,
-    pub(super) sessions: BTreeMap<Ticket, Session>,
+    pub(in crate::observer) queue: VecDeque<ReplicaEffect>,
+    pub(in crate::observer) directory: Directory,
+    pub(in crate::observer) view: ClusterView,
+    pub(in crate::observer) clock: ClusterClock,
+    pub(in crate::observer) steady: SteadyTime,
+    pub(in crate::observer) sessions: BTreeMap<Ticket, Session>,
     /// It leads and has applied everything of earlier leaders.
-    pub(super) leading: bool,
-    pub(super) known_leader: Option<NodeId>,
-    pub(super) arbiter: Arbiter,
-    pub(super) leases: Leases,
-    pub(super) failovers: Failovers,
-    pub(super) outages: Outages,
-    pub(super) moves: Moves,
+    pub(in crate::observer) leading: bool,
+    pub(in crate::observer) known_leader: Option<NodeId>,
+    pub(in crate::observer) arbiter: Arbiter,
+    pub(in crate::observer) leases: Leases,
+    pub(in crate::observer) failovers: Failovers,
+    pub(in crate::observer) outages: Outages,
+    pub(in crate::observer) moves: Moves,
     /// Names the administrator's call that is being handled.
-    pub(super) operation: OperationId,
-    pub(super) repairs: Repairs,
-    pub(super) ageing: Ageing,
-    pub(super) rounds: Rounds,
-    pub(super) pending: BTreeMap<LogIndex, (Term, Pending)>,
+    pub(in crate::observer) operation: OperationId,
+    pub(in crate::observer) repairs: Repairs,
+    pub(in crate::observer) ageing: Ageing,
+    pub(in crate::observer) rounds: Rounds,
+    pub(in crate::observer) pending: BTreeMap<LogIndex, (Term, Pending)>,
     /// Nodes whose registration is proposed.
-    pub(super) registering: BTreeSet<NodeId>,
+    pub(in crate::observer) registering: BTreeSet<NodeId>,
     /// Empty disks that claim to be of a node which is registered with another one, and are not taken in.
-    pub(super) strangers: BTreeMap<NodeId, Stranger>,
+    pub(in crate::observer) strangers: BTreeMap<NodeId, Stranger>,
     /// Exit notices that wait for their record.
-    pub(super) exits: BTreeMap<(NodeId, Incarnation), Vec<Ticket>>,
+    pub(in crate::observer) exits: BTreeMap<(NodeId, Incarnation), Vec<Ticket>>,
     /// Releases proposed.
-    pub(super) releasing: BTreeSet<(ReplicaId, Term)>,
+    pub(in crate::observer) releasing: BTreeSet<(ReplicaId, Term)>,
     next_round: BootTime,
     /// Position of the newest snapshot file, and of the one being written.
-    pub(super) snapshot: LogIndex,
-    pub(super) saving: Option<LogIndex>,
+    pub(in crate::observer) snapshot: LogIndex,
+    pub(in crate::observer) saving: Option<LogIndex>,
     /// A received snapshot whose file is being written.
-    pub(super) restoring: Option<(LogIndex, Box<Directory>)>,
-    pub(super) failed: bool,
-    pub(super) disk: Disk,
-    pub(super) succession: Succession,
-    pub(super) memories: Memories,
+    pub(in crate::observer) restoring: Option<(LogIndex, Box<Directory>)>,
+    pub(in crate::observer) failed: bool,
+    pub(in crate::observer) disk: Disk,
+    pub(in crate::observer) succession: Succession,
+    pub(in crate::observer) memories: Memories,
     /// When this life began.
-    pub(super) started: BootTime,
+    pub(in crate::observer) started: BootTime,
 }
 
 impl<P: Policy> ObserverCore<P> {
@@ -292,7 +294,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Calls the replica and queues what it asks for.
-    pub(super) fn with_replica<R>(&mut self, call: impl FnOnce(&mut Replica<P>, &mut Vec<ReplicaEffect>) -> R) -> R {
+    pub(in crate::observer) fn with_replica<R>(&mut self, call: impl FnOnce(&mut Replica<P>, &mut Vec<ReplicaEffect>) -> R) -> R {
         let mut effects = Vec::new();
         let result = call(&mut self.replica, &mut effects);
         self.queue.extend(effects);
@@ -300,7 +302,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Carries out the replica's effects until none is left, then what follows from a change of leadership.
-    pub(super) fn run(&mut self, now: BootTime, out: &mut Out) {
+    pub(in crate::observer) fn run(&mut self, now: BootTime, out: &mut Out) {
         loop {
             while let Some(effect) = self.queue.pop_front() {
                 self.carry_out(now, effect, out);
@@ -381,7 +383,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Refusal of what only the observer leader can do.
-    pub(super) fn not_leading(&self, subject: String) -> Refusal {
+    pub(in crate::observer) fn not_leading(&self, subject: String) -> Refusal {
         let leader = self.known_leader.filter(|leader| *leader != self.cfg.node());
         let (reason, action) = match leader {
             Some(_) => (Reason::NotLeader, "ask the observer that leads"),
@@ -392,11 +394,11 @@ impl<P: Policy> ObserverCore<P> {
             .retry_after(Duration::from_millis(200))
     }
 
-    pub(super) fn say(session: Ticket, message: SessionDown, out: &mut Out) {
+    pub(in crate::observer) fn say(session: Ticket, message: SessionDown, out: &mut Out) {
         out.push(ObserverEffect::Session { session, message: Box::new(message) });
     }
 
-    pub(super) fn fail(&mut self, reason: String, out: &mut Out) {
+    pub(in crate::observer) fn fail(&mut self, reason: String, out: &mut Out) {
         self.failed = true;
         out.push(ObserverEffect::Fatal(reason));
     }

@@ -8,8 +8,8 @@ use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 
-use super::break_glass::{minute, stands, token_at};
-use super::core::{ObserverCore, Out};
+use crate::observer::admin::break_glass::{minute, stands, token_at};
+use crate::observer::core::{ObserverCore, Out};
 use crate::directory::CommandKind;
 use crate::policy::Policy;
 
@@ -46,7 +46,7 @@ impl<P: Policy> ObserverCore<P> {
         Ok(TimePlan { token: token_at(&self.rests_on(), minute(time)), time, effect: AGES_ANEW })
     }
 
-    pub(super) fn accept_time(
+    pub(in crate::observer) fn accept_time(
         &mut self,
         now: BootTime,
         ticket: Ticket,

@@ -9,7 +9,7 @@ use quorate_proto::control::Room;
 use quorate_proto::ids::{Incarnation, LogIndex, NodeId};
 use quorate_proto::time::BootTime;
 
-use super::core::ObserverCore;
+use crate::observer::core::ObserverCore;
 use crate::policy::Policy;
 
 /// Rounds from one look at all partitions to the next, if nothing changes.
@@ -35,14 +35,14 @@ struct NodeState {
 
 /// The leader's memory of its rounds.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Rounds {
+pub(in crate::observer) struct Rounds {
     seen: Scenery,
     since: u32,
 }
 
 impl<P: Policy> ObserverCore<P> {
     /// Whether this round looks at all partitions.
-    pub(super) fn looks_at_all(&mut self, now: BootTime) -> bool {
+    pub(in crate::observer) fn looks_at_all(&mut self, now: BootTime) -> bool {
         let nodes = self.directory.nodes().keys().map(|node| {
             let view = self.view.node(*node);
             NodeState {

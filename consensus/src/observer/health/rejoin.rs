@@ -14,9 +14,9 @@ use quorate_proto::control::{Attendance, LastHeard, Life, Memory};
 use quorate_proto::ids::{LogIndex, NodeId, Term};
 use quorate_proto::time::{spoken, BootTime};
 
-use super::config::replica_of;
-use super::core::{ObserverCore, Out};
-use super::ObserverEffect;
+use crate::observer::config::replica_of;
+use crate::observer::core::{ObserverCore, Out};
+use crate::observer::ObserverEffect;
 use crate::policy::Policy;
 use crate::replica::BOOTSTRAP_INDEX;
 
@@ -38,7 +38,7 @@ struct Answer {
 
 /// What the others said, and what this one is worth.
 #[derive(Debug, Default)]
-pub(super) struct Memories {
+pub(in crate::observer) struct Memories {
     own: Memory,
     answers: BTreeMap<NodeId, Answer>,
     told: Option<BootTime>,
@@ -57,7 +57,7 @@ enum Verdict {
 }
 
 impl Memories {
-    pub(super) fn new(own: Memory) -> Self {
+    pub(in crate::observer) fn new(own: Memory) -> Self {
         Self { own, ..Self::default() }
     }
 }
@@ -74,14 +74,14 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// What this observer tells the others about itself.
-    pub(super) fn attendance(&self) -> Attendance {
+    pub(in crate::observer) fn attendance(&self) -> Attendance {
         let (term, last) = self.replica.attendance();
         let heard = self.memories.answers.values().map(|answer| answer.life).collect();
         Attendance { disk: self.cfg.disk, term, last, heard }
     }
 
     /// Another observer's table came.
-    pub(super) fn attended(&mut self, now: BootTime, table: &LastHeard, out: &mut Out) {
+    pub(in crate::observer) fn attended(&mut self, now: BootTime, table: &LastHeard, out: &mut Out) {
         let (info, said) = (&table.observer, &table.attendance);
         let life = Life { node: info.node, incarnation: info.incarnation, disk: said.disk };
         let known = self.memories.answers.get(&life.node).map(|answer| answer.life);
@@ -115,7 +115,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// At every arbiter tick and table, until this observer is sound.
-    pub(super) fn remember(&mut self, now: BootTime, out: &mut Out) {
+    pub(in crate::observer) fn remember(&mut self, now: BootTime, out: &mut Out) {
         if self.memories.own == Memory::Sound {
             return;
         }
@@ -221,7 +221,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// The other observers' memories, as far as they were heard lately.
-    pub(super) fn forgetful(&self, now: BootTime) -> Vec<(NodeId, Memory)> {
+    pub(in crate::observer) fn forgetful(&self, now: BootTime) -> Vec<(NodeId, Memory)> {
         let limit = self.cfg.timing.arbiter_tick * ANSWER_TICKS;
         let own = [(self.cfg.node(), self.memories.own)];
         let others = self.memories.answers.values().filter(|a| now.since(a.received) <= limit);

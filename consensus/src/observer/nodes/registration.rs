@@ -7,16 +7,16 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::Reason;
 
-use super::core::{ObserverCore, Out};
-use super::pending::Pending;
-use super::ObserverEffect;
+use crate::observer::core::{ObserverCore, Out};
+use crate::observer::log::pending::Pending;
+use crate::observer::ObserverEffect;
 use crate::arbiter::serving_leader;
 use crate::directory::{CommandKind, Death, Directory, Node, Partition};
 use crate::policy::{Policy, Rule};
 
 /// An empty disk that claims to be of a registered node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stranger {
+pub(in crate::observer) struct Stranger {
     disk: DiskId,
     since: BootTime,
     last: BootTime,
@@ -26,28 +26,28 @@ pub(super) struct Stranger {
 
 /// One open session.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Session {
+pub(in crate::observer) struct Session {
     /// Who it is, once it said so; `cluster` is left out as in the directory.
-    pub(super) hello: Option<Box<Hello>>,
+    pub(in crate::observer) hello: Option<Box<Hello>>,
     /// Topology version of the assignments sent last.
-    pub(super) assigned: Option<DirectoryVersion>,
+    pub(in crate::observer) assigned: Option<DirectoryVersion>,
     /// Version of the directory that the node keeps, and that directory once it told it (M5).
-    pub(super) knows: DirectoryVersion,
-    pub(super) born: LogTime,
+    pub(in crate::observer) knows: DirectoryVersion,
+    pub(in crate::observer) born: LogTime,
     /// It knew more than this observer when that began to lead, or when it said so: a directory put back from an old copy
     /// does not become the newer one by growing.
-    pub(super) ahead: bool,
-    pub(super) told: Option<Box<Directory>>,
+    pub(in crate::observer) ahead: bool,
+    pub(in crate::observer) told: Option<Box<Directory>>,
 }
 
 impl<P: Policy> ObserverCore<P> {
     /// The node and incarnation of a session that said who it is.
-    pub(super) fn identity(&self, session: Ticket) -> Option<(NodeId, Incarnation)> {
+    pub(in crate::observer) fn identity(&self, session: Ticket) -> Option<(NodeId, Incarnation)> {
         let hello = self.sessions.get(&session)?.hello.as_ref()?;
         Some((hello.node, hello.incarnation))
     }
 
-    pub(super) fn session_message(&mut self, now: BootTime, session: Ticket, message: SessionUp, out: &mut Out) {
+    pub(in crate::observer) fn session_message(&mut self, now: BootTime, session: Ticket, message: SessionUp, out: &mut Out) {
         if let SessionUp::Hello(hello) = message {
             self.hello(now, session, hello, out);
             return;
@@ -124,7 +124,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// A node that may not register (now, or as it is) is told so.
-    pub(super) fn turned_away(&mut self, now: BootTime, session: Ticket, hello: &Hello, out: &mut Out) -> bool {
+    pub(in crate::observer) fn turned_away(&mut self, now: BootTime, session: Ticket, hello: &Hello, out: &mut Out) -> bool {
         if let Some(running) = self.running_elsewhere(now, hello) {
             let (address, is_copy) = (running.peer_address.clone(), running.disk == hello.disk);
             self.view.rival_seen(hello.node, &hello.peer_address, now);
@@ -224,7 +224,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// It runs with an empty disk, and was refused lately.
-    pub(super) fn is_emptied(&self, node: NodeId, now: BootTime) -> bool {
+    pub(in crate::observer) fn is_emptied(&self, node: NodeId, now: BootTime) -> bool {
         let registered = self.directory.node(node).map(|known| known.registered.disk);
         let refused = |known: &Stranger| known.only && now.since(known.last) < self.cfg.timing.lease;
         self.strangers.get(&node).is_some_and(|known| refused(known) && registered != Some(known.disk))
@@ -256,12 +256,12 @@ impl<P: Policy> ObserverCore<P> {
 
     /// Refused for good only where no restart could help, and only by the leader: another observer may not know yet of the node's new
     /// disk, and a healthy node would end at its word.
-    pub(super) fn refuse_registration(&mut self, session: Ticket, hello: &Hello, refusal: &Refusal, out: &mut Out) {
+    pub(in crate::observer) fn refuse_registration(&mut self, session: Ticket, hello: &Hello, refusal: &Refusal, out: &mut Out) {
         let dead = self.directory.node(hello.node).is_some_and(|n| hello.incarnation <= n.dead);
         self.refuse(session, refusal.to_string(), self.leading && !dead, out);
     }
 
-    pub(super) fn refuse(&mut self, session: Ticket, reason: String, fatal: bool, out: &mut Out) {
+    pub(in crate::observer) fn refuse(&mut self, session: Ticket, reason: String, fatal: bool, out: &mut Out) {
         Self::say(session, SessionDown::Refused { reason, fatal, raise_above: None }, out);
         out.push(ObserverEffect::CloseSession { session });
         self.forget(session);
@@ -272,7 +272,7 @@ impl<P: Policy> ObserverCore<P> {
         self.leases.forget_session(session);
     }
 
-    pub(super) fn session_closed(&mut self, now: BootTime, session: Ticket) {
+    pub(in crate::observer) fn session_closed(&mut self, now: BootTime, session: Ticket) {
         if let Some((node, _)) = self.identity(session) {
             self.view.session_closed(node, session, now);
             if self.leading {
@@ -337,7 +337,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// S2: accepted only from that very node's supervisor, by the secret whose hash the node registered.
-    pub(super) fn exit_notice(&mut self, now: BootTime, ticket: Ticket, notice: &ExitNotice, out: &mut Out) {
+    pub(in crate::observer) fn exit_notice(&mut self, now: BootTime, ticket: Ticket, notice: &ExitNotice, out: &mut Out) {
         let answer = |result, out: &mut Out| out.push(ObserverEffect::ExitAnswer { ticket, result });
         let subject = format!("{} incarnation {}", notice.node, notice.incarnation.get());
         let Some(node) = self.directory.node(notice.node) else {
@@ -380,7 +380,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Sends assignments to the sessions whose node is registered and does not have the newest topology.
-    pub(super) fn push_assignments(&mut self, out: &mut Out) {
+    pub(in crate::observer) fn push_assignments(&mut self, out: &mut Out) {
         let topology = self.directory.topology();
         // Built once, and only if somebody gets it.
         let mut kept: Option<Bytes> = None;
@@ -398,7 +398,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Partitions with a replica on the node.
-    pub(super) fn groups_on(&self, node: NodeId) -> Vec<GroupId> {
+    pub(in crate::observer) fn groups_on(&self, node: NodeId) -> Vec<GroupId> {
         let partitions = self.directory.partitions().values();
         partitions.filter(|p| p.replica_on(node).is_some()).map(|p| p.group).collect()
     }

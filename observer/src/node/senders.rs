@@ -11,7 +11,7 @@ use quorate_host::wal::{exit_on_hang, exit_on_poison, Wal, WalNotice, WalNotices
 use quorate_proto::control::LastHeard;
 use quorate_proto::ids::NodeId;
 
-use super::memory;
+use super::log_integrity;
 use crate::event::ShellEvent;
 
 /// Clients and sessions are not read while this many events wait.
@@ -36,7 +36,7 @@ impl WalNotices for FromWal {
         self.post.push(ShellEvent::Poisoned(reason.to_owned()));
         // The disk that failed may hang: nobody waits for this. Nobody else tells the next start (B2).
         let (dir, why) = (self.data_dir.clone(), reason.to_owned());
-        let mark = move || memory::write_suspicion(&dir, &why);
+        let mark = move || log_integrity::write_suspicion(&dir, &why);
         let _ = std::thread::Builder::new().name("marker".to_owned()).spawn(mark);
     }
 

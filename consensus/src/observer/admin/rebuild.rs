@@ -16,8 +16,8 @@ use quorate_proto::ids::{DirectoryVersion, GroupId, Incarnation, NodeId, Operati
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{spoken, BootTime};
 
-use super::break_glass::{minute, stands, token_at};
-use super::core::{ObserverCore, Out};
+use crate::observer::admin::break_glass::{minute, stands, token_at};
+use crate::observer::core::{ObserverCore, Out};
 use crate::directory::{CommandKind, Directory, Lease, Partition, Traces};
 use crate::policy::{Policy, Rule};
 
@@ -47,7 +47,7 @@ struct Told<'a> {
 
 impl<P: Policy> ObserverCore<P> {
     /// The node of this session keeps a newer directory than the observers have, or another one.
-    pub(super) fn knows_more(&self, session: Ticket) -> bool {
+    pub(in crate::observer) fn knows_more(&self, session: Ticket) -> bool {
         self.sessions.get(&session).is_some_and(|state| {
             let another = state.knows > DirectoryVersion::ZERO && state.born != self.directory.born();
             another || state.ahead || state.knows > self.directory.version()
@@ -55,7 +55,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Who keeps a newer directory than this observer has, now that it leads or that its directory was made anew.
-    pub(super) fn compare_directories(&mut self) {
+    pub(in crate::observer) fn compare_directories(&mut self) {
         let version = self.directory.version();
         for state in self.sessions.values_mut() {
             state.ahead = state.knows > version;
@@ -63,7 +63,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Names of the nodes that keep a newer directory than the observers have.
-    pub(super) fn know_more(&self) -> Vec<String> {
+    pub(in crate::observer) fn know_more(&self) -> Vec<String> {
         if !self.leading && !self.directory.is_blank() {
             // It only lags.
             return Vec::new();
@@ -75,7 +75,7 @@ impl<P: Policy> ObserverCore<P> {
         names
     }
 
-    pub(super) fn told(&mut self, session: Ticket, snapshot: &[u8]) {
+    pub(in crate::observer) fn told(&mut self, session: Ticket, snapshot: &[u8]) {
         let directory = Directory::decode(snapshot).ok().filter(|directory| directory.cluster() == self.cfg.cluster);
         if let Some(state) = self.sessions.get_mut(&session) {
             state.told = directory.map(Box::new);
@@ -83,7 +83,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Nothing is added to an empty directory while nodes know another one.
-    pub(super) fn not_before_rebuild(&self, subject: &str) -> Result<(), Refusal> {
+    pub(in crate::observer) fn not_before_rebuild(&self, subject: &str) -> Result<(), Refusal> {
         let names = self.know_more();
         if names.is_empty() {
             return Ok(());
@@ -273,7 +273,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Executes a plan: the directory is logged with its audit record.
-    pub(super) fn rebuild(
+    pub(in crate::observer) fn rebuild(
         &mut self,
         now: BootTime,
         ticket: Ticket,

@@ -9,10 +9,10 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{Entry, EntryType};
 
-use super::config::observer_of;
-use super::core::{ObserverCore, Out};
-use super::pending::Pending;
-use super::ObserverEffect;
+use crate::observer::config::observer_of;
+use crate::observer::core::{ObserverCore, Out};
+use crate::observer::log::pending::Pending;
+use crate::observer::ObserverEffect;
 use crate::arbiter::{Cause, Leader, Suspicion};
 use crate::directory::{Applied, CommandKind, Directory, DirectoryCommand, Lease, Outcome};
 use crate::envelope::{Envelope, Lane};
@@ -20,7 +20,7 @@ use crate::policy::Policy;
 use crate::replica::SnapshotImage;
 
 impl<P: Policy> ObserverCore<P> {
-    pub(super) fn apply(&mut self, now: BootTime, entries: Vec<Entry>, out: &mut Out) {
+    pub(in crate::observer) fn apply(&mut self, now: BootTime, entries: Vec<Entry>, out: &mut Out) {
         let version = self.directory.version();
         let topology = self.directory.topology();
         let Some(last) = entries.last().map(|e| LogIndex(e.index)) else { return };
@@ -297,7 +297,7 @@ impl<P: Policy> ObserverCore<P> {
         }
     }
 
-    pub(super) fn snapshot_saved(&mut self, now: BootTime, index: LogIndex, _term: Term, out: &mut Out) {
+    pub(in crate::observer) fn snapshot_saved(&mut self, now: BootTime, index: LogIndex, _term: Term, out: &mut Out) {
         if self.restoring.as_ref().is_some_and(|(waiting, _)| *waiting == index) {
             if let Some((_, directory)) = self.restoring.take() {
                 self.directory = *directory;
@@ -320,7 +320,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// A snapshot came from the leader. Its file must be durable before the log that it replaces is given up.
-    pub(super) fn restore(&mut self, index: LogIndex, term: Term, data: Bytes, out: &mut Out) {
+    pub(in crate::observer) fn restore(&mut self, index: LogIndex, term: Term, data: Bytes, out: &mut Out) {
         match Directory::decode(&data) {
             Ok(directory) if directory.applied().0 == index => {
                 self.restoring = Some((index, Box::new(directory)));
@@ -334,7 +334,7 @@ impl<P: Policy> ObserverCore<P> {
         }
     }
 
-    pub(super) fn build_snapshot(&mut self, now: BootTime, to: ReplicaId) {
+    pub(in crate::observer) fn build_snapshot(&mut self, now: BootTime, to: ReplicaId) {
         let (index, term) = self.directory.applied();
         let data = self.directory.encode();
         let conf_state = self.replica.membership_at(index);
@@ -343,7 +343,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// The directory is small: its snapshot is one message among the appends.
-    pub(super) fn send(&mut self, now: BootTime, lane: Lane, envelope: Box<Envelope>, out: &mut Out) {
+    pub(in crate::observer) fn send(&mut self, now: BootTime, lane: Lane, envelope: Box<Envelope>, out: &mut Out) {
         let to = envelope.to;
         let lane = if lane == Lane::Snapshot { Lane::Bulk } else { lane };
         let snapshot = envelope.message.has_snapshot() && !envelope.message.get_snapshot().get_data().is_empty();

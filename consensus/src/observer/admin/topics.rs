@@ -13,10 +13,10 @@ use quorate_proto::limits::{KEYS_FEWEST, NODE_KEYS_MAX};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 
-use super::break_glass::{minute, stands, token_at};
-use super::core::{ObserverCore, Out};
-use super::pending::Pending;
-use super::ObserverEffect;
+use crate::observer::admin::break_glass::{minute, stands, token_at};
+use crate::observer::core::{ObserverCore, Out};
+use crate::observer::log::pending::Pending;
+use crate::observer::ObserverEffect;
 use crate::directory::{per_node, CommandKind, Deleted, Topic, TopicCommand};
 use crate::policy::{Policy, Rule};
 
@@ -25,7 +25,7 @@ const STEP: Duration = Duration::from_secs(600);
 
 /// Since when the passing of time is not logged, by deleted topic and when it was deleted.
 #[derive(Debug, Default)]
-pub(super) struct Ageing(BTreeMap<(TopicId, LogTime), BootTime>);
+pub(in crate::observer) struct Ageing(BTreeMap<(TopicId, LogTime), BootTime>);
 
 /// What the deletion of a topic would do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl<P: Policy> ObserverCore<P> {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, with the number that would fit.
-    pub(super) fn check_room(
+    pub(in crate::observer) fn check_room(
         &self,
         name: &str,
         holders: impl IntoIterator<Item = NodeId> + Clone,
@@ -142,7 +142,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Answers a repeated call whose first copy was applied.
-    pub(super) fn answered_before(&self, ticket: Ticket, operation: OperationId, out: &mut Out) -> bool {
+    pub(in crate::observer) fn answered_before(&self, ticket: Ticket, operation: OperationId, out: &mut Out) -> bool {
         let known = self.leading && operation != OperationId::NONE && self.directory.knows_operation(operation);
         let known = known && P::keeps(Rule::CallsOnce);
         if known {
@@ -151,7 +151,7 @@ impl<P: Policy> ObserverCore<P> {
         known
     }
 
-    pub(super) fn alter_topic(
+    pub(in crate::observer) fn alter_topic(
         &mut self,
         now: BootTime,
         ticket: Ticket,
@@ -176,7 +176,7 @@ impl<P: Policy> ObserverCore<P> {
         self.propose_admin(now, operation, command, ticket, format!("topic {name}"), out)
     }
 
-    pub(super) fn delete_topic(
+    pub(in crate::observer) fn delete_topic(
         &mut self,
         now: BootTime,
         ticket: Ticket,
@@ -196,7 +196,7 @@ impl<P: Policy> ObserverCore<P> {
         self.propose_admin(now, operation, CommandKind::Topic(command), ticket, subject, out)
     }
 
-    pub(super) fn restore_topic(
+    pub(in crate::observer) fn restore_topic(
         &mut self,
         now: BootTime,
         ticket: Ticket,
@@ -217,7 +217,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Logs how much of the time passed for which data of deleted topics stay.
-    pub(super) fn age_deleted(&mut self, now: BootTime, out: &mut Out) {
+    pub(in crate::observer) fn age_deleted(&mut self, now: BootTime, out: &mut Out) {
         let mut steps = Vec::new();
         let mut since = BTreeMap::new();
         for topic in self.directory.deleted_topics() {

@@ -10,8 +10,8 @@ use quorate_proto::control::{LeaseAnswer, LeaseItem, LeaseRequest, LeaseVerdict,
 use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Term, Ticket};
 use quorate_proto::time::BootTime;
 
-use super::core::{ObserverCore, Out};
-use super::pending::Pending;
+use crate::observer::core::{ObserverCore, Out};
+use crate::observer::log::pending::Pending;
 use crate::directory::{CommandKind, Lease};
 use crate::effect::ReadId;
 use crate::lease::{Asker, Judgement, LeaseTable};
@@ -23,7 +23,7 @@ const STASH: Duration = Duration::from_millis(500);
 
 /// A lease request that waits for its read-index.
 #[derive(Clone, Debug)]
-pub(super) struct Waiting {
+pub(in crate::observer) struct Waiting {
     session: Ticket,
     node: NodeId,
     incarnation: Incarnation,
@@ -36,8 +36,8 @@ pub(super) struct Waiting {
 
 /// The observer leader's lease book.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Leases {
-    pub(super) table: LeaseTable,
+pub(in crate::observer) struct Leases {
+    pub(in crate::observer) table: LeaseTable,
     waiting: BTreeMap<ReadId, Waiting>,
     next_read: u64,
     /// Grants proposed, with the requests that wait for them.
@@ -47,35 +47,35 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    pub(super) fn confirmed(&mut self, read: ReadId, index: LogIndex) {
+    pub(in crate::observer) fn confirmed(&mut self, read: ReadId, index: LogIndex) {
         if let Some(waiting) = self.waiting.get_mut(&read) {
             waiting.confirmed = Some(index);
         }
     }
 
     /// The holder asks again.
-    pub(super) fn lost(&mut self, read: ReadId) {
+    pub(in crate::observer) fn lost(&mut self, read: ReadId) {
         self.waiting.remove(&read);
     }
 
-    pub(super) fn forget_session(&mut self, session: Ticket) {
+    pub(in crate::observer) fn forget_session(&mut self, session: Ticket) {
         self.stash.remove(&session);
         self.waiting.retain(|_, w| w.session != session);
     }
 
     /// Leadership ended: nothing that waits here can be answered by this observer.
-    pub(super) fn step_down(&mut self) {
+    pub(in crate::observer) fn step_down(&mut self) {
         self.waiting.clear();
         self.grants.clear();
     }
 
-    pub(super) fn take_waiters(&mut self, group: GroupId, term: Term) -> Vec<(Ticket, BootTime)> {
+    pub(in crate::observer) fn take_waiters(&mut self, group: GroupId, term: Term) -> Vec<(Ticket, BootTime)> {
         self.grants.remove(&(group, term)).unwrap_or_default()
     }
 }
 
 impl<P: Policy> ObserverCore<P> {
-    pub(super) fn lease_request(&mut self, now: BootTime, session: Ticket, request: LeaseRequest, out: &mut Out) {
+    pub(in crate::observer) fn lease_request(&mut self, now: BootTime, session: Ticket, request: LeaseRequest, out: &mut Out) {
         let Some((node, incarnation)) = self.identity(session) else { return };
         if !self.leading {
             self.leases.stash.insert(session, (now, request));
@@ -126,7 +126,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Answers requests whose read-index is confirmed and applied.
-    pub(super) fn answer_renewals(&mut self, now: BootTime, out: &mut Out) {
+    pub(in crate::observer) fn answer_renewals(&mut self, now: BootTime, out: &mut Out) {
         if self.leases.waiting.is_empty() || !self.leading {
             return;
         }
@@ -157,7 +157,7 @@ impl<P: Policy> ObserverCore<P> {
         }
     }
 
-    pub(super) fn answer_lease(
+    pub(in crate::observer) fn answer_lease(
         &self,
         now: BootTime,
         session: Ticket,
@@ -174,7 +174,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// Requests that came shortly before this observer began to lead.
-    pub(super) fn take_up_stash(&mut self, now: BootTime, out: &mut Out) {
+    pub(in crate::observer) fn take_up_stash(&mut self, now: BootTime, out: &mut Out) {
         for (session, (at, request)) in std::mem::take(&mut self.leases.stash) {
             if now.since(at) <= STASH {
                 self.lease_request(now, session, request, out);

@@ -1,0 +1,2 @@
+pub(super) mod clock;
+pub(super) mod steady;
