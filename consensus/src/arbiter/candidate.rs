@@ -99,7 +99,8 @@ pub(crate) fn present<'a>(
     (fresh && member && view.incarnation == scene.directory.node(node)?.incarnation()).then_some(seen)
 }
 
-fn permit_for(partition: &Partition, candidate: ReplicaId, candidate_incarnation: Incarnation) -> Permit {
+/// An ordinary permit with the partition's next epoch.
+pub(crate) fn permit_for(partition: &Partition, candidate: ReplicaId, candidate_incarnation: Incarnation) -> Permit {
     Permit {
         group: partition.group,
         epoch: partition.permit_epoch.next(),

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_proto::control::{ChangePhase, Permit, PermitKind, Planned, Role};
+use quorate_proto::control::{ChangePhase, Permit, Planned, Role};
 use quorate_proto::ids::{LogIndex, NodeId, ReplicaId};
 use quorate_proto::refusal::{Reason, Refusal};
 
-use super::candidate::eligible;
+use super::candidate::{eligible, permit_for};
 use super::health::{reported_leader, Leader, Scene};
 use crate::directory::{Node, Partition};
 
@@ -20,10 +20,11 @@ const IN_FLIGHT: u64 = 64;
 /// # Errors
 /// Why not, for the operator.
 pub fn plan(scene: &Scene<'_>, partition: &Partition, to: NodeId) -> Result<Permit, Refusal> {
-    let subject = || format!("{}, to {}", scene.directory.label(partition.group), name(scene, to));
+    let subject = || format!("{}, to {}", scene.directory.label(partition.group), scene.directory.node_name(to));
     let refuse = |reason, what: String, action: &str| Err(Refusal::new(reason, what, subject(), action));
     let Some(replica) = partition.replica_on(to) else {
-        let members: Vec<String> = partition.replicas.iter().map(|(_, node)| name(scene, *node)).collect();
+        let members: Vec<String> =
+            partition.replicas.iter().map(|(_, node)| scene.directory.node_name(*node)).collect();
         let what = format!("that node holds no replica; {} do", members.join(", "));
         return refuse(Reason::InvalidArgument, what, "name one of them");
     };
@@ -104,19 +105,8 @@ pub fn plan(scene: &Scene<'_>, partition: &Partition, to: NodeId) -> Result<Perm
         );
     }
     let incarnation = scene.view.node(to).map(|view| view.incarnation).unwrap_or_default();
-    Ok(Permit {
-        group: partition.group,
-        epoch: partition.permit_epoch.next(),
-        candidate: replica,
-        candidate_incarnation: incarnation,
-        config_version: partition.config_version,
-        basis: Vec::new(),
-        clear: false,
-        open: Vec::new(),
-        flushed: Vec::new(),
-        kind: PermitKind::Normal,
-        planned: Some(Planned { from: leader.replica, term: leader.term, lease_from: seen.sent, forced }),
-    })
+    let planned = Some(Planned { from: leader.replica, term: leader.term, lease_from: seen.sent, forced });
+    Ok(Permit { planned, ..permit_for(partition, replica, incarnation) })
 }
 
 /// Where the leader of `partition` ought to go, if it ought to move: its node is drained, its disk is nearly full,
@@ -179,8 +169,4 @@ fn ailment(scene: &Scene<'_>, partition: &Partition, node: NodeId) -> String {
         }
         Some(seen) => format!("nothing was heard of its replica for {} ms", scene.now.since(seen.at).as_millis()),
     }
-}
-
-pub(super) fn name(scene: &Scene<'_>, node: NodeId) -> String {
-    scene.directory.node(node).map_or_else(|| node.to_string(), |n| n.registered.name.clone())
 }

@@ -22,12 +22,12 @@ use quorate_proto::control::{Ended, Permit, ReplicaReport};
 use quorate_proto::ids::{GroupId, Incarnation, NodeId, PermitEpoch, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 
-pub(crate) use candidate::present;
 pub use candidate::{can_elect, choose, choose_of_all, full_attendance, last_member, sound};
+pub(crate) use candidate::{permit_for, present};
 pub(crate) use handoff::serving_leader;
 pub use handoff::{plan, target};
 pub use health::{assess, reported_leader, Cause, Health, Leader, Scene};
-pub use repair::{loss, next as next_step, place, safe_without, Loss, Next};
+pub use repair::{loss, next_step, place, safe_without, Loss, Next};
 pub use view::{ClusterView, NodeView, Seen, BROKEN_GRACE};
 
 use crate::directory::Partition;

@@ -5,7 +5,7 @@ use std::fmt;
 use quorate_proto::control::{Change, ChangePhase, ReplicaReport, Role};
 use quorate_proto::ids::{NodeId, ReplicaId};
 
-use super::handoff::{name, serving_leader};
+use super::handoff::serving_leader;
 use super::health::{Leader, Scene};
 use crate::directory::{Node, Partition};
 
@@ -92,7 +92,7 @@ pub fn safe_without(scene: &Scene<'_>, partition: &Partition, replica: ReplicaId
     let given_up = |other: &ReplicaId| partition.alone.is_some() && partition.lost.contains(other);
     let mut others = partition.replicas.iter().filter(|(other, _)| *other != replica && !given_up(other));
     match others.find(|(other, node)| !healthy(scene, partition, *other, *node)) {
-        Some((other, node)) => Err(format!("{other} on {} is not healthy either", name(scene, *node))),
+        Some((other, node)) => Err(format!("{other} on {} is not healthy either", scene.directory.node_name(*node))),
         None => Ok(leader),
     }
 }
@@ -124,7 +124,7 @@ pub fn place(
 
 /// The next step of a change. `away`: the learner has been lost for too long.
 #[must_use]
-pub fn next(scene: &Scene<'_>, partition: &Partition, change: &Change, away: bool) -> Next {
+pub fn next_step(scene: &Scene<'_>, partition: &Partition, change: &Change, away: bool) -> Next {
     let Some(leader) = serving_leader(scene, partition) else {
         // There may be none until the old replica is back. The next one removes a learner that no change names.
         let given_up = change.phase == ChangePhase::Cancel;

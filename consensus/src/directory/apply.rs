@@ -11,7 +11,7 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover, Reason};
 
 use super::command::{CommandKind, DirectoryCommand, Lease, Placement};
-use super::{Directory, Node, Partition, Topic, AUDIT_KEPT, FAILOVERS_KEPT, OPERATIONS_KEPT, PARTITIONS_MAX};
+use super::{Directory, Node, Partition, Topic, AUDIT_KEPT, FAILOVERS_KEPT, PARTITIONS_MAX};
 use crate::policy::{Policy, Production, Rule};
 
 /// What a command did.
@@ -74,7 +74,7 @@ pub struct Outcome {
     pub changed: bool,
 }
 
-pub(super) type Result_ = Result<Applied, Refusal>;
+pub(super) type ApplyResult = Result<Applied, Refusal>;
 
 impl Directory {
     /// Applies the command at `index`. Indices only grow.
@@ -116,7 +116,7 @@ impl Directory {
             CommandKind::FinishChange { group, task } => Ok(self.finish_change(at, group, task)),
         };
         if result.is_ok() {
-            self.remember_operation(operation);
+            self.operations.insert(operation);
         }
         Outcome { result, changed: self.version != version }
     }
@@ -179,7 +179,7 @@ impl Directory {
         self.topology = self.version;
     }
 
-    fn bootstrap(&mut self, cluster: ClusterId, at: LogTime) -> Result_ {
+    fn bootstrap(&mut self, cluster: ClusterId, at: LogTime) -> ApplyResult {
         if self.cluster == cluster {
             return Ok(Applied::Unchanged);
         }
@@ -197,7 +197,7 @@ impl Directory {
         Ok(Applied::Bootstrapped)
     }
 
-    fn register<P: Policy>(&mut self, mut hello: Hello) -> Result_ {
+    fn register<P: Policy>(&mut self, mut hello: Hello) -> ApplyResult {
         hello.cluster = ClusterId::NONE;
         self.check_registration(&hello)?;
         let id = hello.node;
@@ -234,9 +234,9 @@ impl Directory {
         (name, id): (String, TopicId),
         partitions: &[Placement],
         retention: Retention,
-    ) -> Result_ {
+    ) -> ApplyResult {
         if let Some(known) = self.topic_named(&name) {
-            if self.is_repeated(operation) {
+            if self.knows_operation(operation) {
                 return Ok(Applied::Topic(known.id));
             }
             return Err(Refusal::new(
@@ -246,7 +246,7 @@ impl Directory {
                 "use it, or choose another name",
             ));
         }
-        if self.is_repeated(operation) {
+        if self.knows_operation(operation) {
             let what = "this call was made before, and the topic that it made was deleted since";
             let action = "repeat it with a new operation_id if the topic is to be made again";
             return Err(Refusal::new(Reason::InvalidArgument, what, format!("topic {name}"), action));
@@ -266,7 +266,7 @@ impl Directory {
         }
         self.names.insert(name.clone(), id);
         self.topics.insert(id, Topic { id, name, groups, created: at, retention, deleted: None });
-        self.remember_operation(operation);
+        self.operations.insert(operation);
         self.bump_topology();
         Ok(Applied::Topic(id))
     }
@@ -300,18 +300,6 @@ impl Directory {
         Ok(())
     }
 
-    pub(super) fn remember_operation(&mut self, operation: OperationId) {
-        if operation == OperationId::NONE || !self.known_operations.insert(operation) {
-            return;
-        }
-        self.operations.push_back(operation);
-        while self.operations.len() > OPERATIONS_KEPT {
-            if let Some(oldest) = self.operations.pop_front() {
-                self.known_operations.remove(&oldest);
-            }
-        }
-    }
-
     /// Numbers a record and keeps it.
     pub(super) fn record_audit(&mut self, record: AuditRecord) {
         let id = self.audit.back().map_or(1, |last| last.id + 1);
@@ -339,7 +327,7 @@ impl Directory {
         Applied::Placed
     }
 
-    fn set_pin(&mut self, group: GroupId, node: Option<NodeId>) -> Result_ {
+    fn set_pin(&mut self, group: GroupId, node: Option<NodeId>) -> ApplyResult {
         let Some(partition) = self.partitions.get_mut(&group) else { return Ok(Applied::Unchanged) };
         if let Some(node) = node.filter(|node| partition.replica_on(*node).is_none()) {
             let (what, action) = (format!("{node} holds no replica"), "name a node that `partition describe` lists");

@@ -43,7 +43,7 @@ impl Directory {
         let Some((node, count)) = fullest else {
             return Ok(());
         };
-        let host = self.node(node).map_or_else(|| node.to_string(), |known| known.registered.name.clone());
+        let host = self.node_name(node);
         let what = format!(
             "{host} would have to remember {} idempotency keys: {count} partitions of this topic with {least} each, and {} of \
              other topics; its `node_keys_max` is {}, for {} MiB of memory",

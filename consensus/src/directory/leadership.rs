@@ -6,7 +6,7 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Reason};
 
-use super::apply::Result_;
+use super::apply::ApplyResult;
 use super::command::{Death, Lease};
 use super::{Applied, Directory};
 
@@ -21,7 +21,13 @@ impl Directory {
     }
 
     /// B2: as any permit, and it leaves a record of who did what.
-    pub(super) fn break_glass(&mut self, at: LogTime, permit: Permit, principal: String, effect: String) -> Result_ {
+    pub(super) fn break_glass(
+        &mut self,
+        at: LogTime,
+        permit: Permit,
+        principal: String,
+        effect: String,
+    ) -> ApplyResult {
         let (subject, candidate) = (self.label(permit.group), permit.candidate);
         let Some(issued) = self.issue(permit) else {
             let what = "another permit was issued meanwhile, or the process is gone";

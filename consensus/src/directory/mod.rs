@@ -4,21 +4,22 @@
 //! Identifiers are counters of the machine and never reused. Versions only grow. Facts only accumulate: a death, a
 //! release or a grant is never taken back, so an observer that lags may refuse by what it knows, but must not consent.
 
+mod accept_time;
 mod apply;
-mod membership;
 mod command;
 mod key_capacity;
+mod leadership;
+mod membership;
 mod model;
+mod operations;
 mod placement;
 mod rebuild;
-mod leadership;
 mod schema;
 mod snapshot;
-mod accept_time;
 mod topic_command;
 mod topics;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use quorate_proto::control::{Assignment, Assignments, PeerInfo};
 use quorate_proto::entry::FIRST_LEVEL;
@@ -29,10 +30,12 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover};
 
 pub use apply::{Applied, Outcome};
-pub use membership::{Task, TASKS_KEPT};
 pub use command::{CommandKind, Death, DirectoryCommand, Lease, Placement, REPLICAS};
 pub(crate) use key_capacity::per_node;
+pub use membership::{Task, TASKS_KEPT};
 pub use model::{Deleted, Node, Partition, Route, Topic};
+use operations::RecentOperations;
+pub use operations::OPERATIONS_KEPT;
 pub use placement::place;
 pub use rebuild::Traces;
 pub use schema::{CommandError, SCHEMA};
@@ -43,8 +46,6 @@ pub use topic_command::TopicCommand;
 pub const FAILOVERS_KEPT: usize = 5_000;
 /// Audit records kept.
 pub const AUDIT_KEPT: usize = 10_000;
-/// Operation ids remembered, so that a repeated call changes nothing.
-pub const OPERATIONS_KEPT: usize = 10_000;
 /// Replicas of deleted topics remembered, for nodes that were away when their data were to go. What is forgotten before its
 /// node was told stays there, and is deleted by nobody.
 pub const PURGED_KEPT: usize = 10_000;
@@ -71,8 +72,7 @@ pub struct Directory {
     names: BTreeMap<String, TopicId>,
     partitions: BTreeMap<GroupId, Partition>,
     failovers: VecDeque<Failover>,
-    operations: VecDeque<OperationId>,
-    known_operations: BTreeSet<OperationId>,
+    operations: RecentOperations,
     next_task: TaskId,
     tasks: VecDeque<Task>,
     audit: VecDeque<AuditRecord>,
@@ -98,8 +98,7 @@ impl Default for Directory {
             names: BTreeMap::new(),
             partitions: BTreeMap::new(),
             failovers: VecDeque::new(),
-            operations: VecDeque::new(),
-            known_operations: BTreeSet::new(),
+            operations: RecentOperations::default(),
             next_task: TaskId(1),
             tasks: VecDeque::new(),
             audit: VecDeque::new(),
@@ -150,6 +149,18 @@ impl Directory {
     #[must_use]
     pub fn node(&self, node: NodeId) -> Option<&Node> {
         self.nodes.get(&node)
+    }
+
+    /// The name of a node, or its ID if it is not registered.
+    #[must_use]
+    pub fn node_name(&self, node: NodeId) -> String {
+        self.node(node).map_or_else(|| node.to_string(), |known| known.registered.name.clone())
+    }
+
+    /// The partitions that have a replica on the node.
+    #[must_use]
+    pub fn groups_on(&self, node: NodeId) -> Vec<GroupId> {
+        self.partitions.values().filter(|p| p.replica_on(node).is_some()).map(|p| p.group).collect()
     }
 
     /// The node of this name, or of this number. One that is dead may have left its name to another.
@@ -242,7 +253,7 @@ impl Directory {
     /// An operator's call with this id was applied before.
     #[must_use]
     pub fn knows_operation(&self, operation: OperationId) -> bool {
-        self.known_operations.contains(&operation)
+        self.operations.contains(operation)
     }
 
     /// `topic/partition` for people.

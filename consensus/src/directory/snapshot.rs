@@ -148,15 +148,9 @@ impl Directory {
         let purged = |r: wire::PurgedRecord| (GroupId(r.group_id), ReplicaId(r.replica), NodeId(r.node));
         state.purged = raw.purged.into_iter().map(purged).collect();
         for record in raw.operations {
-            state.remember_raw(OperationId::from_slice(&record).ok_or_else(|| bad("operation id"))?);
+            state.operations.insert(OperationId::from_slice(&record).ok_or_else(|| bad("operation id"))?);
         }
         Ok(state)
-    }
-
-    fn remember_raw(&mut self, operation: OperationId) {
-        if self.known_operations.insert(operation) {
-            self.operations.push_back(operation);
-        }
     }
 }
 

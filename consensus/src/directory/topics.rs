@@ -16,9 +16,8 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::AuditRecord;
 
+use super::apply::ApplyResult;
 use super::{Applied, Deleted, Directory, Topic, TopicCommand, PURGED_KEPT};
-
-type Result_ = Result<Applied, Refusal>;
 
 impl Directory {
     /// Topics that are deleted and can be restored.
@@ -56,18 +55,13 @@ impl Directory {
         ))
     }
 
-    /// An operator's call that was applied before.
-    pub(super) fn is_repeated(&self, operation: OperationId) -> bool {
-        operation != OperationId::NONE && self.knows_operation(operation)
-    }
-
     /// Replicas of the node whose topics are gone for good.
     pub(super) fn purged_on(&self, node: NodeId) -> impl Iterator<Item = (GroupId, ReplicaId)> + '_ {
         self.purged.iter().filter(move |(.., on)| *on == node).map(|(group, replica, _)| (*group, *replica))
     }
 
-    pub(super) fn topic_command(&mut self, at: LogTime, operation: OperationId, command: TopicCommand) -> Result_ {
-        if self.is_repeated(operation) {
+    pub(super) fn topic_command(&mut self, at: LogTime, operation: OperationId, command: TopicCommand) -> ApplyResult {
+        if self.knows_operation(operation) {
             return Ok(Applied::Unchanged);
         }
         let id = command.topic();
@@ -129,7 +123,7 @@ impl Directory {
             _ => return Ok(Applied::Unchanged),
         };
         self.record_audit(record);
-        self.remember_operation(operation);
+        self.operations.insert(operation);
         self.bump_topology();
         Ok(Applied::Altered)
     }

@@ -9,17 +9,17 @@
 //! What an observer that does not lead says is hearsay, and says so; it is all there is while the observers have no
 //! majority.
 
+mod classify;
 mod facts;
 mod remarks;
-mod state;
 mod render;
+mod state;
 
 use std::time::Duration;
 
-use quorate_proto::control::Room;
-
 use crate::arbiter::Cause;
 
+pub use classify::state_of;
 pub use facts::{
     Ailment, AtLeast, Bounds, ChangeFacts, Disk, Facts, HandoffFacts, LeaderFacts, Observers, PermitFacts, Process,
     ReplicaFacts, ReportFacts, StallFacts, Verdict, LAGGING,
@@ -64,7 +64,7 @@ pub fn explain(facts: &Facts) -> Explanation {
         _ => None,
     };
     let words = render::words(facts, state);
-    let since = since(facts, state);
+    let since = classify::since(facts, state);
     let leader = facts.leader.as_ref().filter(|_| state.is_serving()).map(|leader| leader.node.clone());
     Explanation {
         partition: facts.partition.clone(),
@@ -78,113 +78,6 @@ pub fn explain(facts: &Facts) -> Explanation {
         action: words.action,
         runbook: state.runbook(cause),
         remarks: remarks::remarks(facts),
-    }
-}
-
-/// For how long the state of being served, or not, lasts.
-fn since(facts: &Facts, state: State) -> Option<Duration> {
-    if state == State::Slow {
-        return None;
-    }
-    if state.is_serving() {
-        return facts.leader.as_ref().and_then(|leader| leader.since).map(|(span, _)| span);
-    }
-    if matches!(state, State::Stalled | State::StorageFull) {
-        return facts.leader.as_ref().and_then(LeaderFacts::current_stall).map(|stall| stall.duration);
-    }
-    let lost = match &facts.health {
-        Verdict::Leaderless { since, .. } => Some(*since),
-        _ => None,
-    };
-    match (facts.last_served, lost) {
-        // The last report that it was served is up to one heartbeat older than the loss itself.
-        (Some(served), Some(lost)) if served.saturating_sub(lost) <= facts.bounds.heartbeat => Some(served.min(lost)),
-        (served, lost) => served.or(lost),
-    }
-}
-
-/// The first rule that holds.
-#[must_use]
-pub fn state_of(facts: &Facts) -> State {
-    let led = facts.leader.as_ref();
-    // A report counts as long as its node is there; the connection breaks before anybody knows why.
-    let there = led.is_some_and(|leader| {
-        facts.replicas.iter().any(|replica| replica.node == leader.node && replica.process == Process::Up)
-    });
-    let serving = led.is_some_and(|leader| leader.serving) && there;
-    let blocked = led.filter(|_| serving).and_then(|leader| blocked(facts, leader));
-    if let Some(state) = blocked.filter(|_| facts.health == Verdict::Led) {
-        return state;
-    }
-    if !facts.observers.have_majority() {
-        return if serving { State::ServingWithoutObservers } else { State::ObserversWithoutMajority };
-    }
-    if let Some(handoff) = &facts.handoff {
-        if serving && !handoff.released {
-            return State::HandingOver;
-        }
-        if !serving && handoff.released {
-            return State::HandoffReleased;
-        }
-    }
-    match &facts.health {
-        Verdict::Led if !there => State::HolderUnheard,
-        Verdict::Led if !serving => State::Elected,
-        Verdict::Led if led.is_some_and(|leader| leader.is_overloaded() || leader.recent_stall().is_some()) => {
-            State::Slow
-        }
-        Verdict::Led if facts.replicas.iter().any(|replica| replica.ailment().is_some()) => State::ServingDegraded,
-        Verdict::Led => State::Serving,
-        Verdict::New => State::New,
-        Verdict::Unknown { .. } => State::HolderUnheard,
-        Verdict::Leaderless { .. } => leaderless(facts),
-    }
-}
-
-/// Why a leader that may serve acknowledges nothing, if that is so.
-fn blocked(facts: &Facts, leader: &LeaderFacts) -> Option<State> {
-    let own_disk = facts.replicas.iter().any(|replica| replica.node == leader.node && replica.room != Room::Ample);
-    let with_space = facts.replicas.iter().filter(|replica| replica.room != Room::Full).count();
-    if own_disk || with_space < facts.majority {
-        return Some(State::StorageFull);
-    }
-    leader.current_stall().map(|_| State::Stalled)
-}
-
-/// B2: whoever could come back by itself would have by now.
-fn is_late(facts: &Facts) -> bool {
-    let known = facts.stuck.or_else(|| since(facts, State::NoMajority));
-    known.is_some_and(|span| span >= facts.bounds.operator)
-}
-
-fn leaderless(facts: &Facts) -> State {
-    let sound = facts.replicas.iter().filter(|replica| replica.is_sound()).count();
-    if sound < facts.majority {
-        // B2: a suspect log vetoes, so its replica is up and yet does not count.
-        let suspect = facts.replicas.iter().any(|replica| {
-            matches!(
-                replica.ailment(),
-                Some(Ailment::SuspectLog | Ailment::Quarantined | Ailment::Lost | Ailment::Emptied)
-            )
-        });
-        if facts.all_logs {
-            return State::FullAttendance;
-        }
-        return match (suspect, is_late(facts)) {
-            (true, true) => State::NeedsOperator,
-            (true, false) => State::SuspectLogs,
-            (false, _) => State::NoMajority,
-        };
-    }
-    if facts.permit.is_some() {
-        return State::Electing;
-    }
-    // Permitted is only a replica that follows: one that still calls itself leader must resign first.
-    let able = |replica: &&ReplicaFacts| replica.is_sound() && replica.report.is_some_and(|report| !report.leads);
-    if facts.replicas.iter().any(|replica| able(&replica)) {
-        State::Leaderless
-    } else {
-        State::NoCandidate
     }
 }
 

@@ -4,6 +4,7 @@
 use quorate_proto::control::{Room, StallCause};
 use quorate_proto::time::spoken;
 
+use super::classify;
 use super::facts::{Ailment, AtLeast, Facts, LeaderFacts, ReplicaFacts, Verdict};
 use super::state::State;
 use crate::arbiter::Cause;
@@ -182,7 +183,7 @@ fn observers_lost(facts: &Facts) -> Words {
 
 /// `It has not been served for 3.2 s`.
 fn not_served(facts: &Facts) -> String {
-    match super::since(facts, State::Leaderless) {
+    match classify::since(facts, State::Leaderless) {
         Some(span) => format!("It has not been served for {}", spoken(span)),
         None => "It is not served".to_owned(),
     }
@@ -337,7 +338,7 @@ fn no_majority(facts: &Facts, state: State) -> Words {
             "It waits for one more of its replicas.",
             "Supervisors start dead nodes again by themselves, at most 30 s apart, but none that was stopped or left with status \
              74, 77 or 78. A leader is elected as soon as a majority is back.",
-            if super::is_late(facts) {
+            if classify::is_late(facts) {
                 "Start the nodes that are down, or let them be reached again. If they are gone for good, with their disks: \
                  docs/runbooks/needs-operator.md; the last resort is `quorate partition break-glass`."
             } else {

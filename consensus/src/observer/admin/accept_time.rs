@@ -1,64 +1,51 @@
-//! `cluster accept-time` (W5): cluster time leapt, nothing ages since, and an operator says that it is right now.
+//! `cluster accept-time`: an operator confirms cluster time after a clock jump, so that expiry resumes (protocol W5).
 //!
-//! The directory keeps at which cluster time that was said. Each node is told with every beat, and takes it for a few minutes of
-//! that time only (`node/cluster_time.rs`): whatever clocks do later is another leap.
+//! The directory stores the cluster time of the acceptance, and every heartbeat response carries it to the data nodes.
+//! It covers only a few minutes of cluster time, so a later jump needs another acceptance.
 
-use quorate_proto::ids::{OperationId, Ticket};
 use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 
-use crate::observer::admin::break_glass::{minute, stands, token_at};
-use crate::observer::core::{ObserverCore, Out};
+use super::plan_token;
 use crate::directory::CommandKind;
+use crate::observer::context::{AdminCall, Context, SharedState};
 use crate::policy::Policy;
 
 const SUBJECT: &str = "cluster time";
+const EFFECT: &str = "Partitions whose ageing was stopped age again. What they hold now counts as new, so nothing is \
+                      deleted for the leap.";
 
-/// What would be accepted.
+/// The preview of accepting cluster time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimePlan {
-    /// Stands for it: give it back to execute. Good for as long as cluster time goes on without a leap, and 10 minutes.
+    /// The token that executes the plan. It is valid for 10 minutes, unless cluster time jumps again.
     pub token: String,
-    /// Cluster time now.
+    /// The current cluster time.
     pub time: LogTime,
-    /// What accepting it does.
+    /// A description of the effect.
     pub effect: &'static str,
 }
 
-const AGES_ANEW: &str =
-    "Partitions whose ageing was stopped age again. What they hold now counts as new, so nothing is deleted for the leap.";
+fn basis<P: Policy>(state: &SharedState<P>) -> String {
+    format!("accept-time {} {}", state.cfg.cluster, state.directory().time_accepted().0)
+}
 
-impl<P: Policy> ObserverCore<P> {
-    fn rests_on(&self) -> String {
-        format!("accept-time {} {}", self.cfg.cluster, self.directory.time_accepted().0)
-    }
+pub fn plan<P: Policy>(state: &SharedState<P>, now: BootTime) -> Result<TimePlan, Refusal> {
+    state.ensure_leading(SUBJECT)?;
+    let time = state.clock.read(now);
+    Ok(TimePlan { token: plan_token::issue(&basis(state), time), time, effect: EFFECT })
+}
 
-    /// Cluster time, with a token to accept it.
-    ///
-    /// # Errors
-    /// `NOT_LEADER`.
-    pub fn time_plan(&self, now: BootTime) -> Result<TimePlan, Refusal> {
-        if !self.leading {
-            return Err(self.not_leading(SUBJECT.to_owned()));
-        }
-        let time = self.clock.read(now);
-        Ok(TimePlan { token: token_at(&self.rests_on(), minute(time)), time, effect: AGES_ANEW })
-    }
-
-    pub(in crate::observer) fn accept_time(
-        &mut self,
-        now: BootTime,
-        ticket: Ticket,
-        (token, principal): (&str, String),
-        out: &mut Out,
-    ) -> Result<(), Refusal> {
-        let TimePlan { time, effect, .. } = self.time_plan(now)?;
-        let because = "cluster time leapt again, or was accepted";
-        stands(&self.rests_on(), token, minute(time), (SUBJECT, because))?;
-        // Also where steady time is not known.
-        let forward = time.since(self.steady.own(now)) > TIME_LEAP;
-        let command = CommandKind::AcceptTime { principal, effect: effect.to_owned(), forward };
-        self.propose_admin(now, OperationId::NONE, command, ticket, SUBJECT.to_owned(), out)
-    }
+pub fn execute<P: Policy>(
+    ctx: &mut Context<'_, P>,
+    call: AdminCall,
+    token: &str,
+    principal: String,
+) -> Result<(), Refusal> {
+    let TimePlan { time, effect, .. } = plan(ctx, ctx.now)?;
+    plan_token::verify(token, &basis(ctx), time, SUBJECT, "cluster time leapt again, or was accepted")?;
+    // An unknown steady time is zero, and so counts as a forward jump.
+    let forward = time.since(ctx.steady.own(ctx.now)) > TIME_LEAP;
+    ctx.propose_admin(call, CommandKind::AcceptTime { principal, effect: effect.to_owned(), forward }, SUBJECT)
 }

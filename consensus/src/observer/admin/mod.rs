@@ -1,6 +1,105 @@
-pub(super) mod accept_time;
-pub(super) mod break_glass;
-pub(super) mod explain;
-pub(super) mod feature_level;
-pub(super) mod rebuild;
-pub(super) mod topics;
+//! Administrative requests. Each handler validates its request on the observer leader and proposes a command. The
+//! request is answered when that command is applied.
+//!
+//! - `topics`: create, alter, delete and restore topics.
+//! - `leaders`: hand off, pin and drain.
+//! - `replicas`: replace a replica, or cancel the task.
+//! - `break_glass`, `rebuild`, `accept_time`: recovery operations.
+//! - `feature_level`: finalize an upgrade.
+//! - `explain`: collects the input of [`why`](crate::why).
+//! - `lookup`, `plan_token`: helpers for the above.
+
+pub mod accept_time;
+pub mod break_glass;
+pub mod explain;
+mod feature_level;
+mod leaders;
+mod lookup;
+mod plan_token;
+pub mod rebuild;
+mod replicas;
+pub mod topics;
+
+use quorate_proto::ids::{OperationId, Ticket};
+use quorate_proto::refusal::Refusal;
+
+use super::context::{AdminCall, Context};
+use super::control::Controller;
+use super::event::AdminRequest;
+use super::health::{DiskHealth, RejoinBarrier};
+use super::nodes::Sessions;
+use crate::policy::{Policy, Rule};
+
+/// Dispatches administrative requests. It borrows the parts that the handlers need.
+pub struct AdminHandler<'a> {
+    pub controller: &'a mut Controller,
+    pub sessions: &'a Sessions,
+    pub disk: &'a DiskHealth,
+    pub rejoin: &'a RejoinBarrier,
+}
+
+impl AdminHandler<'_> {
+    pub fn handle<P: Policy>(&mut self, ctx: &mut Context<'_, P>, ticket: Ticket, request: AdminRequest) {
+        if let Err(refusal) = self.dispatch(ctx, AdminCall { ticket, operation: OperationId::NONE }, request) {
+            ctx.refuse_admin(ticket, refusal);
+        }
+    }
+
+    fn dispatch<P: Policy>(
+        &mut self,
+        ctx: &mut Context<'_, P>,
+        call: AdminCall,
+        request: AdminRequest,
+    ) -> Result<(), Refusal> {
+        // A request's own operation ID takes precedence over that of an enclosing `Once`.
+        let call_with = |operation| if operation == OperationId::NONE { call } else { AdminCall { operation, ..call } };
+        match request {
+            AdminRequest::Once { operation, .. }
+            | AdminRequest::AlterTopic { operation, .. }
+            | AdminRequest::DeleteTopic { operation, .. }
+            | AdminRequest::RestoreTopic { operation, .. }
+                if is_duplicate(ctx, operation) =>
+            {
+                ctx.answer_admin(call.ticket);
+                Ok(())
+            }
+            AdminRequest::Once { operation, request } => self.dispatch(ctx, AdminCall { operation, ..call }, *request),
+            AdminRequest::CreateTopic { name, partitions, operation, topic_id, retention } => {
+                let topic = topics::NewTopic { name, id: topic_id, partitions, retention };
+                topics::create(ctx, call_with(operation), self.disk, self.sessions, topic)
+            }
+            AdminRequest::AlterTopic { name, change, operation, principal } => {
+                topics::alter(ctx, call_with(operation), &name, change, principal)
+            }
+            AdminRequest::DeleteTopic { name, plan, operation, principal } => {
+                topics::delete(ctx, call_with(operation), &name, &plan, principal)
+            }
+            AdminRequest::RestoreTopic { name, id, operation, principal } => {
+                topics::restore(ctx, call_with(operation), &name, id, principal)
+            }
+            AdminRequest::Handoff { topic, partition, to, pin } => {
+                leaders::hand_off(ctx, call, self.controller, (&topic, partition), &to, pin)
+            }
+            AdminRequest::Drain { node, draining } => leaders::drain(ctx, call, &node, draining),
+            AdminRequest::Unpin { topic, partition } => leaders::unpin(ctx, call, (&topic, partition)),
+            AdminRequest::Replace { topic, partition, from, to } => {
+                replicas::replace(ctx, call, (&topic, partition), &from, &to)
+            }
+            AdminRequest::CancelTask(task) => replicas::cancel_task(ctx, call, task),
+            AdminRequest::BreakGlass { topic, partition, node, plan, principal } => {
+                break_glass::execute(ctx, call, self.controller.arbiter(), (&topic, partition), &node, &plan, principal)
+            }
+            AdminRequest::Rebuild { plan, principal } => {
+                rebuild::execute(ctx, call, self.sessions, self.rejoin, &plan, principal)
+            }
+            AdminRequest::AcceptTime { plan, principal } => accept_time::execute(ctx, call, &plan, principal),
+            AdminRequest::Finalize => feature_level::finalize(ctx, call),
+        }
+    }
+}
+
+/// Whether the request is a retry of an operation that has been applied.
+fn is_duplicate<P: Policy>(ctx: &Context<'_, P>, operation: OperationId) -> bool {
+    let applied = ctx.is_leading() && ctx.directory().knows_operation(operation);
+    applied && P::keeps(Rule::CallsOnce)
+}

@@ -1,312 +1,165 @@
-//! What only the observer leader does: propose, register, permit, record (protocol P1, S2, S3, L5).
+//! Turns the arbiter's decisions into committed permits, and logs the releases of leaders (protocol P1, S2, S3).
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_proto::control::{Permit, Retention, SessionDown};
-use quorate_proto::ids::{GroupId, NodeId, OperationId, Ticket, TopicId};
-use quorate_proto::refusal::Refusal;
-use quorate_proto::time::{BootTime, LogTime};
-use quorate_proto::v1::Reason;
+use quorate_proto::control::{Permit, SessionDown};
+use quorate_proto::ids::{GroupId, NodeId, OperationId, ReplicaId, Term, Ticket};
+use quorate_proto::time::LogTime;
 
-use crate::observer::core::{ObserverCore, Out};
-use crate::observer::event::AdminRequest;
-use crate::observer::outages::failovers::Recorder;
-use crate::observer::control::handoffs::Moves;
-use crate::observer::log::pending::Pending;
-use crate::observer::control::repairs::Repairs;
-use crate::observer::control::scan::Rounds;
-use crate::observer::admin::topics::Ageing;
-use crate::observer::ObserverEffect;
-use crate::arbiter::{Arbiter, Scene};
-use crate::directory::{place, Applied, CommandKind, Death, DirectoryCommand, PARTITIONS_MAX};
+use crate::arbiter::{Arbiter, Scene, Suspicion};
+use crate::directory::{Applied, CommandKind, Death, Directory, DirectoryCommand};
+use crate::observer::context::Context;
+use crate::observer::log::Pending;
 use crate::policy::{Policy, Rule};
-use crate::replica::ProposeError;
 
-impl<P: Policy> ObserverCore<P> {
-    /// Proposes a command; `false` if it was not appended (the caller or the next round tries again).
-    pub(in crate::observer) fn propose(&mut self, now: BootTime, kind: CommandKind, pending: Pending, out: &mut Out) -> bool {
-        self.propose_as(now, OperationId::NONE, kind, pending, out).is_ok()
+/// The elections of all partitions.
+#[derive(Debug, Default)]
+pub struct Elections {
+    arbiter: Arbiter,
+    /// Releases that are proposed and not yet applied.
+    proposed_releases: BTreeSet<(ReplicaId, Term)>,
+}
+
+impl Elections {
+    pub fn arbiter(&self) -> &Arbiter {
+        &self.arbiter
     }
 
-    fn propose_as(
-        &mut self,
-        now: BootTime,
-        operation: OperationId,
-        kind: CommandKind,
-        pending: Pending,
-        _out: &mut Out,
-    ) -> Result<(), ProposeError> {
-        let data = DirectoryCommand { at: self.clock.read(now), operation, kind }.encode();
-        let (term, index) = self.with_replica(|replica, fx| replica.propose(now, data, fx))?;
-        self.pending.insert(index, (term, pending));
-        Ok(())
-    }
-
-    /// This observer leads from here on: its own first entry is applied, so everything older is too.
-    pub(in crate::observer) fn take_over(&mut self, now: BootTime, out: &mut Out) {
-        self.leading = true;
-        self.arbiter = Arbiter::default();
-        self.failovers.take_over(now);
-        self.moves = Moves::default();
-        self.repairs = Repairs::default();
-        self.ageing = Ageing::default();
-        self.rounds = Rounds::default();
-        self.compare_directories();
-        self.leases.table.take_over(&self.directory, now, self.cfg.timing.lease);
-        if self.directory.cluster() != self.cfg.cluster {
-            self.propose(now, CommandKind::Bootstrap(self.cfg.cluster), Pending::Plain, out);
-        }
-        self.take_up_stash(now, out);
-        self.round(now, out);
-    }
-
-    /// Leadership ended. What was proposed may still be committed by another leader: of unknown fate.
-    pub(in crate::observer) fn step_down(&mut self, out: &mut Out) {
-        self.leading = false;
-        self.failovers.step_down();
-        self.leases.step_down();
-        self.forget_moves(out);
-        self.registering.clear();
-        self.releasing.clear();
-        for (_, (_, pending)) in std::mem::take(&mut self.pending) {
-            if let Pending::Admin(ticket) = pending {
-                let refusal = self.not_leading("topic".to_owned()).of_unknown_fate();
-                out.push(ObserverEffect::AdminAnswer { ticket, result: Err(refusal) });
-            }
-        }
-        for ((node, incarnation), tickets) in std::mem::take(&mut self.exits) {
-            for ticket in tickets {
-                let subject = format!("{node} incarnation {}", incarnation.get());
-                let refusal = self.not_leading(subject).of_unknown_fate();
-                out.push(ObserverEffect::ExitAnswer { ticket, result: Err(refusal) });
-            }
+    /// Resets the permit backoff of partitions about which there is news.
+    pub fn mark_changed(&mut self, groups: &[GroupId]) {
+        for group in groups {
+            self.arbiter.event(*group);
         }
     }
 
-    /// The net under all events, every arbiter tick (S3).
-    pub(in crate::observer) fn round(&mut self, now: BootTime, out: &mut Out) {
-        let sessions: Vec<Ticket> = self.sessions.keys().copied().collect();
-        for session in sessions {
-            self.register(now, session, out);
-        }
-        self.judge_moves(now, out);
-        let all = self.looks_at_all(now);
-        let restless = |group: &GroupId| !self.arbiter.is_led(*group) || self.leases.table.lapsed(*group, now);
-        let groups = self.directory.partitions().keys().copied().filter(|group| all || restless(group));
-        let groups: Vec<GroupId> = groups.collect();
-        self.examine(now, groups, out);
-        if all {
-            self.begin_moves(now, out);
-            self.repair(now, out);
-        }
-        self.age_deleted(now, out);
-        self.record_failovers(now, out);
+    /// Lets the partition's next permit skip the backoff.
+    pub fn mark_urgent(&mut self, group: GroupId) {
+        self.arbiter.urge(group);
     }
 
-    /// Registers the node of a session, if the directory does not have it so.
-    pub(in crate::observer) fn register(&mut self, now: BootTime, session: Ticket, out: &mut Out) {
-        let Some(hello) = self.sessions.get(&session).and_then(|s| s.hello.clone()) else { return };
-        let known = self.directory.node(hello.node).is_some_and(|n| n.registered == *hello);
-        if known || self.registering.contains(&hello.node) {
-            return;
-        }
-        // M5: this directory is no successor of the one that the node knows.
-        if self.knows_more(session) || self.turned_away(now, session, &hello, out) {
-            return;
-        }
-        let (node, incarnation) = (hello.node, hello.incarnation);
-        if self.propose(now, CommandKind::Register(hello), Pending::Register(node, incarnation), out) {
-            self.registering.insert(node);
-        }
+    pub fn forget_purged(&mut self, directory: &Directory) {
+        self.arbiter.retain(|group| directory.partition(group).is_some());
     }
 
-    pub(in crate::observer) fn examine_all(&mut self, now: BootTime, out: &mut Out) {
-        let groups: Vec<GroupId> = self.directory.partitions().keys().copied().collect();
-        self.examine(now, groups, out);
+    /// See [`Arbiter::take_withdrawn`].
+    pub fn take_withdrawn(&mut self) -> BTreeSet<GroupId> {
+        self.arbiter.take_withdrawn()
     }
 
-    /// Looks at partitions and proposes the permits that are due, in one command.
-    pub(in crate::observer) fn examine(&mut self, now: BootTime, groups: impl IntoIterator<Item = GroupId>, out: &mut Out) {
-        let scene = Scene::under::<P>(&self.directory, &self.view, &self.leases.table, &self.cfg.timing, now);
-        let (arbiter, moves) = (&mut self.arbiter, &self.moves);
-        // A handoff is not disturbed while its own deadline runs (H2).
-        let partitions = groups
-            .into_iter()
-            .filter(|group| !moves.holds(&scene, *group))
-            .filter_map(|group| self.directory.partition(group));
-        let permits: Vec<Permit> = partitions.filter_map(|partition| arbiter.examine(&scene, partition)).collect();
+    /// Examines the partitions and proposes the permits that are due, in one command.
+    pub fn examine<P: Policy>(&mut self, ctx: &mut Context<'_, P>, groups: &[GroupId]) {
+        let inputs = ctx.inputs();
+        let partitions = groups.iter().filter_map(|group| inputs.directory.partition(*group));
+        let permits: Vec<Permit> =
+            partitions.filter_map(|partition| self.arbiter.examine(&inputs, partition)).collect();
         if !permits.is_empty() {
-            self.propose_permits(now, None, permits, out);
+            self.propose_permits(ctx, None, permits);
         }
     }
 
-    /// One record for the death of a node and the permits for all its partitions (P1).
-    pub(in crate::observer) fn propose_death(&mut self, now: BootTime, death: Death, out: &mut Out) {
-        let scene = Scene::under::<P>(&self.directory, &self.view, &self.leases.table, &self.cfg.timing, now);
-        let hit = self.arbiter.examine_death(&scene, death.node, death.incarnation);
-        let permits = hit.into_iter().filter_map(|(_, permit)| permit).collect();
-        self.propose_permits(now, Some(death), permits, out);
+    /// Proposes a death together with the permits for all partitions that the process led (P1). Returns whether the
+    /// command was appended.
+    pub fn propose_death<P: Policy>(&mut self, ctx: &mut Context<'_, P>, death: Death) -> bool {
+        let affected = self.arbiter.examine_death(&ctx.inputs(), death.node, death.incarnation);
+        let permits = affected.into_iter().filter_map(|(_, permit)| permit).collect();
+        self.propose_permits(ctx, Some(death), permits)
     }
 
-    pub(in crate::observer) fn propose_permits(&mut self, now: BootTime, death: Option<Death>, permits: Vec<Permit>, out: &mut Out) {
-        let groups: Vec<GroupId> = permits.iter().map(|p| p.group).collect();
-        let died = death.as_ref().map(|d| (d.node, d.incarnation));
-        let pending = Pending::Permits { groups: groups.clone(), death: died };
+    /// Returns whether the command was appended.
+    pub fn propose_permits<P: Policy>(
+        &mut self,
+        ctx: &mut Context<'_, P>,
+        death: Option<Death>,
+        permits: Vec<Permit>,
+    ) -> bool {
+        let groups: Vec<GroupId> = permits.iter().map(|permit| permit.group).collect();
+        let process = death.as_ref().map(|death| (death.node, death.incarnation));
+        let pending = Pending::Permits { groups: groups.clone(), death: process };
         let kind = CommandKind::IssuePermits { death, permits };
         if !P::keeps(Rule::CommittedPermit) {
-            self.push_uncommitted(&kind, out);
+            send_uncommitted(ctx, &kind);
         }
-        if self.propose(now, kind, pending, out) {
+        let appended = ctx.propose(kind, pending);
+        if appended {
             self.arbiter.set_pending(groups, true);
-        } else if let Some(key) = died {
-            // The supervisor repeats its notice.
-            for ticket in self.exits.remove(&key).unwrap_or_default() {
-                let result = Err(self.not_leading(key.0.to_string()));
-                out.push(ObserverEffect::ExitAnswer { ticket, result });
+        }
+        appended
+    }
+
+    /// Returns the failover that the permit belongs to, if any.
+    pub fn on_permit_applied(&mut self, inputs: &Scene<'_>, permit: &Permit) -> Option<Suspicion> {
+        let leader_ended = inputs.directory.leader_of(permit.group).is_none();
+        self.arbiter.issued(permit, leader_ended, inputs.timing, inputs.now)
+    }
+
+    pub fn on_permits_settled(&mut self, groups: &[GroupId]) {
+        self.arbiter.set_pending(groups.iter().copied(), false);
+    }
+
+    /// Marks the partitions that the dead process led as urgent. Returns all partitions of the node.
+    pub fn on_death_applied(&mut self, inputs: &Scene<'_>, node: NodeId) -> Vec<GroupId> {
+        let directory = inputs.directory;
+        let groups = directory.groups_on(node);
+        for &group in &groups {
+            let holder = directory.partition(group).and_then(|p| p.node_of(p.lease?.replica));
+            if holder == Some(node) && directory.leader_of(group).is_none() {
+                // A second permit would only supersede one that is about to elect a leader.
+                if !self.arbiter.knew_the_end(group, inputs.now) {
+                    self.arbiter.urge(group);
+                }
+            } else {
+                self.arbiter.event(group);
             }
         }
+        groups
     }
 
-    /// A mutant's haste: permits, and the basis that they would have, before they are in the log.
-    fn push_uncommitted(&self, kind: &CommandKind, out: &mut Out) {
-        let mut ahead = self.directory.clone();
-        let (index, term) = ahead.applied();
-        let command = DirectoryCommand { at: LogTime::ZERO, operation: OperationId::NONE, kind: kind.clone() };
-        if let Ok(Applied::Permits { issued, .. }) = ahead.apply_as::<P>(index.next(), term, command).result {
-            self.push_permits(&issued, out);
-        }
-    }
-
-    /// Hands committed, applied permits to the nodes of *all* replicas of each partition (P1).
-    pub(in crate::observer) fn push_permits(&self, permits: &[Permit], out: &mut Out) {
-        let mut by_session: std::collections::BTreeMap<Ticket, Vec<Permit>> = std::collections::BTreeMap::new();
-        for permit in permits {
-            let Some(partition) = self.directory.partition(permit.group) else { continue };
-            let flushed =
-                partition.all().filter_map(|(replica, node)| self.view.flushed(partition.group, replica, node));
-            let permit = Permit { flushed: flushed.collect(), ..permit.clone() };
-            let nodes = partition.all().filter_map(|(_, node)| self.view.node(node));
-            for session in nodes.filter_map(|view| view.session) {
-                by_session.entry(session).or_default().push(permit.clone());
-            }
-        }
-        for (session, permits) in by_session {
-            Self::say(session, SessionDown::Permits(permits), out);
-        }
-    }
-
-    pub(in crate::observer) fn record_failovers(&mut self, now: BootTime, out: &mut Out) {
-        if !self.leading {
+    /// Proposes the release of a term that a leader on `node` has given up (protocol H1, F3).
+    pub fn on_release<P: Policy>(
+        &mut self,
+        ctx: &mut Context<'_, P>,
+        node: NodeId,
+        (group, replica, term): (GroupId, ReplicaId, Term),
+        for_fence: bool,
+    ) {
+        let Some(partition) = ctx.directory().partition(group) else { return };
+        let hosts_replica = partition.node_of(replica) == Some(node);
+        if !ctx.is_leading() || !hosts_replica || partition.is_released(replica, term) {
             return;
         }
-        for group in self.arbiter.take_withdrawn() {
-            self.failovers.withdraw(group, now);
-        }
-        let (directory, view, time) = (&self.directory, &self.view, self.clock.read(now));
-        let failing_over = |group| self.failovers.knows(group) || self.arbiter.suspicion(group).is_some();
-        let mut records = self.outages.take_records(directory, failing_over, (time, now));
-        records.extend(self.failovers.finished(&Recorder { directory, view, outages: &self.outages, time, now }));
-        for failover in records {
-            self.propose(now, CommandKind::Failover(Box::new(failover)), Pending::Plain, out);
+        let command = CommandKind::Release { group, replica, term, for_fence };
+        if self.proposed_releases.insert((replica, term)) && !ctx.propose(command, Pending::Release(replica, term)) {
+            self.proposed_releases.remove(&(replica, term));
         }
     }
 
-    pub(in crate::observer) fn admin(&mut self, now: BootTime, ticket: Ticket, request: AdminRequest, out: &mut Out) {
-        let result = match request {
-            AdminRequest::Once { operation, request } => {
-                if !self.answered_before(ticket, operation, out) {
-                    self.operation = operation;
-                    self.admin(now, ticket, *request, out);
-                    self.operation = OperationId::NONE;
-                }
-                return;
-            }
-            AdminRequest::CreateTopic { name, partitions, operation, topic_id, retention } => {
-                self.create_topic(now, ticket, (name, topic_id, retention), partitions, operation, out)
-            }
-            AdminRequest::AlterTopic { name, change, operation, principal } => {
-                self.alter_topic(now, ticket, (&name, change), (operation, principal), out)
-            }
-            AdminRequest::DeleteTopic { name, plan, operation, principal } => {
-                self.delete_topic(now, ticket, (&name, &plan), (operation, principal), out)
-            }
-            AdminRequest::RestoreTopic { name, id, operation, principal } => {
-                self.restore_topic(now, ticket, (&name, id), (operation, principal), out)
-            }
-            AdminRequest::Handoff { topic, partition, to, pin } => {
-                self.hand_over(now, ticket, (&topic, partition), &to, pin, out)
-            }
-            AdminRequest::Drain { node, draining } => self.drain(now, ticket, &node, draining, out),
-            AdminRequest::Unpin { topic, partition } => self.unpin(now, ticket, (&topic, partition), out),
-            AdminRequest::Replace { topic, partition, from, to } => {
-                self.replace(now, ticket, (&topic, partition), (&from, &to), out)
-            }
-            AdminRequest::BreakGlass { topic, partition, node, plan, principal } => {
-                self.break_glass(now, ticket, (&topic, partition), &node, (&plan, principal), out)
-            }
-            AdminRequest::Rebuild { plan, principal } => self.rebuild(now, ticket, (&plan, principal), out),
-            AdminRequest::Finalize => self.finalize(now, ticket, out),
-            AdminRequest::AcceptTime { plan, principal } => self.accept_time(now, ticket, (&plan, principal), out),
-            AdminRequest::CancelTask(task) => self.cancel_task(now, ticket, task, out),
-        };
-        if let Err(refusal) = result {
-            out.push(ObserverEffect::AdminAnswer { ticket, result: Err(refusal) });
+    pub fn on_release_settled(&mut self, replica: ReplicaId, term: Term) {
+        self.proposed_releases.remove(&(replica, term));
+    }
+}
+
+/// Sends applied permits to the nodes of *all* replicas of each partition (P1).
+pub fn send_permits<P: Policy>(ctx: &mut Context<'_, P>, permits: &[Permit]) {
+    let mut by_session: BTreeMap<Ticket, Vec<Permit>> = BTreeMap::new();
+    for permit in permits {
+        let Some(partition) = ctx.directory().partition(permit.group) else { continue };
+        let flushed = partition.all().filter_map(|(replica, node)| ctx.view.flushed(partition.group, replica, node));
+        let permit = Permit { flushed: flushed.collect(), ..permit.clone() };
+        for session in partition.all().filter_map(|(_, node)| ctx.view.node(node)?.session) {
+            by_session.entry(session).or_default().push(permit.clone());
         }
     }
-
-    fn create_topic(
-        &mut self,
-        now: BootTime,
-        ticket: Ticket,
-        (name, topic, retention): (String, TopicId, Retention),
-        partitions: u32,
-        operation: OperationId,
-        out: &mut Out,
-    ) -> Result<(), Refusal> {
-        let subject = format!("topic {name}");
-        if !self.leading {
-            return Err(self.not_leading(subject));
-        }
-        self.room_to_add(&subject)?;
-        self.not_before_rebuild(&subject)?;
-        if partitions == 0 || partitions > PARTITIONS_MAX {
-            let what = format!("{partitions} partitions, allowed are 1 to {PARTITIONS_MAX}");
-            return Err(Refusal::new(Reason::InvalidArgument, what, subject, "choose another number"));
-        }
-        // A repeated call, or a name that is taken, is decided at apply and needs no live nodes.
-        let placements = if self.directory.topic_named(&name).is_some() {
-            Vec::new()
-        } else {
-            let live: BTreeSet<NodeId> = self.view.usable(&self.directory, &self.cfg.timing, now).collect();
-            let placements = place(&self.directory, &live, partitions)?;
-            let holders = placements.iter().flatten().copied();
-            let keys = retention.keys_kept().least;
-            self.check_room(&name, holders, (0, keys))?;
-            placements
-        };
-        self.raise_level_for_the_first_topic(now, out);
-        let command = CommandKind::CreateTopic { name, topic, partitions: placements, retention };
-        self.propose_admin(now, operation, command, ticket, subject, out)
+    for (session, permits) in by_session {
+        ctx.send(session, SessionDown::Permits(permits));
     }
+}
 
-    /// Proposes what an administrator wants; answered once applied.
-    pub(in crate::observer) fn propose_admin(
-        &mut self,
-        now: BootTime,
-        operation: OperationId,
-        command: CommandKind,
-        ticket: Ticket,
-        subject: String,
-        out: &mut Out,
-    ) -> Result<(), Refusal> {
-        let operation = if operation == OperationId::NONE { self.operation } else { operation };
-        self.propose_as(now, operation, command, Pending::Admin(ticket), out).map_err(|error| match error {
-            ProposeError::Full => {
-                Refusal::new(Reason::Busy, "too many changes in progress", subject, "repeat the call")
-                    .retry_after(Duration::from_millis(100))
-            }
-            ProposeError::NotLeader { .. } => self.not_leading(subject),
-        })
+/// Mutant only: sends permits, with the basis that they would get, before they are committed.
+fn send_uncommitted<P: Policy>(ctx: &mut Context<'_, P>, kind: &CommandKind) {
+    let mut ahead = ctx.directory().clone();
+    let (index, term) = ahead.applied();
+    let command = DirectoryCommand { at: LogTime::ZERO, operation: OperationId::NONE, kind: kind.clone() };
+    if let Ok(Applied::Permits { issued, .. }) = ahead.apply_as::<P>(index.next(), term, command).result {
+        send_permits(ctx, &issued);
     }
 }

@@ -1,7 +1,8 @@
-//! Lease requests on their way (protocol L1, L3).
+//! Lease requests in flight (protocol L1, L3).
 //!
-//! A winner's first lease is proposed at once and answered when applied: its commit in this leader's own term is the
-//! proof that it leads. Everything else waits for a read-index begun after the request arrived.
+//! The first lease of a new partition leader is proposed immediately and answered when it is applied. Its commit in
+//! the observer leader's own term proves that this observer still leads. A renewal is not logged. It waits for a
+//! read index that was requested after the renewal arrived.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,142 +11,160 @@ use quorate_proto::control::{LeaseAnswer, LeaseItem, LeaseRequest, LeaseVerdict,
 use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Term, Ticket};
 use quorate_proto::time::BootTime;
 
-use crate::observer::core::{ObserverCore, Out};
-use crate::observer::log::pending::Pending;
+use crate::arbiter::Arbiter;
 use crate::directory::{CommandKind, Lease};
 use crate::effect::ReadId;
-use crate::lease::{Asker, Judgement, LeaseTable};
+use crate::lease::{Asker, Judgement};
+use crate::observer::context::Context;
+use crate::observer::log::Pending;
+use crate::observer::nodes::Sessions;
 use crate::policy::{Policy, Rule};
 
-/// A request that came while no observer was ready to lead is taken up if leadership arrives within this time: the
-/// holder would repeat it only after `lease_retry`.
-const STASH: Duration = Duration::from_millis(500);
+/// A follower that becomes leader within this time after a request still serves it. The holder would retry only after
+/// `lease_retry`.
+const EARLY_REQUEST_MAX_AGE: Duration = Duration::from_millis(500);
 
-/// A lease request that waits for its read-index.
-#[derive(Clone, Debug)]
-pub(in crate::observer) struct Waiting {
+/// The sender of a lease request.
+#[derive(Clone, Copy, Debug)]
+struct Requester {
     session: Ticket,
     node: NodeId,
     incarnation: Incarnation,
+    /// Send time on the node's clock. The answer echoes it.
     sent: BootTime,
     write_proof: bool,
-    items: Vec<LeaseItem>,
-    /// Set when the read-index is confirmed: answer once this is applied.
-    confirmed: Option<LogIndex>,
 }
 
-/// The observer leader's lease book.
+impl Requester {
+    fn judge<P: Policy>(self, ctx: &Context<'_, P>, arbiter: &Arbiter, item: &LeaseItem) -> Judgement {
+        let Self { node, incarnation, write_proof, .. } = self;
+        let requester = Asker { node, incarnation, write_proof, permit_pending: arbiter.is_pending(item.group) };
+        ctx.lease_table.judge(ctx.directory(), requester, item, ctx.now)
+    }
+
+    fn answer<P: Policy>(
+        self,
+        ctx: &mut Context<'_, P>,
+        sessions: &Sessions,
+        results: Vec<(GroupId, Term, LeaseVerdict)>,
+    ) {
+        if sessions.is_open(self.session) {
+            let answer = LeaseAnswer {
+                sent: self.sent,
+                cluster_time: ctx.cluster_time(),
+                steady_time: ctx.steady.published(ctx.now),
+                leap_accepted: ctx.directory().leap_accepted(),
+                results,
+            };
+            ctx.send(self.session, SessionDown::Lease(answer));
+        }
+    }
+}
+
+/// A request that waits for its read index.
+#[derive(Clone, Debug)]
+struct Renewal {
+    requester: Requester,
+    items: Vec<LeaseItem>,
+    /// The confirmed read index. The request is answered once it is applied.
+    read_index: Option<LogIndex>,
+}
+
+/// The lease requests that have not been answered yet.
 #[derive(Clone, Debug, Default)]
-pub(in crate::observer) struct Leases {
-    pub(in crate::observer) table: LeaseTable,
-    waiting: BTreeMap<ReadId, Waiting>,
-    next_read: u64,
-    /// Grants proposed, with the requests that wait for them.
-    grants: BTreeMap<(GroupId, Term), Vec<(Ticket, BootTime)>>,
-    /// Newest request of each session while this observer does not lead.
-    stash: BTreeMap<Ticket, (BootTime, LeaseRequest)>,
+pub struct Leases {
+    renewals: BTreeMap<ReadId, Renewal>,
+    last_read_id: u64,
+    /// Proposed grants, with the requests that wait for them.
+    grants: BTreeMap<(GroupId, Term), Vec<Requester>>,
+    /// The newest request of each session, with its arrival time, while this observer does not lead.
+    early_requests: BTreeMap<Ticket, (BootTime, LeaseRequest)>,
 }
 
 impl Leases {
-    pub(in crate::observer) fn confirmed(&mut self, read: ReadId, index: LogIndex) {
-        if let Some(waiting) = self.waiting.get_mut(&read) {
-            waiting.confirmed = Some(index);
-        }
-    }
-
-    /// The holder asks again.
-    pub(in crate::observer) fn lost(&mut self, read: ReadId) {
-        self.waiting.remove(&read);
-    }
-
-    pub(in crate::observer) fn forget_session(&mut self, session: Ticket) {
-        self.stash.remove(&session);
-        self.waiting.retain(|_, w| w.session != session);
-    }
-
-    /// Leadership ended: nothing that waits here can be answered by this observer.
-    pub(in crate::observer) fn step_down(&mut self) {
-        self.waiting.clear();
-        self.grants.clear();
-    }
-
-    pub(in crate::observer) fn take_waiters(&mut self, group: GroupId, term: Term) -> Vec<(Ticket, BootTime)> {
-        self.grants.remove(&(group, term)).unwrap_or_default()
-    }
-}
-
-impl<P: Policy> ObserverCore<P> {
-    pub(in crate::observer) fn lease_request(&mut self, now: BootTime, session: Ticket, request: LeaseRequest, out: &mut Out) {
-        let Some((node, incarnation)) = self.identity(session) else { return };
-        if !self.leading {
-            self.leases.stash.insert(session, (now, request));
+    pub fn on_request<P: Policy>(
+        &mut self,
+        ctx: &mut Context<'_, P>,
+        sessions: &Sessions,
+        arbiter: &Arbiter,
+        session: Ticket,
+        request: LeaseRequest,
+    ) {
+        let Some((node, incarnation)) = sessions.identity(session) else { return };
+        let now = ctx.now;
+        if !ctx.is_leading() {
+            self.early_requests.insert(session, (now, request));
             return;
         }
-        let mut rest = Vec::new();
+        let requester = Requester { session, node, incarnation, sent: request.sent, write_proof: request.write_proof };
+        let mut items = Vec::new();
         for item in request.items {
-            let asker = self.asker(node, incarnation, request.write_proof, item.group);
-            match self.leases.table.judge(&self.directory, asker, &item, now) {
-                Judgement::Grant(lease) => self.grant(now, (session, request.sent), item.group, lease, out),
-                _ => rest.push(item),
+            match requester.judge(ctx, arbiter, &item) {
+                Judgement::Grant(lease) => self.propose_grant(ctx, requester, item.group, lease),
+                _ => items.push(item),
             }
         }
-        if rest.is_empty() {
+        if items.is_empty() {
             return;
         }
-        // Unique per attempt and never reused (R1): counted by this process, told apart by incarnation in the replica.
-        self.leases.next_read += 1;
-        let read = Ticket(self.leases.next_read);
-        let waiting = Waiting {
-            session,
-            node,
-            incarnation,
-            sent: request.sent,
-            write_proof: request.write_proof,
-            items: rest,
-            confirmed: (!P::keeps(Rule::RenewalConfirmed)).then_some(LogIndex::ZERO),
-        };
-        self.leases.waiting.insert(read, waiting);
-        self.with_replica(|replica, fx| replica.read_index(now, read, fx));
+        // A read ID is never reused (protocol R1): this process counts it, and the replica adds the incarnation.
+        self.last_read_id += 1;
+        let read = Ticket(self.last_read_id);
+        let read_index = (!P::keeps(Rule::RenewalConfirmed)).then_some(LogIndex::ZERO);
+        self.renewals.insert(read, Renewal { requester, items, read_index });
+        ctx.with_replica(|replica, fx| replica.read_index(now, read, fx));
     }
 
-    fn asker(&self, node: NodeId, incarnation: Incarnation, write_proof: bool, group: GroupId) -> Asker {
-        Asker { node, incarnation, write_proof, permit_pending: self.arbiter.is_pending(group) }
-    }
-
-    fn grant(&mut self, now: BootTime, who: (Ticket, BootTime), group: GroupId, lease: Lease, out: &mut Out) {
+    fn propose_grant<P: Policy>(
+        &mut self,
+        ctx: &mut Context<'_, P>,
+        requester: Requester,
+        group: GroupId,
+        lease: Lease,
+    ) {
         let key = (group, lease.term);
-        if let Some(waiters) = self.leases.grants.get_mut(&key) {
-            waiters.push(who);
-            return;
-        }
-        self.leases.grants.insert(key, vec![who]);
-        let command = CommandKind::GrantLease { group, lease };
-        if !self.propose(now, command, Pending::Grant(group, lease.term), out) {
-            self.leases.grants.remove(&key);
+        if let Some(waiting) = self.grants.get_mut(&key) {
+            waiting.push(requester);
+        } else if ctx.propose(CommandKind::GrantLease { group, lease }, Pending::Detached) {
+            self.grants.insert(key, vec![requester]);
         }
     }
 
-    /// Answers requests whose read-index is confirmed and applied.
-    pub(in crate::observer) fn answer_renewals(&mut self, now: BootTime, out: &mut Out) {
-        if self.leases.waiting.is_empty() || !self.leading {
+    /// Answers the requests that waited for a grant, now that it is applied.
+    pub fn answer_grant<P: Policy>(
+        &mut self,
+        ctx: &mut Context<'_, P>,
+        sessions: &Sessions,
+        (group, term): (GroupId, Term),
+        verdict: LeaseVerdict,
+    ) {
+        for requester in self.grants.remove(&(group, term)).unwrap_or_default() {
+            requester.answer(ctx, sessions, vec![(group, term, verdict)]);
+        }
+    }
+
+    /// Handles the result of a read-index request. If it failed (`None`), the renewal is dropped and the node retries.
+    pub fn on_read_index(&mut self, read: ReadId, index: Option<LogIndex>) {
+        if index.is_none() {
+            self.renewals.remove(&read);
+        } else if let Some(renewal) = self.renewals.get_mut(&read) {
+            renewal.read_index = index;
+        }
+    }
+
+    /// Answers the renewals whose read index is confirmed and applied.
+    pub fn answer_renewals<P: Policy>(&mut self, ctx: &mut Context<'_, P>, sessions: &Sessions, arbiter: &Arbiter) {
+        if self.renewals.is_empty() || !ctx.is_leading() {
             return;
         }
-        let applied = self.directory.applied().0;
-        let ready: Vec<ReadId> = self
-            .leases
-            .waiting
-            .iter()
-            .filter(|(_, w)| w.confirmed.is_some_and(|index| index <= applied))
-            .map(|(read, _)| *read)
-            .collect();
-        for read in ready {
-            let Some(waiting) = self.leases.waiting.remove(&read) else { continue };
-            let mut results = Vec::with_capacity(waiting.items.len());
-            for item in &waiting.items {
-                let asker = self.asker(waiting.node, waiting.incarnation, waiting.write_proof, item.group);
-                let verdict = match self.leases.table.judge(&self.directory, asker, item, now) {
+        let applied = ctx.directory().applied().0;
+        let ready = self.renewals.extract_if(.., |_, renewal| renewal.read_index.is_some_and(|index| index <= applied));
+        for (_, Renewal { requester, items, .. }) in ready {
+            let mut results = Vec::with_capacity(items.len());
+            for item in &items {
+                let verdict = match requester.judge(ctx, arbiter, item) {
                     Judgement::Renew => {
-                        self.leases.table.extend(item.group, now, self.cfg.timing.lease);
+                        ctx.extend_lease(item.group);
                         LeaseVerdict::Granted
                     }
                     Judgement::Superseded => LeaseVerdict::Superseded,
@@ -153,32 +172,32 @@ impl<P: Policy> ObserverCore<P> {
                 };
                 results.push((item.group, item.term, verdict));
             }
-            self.answer_lease(now, waiting.session, waiting.sent, results, out);
+            requester.answer(ctx, sessions, results);
         }
     }
 
-    pub(in crate::observer) fn answer_lease(
-        &self,
-        now: BootTime,
-        session: Ticket,
-        sent: BootTime,
-        results: Vec<(GroupId, Term, LeaseVerdict)>,
-        out: &mut Out,
+    /// Serves the requests that arrived shortly before this observer became leader.
+    pub fn replay_early_requests<P: Policy>(
+        &mut self,
+        ctx: &mut Context<'_, P>,
+        sessions: &Sessions,
+        arbiter: &Arbiter,
     ) {
-        if self.sessions.contains_key(&session) {
-            let (cluster_time, steady_time) = (self.clock.read(now), self.steady.told(now));
-            let leap_accepted = self.directory.leap_accepted();
-            let answer = LeaseAnswer { sent, cluster_time, steady_time, leap_accepted, results };
-            Self::say(session, SessionDown::Lease(answer), out);
-        }
-    }
-
-    /// Requests that came shortly before this observer began to lead.
-    pub(in crate::observer) fn take_up_stash(&mut self, now: BootTime, out: &mut Out) {
-        for (session, (at, request)) in std::mem::take(&mut self.leases.stash) {
-            if now.since(at) <= STASH {
-                self.lease_request(now, session, request, out);
+        for (session, (arrived, request)) in std::mem::take(&mut self.early_requests) {
+            if ctx.now.since(arrived) <= EARLY_REQUEST_MAX_AGE {
+                self.on_request(ctx, sessions, arbiter, session, request);
             }
         }
+    }
+
+    pub fn forget_session(&mut self, session: Ticket) {
+        self.early_requests.remove(&session);
+        self.renewals.retain(|_, renewal| renewal.requester.session != session);
+    }
+
+    /// Drops the requests in flight, because this observer can no longer answer them.
+    pub fn on_leadership_lost(&mut self) {
+        self.renewals.clear();
+        self.grants.clear();
     }
 }

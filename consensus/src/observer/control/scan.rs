@@ -1,23 +1,21 @@
-//! Which partitions a round of the observer leader looks at (S3).
+//! Chooses between a partial and a full scan of the partitions in each round (protocol S3).
 //!
-//! Ten rounds a second. Each looks at all partitions that are not known to be led, and at those whose lease ran out. A leader in order
-//! falls out of order by what its own or its followers' nodes report, which is looked at when it comes, by what the log says, or with its
-//! node: when the log or a node's state changed, a round looks at all partitions. The others are the net under that, every half
-//! second.
+//! There are ten rounds per second. A partial scan examines the partitions that are not known to have a healthy leader
+//! or whose lease has expired. A healthy leader can become unhealthy only through a report, which is examined when it
+//! arrives, or through a change of the directory or of a node, which triggers a full scan. As a safety net, a full scan
+//! also runs every 500 ms.
 
 use quorate_proto::control::Room;
 use quorate_proto::ids::{Incarnation, LogIndex, NodeId};
-use quorate_proto::time::BootTime;
 
-use crate::observer::core::ObserverCore;
-use crate::policy::Policy;
+use crate::arbiter::Scene;
 
-/// Rounds from one look at all partitions to the next, if nothing changes.
-const NET: u32 = 5;
+/// Rounds between two full scans while nothing changes.
+const FULL_SCAN_INTERVAL: u32 = 5;
 
-/// What decides about many partitions at once.
+/// The state whose change can affect many partitions at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Scenery {
+struct ClusterState {
     applied: LogIndex,
     nodes: Vec<NodeState>,
 }
@@ -30,37 +28,37 @@ struct NodeState {
     suspect: bool,
     disk_healthy: bool,
     draining: bool,
-    room: Room,
+    disk_space: Room,
 }
 
-/// The leader's memory of its rounds.
+/// Tracks when the next full scan is due.
 #[derive(Clone, Debug, Default)]
-pub(in crate::observer) struct Rounds {
-    seen: Scenery,
-    since: u32,
+pub struct ScanSchedule {
+    at_last_full_scan: ClusterState,
+    rounds_since: u32,
 }
 
-impl<P: Policy> ObserverCore<P> {
-    /// Whether this round looks at all partitions.
-    pub(in crate::observer) fn looks_at_all(&mut self, now: BootTime) -> bool {
-        let nodes = self.directory.nodes().keys().map(|node| {
-            let view = self.view.node(*node);
+impl ScanSchedule {
+    /// Counts a round, and returns whether it must scan all partitions.
+    pub fn next_is_full(&mut self, inputs: &Scene<'_>) -> bool {
+        let nodes = inputs.directory.nodes().keys().map(|node| {
+            let view = inputs.view.node(*node);
             NodeState {
                 node: *node,
                 incarnation: view.map_or(Incarnation::ZERO, |view| view.incarnation),
                 connected: view.is_some_and(|view| view.session.is_some()),
-                suspect: self.view.suspect(*node, now),
-                disk_healthy: view.is_some_and(|view| view.disk_healthy(&self.cfg.timing)),
-                draining: self.view.draining(&self.directory, *node),
-                room: view.map_or(Room::Ample, |view| view.room),
+                suspect: inputs.view.suspect(*node, inputs.now),
+                disk_healthy: view.is_some_and(|view| view.disk_healthy(inputs.timing)),
+                draining: inputs.view.draining(inputs.directory, *node),
+                disk_space: view.map_or(Room::Ample, |view| view.room),
             }
         });
-        let scenery = Scenery { applied: self.directory.applied().0, nodes: nodes.collect() };
-        self.rounds.since += 1;
-        let all = self.rounds.since >= NET || scenery != self.rounds.seen;
-        if all {
-            self.rounds = Rounds { seen: scenery, since: 0 };
+        let current = ClusterState { applied: inputs.directory.applied().0, nodes: nodes.collect() };
+        self.rounds_since += 1;
+        let full = self.rounds_since >= FULL_SCAN_INTERVAL || current != self.at_last_full_scan;
+        if full {
+            *self = Self { at_last_full_scan: current, rounds_since: 0 };
         }
-        all
+        full
     }
 }

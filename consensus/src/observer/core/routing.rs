@@ -1,356 +1,336 @@
-//! Committed entries: applied to the directory on every observer; what follows from them is done by the leader.
+//! Routes events, effects of the directory's replica, applied commands and leadership changes to the parts.
+//!
+//! The decisions are in the parts. This file fixes only the order in which they run.
 
-use std::time::Duration;
-
-use bytes::Bytes;
-use quorate_proto::control::LeaseVerdict;
-use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Term};
+use quorate_proto::control::{Hello, LastHeard, SessionUp};
+use quorate_proto::ids::{GroupId, LogIndex, Term, Ticket};
 use quorate_proto::refusal::Refusal;
-use quorate_proto::time::BootTime;
-use raft::eraftpb::{Entry, EntryType};
+use quorate_proto::time::{BootTime, LogTime};
+use raft::eraftpb::Entry;
 
-use crate::observer::config::observer_of;
-use crate::observer::core::{ObserverCore, Out};
-use crate::observer::log::pending::Pending;
-use crate::observer::ObserverEffect;
-use crate::arbiter::{Cause, Leader, Suspicion};
-use crate::directory::{Applied, CommandKind, Directory, DirectoryCommand, Lease, Outcome};
-use crate::envelope::{Envelope, Lane};
+use super::ObserverCore;
+use crate::directory::{Applied, CommandKind};
+use crate::effect::ReplicaEffect;
+use crate::observer::admin::AdminHandler;
+use crate::observer::config::replica_of;
+use crate::observer::effect::ObserverEffect;
+use crate::observer::event::ObserverEvent;
+use crate::observer::log::{AppliedCommand, LeadershipChange, Pending};
+use crate::observer::nodes::Rejection;
 use crate::policy::Policy;
-use crate::replica::SnapshotImage;
+
+type Effects = Vec<ObserverEffect>;
 
 impl<P: Policy> ObserverCore<P> {
-    pub(in crate::observer) fn apply(&mut self, now: BootTime, entries: Vec<Entry>, out: &mut Out) {
-        let version = self.directory.version();
-        let topology = self.directory.topology();
-        let Some(last) = entries.last().map(|e| LogIndex(e.index)) else { return };
-        for entry in entries {
-            let at = (LogIndex(entry.index), Term(entry.term));
-            if entry.data.is_empty() || entry.get_entry_type() != EntryType::EntryNormal {
-                self.directory.skip_to(at.0, at.1);
-                self.pending.remove(&at.0);
-                continue;
-            }
-            let command = match DirectoryCommand::decode(entry.data) {
-                Ok(command) => command,
-                Err(error) => {
-                    self.fail(format!("directory log {}: {error}", at.0), out);
-                    return;
-                }
-            };
-            self.apply_one(now, at, command, out);
-        }
-        if self.directory.topology() != topology {
-            self.push_assignments(out);
-        }
-        if self.directory.version() != version {
-            out.push(ObserverEffect::DirectoryChanged { version: self.directory.version() });
-        }
-        self.with_replica(|replica, fx| replica.applied(now, last, fx));
-        self.save_if_due(out);
-    }
-
-    fn apply_one(&mut self, now: BootTime, at: (LogIndex, Term), command: DirectoryCommand, out: &mut Out) {
-        let leased = match &command.kind {
-            CommandKind::GrantLease { group, lease } => Some((*group, lease.term)),
-            _ => None,
-        };
-        let before = leased.and_then(|(group, _)| self.directory.partition(group)?.lease);
-        let recorded = match &command.kind {
-            CommandKind::Failover(record) if !record.withdrawn => Some((GroupId(record.group_id), record.new_term)),
-            _ => None,
-        };
-        let released = match &command.kind {
-            CommandKind::Release { group, .. } => Some(*group),
-            _ => None,
-        };
-        let died = match &command.kind {
-            CommandKind::Death(death) => Some((death.node, death.incarnation)),
-            _ => None,
-        };
-        if let CommandKind::Death(death) | CommandKind::IssuePermits { death: Some(death), .. } = &command.kind {
-            self.view.died(death.node, death.incarnation, &death.how);
-            if !death.clean() {
-                // At a start old ones are applied again.
-                let ago = self.clock.read(now).0.saturating_sub(command.at.0).max(0);
-                self.view.fault(death.node, now - Duration::from_micros(u64::try_from(ago).unwrap_or_default()));
-            }
-        }
-        let Outcome { result, .. } = self.directory.apply_as::<P>(at.0, at.1, command);
-        // A pending entry of another term lost its place to this one.
-        let pending = self.pending.remove(&at.0).filter(|(term, _)| *term == at.1).map(|(_, pending)| pending);
-        if let Some((group, term)) = recorded {
-            self.failovers.recorded(group, term);
-        }
-        if let (Ok(Applied::LeaseGranted(lease)), Some((group, _)), Some(before)) = (&result, leased, before) {
-            if !self.leading || !self.failovers.knows(group) {
-                self.witness(now, group, before, *lease);
-            }
-        }
-        if !self.leading {
+    /// Handles one event and appends the resulting effects to `out`.
+    pub fn handle(&mut self, now: BootTime, event: ObserverEvent, out: &mut Effects) {
+        if self.state.log.is_stopped() {
             return;
         }
-        match result {
-            Ok(applied) => {
-                if let Some((group, term)) = leased {
-                    self.lease_applied(now, group, term, &applied, out);
-                }
-                self.follow(now, applied, released, died, out);
+        match event {
+            ObserverEvent::Tick { wall } => self.on_tick(now, wall, out),
+            ObserverEvent::LogDamaged => self.state.cfg.me.log_damaged = true,
+            ObserverEvent::Peer(envelope) => self.state.log.receive(now, *envelope, out),
+            ObserverEvent::PeerLost(node) => {
+                self.state.log.with_replica(|replica, fx| replica.peer_lost(now, replica_of(node), fx));
             }
-            Err(refusal) => self.refused(&refusal, pending.as_ref(), out),
+            ObserverEvent::LastHeard(gossip) => self.on_gossip(now, gossip, out),
+            ObserverEvent::Persisted { group, id } => {
+                debug_assert_eq!(group, GroupId::DIRECTORY, "an observer hosts one group");
+                self.disk.on_flushed(id);
+                self.state.log.with_replica(|replica, fx| replica.persisted(now, id, fx));
+            }
+            ObserverEvent::SnapshotSaved { index, .. } => {
+                if self.state.log.on_snapshot_saved(now, index, out) {
+                    self.sessions.push_assignments(&mut self.state.context(now, out));
+                }
+            }
+            ObserverEvent::Space(disks) => self.disk.on_space_measured(&mut self.state.context(now, out), &disks),
+            ObserverEvent::SessionOpened { session } => self.sessions.open(session),
+            ObserverEvent::Session { session, message } => self.on_session_message(now, session, *message, out),
+            ObserverEvent::SessionClosed { session } => {
+                let ctx = &mut self.state.context(now, out);
+                if let Some(node) = self.sessions.on_closed(ctx, session) {
+                    self.controller.on_node_disconnected(ctx, node);
+                }
+                self.controller.forget_session(session);
+            }
+            ObserverEvent::ExitNotice { ticket, notice } => {
+                let ctx = &mut self.state.context(now, out);
+                self.exit_notices.on_notice(ctx, ticket, &notice, |ctx, death| self.controller.on_exit(ctx, death));
+            }
+            ObserverEvent::Admin { ticket, request } => {
+                let Self { state, controller, sessions, disk, rejoin, .. } = self;
+                let mut admin = AdminHandler { controller, sessions, disk, rejoin };
+                admin.handle(&mut state.context(now, out), ticket, request);
+            }
+            ObserverEvent::RoutesPushed { version } => self.controller.on_routes_pushed(version, now),
         }
-        self.settle(pending, out);
+        self.drive_log(now, out);
     }
 
-    /// Who led the observers may have died before it had put a failover on record.
-    fn witness(&mut self, now: BootTime, group: GroupId, before: Lease, lease: Lease) {
-        let Some(partition) = self.directory.partition(group).filter(|_| before.term < lease.term) else { return };
-        let old = partition.node_of(before.replica).unwrap_or_default();
-        let planned = partition.newest.as_ref().is_some_and(|p| p.epoch == lease.epoch && p.planned.is_some());
-        let cause = if planned {
-            Cause::Handoff
-        } else if self.directory.node(old).is_some_and(|node| node.dead >= before.incarnation) {
-            Cause::ExitNotice
-        } else if partition.is_released(before.replica, before.term) {
-            Cause::Released
-        } else {
-            Cause::Silence
-        };
-        let was = Some(Leader { node: old, replica: before.replica, term: before.term });
-        let since = self.view.last_served(group).unwrap_or(now);
-        let new = (partition.node_of(lease.replica).unwrap_or_default(), lease);
-        self.failovers.witnessed(group, new, Suspicion { cause, was, since, found: now }, &self.directory, now);
-    }
+    // Timers and gossip.
 
-    /// What the leader does after a command was applied.
-    fn follow(
-        &mut self,
-        now: BootTime,
-        applied: Applied,
-        released: Option<GroupId>,
-        died: Option<(NodeId, Incarnation)>,
-        out: &mut Out,
-    ) {
-        match applied {
-            Applied::Registered { node, died } => {
-                if died.is_some() {
-                    self.after_death(now, node, out);
-                }
-                let groups = self.groups_on(node);
-                for group in &groups {
-                    self.arbiter.event(*group);
-                }
-                self.examine(now, groups, out);
-            }
-            Applied::Permits { died, issued } => {
-                if let Some((node, _)) = died {
-                    self.mark_death(now, node);
-                }
-                for permit in &issued {
-                    self.move_permitted(now, permit);
-                    let over = self.directory.leader_of(permit.group).is_none();
-                    let suspicion = self.arbiter.issued(permit, over, &self.cfg.timing, now);
-                    if let Some(suspicion) = suspicion {
-                        self.failovers.permit(permit, suspicion, &self.directory, now);
-                    }
-                }
-                self.push_permits(&issued, out);
-                self.arbiter.set_pending(issued.iter().map(|p| p.group), false);
-                if let Some((node, _)) = died {
-                    self.after_death(now, node, out);
-                }
-            }
-            Applied::Released => {
-                if let Some(group) = released {
-                    if !self.is_moving(now, group) {
-                        self.arbiter.urge(group);
-                    }
-                    self.examine(now, [group], out);
-                }
-            }
-            Applied::Rebuilt => {
-                self.compare_directories();
-                // L5: whoever leads may have a lease.
-                self.leases.table.take_over(&self.directory, now, self.cfg.timing.lease);
-                self.round(now, out);
-            }
-            Applied::Placed => self.begin_moves(now, out),
-            Applied::Altered => self.arbiter.retain(|group| self.directory.partition(group).is_some()),
-            Applied::Died => {
-                if let Some((node, _)) = died {
-                    self.after_death(now, node, out);
-                }
-            }
-            Applied::Bootstrapped
-            | Applied::Finalized
-            | Applied::TimeAccepted
-            | Applied::ChangeBegun(_)
-            | Applied::ChangeAdvanced
-            | Applied::ChangeFinished(_)
-            | Applied::Topic(_)
-            | Applied::LeaseGranted(_)
-            | Applied::LeaseRefused
-            | Applied::Failover(_)
-            | Applied::Unchanged => {}
+    fn on_tick(&mut self, now: BootTime, wall: LogTime, out: &mut Effects) {
+        self.state.clock.observe(self.state.cfg.node(), wall, now);
+        let ctx = &mut self.state.context(now, out);
+        self.disk.on_tick(ctx);
+        if now >= self.next_round || self.disk.is_stalled() {
+            self.leader_transfer.transfer_if_unfit(ctx, &self.disk, &self.rejoin);
+        }
+        ctx.with_replica(|replica, fx| replica.tick(now, fx));
+        self.drive_log(now, out);
+        if now < self.next_round {
+            return;
+        }
+        self.next_round = now + self.state.cfg.timing.arbiter_tick;
+        self.send_gossip(now, wall, out);
+        if self.is_leading() {
+            self.leader_round(now, out);
         }
     }
 
-    fn mark_death(&mut self, now: BootTime, node: NodeId) {
-        for group in self.groups_on(node) {
-            let suspicion = self.arbiter.suspicion(group).filter(|s| s.was.is_some_and(|was| was.node == node));
-            if let Some(suspicion) = suspicion {
-                self.failovers.death(group, suspicion, &self.directory, now);
-            }
+    fn send_gossip(&mut self, now: BootTime, wall: LogTime, out: &mut Effects) {
+        let nodes = self.view().own_table(self.directory(), now);
+        self.advance_rejoin(now, out);
+        let accepted = self.directory().time_accepted();
+        out.extend(self.state.steady.advance(&self.state.clock, accepted, now).map(ObserverEffect::KeepTime));
+        let (attendance, steady) = (self.rejoin.own_status(&self.state), self.state.steady.own(now));
+        out.push(ObserverEffect::Gossip(LastHeard { observer: self.me(), wall, steady, nodes, attendance }));
+    }
+
+    fn on_gossip(&mut self, now: BootTime, gossip: LastHeard, out: &mut Effects) {
+        let from = gossip.observer.node;
+        if !self.state.cfg.members.contains(&from) || from == self.state.cfg.node() {
+            return;
+        }
+        self.state.clock.observe(from, gossip.wall, now);
+        self.state.steady.observe(from, gossip.steady, now);
+        if self.rejoin.on_gossip(&mut self.state.context(now, out), &gossip) {
+            self.advance_rejoin(now, out);
+        }
+        self.controller.on_gossip(&mut self.state.context(now, out), gossip);
+    }
+
+    fn advance_rejoin(&mut self, now: BootTime, out: &mut Effects) {
+        if self.rejoin.advance(&mut self.state.context(now, out)) {
+            self.drive_log(now, out);
+            self.rejoin.report_progress(&mut self.state.context(now, out));
         }
     }
 
-    /// A process is dead: its partitions need leaders without any waiting.
-    fn after_death(&mut self, now: BootTime, node: NodeId, out: &mut Out) {
-        let groups = self.groups_on(node);
-        for group in &groups {
-            if self.directory.partition(*group).and_then(|p| p.lease.map(|l| p.node_of(l.replica))) == Some(Some(node))
-                && self.directory.leader_of(*group).is_none()
-            {
-                // A second permit would only take the place of one that is about to elect.
-                if !self.arbiter.knew_the_end(*group, now) {
-                    self.arbiter.urge(*group);
+    /// The leader's periodic work. It also retries whatever an event could not complete (protocol S3).
+    fn leader_round(&mut self, now: BootTime, out: &mut Effects) {
+        for session in self.sessions.tickets() {
+            self.register(now, session, out);
+        }
+        let ctx = &mut self.state.context(now, out);
+        self.controller.on_round(ctx);
+        self.purge_timers.on_round(ctx);
+        self.controller.record_outages(ctx);
+    }
+
+    // Sessions with data nodes.
+
+    fn on_session_message(&mut self, now: BootTime, session: Ticket, message: SessionUp, out: &mut Effects) {
+        let ctx = &mut self.state.context(now, out);
+        match (message, self.sessions.identity(session)) {
+            (SessionUp::Hello(hello), _) => self.on_hello(now, session, hello, out),
+            (_, None) => self.reject(now, session, Rejection::retryable("hello expected".to_owned()), out),
+            (SessionUp::Heartbeat(heartbeat), Some((node, _))) => {
+                self.controller.on_heartbeat(ctx, session, node, heartbeat);
+            }
+            (SessionUp::Lease(request), _) => self.controller.on_lease_request(ctx, &self.sessions, session, request),
+            (SessionUp::Release { group, replica, term, for_fence, stood }, Some((node, _))) => {
+                if !stood.is_zero() {
+                    ctx.view_mut().hung(group, term, now - stood);
                 }
-            } else {
-                self.arbiter.event(*group);
+                self.controller.on_release(ctx, node, (group, replica, term), for_fence);
             }
+            (SessionUp::AskPermit { group, .. }, _) => self.controller.on_permit_request(ctx, group),
+            (SessionUp::Directory(snapshot), _) => self.sessions.on_cached_directory(ctx, session, &snapshot),
+            (SessionUp::Phases(timings), _) => self.controller.on_election_timings(ctx, timings),
         }
-        self.examine(now, groups, out);
-        self.mark_death(now, node);
     }
 
-    fn lease_applied(&mut self, now: BootTime, group: GroupId, term: Term, applied: &Applied, out: &mut Out) {
-        let verdict = match applied {
-            Applied::LeaseGranted(lease) => {
-                self.leases.table.extend(group, now, self.cfg.timing.lease);
-                if let Some(node) = self.directory.partition(group).and_then(|p| p.node_of(lease.replica)) {
-                    self.failovers.lease(group, node, *lease, self.directory.version(), now);
+    fn on_hello(&mut self, now: BootTime, session: Ticket, hello: Hello, out: &mut Effects) {
+        let ctx = &mut self.state.context(now, out);
+        if let Err(rejection) = self.registrar.admit(ctx, &hello) {
+            self.reject(now, session, rejection, out);
+            return;
+        }
+        if let Some(replaced) = self.sessions.welcome(ctx, session, hello) {
+            self.controller.forget_session(replaced);
+        }
+        if self.is_leading() {
+            self.register(now, session, out);
+        }
+        self.sessions.push_assignments(&mut self.state.context(now, out));
+    }
+
+    fn register(&mut self, now: BootTime, session: Ticket, out: &mut Effects) {
+        if let Err(rejection) = self.registrar.register(&mut self.state.context(now, out), &self.sessions, session) {
+            self.reject(now, session, rejection, out);
+        }
+    }
+
+    fn reject(&mut self, now: BootTime, session: Ticket, rejection: Rejection, out: &mut Effects) {
+        self.sessions.reject(&mut self.state.context(now, out), session, rejection);
+        self.controller.forget_session(session);
+    }
+
+    // The directory's log.
+
+    /// Executes the replica's effects and handles leadership changes, until neither is left.
+    fn drive_log(&mut self, now: BootTime, out: &mut Effects) {
+        loop {
+            while let Some(effect) = self.state.log.next_effect() {
+                self.on_replica_effect(now, effect, out);
+                if self.state.log.is_stopped() {
+                    return;
                 }
-                self.move_ended(now, group, *lease, out);
-                LeaseVerdict::Granted
             }
-            _ => LeaseVerdict::Superseded,
-        };
-        for (session, sent) in self.leases.take_waiters(group, term) {
-            self.answer_lease(now, session, sent, vec![(group, term, verdict)], out);
+            match self.state.log.poll_leadership(out) {
+                Some(LeadershipChange::Gained) => self.on_leadership_gained(now, out),
+                Some(LeadershipChange::Lost) => self.on_leadership_lost(now, out),
+                None => {}
+            }
+            if !self.state.log.has_queued_effects() {
+                break;
+            }
         }
     }
 
-    fn refused(&mut self, refusal: &Refusal, pending: Option<&Pending>, out: &mut Out) {
+    fn on_replica_effect(&mut self, now: BootTime, effect: ReplicaEffect, out: &mut Effects) {
+        let log = &mut self.state.log;
+        match effect {
+            ReplicaEffect::Persist(write) => {
+                self.disk.on_write(write.id, now);
+                out.push(ObserverEffect::Persist(write));
+            }
+            ReplicaEffect::Send { lane, envelope } => log.send(now, lane, envelope, out),
+            ReplicaEffect::Apply(entries) => self.apply(now, entries, out),
+            ReplicaEffect::Restore { index, data, term } => log.restore(index, term, data, out),
+            // All entries after the snapshot are cached, so these are compacted. The follower gets the snapshot.
+            ReplicaEffect::Fetch { from, .. } => {
+                log.with_replica(|replica, fx| replica.entries_fetched(now, from, None, fx));
+            }
+            ReplicaEffect::BuildSnapshot { to } => log.build_snapshot(now, to),
+            ReplicaEffect::ReadReady { read, index } => self.controller.on_read_index(read, Some(index)),
+            ReplicaEffect::ReadLost { read } => self.controller.on_read_index(read, None),
+            // The log contradicts those of the other observers. Restart, and rejoin with an untrusted log.
+            ReplicaEffect::Quarantine(reason) => {
+                log.stop(ObserverEffect::StartAgain { above: self.state.cfg.incarnation(), forgot: Some(reason) }, out);
+            }
+            ReplicaEffect::Note(note) => out.push(ObserverEffect::Note(note)),
+            // Leadership is polled after every event. The other effects concern only partitions.
+            ReplicaEffect::RoleChanged { .. }
+            | ReplicaEffect::ServeUntil(_)
+            | ReplicaEffect::Released { .. }
+            | ReplicaEffect::AskPermit
+            | ReplicaEffect::ReportNow => {}
+        }
+        self.controller.answer_renewals(&mut self.state.context(now, out), &self.sessions);
+    }
+
+    fn apply(&mut self, now: BootTime, entries: Vec<Entry>, out: &mut Effects) {
+        let (version, topology) = (self.directory().version(), self.directory().topology());
+        let Some(last) = entries.last().map(|entry| LogIndex(entry.index)) else { return };
+        for entry in entries {
+            let (index, term) = (LogIndex(entry.index), Term(entry.term));
+            match self.state.log.decode_or_skip(entry) {
+                Ok(None) => {}
+                Ok(Some(command)) => {
+                    let applied = self.state.apply(now, (index, term), command);
+                    self.on_applied(now, applied, out);
+                }
+                Err(error) => {
+                    self.state.log.stop(ObserverEffect::Fatal(format!("directory log {index}: {error}")), out);
+                    return;
+                }
+            }
+        }
+        if self.directory().topology() != topology {
+            self.sessions.push_assignments(&mut self.state.context(now, out));
+        }
+        if self.directory().version() != version {
+            out.push(ObserverEffect::DirectoryChanged { version: self.directory().version() });
+        }
+        self.state.log.finish_apply(now, last, out);
+    }
+
+    fn on_applied(&mut self, now: BootTime, command: AppliedCommand, out: &mut Effects) {
+        let ctx = &mut self.state.context(now, out);
+        self.controller.track_failovers(ctx, &command);
+        if !ctx.is_leading() {
+            return;
+        }
+        match command.result {
+            Ok(Applied::Rebuilt) => {
+                self.sessions.compare_directories(ctx.directory());
+                ctx.inherit_leases();
+                self.leader_round(now, out);
+            }
+            Ok(applied) => self.controller.on_applied(ctx, &self.sessions, command.subject, &applied),
+            Err(refusal) => self.on_command_refused(now, refusal, command.pending.as_ref(), out),
+        }
+        if let Some(pending) = command.pending {
+            self.on_proposal_settled(now, &pending, out);
+        }
+    }
+
+    fn on_command_refused(&mut self, now: BootTime, refusal: Refusal, pending: Option<&Pending>, out: &mut Effects) {
+        let ctx = &mut self.state.context(now, out);
         match pending {
-            Some(Pending::Admin(ticket)) => {
-                out.push(ObserverEffect::AdminAnswer { ticket: *ticket, result: Err(refusal.clone()) });
-            }
+            Some(Pending::Admin(ticket)) => ctx.refuse_admin(*ticket, refusal),
+            // A newer incarnation keeps its session, and is registered in the next round.
             Some(Pending::Register(node, incarnation)) => {
-                let session = self.view.node(*node).and_then(|v| v.session);
-                let hello = session.and_then(|s| self.sessions.get(&s)).and_then(|s| s.hello.clone());
-                // Not its successor, which is registered in the next round.
-                let hello = hello.filter(|hello| hello.incarnation == *incarnation);
-                if let (Some(session), Some(hello)) = (session, hello) {
-                    self.refuse_registration(session, &hello, refusal, out);
+                if let Some((session, hello)) = self.sessions.of_process(&ctx.view, *node, *incarnation) {
+                    let rejection = Rejection::of_registration(ctx, hello, &refusal);
+                    self.reject(now, session, rejection, out);
                 }
             }
-            _ if self.directory.cluster() != self.cfg.cluster => self.fail(refusal.to_string(), out),
+            _ if ctx.directory().cluster() != ctx.cfg.cluster => ctx.stop(ObserverEffect::Fatal(refusal.to_string())),
             _ => {}
         }
     }
 
-    /// The proposal came to its end.
-    fn settle(&mut self, pending: Option<Pending>, out: &mut Out) {
+    /// Handles a proposal of this observer that has been applied, successfully or not.
+    fn on_proposal_settled(&mut self, now: BootTime, pending: &Pending, out: &mut Effects) {
+        let ctx = &mut self.state.context(now, out);
+        self.controller.on_proposal_settled(pending);
         match pending {
-            Some(Pending::Register(node, _)) => {
-                self.registering.remove(&node);
-            }
-            Some(Pending::Admin(ticket)) => {
-                let answered = out
-                    .iter()
-                    .any(|e| matches!(e, ObserverEffect::AdminAnswer { ticket: done, .. } if *done == ticket));
-                if !answered {
-                    let result = Ok(self.directory.version());
-                    out.push(ObserverEffect::AdminAnswer { ticket, result });
-                }
-            }
-            Some(Pending::Permits { groups, death }) => {
-                self.arbiter.set_pending(groups, false);
-                for ticket in death.and_then(|key| self.exits.remove(&key)).unwrap_or_default() {
-                    out.push(ObserverEffect::ExitAnswer { ticket, result: Ok(()) });
-                }
-            }
-            Some(Pending::Release(replica, term)) => {
-                self.releasing.remove(&(replica, term));
-            }
-            Some(Pending::Members(group)) => self.repairs.settled(group),
-            Some(Pending::Grant(..) | Pending::Plain) | None => {}
+            Pending::Register(node, _) => self.registrar.on_proposal_settled(*node),
+            Pending::Admin(ticket) if !ctx.has_answered_admin(*ticket) => ctx.answer_admin(*ticket),
+            Pending::Permits { death: Some(process), .. } => self.exit_notices.on_death_logged(ctx, *process),
+            _ => {}
         }
     }
 
-    fn save_if_due(&mut self, out: &mut Out) {
-        let (index, term) = self.directory.applied();
-        let behind = index.get().saturating_sub(self.snapshot.get());
-        if behind >= self.cfg.snapshot_entries && self.saving.is_none() && self.restoring.is_none() {
-            self.saving = Some(index);
-            out.push(ObserverEffect::SaveSnapshot { index, term, data: self.directory.encode() });
+    // Leadership.
+
+    fn on_leadership_gained(&mut self, now: BootTime, out: &mut Effects) {
+        let ctx = &mut self.state.context(now, out);
+        self.purge_timers.reset();
+        self.sessions.compare_directories(ctx.directory());
+        ctx.inherit_leases();
+        if ctx.directory().cluster() != ctx.cfg.cluster {
+            ctx.propose(CommandKind::Bootstrap(ctx.cfg.cluster), Pending::Detached);
         }
+        self.controller.on_leadership_gained(ctx, &self.sessions);
+        self.leader_round(now, out);
     }
 
-    pub(in crate::observer) fn snapshot_saved(&mut self, now: BootTime, index: LogIndex, _term: Term, out: &mut Out) {
-        if self.restoring.as_ref().is_some_and(|(waiting, _)| *waiting == index) {
-            if let Some((_, directory)) = self.restoring.take() {
-                self.directory = *directory;
-                self.snapshot = index;
-                self.saving = None;
-                out.push(ObserverEffect::Restored { index });
-                out.push(ObserverEffect::DirectoryChanged { version: self.directory.version() });
-                self.with_replica(|replica, fx| replica.restored(now, index, Vec::new(), fx));
-                self.push_assignments(out);
-            }
-            return;
+    /// The next leader may still commit this observer's proposals, so their outcome is reported as unknown.
+    fn on_leadership_lost(&mut self, now: BootTime, out: &mut Effects) {
+        let admin_requests = self.state.log.abandon_proposals();
+        let ctx = &mut self.state.context(now, out);
+        self.controller.on_leadership_lost(ctx);
+        self.registrar.on_leadership_lost();
+        for ticket in admin_requests {
+            let refusal = ctx.not_leader("topic").of_unknown_fate();
+            ctx.refuse_admin(ticket, refusal);
         }
-        if self.saving == Some(index) {
-            self.saving = None;
-            self.snapshot = index;
-            if self.restoring.is_none() {
-                self.with_replica(|replica, fx| replica.compact(now, index, Vec::new(), fx));
-            }
-        }
-    }
-
-    /// A snapshot came from the leader. Its file must be durable before the log that it replaces is given up.
-    pub(in crate::observer) fn restore(&mut self, index: LogIndex, term: Term, data: Bytes, out: &mut Out) {
-        match Directory::decode(&data) {
-            Ok(directory) if directory.applied().0 == index => {
-                self.restoring = Some((index, Box::new(directory)));
-                out.push(ObserverEffect::SaveSnapshot { index, term, data });
-            }
-            Ok(directory) => {
-                let at = directory.applied().0;
-                self.fail(format!("received a directory snapshot at {at}, announced at {index}"), out);
-            }
-            Err(error) => self.fail(format!("received a directory snapshot that means nothing: {error}"), out),
-        }
-    }
-
-    pub(in crate::observer) fn build_snapshot(&mut self, now: BootTime, to: ReplicaId) {
-        let (index, term) = self.directory.applied();
-        let data = self.directory.encode();
-        let conf_state = self.replica.membership_at(index);
-        let image = SnapshotImage { index, term, conf_state, data };
-        self.with_replica(|replica, fx| replica.snapshot_built(now, to, Some(image), fx));
-    }
-
-    /// The directory is small: its snapshot is one message among the appends.
-    pub(in crate::observer) fn send(&mut self, now: BootTime, lane: Lane, envelope: Box<Envelope>, out: &mut Out) {
-        let to = envelope.to;
-        let lane = if lane == Lane::Snapshot { Lane::Bulk } else { lane };
-        let snapshot = envelope.message.has_snapshot() && !envelope.message.get_snapshot().get_data().is_empty();
-        out.push(ObserverEffect::Send { node: observer_of(to), lane, envelope });
-        if snapshot {
-            // If it is lost, probing finds out and another one is built.
-            self.with_replica(|replica, fx| replica.snapshot_sent(now, to, true, fx));
-        }
+        self.exit_notices.on_leadership_lost(ctx);
     }
 }

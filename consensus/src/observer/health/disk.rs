@@ -1,12 +1,12 @@
-//! An observer's disk: one that stalls (B4) or is nearly full (B5) does not lead.
+//! The health of an observer's disk: stalled flushes (protocol B4) and free space (protocol B5).
 //!
-//! A leader can go on without its own flushes as long as both followers flush: leases are renewed, permits committed. But
-//! it is then one failure from standing still, so it passes its leadership on and does not campaign until its flushes end
-//! again (`succession`). Nothing on that path waits for its own disk.
+//! A leader with a stalled disk can still commit while both followers flush, but one more failure would stop it. It
+//! therefore transfers its leadership, and does not campaign until its flushes complete again. That path never waits
+//! for the local disk.
 //!
-//! With little room it passes its leadership on to an observer with more, and a leader refuses what administrators want to
-//! be added. What the protocol itself logs (permits, leases, releases, deaths: a hundred bytes each, compacted) goes on even
-//! on a full disk, out of the ballast: stopping it would stop every leader within a lease.
+//! A leader that is low on space transfers its leadership to an observer with more, and refuses new topics. The
+//! protocol's own commands (permits, leases, releases, deaths) are about 100 bytes each and continue on a full disk,
+//! using the ballast. Without them every partition would stop within one lease period.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,92 +16,88 @@ use quorate_proto::ids::PersistId;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 
-use crate::observer::core::{ObserverCore, Out};
-use crate::observer::ObserverEffect;
+use crate::observer::context::{Context, SharedState};
+use crate::observer::effect::ObserverEffect;
 use crate::policy::Policy;
 use crate::space::{Free, Space};
 use crate::timing::Timing;
 
-/// A gap of more ticks than this between two ticks is a pause of the process, not of the disk.
+/// A gap of more than this many tick intervals means that the process was paused, not the disk.
 const PAUSE_TICKS: u32 = 4;
 
-/// Advice while there is no room: leadership may have moved by then.
-const RETRY: Duration = Duration::from_millis(500);
+/// The retry delay for a request refused for lack of space. Leadership may have moved by then.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// What events showed of the disk.
+/// The state of the observer's disk.
 #[derive(Debug, Default)]
-pub(in crate::observer) struct Disk {
-    /// Writes not yet flushed, and when they were handed out.
-    writes: VecDeque<(PersistId, BootTime)>,
+pub struct DiskHealth {
+    /// Writes that are not flushed yet, with their start times.
+    unflushed: VecDeque<(PersistId, BootTime)>,
     last_tick: BootTime,
     stalled: bool,
     space: Space,
 }
 
-impl Disk {
-    /// A write was handed out.
-    pub(in crate::observer) fn written(&mut self, id: PersistId, now: BootTime) {
-        self.writes.push_back((id, now));
+impl DiskHealth {
+    pub fn on_write(&mut self, id: PersistId, now: BootTime) {
+        self.unflushed.push_back((id, now));
     }
 
-    /// Everything up to `id` is flushed.
-    pub(in crate::observer) fn flushed(&mut self, id: PersistId) {
-        while self.writes.front().is_some_and(|(first, _)| *first <= id) {
-            self.writes.pop_front();
+    /// All writes up to `id` are flushed.
+    pub fn on_flushed(&mut self, id: PersistId) {
+        while self.unflushed.front().is_some_and(|(first, _)| *first <= id) {
+            self.unflushed.pop_front();
         }
     }
 
-    /// The oldest write in flight takes too long.
-    pub(in crate::observer) fn stalled(&self) -> bool {
+    /// Whether the oldest unflushed write has taken too long.
+    pub fn is_stalled(&self) -> bool {
         self.stalled
     }
 
-    /// Room there is (B5).
-    pub(in crate::observer) fn room(&self) -> Room {
+    pub fn space_level(&self) -> Room {
         self.space.room()
     }
 
-    /// Judges at a tick. True if the verdict changed.
-    fn judge(&mut self, now: BootTime, timing: &Timing) -> bool {
+    pub fn on_tick<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+        let now = ctx.now;
+        if self.update_stalled(now, &ctx.cfg.timing) {
+            ctx.with_replica(|replica, fx| replica.hold_serving(now, self.stalled, fx));
+        }
+    }
+
+    /// Returns whether the stalled state changed.
+    fn update_stalled(&mut self, now: BootTime, timing: &Timing) -> bool {
         let paused = now.since(self.last_tick) > timing.tick * PAUSE_TICKS;
         self.last_tick = now;
         if paused {
             return false;
         }
-        let stalled = self.writes.front().is_some_and(|(_, since)| now.since(*since) > timing.wal_stall);
+        let stalled = self.unflushed.front().is_some_and(|(_, since)| now.since(*since) > timing.wal_stall);
         std::mem::replace(&mut self.stalled, stalled) != stalled
     }
-}
 
-impl<P: Policy> ObserverCore<P> {
-    /// B4, at every tick.
-    pub(in crate::observer) fn judge_disk(&mut self, now: BootTime) {
-        if self.disk.judge(now, &self.cfg.timing) {
-            let stalled = self.disk.stalled();
-            self.with_replica(|replica, fx| replica.hold_serving(now, stalled, fx));
+    pub fn on_space_measured<P: Policy>(&mut self, ctx: &mut Context<'_, P>, disks: &[Free]) {
+        let thresholds = ctx.cfg.marks;
+        if self.space.measured(ctx.now, disks, &thresholds) {
+            let level = self.space_level();
+            ctx.emit(ObserverEffect::Room(level));
+            ctx.with_replica(|replica, _| replica.set_room(level));
+        }
+        if let Some(order) = self.space.ballast(disks, &thresholds) {
+            ctx.emit(ObserverEffect::Ballast(order));
         }
     }
 
-    /// B5.
-    pub(in crate::observer) fn measured(&mut self, now: BootTime, disks: &[Free], out: &mut Out) {
-        let marks = self.cfg.marks;
-        if self.disk.space.measured(now, disks, &marks) {
-            let room = self.disk.room();
-            out.push(ObserverEffect::Room(room));
-            self.replica.set_room(room);
-        }
-        out.extend(self.disk.space.ballast(disks, &marks).map(ObserverEffect::Ballast));
-    }
-
-    /// B5: nothing is added to the directory while the leader's disk is nearly full, nor while a majority's are full.
-    pub(in crate::observer) fn room_to_add(&self, subject: &str) -> Result<(), Refusal> {
-        let what = match self.disk.room() {
-            Room::Ample if self.replica.majority_has_room() => return Ok(()),
+    /// Refuses to grow the directory while this disk is nearly full, or while a majority of the observers' are full.
+    pub fn ensure_space<P: Policy>(&self, state: &SharedState<P>, subject: &str) -> Result<(), Refusal> {
+        let what = match self.space_level() {
+            Room::Ample if state.log.replica().majority_has_room() => return Ok(()),
             Room::Ample => "the disks of a majority of the observers are full".to_owned(),
-            room => format!("the disk of the observer that leads is {room}"),
+            level => format!("the disk of the observer that leads is {level}"),
         };
         let action = "make room there, see `quorate node list` and docs/runbooks/disk-full.md";
-        Err(Refusal::new(Reason::StorageFull, what, subject.to_owned(), action).retry_after(RETRY))
+        Err(Refusal::new(Reason::StorageFull, what, subject, action).retry_after(RETRY_AFTER))
     }
 }
 
@@ -113,28 +109,31 @@ mod tests {
 
     #[test]
     fn a_write_that_is_not_flushed_within_a_second_is_a_stall_until_it_is() {
-        let (mut disk, timing) = (Disk::default(), Timing::default());
+        let (mut disk, timing) = (DiskHealth::default(), Timing::default());
         let mut now = BootTime(1_000_000_000);
-        disk.judge(now, &timing);
-        disk.written(PersistId(1), now);
+        disk.update_stalled(now, &timing);
+        disk.on_write(PersistId(1), now);
         for _ in 0..10 {
             now += 100 * MS;
-            assert!(!disk.judge(now, &timing) && !disk.stalled());
+            assert!(!disk.update_stalled(now, &timing) && !disk.is_stalled());
         }
         now += 100 * MS;
-        assert!(disk.judge(now, &timing) && disk.stalled());
-        disk.flushed(PersistId(1));
-        assert!(disk.judge(now + 100 * MS, &timing) && !disk.stalled());
+        assert!(disk.update_stalled(now, &timing) && disk.is_stalled());
+        disk.on_flushed(PersistId(1));
+        assert!(disk.update_stalled(now + 100 * MS, &timing) && !disk.is_stalled());
     }
 
     #[test]
     fn a_pause_of_the_process_is_no_stall() {
-        let (mut disk, timing) = (Disk::default(), Timing::default());
+        let (mut disk, timing) = (DiskHealth::default(), Timing::default());
         let now = BootTime(1_000_000_000);
-        disk.judge(now, &timing);
-        disk.written(PersistId(1), now);
-        assert!(!disk.judge(now + 5_000 * MS, &timing) && !disk.stalled(), "the flush may have ended meanwhile");
-        disk.flushed(PersistId(1));
-        assert!(!disk.judge(now + 5_100 * MS, &timing) && !disk.stalled());
+        disk.update_stalled(now, &timing);
+        disk.on_write(PersistId(1), now);
+        assert!(
+            !disk.update_stalled(now + 5_000 * MS, &timing) && !disk.is_stalled(),
+            "the flush may have ended meanwhile"
+        );
+        disk.on_flushed(PersistId(1));
+        assert!(!disk.update_stalled(now + 5_100 * MS, &timing) && !disk.is_stalled());
     }
 }

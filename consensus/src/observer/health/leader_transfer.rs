@@ -1,6 +1,7 @@
-//! An observer that leads and is not fit for it passes its leadership on: its disk hangs (B4) or is nearly full (B5), or data
-//! nodes that reach another observer do not reach this one. Nobody renews their leases then, and all of them would end
-//! although no majority is missing.
+//! An unfit observer leader transfers its leadership.
+//!
+//! It is unfit if its disk is stalled (protocol B4) or nearly full (protocol B5), or if data nodes reach another
+//! observer but not this one. Those nodes' leases would expire although a majority of the observers is available.
 
 use std::cmp::Ordering;
 
@@ -8,65 +9,69 @@ use quorate_proto::control::Room;
 use quorate_proto::ids::{NodeId, ReplicaId};
 use quorate_proto::time::BootTime;
 
+use super::disk::DiskHealth;
+use super::rejoin::RejoinBarrier;
 use crate::observer::config::{observer_of, replica_of};
-use crate::observer::core::ObserverCore;
+use crate::observer::context::Context;
 use crate::policy::Policy;
 use crate::timing::Timing;
 
-/// When leadership may be passed on once more: a transfer that came to nothing is repeated later.
+/// Chooses the successor, and limits the rate of transfer attempts.
 #[derive(Debug, Default)]
-pub(in crate::observer) struct Succession {
-    next: BootTime,
+pub struct LeaderTransfer {
+    next_attempt: BootTime,
 }
 
-impl Succession {
-    fn due(&mut self, now: BootTime, timing: &Timing) -> bool {
-        let due = now >= self.next;
-        if due {
-            self.next = now + timing.observer_election_max * 2;
-        }
-        due
-    }
-}
-
-impl<P: Policy> ObserverCore<P> {
-    /// At every arbiter tick, and at once when the disk hangs. A follower has nothing to pass on.
-    pub(in crate::observer) fn pass_leadership_on(&mut self, now: BootTime) {
-        if !self.leading {
+impl LeaderTransfer {
+    /// Called in every round, and on every tick while the disk is stalled.
+    pub fn transfer_if_unfit<P: Policy>(
+        &mut self,
+        ctx: &mut Context<'_, P>,
+        disk: &DiskHealth,
+        rejoin: &RejoinBarrier,
+    ) {
+        if !ctx.is_leading() {
             return;
         }
-        let members = self.cfg.members.iter().copied();
-        let reach: Vec<(NodeId, Ordering)> =
-            members.map(|other| (other, self.view.compare_reach(&self.directory, other, now))).collect();
-        let out_of_reach = reach.iter().any(|(_, theirs)| theirs.is_gt());
-        if !(out_of_reach || self.disk.stalled() || self.disk.room() != Room::Ample) {
+        let now = ctx.now;
+        let members = ctx.cfg.members.iter().copied();
+        let reachability: Vec<(NodeId, Ordering)> =
+            members.map(|other| (other, ctx.view.compare_reach(ctx.directory(), other, now))).collect();
+        let less_reachable = reachability.iter().any(|(_, theirs)| theirs.is_gt());
+        if !(less_reachable || disk.is_stalled() || disk.space_level() != Room::Ample) {
             return;
         }
-        let forgetful = self.forgetful(now);
-        let fitter = |peer: ReplicaId| {
-            let theirs = reach.iter().find(|(other, _)| *other == observer_of(peer)).map(|(_, theirs)| *theirs);
-            // B2: it does not lead.
-            if forgetful.iter().any(|(node, _)| replica_of(*node) == peer) {
+        let untrusted = rejoin.untrusted_observers(ctx, now);
+        let replica = ctx.log.replica();
+        let is_fitter = |peer: ReplicaId| {
+            // An observer with an untrusted log must not lead (B2).
+            if untrusted.iter().any(|(node, _)| replica_of(*node) == peer) {
                 return false;
             }
-            match theirs {
-                // It would only give it back.
+            let space = replica.room_of(peer);
+            let enough_space = space <= disk.space_level().max(Room::Scarce);
+            match reachability.iter().find(|(other, _)| *other == observer_of(peer)).map(|(_, theirs)| *theirs) {
+                // The peer would transfer the leadership straight back.
                 None | Some(Ordering::Less) => false,
-                Some(Ordering::Greater) => self.replica.room_of(peer) <= self.disk.room().max(Room::Scarce),
-                Some(Ordering::Equal) => !out_of_reach && self.has_better_disk(peer),
+                Some(Ordering::Greater) => enough_space,
+                Some(Ordering::Equal) => {
+                    !less_reachable && (space == Room::Ample || (disk.is_stalled() && enough_space))
+                }
             }
         };
-        let Some(to) = self.replica.successor(fitter) else { return };
-        if self.succession.due(now, &self.cfg.timing) {
-            self.with_replica(|replica, fx| replica.transfer(now, to, fx));
+        let Some(to) = replica.successor(is_fitter) else { return };
+        if self.try_attempt(now, &ctx.cfg.timing) {
+            ctx.with_replica(|replica, fx| replica.transfer(now, to, fx));
         }
     }
 
-    fn has_better_disk(&self, peer: ReplicaId) -> bool {
-        match self.replica.room_of(peer) {
-            Room::Ample => true,
-            theirs => self.disk.stalled() && theirs <= self.disk.room().max(Room::Scarce),
+    /// Returns whether an attempt is allowed now, and if so delays the next one.
+    fn try_attempt(&mut self, now: BootTime, timing: &Timing) -> bool {
+        let allowed = now >= self.next_attempt;
+        if allowed {
+            self.next_attempt = now + timing.observer_election_max * 2;
         }
+        allowed
     }
 }
 
@@ -78,9 +83,9 @@ mod tests {
 
     #[test]
     fn a_transfer_that_came_to_nothing_is_repeated_later() {
-        let (mut succession, timing) = (Succession::default(), Timing::default());
+        let (mut transfer, timing) = (LeaderTransfer::default(), Timing::default());
         let now = BootTime(1_000_000_000);
-        assert!(succession.due(now, &timing) && !succession.due(now + Duration::from_millis(1), &timing));
-        assert!(succession.due(now + timing.observer_election_max * 2, &timing));
+        assert!(transfer.try_attempt(now, &timing) && !transfer.try_attempt(now + Duration::from_millis(1), &timing));
+        assert!(transfer.try_attempt(now + timing.observer_election_max * 2, &timing));
     }
 }

@@ -1,11 +1,12 @@
-//! An observer that lost its memory (B2, M1): it waits until all others answered to its present life, and says so.
+//! The rejoin barrier: an observer whose log may have lost entries does not vote until all other observers have
+//! acknowledged its current process (protocol B2, M1).
 //!
-//! Every observer tells the others on each arbiter tick whom it heard and what it remembers; those tables are the answers. A
-//! life is (observer, incarnation, disk): a table that names this life was made after its sender heard of it. What follows
-//! from the answers is `replica/rejoin.rs`.
+//! A process is identified by observer, incarnation and disk. In every round, each observer gossips the end of its log
+//! and the processes that it has heard from. Gossip that names this process was therefore created after the process
+//! started, and counts as an acknowledgement. The replica acts on the result.
 //!
-//! The other side: an observer that hears of a new life without memory counts nothing that this peer acknowledged before,
-//! and only then names that life in its tables.
+//! On the other side, an observer that hears of a new process with an untrusted log first discards everything that
+//! this peer acknowledged before. Only then does it name the process in its own gossip.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,218 +15,218 @@ use quorate_proto::control::{Attendance, LastHeard, Life, Memory};
 use quorate_proto::ids::{LogIndex, NodeId, Term};
 use quorate_proto::time::{spoken, BootTime};
 
-use crate::observer::config::replica_of;
-use crate::observer::core::{ObserverCore, Out};
-use crate::observer::ObserverEffect;
+use crate::observer::config::{replica_of, ObserverConfig};
+use crate::observer::context::{Context, SharedState};
+use crate::observer::effect::ObserverEffect;
 use crate::policy::Policy;
 use crate::replica::BOOTSTRAP_INDEX;
 
-/// A table older than so many arbiter ticks is no answer.
-const ANSWER_TICKS: u32 = 10;
-/// What it waits for is told this often.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+/// Gossip that is older than this many rounds does not count.
+const MAX_AGE_ROUNDS: u32 = 10;
+/// Interval between log lines about what the barrier waits for.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What another observer said last.
+/// The latest gossip of another observer.
 #[derive(Clone, Debug)]
-struct Answer {
-    life: Life,
-    memory: Memory,
+struct PeerStatus {
+    process: Life,
+    integrity: Memory,
     term: Term,
-    last: (Term, LogIndex),
-    heard: Vec<Life>,
+    last_entry: (Term, LogIndex),
+    /// The processes that the peer has heard from.
+    acknowledged: Vec<Life>,
     received: BootTime,
 }
 
-/// What the others said, and what this one is worth.
-#[derive(Debug, Default)]
-pub(in crate::observer) struct Memories {
-    own: Memory,
-    answers: BTreeMap<NodeId, Answer>,
-    told: Option<BootTime>,
-}
-
-/// What the answers allow.
-enum Verdict {
-    /// Follow the others' leader.
+/// What the peers' states allow.
+enum Decision {
+    /// All other logs are intact: catch up from their leader.
     Rejoin,
-    /// There was never a log anywhere.
-    Begin,
-    /// All logs are known.
-    Attend,
-    /// Nothing: what is missing.
+    /// No observer has ever had a log: begin a new one.
+    Bootstrap,
+    /// All logs are known: elect the longest.
+    RecoverFromAll,
+    /// Nothing yet, for this reason.
     Wait(String),
 }
 
-impl Memories {
-    pub(in crate::observer) fn new(own: Memory) -> Self {
-        Self { own, ..Self::default() }
-    }
+/// The integrity of this observer's log, and what its peers report about theirs.
+#[derive(Debug)]
+pub struct RejoinBarrier {
+    integrity: Memory,
+    peers: BTreeMap<NodeId, PeerStatus>,
+    last_report: Option<BootTime>,
+    history_start: BootTime,
 }
 
-impl<P: Policy> ObserverCore<P> {
-    /// What this observer's log is worth (B2).
-    #[must_use]
-    pub fn memory(&self) -> Memory {
-        self.memories.own
+impl RejoinBarrier {
+    pub fn new(integrity: Memory, now: BootTime) -> Self {
+        Self { integrity, peers: BTreeMap::new(), last_report: None, history_start: now }
     }
 
-    fn life(&self) -> Life {
-        Life { node: self.cfg.node(), incarnation: self.cfg.incarnation(), disk: self.cfg.disk }
+    pub fn integrity(&self) -> Memory {
+        self.integrity
     }
 
-    /// What this observer tells the others about itself.
-    pub(in crate::observer) fn attendance(&self) -> Attendance {
-        let (term, last) = self.replica.attendance();
-        let heard = self.memories.answers.values().map(|answer| answer.life).collect();
-        Attendance { disk: self.cfg.disk, term, last, heard }
+    /// Leases and permits that were granted before this time may be unknown to this observer (protocol M5).
+    pub fn history_start(&self) -> BootTime {
+        self.history_start
     }
 
-    /// Another observer's table came.
-    pub(in crate::observer) fn attended(&mut self, now: BootTime, table: &LastHeard, out: &mut Out) {
-        let (info, said) = (&table.observer, &table.attendance);
-        let life = Life { node: info.node, incarnation: info.incarnation, disk: said.disk };
-        let known = self.memories.answers.get(&life.node).map(|answer| answer.life);
-        // A new disk whose incarnation is no greater: the table that names the older life makes it raise its own.
-        let older = |known: Life| known.incarnation == life.incarnation && known.disk != life.disk;
-        if known.is_some_and(|known| known.incarnation > life.incarnation || older(known)) {
-            return;
+    /// This observer's part of the gossip.
+    pub fn own_status<P: Policy>(&self, state: &SharedState<P>) -> Attendance {
+        let (term, last) = state.log.replica().attendance();
+        Attendance { disk: state.cfg.disk, term, last, heard: self.peers.values().map(|peer| peer.process).collect() }
+    }
+
+    /// Records a peer's gossip. Returns `false` if it is stale, or if it forces this observer to restart.
+    pub fn on_gossip<P: Policy>(&mut self, ctx: &mut Context<'_, P>, gossip: &LastHeard) -> bool {
+        let (info, status, now) = (&gossip.observer, &gossip.attendance, ctx.now);
+        let process = Life { node: info.node, incarnation: info.incarnation, disk: status.disk };
+        let known = self.peers.get(&process.node).map(|peer| peer.process);
+        // The peer raises its incarnation when it finds the known process in this observer's gossip.
+        if known.is_some_and(|known| supersedes(known, process)) {
+            return false;
         }
-        if info.memory != Memory::Sound && known != Some(life) {
-            let (peer, incarnation) = (replica_of(life.node), life.incarnation);
-            self.with_replica(|replica, fx| replica.peer_forgot(now, peer, incarnation, fx));
+        if info.memory != Memory::Sound && known != Some(process) {
+            ctx.with_replica(|replica, fx| replica.peer_forgot(now, replica_of(process.node), process.incarnation, fx));
         }
-        let (memory, heard) = (info.memory, said.heard.clone());
-        let answer = Answer { life, memory, term: said.term, last: said.last, heard, received: now };
-        self.memories.answers.insert(life.node, answer);
-        let me = self.life();
-        // The incarnations of a disk that is gone were greater: nobody would listen to this one.
-        let newer = |known: &&Life| match known.disk == me.disk {
-            true => known.incarnation > me.incarnation,
-            false => known.incarnation >= me.incarnation,
+        let peer = PeerStatus {
+            process,
+            integrity: info.memory,
+            term: status.term,
+            last_entry: status.last,
+            acknowledged: status.heard.clone(),
+            received: now,
         };
-        if let Some(older) = said.heard.iter().filter(|known| known.node == me.node).find(newer) {
-            // A disk that was put back: since it was taken out or copied, others spoke for this observer.
-            let sound = !self.replica.is_suspect();
-            let forgot = sound.then(|| "the other observers know a newer life of this observer".to_owned());
-            out.push(ObserverEffect::StartAgain { above: older.incarnation, forgot });
-            self.failed = true;
-            return;
-        }
-        self.remember(now, out);
+        self.peers.insert(process.node, peer);
+        let me = own_process(&ctx.cfg);
+        let Some(newer) = status.heard.iter().find(|known| known.node == me.node && supersedes(**known, me)) else {
+            return true;
+        };
+        // Peers ignore this incarnation. If the log looked intact, the disk was rolled back and cannot be trusted.
+        let looked_intact = !ctx.log.replica().is_suspect();
+        let forgot = looked_intact.then(|| "the other observers know a newer life of this observer".to_owned());
+        ctx.stop(ObserverEffect::StartAgain { above: newer.incarnation, forgot });
+        false
     }
 
-    /// At every arbiter tick and table, until this observer is sound.
-    pub(in crate::observer) fn remember(&mut self, now: BootTime, out: &mut Out) {
-        if self.memories.own == Memory::Sound {
-            return;
+    /// Passes the current decision to the replica. If this returns `true`, the caller must execute the replica's
+    /// effects and then call [`Self::report_progress`].
+    pub fn advance<P: Policy>(&mut self, ctx: &mut Context<'_, P>) -> bool {
+        if self.integrity == Memory::Sound {
+            return false;
         }
-        if !self.replica.is_suspect() {
-            self.is_sound(now, out);
-            return;
+        if !ctx.log.replica().is_suspect() {
+            self.complete(ctx);
+            return false;
         }
-        let newest = self.memories.answers.values().map(|answer| answer.term).max().unwrap_or_default();
-        match self.judge_answers(now) {
-            Verdict::Rejoin => {
-                let last = self.memories.answers.values().map(|answer| answer.last).max().unwrap_or_default();
-                self.replica.rejoin(newest.max(Term(1)), last);
+        let now = ctx.now;
+        let term = self.peers.values().map(|peer| peer.term).max().unwrap_or_default();
+        match self.decide(ctx, now) {
+            Decision::Rejoin => {
+                let last = self.peers.values().map(|peer| peer.last_entry).max().unwrap_or_default();
+                ctx.with_replica(|replica, _| replica.rejoin(term.max(Term(1)), last));
             }
-            Verdict::Begin => self.with_replica(|replica, fx| replica.begin(now, newest, fx)),
-            Verdict::Attend => {
-                let (last, node) = self.longest();
-                self.with_replica(|replica, fx| replica.attend(now, newest, (replica_of(node), last), fx));
+            Decision::Bootstrap => ctx.with_replica(|replica, fx| replica.begin(now, term, fx)),
+            Decision::RecoverFromAll => {
+                // Ties go to the highest node ID, so that all observers choose the same log.
+                let own = (ctx.log.replica().attendance().1, ctx.cfg.node());
+                let (last, node) = self.peers.values().map(|p| (p.last_entry, p.process.node)).fold(own, Ord::max);
+                ctx.with_replica(|replica, fx| replica.attend(now, term, (replica_of(node), last), fx));
             }
-            Verdict::Wait(_) => self.replica.disperse(),
+            Decision::Wait(_) => ctx.with_replica(|replica, _| replica.disperse()),
         }
-        self.run(now, out);
-        if self.replica.is_suspect() {
-            self.tell(now, out);
-        } else {
-            self.is_sound(now, out);
+        true
+    }
+
+    /// Lifts the barrier if the replica trusts its log again. Otherwise reports what it waits for.
+    pub fn report_progress<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+        if !ctx.log.replica().is_suspect() {
+            self.complete(ctx);
+        } else if self.last_report.is_none_or(|at| ctx.now.since(at) >= REPORT_INTERVAL) {
+            self.last_report = Some(ctx.now);
+            let text = format!("it does not vote: {}", self.waits_for(ctx, ctx.now));
+            ctx.emit(ObserverEffect::Memory { memory: self.integrity, text });
         }
     }
 
-    fn is_sound(&mut self, now: BootTime, out: &mut Out) {
-        let was = std::mem::replace(&mut self.memories.own, Memory::Sound);
-        if was == Memory::Empty {
-            // What others granted before they forgot it may last from now on (M5).
-            self.started = now;
+    fn complete<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+        let before = std::mem::replace(&mut self.integrity, Memory::Sound);
+        if before == Memory::Empty {
+            self.history_start = ctx.now;
         }
-        let text = format!("its memory, {} at the start, is sound again: it votes", was.word());
-        out.push(ObserverEffect::Memory { memory: Memory::Sound, text });
+        let text = format!("its memory, {} at the start, is sound again: it votes", before.word());
+        ctx.emit(ObserverEffect::Memory { memory: Memory::Sound, text });
     }
 
-    fn tell(&mut self, now: BootTime, out: &mut Out) {
-        if self.memories.told.is_some_and(|told| now.since(told) < TELL_EVERY) {
-            return;
-        }
-        self.memories.told = Some(now);
-        let text = format!("it does not vote: {}", self.waits_for(now));
-        out.push(ObserverEffect::Memory { memory: self.memories.own, text });
-    }
-
-    /// What an observer without memory waits for, in words.
-    #[must_use]
-    pub fn waits_for(&self, now: BootTime) -> String {
-        match self.judge_answers(now) {
-            Verdict::Rejoin => "it catches up with the observers' leader".to_owned(),
-            Verdict::Begin => "no observer has a log: they begin a new directory".to_owned(),
-            Verdict::Attend => "all logs are known: the longest leads".to_owned(),
-            Verdict::Wait(what) => what,
+    /// Describes what the barrier waits for.
+    pub fn waits_for<P: Policy>(&self, state: &SharedState<P>, now: BootTime) -> String {
+        match self.decide(state, now) {
+            Decision::Rejoin => "it catches up with the observers' leader".to_owned(),
+            Decision::Bootstrap => "no observer has a log: they begin a new directory".to_owned(),
+            Decision::RecoverFromAll => "all logs are known: the longest leads".to_owned(),
+            Decision::Wait(reason) => reason,
         }
     }
 
-    fn judge_answers(&self, now: BootTime) -> Verdict {
-        let (me, own) = (self.life(), self.memories.own);
-        let limit = self.cfg.timing.arbiter_tick * ANSWER_TICKS;
-        let others: Vec<NodeId> = self.cfg.members.iter().copied().filter(|node| *node != me.node).collect();
-        let mut answers: Vec<&Answer> = Vec::new();
-        for node in &others {
-            let answer = self.memories.answers.get(node);
-            match answer.filter(|a| now.since(a.received) <= limit && a.heard.contains(&me)) {
-                Some(answer) => answers.push(answer),
-                None => return Verdict::Wait(format!("observer {} has not answered", node.get())),
+    fn decide<P: Policy>(&self, state: &SharedState<P>, now: BootTime) -> Decision {
+        let (me, max_age) = (own_process(&state.cfg), max_age(&state.cfg));
+        let mut peers: Vec<&PeerStatus> = Vec::new();
+        for node in state.cfg.members.iter().filter(|node| **node != me.node) {
+            match self.peers.get(node).filter(|p| now.since(p.received) <= max_age && p.acknowledged.contains(&me)) {
+                Some(peer) => peers.push(peer),
+                None => return Decision::Wait(format!("observer {} has not answered", node.get())),
             }
         }
-        // Everybody heard everybody's present life.
-        let mutual = answers.iter().all(|a| answers.iter().all(|b| a.life == b.life || a.heard.contains(&b.life)));
-        let blank =
-            |a: &&Answer| a.memory == Memory::Empty || (a.memory == Memory::Sound && a.last.1 == BOOTSTRAP_INDEX);
-        let known = |a: &&Answer| matches!(a.memory, Memory::Sound | Memory::Suspect);
-        if own == Memory::Empty && self.replica.is_blank() && mutual && answers.iter().all(blank) {
-            return Verdict::Begin;
+        // Every observer has acknowledged the current process of every other one.
+        let mutual =
+            peers.iter().all(|a| peers.iter().all(|b| a.process == b.process || a.acknowledged.contains(&b.process)));
+        let is_blank = |peer: &&PeerStatus| {
+            peer.integrity == Memory::Empty || (peer.integrity == Memory::Sound && peer.last_entry.1 == BOOTSTRAP_INDEX)
+        };
+        let has_log = |peer: &&PeerStatus| matches!(peer.integrity, Memory::Sound | Memory::Suspect);
+        if self.integrity == Memory::Empty && state.log.replica().is_blank() && mutual && peers.iter().all(is_blank) {
+            return Decision::Bootstrap;
         }
-        if !others.is_empty() && answers.iter().all(|a| a.memory == Memory::Sound) {
-            return Verdict::Rejoin;
+        if !peers.is_empty() && peers.iter().all(|peer| peer.integrity == Memory::Sound) {
+            return Decision::Rejoin;
         }
-        if own == Memory::Suspect && mutual && answers.iter().all(known) {
-            return Verdict::Attend;
+        if self.integrity == Memory::Suspect && mutual && peers.iter().all(has_log) {
+            return Decision::RecoverFromAll;
         }
-        let bad = answers.iter().filter(|a| a.memory != Memory::Sound);
-        let bad: Vec<String> = bad.map(|a| format!("{} ({})", a.life.node.get(), a.memory.word())).collect();
-        if bad.is_empty() || !mutual {
-            return Verdict::Wait("the other observers have not all heard of each other".to_owned());
+        let untrusted = peers.iter().filter(|peer| peer.integrity != Memory::Sound);
+        let untrusted: Vec<String> =
+            untrusted.map(|peer| format!("{} ({})", peer.process.node.get(), peer.integrity.word())).collect();
+        if untrusted.is_empty() || !mutual {
+            return Decision::Wait("the other observers have not all heard of each other".to_owned());
         }
-        let limit = spoken(limit);
-        Verdict::Wait(format!(
-            "neither do observers {} remember; nobody can tell what was committed (all answered within {limit}): \
+        Decision::Wait(format!(
+            "neither do observers {} remember; nobody can tell what was committed (all answered within {}): \
              see docs/runbooks/observers-rebuild.md",
-            bad.join(", ")
+            untrusted.join(", "),
+            spoken(max_age)
         ))
     }
 
-    /// The newest log's last entry and whose it is; among equal ones the greatest number, the same for everybody.
-    fn longest(&self) -> ((Term, LogIndex), NodeId) {
-        let own = (self.replica.attendance().1, self.cfg.node());
-        let others = self.memories.answers.values().map(|answer| (answer.last, answer.life.node));
-        others.chain([own]).max().unwrap_or(own)
+    /// The observers whose log is untrusted, among this one and the peers with recent gossip.
+    pub fn untrusted_observers<P: Policy>(&self, state: &SharedState<P>, now: BootTime) -> Vec<(NodeId, Memory)> {
+        let own = std::iter::once((state.cfg.node(), self.integrity));
+        let peers = self.peers.values().filter(|peer| now.since(peer.received) <= max_age(&state.cfg));
+        let all = own.chain(peers.map(|peer| (peer.process.node, peer.integrity)));
+        all.filter(|(_, integrity)| *integrity != Memory::Sound).collect()
     }
+}
 
-    /// The other observers' memories, as far as they were heard lately.
-    pub(in crate::observer) fn forgetful(&self, now: BootTime) -> Vec<(NodeId, Memory)> {
-        let limit = self.cfg.timing.arbiter_tick * ANSWER_TICKS;
-        let own = [(self.cfg.node(), self.memories.own)];
-        let others = self.memories.answers.values().filter(|a| now.since(a.received) <= limit);
-        let all = own.into_iter().chain(others.map(|a| (a.life.node, a.memory)));
-        all.filter(|(_, memory)| *memory != Memory::Sound).collect()
-    }
+fn own_process(cfg: &ObserverConfig) -> Life {
+    Life { node: cfg.node(), incarnation: cfg.incarnation(), disk: cfg.disk }
+}
+
+fn max_age(cfg: &ObserverConfig) -> Duration {
+    cfg.timing.arbiter_tick * MAX_AGE_ROUNDS
+}
+
+/// Whether the `known` process of an observer has a higher incarnation than `other`, or the same one on another disk.
+fn supersedes(known: Life, other: Life) -> bool {
+    known.incarnation > other.incarnation || (known.incarnation == other.incarnation && known.disk != other.disk)
 }

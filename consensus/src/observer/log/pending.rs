@@ -1,27 +1,70 @@
-//! What an observer leader proposed and has not yet seen applied.
+//! A command before and after it is applied: what waits for it, and what it did.
 
 use quorate_proto::ids::{GroupId, Incarnation, NodeId, ReplicaId, Term, Ticket};
+use quorate_proto::refusal::Refusal;
 
-/// Why an entry was proposed: what is to be done when it is applied, or lost.
+use crate::directory::{Applied, CommandKind, Directory, Lease};
+
+/// What waits for a proposed command to be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::observer) enum Pending {
-    /// Nobody waits for it.
-    Plain,
-    /// A node registers.
+pub enum Pending {
+    /// Nothing waits.
+    Detached,
+    /// The registration of a data node.
     Register(NodeId, Incarnation),
-    /// An administrator's change, answered once it is applied.
+    /// An administrative request.
     Admin(Ticket),
-    /// Permits for these partitions, with a death perhaps.
+    /// Permits, and possibly the death that caused them.
     Permits {
-        /// Partitions, also those whose permit may come too late.
+        /// All partitions in the command, including those whose permit turns out to be stale.
         groups: Vec<GroupId>,
-        /// The death in the same command.
+        /// The process whose death the same command records.
         death: Option<(NodeId, Incarnation)>,
     },
-    /// A lease; its askers wait in the lease book.
-    Grant(GroupId, Term),
-    /// A step of a change of this partition's members.
-    Members(GroupId),
-    /// A release.
+    /// A step of this partition's membership change.
+    MembershipChange(GroupId),
+    /// The release of a leader's term.
     Release(ReplicaId, Term),
+}
+
+/// A command that has been applied to the directory.
+#[derive(Debug)]
+pub struct AppliedCommand {
+    pub result: Result<Applied, Refusal>,
+    pub subject: Subject,
+    /// Set if this observer proposed the command.
+    pub pending: Option<Pending>,
+}
+
+/// What a command was about, where [`Applied`] does not say so.
+#[derive(Clone, Copy, Debug)]
+pub enum Subject {
+    /// A lease for `term`. `previous` is the partition's lease before the command.
+    Lease { group: GroupId, term: Term, previous: Option<Lease> },
+    /// The record of a completed failover to `new_term`.
+    Failover { group: GroupId, new_term: u64 },
+    /// The release of a term of this partition.
+    Release(GroupId),
+    /// The death of this node's process.
+    Death(NodeId),
+    /// Anything else.
+    Other,
+}
+
+impl Subject {
+    /// `directory` is the state before `command` is applied.
+    pub fn of(command: &CommandKind, directory: &Directory) -> Self {
+        match command {
+            CommandKind::GrantLease { group, lease } => {
+                let previous = directory.partition(*group).and_then(|partition| partition.lease);
+                Self::Lease { group: *group, term: lease.term, previous }
+            }
+            CommandKind::Failover(record) if !record.withdrawn => {
+                Self::Failover { group: GroupId(record.group_id), new_term: record.new_term }
+            }
+            CommandKind::Release { group, .. } => Self::Release(*group),
+            CommandKind::Death(death) => Self::Death(death.node),
+            _ => Self::Other,
+        }
+    }
 }

@@ -12,7 +12,7 @@ use quorate_proto::v1::{Failover, Phase};
 use crate::directory::Directory;
 
 /// A shorter stall is not recorded, unless a failover followed it.
-const RECORDED_FROM: Duration = Duration::from_secs(1);
+const MIN_DURATION: Duration = Duration::from_secs(1);
 /// A stall is not recorded if existing records cover all but this much of it.
 const UNCOVERED_MIN: Duration = Duration::from_millis(500);
 /// Time for the record of a failover to reach the log, before a stall is compared with it.
@@ -26,11 +26,11 @@ const DRIFT: i64 = 1_000;
 
 /// The stalls that one observer has heard of.
 #[derive(Clone, Debug, Default)]
-pub(in crate::observer) struct Outages {
+pub struct Stalls {
     clocks: BTreeMap<NodeId, ClockOffset>,
     /// The newest stall of each replica as its node reported it, and its start on this observer's clock.
     newest: BTreeMap<(GroupId, NodeId), (Stall, BootTime)>,
-    pending: Vec<Pending>,
+    pending: Vec<EndedStall>,
 }
 
 /// This observer's clock minus a node's, from the heartbeat that travelled fastest. The heartbeats that report a stall
@@ -44,7 +44,7 @@ struct ClockOffset {
 
 /// A stall that has ended. Times are on this observer's clock.
 #[derive(Clone, Copy, Debug)]
-struct Pending {
+struct EndedStall {
     group: GroupId,
     node: NodeId,
     stall: Stall,
@@ -53,34 +53,34 @@ struct Pending {
     due: BootTime,
 }
 
-impl Outages {
+impl Stalls {
     /// Takes the stalls out of a node's heartbeat.
-    pub(in crate::observer) fn on_heartbeat(&mut self, (node, incarnation): (NodeId, Incarnation), beat: &Heartbeat, now: BootTime) {
+    pub fn on_heartbeat(&mut self, (node, incarnation): (NodeId, Incarnation), heartbeat: &Heartbeat, now: BootTime) {
         let known = self.clocks.get(&node).filter(|clock| clock.incarnation == incarnation);
         let bound = known.map_or(i64::MAX, |clock| clock.micros.saturating_add(now.micros_after(clock.at) / DRIFT));
-        let offset = now.micros_after(beat.sent).min(bound);
+        let offset = now.micros_after(heartbeat.sent).min(bound);
         self.clocks.insert(node, ClockOffset { incarnation, micros: offset, at: now });
         self.pending.retain(|pending| now.since(pending.until) < MAX_AGE);
-        for (group, stall) in beat.reports.iter().filter_map(|report| Some((report.group, report.stall?))) {
+        for (group, stall) in heartbeat.reports.iter().filter_map(|report| Some((report.group, report.stall?))) {
             let since = stall.since.shifted_us(offset);
             let is_new = self.newest.insert((group, node), (stall, since)).is_none_or(|(known, _)| known != stall);
             let Some(until) = stall.until.filter(|_| is_new).map(|until| until.shifted_us(offset)) else { continue };
-            let is_long = stall.interrupted || until.since(since) >= RECORDED_FROM;
+            let is_long = stall.interrupted || until.since(since) >= MIN_DURATION;
             if is_long && now.since(until) < MAX_AGE && self.pending.len() < MAX_PENDING {
-                self.pending.push(Pending { group, node, stall, since, until, due: now });
+                self.pending.push(EndedStall { group, node, stall, since, until, due: now });
             }
         }
     }
 
     /// The start of the stall in which the leader of `term` on `node` was when it stopped leading, if it was in one.
-    pub(in crate::observer) fn stalled_since(&self, group: GroupId, node: NodeId, term: Term) -> Option<BootTime> {
+    pub fn stalled_since(&self, group: GroupId, node: NodeId, term: Term) -> Option<BootTime> {
         let (stall, since) = self.newest.get(&(group, node))?;
         (stall.term == term && (stall.interrupted || stall.until.is_none())).then_some(*since)
     }
 
     /// Returns the records to propose. `time` is the cluster time at `now`. A stall waits while `failing_over` is true
     /// of its partition, because the failover's record may cover it.
-    pub(in crate::observer) fn take_records(
+    pub fn take_records(
         &mut self,
         directory: &Directory,
         failing_over: impl Fn(GroupId) -> bool,
@@ -96,7 +96,7 @@ impl Outages {
     }
 }
 
-fn record(pending: &Pending, directory: &Directory, (time, now): (LogTime, BootTime)) -> Option<Failover> {
+fn record(pending: &EndedStall, directory: &Directory, (time, now): (LogTime, BootTime)) -> Option<Failover> {
     let partition = directory.partition(pending.group)?;
     let (node, term) = (pending.node.get(), pending.stall.term.get());
     let duration_us = pending.until.micros_after(pending.since).unsigned_abs();

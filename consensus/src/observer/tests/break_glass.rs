@@ -56,12 +56,12 @@ fn a_plan_stands_although_the_arbiter_is_logging_a_permit_that_elects_nobody() {
     let leader = world.leader().expect("observers are led");
     let followers: Vec<NodeId> = world.cores.keys().copied().filter(|id| *id != leader).collect();
     // To just before the next permit, whose flushes then do not end.
-    let newest = |world: &World| world.cores[&leader].arbiter.permitted_at(group()).expect("there was one");
+    let newest = |world: &World| world.cores[&leader].arbiter().permitted_at(group()).expect("there was one");
     let before = newest(&world);
     world.until("a permit", |w| newest(w) > before);
     world.run(MS(1_950));
     world.hung.extend(&followers);
-    world.until("the next is proposed", |w| w.cores[&leader].arbiter.is_pending(group()));
+    world.until("the next is proposed", |w| w.cores[&leader].arbiter().is_pending(group()));
     let first = world.ask_admin(&request);
     followers.into_iter().for_each(|follower| world.unhang(follower));
     let refusal = world.admin[&first].as_ref().expect_err("its epoch is taken");

@@ -10,7 +10,7 @@ use crate::observer::event::AdminRequest;
 const NEXT_LEVEL: FeatureLevel = FeatureLevel(FIRST_LEVEL.0 + 1);
 
 fn upgrade_observers(world: &mut World) {
-    world.cores.values_mut().for_each(|core| core.cfg.me.level = NEXT_LEVEL);
+    world.cores.values_mut().for_each(|core| core.config_mut().me.level = NEXT_LEVEL);
 }
 
 /// The process of a node starts again, with another version.

@@ -1,17 +1,17 @@
 //! The observers together: who may decide, when, and what reaches the data nodes.
 
+mod accept_time;
+mod break_glass;
 mod disk;
-mod storage;
+mod feature_level;
 mod handoff;
 mod harness;
-mod feature_level;
-mod rejoin;
-mod break_glass;
 mod outages;
 mod reachability;
 mod rebuild;
+mod rejoin;
 mod repair;
-mod accept_time;
+mod storage;
 mod topics;
 mod why;
 

@@ -1,6 +1,6 @@
 //! Cluster time (protocol W5): the median of the observers' wall clocks.
 //!
-//! Each observer's wall clock is kept as its distance from this observer's `CLOCK_BOOTTIME`, so it advances between
+//! Each observer's wall clock is kept as its offset from this observer's `CLOCK_BOOTTIME`, so it advances between
 //! tables and a step of one wall clock moves the median only as far as the others allow.
 
 use std::collections::BTreeMap;
@@ -11,12 +11,12 @@ use quorate_proto::time::{BootTime, LogTime};
 
 /// An observer that was silent for longer no longer takes part in the median. How far apart two clocks are does not change within
 /// minutes because one host is down; and of the two that are left one may be wrong.
-const STALE: Duration = Duration::from_secs(24 * 3_600);
+const MAX_SILENCE: Duration = Duration::from_secs(24 * 3_600);
 
 /// The observers' wall clocks.
 #[derive(Clone, Debug, Default)]
-pub(in crate::observer) struct ClusterClock {
-    distances: BTreeMap<NodeId, (i64, BootTime)>,
+pub struct ClusterClock {
+    offsets: BTreeMap<NodeId, (i64, BootTime)>,
 }
 
 fn micros(at: BootTime) -> i64 {
@@ -25,13 +25,13 @@ fn micros(at: BootTime) -> i64 {
 
 impl ClusterClock {
     /// `observer`'s wall clock showed `wall` just now.
-    pub(in crate::observer) fn observe(&mut self, observer: NodeId, wall: LogTime, now: BootTime) {
-        self.distances.insert(observer, (wall.0.saturating_sub(micros(now)), now));
+    pub fn observe(&mut self, observer: NodeId, wall: LogTime, now: BootTime) {
+        self.offsets.insert(observer, (wall.0.saturating_sub(micros(now)), now));
     }
 
     /// What data nodes are told: nothing (zero) until a majority's clocks are known. One clock alone may be any.
-    pub(in crate::observer) fn told(&self, now: BootTime, observers: usize) -> LogTime {
-        if self.distances.len() * 2 > observers {
+    pub fn published(&self, now: BootTime, observers: usize) -> LogTime {
+        if self.offsets.len() * 2 > observers {
             self.read(now)
         } else {
             LogTime::ZERO
@@ -39,26 +39,26 @@ impl ClusterClock {
     }
 
     /// Cluster time now; of two clocks the earlier one.
-    pub(in crate::observer) fn read(&self, now: BootTime) -> LogTime {
-        let mut shown: Vec<LogTime> = self.shown(now).collect();
-        shown.sort_unstable();
-        shown.get(shown.len().saturating_sub(1) / 2).copied().unwrap_or_default()
+    pub fn read(&self, now: BootTime) -> LogTime {
+        let mut readings: Vec<LogTime> = self.readings(now).collect();
+        readings.sort_unstable();
+        readings.get(readings.len().saturating_sub(1) / 2).copied().unwrap_or_default()
     }
 
     /// The same, if a majority's clocks are less than a leap away from it.
-    pub(in crate::observer) fn agreed(&self, now: BootTime, observers: usize) -> Option<LogTime> {
+    pub fn agreed(&self, now: BootTime, observers: usize) -> Option<LogTime> {
         let time = self.read(now);
-        (self.shown(now).filter(|shown| !shown.is_leap_from(time)).count() * 2 > observers).then_some(time)
+        (self.readings(now).filter(|reading| !reading.is_leap_from(time)).count() * 2 > observers).then_some(time)
     }
 
     /// What `observer`'s clock shows now.
-    pub(in crate::observer) fn of(&self, observer: NodeId, now: BootTime) -> Option<LogTime> {
-        self.distances.get(&observer).map(|(distance, _)| LogTime(micros(now).saturating_add(*distance)))
+    pub fn reading_of(&self, observer: NodeId, now: BootTime) -> Option<LogTime> {
+        self.offsets.get(&observer).map(|(offset, _)| LogTime(micros(now).saturating_add(*offset)))
     }
 
-    fn shown(&self, now: BootTime) -> impl Iterator<Item = LogTime> + '_ {
-        let fresh = self.distances.iter().filter(move |(_, (_, at))| now.since(*at) <= STALE);
-        fresh.filter_map(move |(observer, _)| self.of(*observer, now))
+    fn readings(&self, now: BootTime) -> impl Iterator<Item = LogTime> + '_ {
+        let fresh = self.offsets.iter().filter(move |(_, (_, at))| now.since(*at) <= MAX_SILENCE);
+        fresh.filter_map(move |(observer, _)| self.reading_of(*observer, now))
     }
 }
 
@@ -86,8 +86,8 @@ mod tests {
     fn one_clock_alone_is_not_told() {
         let (mut clock, at) = (ClusterClock::default(), BootTime(5_000_000_000));
         clock.observe(NodeId(1), LogTime(1_000_000), at);
-        assert_eq!(clock.told(at, 3), LogTime::ZERO);
+        assert_eq!(clock.published(at, 3), LogTime::ZERO);
         clock.observe(NodeId(2), LogTime(1_500_000), at);
-        assert_eq!(clock.told(at, 3), LogTime(1_000_000));
+        assert_eq!(clock.published(at, 3), LogTime(1_000_000));
     }
 }

@@ -9,35 +9,35 @@ use std::time::Duration;
 use quorate_proto::ids::NodeId;
 use quorate_proto::time::{BootTime, LogTime};
 
-use crate::observer::time::clock::ClusterClock;
+use super::clock::ClusterClock;
 
 /// What is kept for the next start may be off by so much.
-const KEPT_WITHIN: Duration = Duration::from_secs(10);
+const SAVE_TOLERANCE: Duration = Duration::from_secs(10);
 
 /// See the module.
 #[derive(Debug)]
-pub(in crate::observer) struct SteadyTime {
+pub struct SteadyTime {
     me: NodeId,
     observers: usize,
     /// What each observer takes it to be.
     clocks: ClusterClock,
-    kept: Option<(LogTime, BootTime)>,
+    saved: Option<(LogTime, BootTime)>,
 }
 
 impl SteadyTime {
-    /// `kept`: what [`Self::follow`] returned last on this boot of the host.
-    pub(in crate::observer) fn new(me: NodeId, observers: usize, kept: Option<(LogTime, BootTime)>, now: BootTime) -> Self {
+    /// `saved`: what [`Self::advance`] returned last on this boot of the host.
+    pub fn new(me: NodeId, observers: usize, saved: Option<(LogTime, BootTime)>, now: BootTime) -> Self {
         // An image of the host that was put back has the same boot, and an earlier clock.
-        let kept = kept.filter(|(_, at)| *at <= now);
+        let saved = saved.filter(|(_, at)| *at <= now);
         let mut clocks = ClusterClock::default();
-        if let Some((time, at)) = kept {
+        if let Some((time, at)) = saved {
             clocks.observe(me, time.after(now.since(at)), now);
         }
-        Self { me, observers, clocks, kept }
+        Self { me, observers, clocks, saved }
     }
 
     /// Another observer's table came; zero: it knows none.
-    pub(in crate::observer) fn heard(&mut self, observer: NodeId, time: LogTime, now: BootTime) {
+    pub fn observe(&mut self, observer: NodeId, time: LogTime, now: BootTime) {
         if time != LogTime::ZERO {
             self.clocks.observe(observer, time, now);
         }
@@ -45,38 +45,33 @@ impl SteadyTime {
 
     /// Goes with the `walls` unless they leapt; `accepted` is when an operator last said that they are right. Returns what is
     /// to be kept for the next start, if that changed.
-    pub(in crate::observer) fn follow(
-        &mut self,
-        walls: &ClusterClock,
-        accepted: LogTime,
-        now: BootTime,
-    ) -> Option<(LogTime, BootTime)> {
-        let (own, agreed) = (self.clocks.of(self.me, now), self.clocks.agreed(now, self.observers));
+    pub fn advance(&mut self, walls: &ClusterClock, accepted: LogTime, now: BootTime) -> Option<(LogTime, BootTime)> {
+        let (own, agreed) = (self.clocks.reading_of(self.me, now), self.clocks.agreed(now, self.observers));
         // Its own is not set by the others' without need: what they say is always a little old.
         let own = own.filter(|own| !agreed.is_some_and(|agreed| own.is_leap_from(agreed)));
         // After a boot one other's word is enough: a false alarm costs less than a leap that is forgotten.
-        let steady = own.or(Some(self.clocks.read(now)).filter(|heard| *heard != LogTime::ZERO));
-        let accepted = Some(walls.told(now, self.observers)).filter(|wall| wall.is_just_after(accepted));
+        let steady = own.or(Some(self.clocks.read(now)).filter(|median| *median != LogTime::ZERO));
+        let accepted = Some(walls.published(now, self.observers)).filter(|wall| wall.is_just_after(accepted));
         let wall = walls.agreed(now, self.observers).filter(|wall| !steady.is_some_and(|s| wall.is_leap_from(s)));
         let time = accepted.or(wall).or(steady)?;
         self.clocks.observe(self.me, time, now);
-        let kept = self.kept.map(|(kept, at)| kept.after(now.since(at)));
-        if kept.is_some_and(|kept| kept.since(time).max(time.since(kept)) <= KEPT_WITHIN) {
+        let saved = self.saved.map(|(saved, at)| saved.after(now.since(at)));
+        if saved.is_some_and(|saved| saved.since(time).max(time.since(saved)) <= SAVE_TOLERANCE) {
             return None;
         }
-        self.kept = Some((time, now));
-        self.kept
+        self.saved = Some((time, now));
+        self.saved
     }
 
     /// What this observer takes it to be; zero: it knows none.
-    pub(in crate::observer) fn own(&self, now: BootTime) -> LogTime {
-        self.clocks.of(self.me, now).unwrap_or_default()
+    pub fn own(&self, now: BootTime) -> LogTime {
+        self.clocks.reading_of(self.me, now).unwrap_or_default()
     }
 
     /// What data nodes are told: what a majority agrees on, and its own until a majority was heard. Else zero.
-    pub(in crate::observer) fn told(&self, now: BootTime) -> LogTime {
-        let unheard = self.clocks.told(now, self.observers) == LogTime::ZERO;
-        self.clocks.agreed(now, self.observers).unwrap_or(if unheard { self.own(now) } else { LogTime::ZERO })
+    pub fn published(&self, now: BootTime) -> LogTime {
+        let no_majority = self.clocks.published(now, self.observers) == LogTime::ZERO;
+        self.clocks.agreed(now, self.observers).unwrap_or(if no_majority { self.own(now) } else { LogTime::ZERO })
     }
 }
 
@@ -88,7 +83,7 @@ mod tests {
     const ALL: [usize; 3] = [0, 1, 2];
 
     /// Three observers on hosts that booted at the same moment.
-    struct Site {
+    struct Cluster {
         now: BootTime,
         /// By how many seconds each wall clock is wrong.
         off: [i64; 3],
@@ -96,13 +91,13 @@ mod tests {
         observers: [(ClusterClock, SteadyTime); 3],
     }
 
-    impl Site {
+    impl Cluster {
         fn new() -> Self {
             let now = BootTime(5_000_000_000);
             let observers = ALL.map(|n| (ClusterClock::default(), SteadyTime::new(NodeId(n as u64), 3, None, now)));
-            let mut site = Self { now, off: [0; 3], accepted: LogTime::ZERO, observers };
-            site.talk(&ALL);
-            site
+            let mut cluster = Self { now, off: [0; 3], accepted: LogTime::ZERO, observers };
+            cluster.gossip(&ALL);
+            cluster
         }
 
         fn time(&self, off: i64) -> LogTime {
@@ -110,98 +105,98 @@ mod tests {
         }
 
         /// A few rounds among those that are up.
-        fn talk(&mut self, up: &[usize]) {
+        fn gossip(&mut self, up: &[usize]) {
             for from in up.repeat(3) {
                 let (wall, now) = (self.time(self.off[from]), self.now);
                 let (walls, steady) = &mut self.observers[from];
                 walls.observe(NodeId(from as u64), wall, now);
-                steady.follow(walls, self.accepted, now);
+                steady.advance(walls, self.accepted, now);
                 let own = steady.own(now);
                 for to in up {
                     self.observers[*to].0.observe(NodeId(from as u64), wall, now);
-                    self.observers[*to].1.heard(NodeId(from as u64), own, now);
+                    self.observers[*to].1.observe(NodeId(from as u64), own, now);
                 }
             }
         }
 
         fn start(&mut self, n: usize, booted: bool) {
-            let kept = self.observers[n].1.kept.filter(|_| !booted);
-            self.observers[n] = (ClusterClock::default(), SteadyTime::new(NodeId(n as u64), 3, kept, self.now));
+            let saved = self.observers[n].1.saved.filter(|_| !booted);
+            self.observers[n] = (ClusterClock::default(), SteadyTime::new(NodeId(n as u64), 3, saved, self.now));
         }
 
-        fn told(&self) -> [LogTime; 3] {
-            ALL.map(|n| self.observers[n].1.told(self.now))
+        fn published(&self) -> [LogTime; 3] {
+            ALL.map(|n| self.observers[n].1.published(self.now))
         }
     }
 
     #[test]
     fn it_follows_steps_that_are_no_leap_and_stays_behind_others_until_they_are_accepted() {
-        let mut site = Site::new();
+        let mut cluster = Cluster::new();
         for (off, steady) in [(240, 240), (480, 480), (DAY, 480), (-DAY, 480), (500, 500), (8 * DAY, 500)] {
-            site.off = [off; 3];
-            site.talk(&ALL);
-            assert_eq!(site.told(), [site.time(steady); 3], "{off}");
+            cluster.off = [off; 3];
+            cluster.gossip(&ALL);
+            assert_eq!(cluster.published(), [cluster.time(steady); 3], "{off}");
         }
-        site.accepted = site.time(8 * DAY);
-        site.talk(&ALL);
-        assert_eq!(site.told(), [site.time(8 * DAY); 3]);
-        site.off = [0; 3];
-        site.talk(&ALL);
-        assert_eq!(site.told(), [site.time(8 * DAY); 3], "the next leap is another one");
+        cluster.accepted = cluster.time(8 * DAY);
+        cluster.gossip(&ALL);
+        assert_eq!(cluster.published(), [cluster.time(8 * DAY); 3]);
+        cluster.off = [0; 3];
+        cluster.gossip(&ALL);
+        assert_eq!(cluster.published(), [cluster.time(8 * DAY); 3], "the next leap is another one");
     }
 
     #[test]
     fn clocks_that_are_set_while_every_observer_is_down_are_told_from_a_day_off() {
         for off in [0, 8 * DAY, -DAY] {
-            let mut site = Site::new();
-            site.now += Duration::from_secs(2 * 86_400);
-            site.off = [off; 3];
+            let mut cluster = Cluster::new();
+            cluster.now += Duration::from_secs(2 * 86_400);
+            cluster.off = [off; 3];
             for n in ALL {
-                site.start(n, false);
+                cluster.start(n, false);
             }
-            assert_eq!(site.told(), [site.time(0); 3], "{off}: before anybody was heard");
-            site.talk(&ALL);
-            assert_eq!(site.told(), [site.time(0); 3], "{off}");
+            assert_eq!(cluster.published(), [cluster.time(0); 3], "{off}: before anybody was heard");
+            cluster.gossip(&ALL);
+            assert_eq!(cluster.published(), [cluster.time(0); 3], "{off}");
         }
     }
 
     #[test]
     fn hosts_that_boot_one_after_the_other_learn_of_a_leap_from_the_rest() {
-        let mut site = Site::new();
-        site.off = [DAY; 3];
+        let mut cluster = Cluster::new();
+        cluster.off = [DAY; 3];
         for n in ALL {
-            site.start(n, true);
-            site.talk(&[n, (n + 1) % 3]);
+            cluster.start(n, true);
+            cluster.gossip(&[n, (n + 1) % 3]);
         }
-        site.talk(&ALL);
-        assert_eq!(site.told(), [site.time(0); 3]);
+        cluster.gossip(&ALL);
+        assert_eq!(cluster.published(), [cluster.time(0); 3]);
     }
 
     #[test]
     fn one_that_missed_the_acceptance_raises_no_alarm_and_is_overruled() {
-        let mut site = Site::new();
-        site.off = [DAY; 3];
-        site.talk(&ALL);
-        site.accepted = site.time(DAY);
-        site.talk(&[0, 1]);
-        site.now += Duration::from_secs(3_600);
-        site.start(2, false);
-        site.talk(&[1, 2]);
-        assert_eq!(site.told(), [site.time(DAY), site.time(DAY), LogTime::ZERO]);
-        site.talk(&ALL);
-        assert_eq!(site.observers[2].1.own(site.now), site.time(DAY));
+        let mut cluster = Cluster::new();
+        cluster.off = [DAY; 3];
+        cluster.gossip(&ALL);
+        cluster.accepted = cluster.time(DAY);
+        cluster.gossip(&[0, 1]);
+        cluster.now += Duration::from_secs(3_600);
+        cluster.start(2, false);
+        cluster.gossip(&[1, 2]);
+        assert_eq!(cluster.published(), [cluster.time(DAY), cluster.time(DAY), LogTime::ZERO]);
+        cluster.gossip(&ALL);
+        assert_eq!(cluster.observers[2].1.own(cluster.now), cluster.time(DAY));
     }
 
     #[test]
     fn one_wild_clock_is_never_taken_for_it() {
-        let mut site = Site::new();
-        site.off = [-DAY, 0, 0];
+        let mut cluster = Cluster::new();
+        cluster.off = [-DAY, 0, 0];
         for n in ALL {
-            site.start(n, true);
+            cluster.start(n, true);
         }
-        site.talk(&[0, 1]);
-        assert_eq!(site.told(), [LogTime::ZERO; 3]);
-        site.talk(&ALL);
-        assert_eq!(site.told(), [site.time(0); 3]);
+        cluster.gossip(&[0, 1]);
+        assert_eq!(cluster.published(), [LogTime::ZERO; 3]);
+        cluster.gossip(&ALL);
+        assert_eq!(cluster.published(), [cluster.time(0); 3]);
     }
 }

@@ -22,15 +22,15 @@ use quorate_proto::ids::{DirectoryVersion, GroupId, Incarnation, NodeId, PermitE
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::{Failover, Phase};
 
-use crate::observer::outages::stalls::Outages;
-use crate::arbiter::{Cause, ClusterView, Suspicion};
+use super::stalls::Stalls;
+use crate::arbiter::{Cause, ClusterView, Leader, Scene, Suspicion};
 use crate::directory::{Directory, Lease};
 
 /// Without a first acknowledgement (nobody publishes) a failover is recorded after this long, without the new
 /// leader's marks.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Permits remembered of one failover.
-const PERMITS: usize = 8;
+const MAX_PERMITS: usize = 8;
 
 #[derive(Clone, Debug)]
 struct Progress {
@@ -43,20 +43,20 @@ struct Progress {
     by_operator: bool,
     /// The old leader was seen to go on.
     withdrawn: Option<BootTime>,
-    won: Option<Won>,
+    won: Option<Winner>,
     marks: Option<ElectionMarks>,
     routes: Option<BootTime>,
 }
 
 impl Progress {
     /// What the winner measured.
-    fn marks_of_winner(&self) -> Option<ElectionMarks> {
+    fn winner_timings(&self) -> Option<ElectionMarks> {
         self.marks.filter(|marks| self.won.is_some_and(|won| won.lease.term == marks.term))
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Won {
+struct Winner {
     lease: Lease,
     node: NodeId,
     version: DirectoryVersion,
@@ -65,7 +65,7 @@ struct Won {
 
 /// Failovers in progress, on the observer leader.
 #[derive(Clone, Debug, Default)]
-pub(in crate::observer) struct Failovers {
+pub struct Failovers {
     progress: BTreeMap<GroupId, Progress>,
     /// Not yet recorded when the next one of their partition began.
     overtaken: Vec<(GroupId, Progress)>,
@@ -73,19 +73,19 @@ pub(in crate::observer) struct Failovers {
 
 impl Failovers {
     /// The old leader's death is in the log.
-    pub(in crate::observer) fn death(&mut self, group: GroupId, suspicion: Suspicion, directory: &Directory, now: BootTime) {
+    pub fn on_death(&mut self, group: GroupId, suspicion: Suspicion, directory: &Directory, now: BootTime) {
         self.entry(group, suspicion, directory).death.get_or_insert(now);
     }
 
     /// A permit is in the log and on its way.
-    pub(in crate::observer) fn permit(&mut self, permit: &Permit, suspicion: Suspicion, directory: &Directory, now: BootTime) {
+    pub fn on_permit(&mut self, permit: &Permit, suspicion: Suspicion, directory: &Directory, now: BootTime) {
         let progress = self.entry(permit.group, suspicion, directory);
         // A leader whose forced handoff runs out of time releases its term: the cause is still its links.
         if progress.suspicion.cause != Cause::SlowLinks {
             progress.suspicion.cause = suspicion.cause;
         }
         progress.withdrawn = None;
-        if progress.permits.len() == PERMITS {
+        if progress.permits.len() == MAX_PERMITS {
             // The first one tells when it began, the newest ones which of them won.
             progress.permits.remove(1);
         }
@@ -94,12 +94,12 @@ impl Failovers {
     }
 
     /// Nothing came of it that was not seen before. A death that came in between, and who won since, stay.
-    pub(in crate::observer) fn forget(&mut self, group: GroupId) {
+    pub fn forget(&mut self, group: GroupId) {
         self.progress.retain(|of, progress| *of != group || progress.won.is_some() || progress.death.is_some());
     }
 
     /// The old leader goes on. A permit of it may still elect: it is recorded when that is over.
-    pub(in crate::observer) fn withdraw(&mut self, group: GroupId, now: BootTime) {
+    pub fn withdraw(&mut self, group: GroupId, now: BootTime) {
         if let Some(progress) = self.progress.get_mut(&group).filter(|p| p.won.is_none()) {
             progress.withdrawn.get_or_insert(now);
         }
@@ -128,22 +128,37 @@ impl Failovers {
     }
 
     /// The first lease of the new leader is granted.
-    pub(in crate::observer) fn lease(
-        &mut self,
-        group: GroupId,
-        node: NodeId,
-        lease: Lease,
-        version: DirectoryVersion,
-        at: BootTime,
-    ) {
+    pub fn on_lease(&mut self, group: GroupId, node: NodeId, lease: Lease, version: DirectoryVersion, at: BootTime) {
         if let Some(progress) = self.progress.get_mut(&group) {
-            progress.won = Some(Won { lease, node, version, at });
+            progress.won = Some(Winner { lease, node, version, at });
         }
+    }
+
+    /// Tracks a failover that this observer did not drive, because it is a follower or became leader in the middle of
+    /// it. The log shows only the `previous` and the new lease, so the cause is inferred.
+    pub fn infer_from_leases(&mut self, inputs: &Scene<'_>, group: GroupId, previous: Lease, lease: Lease) {
+        let Scene { directory, view, now, .. } = *inputs;
+        let Some(partition) = directory.partition(group).filter(|_| previous.term < lease.term) else { return };
+        let old_node = partition.node_of(previous.replica).unwrap_or_default();
+        let planned = partition.newest.as_ref().is_some_and(|p| p.epoch == lease.epoch && p.planned.is_some());
+        let cause = if planned {
+            Cause::Handoff
+        } else if directory.node(old_node).is_some_and(|node| node.dead >= previous.incarnation) {
+            Cause::ExitNotice
+        } else if partition.is_released(previous.replica, previous.term) {
+            Cause::Released
+        } else {
+            Cause::Silence
+        };
+        let was = Some(Leader { node: old_node, replica: previous.replica, term: previous.term });
+        let since = view.last_served(group).unwrap_or(now);
+        let winner = (partition.node_of(lease.replica).unwrap_or_default(), lease);
+        self.witnessed(group, winner, Suspicion { cause, was, since, found: now }, directory, now);
     }
 
     /// The log of the observers says that another replica leads, and this observer took no part in it: it does not lead, or was
     /// elected in the middle of it. If nobody else records the failover, it does, with what it knows.
-    pub(in crate::observer) fn witnessed(
+    fn witnessed(
         &mut self,
         group: GroupId,
         (node, lease): (NodeId, Lease),
@@ -153,34 +168,34 @@ impl Failovers {
     ) {
         self.progress.remove(&group);
         self.entry(group, suspicion, directory).permits.push((lease.epoch, now));
-        self.lease(group, node, lease, directory.version(), now);
+        self.on_lease(group, node, lease, directory.version(), now);
     }
 
     /// The failover to the leader of `term` is on record.
-    pub(in crate::observer) fn recorded(&mut self, group: GroupId, term: u64) {
+    pub fn on_recorded(&mut self, group: GroupId, term: u64) {
         if self.progress.get(&group).is_some_and(|p| p.won.is_some_and(|won| won.lease.term.get() <= term)) {
             self.progress.remove(&group);
         }
     }
 
     /// A failover of this partition is in progress.
-    pub(in crate::observer) fn knows(&self, group: GroupId) -> bool {
+    pub fn is_tracking(&self, group: GroupId) -> bool {
         self.progress.contains_key(&group)
     }
 
     /// This observer leads from now on. What is older the one before had the time to record.
-    pub(in crate::observer) fn take_over(&mut self, now: BootTime) {
-        self.progress.retain(|_, progress| progress.won.is_some_and(|won| now.since(won.at) < PATIENCE * 2));
+    pub fn on_leadership_gained(&mut self, now: BootTime) {
+        self.progress.retain(|_, progress| progress.won.is_some_and(|won| now.since(won.at) < RECORD_TIMEOUT * 2));
     }
 
     /// This observer leads no more: what it was about is for another one to see.
-    pub(in crate::observer) fn step_down(&mut self) {
+    pub fn on_leadership_lost(&mut self) {
         self.progress.retain(|_, progress| progress.won.is_some());
     }
 
     /// The new leader's marks. They may come before its lease is in the log: a planned handoff's target serves on the
     /// lease that its permit carries (H1).
-    pub(in crate::observer) fn marks(&mut self, marks: ElectionMarks) {
+    pub fn on_election_timings(&mut self, marks: ElectionMarks) {
         let progress = self.progress.get_mut(&marks.group);
         if let Some(progress) = progress.filter(|p| p.permits.iter().any(|(epoch, _)| *epoch == marks.permit_epoch)) {
             let newer = progress.marks.is_none_or(|known| marks.term > known.term);
@@ -189,7 +204,7 @@ impl Failovers {
     }
 
     /// Routes of `version` went out.
-    pub(in crate::observer) fn routes_pushed(&mut self, version: DirectoryVersion, now: BootTime) {
+    pub fn on_routes_pushed(&mut self, version: DirectoryVersion, now: BootTime) {
         for progress in self.progress.values_mut() {
             if progress.won.is_some_and(|won| won.version <= version) {
                 progress.routes.get_or_insert(now);
@@ -198,23 +213,23 @@ impl Failovers {
     }
 
     /// Records of those that are over.
-    pub(in crate::observer) fn finished(&mut self, scene: &Recorder<'_>) -> Vec<Failover> {
-        let now = scene.now;
+    pub fn take_records(&mut self, builder: &RecordBuilder<'_>) -> Vec<Failover> {
+        let now = builder.now;
         let over: Vec<GroupId> = self
             .progress
             .iter()
             .filter(|(_, p)| {
-                let complete = p.marks_of_winner().is_some() && p.routes.is_some();
-                let went_on = p.won.is_none() && p.withdrawn.is_some_and(|at| now.since(at) >= PATIENCE);
-                went_on || p.won.is_some_and(|won| complete || now.since(won.at) >= PATIENCE)
+                let complete = p.winner_timings().is_some() && p.routes.is_some();
+                let continued = p.won.is_none() && p.withdrawn.is_some_and(|at| now.since(at) >= RECORD_TIMEOUT);
+                continued || p.won.is_some_and(|won| complete || now.since(won.at) >= RECORD_TIMEOUT)
             })
             .map(|(group, _)| *group)
             .collect();
         let mut ended = std::mem::take(&mut self.overtaken);
         ended.extend(over.into_iter().filter_map(|group| Some((group, self.progress.remove(&group)?))));
         let records = ended.into_iter().filter_map(|(group, progress)| match progress.won {
-            Some(won) => scene.failover(group, &progress, won),
-            None => scene.withdrawn(group, &progress),
+            Some(won) => builder.failover(group, &progress, won),
+            None => builder.withdrawn(group, &progress),
         });
         records.collect()
     }
@@ -230,15 +245,15 @@ fn process_of(group: GroupId, suspicion: Suspicion, directory: &Directory) -> Op
 }
 
 /// What a record is made from.
-pub(in crate::observer) struct Recorder<'a> {
+pub struct RecordBuilder<'a> {
     pub directory: &'a Directory,
     pub view: &'a ClusterView,
-    pub outages: &'a Outages,
+    pub stalls: &'a Stalls,
     pub time: LogTime,
     pub now: BootTime,
 }
 
-impl Recorder<'_> {
+impl RecordBuilder<'_> {
     /// What is known of the old leader's process by now: `dead`, `silent`, `alive`, or nothing.
     fn old_process(&self, progress: &Progress) -> &'static str {
         let Some((id, incarnation)) = progress.old else { return "" };
@@ -291,16 +306,16 @@ impl Recorder<'_> {
 
     fn withdrawn(&self, group: GroupId, progress: &Progress) -> Option<Failover> {
         let (suspicion, permit) = (progress.suspicion, progress.permits.first()?.1);
-        let went_on = progress.withdrawn?;
-        let points = [("suspected", suspicion.found), ("permit", permit), ("withdrawn", went_on)];
+        let continued = progress.withdrawn?;
+        let points = [("suspected", suspicion.found), ("permit", permit), ("withdrawn", continued)];
         let draft = self.draft(group, progress, suspicion.since, &points)?;
         let (node, term) = (draft.old_leader_node, draft.old_term);
         Some(Failover { new_leader_node: node, new_term: term, withdrawn: true, ..draft })
     }
 
-    fn failover(&self, group: GroupId, progress: &Progress, won: Won) -> Option<Failover> {
+    fn failover(&self, group: GroupId, progress: &Progress, won: Winner) -> Option<Failover> {
         let (since, points) = points(progress, won);
-        let stalled = progress.suspicion.was.and_then(|was| self.outages.stalled_since(group, was.node, was.term));
+        let stalled = progress.suspicion.was.and_then(|was| self.stalls.stalled_since(group, was.node, was.term));
         let draft = self.draft(group, progress, stalled.unwrap_or(since).min(since), &points)?;
         Some(Failover { new_leader_node: won.node.get(), new_term: won.lease.term.get(), ..draft })
     }
@@ -311,7 +326,7 @@ impl Recorder<'_> {
 ///
 /// `None`: its last record is no sign. What a leader could not flush commits on its followers all the same, and is not
 /// acknowledged (B4).
-fn stood_still(cause: Cause) -> Option<Duration> {
+fn max_undetected_stall(cause: Cause) -> Option<Duration> {
     match cause {
         Cause::Disk => None,
         // It gave up by itself: a flush that hung, a fence (F3), a lease that was not renewed.
@@ -325,18 +340,18 @@ fn stood_still(cause: Cause) -> Option<Duration> {
 }
 
 /// When the old leader last served, and the ends of the phases since.
-fn points(progress: &Progress, won: Won) -> (BootTime, [(&'static str, BootTime); 8]) {
+fn points(progress: &Progress, won: Winner) -> (BootTime, [(&'static str, BootTime); 8]) {
     let suspicion = progress.suspicion;
     let permit = progress.permits.iter().find(|(epoch, _)| *epoch == won.lease.epoch).map_or(suspicion.found, |p| p.1);
-    let marks = progress.marks_of_winner().unwrap_or(ElectionMarks {
+    let marks = progress.winner_timings().unwrap_or(ElectionMarks {
         // All that is known here: the lease was granted at `won.at`.
         lease: won.at.since(permit),
         first_ack: won.at.since(permit),
         ..ElectionMarks::default()
     });
     let served = marks.served.map(|served| (permit.shifted_us(served.last_us), served.waited));
-    let last_record = stood_still(suspicion.cause)
-        .and_then(|span| served.filter(|(at, waited)| *waited || *at + span > suspicion.since).map(|(at, _)| at));
+    let last_record = max_undetected_stall(suspicion.cause)
+        .and_then(|stall| served.filter(|(at, waited)| *waited || *at + stall > suspicion.since).map(|(at, _)| at));
     let since = last_record.unwrap_or(suspicion.since);
     let points = [
         ("suspected", suspicion.found),

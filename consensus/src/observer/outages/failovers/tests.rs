@@ -29,7 +29,13 @@ fn view(started: BootTime) -> ClusterView {
 }
 
 fn finished(failovers: &mut Failovers, directory: &Directory, view: &ClusterView, now: BootTime) -> Vec<Failover> {
-    failovers.finished(&Recorder { directory, view, outages: &Outages::default(), time: LogTime(10_000_000), now })
+    failovers.take_records(&RecordBuilder {
+        directory,
+        view,
+        stalls: &Stalls::default(),
+        time: LogTime(10_000_000),
+        now,
+    })
 }
 
 #[test]
@@ -39,12 +45,12 @@ fn the_sum_is_the_whole_even_if_the_winning_permit_came_before_the_death() {
     let mut directory = Directory::default();
     directory.apply_test_topic(GroupId(2), PartitionNo(0));
     let mut failovers = Failovers::default();
-    failovers.permit(&permit(1), suspicion, &directory, t + MS(310));
-    failovers.death(GroupId(2), suspicion, &directory, t + MS(400));
-    failovers.permit(&permit(2), suspicion, &directory, t + MS(405));
+    failovers.on_permit(&permit(1), suspicion, &directory, t + MS(310));
+    failovers.on_death(GroupId(2), suspicion, &directory, t + MS(400));
+    failovers.on_permit(&permit(2), suspicion, &directory, t + MS(405));
     let lease = Lease { replica: ReplicaId(1), term: Term(3), epoch: PermitEpoch(1), incarnation: Incarnation(1) };
-    failovers.lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(420));
-    failovers.routes_pushed(DirectoryVersion(8), t + MS(421));
+    failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(420));
+    failovers.on_routes_pushed(DirectoryVersion(8), t + MS(421));
     let marks = ElectionMarks {
         group: GroupId(2),
         term: Term(3),
@@ -55,10 +61,10 @@ fn the_sum_is_the_whole_even_if_the_winning_permit_came_before_the_death() {
         first_ack: MS(130),
         served: None,
     };
-    failovers.marks(marks);
+    failovers.on_election_timings(marks);
     let progress = failovers.progress[&GroupId(2)].clone();
     assert!(progress.routes.is_none(), "an older version does not count");
-    failovers.routes_pushed(DirectoryVersion(9), t + MS(422));
+    failovers.on_routes_pushed(DirectoryVersion(9), t + MS(422));
     let records = finished(&mut failovers, &directory, &view(t), t + MS(500));
     let [record] = records.as_slice() else { panic!("one record") };
     let sum: u64 = record.phases.iter().map(|p| p.duration_us).sum();
@@ -77,11 +83,11 @@ fn a_permit_after_which_the_old_leader_goes_on_is_recorded_as_withdrawn_once_it_
     let suspicion = Suspicion { cause: Cause::Silence, was, since: t, found: t + MS(1_500) };
     let mut view = view(t);
     let mut failovers = Failovers::default();
-    failovers.permit(&permit(1), suspicion, &directory, t + MS(1_510));
+    failovers.on_permit(&permit(1), suspicion, &directory, t + MS(1_510));
     view.session_opened((node, Incarnation(1)), quorate_proto::ids::Ticket(1), t + MS(1_600), |_| true);
     failovers.withdraw(GroupId(2), t + MS(1_600));
     assert!(finished(&mut failovers, &directory, &view, t + MS(6_000)).is_empty(), "its permit may still elect");
-    let at = t + MS(1_600) + PATIENCE;
+    let at = t + MS(1_600) + RECORD_TIMEOUT;
     view.heartbeat(node, quorate_proto::control::Heartbeat::default(), at);
     let records = finished(&mut failovers, &directory, &view, at);
     let [record] = records.as_slice() else { panic!("one record") };
@@ -89,7 +95,7 @@ fn a_permit_after_which_the_old_leader_goes_on_is_recorded_as_withdrawn_once_it_
     assert_eq!(record.old_process, "alive");
     let sum: u64 = record.phases.iter().map(|p| p.duration_us).sum();
     assert_eq!(sum, 1_600_000, "{:?}", record.phases);
-    assert!(finished(&mut failovers, &directory, &view, at + PATIENCE).is_empty(), "once");
+    assert!(finished(&mut failovers, &directory, &view, at + RECORD_TIMEOUT).is_empty(), "once");
 }
 
 #[test]
@@ -99,18 +105,18 @@ fn a_permit_that_elects_after_all_is_a_failover_and_the_next_suspicion_begins_an
     directory.apply_test_topic(GroupId(2), PartitionNo(0));
     let suspicion = Suspicion { cause: Cause::Silence, was: None, since: t, found: t + MS(300) };
     let mut failovers = Failovers::default();
-    failovers.permit(&permit(1), suspicion, &directory, t + MS(310));
+    failovers.on_permit(&permit(1), suspicion, &directory, t + MS(310));
     failovers.withdraw(GroupId(2), t + MS(320));
     let later = Suspicion { since: t + MS(60_000), found: t + MS(60_300), ..suspicion };
-    failovers.permit(&permit(2), later, &directory, t + MS(60_310));
+    failovers.on_permit(&permit(2), later, &directory, t + MS(60_310));
     let progress = &failovers.progress[&GroupId(2)];
     assert_eq!((progress.suspicion.since, progress.withdrawn), (later.since, None), "nothing of the first one is left");
     let records = finished(&mut failovers, &directory, &view(t), t + MS(60_311));
     assert!(matches!(records.as_slice(), [record] if record.withdrawn), "the first one is on record: {records:?}");
     let lease = Lease { replica: ReplicaId(1), term: Term(4), epoch: PermitEpoch(2), incarnation: Incarnation(1) };
-    failovers.lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(60_320));
+    failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(60_320));
     failovers.withdraw(GroupId(2), t + MS(60_330));
-    let records = finished(&mut failovers, &directory, &view(t), t + MS(60_320) + PATIENCE);
+    let records = finished(&mut failovers, &directory, &view(t), t + MS(60_320) + RECORD_TIMEOUT);
     assert!(matches!(records.as_slice(), [record] if !record.withdrawn && record.new_term == 4), "{records:?}");
 }
 
@@ -123,7 +129,7 @@ fn marks_that_come_before_the_lease_are_kept() {
     directory.apply_test_topic(GroupId(2), PartitionNo(0));
     let suspicion = Suspicion { cause: Cause::Handoff, was: None, since: t, found: t };
     let mut failovers = Failovers::default();
-    failovers.permit(&permit(7), suspicion, &directory, t);
+    failovers.on_permit(&permit(7), suspicion, &directory, t);
     let marks = |term, epoch| ElectionMarks {
         group: GroupId(2),
         term: Term(term),
@@ -134,13 +140,13 @@ fn marks_that_come_before_the_lease_are_kept() {
         first_ack: MS(13),
         served: None,
     };
-    failovers.marks(marks(3, 6));
-    failovers.marks(marks(4, 7));
-    failovers.marks(marks(3, 6));
+    failovers.on_election_timings(marks(3, 6));
+    failovers.on_election_timings(marks(4, 7));
+    failovers.on_election_timings(marks(3, 6));
     assert!(finished(&mut failovers, &directory, &view(t), t + MS(14)).is_empty(), "nobody holds a lease yet");
     let lease = Lease { replica: ReplicaId(1), term: Term(4), epoch: PermitEpoch(7), incarnation: Incarnation(1) };
-    failovers.lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(20));
-    failovers.routes_pushed(DirectoryVersion(9), t + MS(20));
+    failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(20));
+    failovers.on_routes_pushed(DirectoryVersion(9), t + MS(20));
     let records = finished(&mut failovers, &directory, &view(t), t + MS(21));
     let [record] = records.as_slice() else { panic!("one record: {records:?}") };
     let named = |name: &str| record.phases.iter().find(|p| p.name == name).map(|p| p.duration_us);
@@ -154,11 +160,11 @@ fn a_failover_that_the_next_one_overtakes_is_recorded_all_the_same() {
     directory.apply_test_topic(GroupId(2), PartitionNo(0));
     let first = Suspicion { cause: Cause::Handoff, was: None, since: t, found: t };
     let mut failovers = Failovers::default();
-    failovers.permit(&permit(7), first, &directory, t);
+    failovers.on_permit(&permit(7), first, &directory, t);
     let lease = Lease { replica: ReplicaId(1), term: Term(4), epoch: PermitEpoch(7), incarnation: Incarnation(1) };
-    failovers.lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(20));
+    failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(20));
     let next = Suspicion { since: t + MS(900), found: t + MS(900), ..first };
-    failovers.permit(&permit(8), next, &directory, t + MS(900));
+    failovers.on_permit(&permit(8), next, &directory, t + MS(900));
     let records = finished(&mut failovers, &directory, &view(t), t + MS(901));
     assert!(matches!(records.as_slice(), [record] if record.new_term == 4), "{records:?}");
 }
@@ -172,11 +178,11 @@ fn a_failover_begins_when_the_old_leader_last_served() {
         let mut directory = Directory::default();
         directory.apply_test_topic(GroupId(2), PartitionNo(0));
         let mut failovers = Failovers::default();
-        failovers.permit(&permit(1), suspicion, &directory, t + MS(400));
+        failovers.on_permit(&permit(1), suspicion, &directory, t + MS(400));
         let lease = Lease { replica: ReplicaId(1), term: Term(3), epoch: PermitEpoch(1), incarnation: Incarnation(1) };
-        failovers.lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(410));
-        failovers.routes_pushed(DirectoryVersion(9), t + MS(410));
-        failovers.marks(ElectionMarks {
+        failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(410));
+        failovers.on_routes_pushed(DirectoryVersion(9), t + MS(410));
+        failovers.on_election_timings(ElectionMarks {
             group: GroupId(2),
             term: Term(3),
             permit_epoch: PermitEpoch(1),

@@ -1,0 +1,51 @@
+//! Requests that place partition leaders: handoff, pin and drain (protocol H1, H2).
+
+use quorate_proto::refusal::{Reason, Refusal};
+
+use super::lookup::{self, PartitionName};
+use crate::arbiter::{plan, serving_leader};
+use crate::directory::CommandKind;
+use crate::observer::context::{AdminCall, Context};
+use crate::observer::control::{Controller, HandoffRequest, HANDOFF_TIMEOUT};
+use crate::policy::Policy;
+
+/// Moves a partition's leader to the node `to`. The call is answered when the handoff has succeeded or failed.
+pub fn hand_off<P: Policy>(
+    ctx: &mut Context<'_, P>,
+    call: AdminCall,
+    controller: &mut Controller,
+    name: PartitionName<'_>,
+    to: &str,
+    pin: bool,
+) -> Result<(), Refusal> {
+    ctx.ensure_leading(&lookup::label(name))?;
+    let inputs = ctx.inputs();
+    let partition = lookup::partition(inputs.directory, name)?;
+    let (group, to) = (partition.group, lookup::node(inputs.directory, to)?);
+    let subject = inputs.directory.label(group);
+    if controller.handoffs().running(group).is_some() || controller.arbiter().is_pending(group) {
+        let what = "another election or handoff of the partition is under way";
+        return Err(Refusal::new(Reason::Busy, what, subject, "repeat the call").retry_after(HANDOFF_TIMEOUT));
+    }
+    let already_leads = serving_leader(&inputs, partition).is_some_and(|leader| leader.node == to);
+    if already_leads && pin && partition.pin != Some(to) {
+        return ctx.propose_admin(call, CommandKind::SetPin { group, node: Some(to) }, &subject);
+    }
+    let permit = plan(&inputs, partition, to)?;
+    controller.begin_handoff(ctx, (permit, to), HandoffRequest { call, pin });
+    Ok(())
+}
+
+pub fn unpin<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, name: PartitionName<'_>) -> Result<(), Refusal> {
+    let subject = lookup::label(name);
+    ctx.ensure_leading(&subject)?;
+    let group = lookup::partition(ctx.directory(), name)?.group;
+    ctx.propose_admin(call, CommandKind::SetPin { group, node: None }, &subject)
+}
+
+/// Starts or ends the drain of a node. The call is answered before the leaders have moved.
+pub fn drain<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, name: &str, draining: bool) -> Result<(), Refusal> {
+    ctx.ensure_leading(name)?;
+    let node = lookup::node(ctx.directory(), name)?;
+    ctx.propose_admin(call, CommandKind::SetDraining { node, draining }, name)
+}

@@ -1,0 +1,216 @@
+//! The state that all parts of an observer share, and the context in which a part handles an event.
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use quorate_proto::control::{ObserverInfo, SessionDown};
+use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, OperationId, Term, Ticket};
+use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::time::{BootTime, LogTime};
+
+use super::config::ObserverConfig;
+use super::effect::ObserverEffect;
+use super::log::{AppliedCommand, DirectoryLog, Pending};
+use super::time::{ClusterClock, SteadyTime};
+use crate::arbiter::{ClusterView, Scene};
+use crate::directory::{CommandKind, Directory, DirectoryCommand};
+use crate::effect::ReplicaEffect;
+use crate::lease::LeaseTable;
+use crate::policy::Policy;
+use crate::replica::{ProposeError, Replica};
+
+/// The state on which every part bases its decisions. Parts change it only through the methods of [`Context`].
+#[derive(Debug)]
+pub struct SharedState<P: Policy> {
+    pub cfg: ObserverConfig,
+    /// The replicated directory.
+    pub log: DirectoryLog<P>,
+    /// The latest reports of the data nodes and of the other observers.
+    pub view: ClusterView,
+    pub clock: ClusterClock,
+    pub steady: SteadyTime,
+    /// Expiry times of the granted leases. Valid only while this observer leads.
+    pub lease_table: LeaseTable,
+}
+
+impl<P: Policy> SharedState<P> {
+    pub fn new(cfg: ObserverConfig, log: DirectoryLog<P>, now: BootTime) -> Self {
+        Self {
+            log,
+            view: ClusterView::new(cfg.members.len(), &cfg.timing, now),
+            clock: ClusterClock::default(),
+            steady: SteadyTime::new(cfg.node(), cfg.members.len(), cfg.steady_time, now),
+            lease_table: LeaseTable::default(),
+            cfg,
+        }
+    }
+
+    pub fn context<'a>(&'a mut self, now: BootTime, out: &'a mut Vec<ObserverEffect>) -> Context<'a, P> {
+        Context { state: self, now, out }
+    }
+
+    pub fn directory(&self) -> &Directory {
+        self.log.directory()
+    }
+
+    pub fn is_leading(&self) -> bool {
+        self.log.is_leading()
+    }
+
+    /// The inputs of the arbiter's decisions.
+    pub fn inputs_at(&self, now: BootTime) -> Scene<'_> {
+        Scene::under::<P>(self.directory(), &self.view, &self.lease_table, &self.cfg.timing, now)
+    }
+
+    /// What is known about an observer: its own configuration, or a peer's latest gossip.
+    pub fn observer_info(&self, observer: NodeId, now: BootTime) -> Option<&ObserverInfo> {
+        let peers = self.view.observers(now).map(|(info, _)| info);
+        std::iter::once(&self.cfg.me).chain(peers).find(|info| info.node == observer)
+    }
+
+    /// The refusal of a request that only the observer leader can serve.
+    pub fn not_leader(&self, subject: &str) -> Refusal {
+        let leader = self.log.leader().filter(|leader| *leader != self.cfg.node());
+        let (reason, action) = match leader {
+            Some(_) => (Reason::NotLeader, "ask the observer that leads"),
+            None => (Reason::NoLeader, "repeat the call, the observers elect a leader within a second"),
+        };
+        Refusal::new(reason, "this observer does not lead", subject, action)
+            .led_by(leader)
+            .retry_after(Duration::from_millis(200))
+    }
+
+    /// Refuses the request about `subject` unless this observer leads.
+    pub fn ensure_leading(&self, subject: &str) -> Result<(), Refusal> {
+        if self.is_leading() {
+            Ok(())
+        } else {
+            Err(self.not_leader(subject))
+        }
+    }
+
+    /// Applies a committed command to the directory, and notes a death that it carries in the view.
+    pub fn apply(&mut self, now: BootTime, position: (LogIndex, Term), command: DirectoryCommand) -> AppliedCommand {
+        if let CommandKind::Death(death) | CommandKind::IssuePermits { death: Some(death), .. } = &command.kind {
+            self.view.died(death.node, death.incarnation, &death.how);
+            if !death.clean() {
+                // Use the time of the command, because a restart replays old deaths.
+                let ago = self.clock.read(now).0.saturating_sub(command.at.0).max(0);
+                self.view.fault(death.node, now - Duration::from_micros(u64::try_from(ago).unwrap_or_default()));
+            }
+        }
+        self.log.apply(position, command)
+    }
+}
+
+/// An administrative request that waits for its answer.
+#[derive(Clone, Copy, Debug)]
+pub struct AdminCall {
+    /// Addresses the answer.
+    pub ticket: Ticket,
+    /// Makes retries idempotent. May be `NONE`.
+    pub operation: OperationId,
+}
+
+/// What a part borrows while it handles one event. It dereferences to the read-only [`SharedState`].
+pub struct Context<'a, P: Policy> {
+    state: &'a mut SharedState<P>,
+    pub now: BootTime,
+    out: &'a mut Vec<ObserverEffect>,
+}
+
+impl<P: Policy> Deref for Context<'_, P> {
+    type Target = SharedState<P>;
+
+    fn deref(&self) -> &Self::Target {
+        self.state
+    }
+}
+
+impl<P: Policy> Context<'_, P> {
+    /// The inputs of the arbiter's decisions.
+    pub fn inputs(&self) -> Scene<'_> {
+        self.inputs_at(self.now)
+    }
+
+    pub fn cluster_time(&self) -> LogTime {
+        self.clock.read(self.now)
+    }
+
+    pub fn emit(&mut self, effect: ObserverEffect) {
+        self.out.push(effect);
+    }
+
+    /// Sends a message to a data node.
+    pub fn send(&mut self, session: Ticket, message: SessionDown) {
+        self.emit(ObserverEffect::Session { session, message: Box::new(message) });
+    }
+
+    /// Answers an administrative request with success, at the current directory version.
+    pub fn answer_admin(&mut self, ticket: Ticket) {
+        let version = self.directory().version();
+        self.emit(ObserverEffect::AdminAnswer { ticket, result: Ok(version) });
+    }
+
+    pub fn refuse_admin(&mut self, ticket: Ticket, refusal: Refusal) {
+        self.emit(ObserverEffect::AdminAnswer { ticket, result: Err(refusal) });
+    }
+
+    /// Whether the effects emitted so far answer this administrative request.
+    pub fn has_answered_admin(&self, ticket: Ticket) -> bool {
+        let answers = |effect: &_| matches!(effect, ObserverEffect::AdminAnswer { ticket: of, .. } if *of == ticket);
+        self.out.iter().any(answers)
+    }
+
+    /// Proposes a command. Returns `false` if it was not appended; the sender or the next round then retries.
+    pub fn propose(&mut self, kind: CommandKind, pending: Pending) -> bool {
+        self.append(OperationId::NONE, kind, pending).is_ok()
+    }
+
+    /// Proposes a command on behalf of `call`, which is answered when the command is applied.
+    pub fn propose_admin(&mut self, call: AdminCall, kind: CommandKind, subject: &str) -> Result<(), Refusal> {
+        self.append(call.operation, kind, Pending::Admin(call.ticket)).map_err(|error| match error {
+            ProposeError::Full => {
+                Refusal::new(Reason::Busy, "too many changes in progress", subject, "repeat the call")
+                    .retry_after(Duration::from_millis(100))
+            }
+            ProposeError::NotLeader { .. } => self.not_leader(subject),
+        })
+    }
+
+    fn append(&mut self, operation: OperationId, kind: CommandKind, pending: Pending) -> Result<(), ProposeError> {
+        let command = DirectoryCommand { at: self.cluster_time(), operation, kind };
+        self.state.log.propose(self.now, &command, pending)
+    }
+
+    /// See [`DirectoryLog::with_replica`].
+    pub fn with_replica<R>(&mut self, call: impl FnOnce(&mut Replica<P>, &mut Vec<ReplicaEffect>) -> R) -> R {
+        self.state.log.with_replica(call)
+    }
+
+    /// Emits `effect`, which ends the process, and ignores all further events.
+    pub fn stop(&mut self, effect: ObserverEffect) {
+        self.state.log.stop(effect, self.out);
+    }
+
+    pub fn view_mut(&mut self) -> &mut ClusterView {
+        &mut self.state.view
+    }
+
+    /// Notes in the view that `process` is connected over `session`.
+    pub fn note_session(&mut self, process: (NodeId, Incarnation), session: Ticket) {
+        let SharedState { view, log, .. } = &mut *self.state;
+        view.session_opened(process, session, self.now, |group| log.directory().partition(group).is_some());
+    }
+
+    /// Starts a new lease period for the partition.
+    pub fn extend_lease(&mut self, group: GroupId) {
+        self.state.lease_table.extend(group, self.now, self.state.cfg.timing.lease);
+    }
+
+    /// Assumes that every lease in the directory has just been renewed (protocol L5).
+    pub fn inherit_leases(&mut self) {
+        let SharedState { lease_table, log, cfg, .. } = &mut *self.state;
+        lease_table.take_over(log.directory(), self.now, cfg.timing.lease);
+    }
+}

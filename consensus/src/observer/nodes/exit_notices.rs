@@ -1,0 +1,97 @@
+//! Exit notices: a supervisor's proof that a data node's process is dead (protocol S2).
+
+use std::collections::BTreeMap;
+
+use quorate_proto::control::ExitNotice;
+use quorate_proto::ids::{Incarnation, NodeId, Ticket};
+use quorate_proto::refusal::{Reason, Refusal};
+
+use crate::directory::Death;
+use crate::observer::context::{Context, SharedState};
+use crate::observer::effect::ObserverEffect;
+use crate::policy::{Policy, Rule};
+
+type Process = (NodeId, Incarnation);
+
+/// The notices that wait until the death is committed.
+#[derive(Debug, Default)]
+pub struct ExitNotices {
+    waiting: BTreeMap<Process, Vec<Ticket>>,
+}
+
+impl ExitNotices {
+    /// Handles a notice. `propose` is called once per death, and returns whether the command was appended.
+    pub fn on_notice<P: Policy>(
+        &mut self,
+        ctx: &mut Context<'_, P>,
+        ticket: Ticket,
+        notice: &ExitNotice,
+        propose: impl FnOnce(&mut Context<'_, P>, Death) -> bool,
+    ) {
+        if let Some(result) = immediate_answer(ctx, notice) {
+            ctx.emit(ObserverEffect::ExitAnswer { ticket, result });
+            return;
+        }
+        let process = (notice.node, notice.incarnation);
+        let waiting = self.waiting.entry(process).or_default();
+        waiting.push(ticket);
+        if waiting.len() == 1 && !propose(ctx, Death::noticed(notice.node, notice.incarnation, notice.status)) {
+            // The supervisor repeats its notice.
+            let refusal = ctx.not_leader(&notice.node.to_string());
+            self.answer(ctx, process, &Err(refusal));
+        }
+    }
+
+    pub fn on_death_logged<P: Policy>(&mut self, ctx: &mut Context<'_, P>, process: Process) {
+        self.answer(ctx, process, &Ok(()));
+    }
+
+    pub fn on_leadership_lost<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+        while let Some(process) = self.waiting.keys().next().copied() {
+            let refusal = ctx.not_leader(&subject(process)).of_unknown_fate();
+            self.answer(ctx, process, &Err(refusal));
+        }
+    }
+
+    fn answer<P: Policy>(&mut self, ctx: &mut Context<'_, P>, process: Process, result: &Result<(), Refusal>) {
+        for ticket in self.waiting.remove(&process).unwrap_or_default() {
+            ctx.emit(ObserverEffect::ExitAnswer { ticket, result: result.clone() });
+        }
+    }
+}
+
+fn subject((node, incarnation): Process) -> String {
+    format!("{node} incarnation {}", incarnation.get())
+}
+
+/// The answer to a notice that is invalid or already logged. `None` if the death must be proposed.
+///
+/// Only the node's own supervisor is trusted. It proves itself with the secret whose hash the node registered.
+fn immediate_answer<P: Policy>(state: &SharedState<P>, notice: &ExitNotice) -> Option<Result<(), Refusal>> {
+    let subject = subject((notice.node, notice.incarnation));
+    let refuse = |reason, what: &str, action: &str| Some(Err(Refusal::new(reason, what, subject.as_str(), action)));
+    let Some(node) = state.directory().node(notice.node) else {
+        if !state.is_leading() {
+            return Some(Err(state.not_leader(&subject)));
+        }
+        return refuse(Reason::InvalidArgument, "this node never registered", "check the node id");
+    };
+    let hash = blake3::hash(notice.secret.as_bytes()).to_hex();
+    let expected = node.registered.supervisor_hash.as_str();
+    if expected.is_empty() || hash.as_str() != expected {
+        let action = "only the supervisor that started the node may report its exit";
+        return refuse(Reason::Forbidden, "the secret is not that of the node's supervisor", action);
+    }
+    if notice.incarnation <= node.dead {
+        return Some(Ok(()));
+    }
+    if !state.is_leading() {
+        return Some(Err(state.not_leader(&subject)));
+    }
+    if state.directory().older_leads(notice.node, notice.incarnation) && P::keeps(Rule::DeathOfOne) {
+        let what = "an older process of this node led last, and may run elsewhere with another copy of the disk";
+        let action = "nothing is to be done: the notice is taken once all that it led has other leaders";
+        return refuse(Reason::RefusedUnsafe, what, action);
+    }
+    None
+}
