@@ -3,32 +3,31 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{mpsc, Arc};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use quorate_consensus::directory::Directory;
 use quorate_consensus::observer::{self as core_of, ObserverCore, ObserverEvent, StartError};
 use quorate_host::clock::{Clock, MisledClock, SystemClock};
 use quorate_host::data_dir::{DataDir, NodeKind};
 use quorate_host::space::Gauge;
 use quorate_host::transport::{PeerSink, Transport, TransportConfig};
-use quorate_host::turn::{mailbox, Mailbox, Post};
+use quorate_host::turn::{mailbox, Mailbox};
 use quorate_host::wal::{NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalNotices, WalProfile};
 use quorate_proto::control::{Memory, ObserverInfo};
 use quorate_proto::ids::{GroupId, LogIndex, NodeId, Ticket};
 use quorate_proto::time::BootTime;
 use tokio::sync::watch;
 
-use super::event_log::Story;
+use super::file_writer::FileWriter;
 use super::log_integrity::{self, Judgement, FLUSHES};
 use super::metrics::Metrics;
+use super::route_publisher::RoutePublisher;
 use super::senders::{FromPeers, FromWal, MAILBOX};
-use super::shell::{FileJob, Shell};
+use super::shell::Shell;
 use crate::config::ObserverConfig;
 use crate::error::ObserverError;
 use crate::event::ShellEvent;
-use crate::files::{Snapshots, SteadyTimeFile, View};
-use crate::routes::{Picture, Watchers};
+use crate::files::{Snapshots, SteadyTimeFile};
 
 /// What a start yields.
 pub(super) struct Booted {
@@ -57,7 +56,10 @@ pub(super) fn boot(config: Arc<ObserverConfig>, closing: watch::Sender<bool>) ->
     let notices: Arc<dyn WalNotices> = Arc::new(FromWal { post: post.clone(), data_dir: config.data_dir.clone() });
     let Remembered { wal, core, snapshots } = remember(&config, &data_dir, &clock, &notices)?;
     data_dir.judged()?;
-    let files = start_files(&config, snapshots, steady_time(&config, &data_dir), core.directory(), post.clone())?;
+    let sender = post.clone();
+    let notify = move |event| sender.push(event);
+    let (files, file_thread) =
+        FileWriter::start(&config, snapshots, steady_time(&config, &data_dir), core.directory(), notify)?;
     let gauge_post = post.clone();
     let sink: Arc<dyn PeerSink> = Arc::new(FromPeers { post: post.clone(), wal: Arc::downgrade(&wal) });
     let transport_config = TransportConfig::new(config.cluster(), config.node(), data_dir.incarnation());
@@ -68,8 +70,7 @@ pub(super) fn boot(config: Arc<ObserverConfig>, closing: watch::Sender<bool>) ->
     }
     let tell = move |disks| gauge_post.push(ShellEvent::Core(ObserverEvent::Space(disks)));
     let gauge = Gauge::start(config.disks()?, tell).map_err(|e| ObserverError::io("cannot start a thread", e))?;
-    let picture = Picture::take(&core, None, clock.now());
-    let story = Story::new(core.directory());
+    let routes = RoutePublisher::new(&core, clock.now());
     let shell = Shell {
         core,
         clock,
@@ -79,27 +80,20 @@ pub(super) fn boot(config: Arc<ObserverConfig>, closing: watch::Sender<bool>) ->
         metrics: Metrics::register(),
         gauge,
         closing,
-        files: files.0,
-        newest_snapshot: LogIndex::ZERO,
-        unsaved: None,
+        files,
+        routes,
         sessions: BTreeMap::new(),
-        exits: BTreeMap::new(),
-        admins: BTreeMap::new(),
-        watchers: Watchers::default(),
-        picture,
-        story,
+        replies: BTreeMap::new(),
         next_ticket: Ticket::ZERO,
         effects: Vec::new(),
         wal_requests: Vec::new(),
-        changed: true,
-        view_stale: true,
         second: BootTime::ZERO,
         fatal: None,
         again: None,
         poisoned: false,
         terminated: false,
     };
-    Ok(Booted { mailbox, shell, sink, transport_config, data_dir, files: files.1 })
+    Ok(Booted { mailbox, shell, sink, transport_config, data_dir, files: file_thread })
 }
 
 /// The log, and what was made of it.
@@ -226,47 +220,4 @@ fn core(
 
 fn steady_time(config: &ObserverConfig, data_dir: &DataDir) -> SteadyTimeFile {
     SteadyTimeFile::new(&config.data_dir, &data_dir.identity().boot_id)
-}
-
-/// The thread that writes snapshot files, the view and steady time: none may hold up the loop.
-fn start_files(
-    config: &ObserverConfig,
-    snapshots: Snapshots,
-    steady_time: SteadyTimeFile,
-    directory: &Directory,
-    post: Post<ShellEvent>,
-) -> Result<(mpsc::Sender<FileJob>, JoinHandle<()>), ObserverError> {
-    let view = match View::open(&config.data_dir.join("view")) {
-        Ok(view) => Some(view),
-        Err(error) => {
-            tracing::warn!(%error, "going on without the view");
-            None
-        }
-    };
-    if view.as_ref().is_some_and(|view| view.applied() > Some(directory.applied().0)) {
-        tracing::warn!("the view is ahead of the directory: it will be rebuilt");
-    }
-    let (jobs, work) = mpsc::channel();
-    let run = move || {
-        for job in work {
-            match job {
-                FileJob::Snapshot(snapshot) => post.push(match snapshots.save(&snapshot) {
-                    Ok(()) => ShellEvent::Saved(snapshot),
-                    Err(error) => ShellEvent::NotSaved(snapshot, error.to_string()),
-                }),
-                FileJob::Time(time) => {
-                    if let Err(error) = steady_time.write(time) {
-                        tracing::warn!(%error, "cluster time was not kept: the next start learns it from the others");
-                    }
-                }
-                FileJob::View(directory) => {
-                    if let Some(Err(error)) = view.as_ref().map(|view| view.refresh(&directory)) {
-                        tracing::warn!(%error, "the view was not refreshed");
-                    }
-                }
-            }
-        }
-    };
-    let thread = std::thread::Builder::new().name("files".to_owned()).spawn(run);
-    Ok((jobs, thread.map_err(|e| ObserverError::io("cannot start the files' thread", e))?))
 }

@@ -2,8 +2,10 @@
 
 mod boot;
 mod event_log;
+mod file_writer;
 mod log_integrity;
 mod metrics;
+mod route_publisher;
 mod senders;
 mod serve;
 mod shell;

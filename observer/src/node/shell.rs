@@ -5,10 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::{mpsc as files_queue, Arc};
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::directory::Directory;
 use quorate_consensus::observer::{ObserverCore, ObserverEffect, ObserverEvent};
 use quorate_host::clock::Clock;
 use quorate_host::space::Gauge;
@@ -16,20 +15,21 @@ use quorate_host::transport::Transport;
 use quorate_host::turn::Turn;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
 use quorate_proto::control::{Memory, Room, SessionDown};
-use quorate_proto::ids::{Incarnation, LogIndex, NodeId, Ticket};
+use quorate_proto::ids::{Incarnation, NodeId, Ticket};
 use quorate_proto::internal;
 use quorate_proto::refusal::{Reason, Refusal};
-use quorate_proto::time::{BootTime, LogTime};
+use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::event_log::Story;
+use super::file_writer::FileWriter;
 use super::log_integrity;
 use super::metrics::Metrics;
+use super::route_publisher::RoutePublisher;
 use crate::config::ObserverConfig;
 use crate::event::{OpenedSession, Request, ShellEvent};
 use crate::files::SnapshotFile;
-use crate::routes::{Picture, Watchers, Who};
+use crate::routes::Who;
 
 /// Messages that wait for one data node; a node that reads slower has lost its session.
 const SESSION_QUEUE: usize = 1_024;
@@ -44,16 +44,6 @@ pub(super) struct SessionEnd {
     _ended: oneshot::Sender<()>,
 }
 
-/// What the files' thread is asked for.
-pub(super) enum FileJob {
-    /// Write a snapshot file.
-    Snapshot(SnapshotFile),
-    /// Make the view equal to this.
-    View(Box<Directory>),
-    /// Keep steady time for the next start.
-    Time((LogTime, BootTime)),
-}
-
 /// Everything that the turns own.
 pub(super) struct Shell {
     pub core: ObserverCore,
@@ -65,22 +55,14 @@ pub(super) struct Shell {
     /// Measures the disk and keeps the ballast (B5).
     pub gauge: Gauge,
     pub closing: watch::Sender<bool>,
-    pub files: files_queue::Sender<FileJob>,
-    /// The snapshot that was to be written last, and that file if it could not be.
-    pub newest_snapshot: LogIndex,
-    pub unsaved: Option<SnapshotFile>,
+    pub files: FileWriter,
+    pub routes: RoutePublisher,
     pub sessions: BTreeMap<Ticket, SessionEnd>,
-    pub exits: BTreeMap<Ticket, Answer>,
-    pub admins: BTreeMap<Ticket, Answer>,
-    pub watchers: Watchers,
-    pub picture: Picture,
-    pub story: Story,
+    /// Exit notices and administrative requests that wait for their answer.
+    pub replies: BTreeMap<Ticket, Answer>,
     pub next_ticket: Ticket,
     pub effects: Vec<ObserverEffect>,
     pub wal_requests: Vec<WalRequest>,
-    /// Routes may differ from `picture`.
-    pub changed: bool,
-    pub view_stale: bool,
     pub second: BootTime,
     /// Why the process must end, beside an order to.
     pub fatal: Option<String>,
@@ -121,16 +103,16 @@ impl Shell {
             }
             Request::Exit(notice, reply) => {
                 let ticket = self.ticket();
-                self.exits.insert(ticket, reply);
+                self.replies.insert(ticket, reply);
                 self.feed(ObserverEvent::ExitNotice { ticket, notice });
             }
             Request::Admin(request, reply) => {
                 let ticket = self.ticket();
-                self.admins.insert(ticket, reply);
+                self.replies.insert(ticket, reply);
                 self.feed(ObserverEvent::Admin { ticket, request });
             }
             Request::Watch(who, topics, reply) => self.watch(who, topics, reply),
-            Request::Clients(reply) => drop(reply.send(self.watchers.clients())),
+            Request::Clients(reply) => drop(reply.send(self.routes.clients())),
             Request::Look(look) => look(&self.core, &self.config, self.clock.now()),
         }
     }
@@ -155,15 +137,15 @@ impl Shell {
             // After an outage thousands ask at once, and again before they were answered: a picture takes milliseconds.
             return;
         }
-        self.watchers.sweep();
-        let answer = if self.watchers.len() >= self.config.watchers_max {
-            let subject = format!("observer {}, {} watchers", self.config.node_id, self.watchers.len());
+        let watchers = self.routes.count_watchers();
+        let answer = if watchers >= self.config.watchers_max {
+            let subject = format!("observer {}, {watchers} watchers", self.config.node_id);
             let action = "watch at another observer, or repeat the call later";
             Err(Refusal::new(Reason::Busy, "too many watchers of routes", subject, action).retry_after(SECOND))
         } else {
             // What changed in this turn goes to the older watchers first: the picture must be the same for all.
             self.push_routes();
-            Ok(self.watchers.add(who, topics, &self.picture))
+            Ok(self.routes.watch(who, topics))
         };
         let _ = reply.send(answer);
     }
@@ -174,6 +156,12 @@ impl Shell {
         if end.down.try_send(message.into()).is_err() {
             // Its pump ends with it and reports the session closed.
             self.sessions.remove(&session);
+        }
+    }
+
+    fn reply(&mut self, ticket: Ticket, result: Result<(), Refusal>) {
+        if let Some(reply) = self.replies.remove(&ticket) {
+            let _ = reply.send(result);
         }
     }
 
@@ -190,28 +178,17 @@ impl Shell {
             }
             ObserverEffect::CloseSession { session } => drop(self.sessions.remove(&session)),
             ObserverEffect::DirectoryChanged { .. } | ObserverEffect::Restored { .. } => {
-                self.changed = true;
-                self.view_stale = true;
+                self.routes.mark_stale();
+                self.files.mark_view_stale();
             }
-            ObserverEffect::ExitAnswer { ticket, result } => {
-                if let Some(reply) = self.exits.remove(&ticket) {
-                    let _ = reply.send(result);
-                }
-            }
-            ObserverEffect::AdminAnswer { ticket, result } => {
-                if let Some(reply) = self.admins.remove(&ticket) {
-                    let _ = reply.send(result.map(|_| ()));
-                }
-            }
+            ObserverEffect::ExitAnswer { ticket, result } => self.reply(ticket, result),
+            ObserverEffect::AdminAnswer { ticket, result } => self.reply(ticket, result.map(|_| ())),
             ObserverEffect::SaveSnapshot { index, term, data } => {
-                self.unsaved = None;
-                self.newest_snapshot = index;
-                // The thread lives as long as this queue.
-                let _ = self.files.send(FileJob::Snapshot(SnapshotFile { index, term, data }));
+                self.files.save_snapshot(SnapshotFile { index, term, data })
             }
-            ObserverEffect::KeepTime(time) => drop(self.files.send(FileJob::Time(time))),
+            ObserverEffect::KeepTime(time) => self.files.save_steady_time(time),
             ObserverEffect::LeaderChanged { leader } => {
-                self.changed = true;
+                self.routes.mark_stale();
                 tracing::info!(leader = leader.map_or(0, NodeId::get), term = %self.core.term(), "observers' leader");
             }
             ObserverEffect::Fatal(reason) => self.fatal = Some(reason),
@@ -275,19 +252,10 @@ impl Shell {
 
     /// Sends what is different from the last picture, then tells the core (for the failover record).
     fn push_routes(&mut self) {
-        if !std::mem::take(&mut self.changed) {
-            return;
+        if self.routes.publish(&self.core, &self.config, &self.metrics, self.clock.now()) {
+            let version = self.core.directory().version();
+            self.feed(ObserverEvent::RoutesPushed { version });
         }
-        let leader = self.core.leader().and_then(|leader| self.config.address_of(leader));
-        let picture = Picture::take(&self.core, leader, self.clock.now());
-        if let Some(delta) = picture.since(&self.picture) {
-            self.watchers.push(&delta);
-            self.story.routes(&self.picture, &picture);
-        }
-        self.picture = picture;
-        self.story.directory(self.core.directory(), &self.metrics);
-        let version = self.core.directory().version();
-        self.feed(ObserverEvent::RoutesPushed { version });
     }
 
     fn every_second(&mut self) {
@@ -297,15 +265,10 @@ impl Shell {
         }
         self.second = now + SECOND;
         // Suspicion is no change of the directory, but clients see it in the nodes' states.
-        self.changed = true;
-        self.watchers.sweep();
-        self.metrics.refresh(&self.core, self.sessions.len(), self.watchers.len(), self.wal.queued_bytes(), now);
-        if let Some(snapshot) = self.unsaved.take() {
-            let _ = self.files.send(FileJob::Snapshot(snapshot));
-        }
-        if std::mem::take(&mut self.view_stale) {
-            let _ = self.files.send(FileJob::View(Box::new(self.core.directory().clone())));
-        }
+        self.routes.mark_stale();
+        let watchers = self.routes.count_watchers();
+        self.metrics.refresh(&self.core, self.sessions.len(), watchers, self.wal.queued_bytes(), now);
+        self.files.every_second(self.core.directory());
     }
 }
 
@@ -322,7 +285,7 @@ impl Turn for Shell {
             }
             ShellEvent::NotSaved(snapshot, error) => {
                 tracing::error!(error, "the directory's snapshot could not be written; trying again in a second");
-                self.unsaved = Some(snapshot).filter(|snapshot| snapshot.index == self.newest_snapshot);
+                self.files.on_snapshot_failed(snapshot);
             }
             ShellEvent::Poisoned(reason) => {
                 tracing::error!(reason, "the write-ahead log failed: stopping with status 74");
@@ -357,7 +320,7 @@ impl Turn for Shell {
         self.transport.flush();
         if self.terminated || self.fatal.is_some() || self.again.is_some() {
             self.closing.send_replace(true);
-            self.watchers.close();
+            self.routes.close();
             self.sessions.clear();
             return ControlFlow::Break(());
         }

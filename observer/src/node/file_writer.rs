@@ -1,0 +1,104 @@
+//! The thread that writes snapshot files, the sled view and steady time, so that none of them blocks the event loop.
+
+use std::sync::mpsc;
+use std::thread::JoinHandle;
+
+use quorate_consensus::directory::Directory;
+use quorate_proto::ids::LogIndex;
+use quorate_proto::time::{BootTime, LogTime};
+
+use crate::config::ObserverConfig;
+use crate::error::ObserverError;
+use crate::event::ShellEvent;
+use crate::files::{SnapshotFile, Snapshots, SteadyTimeFile, View};
+
+enum Job {
+    Snapshot(SnapshotFile),
+    RefreshView(Box<Directory>),
+    SteadyTime((LogTime, BootTime)),
+}
+
+/// The event loop's handle to the thread. Dropping it ends the thread after the queued jobs.
+pub(super) struct FileWriter {
+    jobs: mpsc::Sender<Job>,
+    /// Index of the snapshot that was requested last.
+    newest_snapshot: LogIndex,
+    /// That snapshot, if writing it failed.
+    failed_snapshot: Option<SnapshotFile>,
+    view_stale: bool,
+}
+
+impl FileWriter {
+    /// Starts the thread. It reports the result of every snapshot write to `notify`.
+    pub(super) fn start(
+        config: &ObserverConfig,
+        snapshots: Snapshots,
+        steady_time: SteadyTimeFile,
+        directory: &Directory,
+        notify: impl Fn(ShellEvent) + Send + 'static,
+    ) -> Result<(Self, JoinHandle<()>), ObserverError> {
+        let view = View::open(&config.data_dir.join("view"));
+        let view = view.inspect_err(|error| tracing::warn!(%error, "going on without the view")).ok();
+        if view.as_ref().is_some_and(|view| view.applied() > Some(directory.applied().0)) {
+            tracing::warn!("the view is ahead of the directory: it will be rebuilt");
+        }
+        let (jobs, queue) = mpsc::channel();
+        let run = move || {
+            for job in queue {
+                match job {
+                    Job::Snapshot(snapshot) => notify(match snapshots.save(&snapshot) {
+                        Ok(()) => ShellEvent::Saved(snapshot),
+                        Err(error) => ShellEvent::NotSaved(snapshot, error.to_string()),
+                    }),
+                    Job::SteadyTime(time) => {
+                        if let Err(error) = steady_time.write(time) {
+                            tracing::warn!(%error, "cluster time was not kept: the next start learns it from the others");
+                        }
+                    }
+                    Job::RefreshView(directory) => {
+                        if let Some(Err(error)) = view.as_ref().map(|view| view.refresh(&directory)) {
+                            tracing::warn!(%error, "the view was not refreshed");
+                        }
+                    }
+                }
+            }
+        };
+        let thread = std::thread::Builder::new().name("files".to_owned()).spawn(run);
+        let thread = thread.map_err(|e| ObserverError::io("cannot start the files' thread", e))?;
+        Ok((Self { jobs, newest_snapshot: LogIndex::ZERO, failed_snapshot: None, view_stale: true }, thread))
+    }
+
+    pub(super) fn save_snapshot(&mut self, snapshot: SnapshotFile) {
+        self.failed_snapshot = None;
+        self.newest_snapshot = snapshot.index;
+        self.submit(Job::Snapshot(snapshot));
+    }
+
+    /// Schedules a retry, unless a newer snapshot has been requested since.
+    pub(super) fn on_snapshot_failed(&mut self, snapshot: SnapshotFile) {
+        self.failed_snapshot = Some(snapshot).filter(|snapshot| snapshot.index == self.newest_snapshot);
+    }
+
+    pub(super) fn save_steady_time(&self, time: (LogTime, BootTime)) {
+        self.submit(Job::SteadyTime(time));
+    }
+
+    pub(super) fn mark_view_stale(&mut self) {
+        self.view_stale = true;
+    }
+
+    /// Retries a failed snapshot and refreshes a stale view.
+    pub(super) fn every_second(&mut self, directory: &Directory) {
+        if let Some(snapshot) = self.failed_snapshot.take() {
+            self.submit(Job::Snapshot(snapshot));
+        }
+        if std::mem::take(&mut self.view_stale) {
+            self.submit(Job::RefreshView(Box::new(directory.clone())));
+        }
+    }
+
+    fn submit(&self, job: Job) {
+        // The thread runs as long as this sender exists.
+        let _ = self.jobs.send(job);
+    }
+}
