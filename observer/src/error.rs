@@ -1,4 +1,4 @@
-//! Why an observer could not start or had to stop.
+//! Errors that prevent an observer from starting or force it to stop.
 
 use quorate_host::data_dir::DataDirError;
 use quorate_host::listen::ListenError;

@@ -1,4 +1,4 @@
-//! Everything that happens to an observer comes through one mailbox: this is what it holds.
+//! The events in the mailbox of the observer's event loop.
 
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::observer::{ObserverCore, ObserverEvent};

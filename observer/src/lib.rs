@@ -1,14 +1,16 @@
-//! The observer: the shell around [`quorate_consensus::observer`], its snapshot files and view, its sessions with data
-//! nodes and supervisors, and the public `Directory` and `Admin` services.
+//! The observer process: the shell around [`quorate_consensus::observer`]. [`run_observer`] is its entry point.
+//!
+//! - `node`: start, event loop and shutdown. `event`: the contents of its mailbox.
+//! - [`services`]: the gRPC services `Directory`, `Admin` and `Session`.
+//! - [`routes`]: the routing table that clients watch.
+//! - [`files`]: snapshot files, the sled view and steady time.
 //!
 //! ```text
-//!   thread     what runs there
-//!   I/O        tokio (current thread): sockets, gRPC services, and the turn: drain → ObserverCore::handle → effects
-//!   wal        host::wal: one writer
-//!   files      snapshot files, the sled view
+//!   thread     work
+//!   I/O        single-threaded tokio: sockets, gRPC services, and the event loop around ObserverCore::handle
+//!   wal        the writer of the write-ahead log
+//!   files      snapshot files, the sled view, steady time
 //! ```
-//!
-//! [`run_observer`] is the process.
 
 pub mod config;
 pub mod error;

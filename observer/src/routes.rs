@@ -1,5 +1,5 @@
-//! Routes as clients see them: a full picture for a new watcher, then what changed. From any observer, from what it
-//! has applied; every message carries the directory version, and clients ignore older ones.
+//! The routing table that clients watch: a full snapshot first, then deltas. Every observer serves it from its applied
+//! directory. Each message carries the directory version, and clients ignore older ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! P2: who is permitted to campaign.
+//! Chooses the replica that is permitted to campaign (protocol P2).
 
 use std::cmp::Reverse;
 

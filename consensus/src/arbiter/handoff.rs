@@ -1,4 +1,4 @@
-//! Planned handoffs (H1, H2): may this leader hand over to that node, and where should a drained node's leaders go?
+//! Checks whether a leader may be transferred to a node, and chooses targets for drains and pins (protocol H1, H2).
 
 use std::time::Duration;
 

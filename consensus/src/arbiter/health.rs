@@ -1,4 +1,4 @@
-//! S1: is a partition's leader in order? Causes of suspicion, from the directory and from what was heard.
+//! Assesses the health of a partition's leader from the directory and the cluster view (protocol S1).
 
 use std::fmt;
 use std::time::Duration;

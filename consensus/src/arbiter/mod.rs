@@ -1,13 +1,18 @@
-//! The observer leader's decisions: which partition needs a leader, and who may campaign for it (protocol S1, S3, P2).
+//! The arbiter decides which partitions need a leader, and which replica may campaign (protocol S1, S3, P2).
 //!
-//! Pure and rebuilt with every observer leadership: what must survive is in the directory. It looks at every partition
-//! on every tick (S3) and at those that an event concerns at once.
+//! It holds only soft state, and every observer leader starts with a new one.
 //!
-//! Pace of permits for one partition: the first at once; the next 500 ms, then 1 s, then 2 s after the one before while
-//! nothing changes, from 500 ms again after any event. While nothing in the log ended the old leader, voters veto until
-//! it was silent for F + D (V1b): no second permit is issued before that, since it could only take the place of one
-//! that is still good. When the holder itself is lost, is refused by a voter with a longer log, or the old leader's death
-//! arrives, the next comes at once.
+//! - `view`: the latest reports of the data nodes and the other observers.
+//! - `health`: whether a partition's leader is healthy.
+//! - `candidate`: which replica gets the permit.
+//! - `handoff`: whether and where a leader may be transferred.
+//! - `repair`: which replicas are lost, and the next step of a membership change.
+//!
+//! The first permit for a partition is issued immediately. Further ones back off by 500 ms, 1 s and 2 s, and any event
+//! resets the backoff. Unless the log shows that the old leader has ended, voters refuse until it has been silent for
+//! F + D (V1b). No second permit is issued before then, because it would only supersede a usable one. The next permit
+//! skips the backoff if the holder dies, if a voter with a longer log rejects it, or if the old leader's death is
+//! logged.
 
 mod candidate;
 mod handoff;

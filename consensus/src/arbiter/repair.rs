@@ -1,4 +1,4 @@
-//! Members that are lost, and the steps of a change of members (M1, M2, M4).
+//! Detects lost replicas, and chooses the next step of a membership change (protocol M1, M2, M4).
 
 use std::fmt;
 

@@ -1,5 +1,6 @@
-//! What one observer has heard: sessions, heartbeats and reports of data nodes, and the other observers' last-heard
-//! tables. Every observer keeps it, so that a new observer leader decides at once (protocol L5, S1).
+//! One observer's view of the cluster: the data nodes' sessions and reports, and the other observers' gossip.
+//!
+//! Every observer maintains it, so that a new observer leader can decide immediately (protocol L5, S1).
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

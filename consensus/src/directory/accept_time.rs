@@ -1,4 +1,4 @@
-//! Cluster time that an operator accepted after a leap (W5).
+//! Applies an operator's acceptance of a clock jump (protocol W5).
 
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::AuditRecord;
@@ -9,7 +9,7 @@ use super::Directory;
 impl Directory {
     pub(super) fn accept_time(&mut self, at: LogTime, forward: bool, principal: String, effect: String) -> Applied {
         self.time_accepted = at;
-        // After a leap back it must not lie in wait for logs that begin from now on.
+        // After a backward jump, a future acceptance time must not apply to logs that begin from now on.
         self.leap_accepted = if forward { at } else { self.leap_accepted.min(at) };
         self.record_audit(AuditRecord {
             at_us: at.0,

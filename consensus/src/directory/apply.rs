@@ -1,4 +1,4 @@
-//! Commands change the machine here, deterministically: nothing but the command and the state decides.
+//! Applies commands deterministically: the result depends only on the command and the state.
 
 use quorate_proto::control::{Hello, LockProof, Permit, Retention};
 use quorate_proto::entry::FIRST_LEVEL;

@@ -1,4 +1,4 @@
-//! What is written into the observers' log: [`DirectoryCommand`], protobuf with a schema version.
+//! [`DirectoryCommand`], an entry of the observers' log, and its versioned protobuf encoding.
 
 use bytes::Bytes;
 use prost::Message as _;

@@ -1,4 +1,4 @@
-//! What nodes promise to remember of idempotency keys (I7): a topic whose keys would not fit is refused before it is made.
+//! Checks that the nodes can hold the idempotency windows that a topic asks for (protocol I7).
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use quorate_proto::v1::Reason;
 
 use super::Directory;
 
-/// How many of these replicas each node holds; `holders` names it once per replica.
+/// Counts the replicas per node. `holders` lists a node once per replica.
 pub(crate) fn per_node(holders: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, u64> {
     let mut replicas = BTreeMap::new();
     holders.into_iter().for_each(|node| *replicas.entry(node).or_default() += 1);
@@ -18,8 +18,9 @@ pub(crate) fn per_node(holders: impl IntoIterator<Item = NodeId>) -> BTreeMap<No
 }
 
 impl Directory {
-    /// Whether every node can remember `least` keys for each replica that it holds of a topic. `holders` names a node once per
-    /// replica. What other topics were promised counts, also of deleted ones: they may be restored. `most`: keys that a node remembers.
+    /// Checks that every node can hold the given minimum of keys for each of its replicas of a topic. `holders` lists a
+    /// node once per replica, and the last argument returns a node's capacity. Other topics count too, including
+    /// deleted ones, because those can be restored.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, with the number that would fit.
@@ -61,7 +62,7 @@ impl Directory {
         Err(Refusal::new(Reason::InvalidArgument, what, format!("topic {name}"), action))
     }
 
-    /// Keys that each node promised to remember, but for those of one topic.
+    /// The number of keys that each node has guaranteed to hold, excluding one topic.
     pub(crate) fn keys_promised(&self, without: Option<TopicId>) -> BTreeMap<NodeId, u64> {
         let mut promised = BTreeMap::new();
         for partition in self.partitions.values().filter(|partition| Some(partition.topic) != without) {

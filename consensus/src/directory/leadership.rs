@@ -1,4 +1,5 @@
-//! Who may campaign, who may serve, and what ended whose right to: permits, leases, releases and deaths (P1, L1, H1, S2).
+//! Applies the commands that begin and end a leadership: permits, leases, releases and deaths (protocol P1, L1, H1,
+//! S2).
 
 use quorate_proto::control::{Permit, PermitKind};
 use quorate_proto::ids::{GroupId, Incarnation, NodeId, ReplicaId, Term};
@@ -20,7 +21,7 @@ impl Directory {
         Applied::Permits { died, issued }
     }
 
-    /// B2: as any permit, and it leaves a record of who did what.
+    /// Issues a break-glass permit like any other, and adds an audit record (B2).
     pub(super) fn break_glass(
         &mut self,
         at: LogTime,
@@ -50,8 +51,8 @@ impl Directory {
         Ok(Applied::Permits { died: None, issued: vec![issued] })
     }
 
-    /// P1: epochs grow by one; the candidate is a live incarnation of a member. What ended earlier leaders, and
-    /// whether everything earlier is over, is read from the log here, not taken from the proposer.
+    /// Issues a permit if it has the next epoch and its candidate is a live incarnation of a member (P1). The basis and
+    /// the list of open permits are computed from the directory, not taken from the proposer.
     fn issue(&mut self, mut permit: Permit) -> Option<Permit> {
         let partition = self.partitions.get_mut(&permit.group)?;
         let node = self.nodes.get(&partition.node_of(permit.candidate)?)?;
@@ -59,7 +60,7 @@ impl Directory {
         if permit.epoch != partition.permit_epoch.next() || !live {
             return None;
         }
-        // H1: the handoff that was planned is no longer from this leader.
+        // The leader that the handoff was planned for no longer leads (H1).
         let leads = |lease: &Lease, from, term| {
             (lease.replica, lease.term) == (from, term) && !partition.is_released(from, term)
         };
@@ -68,7 +69,7 @@ impl Directory {
         }
         partition.clear_permits(&self.nodes);
         permit.basis = partition.basis(&self.nodes);
-        // V1b: whatever the candidate itself led before is over by the time it asks.
+        // Any earlier leadership of the candidate itself has ended by the time it campaigns (V1b).
         let open = partition.uncleared.iter().map(Permit::holder).filter(|holder| *holder != permit.holder());
         permit.open = open.collect();
         permit.clear = permit.open.is_empty();
@@ -77,8 +78,8 @@ impl Directory {
         Some(permit)
     }
 
-    /// L1: at once iff the term is greater than that of every lease granted and (replica, term) is not released; a
-    /// newer, unused permit does not matter.
+    /// Grants a lease if its term is higher than that of every earlier lease and has not been released (L1). A newer,
+    /// unused permit does not prevent it.
     pub(super) fn grant(&mut self, group: GroupId, lease: Lease) -> Applied {
         let Some(partition) = self.partitions.get_mut(&group) else { return Applied::LeaseRefused };
         if partition.lease == Some(lease) && !partition.is_released(lease.replica, lease.term) {
@@ -97,7 +98,7 @@ impl Directory {
         }
         partition.lease = Some(lease);
         if partition.change.is_some() {
-            // Who leads decides what a node hosts while its replica is being replaced.
+            // While a replica is being replaced, the assignments depend on the leader.
             self.bump_topology();
         } else {
             self.bump();
@@ -116,15 +117,15 @@ impl Directory {
         Applied::Released
     }
 
-    /// A process of the node that began before `incarnation` leads, and nothing proves that it is gone: it may run elsewhere, and the
-    /// newer one with a copy of its disk (S2).
+    /// Whether an incarnation of the node older than `incarnation` still leads a partition. It may be running
+    /// elsewhere, if the newer one started from a copy of its disk (S2).
     #[must_use]
     pub fn older_leads(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let older = |(on, lease): (NodeId, Lease)| on == node && lease.incarnation < incarnation;
         self.partitions.values().any(|partition| partition.leader(&self.nodes).is_some_and(older))
     }
 
-    /// True if it was news.
+    /// Records a death. Returns `false` if it was already known.
     pub(super) fn die(&mut self, node: NodeId, incarnation: Incarnation) -> bool {
         let Some(record) = self.nodes.get_mut(&node) else { return false };
         if incarnation <= record.dead {

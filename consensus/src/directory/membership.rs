@@ -1,11 +1,11 @@
-//! Changes of a partition's members (M1): one at a time per partition, each a task with an id.
+//! Membership changes (protocol M1). A partition has at most one at a time, and each is a task with an ID.
 //!
 //! ```text
 //!  BeginChange ─► Learn ─┬─► AdvanceChange(Promote) ─► FinishChange: the new replica takes the old one's place
 //!                        └─► AdvanceChange(Cancel)  ─► FinishChange: nothing changed, the learner is retired
 //! ```
-//! The leader of the partition does the Raft side by what its node is assigned; the observer leader advances the task
-//! by what that leader reports.
+//! The partition leader changes the Raft membership according to its node's assignments. The observer leader advances
+//! the task according to that leader's reports.
 
 use std::collections::BTreeMap;
 
@@ -16,35 +16,35 @@ use quorate_proto::time::LogTime;
 
 use super::{Applied, Directory, Node, Partition};
 
-/// Tasks that are over and still shown.
+/// The number of tasks retained for display. A running task is never evicted.
 pub const TASKS_KEPT: usize = 1_000;
-/// Retired replicas remembered per partition, for nodes that were away.
+/// The number of removed replicas retained per partition, for nodes that were offline.
 const RETIRED_KEPT: usize = 32;
 
-/// A change of members, running or over.
+/// A running or finished membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Task {
-    /// Names it.
+    /// The task's ID.
     pub id: TaskId,
     /// The partition.
     pub group: GroupId,
-    /// The replica to be, and its node.
+    /// The new replica and its node.
     pub add: (ReplicaId, NodeId),
-    /// The replica whose place it takes, and its node.
+    /// The replaced replica and its node.
     pub remove: (ReplicaId, NodeId),
-    /// How far it is, or was when it ended.
+    /// The current or final phase.
     pub phase: ChangePhase,
-    /// Why it was begun, for people.
+    /// A human-readable reason for the change.
     pub reason: String,
-    /// Cluster time of its begin.
+    /// Cluster time of its start.
     pub begun: LogTime,
     /// Cluster time of its end; `None` while it runs.
     pub ended: Option<LogTime>,
-    /// Why it was given up; empty = it was not.
+    /// The reason for its cancellation; empty if it was not cancelled.
     pub cancelled: String,
 }
 
-/// Why the change of `remove` to a replica on `node` is not possible, by the directory alone.
+/// Why the directory forbids replacing `remove` by a replica on `node`, if it does.
 fn objection(nodes: &BTreeMap<NodeId, Node>, partition: &Partition, remove: ReplicaId, node: NodeId) -> Option<String> {
     if partition.change.is_some() {
         return Some("another change of its members is under way".to_owned());
@@ -77,10 +77,10 @@ impl Directory {
         self.tasks.iter().find(|task| task.id == id)
     }
 
-    /// Whether the replica may be replaced by one on `node`, by what the log says.
+    /// Checks that the directory allows replacing the replica by one on `node`.
     ///
     /// # Errors
-    /// Why not.
+    /// `UNKNOWN_TOPIC`; `REFUSED_UNSAFE` with the reason.
     pub fn check_change(&self, group: GroupId, remove: ReplicaId, node: NodeId) -> Result<(), Refusal> {
         let action = "see `quorate partition describe` and `quorate task list`";
         let subject = || format!("{}, {remove} to {node}", self.label(group));
@@ -127,7 +127,7 @@ impl Directory {
         Ok(Applied::ChangeBegun(task))
     }
 
-    /// Only a learning replica is promoted or given up.
+    /// Promotes or cancels a change whose new replica is still a learner.
     pub(super) fn advance_change(&mut self, group: GroupId, task: TaskId, to: ChangePhase, why: String) -> Applied {
         let change = self.partitions.get_mut(&group).and_then(|p| p.change.as_mut());
         let Some(change) = change.filter(|c| c.task == task && c.phase == ChangePhase::Learn && c.phase != to) else {
@@ -135,7 +135,7 @@ impl Directory {
         };
         change.phase = to;
         if to == ChangePhase::Promote {
-            // From here on there are two who must agree.
+            // The sole survivor now has a second voter.
             if let Some(partition) = self.partitions.get_mut(&group) {
                 partition.alone = None;
             }
@@ -161,8 +161,8 @@ impl Directory {
         Applied::ChangeFinished(task)
     }
 
-    /// B2: `alone` is the whole membership from now on. The others are lost, whatever their disks hold, and are replaced; a change
-    /// that is under way ends, whatever became of it.
+    /// Makes one replica the only member (B2). The others count as lost, whatever their disks hold, and are replaced
+    /// later. A change in progress ends.
     pub(super) fn give_up_others(&mut self, at: LogTime, group: GroupId, alone: ReplicaId) {
         let Some(partition) = self.partitions.get_mut(&group) else { return };
         if let Some(change) = partition.change {
@@ -181,20 +181,20 @@ impl Directory {
         self.bump_topology();
     }
 
-    /// The node came up with another, empty disk: what it hosted is lost (M1).
+    /// Marks all replicas on the node as lost, because it registered with an empty disk (M1).
     pub(super) fn lose_replicas_on(&mut self, node: NodeId) {
         self.purged.retain(|(.., on)| *on != node);
         for partition in self.partitions.values_mut() {
             let lost: Vec<ReplicaId> = partition.all().filter(|(_, on)| *on == node).map(|(r, _)| r).collect();
             partition.lost.extend(lost);
-            // Nothing of them is left there.
+            // No retired data is left to delete there.
             partition.retired.retain(|(_, on)| *on != node);
         }
     }
 }
 
 impl Partition {
-    /// Members, and the replica that is to become one.
+    /// The members, followed by the new replica of a change in progress.
     pub fn all(&self) -> impl Iterator<Item = (ReplicaId, NodeId)> + '_ {
         self.replicas.iter().copied().chain(self.change.map(|change| (change.add, change.node)))
     }
@@ -212,8 +212,8 @@ impl Partition {
             ChangePhase::Learn | ChangePhase::Cancel => (change.add, change.node),
         };
         self.config_version = self.config_version.next();
-        // It is out of the membership for good: neither its permits nor its releases matter any more. (A permit that
-        // it has not spent elects nobody: no member steps its messages, M3.)
+        // The replica has left for good, so its permits and releases no longer matter. An unused permit cannot elect
+        // it, because no member accepts its messages (M3).
         self.lost.remove(&leaves.0);
         self.released.remove(&leaves.0);
         self.uncleared.retain(|permit| permit.candidate != leaves.0);

@@ -1,8 +1,12 @@
-//! The observers' machine: nodes, topics, partitions, permits, leases, releases, deaths and the record of failovers.
-//! Changed by committed commands only, identically on every observer (`docs/protocol`: P1, L1, S2).
+//! The directory: the observers' replicated state machine. It holds nodes, topics, partitions, permits, leases,
+//! releases, deaths and failover records, and changes only through committed commands (protocol P1, L1, S2).
 //!
-//! Identifiers are counters of the machine and never reused. Versions only grow. Facts only accumulate: a death, a
-//! release or a grant is never taken back, so an observer that lags may refuse by what it knows, but must not consent.
+//! IDs are never reused and versions only grow. A death, release or grant is never undone. A lagging observer may
+//! therefore refuse a request based on its state, but must not approve one.
+//!
+//! - `model`: the records. `command`, `topic_command`, `schema`: the log entries. `snapshot`: the encoded state.
+//! - `apply`: dispatches commands to `leadership`, `membership`, `topics`, `accept_time` and `rebuild`.
+//! - `placement`, `key_capacity`: where a new topic goes, and whether it fits. `operations`: idempotent retries.
 
 mod accept_time;
 mod apply;

@@ -1,4 +1,4 @@
-//! Records of the directory and what can be read off them.
+//! The records of the directory, and the queries on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Where the replicas of a new topic go: live nodes in distinct fault domains, fewest replicas first; the preferred
-//! first leader of each partition is the one preferred least so far, so that leaders spread.
+//! Places the replicas of a new topic on live nodes in distinct fault domains, least loaded first. The preferred leader
+//! of each partition is the node that is preferred least often so far, which spreads the leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 

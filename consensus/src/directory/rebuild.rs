@@ -1,8 +1,8 @@
-//! The directory made anew from what the data nodes know (M5), after the observers' disks are lost.
+//! Rebuilds the directory from a data node's cached copy after the observers lost their disks (protocol M5).
 //!
-//! A node keeps the newest directory that it was shown; it is shown one whenever nodes, topics or members change. What
-//! changed since – permits, leases, releases – is in no such picture, so everything that fences is raised beyond whatever may
-//! have been given out: nothing issued by the rebuilt directory is ever taken for something older.
+//! A node receives a new copy whenever nodes, topics or members change. The copy lacks later permits, leases and
+//! releases. Every fencing counter therefore jumps beyond any value that may have been issued, so that nothing from the
+//! rebuilt directory can be mistaken for something older.
 
 use bytes::Bytes;
 use quorate_proto::control::{Permit, PermitKind};

@@ -1,4 +1,4 @@
-//! Which schema of the observers' log this software reads, and why a command cannot be read.
+//! The schema version of the observers' log, and the errors of decoding a command.
 
 use quorate_proto::convert::ConvertError;
 use quorate_proto::entry::FEATURE_LEVEL;

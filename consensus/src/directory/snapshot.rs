@@ -1,4 +1,4 @@
-//! The machine as a snapshot: protobuf `DirectoryState` with a schema version.
+//! Encodes and decodes a snapshot of the directory: the versioned protobuf message `DirectoryState`.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use super::schema::{KNOWN_LEVEL, SCHEMA};
 use super::topic_command::millis;
 use super::{Deleted, Directory, Node, Partition, Task, Topic};
 
-/// Why a snapshot is not taken.
+/// Why a snapshot cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
     /// Not protobuf.
@@ -31,7 +31,7 @@ pub enum StateError {
     /// The cluster was finalized by newer software.
     #[error("the cluster uses feature level {0}, this software knows {FEATURE_LEVEL}: use a newer version")]
     Level(u64),
-    /// A record means nothing.
+    /// A record is invalid.
     #[error("snapshot record {0}")]
     Record(String),
 }
@@ -41,7 +41,7 @@ fn bad(what: impl ToString) -> StateError {
 }
 
 impl Directory {
-    /// The whole machine.
+    /// Encodes the whole directory.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let node = |n: &Node| wire::NodeRecord {
@@ -90,7 +90,7 @@ impl Directory {
         state.encode_to_vec().into()
     }
 
-    /// From a snapshot.
+    /// Decodes a snapshot.
     ///
     /// # Errors
     /// [`StateError`]: the snapshot is not used.
@@ -113,7 +113,7 @@ impl Directory {
             leap_accepted: LogTime(raw.leap_accepted_us),
             next_group: GroupId(raw.next_group),
             next_replica: ReplicaId(raw.next_replica),
-            // Written before there were tasks: none were.
+            // Task IDs start at 1.
             next_task: TaskId(raw.next_task.max(1)),
             level: known_level(raw.feature_level)?,
             ..Self::default()
@@ -162,7 +162,7 @@ fn topic_from_wire(raw: wire::TopicRecord) -> Result<Topic, StateError> {
         groups: raw.groups.into_iter().map(GroupId).collect(),
         created: LogTime(raw.created_at_us),
         retention: Retention::from_numbers(raw.retention_age_ms, raw.retention_bytes, raw.keys_min),
-        // It goes before nothing is left.
+        // A deleted topic is purged before its remaining time is stored as zero.
         deleted: (raw.deleted_left_ms > 0).then_some(deleted),
     })
 }

@@ -1,4 +1,4 @@
-//! Commands about a topic that is there: its settings, its deletion, its restoration.
+//! Commands for an existing topic: alter, delete, restore, and count down the grace period.
 
 use std::time::Duration;
 

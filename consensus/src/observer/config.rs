@@ -1,4 +1,4 @@
-//! What an observer's core is told at its start, and its bounds.
+//! The configuration of an observer's core, and the errors of its start.
 
 use std::fmt;
 
@@ -9,28 +9,29 @@ use quorate_proto::time::{BootTime, LogTime};
 use crate::space::Marks;
 use crate::timing::Timing;
 
-/// What an observer's core is told at its start.
+/// The configuration of an observer's core.
 #[derive(Clone, Debug)]
 pub struct ObserverConfig {
-    /// The cluster; sessions of another one are refused.
+    /// The cluster's ID. Sessions from another cluster are rejected.
     pub cluster: ClusterId,
-    /// Who this observer is, as the others and operators see it. Its incarnation is already durable (B1).
+    /// The identity of this observer. Its incarnation is already durable (protocol B1).
     pub me: ObserverInfo,
-    /// All observers, this one included: the members of the directory's group.
+    /// All observers, including this one. They are the members of the directory's Raft group.
     pub members: Vec<NodeId>,
     /// Durations of the protocol.
     pub timing: Timing,
-    /// Jitter of the election time-out is drawn from this.
+    /// Seed for the jitter of the election timeout.
     pub seed: u64,
-    /// A snapshot file is asked for after this many applied entries.
+    /// The number of applied entries between two snapshots.
     pub snapshot_entries: u64,
-    /// Free space at which the observer changes what it does (B5).
+    /// Thresholds of free disk space (protocol B5).
     pub marks: Marks,
-    /// Its disk: another one is another memory (M1).
+    /// The ID of the observer's disk. It changes when the disk is replaced (protocol M1).
     pub disk: DiskId,
-    /// What its log is worth (B2); not [`Memory::Sound`]: it votes only after all others answered.
+    /// Whether the log can be trusted (protocol B2). If not, the observer votes only after all others have acknowledged
+    /// it.
     pub memory: Memory,
-    /// What [`KeepTime`](super::ObserverEffect::KeepTime) said last, if its host did not boot since.
+    /// The last [`KeepTime`](super::ObserverEffect::KeepTime) value, unless the host has rebooted since.
     pub steady_time: Option<(LogTime, BootTime)>,
 }
 
@@ -38,7 +39,7 @@ pub struct ObserverConfig {
 pub const SNAPSHOT_ENTRIES: u64 = 2_000;
 
 impl ObserverConfig {
-    /// With the default bounds.
+    /// A configuration with default durations and limits.
     #[must_use]
     pub fn new(cluster: ClusterId, me: ObserverInfo, members: Vec<NodeId>, seed: u64) -> Self {
         let (timing, marks) = (Timing::default(), Marks::default());
@@ -47,7 +48,7 @@ impl ObserverConfig {
         Self { cluster, me, members, timing, seed, snapshot_entries, marks, disk, memory, steady_time: None }
     }
 
-    /// This observer.
+    /// This observer's node ID.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.me.node
@@ -60,8 +61,7 @@ impl ObserverConfig {
     }
 }
 
-/// Replica of the directory's group that an observer hosts: numbered like its node, as the group's membership is
-/// its configuration.
+/// The ID of an observer's replica of the directory. It equals the node ID, because the membership is static.
 #[must_use]
 pub fn replica_of(observer: NodeId) -> ReplicaId {
     ReplicaId(observer.get())
@@ -73,18 +73,18 @@ pub fn observer_of(replica: ReplicaId) -> NodeId {
     NodeId(replica.get())
 }
 
-/// Why an observer can't start from what its disk holds.
+/// Why an observer cannot start from its disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StartError {
     /// The snapshot file does not decode.
     BadSnapshot(String),
-    /// Newer software wrote the snapshot. Nothing is wrong with it.
+    /// A newer version wrote the snapshot. The file is not damaged.
     Newer(String),
     /// The log names other observers than the configuration.
     Members(String),
     /// The log begins after the newest snapshot: entries between them are missing.
     Gap(String),
-    /// raft-rs would not run on this log.
+    /// raft-rs rejects the log.
     Quarantined(String),
 }
 

@@ -1,4 +1,4 @@
-//! What an observer's core asks its shell to do, in order.
+//! The outputs of an observer's core. The shell executes them in order.
 
 use bytes::Bytes;
 use quorate_proto::control::{LastHeard, Memory, Room, SessionDown};
@@ -10,94 +10,95 @@ use crate::effect::{Note, PersistWrite};
 use crate::envelope::{Envelope, Lane};
 use crate::space::Ballast;
 
-/// An order to the observer's shell.
+/// A command for the observer's shell.
 #[derive(Debug)]
 pub enum ObserverEffect {
-    /// Write and flush; then `Persisted`.
+    /// Write and flush, then report `Persisted`.
     Persist(PersistWrite),
-    /// To another observer.
+    /// Send a Raft message to another observer.
     Send {
-        /// Which.
+        /// The recipient.
         node: NodeId,
-        /// Which connection.
+        /// The traffic class.
         lane: Lane,
-        /// What.
+        /// The message.
         envelope: Box<Envelope>,
     },
-    /// Last-heard table for the observer leader (every observer gets it).
+    /// Send this gossip to all other observers.
     Gossip(LastHeard),
-    /// To a data node's session.
+    /// Send a message to a data node.
     Session {
-        /// Which session.
+        /// The session.
         session: Ticket,
-        /// What.
+        /// The message.
         message: Box<SessionDown>,
     },
     /// Close the session.
     CloseSession {
-        /// Which.
+        /// The session.
         session: Ticket,
     },
-    /// The directory changed: push route deltas, refresh the view. Read it through `ObserverCore::directory()`.
+    /// The directory changed: push route deltas and refresh the sled view. Read it with `ObserverCore::directory`.
     DirectoryChanged {
         /// New version.
         version: DirectoryVersion,
     },
-    /// Answer to an exit notice: logged, or why not.
+    /// Answer an exit notice.
     ExitAnswer {
-        /// Which.
+        /// The request.
         ticket: Ticket,
-        /// Ok = logged.
+        /// `Ok` if the death is logged.
         result: Result<(), Refusal>,
     },
-    /// Answer to an administrator.
+    /// Answer an administrative request.
     AdminAnswer {
-        /// Which.
+        /// The request.
         ticket: Ticket,
-        /// Version in which the change is applied.
+        /// The directory version that contains the change.
         result: Result<DirectoryVersion, Refusal>,
     },
-    /// Write the snapshot file (beside, flush, rename, keep two); then `SnapshotSaved`: the log is compacted after it.
+    /// Write a snapshot file atomically, then report `SnapshotSaved`. The log is compacted only after that.
     SaveSnapshot {
-        /// Position.
+        /// Index of the snapshot's last entry.
         index: LogIndex,
-        /// Term.
+        /// Term of the snapshot's last entry.
         term: Term,
         /// `DirectoryState`, encoded.
         data: Bytes,
     },
-    /// The directory was replaced by a received snapshot: rebuild every view.
+    /// A snapshot from the leader replaced the directory. Rebuild everything derived from it.
     Restored {
-        /// Position.
+        /// Index of the snapshot's last entry.
         index: LogIndex,
     },
-    /// This observer can't go on (its log or a command of it means nothing to this software): stop the process.
+    /// Stop the process, because the log contains something that this version cannot apply.
     Fatal(String),
-    /// Its memory (B2): tell the operator. A sound one needs no marker any more at the next start.
+    /// Log the state of the rejoin barrier (protocol B2). Once the log is trusted again, remove the marker file.
     Memory {
-        /// What its log is worth.
+        /// Whether the log can be trusted.
         memory: Memory,
-        /// What that means now.
+        /// A description for the operator.
         text: String,
     },
-    /// End this life and start anew, with an incarnation greater than this one.
+    /// Restart the process with a higher incarnation.
     StartAgain {
         /// The incarnation to exceed.
         above: Incarnation,
-        /// Its log is not to be trusted, for this reason: the next start must know.
+        /// Why the log cannot be trusted, if that is so. It must be stored for the next start.
         forgot: Option<String>,
     },
-    /// Cluster time without leaps, and when it was that: keep it for the next start on this boot of the host (W5). It needs no flush.
+    /// Save steady time, and the moment at which it was read, for the next start on this boot of the host (protocol
+    /// W5). No flush is needed.
     KeepTime((LogTime, BootTime)),
-    /// Who leads the observers changed.
+    /// The observer leader changed.
     LeaderChanged {
-        /// Who.
+        /// The new leader, if it is known.
         leader: Option<NodeId>,
     },
-    /// The room on the disk changed (B5).
+    /// The level of free disk space changed (protocol B5).
     Room(Room),
-    /// Remove the ballast, or make it again (B5).
+    /// Remove or recreate the ballast file (protocol B5).
     Ballast(Ballast),
-    /// For operators, metrics and coverage.
+    /// An event for logs, metrics and the simulator's coverage.
     Note(Note),
 }

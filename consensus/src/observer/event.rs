@@ -1,4 +1,4 @@
-//! What happens to an observer.
+//! The inputs of an observer's core.
 
 use bytes::Bytes;
 use quorate_proto::control::{ExitNotice, LastHeard, Retention, RetentionChange, SessionUp};
@@ -10,127 +10,127 @@ use quorate_proto::time::LogTime;
 use crate::envelope::Envelope;
 use crate::space::Free;
 
-/// A change asked for by an administrator; answered once applied.
+/// An administrative request. It is answered when its command is applied.
 #[derive(Clone, Debug)]
 pub enum AdminRequest {
-    /// Something that must not be done twice, however often the call is repeated or how late a copy comes.
+    /// Executes `request` at most once, even if the call is retried or a duplicate arrives late.
     Once {
-        /// Names the call.
+        /// Identifies the call across retries.
         operation: OperationId,
-        /// What; not one that has a name already.
+        /// A request without an operation ID of its own.
         request: Box<AdminRequest>,
     },
-    /// Make a topic.
+    /// Creates a topic.
     CreateTopic {
-        /// `namespace/name`, already checked.
+        /// `namespace/name`, already validated.
         name: String,
-        /// How many partitions.
+        /// The number of partitions.
         partitions: u32,
-        /// Random ids drawn by the shell: of the operation and of the topic to be.
+        /// Identifies the call across retries.
         operation: OperationId,
-        /// Topic id if it is new.
+        /// A random ID, used if the topic is new.
         topic_id: TopicId,
-        /// How long its records are kept, already checked.
+        /// The retention, already validated.
         retention: Retention,
     },
-    /// Keep a topic's records for another time.
+    /// Changes a topic's retention.
     AlterTopic {
         /// `namespace/name`.
         name: String,
-        /// What changes; what comes of it is checked.
+        /// The settings to change.
         change: RetentionChange,
-        /// Names the call.
+        /// Identifies the call across retries.
         operation: OperationId,
-        /// Who asks, for the audit record.
+        /// The caller, for the audit record.
         principal: String,
     },
-    /// Delete a topic, by a plan that was shown before. Its data stay for a while.
+    /// Deletes a topic according to a plan. Its data is retained for a grace period.
     DeleteTopic {
         /// `namespace/name`.
         name: String,
         /// The plan's token.
         plan: String,
-        /// Names the call.
+        /// Identifies the call across retries.
         operation: OperationId,
-        /// Who asks, for the audit record.
+        /// The caller, for the audit record.
         principal: String,
     },
-    /// Bring a deleted topic back.
+    /// Restores a deleted topic.
     RestoreTopic {
         /// `namespace/name`.
         name: String,
-        /// Which one, where several had that name.
+        /// Selects the topic if several deleted ones have this name.
         id: Option<TopicId>,
-        /// Names the call.
+        /// Identifies the call across retries.
         operation: OperationId,
-        /// Who asks, for the audit record.
+        /// The caller, for the audit record.
         principal: String,
     },
-    /// Move a partition's leader (H1). Answered once the target serves, or once it is clear that it will not.
+    /// Transfers a partition's leadership (protocol H1). Answered when the handoff has succeeded or failed.
     Handoff {
         /// `namespace/name`.
         topic: String,
-        /// Which partition.
+        /// The partition number.
         partition: PartitionNo,
         /// Name or number of the node.
         to: String,
-        /// It belongs there from now on.
+        /// Pins the leader to that node.
         pin: bool,
     },
-    /// Drain a node, or take that back (H2). Answered once logged; the leaders follow.
+    /// Starts or ends the drain of a node (protocol H2). Answered before the leaders have moved.
     Drain {
         /// Name or number of the node.
         node: String,
-        /// Drain it.
+        /// `true` starts the drain.
         draining: bool,
     },
-    /// Give a replica of a partition a new place, or the same place anew (M1). Answered once the task is logged.
+    /// Replaces a replica, on the same node or on another one (protocol M1). Answered when the task is logged.
     Replace {
         /// `namespace/name`.
         topic: String,
-        /// Which partition.
+        /// The partition number.
         partition: PartitionNo,
-        /// Name or number of the node whose replica goes.
+        /// Name or number of the old replica's node.
         from: String,
-        /// Name or number of the node where the new one is to be; may be the same.
+        /// Name or number of the new replica's node. It may be the same.
         to: String,
     },
-    /// Permit the replica on a node although too few logs may vote (B2), by a plan that was shown before.
+    /// Permits the replica on `node` to campaign although too few logs may vote (protocol B2).
     BreakGlass {
         /// `namespace/name`.
         topic: String,
-        /// Which partition.
+        /// The partition number.
         partition: PartitionNo,
         /// Name or number of the node.
         node: String,
         /// The plan's token.
         plan: String,
-        /// Who asks, for the audit record.
+        /// The caller, for the audit record.
         principal: String,
     },
-    /// Make the directory anew from what the data nodes know (M5).
+    /// Rebuilds the directory from the data nodes' cached copies (protocol M5).
     Rebuild {
         /// The plan's token.
         plan: String,
-        /// Who asks, for the audit record.
+        /// The caller, for the audit record.
         principal: String,
     },
-    /// Let the cluster use what everybody understands by now.
+    /// Raises the feature level to the highest one that all nodes support.
     Finalize,
-    /// Cluster time is right after it leapt (W5), by a plan that was shown before.
+    /// Accepts cluster time after a clock jump (protocol W5).
     AcceptTime {
         /// The plan's token.
         plan: String,
-        /// Who asks, for the audit record.
+        /// The caller, for the audit record.
         principal: String,
     },
-    /// Give a change of members up, as long as it only learns.
+    /// Cancels a membership change whose new replica is still a learner.
     CancelTask(TaskId),
-    /// Leave the place of a partition's leader to the cluster again.
+    /// Removes the pin of a partition's leader.
     Unpin {
         /// `namespace/name`.
         topic: String,
-        /// Which partition.
+        /// The partition number.
         partition: PartitionNo,
     },
 }
@@ -138,70 +138,72 @@ pub enum AdminRequest {
 /// An event of an observer.
 #[derive(Debug)]
 pub enum ObserverEvent {
-    /// At the latest when `next_deadline` says. `wall`: this observer's wall clock (only for the median, W5).
+    /// A timer tick. It must arrive no later than `next_deadline`.
     Tick {
-        /// Wall clock.
+        /// This observer's wall clock. It is used only for cluster time (protocol W5).
         wall: LogTime,
     },
-    /// Its log holds an old file that cannot be read (B6): what counts is in memory, in snapshots and with the others.
+    /// An old file of the write-ahead log is unreadable (protocol B6). The state is still intact in memory, in the
+    /// snapshots and on the other observers.
     LogDamaged,
     /// A Raft message from another observer.
     Peer(Box<Envelope>),
-    /// Another observer's table.
+    /// Gossip from another observer.
     LastHeard(LastHeard),
     /// The write `id` is flushed.
     Persisted {
         /// Always [`GroupId::DIRECTORY`].
         group: GroupId,
-        /// Which write.
+        /// The write.
         id: PersistId,
     },
     /// A data node's session opened. `session` is unique within the process.
     SessionOpened {
-        /// Names the session.
+        /// Identifies the session.
         session: Ticket,
     },
-    /// A message on it; the first is `Hello`.
+    /// A message from a data node. The first one is `Hello`.
     Session {
-        /// Which session.
+        /// The session.
         session: Ticket,
-        /// What.
+        /// The message.
         message: Box<SessionUp>,
     },
-    /// It broke: suspicion may start early, proof it is not (S2).
+    /// A session's connection broke. The node may become suspect sooner, but this does not prove its death (protocol
+    /// S2).
     SessionClosed {
-        /// Which.
+        /// The session.
         session: Ticket,
     },
-    /// A supervisor's word. Answered once logged (or refused).
+    /// A supervisor reports a process exit. Answered when it is logged or refused.
     ExitNotice {
-        /// Names the answer.
+        /// Addresses the answer.
         ticket: Ticket,
-        /// What.
+        /// The notice.
         notice: ExitNotice,
     },
     /// An administrator's request.
     Admin {
-        /// Names the answer.
+        /// Addresses the answer.
         ticket: Ticket,
-        /// What.
+        /// The request.
         request: AdminRequest,
     },
-    /// The snapshot file asked for is durable.
+    /// The requested snapshot file is durable.
     SnapshotSaved {
-        /// Position.
+        /// Index of its last entry.
         index: LogIndex,
-        /// Term.
+        /// Term of its last entry.
         term: Term,
         /// Same bytes as in the effect.
         data: Bytes,
     },
-    /// The routes of this version went out to the connected clients (for the failover record).
+    /// The routes of this version were sent to the connected clients. Used for failover records.
     RoutesPushed {
         /// Directory version.
         version: quorate_proto::ids::DirectoryVersion,
     },
-    /// What is free on the observer's disk, once a second (B5). The first one before anything else.
+    /// The free disk space, once per second (protocol B5). The first measurement precedes all other events.
     Space(Vec<Free>),
     /// A connection to another observer broke.
     PeerLost(NodeId),

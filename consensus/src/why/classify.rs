@@ -7,7 +7,7 @@ use quorate_proto::control::Room;
 use super::facts::{Ailment, Facts, LeaderFacts, Process, ReplicaFacts, Verdict};
 use super::state::State;
 
-/// For how long the state of being served, or not, lasts.
+/// How long the partition has been available, or unavailable.
 pub(super) fn since(facts: &Facts, state: State) -> Option<Duration> {
     if state == State::Slow {
         return None;
@@ -23,17 +23,17 @@ pub(super) fn since(facts: &Facts, state: State) -> Option<Duration> {
         _ => None,
     };
     match (facts.last_served, lost) {
-        // The last report that it was served is up to one heartbeat older than the loss itself.
+        // The last report of serving can be up to one heartbeat older than the failure.
         (Some(served), Some(lost)) if served.saturating_sub(lost) <= facts.bounds.heartbeat => Some(served.min(lost)),
         (served, lost) => served.or(lost),
     }
 }
 
-/// The first rule that holds.
+/// The state of the partition. The first matching rule wins.
 #[must_use]
 pub fn state_of(facts: &Facts) -> State {
     let led = facts.leader.as_ref();
-    // A report counts as long as its node is there; the connection breaks before anybody knows why.
+    // A report counts only while its node is connected, because the connection breaks before the cause is known.
     let there = led.is_some_and(|leader| {
         facts.replicas.iter().any(|replica| replica.node == leader.node && replica.process == Process::Up)
     });
@@ -67,7 +67,7 @@ pub fn state_of(facts: &Facts) -> State {
     }
 }
 
-/// Why a leader that may serve acknowledges nothing, if that is so.
+/// Why a serving leader acknowledges nothing, if that is the case.
 fn blocked(facts: &Facts, leader: &LeaderFacts) -> Option<State> {
     let own_disk = facts.replicas.iter().any(|replica| replica.node == leader.node && replica.room != Room::Ample);
     let with_space = facts.replicas.iter().filter(|replica| replica.room != Room::Full).count();
@@ -77,7 +77,7 @@ fn blocked(facts: &Facts, leader: &LeaderFacts) -> Option<State> {
     leader.current_stall().map(|_| State::Stalled)
 }
 
-/// B2: whoever could come back by itself would have by now.
+/// Whether the missing replicas have had enough time to return by themselves (B2).
 pub(super) fn is_late(facts: &Facts) -> bool {
     let known = facts.stuck.or_else(|| since(facts, State::NoMajority));
     known.is_some_and(|span| span >= facts.bounds.operator)
@@ -86,7 +86,7 @@ pub(super) fn is_late(facts: &Facts) -> bool {
 fn leaderless(facts: &Facts) -> State {
     let sound = facts.replicas.iter().filter(|replica| replica.is_sound()).count();
     if sound < facts.majority {
-        // B2: a suspect log vetoes, so its replica is up and yet does not count.
+        // A replica with a suspect log is up but refuses to vote (B2).
         let suspect = facts.replicas.iter().any(|replica| {
             matches!(
                 replica.ailment(),
@@ -105,7 +105,7 @@ fn leaderless(facts: &Facts) -> State {
     if facts.permit.is_some() {
         return State::Electing;
     }
-    // Permitted is only a replica that follows: one that still calls itself leader must resign first.
+    // Only a follower gets a permit. A replica that still reports itself as leader must step down first.
     let able = |replica: &&ReplicaFacts| replica.is_sound() && replica.report.is_some_and(|report| !report.leads);
     if facts.replicas.iter().any(|replica| able(&replica)) {
         State::Leaderless

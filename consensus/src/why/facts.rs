@@ -1,5 +1,5 @@
-//! What is known of a partition at one instant: the input of [`explain`](super::explain). Plain data with names in it,
-//! so that every state can be written down in a test.
+//! The input of [`explain`](super::explain): what is known about a partition at one instant. It is plain data with
+//! names instead of IDs, so that a test can construct every state.
 
 use std::time::Duration;
 

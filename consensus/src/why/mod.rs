@@ -1,13 +1,10 @@
-//! `why`: what a partition is doing, in words (not serving since when, who waits for what, what happens next, what must
-//! a person do). A pure function: [`Facts`] in, [`Explanation`] out.
+//! `quorate why`: explains a partition's state, what it waits for, what happens next, and what an operator must do.
 //!
 //! ```text
-//!  observer core ── gather ──► Facts ── state_of ──► State ── words ──► Explanation ──► operator
-//!  (directory, view, leases,             (first rule that holds)        + remarks about replicas
-//!   arbiter, handoffs)
+//!  observer core ──► Facts ── classify ──► State ── render ──► Explanation (with remarks about the replicas)
 //! ```
-//! What an observer that does not lead says is hearsay, and says so; it is all there is while the observers have no
-//! majority.
+//! It is a pure function from [`Facts`] to [`Explanation`]. A follower's explanation is not authoritative and says so.
+//! It is still the only one available while the observers have no majority.
 
 mod classify;
 mod facts;

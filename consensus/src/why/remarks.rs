@@ -1,4 +1,4 @@
-//! What stands beside the answer: replicas that are not in order, pins, drains; and about the observers.
+//! The remarks that accompany an explanation: unhealthy replicas, pins, drains, and problems of the observers.
 
 use quorate_proto::control::{ChangePhase, Memory, Strain};
 use quorate_proto::time::spoken;

@@ -1,5 +1,5 @@
-//! The words for each state. Every answer has four parts: what is so, who waits for what, what happens next, what the
-//! reader must do.
+//! The text for each state. It has four parts: the situation, what the partition waits for, what happens next, and what
+//! the operator must do.
 
 use quorate_proto::control::{Room, StallCause};
 use quorate_proto::time::spoken;
@@ -9,7 +9,7 @@ use super::facts::{Ailment, AtLeast, Facts, LeaderFacts, ReplicaFacts, Verdict};
 use super::state::State;
 use crate::arbiter::Cause;
 
-/// The four parts.
+/// The four parts of an explanation.
 pub(super) struct Words {
     pub what: String,
     pub waits_for: String,
@@ -17,8 +17,7 @@ pub(super) struct Words {
     pub action: String,
 }
 
-/// If this still stands by then, something is wrong that the cluster does not heal: every fault that leaves a majority
-/// is over within 15 s.
+/// The advice for transient states. The cluster recovers within 15 s from every fault that leaves a majority.
 const WAIT: &str = "Clients are affected. Ask again in 15 s, and follow the runbook if it has not recovered.";
 
 pub(super) fn words(facts: &Facts, state: State) -> Words {
@@ -252,7 +251,7 @@ fn holder_unheard(facts: &Facts) -> Words {
     )
 }
 
-/// What ended the old leader.
+/// The cause of the failover.
 fn reason(facts: &Facts) -> String {
     let Verdict::Leaderless { cause, was, .. } = &facts.health else { return "no leader is known".to_owned() };
     let who = was.as_deref().unwrap_or("the leader");
@@ -300,12 +299,12 @@ fn electing(facts: &Facts) -> Words {
     )
 }
 
-/// A fact ended the old leader: voters need not wait for its silence.
+/// Whether the log shows that the old leader has ended, so that voters need not wait for its silence.
 fn over(facts: &Facts) -> bool {
     matches!(&facts.health, Verdict::Leaderless { cause: Cause::ExitNotice | Cause::Released | Cause::Handoff, .. })
 }
 
-/// The nodes whose replicas do not count; why, the remarks say.
+/// The nodes whose replicas cannot vote. The remarks give the reasons.
 fn missing(facts: &Facts) -> String {
     let nodes = facts.replicas.iter().filter(|replica| !replica.is_sound()).map(|replica| replica.node.as_str());
     nodes.collect::<Vec<_>>().join(" and ")

@@ -1,4 +1,4 @@
-//! The states that `why` can name, and the page that belongs to each.
+//! The states that `why` distinguishes, and the runbook for each.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! What an observer keeps on its disk beside the write-ahead log: snapshot files of the directory, the sled view, and steady time.
+//! An observer's files beside the write-ahead log: snapshots of the directory, the sled view, and steady time.
 
 mod snapshot;
 mod steady_time;

@@ -1,5 +1,6 @@
-//! Cluster time without leaps, from one start to the next (W5): one line, `<boot id> <time, µs> <CLOCK_BOOTTIME then, ns>`.
-//! That clock means nothing on another boot, so the file is never flushed, and one that is not understood is none.
+//! Persists steady time across restarts (protocol W5), as one line: `<boot id> <time, µs> <CLOCK_BOOTTIME, ns>`.
+//!
+//! The value is meaningless after a reboot, so the file is never flushed, and an unreadable file counts as missing.
 
 use std::io;
 use std::path::{Path, PathBuf};

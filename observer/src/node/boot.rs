@@ -1,5 +1,5 @@
-//! Start of an observer: lock and identity (B1), recovery of the write-ahead log, judgement of it (B2), the snapshot that
-//! fits it, the core.
+//! Starts an observer: locks the data directory (protocol B1), recovers the write-ahead log and checks its integrity
+//! (protocol B2), loads the matching snapshot, and creates the core.
 
 use std::collections::BTreeMap;
 use std::path::Path;

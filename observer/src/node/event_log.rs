@@ -1,4 +1,4 @@
-//! One log line per event that an operator needs: nodes that come and die, topics, leaders, failovers.
+//! Logs one line per event that matters to an operator: registrations, deaths, leader changes and failovers.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use quorate_proto::v1::Failover;
 use super::metrics::Metrics;
 use crate::routes::Picture;
 
-/// Lines about leaders in one turn; the death of a node may move a thousand.
+/// Maximum number of leader changes logged per iteration. The death of a node can move a thousand leaders.
 const LEADER_LINES: usize = 20;
 
-/// What was told already.
+/// The state that has already been logged.
 #[derive(Debug, Default)]
 pub(super) struct Story {
     nodes: BTreeMap<NodeId, (Incarnation, Incarnation)>,
@@ -20,12 +20,12 @@ pub(super) struct Story {
 }
 
 impl Story {
-    /// Nothing of what `directory` holds at the start is news.
+    /// Treats the contents of `directory` as already logged.
     pub(super) fn new(directory: &Directory) -> Self {
         Self { nodes: nodes(directory), failover: directory.failovers().back().map_or(0, |f| f.id) }
     }
 
-    /// Tells what is new in the directory.
+    /// Logs new registrations, deaths and failovers.
     pub(super) fn directory(&mut self, directory: &Directory, metrics: &Metrics) {
         let now = nodes(directory);
         for (node, (registered, dead)) in &now {
@@ -71,7 +71,7 @@ impl Story {
         }
     }
 
-    /// Tells which partitions changed their leader.
+    /// Logs the partitions whose leader changed.
     pub(super) fn routes(&self, before: &Picture, after: &Picture) {
         let old: BTreeMap<(&str, u32), (u64, u64)> =
             before.leaders().map(|(t, p)| ((t, p.partition), (p.leader_node, p.epoch))).collect();
@@ -83,7 +83,7 @@ impl Story {
             if i >= LEADER_LINES {
                 more += 1;
             } else if p.leader_node == 0 && p.epoch == 0 {
-                // A new topic: its first leaders are on their way.
+                // A new topic whose first leaders are still being elected.
             } else if p.leader_node == 0 {
                 tracing::warn!(partition = format!("{topic}/{}", p.partition), "no leader");
             } else {

@@ -1,9 +1,10 @@
-//! What an observer's log is worth at the start (B2, M1), and the marker that keeps the verdict until it is sound again.
+//! Checks at startup whether the log can be trusted (protocol B2, M1). A marker file keeps a negative result until the
+//! observer has rejoined.
 //!
 //! ```text
-//! <data_dir>/SUSPECT             "suspect: …", "lost: …" or "empty: …"; gone when the observer may vote
-//! <data_dir>/FLUSHES             number of the newest flush (host/src/wal/mark.rs)
-//! <data_dir>/set-aside-<n>/      log and snapshots that could not be read, kept until a person deletes them
+//! <data_dir>/SUSPECT             "suspect: …", "lost: …" or "empty: …"; removed when the observer may vote
+//! <data_dir>/FLUSHES             sequence number of the newest flush
+//! <data_dir>/set-aside-<n>/      an unreadable log and its snapshots, kept until an operator deletes them
 //! ```
 
 use std::fs::{self, File};
@@ -15,14 +16,14 @@ use quorate_host::wal::Recovered;
 use quorate_proto::control::Memory;
 use quorate_proto::ids::{GroupId, Incarnation};
 
-/// The marker.
+/// Name of the marker file.
 const SUSPECT: &str = "SUSPECT";
-/// The mark of flushes, beside the log.
+/// Name of the file that counts the flushes.
 pub(super) const FLUSHES: &str = "FLUSHES";
-/// What is set aside when the log cannot be read: the log, and the snapshots that belong to it.
+/// The folders that are moved aside when the log is unreadable.
 const LOG: [&str; 2] = ["wal", "directory"];
 
-/// A verdict with its reason.
+/// The result of the check, with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Judgement {
     pub memory: Memory,
@@ -35,7 +36,7 @@ impl Judgement {
     }
 }
 
-/// Judges what the log held. `before` is what an earlier start found.
+/// Checks the recovered log. `before` is the result that an earlier start left in the marker.
 pub(super) fn judge(before: Option<Judgement>, recovered: &Recovered, since: SinceJudged) -> Judgement {
     let there = recovered.groups.get(&GroupId::DIRECTORY).is_some_and(|group| group.hard_state.is_some());
     let missing = recovered.flushes_missing;
@@ -54,7 +55,7 @@ pub(super) fn judge(before: Option<Judgement>, recovered: &Recovered, since: Sin
         None
     };
     match (before, found) {
-        // The worse of the two: a log that was lost does not become a whole one by what was written to it since.
+        // Keep the worse result. Later writes do not make a lost log complete.
         (Some(before), found) if before.memory == Memory::Lost || found.is_none() => before,
         (Some(before), Some(_)) if before.memory == Memory::Empty => {
             Judgement::new(Memory::Lost, format!("it had only begun to learn: {}", before.why))
@@ -65,7 +66,7 @@ pub(super) fn judge(before: Option<Judgement>, recovered: &Recovered, since: Sin
     }
 }
 
-/// What an earlier start found.
+/// Reads the marker.
 pub(super) fn read(dir: &Path) -> io::Result<Option<Judgement>> {
     let text = match fs::read_to_string(dir.join(SUSPECT)) {
         Ok(text) => text,
@@ -74,11 +75,11 @@ pub(super) fn read(dir: &Path) -> io::Result<Option<Judgement>> {
     };
     let (word, why) = text.split_once(": ").unwrap_or(("suspect", &text));
     let memory = Memory::ALL.into_iter().find(|memory| memory.word() == word && *memory != Memory::Sound);
-    // What cannot be read may have been the worst.
+    // Assume the worst if the marker is unreadable.
     Ok(Some(Judgement::new(memory.unwrap_or(Memory::Lost), why.trim())))
 }
 
-/// Makes the verdict durable.
+/// Writes the marker durably.
 pub(super) fn write(dir: &Path, judgement: &Judgement) -> io::Result<()> {
     let beside = dir.join(format!("{SUSPECT}.new"));
     fs::write(&beside, format!("{}: {}\n", judgement.memory.word(), judgement.why))?;
@@ -87,7 +88,7 @@ pub(super) fn write(dir: &Path, judgement: &Judgement) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// The running process came to distrust its log. A marker that says worse, because this log was never whole, stays.
+/// Marks the log as suspect at run time, unless the marker already says something worse.
 pub(super) fn write_suspicion(dir: &Path, why: &str) -> io::Result<()> {
     match read(dir)? {
         Some(before) if before.memory != Memory::Suspect => Ok(()),
@@ -95,7 +96,7 @@ pub(super) fn write_suspicion(dir: &Path, why: &str) -> io::Result<()> {
     }
 }
 
-/// It is sound again.
+/// Removes the marker.
 pub(super) fn clear(dir: &Path) -> io::Result<()> {
     match fs::remove_file(dir.join(SUSPECT)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -103,7 +104,7 @@ pub(super) fn clear(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Moves log and snapshots out of the way; damaged data are kept (B2). Returns where.
+/// Moves the damaged log and its snapshots aside for analysis (B2), and returns the new location.
 pub(super) fn set_aside(dir: &Path, incarnation: Incarnation) -> io::Result<PathBuf> {
     let aside = dir.join(format!("set-aside-{}", incarnation.get()));
     fs::create_dir_all(&aside)?;

@@ -1,4 +1,9 @@
-//! The observer's process: start, turns, stop.
+//! The observer process: start, event loop and shutdown.
+//!
+//! - `boot`, `log_integrity`: recovery from the disk.
+//! - `shell`: the event loop's handler. It uses `file_writer` and `route_publisher`.
+//! - `serve`, `senders`: the listeners, and the adapters that feed the mailbox.
+//! - `metrics`, `event_log`: what operators see.
 
 mod boot;
 mod event_log;

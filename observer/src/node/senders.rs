@@ -1,4 +1,4 @@
-//! What the write-ahead log and the other observers put into the observer's mailbox.
+//! Adapters that forward notifications from the write-ahead log and the peer transport to the mailbox.
 
 use std::path::PathBuf;
 use std::sync::Weak;
@@ -14,13 +14,13 @@ use quorate_proto::ids::NodeId;
 use super::log_integrity;
 use crate::event::ShellEvent;
 
-/// Clients and sessions are not read while this many events wait.
+/// Mailbox capacity. Clients and sessions are not read while this many events are queued.
 pub(super) const MAILBOX: usize = 16_384;
 
-/// A log line gets this long to be written.
+/// Time allowed for writing the last log line before the process exits.
 const LAST_LINE: std::time::Duration = std::time::Duration::from_millis(50);
 
-/// What the write-ahead log tells.
+/// Forwards the notifications of the write-ahead log.
 pub(super) struct FromWal {
     pub post: Post<ShellEvent>,
     pub data_dir: PathBuf,
@@ -34,7 +34,7 @@ impl WalNotices for FromWal {
     fn poisoned(&self, reason: &str) {
         exit_on_poison();
         self.post.push(ShellEvent::Poisoned(reason.to_owned()));
-        // The disk that failed may hang: nobody waits for this. Nobody else tells the next start (B2).
+        // Mark the log as suspect for the next start (B2). Use a detached thread, because the disk may hang.
         let (dir, why) = (self.data_dir.clone(), reason.to_owned());
         let mark = move || log_integrity::write_suspicion(&dir, &why);
         let _ = std::thread::Builder::new().name("marker".to_owned()).spawn(mark);
@@ -53,7 +53,8 @@ impl WalNotices for FromWal {
     }
 
     fn hung(&self, since: std::time::Duration) {
-        // It does not lead since the first second (B4). A log line may hang with the disk: nobody waits for it.
+        // Leadership was transferred after the first second (B4). Log from a detached thread, because the log file may
+        // hang too.
         let line = move || tracing::error!(?since, "a flush of the write-ahead log hangs: leaving with status 75");
         let _ = std::thread::Builder::new().name("last-line".to_owned()).spawn(line).map(|line| {
             std::thread::sleep(LAST_LINE);
@@ -63,7 +64,7 @@ impl WalNotices for FromWal {
     }
 }
 
-/// What the other observers tell.
+/// Forwards the messages of the other observers.
 pub(super) struct FromPeers {
     pub post: Post<ShellEvent>,
     pub wal: Weak<Wal>,

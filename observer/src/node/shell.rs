@@ -1,7 +1,7 @@
-//! The loop: takes events from the mailbox, feeds the core, executes its effects in the order given.
+//! The event loop's handler: passes events to the core, and executes its effects in order.
 //!
-//! The clock is read anew for each event, after it was taken from the queue (V2). Log requests, frames and routes
-//! gather over a turn and leave at its end.
+//! The clock is read for each event after it is dequeued (protocol V2). Log writes, peer messages and route updates are
+//! batched until the end of the iteration.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

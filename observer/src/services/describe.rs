@@ -1,5 +1,5 @@
-//! Topics, partitions and nodes as operators see them: the directory joined with what the nodes last reported.
-//! `authoritative` only from the observer leader, and only on fresh reports.
+//! Describes topics, partitions and nodes by joining the directory with the nodes' latest reports. An answer is
+//! `authoritative` only if it comes from the observer leader and is based on fresh reports.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `Directory` and `Admin` (`4-interfaces`): any observer answers reads and pushes routes; its leader makes topics.
+//! The `Directory` and `Admin` services. Every observer answers reads and pushes routes. Only the leader makes changes.
 
 use std::pin::Pin;
 

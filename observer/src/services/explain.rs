@@ -1,4 +1,4 @@
-//! `Explain`: what partitions are doing, in words (`consensus::why`).
+//! The `Explain` call behind `quorate why`.
 
 use quorate_consensus::directory::{Partition, Topic};
 use quorate_consensus::observer::ObserverCore;

@@ -1,4 +1,4 @@
-//! The observer's gRPC services. They hold no state: everything is asked of the loop that owns the core.
+//! The observer's gRPC services. They are stateless, and forward every request to the event loop that owns the core.
 
 pub mod describe;
 mod directory;

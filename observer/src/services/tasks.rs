@@ -1,4 +1,4 @@
-//! Changes of members as operators see them.
+//! Describes membership changes to operators.
 
 use quorate_consensus::directory::Task;
 use quorate_consensus::observer::ObserverCore;

@@ -1,4 +1,4 @@
-//! What operators ask of topics: creation, other settings, deletion by a plan, restoration.
+//! The calls that create, alter, delete and restore topics.
 
 use quorate_consensus::directory::PARTITIONS_MAX;
 use quorate_consensus::observer::event::AdminRequest;

@@ -24,7 +24,7 @@ const MAX_PENDING: usize = 4_096;
 /// Two clocks drift apart by at most one part in this many.
 const DRIFT: i64 = 1_000;
 
-/// The stalls that one observer has heard of.
+/// The stalls that have been reported to this observer.
 #[derive(Clone, Debug, Default)]
 pub struct Stalls {
     clocks: BTreeMap<NodeId, ClockOffset>,
@@ -54,7 +54,7 @@ struct EndedStall {
 }
 
 impl Stalls {
-    /// Takes the stalls out of a node's heartbeat.
+    /// Collects the stalls in a node's heartbeat.
     pub fn on_heartbeat(&mut self, (node, incarnation): (NodeId, Incarnation), heartbeat: &Heartbeat, now: BootTime) {
         let known = self.clocks.get(&node).filter(|clock| clock.incarnation == incarnation);
         let bound = known.map_or(i64::MAX, |clock| clock.micros.saturating_add(now.micros_after(clock.at) / DRIFT));

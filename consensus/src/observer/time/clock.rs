@@ -1,7 +1,7 @@
-//! Cluster time (protocol W5): the median of the observers' wall clocks.
+//! Cluster time: the median of the observers' wall clocks (protocol W5).
 //!
-//! Each observer's wall clock is kept as its offset from this observer's `CLOCK_BOOTTIME`, so it advances between
-//! tables and a step of one wall clock moves the median only as far as the others allow.
+//! Each wall clock is stored as its offset from this observer's `CLOCK_BOOTTIME`. It therefore advances between gossip
+//! messages, and a step of one wall clock moves the median only within the range of the others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use std::time::Duration;
 use quorate_proto::ids::NodeId;
 use quorate_proto::time::{BootTime, LogTime};
 
-/// An observer that was silent for longer no longer takes part in the median. How far apart two clocks are does not change within
-/// minutes because one host is down; and of the two that are left one may be wrong.
+/// An observer that has been silent for longer is left out of the median. The limit is long because offsets change
+/// slowly, and because one of the two remaining clocks may be wrong.
 const MAX_SILENCE: Duration = Duration::from_secs(24 * 3_600);
 
 /// The observers' wall clocks.
@@ -24,12 +24,13 @@ fn micros(at: BootTime) -> i64 {
 }
 
 impl ClusterClock {
-    /// `observer`'s wall clock showed `wall` just now.
+    /// Records that the wall clock of `observer` reads `wall` now.
     pub fn observe(&mut self, observer: NodeId, wall: LogTime, now: BootTime) {
         self.offsets.insert(observer, (wall.0.saturating_sub(micros(now)), now));
     }
 
-    /// What data nodes are told: nothing (zero) until a majority's clocks are known. One clock alone may be any.
+    /// The time that is sent to data nodes. It is zero until a majority of the clocks is known, because a single clock
+    /// may be arbitrarily wrong.
     pub fn published(&self, now: BootTime, observers: usize) -> LogTime {
         if self.offsets.len() * 2 > observers {
             self.read(now)
@@ -38,20 +39,20 @@ impl ClusterClock {
         }
     }
 
-    /// Cluster time now; of two clocks the earlier one.
+    /// The current cluster time. With two clocks it is the earlier one.
     pub fn read(&self, now: BootTime) -> LogTime {
         let mut readings: Vec<LogTime> = self.readings(now).collect();
         readings.sort_unstable();
         readings.get(readings.len().saturating_sub(1) / 2).copied().unwrap_or_default()
     }
 
-    /// The same, if a majority's clocks are less than a leap away from it.
+    /// Cluster time, if a majority of the clocks is within the clock-jump threshold of it.
     pub fn agreed(&self, now: BootTime, observers: usize) -> Option<LogTime> {
         let time = self.read(now);
         (self.readings(now).filter(|reading| !reading.is_leap_from(time)).count() * 2 > observers).then_some(time)
     }
 
-    /// What `observer`'s clock shows now.
+    /// The current reading of the clock of `observer`.
     pub fn reading_of(&self, observer: NodeId, now: BootTime) -> Option<LogTime> {
         self.offsets.get(&observer).map(|(offset, _)| LogTime(micros(now).saturating_add(*offset)))
     }

@@ -1,8 +1,9 @@
-//! Steady time (W5): what cluster time would be without the leaps that nobody accepted.
+//! Steady time: cluster time without the clock jumps that no operator has accepted (protocol W5).
 //!
-//! A node that runs sees a leap by its own clock. One that starts afterwards could not tell it from having been down for so long,
-//! so its first lease tells it this time beside the other. Each observer carries it on by its `CLOCK_BOOTTIME`, also from one
-//! start to the next, and a majority overrules one whose host booted, or stood still, or missed an acceptance.
+//! A running data node detects a jump with its monotonic clock. A node that starts later cannot tell a jump from
+//! downtime, so its first lease also carries steady time. Each observer advances steady time with `CLOCK_BOOTTIME`,
+//! also across restarts. A majority overrules an observer whose host rebooted or was paused, or that missed an
+//! acceptance.
 
 use std::time::Duration;
 
@@ -11,23 +12,23 @@ use quorate_proto::time::{BootTime, LogTime};
 
 use super::clock::ClusterClock;
 
-/// What is kept for the next start may be off by so much.
+/// The saved value is rewritten when it is off by more than this.
 const SAVE_TOLERANCE: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// One observer's estimate of steady time.
 #[derive(Debug)]
 pub struct SteadyTime {
     me: NodeId,
     observers: usize,
-    /// What each observer takes it to be.
+    /// The estimate of each observer.
     clocks: ClusterClock,
     saved: Option<(LogTime, BootTime)>,
 }
 
 impl SteadyTime {
-    /// `saved`: what [`Self::advance`] returned last on this boot of the host.
+    /// `saved` is the last value that [`Self::advance`] returned on this boot of the host.
     pub fn new(me: NodeId, observers: usize, saved: Option<(LogTime, BootTime)>, now: BootTime) -> Self {
-        // An image of the host that was put back has the same boot, and an earlier clock.
+        // A host that was rolled back to a snapshot has the same boot ID and an earlier clock.
         let saved = saved.filter(|(_, at)| *at <= now);
         let mut clocks = ClusterClock::default();
         if let Some((time, at)) = saved {
@@ -36,20 +37,20 @@ impl SteadyTime {
         Self { me, observers, clocks, saved }
     }
 
-    /// Another observer's table came; zero: it knows none.
+    /// Records the estimate of another observer. Zero means that it has none.
     pub fn observe(&mut self, observer: NodeId, time: LogTime, now: BootTime) {
         if time != LogTime::ZERO {
             self.clocks.observe(observer, time, now);
         }
     }
 
-    /// Goes with the `walls` unless they leapt; `accepted` is when an operator last said that they are right. Returns what is
-    /// to be kept for the next start, if that changed.
+    /// Follows the wall clocks unless they jumped. `accepted` is the time of the last acceptance by an operator.
+    /// Returns the value to save for the next start, if it changed.
     pub fn advance(&mut self, walls: &ClusterClock, accepted: LogTime, now: BootTime) -> Option<(LogTime, BootTime)> {
         let (own, agreed) = (self.clocks.reading_of(self.me, now), self.clocks.agreed(now, self.observers));
-        // Its own is not set by the others' without need: what they say is always a little old.
+        // Prefer the own estimate, because those of the others are always slightly stale.
         let own = own.filter(|own| !agreed.is_some_and(|agreed| own.is_leap_from(agreed)));
-        // After a boot one other's word is enough: a false alarm costs less than a leap that is forgotten.
+        // After a reboot, one peer's estimate suffices. A false alarm costs less than a missed jump.
         let steady = own.or(Some(self.clocks.read(now)).filter(|median| *median != LogTime::ZERO));
         let accepted = Some(walls.published(now, self.observers)).filter(|wall| wall.is_just_after(accepted));
         let wall = walls.agreed(now, self.observers).filter(|wall| !steady.is_some_and(|s| wall.is_leap_from(s)));
@@ -63,12 +64,13 @@ impl SteadyTime {
         self.saved
     }
 
-    /// What this observer takes it to be; zero: it knows none.
+    /// This observer's estimate, or zero if it has none.
     pub fn own(&self, now: BootTime) -> LogTime {
         self.clocks.reading_of(self.me, now).unwrap_or_default()
     }
 
-    /// What data nodes are told: what a majority agrees on, and its own until a majority was heard. Else zero.
+    /// The time that is sent to data nodes: the majority's estimate, or the own one until a majority has reported. It
+    /// is zero if the estimates disagree.
     pub fn published(&self, now: BootTime) -> LogTime {
         let no_majority = self.clocks.published(now, self.observers) == LogTime::ZERO;
         self.clocks.agreed(now, self.observers).unwrap_or(if no_majority { self.own(now) } else { LogTime::ZERO })
@@ -104,7 +106,7 @@ mod tests {
             LogTime((20_000 * DAY + off) * 1_000_000).after(self.now.since(BootTime::ZERO))
         }
 
-        /// A few rounds among those that are up.
+        /// Runs a few gossip rounds among the observers in `up`.
         fn gossip(&mut self, up: &[usize]) {
             for from in up.repeat(3) {
                 let (wall, now) = (self.time(self.off[from]), self.now);

@@ -1,18 +1,18 @@
-//! Phases of each failover, put together from what the observer leader saw and what the new leader measured.
+//! The phases of each failover, combined from the observer leader's observations and the new leader's timings.
 //!
 //! ```text
 //! last served ─ suspected ─ death confirmed ─ permit ─ elected ─ no-op ─ lease ─ first acknowledgement ─ routes pushed
 //! └─────────── observer leader's clock ───────────┘ └──── new leader's clock, from the permit on ─────┘ └ observer's ┘
 //! ```
-//! *Last served*: when the new leader applied the last record of the old one, if publishes waited behind it, or if it came
-//! after, or shortly before, the last sign of the old leader's life; otherwise that last sign (nobody may have published for
-//! hours).
+//! *Last served* is the time at which the new leader applied the old leader's last record. This holds if publishes were
+//! waiting behind that record, or if it is not much older than the last contact with the old leader. Otherwise the
+//! partition may have been idle, and the last contact is used.
 //!
-//! Points that lie before their predecessor (routes are usually pushed before the first acknowledgement) give a phase
-//! of zero, so the phases always sum up to the whole.
+//! A point that precedes its predecessor gives a phase of zero, so the phases always add up to the total. For example,
+//! routes are usually pushed before the first acknowledgement.
 //!
-//! A permit after which the old leader goes on in its term is a false alarm: it is recorded as *withdrawn* once no
-//! permit of it can elect any more. So is a planned handoff that was called off.
+//! If the old leader continues in its term after a permit, the failover was a false alarm. It is recorded as
+//! *withdrawn* once its permits have expired. The same applies to an aborted handoff.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,10 +26,9 @@ use super::stalls::Stalls;
 use crate::arbiter::{Cause, ClusterView, Leader, Scene, Suspicion};
 use crate::directory::{Directory, Lease};
 
-/// Without a first acknowledgement (nobody publishes) a failover is recorded after this long, without the new
-/// leader's marks.
+/// If no publish is acknowledged, the failover is recorded after this time without the new leader's timings.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Permits remembered of one failover.
+/// The number of permits tracked per failover.
 const MAX_PERMITS: usize = 8;
 
 #[derive(Clone, Debug)]
@@ -39,9 +38,9 @@ struct Progress {
     old: Option<(NodeId, Incarnation)>,
     death: Option<BootTime>,
     permits: Vec<(PermitEpoch, BootTime)>,
-    /// One of them names the truth by an operator's word (B2).
+    /// One of the permits is a break-glass permit (protocol B2).
     by_operator: bool,
-    /// The old leader was seen to go on.
+    /// When the old leader was seen to continue.
     withdrawn: Option<BootTime>,
     won: Option<Winner>,
     marks: Option<ElectionMarks>,
@@ -49,7 +48,7 @@ struct Progress {
 }
 
 impl Progress {
-    /// What the winner measured.
+    /// The timings that the winner measured.
     fn winner_timings(&self) -> Option<ElectionMarks> {
         self.marks.filter(|marks| self.won.is_some_and(|won| won.lease.term == marks.term))
     }
@@ -67,17 +66,17 @@ struct Winner {
 #[derive(Clone, Debug, Default)]
 pub struct Failovers {
     progress: BTreeMap<GroupId, Progress>,
-    /// Not yet recorded when the next one of their partition began.
+    /// Failovers that were not yet recorded when the next one of their partition began.
     overtaken: Vec<(GroupId, Progress)>,
 }
 
 impl Failovers {
-    /// The old leader's death is in the log.
+    /// Notes that the old leader's death has been applied.
     pub fn on_death(&mut self, group: GroupId, suspicion: Suspicion, directory: &Directory, now: BootTime) {
         self.entry(group, suspicion, directory).death.get_or_insert(now);
     }
 
-    /// A permit is in the log and on its way.
+    /// Notes that a permit has been applied and sent.
     pub fn on_permit(&mut self, permit: &Permit, suspicion: Suspicion, directory: &Directory, now: BootTime) {
         let progress = self.entry(permit.group, suspicion, directory);
         // A leader whose forced handoff runs out of time releases its term: the cause is still its links.
@@ -86,19 +85,19 @@ impl Failovers {
         }
         progress.withdrawn = None;
         if progress.permits.len() == MAX_PERMITS {
-            // The first one tells when it began, the newest ones which of them won.
+            // Keep the first permit, which marks the start, and the newest ones, one of which wins.
             progress.permits.remove(1);
         }
         progress.permits.push((permit.epoch, now));
         progress.by_operator |= matches!(permit.kind, PermitKind::BreakGlass | PermitKind::Alone);
     }
 
-    /// Nothing came of it that was not seen before. A death that came in between, and who won since, stay.
+    /// Drops the failover without a record, unless it involves a death or already has a winner.
     pub fn forget(&mut self, group: GroupId) {
         self.progress.retain(|of, progress| *of != group || progress.won.is_some() || progress.death.is_some());
     }
 
-    /// The old leader goes on. A permit of it may still elect: it is recorded when that is over.
+    /// Notes that the old leader continues. The record waits until the permits have expired.
     pub fn withdraw(&mut self, group: GroupId, now: BootTime) {
         if let Some(progress) = self.progress.get_mut(&group).filter(|p| p.won.is_none()) {
             progress.withdrawn.get_or_insert(now);
@@ -127,7 +126,7 @@ impl Failovers {
         progress
     }
 
-    /// The first lease of the new leader is granted.
+    /// Notes that the new leader's first lease has been granted.
     pub fn on_lease(&mut self, group: GroupId, node: NodeId, lease: Lease, version: DirectoryVersion, at: BootTime) {
         if let Some(progress) = self.progress.get_mut(&group) {
             progress.won = Some(Winner { lease, node, version, at });
@@ -156,8 +155,7 @@ impl Failovers {
         self.witnessed(group, winner, Suspicion { cause, was, since, found: now }, directory, now);
     }
 
-    /// The log of the observers says that another replica leads, and this observer took no part in it: it does not lead, or was
-    /// elected in the middle of it. If nobody else records the failover, it does, with what it knows.
+    /// Starts a failover that already has its winner. This observer records it if the current leader does not.
     fn witnessed(
         &mut self,
         group: GroupId,
@@ -171,30 +169,30 @@ impl Failovers {
         self.on_lease(group, node, lease, directory.version(), now);
     }
 
-    /// The failover to the leader of `term` is on record.
+    /// Notes that the failover to the leader of `term` has been recorded.
     pub fn on_recorded(&mut self, group: GroupId, term: u64) {
         if self.progress.get(&group).is_some_and(|p| p.won.is_some_and(|won| won.lease.term.get() <= term)) {
             self.progress.remove(&group);
         }
     }
 
-    /// A failover of this partition is in progress.
+    /// Whether a failover of this partition is being tracked.
     pub fn is_tracking(&self, group: GroupId) -> bool {
         self.progress.contains_key(&group)
     }
 
-    /// This observer leads from now on. What is older the one before had the time to record.
+    /// Keeps only recent completed failovers. The previous leader had time to record the older ones.
     pub fn on_leadership_gained(&mut self, now: BootTime) {
         self.progress.retain(|_, progress| progress.won.is_some_and(|won| now.since(won.at) < RECORD_TIMEOUT * 2));
     }
 
-    /// This observer leads no more: what it was about is for another one to see.
+    /// Drops the unfinished failovers. The next leader tracks them.
     pub fn on_leadership_lost(&mut self) {
         self.progress.retain(|_, progress| progress.won.is_some());
     }
 
-    /// The new leader's marks. They may come before its lease is in the log: a planned handoff's target serves on the
-    /// lease that its permit carries (H1).
+    /// Stores the new leader's timings. They may arrive before its lease is logged, because the target of a handoff
+    /// serves under the lease in its permit (protocol H1).
     pub fn on_election_timings(&mut self, marks: ElectionMarks) {
         let progress = self.progress.get_mut(&marks.group);
         if let Some(progress) = progress.filter(|p| p.permits.iter().any(|(epoch, _)| *epoch == marks.permit_epoch)) {
@@ -203,7 +201,7 @@ impl Failovers {
         }
     }
 
-    /// Routes of `version` went out.
+    /// Notes that the routes of `version` have been sent.
     pub fn on_routes_pushed(&mut self, version: DirectoryVersion, now: BootTime) {
         for progress in self.progress.values_mut() {
             if progress.won.is_some_and(|won| won.version <= version) {
@@ -212,7 +210,7 @@ impl Failovers {
         }
     }
 
-    /// Records of those that are over.
+    /// Removes the failovers that have ended, and returns their records.
     pub fn take_records(&mut self, builder: &RecordBuilder<'_>) -> Vec<Failover> {
         let now = builder.now;
         let over: Vec<GroupId> = self
@@ -235,7 +233,7 @@ impl Failovers {
     }
 }
 
-/// The process that led: the one that held the lease, else the one that is registered.
+/// The old leader's process: the lease holder, or else the registered incarnation.
 fn process_of(group: GroupId, suspicion: Suspicion, directory: &Directory) -> Option<(NodeId, Incarnation)> {
     let was = suspicion.was?;
     let lease = directory.partition(group).and_then(|p| p.lease);
@@ -244,7 +242,7 @@ fn process_of(group: GroupId, suspicion: Suspicion, directory: &Directory) -> Op
     Some((was.node, holder.map(|lease| lease.incarnation).or_else(registered)?))
 }
 
-/// What a record is made from.
+/// Builds failover records.
 pub struct RecordBuilder<'a> {
     pub directory: &'a Directory,
     pub view: &'a ClusterView,
@@ -254,7 +252,7 @@ pub struct RecordBuilder<'a> {
 }
 
 impl RecordBuilder<'_> {
-    /// What is known of the old leader's process by now: `dead`, `silent`, `alive`, or nothing.
+    /// The state of the old leader's process: `dead`, `silent`, `alive`, or empty if unknown.
     fn old_process(&self, progress: &Progress) -> &'static str {
         let Some((id, incarnation)) = progress.old else { return "" };
         let Some(node) = self.directory.node(id) else { return "" };
@@ -270,7 +268,7 @@ impl RecordBuilder<'_> {
         }
     }
 
-    /// A record without what only its end knows.
+    /// A record without the fields that depend on the outcome.
     fn draft(
         &self,
         group: GroupId,
@@ -321,19 +319,19 @@ impl RecordBuilder<'_> {
     }
 }
 
-/// How long at most a leader may have stood still before the last sign that the observers had of it. A record of its own from
-/// so long before that sign was its last one; an older one only says that nobody published.
+/// How long a leader may have been stalled before the last contact with it. A record within that time was its last one.
+/// An older record means only that the partition was idle.
 ///
-/// `None`: its last record is no sign. What a leader could not flush commits on its followers all the same, and is not
-/// acknowledged (B4).
+/// `None` means that the last record proves nothing: an entry that the leader could not flush still commits on the
+/// followers, and is not acknowledged (protocol B4).
 fn max_undetected_stall(cause: Cause) -> Option<Duration> {
     match cause {
         Cause::Disk => None,
-        // It gave up by itself: a flush that hung, a fence (F3), a lease that was not renewed.
+        // The leader stepped down after a hung flush, a closed fence (F3) or an expired lease.
         Cause::Released | Cause::FenceLost | Cause::LeaseLapsed => Some(Duration::from_secs(2)),
-        // Its session breaks when the kernel has taken the process apart, which takes tens of milliseconds.
+        // The session breaks when the kernel has torn the process down, which takes tens of milliseconds.
         Cause::ExitNotice => Some(Duration::from_millis(250)),
-        // One that hears nobody is heard for a while yet: what it sends goes out until TCP misses its acknowledgements.
+        // A node that receives nothing keeps sending until TCP misses its acknowledgements.
         Cause::Unheard | Cause::Silence => Some(Duration::from_millis(500)),
         Cause::Handoff | Cause::SlowLinks | Cause::NoLeader => Some(Duration::ZERO),
     }
@@ -344,7 +342,7 @@ fn points(progress: &Progress, won: Winner) -> (BootTime, [(&'static str, BootTi
     let suspicion = progress.suspicion;
     let permit = progress.permits.iter().find(|(epoch, _)| *epoch == won.lease.epoch).map_or(suspicion.found, |p| p.1);
     let marks = progress.winner_timings().unwrap_or(ElectionMarks {
-        // All that is known here: the lease was granted at `won.at`.
+        // Without timings, only the time of the lease is known.
         lease: won.at.since(permit),
         first_ack: won.at.since(permit),
         ..ElectionMarks::default()
