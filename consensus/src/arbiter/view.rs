@@ -419,7 +419,7 @@ impl ClusterView {
     }
 
     /// A leader gave up because a flush has hung since `since`.
-    pub fn hung(&mut self, group: GroupId, term: Term, since: BootTime) {
+    pub fn record_flush_stall(&mut self, group: GroupId, term: Term, since: BootTime) {
         if self.hung.get(&group).is_none_or(|(known, _)| *known < term) {
             self.hung.insert(group, (term, since));
         }

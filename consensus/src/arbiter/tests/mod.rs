@@ -381,9 +381,9 @@ fn a_hanging_flush_is_the_cause_also_before_the_release_is_logged() {
     stage.report(2, |r| r.term = Term(4));
     assert_eq!(stage.cause(), Some(Cause::NoLeader), "it says that it leads no more");
     let since = stage.now - MS(1_050);
-    stage.view.hung(GROUP, Term(3), since);
+    stage.view.record_flush_stall(GROUP, Term(3), since);
     assert_eq!(stage.cause(), Some(Cause::NoLeader), "that was another leadership");
-    stage.view.hung(GROUP, Term(4), since);
+    stage.view.record_flush_stall(GROUP, Term(4), since);
     let Health::Leaderless { cause: Cause::Disk, since: began, .. } = stage.health() else {
         panic!("{:?}", stage.health())
     };

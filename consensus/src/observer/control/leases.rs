@@ -158,8 +158,11 @@ impl Leases {
             return;
         }
         let applied = ctx.directory().applied().0;
-        let ready = self.renewals.extract_if(.., |_, renewal| renewal.read_index.is_some_and(|index| index <= applied));
-        for (_, Renewal { requester, items, .. }) in ready {
+        let ready =
+            self.renewals.iter().filter(|(_, renewal)| renewal.read_index.is_some_and(|index| index <= applied));
+        let ready: Vec<ReadId> = ready.map(|(read, _)| *read).collect();
+        for read in ready {
+            let Some(Renewal { requester, items, .. }) = self.renewals.remove(&read) else { continue };
             let mut results = Vec::with_capacity(items.len());
             for item in &items {
                 let verdict = match requester.judge(ctx, arbiter, item) {

@@ -143,7 +143,7 @@ impl<P: Policy> ObserverCore<P> {
             (SessionUp::Lease(request), _) => self.controller.on_lease_request(ctx, &self.sessions, session, request),
             (SessionUp::Release { group, replica, term, for_fence, stood }, Some((node, _))) => {
                 if !stood.is_zero() {
-                    ctx.view_mut().hung(group, term, now - stood);
+                    ctx.view_mut().record_flush_stall(group, term, now - stood);
                 }
                 self.controller.on_release(ctx, node, (group, replica, term), for_fence);
             }
