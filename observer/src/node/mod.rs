@@ -1,12 +1,19 @@
-//! The observer's process: start, turns, stop.
+//! The observer process: start, event loop and shutdown.
+//!
+//! - `boot`, `log_integrity`: recovery from the disk.
+//! - `shell`: the event loop's handler. It uses `file_writer` and `route_publisher`.
+//! - `serve`, `senders`: the listeners, and the adapters that feed the mailbox.
+//! - `metrics`, `event_log`: what operators see.
 
 mod boot;
-mod inlets;
-mod memory;
+mod event_log;
+mod file_writer;
+mod log_integrity;
 mod metrics;
+mod route_publisher;
+mod senders;
 mod serve;
 mod shell;
-mod story;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,17 +1,17 @@
 //! The observers together: who may decide, when, and what reaches the data nodes.
 
+mod accept_time;
+mod break_glass;
 mod disk;
-mod disks;
+mod feature_level;
 mod handoff;
 mod harness;
-mod level;
-mod memory;
-mod operator;
 mod outages;
-mod reach;
+mod reachability;
 mod rebuild;
+mod rejoin;
 mod repair;
-mod time;
+mod storage;
 mod topics;
 mod why;
 

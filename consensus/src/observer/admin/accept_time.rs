@@ -1,0 +1,51 @@
+//! `cluster accept-time`: an operator confirms cluster time after a clock jump, so that expiry resumes (protocol W5).
+//!
+//! The directory stores the cluster time of the acceptance, and every heartbeat response carries it to the data nodes.
+//! It covers only a few minutes of cluster time, so a later jump needs another acceptance.
+
+use quorate_proto::limits::TIME_LEAP;
+use quorate_proto::refusal::Refusal;
+use quorate_proto::time::{BootTime, LogTime};
+
+use super::plan_token;
+use crate::directory::CommandKind;
+use crate::observer::context::{AdminCall, Context, SharedState};
+use crate::policy::Policy;
+
+const SUBJECT: &str = "cluster time";
+const EFFECT: &str = "Partitions whose ageing was stopped age again. What they hold now counts as new, so nothing is \
+                      deleted for the leap.";
+
+/// The preview of accepting cluster time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TimePlan {
+    /// The token that executes the plan. It is valid for 10 minutes, unless cluster time jumps again.
+    pub token: String,
+    /// The current cluster time.
+    pub time: LogTime,
+    /// A description of the effect.
+    pub effect: &'static str,
+}
+
+fn basis<P: Policy>(state: &SharedState<P>) -> String {
+    format!("accept-time {} {}", state.cfg.cluster, state.directory().time_accepted().0)
+}
+
+pub fn plan<P: Policy>(state: &SharedState<P>, now: BootTime) -> Result<TimePlan, Refusal> {
+    state.ensure_leading(SUBJECT)?;
+    let time = state.clock.read(now);
+    Ok(TimePlan { token: plan_token::issue(&basis(state), time), time, effect: EFFECT })
+}
+
+pub fn execute<P: Policy>(
+    ctx: &mut Context<'_, P>,
+    call: AdminCall,
+    token: &str,
+    principal: String,
+) -> Result<(), Refusal> {
+    let TimePlan { time, effect, .. } = plan(ctx, ctx.now)?;
+    plan_token::verify(token, &basis(ctx), time, SUBJECT, "cluster time leapt again, or was accepted")?;
+    // An unknown steady time is zero, and so counts as a forward jump.
+    let forward = time.since(ctx.steady.own(ctx.now)) > TIME_LEAP;
+    ctx.propose_admin(call, CommandKind::AcceptTime { principal, effect: effect.to_owned(), forward }, SUBJECT)
+}

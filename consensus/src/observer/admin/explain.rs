@@ -1,0 +1,292 @@
+//! Collects the [`Facts`] that [`why`](crate::why) explains, from the directory, the view and the observer's parts.
+
+use std::time::Duration;
+
+use quorate_proto::control::{Memory, Role, Room};
+use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
+
+use crate::arbiter::{
+    assess, full_attendance, next_step, plan, reported_leader, Arbiter, Health, Leader, Next, Scene, Seen,
+    BROKEN_GRACE, NEEDS_OPERATOR,
+};
+use crate::directory::Partition;
+use crate::observer::context::SharedState;
+use crate::observer::control::Handoffs;
+use crate::observer::health::RejoinBarrier;
+use crate::observer::nodes::{Registrar, Sessions};
+use crate::policy::Policy;
+use crate::why::{
+    explain, AtLeast, Bounds, ChangeFacts, Disk, Explanation, Facts, HandoffFacts, LeaderFacts, Observers, PermitFacts,
+    Process, Remark, ReplicaFacts, ReportFacts, StallFacts, Verdict,
+};
+
+/// An observer counts as unreachable after this many rounds without gossip from it.
+const MAX_MISSED_ROUNDS: u32 = 10;
+
+/// A read-only view of an observer at one instant.
+pub struct Explainer<'a, P: Policy> {
+    pub state: &'a SharedState<P>,
+    pub inputs: Scene<'a>,
+    pub arbiter: &'a Arbiter,
+    pub handoffs: &'a Handoffs,
+    pub sessions: &'a Sessions,
+    pub registrar: &'a Registrar,
+    pub rejoin: &'a RejoinBarrier,
+}
+
+impl<P: Policy> Explainer<'_, P> {
+    pub fn partition(&self, group: GroupId) -> Option<Explanation> {
+        self.inputs.directory.partition(group).map(|partition| explain(&self.facts(partition)))
+    }
+
+    pub fn observers(&self) -> Observers {
+        let Scene { directory, view, timing, now, .. } = self.inputs;
+        let cfg = &self.state.cfg;
+        let name = |id: NodeId| {
+            let named = self.state.observer_info(id, now).filter(|info| !info.name.is_empty());
+            named.map_or_else(|| format!("observer {}", id.get()), |info| info.name.clone())
+        };
+        let max_age = timing.arbiter_tick * MAX_MISSED_ROUNDS;
+        let is_reachable = |id: NodeId| view.observers(now).any(|(info, age)| info.node == id && age <= max_age);
+        let others = cfg.members.iter().copied().filter(|id| *id != cfg.node());
+        let untrusted = self.rejoin.untrusted_observers(self.state, now);
+        let known = std::iter::once(&cfg.me).chain(view.observers(now).map(|(info, _)| info));
+        Observers {
+            asked: cfg.me.name.clone(),
+            leads: self.state.is_leading(),
+            leader: self.state.log.leader().map(name),
+            total: cfg.members.len(),
+            unheard: others.filter(|id| !is_reachable(*id)).map(name).collect(),
+            forgetful: untrusted.into_iter().map(|(id, integrity)| (name(id), integrity)).collect(),
+            damaged: known.filter(|info| info.log_damaged).map(|info| info.name.clone()).collect(),
+            know_more: self.sessions.nodes_with_newer_directory(self.state),
+            blank: directory.is_blank(),
+            waits_for: (self.rejoin.integrity() != Memory::Sound).then(|| self.rejoin.waits_for(self.state, now)),
+        }
+    }
+
+    /// Problems of data nodes that concern no particular partition.
+    pub fn node_remarks(&self) -> Vec<Remark> {
+        let Scene { directory, view, timing, now, .. } = self.inputs;
+        let mut remarks = Vec::new();
+        for (id, node) in directory.nodes().iter().filter(|(id, _)| self.process(**id) == Process::Up) {
+            let (Some(view), name) = (view.node(*id), &node.registered.name) else { continue };
+            if let Some((duplicate, _)) = view.rival.as_ref().filter(|(_, at)| now.since(*at) < timing.lease) {
+                remarks.push(Remark::duplicate_node(name, id.get(), &node.registered.peer_address, duplicate));
+            }
+            remarks.extend(view.connection_limit_reached.map(|limit| Remark::connection_limit(name, limit)));
+        }
+        remarks
+    }
+
+    /// What the next step of the partition's membership change waits for. Only the observer leader knows it.
+    pub fn change_waits_for(&self, group: GroupId) -> Option<&'static str> {
+        let partition = self.inputs.directory.partition(group).filter(|_| self.state.is_leading())?;
+        match next_step(&self.inputs, partition, partition.change.as_ref()?, false) {
+            Next::Wait(what) => Some(what),
+            Next::HandOff(_) => Some("the leader to hand over"),
+            Next::Promote | Next::Cancel(_) | Next::Finish => None,
+        }
+    }
+
+    fn facts(&self, partition: &Partition) -> Facts {
+        let Scene { directory, view, timing, now, .. } = self.inputs;
+        let group = partition.group;
+        let reported = reported_leader(&self.inputs, partition);
+        let leader_node = directory.leader_of(group).map(|(node, _)| node);
+        let misplaced = partition.pin.filter(|pin| leader_node.is_some_and(|node| node != *pin));
+        Facts {
+            partition: directory.label(group),
+            observers: self.observers(),
+            health: self.health(partition),
+            leader: reported.and_then(|leader| self.leader_facts(partition, leader)),
+            majority: partition.majority(),
+            replicas: partition
+                .replicas
+                .iter()
+                .map(|member| self.replica_facts(partition, reported, *member))
+                .collect(),
+            permit: self.permit_facts(partition),
+            handoff: self.handoffs.running(group).map(|(from, to, since)| HandoffFacts {
+                from: directory.node_name(from.node),
+                to: directory.node_name(to),
+                age: now.since(since),
+                released: partition.is_released(from.replica, from.term),
+            }),
+            change: partition.change.map(|change| ChangeFacts {
+                task: change.task,
+                from: partition.node_of(change.remove).map(|node| directory.node_name(node)).unwrap_or_default(),
+                to: directory.node_name(change.node),
+                phase: change.phase,
+                waits_for: self.change_waits_for(group).map(str::to_owned),
+            }),
+            all_logs: full_attendance(&self.inputs, partition).is_some(),
+            stuck: self.arbiter.stuck_for(group, now).filter(|_| self.state.is_leading()),
+            stays: self.handoff_blockers(partition).unwrap_or_default(),
+            misplaced: misplaced.map(|pin| directory.node_name(pin)),
+            last_served: view.last_served(group).map(|at| now.since(at)),
+            bounds: Bounds {
+                silence: timing.fence + timing.margin,
+                lease: timing.lease,
+                heartbeat: timing.node_heartbeat,
+                operator: NEEDS_OPERATOR,
+            },
+        }
+    }
+
+    /// If the leader should leave its node and no other node can take over, the reason for each of those nodes.
+    fn handoff_blockers(&self, partition: &Partition) -> Option<Vec<String>> {
+        let Scene { directory, view, now, .. } = self.inputs;
+        let (leader, _) = directory.leader_of(partition.group)?;
+        let should_leave = view.draining(directory, leader) || !view.has_room(leader) || view.is_degraded(leader, now);
+        if !should_leave || !self.state.is_leading() || self.handoffs.running(partition.group).is_some() {
+            return None;
+        }
+        let blocker = |node| {
+            let refusal = plan(&self.inputs, partition, node).err()?;
+            Some(format!("{}: {}", directory.node_name(node), refusal.what))
+        };
+        partition.replicas.iter().map(|(_, node)| *node).filter(|node| *node != leader).map(blocker).collect()
+    }
+
+    fn health(&self, partition: &Partition) -> Verdict {
+        let Scene { directory, now, .. } = self.inputs;
+        let first_seen = self.arbiter.leader_seen(partition.group);
+        let elected_at = |leader: Leader| first_seen.filter(|(term, _)| *term == leader.term).map_or(now, |(_, at)| at);
+        match assess(&self.inputs, partition, elected_at) {
+            Health::Led(_) => Verdict::Led,
+            Health::New => Verdict::New,
+            Health::Unknown => {
+                let holder = partition.lease.and_then(|lease| partition.node_of(lease.replica));
+                Verdict::Unknown { holder: holder.map(|node| directory.node_name(node)).unwrap_or_default() }
+            }
+            Health::Leaderless { cause, was, since } => {
+                // Report the original cause, because the symptoms change during a failover.
+                let first = self.arbiter.suspicion(partition.group).filter(|_| self.state.is_leading());
+                let (cause, was, since) = first.map_or((cause, was, since), |s| (s.cause, s.was, s.since));
+                let was = was.map(|leader| directory.node_name(leader.node));
+                Verdict::Leaderless { cause, was, since: now.since(since) }
+            }
+        }
+    }
+
+    fn leader_facts(&self, partition: &Partition, leader: Leader) -> Option<LeaderFacts> {
+        let Scene { directory, now, .. } = self.inputs;
+        let group = partition.group;
+        let Seen { report, at: received, sent } = self.fresh_report(partition, (leader.replica, leader.node))?;
+        let elected = directory.failovers().iter().rev().find(|failover| {
+            failover.group_id == group.get() && failover.new_term == leader.term.get() && !failover.withdrawn
+        });
+        let since = elected.map(|failover| {
+            let duration: u64 = failover.phases.iter().map(|phase| phase.duration_us).sum();
+            let ago = self.state.clock.read(now).0.saturating_sub(failover.at_us);
+            let ago = u64::try_from(ago).unwrap_or_default().saturating_sub(duration);
+            (Duration::from_micros(ago), AtLeast::Exactly)
+        });
+        let first_seen =
+            self.arbiter.leader_seen(group).filter(|(term, _)| self.state.is_leading() && *term == leader.term);
+        Some(LeaderFacts {
+            node: directory.node_name(leader.node),
+            term: leader.term,
+            serving: report.serving,
+            lease: report.lease_remaining.saturating_sub(now.since(*received)),
+            without_lease: report.serving && report.lease_remaining.is_zero(),
+            leased: partition.lease.is_some_and(|l| (l.replica, l.term) == (leader.replica, leader.term)),
+            keys_short: report.keys.short,
+            strain: report.strain,
+            shedding: report.shedding,
+            stall: report.stall.filter(|stall| stall.term == leader.term).map(|stall| {
+                let node_now = *sent + now.since(*received);
+                StallFacts {
+                    cause: stall.cause,
+                    duration: stall.until.unwrap_or(node_now).since(stall.since),
+                    ended: stall.until.map(|until| node_now.since(until)),
+                }
+            }),
+            ageing_stopped: report.ageing_stopped,
+            since: since.or_else(|| first_seen.map(|(_, at)| (now.since(at), AtLeast::AtLeast))),
+        })
+    }
+
+    fn replica_facts(
+        &self,
+        partition: &Partition,
+        leader: Option<Leader>,
+        (replica, node): (ReplicaId, NodeId),
+    ) -> ReplicaFacts {
+        let Scene { directory, timing, now, .. } = self.inputs;
+        let view = self.inputs.view.node(node);
+        // Check for a stall first, because it also clears `disk_ok` and then silences the node.
+        let disk = match view {
+            Some(view) if view.wal_age > timing.wal_stall => Disk::Stalled(view.wal_age + now.since(view.heard)),
+            Some(view) if view.session.is_some() && !view.disk_ok => Disk::Failed,
+            _ => Disk::Healthy,
+        };
+        let lag = leader.filter(|leader| leader.replica != replica).and_then(|leader| {
+            let report = &self.fresh_report(partition, (leader.replica, leader.node))?.report;
+            let matched = report.matched.iter().find(|(id, _)| *id == replica)?.1;
+            Some(report.last_index.get().saturating_sub(matched.get()))
+        });
+        let report = self.fresh_report(partition, (replica, node)).map(|Seen { report, .. }| ReportFacts {
+            leads: report.role == Role::Leader,
+            campaigns: report.role == Role::Candidate,
+            quarantined: report.role == Role::Quarantined,
+            suspect_log: report.suspect_log,
+            hears_quorum: report.hears_quorum,
+            leader_silent: report.leader_silent,
+            lag,
+        });
+        ReplicaFacts {
+            node: directory.node_name(node),
+            process: self.process(node),
+            disk,
+            room: view.map_or_else(Room::default, |view| view.room),
+            slow_links: self.inputs.view.is_degraded(node, now),
+            lost: partition.lost.contains(&replica),
+            draining: directory.node(node).is_some_and(|known| known.draining),
+            closing: view.is_some_and(|view| view.draining),
+            report,
+        }
+    }
+
+    fn process(&self, node: NodeId) -> Process {
+        let Scene { directory, view: cluster, now, .. } = self.inputs;
+        if self.registrar.rejects_empty_disk(&self.inputs, node) {
+            return Process::Emptied;
+        }
+        if let Some(dead) = directory.node(node).filter(|node| !node.is_live()) {
+            return Process::Dead { how: cluster.how_died(node, dead.dead).to_owned() };
+        }
+        let Some(view) = cluster.node(node) else { return Process::Unconnected };
+        let silence = now.since(view.heard);
+        // An isolated observer receives no gossip and never finds a node suspect, so its own observation counts too.
+        let disconnected = view.broken.is_some_and(|at| now.since(at) >= BROKEN_GRACE);
+        if silence >= self.max_report_age() || disconnected || cluster.suspect(node, now) {
+            Process::Silent { span: silence }
+        } else if view.session.is_some() {
+            Process::Up
+        } else {
+            Process::Unconnected
+        }
+    }
+
+    /// The newest permit, if it is unused and still valid.
+    fn permit_facts(&self, partition: &Partition) -> Option<PermitFacts> {
+        let Scene { directory, timing, now, .. } = self.inputs;
+        let permit = partition.newest.as_ref()?;
+        let used = partition.lease.is_some_and(|lease| lease.epoch >= permit.epoch);
+        let age = now.since(self.arbiter.permitted_at(partition.group).filter(|_| self.state.is_leading())?);
+        let candidate = directory.node_name(partition.node_of(permit.candidate)?);
+        (!used && age <= timing.permit_valid).then_some(PermitFacts { candidate, age, clear: permit.clear })
+    }
+
+    fn fresh_report(&self, partition: &Partition, (replica, node): (ReplicaId, NodeId)) -> Option<&Seen> {
+        let latest = self.inputs.view.report(self.inputs.directory, partition.group, replica, node)?;
+        (self.inputs.now.since(latest.at) <= self.max_report_age()).then_some(latest)
+    }
+
+    /// An older report is not shown as the current state: three heartbeat intervals.
+    fn max_report_age(&self) -> Duration {
+        self.inputs.timing.node_heartbeat * self.inputs.timing.missed_heartbeats
+    }
+}

@@ -1,0 +1,240 @@
+//! Requests that create, alter, delete and restore topics, and the timers that purge deleted ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_proto::control::{KeysKept, Retention, RetentionChange};
+use quorate_proto::ids::{GroupId, NodeId, TopicId};
+use quorate_proto::limits::{KEYS_FEWEST, NODE_KEYS_MAX};
+use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::time::{BootTime, LogTime};
+
+use super::{feature_level, plan_token, rebuild};
+use crate::arbiter::Scene;
+use crate::directory::{per_node, place, CommandKind, Deleted, Directory, Topic, TopicCommand, PARTITIONS_MAX};
+use crate::observer::context::{AdminCall, Context, SharedState};
+use crate::observer::health::DiskHealth;
+use crate::observer::log::Pending;
+use crate::observer::nodes::Sessions;
+use crate::policy::Policy;
+
+/// The elapsed grace period of a deleted topic is logged at least this often.
+const PURGE_LOG_INTERVAL: Duration = Duration::from_secs(600);
+
+/// A topic to be created.
+pub struct NewTopic {
+    pub name: String,
+    pub id: TopicId,
+    pub partitions: u32,
+    pub retention: Retention,
+}
+
+/// The preview of a topic's deletion.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeletionPlan {
+    /// The token that executes the plan.
+    pub token: String,
+    /// A description of the effect, line by line.
+    pub effect: Vec<String>,
+    topic: TopicId,
+    basis: String,
+}
+
+fn subject(name: &str) -> String {
+    format!("topic {name}")
+}
+
+pub fn create<P: Policy>(
+    ctx: &mut Context<'_, P>,
+    call: AdminCall,
+    disk: &DiskHealth,
+    sessions: &Sessions,
+    NewTopic { name, id, partitions, retention }: NewTopic,
+) -> Result<(), Refusal> {
+    let subject = subject(&name);
+    ctx.ensure_leading(&subject)?;
+    disk.ensure_space(ctx, &subject)?;
+    rebuild::ensure_not_needed(ctx, sessions, &subject)?;
+    if partitions == 0 || partitions > PARTITIONS_MAX {
+        let what = format!("{partitions} partitions, allowed are 1 to {PARTITIONS_MAX}");
+        return Err(Refusal::new(Reason::InvalidArgument, what, subject, "choose another number"));
+    }
+    // A retry or a name conflict is decided when the command is applied, and needs no live nodes.
+    let placements = if ctx.directory().topic_named(&name).is_some() {
+        Vec::new()
+    } else {
+        let live: BTreeSet<NodeId> = ctx.view.usable(ctx.directory(), &ctx.cfg.timing, ctx.now).collect();
+        let placements = place(ctx.directory(), &live, partitions)?;
+        check_key_capacity(&ctx.inputs(), &name, placements.iter().flatten().copied(), 0, retention.keys_kept().least)?;
+        placements
+    };
+    feature_level::finalize_before_first_topic(ctx);
+    ctx.propose_admin(call, CommandKind::CreateTopic { name, topic: id, partitions: placements, retention }, &subject)
+}
+
+pub fn alter<P: Policy>(
+    ctx: &mut Context<'_, P>,
+    call: AdminCall,
+    name: &str,
+    change: RetentionChange,
+    principal: String,
+) -> Result<(), Refusal> {
+    let topic = live_topic(ctx, name)?;
+    let old_keys = topic.retention.keys_kept().least;
+    // A reduction is always accepted, even if the nodes are over their capacity.
+    if let Some(new_keys) = change.keys.filter(|keys| *keys > old_keys) {
+        let partitions = topic.groups.iter().filter_map(|group| ctx.directory().partition(*group));
+        let holders = partitions.flat_map(|partition| partition.replicas.iter().map(|(_, node)| *node));
+        check_key_capacity(&ctx.inputs(), name, holders, old_keys, new_keys)?;
+    }
+    let command = TopicCommand::Alter { topic: topic.id, change, principal };
+    ctx.propose_admin(call, CommandKind::Topic(command), &subject(name))
+}
+
+pub fn deletion_plan<P: Policy>(state: &SharedState<P>, now: BootTime, name: &str) -> Result<DeletionPlan, Refusal> {
+    let topic = live_topic(state, name)?;
+    let hours = state.cfg.timing.deleted_kept.as_secs().div_ceil(3600);
+    let records: u64 = topic.groups.iter().filter_map(|group| reported_records(state, *group)).sum();
+    let short = name.strip_prefix("default/").unwrap_or(name);
+    let effect = vec![
+        format!("{} partitions with {records} records, as last reported", topic.groups.len()),
+        "No client can read or write them any more: UNKNOWN_TOPIC, at once.".to_owned(),
+        "The name is free for a new topic, which knows nothing of this one.".to_owned(),
+        format!("The data stay for {hours} h: `quorate topic restore {short}`."),
+        format!("Then they are deleted for good, on {}.", host_names(state.directory(), topic).join(", ")),
+    ];
+    let basis = format!("delete {} {} {}", state.cfg.cluster, topic.id, topic.groups.len());
+    Ok(DeletionPlan { token: plan_token::issue(&basis, state.clock.read(now)), effect, topic: topic.id, basis })
+}
+
+pub fn delete<P: Policy>(
+    ctx: &mut Context<'_, P>,
+    call: AdminCall,
+    name: &str,
+    token: &str,
+    principal: String,
+) -> Result<(), Refusal> {
+    let (plan, subject) = (deletion_plan(ctx, ctx.now, name)?, subject(name));
+    let hint = "the topic was made anew, or the plan is too old";
+    plan_token::verify(token, &plan.basis, ctx.cluster_time(), &subject, hint)?;
+    let (keep, effect) = (ctx.cfg.timing.deleted_kept, plan.effect.join(" "));
+    let command = TopicCommand::Delete { topic: plan.topic, keep, principal, effect };
+    ctx.propose_admin(call, CommandKind::Topic(command), &subject)
+}
+
+pub fn restore<P: Policy>(
+    ctx: &mut Context<'_, P>,
+    call: AdminCall,
+    name: &str,
+    id: Option<TopicId>,
+    principal: String,
+) -> Result<(), Refusal> {
+    let subject = subject(name);
+    ctx.ensure_leading(&subject)?;
+    let topic = ctx.directory().deleted_named(name, id)?.id;
+    ctx.propose_admin(call, CommandKind::Topic(TopicCommand::Restore { topic, principal }), &subject)
+}
+
+/// Looks up a topic that is not deleted. Leader only.
+fn live_topic<'a, P: Policy>(state: &'a SharedState<P>, name: &str) -> Result<&'a Topic, Refusal> {
+    let subject = subject(name);
+    state.ensure_leading(&subject)?;
+    state.directory().topic_named(name).ok_or_else(|| {
+        Refusal::new(Reason::UnknownTopic, "there is no such topic", subject, "check the name (`quorate topic list`)")
+    })
+}
+
+/// The sorted names of the nodes that host replicas of the topic.
+fn host_names<'a>(directory: &'a Directory, topic: &Topic) -> Vec<&'a str> {
+    let partitions = topic.groups.iter().filter_map(|group| directory.partition(*group));
+    let nodes = partitions.flat_map(|partition| partition.all()).filter_map(|(_, node)| directory.node(node));
+    nodes.map(|node| node.registered.name.as_str()).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// The number of readable records in a partition, according to its leader's last report.
+fn reported_records<P: Policy>(state: &SharedState<P>, group: GroupId) -> Option<u64> {
+    let (node, lease) = state.directory().leader_of(group)?;
+    let report = &state.view.report(state.directory(), group, lease.replica, node)?.report;
+    Some(report.high_watermark.get().saturating_sub(report.low_watermark.get()))
+}
+
+/// Checks that the nodes have the memory and disk space to raise each replica's idempotency window from `old_keys` to
+/// `new_keys`. `holders` lists a node once per replica. A node that has not reported its free space passes that check.
+///
+/// The refusal names the number of keys that would fit.
+fn check_key_capacity(
+    inputs: &Scene<'_>,
+    name: &str,
+    holders: impl IntoIterator<Item = NodeId> + Clone,
+    old_keys: u32,
+    new_keys: u32,
+) -> Result<(), Refusal> {
+    let reported = |node| inputs.view.node(node).filter(|view| view.keys_max > 0);
+    let max_keys = |node| reported(node).map_or(NODE_KEYS_MAX, |view| view.keys_max);
+    inputs.directory.check_key_room(name, holders.clone(), new_keys, max_keys)?;
+    // Keys that are promised but not stored yet will need disk space too.
+    let promised = inputs.directory.keys_promised(None);
+    let reserved = |node| {
+        let keys =
+            reported(node).zip(promised.get(&node)).map(|(view, all)| all.saturating_sub(view.promised_keys_held));
+        KeysKept::disk_bytes(keys.unwrap_or_default())
+    };
+    let tightest = per_node(holders)
+        .into_iter()
+        .map(|(node, count)| (node, count, inputs.view.node(node).map_or(0, |view| view.free_bytes)))
+        .filter(|(.., free)| *free > 0)
+        .map(|(node, count, free)| (node, count, free.saturating_sub(reserved(node))))
+        .min_by_key(|(_, count, free)| free / count);
+    let Some((node, count, free)) = tightest else { return Ok(()) };
+    let keys = new_keys.saturating_sub(old_keys);
+    let needed = KeysKept::disk_bytes(count * u64::from(keys));
+    if needed <= free {
+        return Ok(());
+    }
+    let host = inputs.directory.node_name(node);
+    let what = format!(
+        "{keys} more idempotency keys in each of {count} partitions take {} MiB on {host}, which has {} MiB free \
+         beside {} MiB for keys promised before",
+        needed >> 20,
+        free >> 20,
+        reserved(node) >> 20,
+    );
+    let fits = free / count / KeysKept::disk_bytes(1) + u64::from(old_keys);
+    let alternatives = format!("make fewer partitions, or give {host} more room");
+    let action = match fits >= u64::from(KEYS_FEWEST) {
+        true => format!("`--keys {fits}` fits; or {alternatives}"),
+        false => alternatives,
+    };
+    Err(Refusal::new(Reason::InvalidArgument, what, subject(name), action))
+}
+
+/// Counts down the grace period of deleted topics.
+///
+/// The observer leader measures it on its monotonic clock and logs it in steps. Time since the last step is lost with
+/// the leader. Data may therefore stay longer than configured, but no wall clock can shorten the period (protocol W5).
+#[derive(Debug, Default)]
+pub struct PurgeTimers {
+    /// The start of the time that is not logged yet, by topic and deletion time.
+    unlogged_since: BTreeMap<(TopicId, LogTime), BootTime>,
+}
+
+impl PurgeTimers {
+    pub fn reset(&mut self) {
+        self.unlogged_since.clear();
+    }
+
+    /// Logs the steps that are due.
+    pub fn on_round<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+        let deleted: Vec<(TopicId, Deleted)> =
+            ctx.directory().deleted_topics().filter_map(|topic| Some((topic.id, topic.deleted?))).collect();
+        let previous = std::mem::take(&mut self.unlogged_since);
+        for (topic, Deleted { at, left }) in deleted {
+            let since = previous.get(&(topic, at)).copied().unwrap_or(ctx.now);
+            // The command stores whole milliseconds.
+            let by = Duration::from_millis(u64::try_from(ctx.now.since(since).as_millis()).unwrap_or(u64::MAX));
+            let logged = by >= left.min(PURGE_LOG_INTERVAL)
+                && ctx.propose(CommandKind::Topic(TopicCommand::Age { topic, by }), Pending::Detached);
+            self.unlogged_since.insert((topic, at), if logged { since + by } else { since });
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! An observer's files beside the write-ahead log: snapshots of the directory, the sled view, and steady time.
+
+mod snapshot;
+mod steady_time;
+mod view;
+
+pub use snapshot::{SnapshotFile, Snapshots, GENERATIONS};
+pub use steady_time::SteadyTimeFile;
+pub use view::{View, ViewError};
