@@ -126,14 +126,13 @@ pub struct ServerConfig {
     /// Bytes that blocks of segments may take in memory, for readers behind the tail caches. Enough for ten times as many
     /// readers as it has MiB; with more of them, or with records of more than 64 KiB, blocks are read more than once.
     pub catch_up_cache_bytes: u64,
-    /// Threads that read segments for them, and as many that send to them. 0 = half of the processors, 2 to 8.
+    /// Threads that read segments for catch-up reads. 0 = half of the CPUs, between 2 and 8.
     pub catch_up_threads: usize,
-    /// What all of them get together at least, however slow publishing is meanwhile. Above it they get what publishing leaves.
-    pub catch_up_least_bytes_per_second: u64,
-    /// What is read from the disk for them at most. 0 = what publishing leaves.
-    pub catch_up_disk_bytes_per_second: u64,
-    /// What they are sent at most. 0 = what publishing leaves.
-    pub catch_up_network_bytes_per_second: u64,
+    /// Rate limit for all catch-up reads together. It backs off to 16 MiB/s while publishing is behind. The default,
+    /// 512 MiB/s, leaves more than half of a 10 Gbit/s link and of an NVMe disk to publishing.
+    pub catch_up_bytes_per_second: u64,
+    /// Threads that serve client connections. 0 = half of the CPUs, between 1 and 8.
+    pub client_threads: usize,
     /// Idempotency keys that a partition keeps in memory; older ones of its window are looked up on the disk. A node whose
     /// partitions keep more than three times as many together gives each its fair share.
     pub keys_in_memory: usize,
@@ -202,9 +201,8 @@ impl Default for ServerConfig {
             tail_cache_bytes: 64 << 20,
             catch_up_cache_bytes: 128 << 20,
             catch_up_threads: 0,
-            catch_up_least_bytes_per_second: 16 << 20,
-            catch_up_disk_bytes_per_second: 0,
-            catch_up_network_bytes_per_second: 0,
+            catch_up_bytes_per_second: 512 << 20,
+            client_threads: 0,
             keys_in_memory: NodeLimits::default().partition_keys_in_memory,
             node_keys_max: NodeLimits::default().node_keys_max,
             storage_queue_bytes: NodeLimits::default().node_storage_backlog_bytes,
@@ -287,17 +285,8 @@ impl ServerConfig {
         if self.snapshot_bytes_per_second < 1 << 16 {
             faults.push("snapshot_bytes_per_second must be at least 64 KiB".to_owned());
         }
-        let least = self.catch_up_least_bytes_per_second;
-        if least < 1 << 20 {
-            faults.push("catch_up_least_bytes_per_second must be at least 1 MiB: readers must not starve".to_owned());
-        }
-        for (name, most) in [
-            ("catch_up_disk_bytes_per_second", self.catch_up_disk_bytes_per_second),
-            ("catch_up_network_bytes_per_second", self.catch_up_network_bytes_per_second),
-        ] {
-            if most != 0 && most < least {
-                faults.push(format!("{name} ({most}) must be 0 or at least catch_up_least_bytes_per_second ({least})"));
-            }
+        if self.catch_up_bytes_per_second < 1 << 20 {
+            faults.push("catch_up_bytes_per_second must be at least 1 MiB".to_owned());
         }
         if self.segment_bytes < 1 << 16 {
             faults.push("segment_bytes must be at least 64 KiB".to_owned());
@@ -374,13 +363,17 @@ impl ServerConfig {
     /// Bounds of reads behind the tail caches.
     #[must_use]
     pub fn catch_up(&self) -> CatchUpSettings {
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
         CatchUpSettings {
-            threads: if self.catch_up_threads == 0 { (processors / 2).clamp(2, 8) } else { self.catch_up_threads },
+            threads: thread_count(self.catch_up_threads, 2),
             cache_bytes: self.catch_up_cache_bytes,
-            disk_bytes_per_second: self.catch_up_disk_bytes_per_second,
-            network_bytes_per_second: self.catch_up_network_bytes_per_second,
+            bytes_per_second: self.catch_up_bytes_per_second,
         }
+    }
+
+    /// Number of threads that serve client connections.
+    #[must_use]
+    pub fn client_thread_count(&self) -> usize {
+        thread_count(self.client_threads, 1)
     }
 
     /// The disks that must have room: the data directory's and the log's, as far as they are there yet.
@@ -451,6 +444,14 @@ impl ServerConfig {
     }
 }
 
+/// The configured number of threads. For 0: half of the CPUs, between `min` and 8.
+fn thread_count(configured: usize, min: usize) -> usize {
+    match configured {
+        0 => (std::thread::available_parallelism().map_or(1, usize::from) / 2).clamp(min, 8),
+        threads => threads,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -475,8 +476,8 @@ mod tests {
         ] {
             assert!(text.contains(part), "{text}");
         }
-        let starving = ServerConfig { catch_up_disk_bytes_per_second: 1 << 20, ..valid };
+        let starving = ServerConfig { catch_up_bytes_per_second: 0, ..valid };
         let text = starving.validate().expect_err("refused").to_string();
-        assert!(text.contains("catch_up_disk_bytes_per_second (1048576) must be 0 or at least"), "{text}");
+        assert!(text.contains("catch_up_bytes_per_second must be at least 1 MiB"), "{text}");
     }
 }

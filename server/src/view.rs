@@ -293,19 +293,6 @@ impl Views {
         let topic = names.get(topic).ok_or(false)?;
         topic.get(&partition).cloned().ok_or(true)
     }
-
-    /// All of them.
-    #[must_use]
-    pub fn all(&self) -> Vec<Arc<PartitionView>> {
-        let names = self.by_name.read().unwrap_or_else(PoisonError::into_inner);
-        names.values().flat_map(BTreeMap::values).cloned().collect()
-    }
-
-    /// Groups hosted.
-    #[must_use]
-    pub fn groups(&self) -> Vec<GroupId> {
-        self.all().iter().map(|v| v.assignment.group).collect()
-    }
 }
 
 #[cfg(test)]

@@ -1,42 +1,35 @@
-//! Catch-up reads: records that have left the tail cache are read from the segments, on threads of their own, without
-//! standing in the way of publishing.
+//! Catch-up reads: records that have left the tail cache are read from segments, on dedicated low-priority threads.
 //!
 //! ```text
-//!   fetch ─► in memory? ─ yes ─► slices of the block ─────────────────────► budget ─► answer
-//!                 └─ no ─► in the page cache? ─ yes ─► budget, read, verify ─────┘
-//!                              └─ no ─► thread: segment from the storage (segment and index, no records)
-//!                                               block: budget, read, verify ─► cache ─► all who wait for it
-//!                                               then ahead of the reader, into free space
+//!   fetch ─► block cached? ─ yes ─► slices of the block ─────────────────► network rate limit ─► response
+//!                  └─ no ─► reader thread: disk rate limit, read, verify ─► cache ─► every waiting fetch
+//!                                          then read-ahead, into free cache space
 //! ```
-//! - `readers.rs`: who reads where, what is read ahead; `cache.rs`: what is held, and for whom;
-//! - `budget.rs`: bytes a second for disk and network; `pace.rs`: how many, by how publishing does; `crowding.rs`: when publishes share their flushes.
+//! - `readers`: each reader's position and read-ahead window; `cache`: the block cache; `threads`: the reader threads;
+//! - `rate_limiter`: enforces a rate; `throttle`: chooses the rate.
 //!
-//! A block is verified when it is read, and never served otherwise (B6). A segment that is deleted, replaced or found damaged
-//! takes its [`SegmentView`](crate::storage::SegmentView) with it: the storage is asked again and says what became of the records.
+//! Every block is verified when it is read from disk (protocol B6). Deleting or replacing a segment, or finding it
+//! damaged, invalidates its [`SegmentView`](crate::storage::SegmentView). The reader then asks the storage again.
 
 mod budget;
 mod cache;
-mod crowding;
-mod pace;
 mod readers;
-mod slowest;
 mod threads;
+mod throttle;
 
 #[cfg(test)]
 mod tests;
 
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_host::clock::Clock;
 use quorate_proto::ids::{GroupId, Offset};
 use quorate_proto::time::BootTime;
-use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
-pub use pace::{Beside, Pace, Waits};
 pub use readers::{Found, Length};
+pub use throttle::{LatencySum, PublishLoad, ReadLimits, Throttle};
 
 use crate::storage::{StorageError, StorageHandle};
 use budget::{Budget, Turn};
@@ -52,23 +45,8 @@ pub struct CatchUpSettings {
     pub threads: usize,
     /// Bytes of blocks in memory.
     pub cache_bytes: u64,
-    /// Bytes read from the disk in a second at most; 0 = no bound but publishing's needs.
-    pub disk_bytes_per_second: u64,
-    /// Bytes answered in a second at most; 0 = no bound but publishing's needs.
-    pub network_bytes_per_second: u64,
-}
-
-/// The threads that write to readers behind the tail (`listener`): as many as read for them.
-///
-/// # Errors
-/// When the system gives none.
-pub fn runtime(settings: &CatchUpSettings) -> std::io::Result<Runtime> {
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(settings.threads.max(1))
-        .thread_name("catch-up-send")
-        .on_thread_start(threads::step_back)
-        .enable_all()
-        .build()
+    /// Initial limit on the bytes read from disk per second, and on the bytes returned per second.
+    pub bytes_per_second: u64,
 }
 
 /// Reads behind the tail. Dropping it ends its threads.
@@ -101,14 +79,11 @@ impl CatchUp {
         let max = Length { room: max.room.min(self.shared.network.burst(self.clock.now())), ..max };
         let mut found = self.shared.at_hand(group, offset, max);
         if found.is_none() {
-            found = self.out_of_page_cache(group, offset, max).await;
-        }
-        if found.is_none() {
             found = self.demand(group, offset, max, false).await?;
         }
         let Some(found) = found else { return Ok(None) };
         let unsent = self.unsent(group, &found);
-        if self.turn(&self.shared.network, found.length as u64).await {
+        if self.turn(found.length as u64).await {
             self.shared.counts.paced.increment(found.length as u64);
         }
         unsent.goes_on_at(found.next);
@@ -132,22 +107,9 @@ impl CatchUp {
         self.shared.next_block(group, offset).and_then(|bytes| bytes.try_into().ok()).unwrap_or(LONG_BLOCK)
     }
 
-    /// It counts for the disk all the same: the system reads ahead of it.
-    async fn out_of_page_cache(&self, group: GroupId, offset: Offset, max: Length) -> Option<Found> {
-        let bytes = self.shared.lacks(group, offset)?;
-        self.turn(&self.shared.disk, bytes).await;
-        let found = self.shared.out_of_page_cache(group, offset, max);
-        match &found {
-            // Whoever comes next waits for the further blocks.
-            Some(found) => _ = self.shared.disk.ask(self.clock.now(), (found.length as u64).saturating_sub(bytes)),
-            None => self.shared.disk.give_up(self.clock.now(), bytes),
-        }
-        found
-    }
-
     /// Waits until so many bytes may be spent. True: that was not at once.
-    async fn turn(&self, budget: &Budget, bytes: u64) -> bool {
-        let (mut place, mut waited) = (Place::new(budget, self.clock.as_ref(), bytes), false);
+    async fn turn(&self, bytes: u64) -> bool {
+        let (mut place, mut waited) = (Place::new(&self.shared.network, self.clock.as_ref(), bytes), false);
         while let Some(wait) = place.wait() {
             waited = true;
             tokio::time::sleep(wait).await;
@@ -175,22 +137,16 @@ impl CatchUp {
         answer.await.unwrap_or(Err(StorageError::Stopped))
     }
 
-    /// Bytes given to readers since the start.
-    #[must_use]
-    pub fn moved(&self) -> u64 {
+    /// Bytes returned to readers since the start.
+    #[cfg(test)]
+    pub(crate) fn moved(&self) -> u64 {
         self.shared.network.asked()
     }
 
-    /// Bytes that came from the disk for them since the start.
-    #[must_use]
-    pub fn fetched(&self) -> u64 {
-        self.shared.fetched.load(Ordering::Relaxed)
-    }
-
-    /// So many bytes a second from now on, within the settings' bounds; an answer has those of one `burst`.
-    pub fn set_pace(&self, now: BootTime, bytes_per_second: u64, burst: Duration) {
-        self.shared.disk.set(now, bytes_per_second, burst);
-        self.shared.network.set(now, bytes_per_second, burst);
+    /// Changes the rate limit.
+    pub fn set_rate(&self, now: BootTime, bytes_per_second: u64) {
+        self.shared.disk.set_rate(now, bytes_per_second);
+        self.shared.network.set_rate(now, bytes_per_second);
     }
 }
 

@@ -177,12 +177,6 @@ impl Readers {
         Some(self.readers.get(&self.place(group, offset)?.2)?.way.front()?.id)
     }
 
-    /// Its length, if it is not in memory and nobody is reading it.
-    pub fn lacks(&self, group: GroupId, offset: Offset) -> Option<u64> {
-        let next = self.next_block(group, offset)?;
-        (!self.cache.holds(next) && !self.loading.contains(&next)).then(|| next.length())
-    }
-
     /// The reader that stopped here, else a new one. It is nobody else's until it [stays](Self::stay) or [goes](Self::gone).
     pub fn come(&mut self, group: GroupId, offset: Offset, now: BootTime) -> ReaderId {
         if let Some(place) = self.place(group, offset) {
@@ -263,25 +257,24 @@ impl Readers {
 
     /// What is in memory from `offset` on, within `max`; `at_hand` is the block that the reader
     /// waited for, whether the cache has room for it or not.
-    pub fn read(&mut self, id: ReaderId, offset: Offset, max: Length, at_hand: Option<Arc<Block>>) -> Option<Found> {
+    pub fn read(
+        &mut self,
+        id: ReaderId,
+        offset: Offset,
+        max: Length,
+        mut at_hand: Option<Arc<Block>>,
+    ) -> Option<Found> {
         let mut found = Found { next: offset, ..Found::default() };
-        self.read_on(id, &mut found, max, at_hand);
-        (!found.pieces.is_empty()).then_some(found)
-    }
-
-    /// The same behind what was `found` so far. True: the next block is not in memory, and the answer could take it.
-    pub fn read_on(&mut self, id: ReaderId, found: &mut Found, max: Length, mut at_hand: Option<Arc<Block>>) -> bool {
         while let Some(step) = self.readers.get(&id).and_then(|reader| reader.way.front()) {
             if !step.segment.valid() {
                 self.stray(id);
                 break;
             }
-            let fits = |most: usize| found.length == 0 || found.length as u64 + step.id.length() <= most as u64;
-            if !fits(max.room) {
+            if found.length > 0 && found.length as u64 + step.id.length() > max.room as u64 {
                 break;
             }
             let Some(block) = at_hand.take().or_else(|| self.cache.get(step.id).cloned()) else {
-                return fits(max.asked);
+                break;
             };
             let room = max.asked.saturating_sub(found.length);
             if let Some((bytes, next)) = block.batches(found.next, room, found.pieces.is_empty()) {
@@ -295,7 +288,7 @@ impl Readers {
             }
             self.advance(id);
         }
-        false
+        (!found.pieces.is_empty()).then_some(found)
     }
 
     fn claim_first(&mut self, id: ReaderId) {

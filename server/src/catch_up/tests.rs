@@ -56,7 +56,7 @@ fn disk(records: u64, segment_bytes: u64) -> Disk {
 }
 
 fn catch_up(disk: &Disk, cache_bytes: u64) -> CatchUp {
-    let bounds = CatchUpSettings { threads: 2, cache_bytes, disk_bytes_per_second: 0, network_bytes_per_second: 0 };
+    let bounds = CatchUpSettings { threads: 2, cache_bytes, bytes_per_second: u64::MAX };
     CatchUp::start(disk.storage.clone(), Arc::new(SystemClock), &bounds).unwrap()
 }
 
@@ -87,42 +87,32 @@ async fn readers_at_any_place_with_answers_of_any_size_get_every_record_once_wit
     }
 }
 
-/// On the threads that send to readers; from the disk, and then out of the page cache.
-#[test]
-fn what_the_system_has_in_memory_is_the_same_and_keeps_to_the_budget_and_its_damage_is_never_served() {
+/// First from the disk, then from the page cache.
+#[tokio::test]
+async fn every_block_counts_for_the_disk_rate_and_damage_in_the_page_cache_is_never_served() {
     let disk = disk(120, 3 << 20);
-    let bounds =
-        CatchUpSettings { threads: 2, cache_bytes: 64 << 20, disk_bytes_per_second: 0, network_bytes_per_second: 0 };
-    let (sending, reads) = (runtime(&bounds).unwrap(), catch_up(&disk, 64 << 20));
-    let last = disk.storage.segment(GROUP, Offset(119)).unwrap().unwrap();
+    let reads = catch_up(&disk, 64 << 20);
+    disk.storage.segment(GROUP, Offset(119)).unwrap();
     let files = segments(&disk.partitions);
     forget(&files);
-    let reading = sending.spawn(async move {
-        for max in [1 << 20, 1, 250_000, 3 << 20] {
-            let before = reads.shared.disk.asked();
-            assert_eq!(follow(&reads, 0, max).await, 120);
-            assert!(reads.shared.disk.asked() - before >= 120 * BATCH as u64, "all of it counts for the disk");
-            // What the reader fetched itself has gone back.
-            fetch(&files);
+    for max in [1 << 20, 1, 250_000, 3 << 20] {
+        let before = reads.shared.disk.asked();
+        assert_eq!(follow(&reads, 0, max).await, 120);
+        assert!(reads.shared.disk.asked() - before >= 120 * BATCH as u64);
+        // Drop-behind has evicted what the reader fetched.
+        fetch(&files);
+    }
+    let mut bytes = std::fs::read(&files[0]).unwrap();
+    bytes[BATCH * 41 / 2] ^= 1;
+    std::fs::write(&files[0], bytes).unwrap();
+    let mut at = Offset(0);
+    let error = loop {
+        match reads.read(GROUP, at, (1 << 20).into()).await {
+            Ok(found) => at = found.unwrap().next,
+            Err(error) => break error,
         }
-        let tells = last.read_cached(last.block(0).unwrap(), &Buffers::default()).is_some();
-        let first = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
-        let here = reads.out_of_page_cache(GROUP, first.next, (BATCH * 7 / 2).into()).await;
-        // Not every file system can tell.
-        assert_eq!(here.as_ref().map(|found| found.next), tells.then_some(Offset(4)), "as many blocks as fit");
-        let mut bytes = std::fs::read(&files[0]).unwrap();
-        bytes[BATCH * 41 / 2] ^= 1;
-        std::fs::write(&files[0], bytes).unwrap();
-        let mut at = here.unwrap_or(first).next;
-        let error = loop {
-            match reads.read(GROUP, at, (1 << 20).into()).await {
-                Ok(found) => at = found.unwrap().next,
-                Err(error) => break error,
-            }
-        };
-        assert!(at <= Offset(20) && matches!(error, StorageError::Corrupt { .. }), "{at}: {error}");
-    });
-    sending.block_on(reading).unwrap();
+    };
+    assert!(at <= Offset(20) && matches!(error, StorageError::Corrupt { .. }), "{at}: {error}");
 }
 
 /// The system has nothing of these in memory afterwards, if it keeps them on a disk.
@@ -140,8 +130,8 @@ fn fetch(files: &[PathBuf]) -> u64 {
     fetched_bytes() - before
 }
 
-#[test]
-fn a_backlog_from_the_disk_does_not_stay_in_the_page_cache() {
+#[tokio::test]
+async fn a_backlog_from_the_disk_does_not_stay_in_the_page_cache() {
     let disk = disk(400, 10 << 20);
     disk.storage.segment(GROUP, Offset(399)).unwrap();
     let files = segments(&disk.partitions);
@@ -149,15 +139,9 @@ fn a_backlog_from_the_disk_does_not_stay_in_the_page_cache() {
     // Nothing, where files have no disk.
     let all = fetch(&files);
     forget(&files);
-    let bounds =
-        CatchUpSettings { threads: 2, cache_bytes: 64 << 20, disk_bytes_per_second: 0, network_bytes_per_second: 0 };
-    let (sending, reads) = (runtime(&bounds).unwrap(), catch_up(&disk, 64 << 20));
-    let reading = sending.spawn(async move { (follow(&reads, 0, 1 << 20).await, reads.fetched()) });
-    let (end, fetched) = sending.block_on(reading).unwrap();
-    assert_eq!(end, 400);
+    assert_eq!(follow(&catch_up(&disk, 64 << 20), 0, 1 << 20).await, 400);
     let gone = fetch(&files);
     assert!(gone >= all / 4 * 3, "{gone} of {all} bytes have left the page cache");
-    assert!(fetched >= all / 4 * 3, "the pace hears of {fetched} of {all} bytes from the disk");
 }
 
 #[test]
@@ -355,8 +339,7 @@ fn readers_that_overtake_each_other_evict_nothing() {
 #[tokio::test]
 async fn an_answer_that_is_dropped_or_cut_short_leaves_no_reader_behind() {
     let disk = disk(20, 64 << 20);
-    let bounds =
-        CatchUpSettings { threads: 1, cache_bytes: 64 << 20, disk_bytes_per_second: 0, network_bytes_per_second: 0 };
+    let bounds = CatchUpSettings { threads: 1, cache_bytes: 64 << 20, bytes_per_second: u64::MAX };
     let reads = CatchUp::start(disk.storage.clone(), Arc::new(SystemClock), &bounds).unwrap();
     for (goes_on, readers) in [(None, 0), (Some(Offset(0)), 0), (Some(Offset(1)), 1)] {
         let found = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
@@ -374,11 +357,10 @@ async fn an_answer_that_is_dropped_or_cut_short_leaves_no_reader_behind() {
 #[tokio::test]
 async fn an_answer_waits_for_its_turn_in_the_budget() {
     let disk = disk(20, 64 << 20);
-    let bounds =
-        CatchUpSettings { threads: 1, cache_bytes: 64 << 20, disk_bytes_per_second: 0, network_bytes_per_second: 0 };
+    let bounds = CatchUpSettings { threads: 1, cache_bytes: 64 << 20, bytes_per_second: u64::MAX };
     let clock = Arc::new(ManualClock::new(BootTime(1_000_000_000), LogTime(0)));
     let reads = CatchUp::start(disk.storage.clone(), Arc::clone(&clock) as Arc<dyn Clock>, &bounds).unwrap();
-    reads.set_pace(clock.now(), BATCH as u64, budget::BURST);
+    reads.set_rate(clock.now(), BATCH as u64);
     let first = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
     assert_eq!(reads.moved(), BATCH as u64);
     let second = reads.read(GROUP, first.next, BATCH.into());
@@ -395,7 +377,7 @@ async fn an_answer_waits_for_its_turn_in_the_budget() {
 async fn a_question_about_one_record_waits_behind_no_reader() {
     let disk = disk(20, 64 << 20);
     let reads = catch_up(&disk, 64 << 20);
-    reads.set_pace(SystemClock.now(), 1, budget::BURST);
+    reads.set_rate(SystemClock.now(), 1);
     reads.shared.disk.ask(SystemClock.now(), 1 << 40);
     assert_eq!(reads.look(GROUP, Offset(9)).await.unwrap().unwrap().next, Offset(10));
 }

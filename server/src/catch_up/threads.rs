@@ -1,8 +1,6 @@
 //! The threads that read segments: first for those who wait, then ahead of them.
 
-use std::cell::Cell;
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -24,18 +22,6 @@ const SWEEP: Duration = Duration::from_secs(10);
 
 /// Where processors are short these threads get a tenth of what one gets that publishes (mission, Q29).
 const NICE: i32 = 10;
-
-thread_local! {
-    /// No publish waits for this thread.
-    static BEHIND: Cell<bool> = const { Cell::new(false) };
-}
-
-/// This thread is one of catching up from now on.
-pub(super) fn step_back() {
-    BEHIND.set(true);
-    // Of this thread alone, on Linux. Where it is not allowed, the pace holds readers back all the same.
-    let _ = rustix::process::nice(NICE);
-}
 
 /// One fetch that waits. Those whose callers are gone are passed over.
 pub(super) struct Demand {
@@ -86,8 +72,6 @@ pub(super) struct Shared {
     clock: Arc<dyn Clock>,
     pub disk: Budget,
     pub network: Budget,
-    /// Bytes that came from the disk since the start.
-    pub fetched: AtomicU64,
     pub counts: Counts,
 }
 
@@ -110,9 +94,8 @@ impl Shared {
             storage,
             buffers: Buffers::default(),
             clock,
-            disk: Budget::new(settings.disk_bytes_per_second),
-            network: Budget::new(settings.network_bytes_per_second),
-            fetched: AtomicU64::new(0),
+            disk: Budget::new(settings.bytes_per_second),
+            network: Budget::new(settings.bytes_per_second),
             counts,
         }
     }
@@ -136,36 +119,6 @@ impl Shared {
     /// Length of the block that a read would begin with, if that is known. It never waits for the threads, either.
     pub fn next_block(&self, group: GroupId, offset: Offset) -> Option<u64> {
         Some(self.readers.try_lock().ok()?.next_block(group, offset)?.length())
-    }
-
-    /// Bytes that [`Self::out_of_page_cache`] would read first; `None`: it is not to be tried, or not on this thread.
-    pub fn lacks(&self, group: GroupId, offset: Offset) -> Option<u64> {
-        BEHIND.get().then(|| self.readers().lacks(group, offset))?
-    }
-
-    /// Reads a reader's next blocks on this thread, as far as the system has them in memory: nobody is woken for them, and they are still in
-    /// the processor's cache when they are sent.
-    pub fn out_of_page_cache(&self, group: GroupId, offset: Offset, max: Length) -> Option<Found> {
-        // Its connection may have gone back to the shard since `lacks`.
-        let mut readers = BEHIND.get().then(|| self.readers())?;
-        let id = readers.come(group, offset, self.clock.now());
-        let (mut found, mut block) = (Found { next: offset, ..Found::default() }, None);
-        while readers.read_on(id, &mut found, max, block.take()) {
-            let Need::Block(segment, next) = readers.need(id, found.next) else { break };
-            drop(readers);
-            block = segment.read_cached(next, &self.buffers).filter(|_| segment.valid()).map(Arc::new);
-            if block.is_some() {
-                self.passed(id, &segment, next);
-            }
-            readers = self.readers();
-            readers.loaded(next, block.as_ref(), false);
-            self.loaded.notify_all();
-            if block.is_none() {
-                break;
-            }
-        }
-        self.leave(readers, id, found.next);
-        (!found.pieces.is_empty()).then_some(found).inspect(|_| self.counts.hits.increment(1))
     }
 
     pub fn demand(&self, demand: Demand) {
@@ -200,7 +153,8 @@ impl Shared {
 
     /// A thread's life.
     pub fn work(&self) {
-        step_back();
+        // On Linux this affects only the calling thread. If it fails, the rate limit still applies.
+        let _ = rustix::process::nice(NICE);
         while let Some(job) = self.next_job() {
             match job {
                 Job::Answer(demand) => {
@@ -353,9 +307,6 @@ impl Shared {
 
     /// The system need not keep what it fetched for a reader that has a segment to itself.
     fn passed(&self, reader: ReaderId, segment: &SegmentView, block: BlockId) {
-        if segment.is_cold() {
-            self.fetched.fetch_add(block.length(), Ordering::Relaxed);
-        }
         segment.passed(block, || self.readers().is_shared(reader, block));
     }
 

@@ -1,14 +1,5 @@
-//! The clients' listener. A connection is served by the thread that publishes until it reads behind the tail, and then by the threads of
-//! catching up: no publish waits while megabytes are written to a socket.
-//!
-//! ```text
-//!   accepted ─► shard's thread ── an answer from the segments ──► catch-up threads
-//!                     ▲◄── it publishes (for good), makes another call, or has read the tail for a second
-//! ```
-//! `placement.rs`: where a connection's tasks run; `socket.rs`: its socket goes along. tonic's own server keeps a connection where it was
-//! accepted, so HTTP/2 is set up here.
+//! The HTTP/2 listener for clients. It replaces tonic's server, which cannot pause or close a single connection.
 
-mod placement;
 mod socket;
 #[cfg(test)]
 mod tests;
@@ -21,9 +12,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http2::Builder;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quorate_host::listen::{self, Accepted};
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::{http, Service};
@@ -31,7 +21,6 @@ use tonic::service::Routes;
 use tonic::transport::server::Connected;
 use tonic::Status;
 
-pub use placement::Placement;
 use socket::Socket;
 
 use crate::flow::Connection;
@@ -52,16 +41,12 @@ const FEW: usize = 64;
 const SHORT_FRAME: u32 = 32 << 10;
 /// Calls at a time on one connection: bounds what one client can have waiting.
 const STREAMS: u32 = 1_024;
-/// What stands before the methods of the log.
-const LOG: &str = "/quorate.v1.Log/";
 
-/// Serves `routes` until the node is `closing`; then connections end with their last calls. Run it on the shard's runtime. Each request
-/// carries its connection's [`Placement`] and its addresses as extensions. `known`: what its calls have of the connection from an address.
+/// Serves `routes` until the node is `closing`.
 pub async fn serve(
     mut incoming: listen::Incoming,
     routes: Routes,
     known: impl Fn(Option<SocketAddr>) -> Arc<Connection>,
-    catch_up: Handle,
     closing: watch::Receiver<bool>,
 ) {
     let routes = routes.prepare();
@@ -73,7 +58,7 @@ pub async fn serve(
             () = closed(closing.clone()) => return,
         };
         let client = (known(accepted.stream.peer_addr().ok()), Arc::clone(&open));
-        connect(accepted, client, routes.clone(), Placement::new(catch_up.clone()), closing.clone());
+        connect(accepted, client, routes.clone(), closing.clone());
     }
 }
 
@@ -85,24 +70,16 @@ fn connect(
     Accepted { stream, slot }: Accepted,
     (client, open): (Arc<Connection>, Arc<()>),
     routes: Routes,
-    placement: Placement,
     closing: watch::Receiver<bool>,
 ) {
-    let (addresses, placed) = (stream.connect_info(), placement.clone());
+    let addresses = stream.connect_info();
     let service = hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
-        // Before the call's task is made: so that one, and those that it makes, begin on the shard.
-        match request.uri().path().strip_prefix(LOG).and_then(|method| method.split('/').next()) {
-            Some("Publish" | "PublishOnce") => placed.publishes(),
-            Some("Fetch" | "Subscribe") => {}
-            _ => placed.asks(),
-        }
         request.extensions_mut().insert(addresses.clone());
-        request.extensions_mut().insert(placed.clone());
         call(routes.clone(), request.map(Body::new))
     });
     let frame = if Arc::strong_count(&open) <= FEW { FRAME } else { SHORT_FRAME };
     let socket = Socket::new(stream, Arc::clone(&client.link), 2 * frame as usize);
-    let connection = Builder::new(placement.clone())
+    let connection = Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .initial_stream_window_size(WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -112,7 +89,7 @@ fn connect(
         .keep_alive_timeout(PING_LOST)
         .auto_date_header(false)
         .serve_connection(TokioIo::new(socket), service);
-    placement.spawn(async move {
+    tokio::spawn(async move {
         let _open = (open, slot);
         let served = async {
             let mut connection = std::pin::pin!(connection);

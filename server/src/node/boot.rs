@@ -23,10 +23,9 @@ use quorate_proto::time::BootTime;
 use tokio::sync::watch;
 
 use super::inlets::{fail, log_damaged, FromPeers, FromWal, ShellEvent, MAILBOX, SUSPECT};
-use super::linger::Linger;
 use super::metrics::NodeMetrics;
 use super::shell::Shell;
-use crate::catch_up::{CatchUp, Pace, Waits};
+use crate::catch_up::{CatchUp, LatencySum, Throttle};
 use crate::config::{ObserverLossSetting, ReadsSetting, ServerConfig, WalSize};
 use crate::error::{ServerError, EXIT_DISK};
 use crate::key_index::KeyIndex;
@@ -165,6 +164,8 @@ pub(super) fn boot(config: &ServerConfig, closing: watch::Sender<bool>) -> Resul
         Arc::new(FromPeers { post: post.clone(), wal: wal_room, keys: keys_of, scrubber: scrubber.clone() });
     let mut transport_config = TransportConfig::new(config.cluster(), config.node(), data_dir.incarnation());
     transport_config.snapshot_bytes_per_second = config.snapshot_bytes_per_second;
+    let degraded_after = Duration::from_millis(config.degraded_after_ms);
+    let throttle = Throttle::new(config.catch_up_bytes_per_second, degraded_after, clock.now());
     let shell = Shell {
         core,
         clock,
@@ -175,10 +176,9 @@ pub(super) fn boot(config: &ServerConfig, closing: watch::Sender<bool>) -> Resul
         key_index: key_index.clone(),
         catch_up: Arc::new(catch_up),
         copies: Arc::clone(&transport_config.copies),
-        pace: Pace::new(config.catch_up_least_bytes_per_second, Duration::from_millis(config.degraded_after_ms)),
-        linger: Linger::new(),
+        throttle,
         reads_yield: Arc::default(),
-        commits: Waits::default(),
+        commits: LatencySum::default(),
         views: Arc::new(Views::default()),
         budget: TailBudget::new(config.tail_cache_bytes),
         data_dir: config.data_dir.clone(),

@@ -209,9 +209,8 @@ impl Shell {
             return;
         };
         let took = self.clock.now().since(waiting.since);
-        if let Ok(receipt) = &result {
+        if result.is_ok() {
             self.commits.add(took);
-            self.pace.committed(took, receipt.count);
         }
         if let Some(hosted) = self.hosted.get(&waiting.group) {
             hosted.metrics.answered(&result, took, waiting.bytes);

@@ -65,7 +65,6 @@ pub(super) const METRICS: &[Metric] = &[
     metric("quorate_catch_up_misses_total", C, Unit::Count, "Fetches behind the tail that waited for the disk"),
     metric("quorate_catch_up_ahead_bytes_total", C, Unit::Bytes, "Bytes read ahead of readers behind the tail"),
     metric("quorate_reads_yield", G, Unit::Count, "1 while fetches wait so that publishing gets on"),
-    metric("quorate_publish_linger_seconds", G, Unit::Seconds, "How long publishes wait for each other beside readers"),
     metric("quorate_catch_up_paced_bytes_total", C, Unit::Bytes, "Bytes for such readers that waited for their turn"),
     metric("quorate_catch_up_cache_bytes", G, Unit::Bytes, "Bytes held in memory for them"),
     metric("quorate_catch_up_evicted_bytes_total", C, Unit::Bytes, "Bytes of that which went before they were read"),

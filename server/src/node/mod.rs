@@ -5,7 +5,6 @@ mod check;
 mod effects;
 mod gauges;
 mod inlets;
-mod linger;
 mod metrics;
 mod serve;
 mod shell;
@@ -55,11 +54,14 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
         .max_blocking_threads(8)
         .build()
         .map_err(|e| ServerError::io("cannot start the runtime", e))?;
-    let catch_up = crate::catch_up::runtime(&config.catch_up());
-    let catch_up = catch_up.map_err(|e| ServerError::io("cannot start the threads of catch-up reads", e))?;
-    let result = runtime.block_on(run(config, catch_up.handle().clone()));
-    // First: its connections may have timers of the other one.
-    catch_up.shutdown_timeout(LAST_WORDS);
+    let client_io = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(config.client_thread_count())
+        .thread_name("client-io")
+        .enable_all()
+        .build()
+        .map_err(|e| ServerError::io("cannot start the client threads", e))?;
+    let result = runtime.block_on(run(config, client_io.handle().clone()));
+    client_io.shutdown_timeout(LAST_WORDS);
     // What is left are connections and blocking reads that nobody waits for.
     runtime.shutdown_timeout(LAST_WORDS);
     if let Err(error) = &result {
@@ -68,8 +70,12 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
     result
 }
 
-async fn run(config: ServerConfig, catch_up: Handle) -> Result<(), ServerError> {
-    let (_, clients) = listen::incoming(listen::Purpose::Clients, config.listen)?;
+async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError> {
+    let (_, clients) = {
+        // A socket belongs to the runtime in which it was opened.
+        let _runtime = client_io.enter();
+        listen::incoming(listen::Purpose::Clients, config.listen)?
+    };
     let (_, peers) = listen::incoming(listen::Purpose::Peers, config.peer_listen)?;
     if let Some(address) = config.metrics_listen {
         telemetry::serve_metrics(address)?;
@@ -91,7 +97,7 @@ async fn run(config: ServerConfig, catch_up: Handle) -> Result<(), ServerError> 
     let services = serve::Services {
         clients,
         peers,
-        catch_up,
+        client_io,
         shell: &shell,
         post: &post,
         closing: closed,

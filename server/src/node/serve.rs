@@ -26,8 +26,8 @@ use crate::storage::{Scrubber, Stagings};
 pub(super) struct Services<'a> {
     pub clients: Incoming,
     pub peers: Incoming,
-    /// Serves the connections that read behind the tail.
-    pub catch_up: Handle,
+    /// Serves client connections.
+    pub client_io: Handle,
     pub shell: &'a Shell,
     pub post: &'a Post<ShellEvent>,
     pub closing: watch::Receiver<bool>,
@@ -75,7 +75,7 @@ impl Services<'_> {
         let routes =
             Routes::new(log).add_service(replica).add_service(health_service).add_service(v1).add_service(v1alpha);
         let known = move |remote| shared.connection(remote);
-        tokio::spawn(crate::listener::serve(self.clients, routes, known, self.catch_up, self.closing.clone()));
+        self.client_io.spawn(crate::listener::serve(self.clients, routes, known, self.closing.clone()));
         let mut closing = self.closing;
         tokio::spawn(async move {
             health.set_serving::<LogServer<LogService<ShellEvent>>>().await;

@@ -9,9 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_consensus::node::effect::{KeyReport, ProducerReport};
-use quorate_consensus::node::event::Publish;
 use quorate_consensus::node::{NodeCore, NodeEffect, NodeEvent};
 use quorate_host::clock::Clock;
 use quorate_host::copies::Copies;
@@ -19,7 +17,6 @@ use quorate_host::space::Gauge;
 use quorate_host::transport::Transport;
 use quorate_host::turn::Turn;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
-use quorate_proto::batch::{BatchView, Priority};
 use quorate_proto::control::SessionDown;
 use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Offset, PersistId, Term, Ticket};
 use quorate_proto::internal;
@@ -29,11 +26,9 @@ use raft::eraftpb::ConfState;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::inlets::ShellEvent;
-use super::linger::Linger;
 use super::metrics::{NodeMetrics, PartitionMetrics};
 use super::shown::Shown;
-use crate::catch_up::{Beside, CatchUp, Pace, Waits};
-use crate::flow::Arrived;
+use crate::catch_up::{CatchUp, LatencySum, PublishLoad, Throttle};
 use crate::key_index::{KeyIndex, KeyNotice};
 use crate::keys::DataKeys;
 use crate::known::Keeper;
@@ -97,11 +92,9 @@ pub(super) struct Shell {
     /// Snapshots from them.
     pub incoming: Turns,
     /// How fast both may go …
-    pub pace: Pace,
+    pub throttle: Throttle,
     /// … by how long publishes took to be committed.
-    pub commits: Waits,
-    /// Publishes that wait for each other beside them.
-    pub linger: Linger<(Publish, Arrived)>,
+    pub commits: LatencySum,
     /// Readers of the tail wait, too.
     pub reads_yield: Arc<AtomicBool>,
     pub views: Arc<Views>,
@@ -149,10 +142,6 @@ pub(super) struct Shell {
     pub lost_files: BTreeSet<GroupId>,
 }
 
-fn is_core(batch: Bytes) -> bool {
-    BatchView::parse_verified(batch).is_ok_and(|batch| batch.header().priority == Priority::Core)
-}
-
 impl Shell {
     /// Feeds one event and executes what came of it.
     pub fn feed(&mut self, event: NodeEvent) {
@@ -179,12 +168,8 @@ impl Shell {
                 publish.ticket = ticket;
                 let (bytes, now) = (publish.batch.len() as u64, self.clock.now());
                 self.waiting.insert(ticket, Waiting { reply, group: publish.group, since: now, bytes });
-                let batch = publish.batch.clone();
-                match self.linger.hold((publish, arrived), now) {
-                    Some((publish, _)) => self.feed(NodeEvent::Publish(publish)),
-                    None if is_core(batch) => self.linger.hurry(),
-                    None => {}
-                }
+                drop(arrived);
+                self.feed(NodeEvent::Publish(publish));
             }
             Request::ReadLatest { group, reply } => {
                 self.reads.insert(ticket, reply);
@@ -385,15 +370,12 @@ impl Shell {
     /// Readers that catch up get what publishing leaves, and copies what those leave.
     fn pace_readers(&mut self) {
         let (now, flushes) = (self.clock.now(), self.wal.flushes());
-        let waits = [Waits { count: flushes.count, total: flushes.total }, self.commits];
-        let moved = Beside { readers: self.catch_up.moved(), copies: self.copies.moved() };
-        self.pace.fetched(self.catch_up.fetched());
-        if let Some(rates) = self.pace.look(now, waits, !self.waiting.is_empty(), moved) {
-            self.catch_up.set_pace(now, rates.readers, self.pace.burst());
-            self.copies.set_pace(rates.copies);
-            self.linger.set(self.pace.linger());
-            metrics::gauge!("quorate_publish_linger_seconds").set(self.pace.linger().as_secs_f64());
-            let yields = self.pace.tail_yields();
+        let flushes = LatencySum { count: flushes.count, total: flushes.total };
+        let load = PublishLoad { flushes, commits: self.commits, pending: !self.waiting.is_empty() };
+        if let Some(limits) = self.throttle.sample(now, load) {
+            self.catch_up.set_rate(now, limits.catch_up_rate);
+            self.copies.set_pace(limits.snapshot_rate());
+            let yields = limits.publishing_behind;
             if self.reads_yield.swap(yields, Ordering::Relaxed) != yields {
                 match yields {
                     true => tracing::warn!("publishing is behind: whoever reads waits for it"),
@@ -451,15 +433,8 @@ impl Turn for Shell {
         self.core.next_deadline().min(self.metrics_due).since(self.clock.now())
     }
 
-    fn next_turn(&self) -> Option<Duration> {
-        self.linger.due().map(|due| due.since(self.clock.now()))
-    }
-
     fn end(&mut self) -> ControlFlow<()> {
         self.close_when_drained();
-        for (publish, _) in self.linger.release(self.clock.now()) {
-            self.feed(NodeEvent::Publish(publish));
-        }
         let now = self.clock.now();
         self.core.flush(now, &mut self.effects);
         self.execute();

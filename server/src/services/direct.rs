@@ -9,7 +9,6 @@ use futures::stream;
 use prost::Message;
 use quorate_proto::v1;
 use quorate_proto::v1::log_server::{Log, LogServer};
-use tokio::runtime::Handle;
 use tonic::body::Body;
 use tonic::codec::{Codec, EncodeBody, Streaming};
 use tonic::codegen::{http, BoxFuture, Service};
@@ -24,7 +23,6 @@ use super::outbox::{Answers, Outbox};
 use super::status::status;
 use super::subscribe::subscribe;
 use super::{frames, principal, publish, Request, Shared};
-use crate::listener::Placement;
 
 /// The methods that are answered here.
 const FETCH: &str = "/quorate.v1.Log/Fetch";
@@ -85,17 +83,14 @@ impl<E: From<Request> + Send + 'static, L: Log> Service<http::Request<Body>> for
                 return Box::pin(async move { Ok(answered.await.unwrap_or_else(Status::into_http)) });
             }
         };
-        // Under another server than the node's own, calls stay where they are.
-        let placement = request.extensions().get().cloned().unwrap_or_else(|| Placement::new(Handle::current()));
         Box::pin(async move {
             if subscribes {
-                return Ok(frames::response(subscribe(shared, connection, &placement, messages(request))));
+                return Ok(frames::response(subscribe(shared, connection, messages(request))));
             }
             let answered = async {
                 let asked = messages(request).message().await?;
                 let asked = asked.ok_or_else(no_message)?;
                 let fetched = fetch(&shared, &connection, asked).await.map_err(status)?;
-                placement.fetched(fetched.behind, shared.clock.now());
                 Ok(frames::response(stream::iter([frames::answer(fetched)])))
             };
             Ok(answered.await.unwrap_or_else(Status::into_http))

@@ -43,15 +43,13 @@ pub(super) struct Fetched {
     pub rest: v1::FetchResponse,
     /// Room that it takes until it is handed over.
     pub share: Share,
-    /// It comes from the segments.
-    pub behind: bool,
 }
 
 #[cfg(test)]
 impl Fetched {
     /// As one message: several pieces are copied together.
     pub fn message(self) -> (v1::FetchResponse, Share) {
-        let Self { pieces, mut rest, share, .. } = self;
+        let Self { pieces, mut rest, share } = self;
         rest.payload.get_or_insert_with(|| Payload::Batches(join(pieces)));
         (rest, share)
     }
@@ -163,7 +161,7 @@ pub(super) async fn fetch<E>(
             unsent.goes_on_at(Offset(rest.next_offset));
         }
         consumer.sent.spend(length as u64, shared.clock.now());
-        break (seen, Fetched { pieces, rest, share, behind });
+        break (seen, Fetched { pieces, rest, share });
     };
     // F2: after the state was read, before the answer leaves.
     if view.serves(shared.clock.now(), seen.term) {

@@ -176,8 +176,7 @@ mod tests {
         let three = vec![vec![1; 70_000], vec![2; 3], vec![3; 200_000]];
         for (pieces, rest) in [(vec![], &rest), (vec![vec![7; 200]], &rest), (three, &rest), (vec![], &records)] {
             let (pieces, room): (Pieces, _) = (pieces.into_iter().map(Bytes::from).collect(), Room::new(100));
-            let fetched =
-                || Fetched { pieces: pieces.clone(), rest: rest.clone(), share: room.share(9), behind: false };
+            let fetched = || Fetched { pieces: pieces.clone(), rest: rest.clone(), share: room.share(9) };
             let wanted = fetched().message().0;
             assert_eq!(received::<v1::FetchResponse>(&answer(fetched())), wanted);
             let (mut pushed, mut written) = push(fetched());

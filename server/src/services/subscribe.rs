@@ -15,7 +15,6 @@ use super::fetch::{self, Fetched};
 use super::frames::{self, Pieces, Written};
 use super::{Request, Shared};
 use crate::flow::Connection;
-use crate::listener::Placement;
 
 /// A fetch with nothing to say is repeated this often, so that a node about to close is noticed.
 const POLL_MS: u32 = 30_000;
@@ -26,11 +25,10 @@ type Push = Result<Fetched, Refusal>;
 pub(super) fn subscribe<E: From<Request> + Send + 'static>(
     shared: Arc<Shared<E>>,
     consumer: Arc<Connection>,
-    placement: &Placement,
     requests: Streaming<v1::SubscribeRequest>,
 ) -> ReceiverStream<Pieces> {
     let (out, messages) = mpsc::channel(1);
-    placement.spawn(pump(shared, consumer, placement.clone(), requests, out));
+    tokio::spawn(pump(shared, consumer, requests, out));
     ReceiverStream::new(messages)
 }
 
@@ -56,7 +54,6 @@ fn next<E: From<Request> + Send + 'static>(
 async fn pump<E: From<Request> + Send + 'static>(
     shared: Arc<Shared<E>>,
     consumer: Arc<Connection>,
-    placement: Placement,
     mut requests: Streaming<v1::SubscribeRequest>,
     out: mpsc::Sender<Pieces>,
 ) {
@@ -114,7 +111,6 @@ async fn pump<E: From<Request> + Send + 'static>(
             pushed = pushed => match pushed {
                 Ok(fetched) => {
                     fetching = None;
-                    placement.fetched(fetched.behind, shared.clock.now());
                     let Some(fetch) = start.as_mut() else { return };
                     if fetched.rest.next_offset == fetch.offset {
                         continue;

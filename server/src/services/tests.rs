@@ -68,8 +68,7 @@ fn node_with(quota: Quota) -> Node {
     let views = Arc::new(Views::default());
     views.insert(&view);
     let clock = Arc::new(ManualClock::new(BootTime(1_000), LogTime(0)));
-    let bounds =
-        CatchUpSettings { threads: 1, cache_bytes: 1 << 20, disk_bytes_per_second: 0, network_bytes_per_second: 0 };
+    let bounds = CatchUpSettings { threads: 1, cache_bytes: 1 << 20, bytes_per_second: u64::MAX };
     let catch_up = CatchUp::start(storage.clone(), Arc::clone(&clock) as Arc<dyn Clock>, &bounds).unwrap();
     let (post, requests) = mailbox(100);
     let (closing, closed) = watch::channel(false);

@@ -6,7 +6,7 @@
 //!   in memory  [batches][batches][batches]                   one piece, without what stands between them: answers are slices
 //! ```
 
-use std::io::{ErrorKind, IoSliceMut};
+use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,6 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use quorate_proto::ids::Offset;
-use rustix::io::{preadv2, ReadWriteFlags};
 
 use super::buffers::Buffers;
 use super::cold::SegmentFile;
@@ -143,25 +142,6 @@ impl SegmentView {
         let (batches, first) =
             verify(&mut bytes).map_err(|(at, what)| StorageError::corrupt(path, block.begin + at as u64, what))?;
         Ok(Block { bytes: buffers.lend(bytes), first, batches })
-    }
-
-    /// The same without waiting for the disk. `None`: it is not all in the system's page cache, the system cannot tell, or something is
-    /// wrong, which [`Self::read`] names.
-    #[must_use]
-    pub fn read_cached(&self, block: BlockId, buffers: &Buffers) -> Option<Block> {
-        let mut bytes = block.buffer(buffers);
-        let into = &mut [IoSliceMut::new(&mut bytes)];
-        let read = self.file.read(block.begin, |file| preadv2(file, into, block.begin, ReadWriteFlags::NOWAIT)).ok()?;
-        let verified = (read == Ok(bytes.len())).then(|| verify(&mut bytes));
-        let bytes = buffers.lend(bytes);
-        let (batches, first) = verified?.ok()?;
-        Some(Block { bytes, first, batches })
-    }
-
-    /// What its reader reads comes from the disk.
-    #[must_use]
-    pub fn is_cold(&self) -> bool {
-        self.file.is_cold()
     }
 
     /// Its reader has read `block`. What came from the disk up to there leaves the page cache (`cold.rs`), unless it is `wanted` by others.

@@ -57,11 +57,6 @@ impl SegmentFile {
         Ok(made)
     }
 
-    /// Its reader has missed the page cache.
-    pub fn is_cold(&self) -> bool {
-        self.fetched.from.load(Ordering::Relaxed) != u64::MAX
-    }
-
     /// All before `position` is read; `last`: nothing follows it. What was fetched of it goes back, unless others want it.
     pub fn passed(&self, position: u64, last: bool, wanted: impl FnOnce() -> bool) {
         let Some(pages) = self.fetched.passed(position, last).filter(|_| !wanted()) else { return };

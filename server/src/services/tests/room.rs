@@ -13,7 +13,7 @@ async fn a_block_is_read_once_when_there_is_room_for_it_and_not_before() {
     assert!(tokio::time::timeout(Duration::from_millis(50), fetching.as_mut()).await.is_err());
     drop(taken);
     let fetched = fetching.await.unwrap();
-    assert_eq!((fetched.rest.next_offset, fetched.behind), (1, true));
+    assert_eq!(fetched.rest.next_offset, 1);
     assert_eq!(node.shared.catch_up.moved(), fetched.pieces.concat().len() as u64);
     assert_eq!(node.shared.catch_up.readers(), 1);
 }
