@@ -13,9 +13,9 @@ use quorate_proto::ids::{ClusterId, NodeId};
 use quorate_proto::limits::PARTITIONS_WITH_ALL_KEYS;
 use serde::{Deserialize, Serialize};
 
-use crate::catch_up::CatchUpSettings;
 use crate::error::ServerError;
-use crate::flow::{Account, Clients, Connection, Quota, Room};
+use crate::limits::{Account, Clients, Connection, Quota, Room};
+use crate::read::catch_up::CatchUpSettings;
 
 /// One observer: where its session service listens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,23 +12,17 @@
 //!
 //! [`run_node`] is the node process; [`run_supervisor`] its parent (protocol S2).
 
-pub mod catch_up;
 pub mod config;
 pub mod error;
+pub mod grpc;
+pub mod limits;
+pub mod node;
+pub mod read;
+pub mod session;
+pub mod storage;
+pub mod supervisor;
 
 pub use config::ServerConfig;
 pub use error::ServerError;
 pub use node::{check, run_node, CheckedDir, CheckedPartition};
 pub use supervisor::{run_supervisor, ChildCommand};
-
-pub mod flow;
-pub mod key_index;
-pub mod keys;
-pub mod known;
-mod listener;
-pub mod node;
-pub mod services;
-pub mod session;
-pub mod storage;
-pub mod supervisor;
-pub mod view;

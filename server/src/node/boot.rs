@@ -22,21 +22,21 @@ use quorate_proto::ids::{DirectoryVersion, GroupId, Incarnation, LogIndex, NodeI
 use quorate_proto::time::BootTime;
 use tokio::sync::watch;
 
-use super::inlets::{fail, log_damaged, FromPeers, FromWal, ShellEvent, MAILBOX, SUSPECT};
+use super::events::{fail, log_damaged, FromPeers, FromWal, ShellEvent, MAILBOX, SUSPECT};
 use super::metrics::NodeMetrics;
 use super::shell::Shell;
-use crate::catch_up::{CatchUp, LatencySum, Throttle};
 use crate::config::{ObserverLossSetting, ReadsSetting, ServerConfig, WalSize};
 use crate::error::{ServerError, EXIT_DISK};
-use crate::key_index::KeyIndex;
-use crate::keys::DataKeys;
-use crate::known::{self, Keeper};
+use crate::node::directory_backup::{self, Keeper};
+use crate::read::catch_up::{CatchUp, LatencySum, Throttle};
+use crate::read::partition_view::{TailBudget, Views};
+use crate::storage::DataKeys;
+use crate::storage::KeyIndex;
 use crate::storage::{
     self, Checkpoint, ScrubSettings, Scrubber, StagingLimits, Stagings, Storage, StorageError, StorageNotice,
     StorageSettings, Turns, CHECKPOINT_KEY,
 };
 use crate::supervisor::{ENV_LAST_EXIT, ENV_SUPERVISOR_HASH, INCARNATION_LINE};
-use crate::view::{TailBudget, Views};
 
 /// How a process ends that panicked: by SIGABRT, as its supervisor tells it.
 const PANICKED: i32 = -6;
@@ -98,7 +98,7 @@ pub(super) fn boot(config: &ServerConfig, closing: watch::Sender<bool>) -> Resul
     data_dir.judged().map_err(fault)?;
     let folders = storage::groups(&partitions)?;
     let fresh = recovered.groups.is_empty() && folders.is_empty() && !log_lost;
-    let directory = known::load(&config.data_dir);
+    let directory = directory_backup::load(&config.data_dir);
     let node_config = NodeConfig {
         hello: hello(config, &data_dir, fresh)?,
         observers: config.observers.iter().map(|o| NodeId(o.id)).collect(),

@@ -1,17 +1,15 @@
 //! The node process: start, turns, stop.
 
 mod boot;
-mod check;
-mod effects;
-mod gauges;
-mod inlets;
+mod directory_backup;
+mod events;
+mod listeners;
 mod metrics;
-mod serve;
+mod offline_check;
 mod shell;
-mod shown;
 
-pub use check::{check, CheckedDir, CheckedPartition};
-pub use inlets::ShellEvent;
+pub use events::ShellEvent;
+pub use offline_check::{check, CheckedDir, CheckedPartition};
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,7 +92,7 @@ async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError>
     } = boot::boot(&config, closing)?;
     shell.client_connections = clients.usage();
     let post = mailbox.post();
-    let services = serve::Services {
+    let services = listeners::Services {
         clients,
         peers,
         client_io,

@@ -13,15 +13,15 @@ use quorate_proto::key_run::KeyRun;
 use quorate_proto::time::LogTime;
 use tokio::sync::oneshot;
 
-use super::alike::Own;
-use super::block::SegmentView;
-use super::busy::Busy;
 use super::checkpoint::{Checkpoint, FileLength};
 use super::error::StorageError;
-use super::files::SnapshotFile;
-use super::runs;
-use super::staging::Whole;
-use super::verify::Stored;
+use super::hang_detector::Busy;
+use super::integrity::verify::Stored;
+use super::keys::runs;
+use super::partition::SnapshotFile;
+use super::segment::block::SegmentView;
+use super::snapshot::incremental::Own;
+use super::snapshot::staging::Whole;
 
 /// Appends are held back until a tick, any other command, or this many bytes.
 const HELD_BYTES: u64 = 128 * 1024;

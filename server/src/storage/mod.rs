@@ -12,42 +12,34 @@
 //! system; only a checkpoint flushes. What lies after a checkpoint is cut off at start and appended again from the
 //! write-ahead log, so a torn tail is never looked at.
 
-mod alike;
-mod block;
-mod buffers;
-mod busy;
 mod checkpoint;
-mod cold;
 mod error;
-mod evidence;
 mod file;
-mod files;
-mod folders;
-mod frame;
 mod handle;
-mod index;
-mod read_back;
-mod receiving;
-mod runs;
-mod scrub;
+mod hang_detector;
+mod integrity;
+mod keys;
+mod partition;
+mod paths;
 mod segment;
-mod staged;
-mod staging;
-mod thread;
+mod snapshot;
+mod storage_ids;
 mod trash;
-mod verify;
+mod worker;
 
 #[cfg(test)]
 mod tests;
 
-pub use block::{Block, BlockId, SegmentView, BLOCK_BYTES};
-pub use buffers::Buffers;
 pub use checkpoint::{checkpoint_index, Checkpoint, CHECKPOINT_KEY};
 pub use error::StorageError;
-pub use evidence::{groups, holds_entries, reach};
-pub use files::SnapshotFile;
 pub use handle::StorageHandle;
-pub use receiving::{snapshot_parts, StagingLimits, Stagings, Turns};
-pub use scrub::{marked, start as start_scrub, ScrubSettings, Scrubber};
-pub use thread::{Storage, StorageNotice, StorageSettings};
-pub use verify::{Fault, Found, Point, Reading, Stored};
+pub use integrity::extent::{groups, holds_entries, reach};
+pub use integrity::scrub::{marked, start as start_scrub, ScrubSettings, Scrubber};
+pub use integrity::verify::{Fault, Found, Point, Reading, Stored};
+pub use keys::index::{KeyIndex, KeyNotice};
+pub use partition::SnapshotFile;
+pub use segment::block::{Block, BlockId, SegmentView, BLOCK_BYTES};
+pub use segment::buffers::Buffers;
+pub use snapshot::receiver::{snapshot_parts, StagingLimits, Stagings, Turns};
+pub use storage_ids::DataKeys;
+pub use worker::{Storage, StorageNotice, StorageSettings};

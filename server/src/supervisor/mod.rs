@@ -5,7 +5,7 @@
 //! supervisor of the same data directory finds it and watches it. Of the data disk it touches only its own file.
 
 mod child;
-mod notices;
+mod exit_notices;
 mod state_file;
 
 use std::ffi::OsString;
@@ -19,7 +19,7 @@ use crate::config::ServerConfig;
 use crate::error::{ServerError, EXIT_CONFIG, EXIT_DISK, EXIT_REFUSED};
 use child::Child;
 pub(crate) use child::{end_with, INCARNATION_LINE};
-use notices::{Exit, Notices};
+use exit_notices::{Exit, Notices};
 use state_file::StateFile;
 
 /// Environment of the node process: BLAKE3 of the supervisor's secret, hexadecimal. (Not `QUORATE_…`: those are

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_proto::ids::{LogIndex, Offset, Term};
 
 use super::{empty, entry, newest, ten, ReadBlocks, GROUP};
-use crate::storage::files::PartitionFiles;
+use crate::storage::partition::PartitionFiles;
 use crate::storage::{Buffers, SegmentView, StorageError, BLOCK_BYTES};
 
 /// The numbers of the blocks and where each begins and ends, by reading them.

@@ -9,7 +9,8 @@ use quorate_proto::ids::{LogIndex, Offset, ReplicaId, Term};
 
 use super::{create, newest, ten, GROUP};
 use crate::storage::file::HEADER_LEN;
-use crate::storage::{read_back, start_scrub, ScrubSettings, Storage, StorageError, StorageNotice, StorageSettings};
+use crate::storage::integrity::checksums;
+use crate::storage::{start_scrub, ScrubSettings, Storage, StorageError, StorageNotice, StorageSettings};
 
 #[test]
 fn a_bit_that_changed_anywhere_is_found_by_reading_back() {
@@ -24,19 +25,19 @@ fn a_bit_that_changed_anywhere_is_found_by_reading_back() {
     for file in durable {
         let sound = std::fs::read(&file.path).unwrap();
         let mut read = 0;
-        read_back::verify(&file.path, file.length, &mut |bytes| read += bytes).unwrap();
+        checksums::verify(&file.path, file.length, &mut |bytes| read += bytes).unwrap();
         assert!(read + HEADER_LEN as u64 >= file.length, "{read} of {}", file.length);
         for at in 0..usize::try_from(file.length).unwrap() {
             let mut damaged = sound.clone();
             damaged[at] ^= 1 << (at % 8);
             std::fs::write(&file.path, &damaged).unwrap();
-            let found = read_back::verify(&file.path, file.length, &mut |_| {});
+            let found = checksums::verify(&file.path, file.length, &mut |_| {});
             assert!(matches!(found, Err(StorageError::Corrupt { .. })), "byte {at} of {}: {found:?}", file.part);
         }
         std::fs::write(&file.path, &sound[..sound.len() - 1]).unwrap();
-        assert!(read_back::verify(&file.path, file.length, &mut |_| {}).is_err(), "cut off");
+        assert!(checksums::verify(&file.path, file.length, &mut |_| {}).is_err(), "cut off");
         std::fs::remove_file(&file.path).unwrap();
-        read_back::verify(&file.path, file.length, &mut |_| {}).expect("replaced meanwhile");
+        checksums::verify(&file.path, file.length, &mut |_| {}).expect("replaced meanwhile");
     }
 }
 

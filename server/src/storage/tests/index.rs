@@ -6,7 +6,7 @@ use quorate_proto::ids::{LogIndex, Offset, Term};
 use quorate_proto::time::LogTime;
 
 use super::{entry, newest, ten, ReadBlocks, GROUP};
-use crate::storage::files::PartitionFiles;
+use crate::storage::partition::PartitionFiles;
 
 /// Ten entries of two records each, one a second from second 1 on; entries 4 and 5 at the same instant.
 fn timed() -> Vec<AppliedEntry> {
@@ -66,7 +66,7 @@ fn an_index_that_is_missing_damaged_or_of_another_length_is_made_anew() {
         if let Some(bytes) = bytes {
             std::fs::write(&path, bytes).unwrap();
         }
-        crate::storage::index::Index::of(&file, &segment, length, true).unwrap()
+        crate::storage::segment::index::Index::of(&file, &segment, length, true).unwrap()
     };
     let right = made(None);
     assert_eq!(right, made(Some(&intact)));
@@ -78,8 +78,10 @@ fn an_index_that_is_missing_damaged_or_of_another_length_is_made_anew() {
     }
     std::fs::write(&path, &intact).unwrap();
     // One of another length is not even looked at: not that of a segment that was longer, nor of one that grew.
-    let entry = u64::try_from(crate::storage::frame::HEADER + crate::storage::frame::ROW + 3 + 8 + 4_000).unwrap();
-    let shorter = crate::storage::index::Index::of(&file, &segment, length - 20 * entry, false).unwrap();
+    let entry =
+        u64::try_from(crate::storage::segment::frame::HEADER + crate::storage::segment::frame::ROW + 3 + 8 + 4_000)
+            .unwrap();
+    let shorter = crate::storage::segment::index::Index::of(&file, &segment, length - 20 * entry, false).unwrap();
     assert!(shorter.len() < right.len());
     // It stays over a start, and a reader finds everything with it.
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, checkpoint, 400_000).unwrap();

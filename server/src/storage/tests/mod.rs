@@ -11,7 +11,7 @@ use quorate_consensus::node::effect::{AppliedEntry, StoredBatch};
 use quorate_proto::ids::{GroupId, LogIndex, Offset, ReplicaId, Term};
 use quorate_proto::time::LogTime;
 
-use super::files::PartitionFiles;
+use super::partition::PartitionFiles;
 use super::*;
 
 mod block;

@@ -14,7 +14,7 @@ use quorate_proto::key_run::{self, KeyItem};
 use quorate_proto::time::LogTime;
 
 use super::{create, entry, next, read_all, ten, thread, ReadBlocks, GROUP};
-use crate::storage::files::PartitionFiles;
+use crate::storage::partition::PartitionFiles;
 use crate::storage::trash::Trash;
 use crate::storage::{StorageError, StorageNotice};
 

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use quorate_proto::ids::{LogIndex, Offset, Term};
 
 use super::{create, read_all, ten, GROUP};
-use crate::storage::alike::{self, Own};
-use crate::storage::files::PartitionFiles;
-use crate::storage::folders::{generation_dir, group_dir};
-use crate::storage::read_back::Pace;
-use crate::storage::staging::{place, Staging};
+use crate::storage::integrity::checksums::Pace;
+use crate::storage::partition::PartitionFiles;
+use crate::storage::paths::{generation_dir, group_dir};
+use crate::storage::snapshot::incremental::{self, Own};
+use crate::storage::snapshot::staging::{place, Staging};
 use crate::storage::trash::Trash;
 use crate::storage::{snapshot_parts, Storage, StorageError, StorageNotice, StorageSettings};
 
@@ -63,7 +63,7 @@ fn a_snapshot_that_broke_off_goes_on_behind_the_last_chunk_that_reads_back() {
         *bytes.last_mut().unwrap() ^= 1;
         std::fs::write(&path, bytes).unwrap();
     };
-    damage(&crate::storage::files::part_file("keys/0").unwrap());
+    damage(&crate::storage::partition::part_file("keys/0").unwrap());
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
     let left = whole(&staging);
     assert_eq!(held(&left, "keys/0"), held(&all, "keys/0") / 2, "{left:?}");
@@ -72,11 +72,11 @@ fn a_snapshot_that_broke_off_goes_on_behind_the_last_chunk_that_reads_back() {
     assert_eq!(whole(&staging), all);
     drop(staging);
     // What was tested when it was whole is not read back in the end: that takes hours where it is large. Whoever reads it tests it.
-    damage(&crate::storage::files::part_file("segment/0").unwrap());
+    damage(&crate::storage::partition::part_file("segment/0").unwrap());
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
     assert_eq!(whole(&staging), all);
     travel(&source, &mut staging);
-    damage(&crate::storage::files::part_file("segment/0").unwrap());
+    damage(&crate::storage::partition::part_file("segment/0").unwrap());
     let staged =
         place(to.path(), GROUP, staging.finish(15, &Own::default(), &mut Pace::new(u64::MAX)).unwrap()).unwrap();
     let (mut installed, _) = PartitionFiles::open(to.path(), GROUP, staged, 600).unwrap();
@@ -93,7 +93,7 @@ fn the_next_snapshot_brings_only_what_the_replica_does_not_have() {
     target.checkpoint(LogIndex(13), Term(2), Bytes::new()).unwrap();
     source.append(&ten()[8..]).unwrap();
     let checkpoint = source.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
-    let (own, proofs) = (target.own(), alike::proofs(&checkpoint));
+    let (own, proofs) = (target.own(), incremental::proofs(&checkpoint));
     let alike = |part: &str| own.proofs().any(|(name, proof)| name == part && proofs.get(part) == Some(&proof));
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
     staging.write("manifest", 0, &checkpoint.to_bytes()).unwrap();

@@ -96,7 +96,7 @@ fn damaged_and_missing_files_of_idempotency_keys_are_told() {
     let faults = || all.key_faults(&ALL, &mut |_| ControlFlow::Continue(()));
     assert_eq!(faults(), []);
     let (folder, runs) = files.key_runs();
-    let path = folder.join(crate::storage::runs::Runs::name(runs[0].id));
+    let path = folder.join(crate::storage::keys::runs::Runs::name(runs[0].id));
     let mut bytes = std::fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     std::fs::write(&path, bytes).unwrap();
@@ -132,7 +132,7 @@ fn an_index_that_fits_its_segment_and_leads_astray_is_noticed() {
     files.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
     let paths = segments(&files);
     let length = std::fs::metadata(&paths[0]).unwrap().len();
-    let mut astray = crate::storage::index::Index::default();
+    let mut astray = crate::storage::segment::index::Index::default();
     astray.note(Offset(3), LogTime(1), 77);
     astray.store(&paths[0], length);
     let (_, faults) = read(&files.flushed().unwrap(), ALL);

@@ -1,0 +1,267 @@
+//! The messages of one call, taken in only as far as the node has room for them. tonic's own decoder takes in whatever comes, on every
+//! stream at once, and keeps the memory of a stream's largest message.
+//!
+//! ```text
+//!   length ─► short? ─ yes ────────────────────────────────────────► its bytes
+//!               └─ no ─► room, or its turn comes soon (the socket pauses) ──┘
+//!                              └─ no ─► its bytes are passed over: BUSY
+//! ```
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use http_body::Body as _;
+use prost::encoding::{decode_key, decode_varint, WireType};
+use quorate_proto::refusal::{Reason, Refusal};
+use tokio::time::Instant;
+use tonic::body::Body;
+use tonic::Status;
+
+use super::encoder::PREFIX;
+use crate::limits::{Arrived, Arriving, Connection};
+
+/// Public messages are at most this long.
+pub(super) const MESSAGE_MAX: usize = 5 << 20;
+/// Messages up to this length need no room, and so never stand behind long ones. All streams of a connection together have no more of them
+/// than its window.
+pub(super) const SHORT: usize = 16 << 10;
+/// Longest wait for room. Clients hear something before they probe the connection, which the SDK does after 500 ms.
+const PATIENCE: Duration = Duration::from_millis(300);
+/// A message of which nothing more comes for so long ends its call.
+const SILENCE: Duration = Duration::from_secs(5);
+/// While room is short, less than so many bytes count as nothing.
+const TRICKLE: usize = 256 << 10;
+/// The field `tag` of a `PublishRequest`, which comes first; and its bytes at most.
+const TAG: (u32, usize) = (1, 11);
+
+/// What became of a message.
+#[derive(Debug)]
+pub(super) enum Intake {
+    /// Its bytes, and the room that they take.
+    Taken(Bytes, Option<Arrived>),
+    /// There was no room. The tag that it had, if it was a publish.
+    Refused(u64, Box<Refusal>),
+}
+
+/// See the module.
+pub(super) struct Messages {
+    body: Body,
+    /// What has come and was not looked at.
+    rest: Bytes,
+    connection: Arc<Connection>,
+    room: Arriving,
+}
+
+impl Messages {
+    /// `room`: for the long messages of all connections.
+    pub fn new(body: Body, connection: Arc<Connection>, room: Arriving) -> Self {
+        Self { body, rest: Bytes::new(), connection, room }
+    }
+
+    /// The connection that they come on.
+    pub fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    /// Length of the next message, which [`Self::take`] takes; `None`: no more come.
+    ///
+    /// Cancellation: the call is of no use afterwards.
+    pub async fn next(&mut self) -> Result<Option<usize>, Status> {
+        if !self.more().await? {
+            return Ok(None);
+        }
+        let mut prefix = self.read(PREFIX, PREFIX).await?;
+        if prefix.get_u8() != 0 {
+            return Err(Status::unimplemented("gRPC's compression is not taken; compress the batch"));
+        }
+        match prefix.get_u32() as usize {
+            length @ ..=MESSAGE_MAX => Ok(Some(length)),
+            length => Err(Status::out_of_range(format!("a message of {length} bytes; allowed are {MESSAGE_MAX}"))),
+        }
+    }
+
+    /// The message of this length.
+    pub async fn take(&mut self, length: usize) -> Result<Intake, Status> {
+        if length <= SHORT {
+            return Ok(Intake::Taken(self.read(length, length).await?, None));
+        }
+        let connection = Arc::clone(&self.connection);
+        let (alone, bytes) = (connection.receiving.try_lock(), length as u64);
+        let room = if alone.is_ok() {
+            tokio::time::timeout(PATIENCE, connection.link.paused_for(self.room.wait(bytes))).await.ok()
+        } else {
+            // The socket must go on for the other one. And one connection leaves room for others.
+            self.room.take(bytes).filter(|_| self.room.left() >= self.room.limit() / 4)
+        };
+        if room.is_some() {
+            return Ok(Intake::Taken(self.read(length, length).await?, room));
+        }
+        let mut head = self.read(length, TAG.1).await?;
+        let tagged = decode_key(&mut head).is_ok_and(|key| key == (TAG.0, WireType::Varint));
+        let tag = decode_varint(&mut head).ok().filter(|_| tagged).unwrap_or_default();
+        let what = "more long requests are arriving than this node has room for";
+        let action = "try again after the delay; if it lasts, send less or raise `arriving_max_bytes`";
+        let busy = Refusal::new(Reason::Busy, what, format!("a request of {length} bytes"), action);
+        Ok(Intake::Refused(tag, Box::new(busy.retry_after(PATIENCE))))
+    }
+
+    /// Passes `length` bytes, and copies the first `kept` of them: nothing holds on to the connection's buffer.
+    async fn read(&mut self, mut length: usize, kept: usize) -> Result<Bytes, Status> {
+        let mut bytes = Vec::with_capacity(kept);
+        // When it last got on, and what was left then.
+        let mut moved: Option<(Instant, usize)> = None;
+        while length > 0 {
+            if self.rest.is_empty() {
+                let short = self.room.left() < self.room.limit() / 4;
+                let stands = moved.filter(|(_, left)| short && left - length < TRICKLE);
+                let (since, _) = *moved.insert(stands.unwrap_or((Instant::now(), length)));
+                let silent = |_| Status::unavailable(format!("a message got hardly any further for {SILENCE:?}"));
+                if !tokio::time::timeout_at(since + SILENCE, self.more()).await.map_err(silent)?? {
+                    return Err(Status::invalid_argument("the request ends within a message"));
+                }
+            }
+            let piece = self.rest.split_to(length.min(self.rest.len()));
+            length -= piece.len();
+            bytes.extend_from_slice(&piece[..piece.len().min(kept - bytes.len())]);
+        }
+        Ok(bytes.into())
+    }
+
+    /// Waits until something has come. `false`: nothing will.
+    async fn more(&mut self) -> Result<bool, Status> {
+        while self.rest.is_empty() {
+            let Some(frame) = poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await else {
+                return Ok(false);
+            };
+            self.rest = frame?.into_data().unwrap_or_default();
+        }
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Waker};
+
+    use futures::channel::mpsc::{unbounded, UnboundedSender};
+    use futures::{FutureExt, StreamExt};
+    use http_body::Frame;
+    use http_body_util::StreamBody;
+    use prost::Message;
+    use quorate_proto::v1::{publish_request::Payload, PublishRequest};
+    use tonic::Code;
+
+    use super::*;
+    use crate::grpc::encoder::plain;
+    use crate::limits::{Quota, Room};
+
+    const MIB: usize = 1 << 20;
+
+    fn connection() -> Arc<Connection> {
+        Arc::new(Connection::new(Quota::default(), Room::new(1), 1))
+    }
+
+    fn call(connection: &Arc<Connection>, room: &Arriving) -> (UnboundedSender<Bytes>, Messages) {
+        let (client, sent) = unbounded();
+        let body = Body::new(StreamBody::new(sent.map(|bytes| Ok::<_, Status>(Frame::data(bytes)))));
+        (client, Messages::new(body, Arc::clone(connection), room.clone()))
+    }
+
+    fn publish(tag: u64, bytes: usize) -> Bytes {
+        let payload = Some(Payload::Batch(vec![7; bytes].into()));
+        plain(&PublishRequest { tag, payload, ..PublishRequest::default() }).remove(0)
+    }
+
+    /// Its tag: `Err` if it was refused.
+    async fn fate(messages: &mut Messages) -> Result<Result<u64, u64>, Code> {
+        let length = messages.next().await.map_err(|status| status.code())?.expect("one more");
+        Ok(match messages.take(length).await.map_err(|status| status.code())? {
+            Intake::Taken(bytes, _) => Ok(PublishRequest::decode(bytes).expect("as it was sent").tag),
+            Intake::Refused(tag, _) => Err(tag),
+        })
+    }
+
+    #[tokio::test]
+    async fn messages_are_the_same_wherever_frames_end() {
+        let all = [publish(1, 0), publish(2, 40), publish(3, SHORT), publish(4, 3)].concat();
+        for frame in [1, 4, 5, 7, 4_096, all.len()] {
+            let (client, mut messages) = call(&connection(), &Arriving::new(1 << 20));
+            all.chunks(frame).for_each(|bytes| client.unbounded_send(Bytes::copy_from_slice(bytes)).expect("open"));
+            drop(client);
+            for tag in 1..=4 {
+                assert_eq!(fate(&mut messages).await, Ok(Ok(tag)));
+            }
+            assert_eq!(messages.next().await.expect("a clean end"), None);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn without_room_the_socket_pauses_and_a_long_message_is_refused_by_its_tag_but_no_short_one() {
+        let (connection, room) = (connection(), Arriving::new(2 << 20));
+        let (client, mut messages) = call(&connection, &room);
+        let reads = || connection.link.poll_readable(&Context::from_waker(Waker::noop())).is_ready();
+        for (tag, bytes) in [(u64::MAX, MIB), (2, 100), (3, MIB)] {
+            client.unbounded_send(publish(tag, bytes)).expect("open");
+        }
+        let others = room.take(2 << 20);
+        let mut first = Box::pin(fate(&mut messages));
+        assert!((&mut first).now_or_never().is_none() && !reads());
+        assert_eq!(first.await, Ok(Err(u64::MAX)));
+        assert!(reads());
+        assert_eq!(fate(&mut messages).await, Ok(Ok(2)));
+        let mut third = Box::pin(fate(&mut messages));
+        assert!((&mut third).now_or_never().is_none());
+        drop(others);
+        assert_eq!(third.await, Ok(Ok(3)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn half_a_message_keeps_its_room_for_seconds_only_and_one_connection_never_has_all() {
+        let (greedy, room) = (connection(), Arriving::new(8 << 20));
+        let halves = (0..20).map(|tag| {
+            let (client, mut messages) = call(&greedy, &room);
+            client.unbounded_send(publish(tag, MIB).slice(..MIB / 2)).expect("open");
+            async move { (fate(&mut messages).await, client).0 }
+        });
+        let mut halves = Box::pin(futures::future::join_all(halves));
+        assert!((&mut halves).now_or_never().is_none());
+        let (client, mut messages) = call(&connection(), &room);
+        client.unbounded_send(publish(77, MIB)).expect("open");
+        assert_eq!(fate(&mut messages).now_or_never(), Some(Ok(Ok(77))));
+        assert_eq!(halves.await, [Err(Code::Unavailable); 20]);
+        assert_eq!(room.left(), room.limit());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_message_may_trickle_in_only_while_others_have_room() {
+        for (room, expected) in [(8 << 20, Ok(Ok(1))), (1 << 20, Err(Code::Unavailable))] {
+            let (client, mut messages) = call(&connection(), &Arriving::new(room));
+            tokio::spawn(async move {
+                for piece in publish(1, MIB).chunks(10_000) {
+                    let _ = client.unbounded_send(Bytes::copy_from_slice(piece));
+                    tokio::time::sleep(SILENCE / 2).await;
+                }
+            });
+            assert_eq!(fate(&mut messages).await, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn what_is_no_message_ends_the_call_and_says_why() {
+        let cases: [(&[u8], Code); 4] = [
+            (&[0, 0xff, 0, 0, 0], Code::OutOfRange),
+            (&[1, 0, 0, 0, 0], Code::Unimplemented),
+            (&[0, 0], Code::InvalidArgument),
+            (&[0, 0, 0, 0, 9, 1], Code::InvalidArgument),
+        ];
+        for (bytes, code) in cases {
+            let (client, mut messages) = call(&connection(), &Arriving::new(1 << 20));
+            client.unbounded_send(bytes.into()).expect("open");
+            drop(client);
+            assert_eq!(fate(&mut messages).await, Err(code), "{bytes:?}");
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! gRPC messages that carry stored batches, in pieces: these go from the memory that they were read into to the socket, and take their
+//! room until then.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::stream::{self, BoxStream, Stream, StreamExt};
+use http_body::Frame;
+use prost::encoding::{encode_key, encode_varint, encoded_len_varint, key_len, WireType};
+use prost::Message;
+use tokio::sync::oneshot;
+use tonic::body::Body;
+use tonic::codegen::http;
+
+use super::fetch::Fetched;
+use crate::limits::Share;
+
+/// The field `batches` of a `FetchResponse`.
+const BATCHES: u32 = 1;
+/// The field `data` of a `SubscribeResponse`.
+const DATA: u32 = 1;
+/// What gRPC puts before each message: not compressed, and its length.
+pub(super) const PREFIX: usize = 5;
+/// An answer beyond its share leaves in pieces of this length, which tell a slow reader from one that is stuck.
+const STEP: usize = 256 << 10;
+
+/// One message.
+pub(super) type Pieces = Vec<Bytes>;
+
+/// Ends, with an error, once the connection has written all of a message or is gone.
+pub(super) type Written = oneshot::Receiver<Infallible>;
+
+/// The connection drops each piece when it is written.
+struct Piece {
+    bytes: Bytes,
+    message: Arc<(Share, Option<oneshot::Sender<Infallible>>)>,
+}
+
+impl Drop for Piece {
+    fn drop(&mut self) {
+        if let Some(held) = &self.message.0.oversize {
+            held.moved();
+        }
+    }
+}
+
+impl AsRef<[u8]> for Piece {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// As a `FetchResponse`.
+pub(super) fn answer(fetched: Fetched) -> Pieces {
+    encode(fetched, None, None)
+}
+
+/// As a `SubscribeResponse`.
+pub(super) fn push(fetched: Fetched) -> (Pieces, Written) {
+    let (writing, written) = oneshot::channel();
+    (encode(fetched, Some(DATA), Some(writing)), written)
+}
+
+/// A message without stored batches.
+pub(super) fn plain(message: &impl Message) -> Pieces {
+    let mut bytes = prefix(message.encoded_len());
+    message.encode(&mut bytes).expect("the buffer grows");
+    vec![bytes.freeze()]
+}
+
+/// Bytes of its `FetchResponse`.
+pub(super) fn length(fetched: &Fetched) -> usize {
+    fetched.rest.encoded_len() + batches(fetched).map_or(0, |length| field_length(BATCHES, length))
+}
+
+/// Their bytes. `None`: records in the clear take their place.
+fn batches(fetched: &Fetched) -> Option<usize> {
+    fetched.rest.payload.is_none().then(|| fetched.pieces.iter().map(Bytes::len).sum())
+}
+
+fn field_length(field: u32, length: usize) -> usize {
+    key_len(field) + encoded_len_varint(length as u64) + length
+}
+
+fn begin_field(field: u32, length: usize, head: &mut BytesMut) {
+    encode_key(field, WireType::LengthDelimited, head);
+    encode_varint(length as u64, head);
+}
+
+fn prefix(length: usize) -> BytesMut {
+    let mut head = BytesMut::with_capacity(PREFIX + 64);
+    head.put_u8(0);
+    head.put_u32(u32::try_from(length).expect("answers are far below 4 GiB"));
+    head
+}
+
+/// `within`: as this field of another message.
+fn encode(fetched: Fetched, within: Option<u32>, writing: Option<oneshot::Sender<Infallible>>) -> Pieces {
+    let length = length(&fetched);
+    let mut head = prefix(within.map_or(length, |field| field_length(field, length)));
+    if let Some(field) = within {
+        begin_field(field, length, &mut head);
+    }
+    head.reserve(fetched.rest.encoded_len());
+    fetched.rest.encode(&mut head).expect("the buffer grows");
+    if let Some(length) = batches(&fetched) {
+        begin_field(BATCHES, length, &mut head);
+    }
+    let step = if fetched.share.oversize.is_some() { STEP } else { usize::MAX };
+    let cut = |mut bytes: Bytes| {
+        std::iter::from_fn(move || (!bytes.is_empty()).then(|| bytes.split_to(step.min(bytes.len()))))
+    };
+    let message = Arc::new((fetched.share, writing));
+    let piece = |bytes| Bytes::from_owner(Piece { bytes, message: Arc::clone(&message) });
+    std::iter::once(head.freeze()).chain(fetched.pieces).flat_map(cut).map(piece).collect()
+}
+
+/// These messages, then the status "ok".
+pub(super) fn response(messages: impl Stream<Item = Pieces> + Send + 'static) -> http::Response<Body> {
+    let mut trailers = http::HeaderMap::new();
+    trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
+    let frames = messages.flat_map(stream::iter).map(Frame::data).chain(stream::iter([Frame::trailers(trailers)]));
+    grpc(Body::new(Frames(frames.boxed())))
+}
+
+/// A request of this one message.
+pub(super) fn body(message: Bytes) -> Body {
+    let frames = [prefix(message.len()).freeze(), message].map(Frame::data);
+    Body::new(Frames(stream::iter(frames).boxed()))
+}
+
+/// A body of messages that ends with a status, as an answer.
+pub(super) fn grpc(body: Body) -> http::Response<Body> {
+    let mut response = http::Response::new(body);
+    let grpc = http::HeaderValue::from_static("application/grpc");
+    response.headers_mut().insert(http::header::CONTENT_TYPE, grpc);
+    response
+}
+
+struct Frames(BoxStream<'static, Frame<Bytes>>);
+
+impl http_body::Body for Frames {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        self.0.poll_next_unpin(context).map(|frame| frame.map(Ok))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::v1::{self, fetch_response::Payload, subscribe_response::Kind};
+    use tokio::sync::oneshot::error::TryRecvError;
+
+    use super::*;
+    use crate::limits::Room;
+
+    /// What a client puts together from the pieces.
+    fn received<M: Message + Default>(pieces: &Pieces) -> M {
+        let bytes = pieces.concat();
+        assert_eq!((bytes[0], u32::from_be_bytes(bytes[1..5].try_into().unwrap()) as usize), (0, bytes.len() - PREFIX));
+        M::decode(&bytes[PREFIX..]).unwrap()
+    }
+
+    #[test]
+    fn the_pieces_are_the_message_that_a_client_knows_and_take_their_room_until_the_last_is_written() {
+        let rest = v1::FetchResponse { next_offset: 300, high_watermark: 70_000, epoch: 3, ..Default::default() };
+        let records = v1::FetchResponse { payload: Some(Payload::Records(v1::Records::default())), ..rest.clone() };
+        let three = vec![vec![1; 70_000], vec![2; 3], vec![3; 200_000]];
+        for (pieces, rest) in [(vec![], &rest), (vec![vec![7; 200]], &rest), (three, &rest), (vec![], &records)] {
+            let (pieces, room): (Pieces, _) = (pieces.into_iter().map(Bytes::from).collect(), Room::new(100));
+            let fetched = || Fetched { pieces: pieces.clone(), rest: rest.clone(), share: room.share(9) };
+            let wanted = fetched().message().0;
+            assert_eq!(received::<v1::FetchResponse>(&answer(fetched())), wanted);
+            let (mut pushed, mut written) = push(fetched());
+            assert_eq!(received::<v1::SubscribeResponse>(&pushed).kind, Some(Kind::Data(wanted)));
+            pushed.drain(..pushed.len() - 1);
+            assert_eq!((room.used(), written.try_recv()), (9, Err(TryRecvError::Empty)));
+            drop(pushed);
+            assert_eq!((room.used(), written.try_recv()), (0, Err(TryRecvError::Closed)));
+        }
+    }
+}

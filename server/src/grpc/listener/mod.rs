@@ -1,0 +1,136 @@
+//! The HTTP/2 listener for clients. It replaces tonic's server, which cannot pause or close a single connection.
+
+mod socket;
+#[cfg(test)]
+mod tests;
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use hyper::body::Incoming;
+use hyper::server::conn::http2::Builder;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use quorate_host::listen::{self, Accepted};
+use tokio::sync::watch;
+use tonic::body::Body;
+use tonic::codegen::{http, Service};
+use tonic::service::Routes;
+use tonic::transport::server::Connected;
+use tonic::Status;
+
+use socket::Socket;
+
+use crate::limits::Connection;
+
+/// A client's connection that is silent for this long is pinged …
+const PING_AFTER: Duration = Duration::from_secs(5);
+/// … and given up this much later: half-open ones and those that read nothing do not pile up.
+const PING_LOST: Duration = Duration::from_secs(5);
+/// HTTP/2 window of a stream, for bulk …
+const WINDOW: u32 = 4 << 20;
+/// … and of a connection: a few streams that stand still do not stop the others.
+const CONNECTION_WINDOW: u32 = 4 * WINDOW;
+/// HTTP/2 frames, for bulk: fewer system calls for a busy producer. …
+const FRAME: u32 = 256 << 10;
+/// … But each connection keeps a buffer for the longest that it has had, so those that come when so many are there …
+const FEW: usize = 64;
+/// … get these.
+const SHORT_FRAME: u32 = 32 << 10;
+/// Calls at a time on one connection: bounds what one client can have waiting.
+const STREAMS: u32 = 1_024;
+
+/// Serves `routes` until the node is `closing`.
+pub async fn serve(
+    mut incoming: listen::Incoming,
+    routes: Routes,
+    known: impl Fn(Option<SocketAddr>) -> Arc<Connection>,
+    closing: watch::Receiver<bool>,
+) {
+    let routes = routes.prepare();
+    // Each connection has a clone.
+    let open = Arc::new(());
+    loop {
+        let accepted = tokio::select! {
+            Some(Ok(accepted)) = incoming.next() => accepted,
+            () = closed(closing.clone()) => return,
+        };
+        let client = (known(accepted.stream.peer_addr().ok()), Arc::clone(&open));
+        connect(accepted, client, routes.clone(), closing.clone());
+    }
+}
+
+async fn closed(mut closing: watch::Receiver<bool>) {
+    let _ = closing.wait_for(|closing| *closing).await;
+}
+
+fn connect(
+    Accepted { stream, slot }: Accepted,
+    (client, open): (Arc<Connection>, Arc<()>),
+    routes: Routes,
+    closing: watch::Receiver<bool>,
+) {
+    let addresses = stream.connect_info();
+    let service = hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
+        request.extensions_mut().insert(addresses.clone());
+        call(routes.clone(), request.map(Body::new))
+    });
+    let frame = if Arc::strong_count(&open) <= FEW { FRAME } else { SHORT_FRAME };
+    let socket = Socket::new(stream, Arc::clone(&client.link), 2 * frame as usize);
+    let connection = Builder::new(TokioExecutor::new())
+        .timer(TokioTimer::new())
+        .initial_stream_window_size(WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_frame_size(frame)
+        .max_concurrent_streams(STREAMS)
+        .keep_alive_interval(PING_AFTER)
+        .keep_alive_timeout(PING_LOST)
+        .auto_date_header(false)
+        .serve_connection(TokioIo::new(socket), service);
+    tokio::spawn(async move {
+        let _open = (open, slot);
+        let served = async {
+            let mut connection = std::pin::pin!(connection);
+            tokio::select! {
+                ended = &mut connection => ended,
+                // The receiver is kept until the last call has ended: its sender can wait for that.
+                () = closed(closing.clone()) => {
+                    connection.as_mut().graceful_shutdown();
+                    connection.await
+                }
+            }
+        };
+        let ended = tokio::select! {
+            ended = served => ended,
+            () = client.link.closed() => return,
+        };
+        if let Err(error) = ended {
+            tracing::debug!(%error, "a client's connection broke");
+        }
+    });
+}
+
+/// One call, whose answer begins within its deadline or not at all.
+async fn call(mut routes: Routes, request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
+    let Some(limit) = deadline(request.headers()) else { return routes.call(request).await };
+    let late = |_| Ok(Status::deadline_exceeded("the call's deadline has passed").into_http());
+    tokio::time::timeout(limit, routes.call(request)).await.unwrap_or_else(late)
+}
+
+/// The header `grpc-timeout` (*gRPC over HTTP/2*): a number and a unit.
+fn deadline(headers: &http::HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit = match unit {
+        "H" => Duration::from_secs(3_600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(number.parse().ok()?)
+}

@@ -1,0 +1,252 @@
+//! Checks the data directory of a node that does not run, as its next start would read it, and changes nothing in it.
+//!
+//! ```text
+//!   lock, identity ─► log: every checksum, then what it holds ─► per replica: checkpoint ─► segments, indexes, key files, digest chain
+//! ```
+//! Where the log cannot be read nobody knows how far the files of a partition were flushed: they are then named as not checked.
+
+use std::fmt::Display;
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use bytes::Bytes;
+use quorate_consensus::effect::Restored;
+use quorate_consensus::node::stored::{decode_assignment, ASSIGNMENT};
+use quorate_host::data_dir::{Identity, Idle, NodeKind};
+use quorate_host::wal::{log_files, look, read_back, RecoveredGroup};
+use quorate_proto::batch::BatchView;
+use quorate_proto::entry::EntryView;
+use quorate_proto::ids::{GroupId, Offset, ReplicaId};
+use raft::eraftpb::EntryType;
+
+use super::boot::{lost_groups, shorter, FLUSHES};
+use super::events::SUSPECT;
+use crate::error::ServerError;
+use crate::storage::{self, Checkpoint, Fault, Found, Reading, Stored, CHECKPOINT_KEY};
+
+/// What was found in a data directory.
+#[derive(Clone, Debug)]
+pub struct CheckedDir {
+    /// Whose it is.
+    pub identity: Identity,
+    /// Damage that is not one partition's.
+    pub faults: Vec<String>,
+    /// Nothing wrong, but good to know.
+    pub remarks: Vec<String>,
+    /// Each replica that has a log here.
+    pub partitions: Vec<CheckedPartition>,
+    /// Folders of replicas whose files could not be checked.
+    pub unchecked: Vec<GroupId>,
+}
+
+/// One replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckedPartition {
+    /// `[namespace/]name`.
+    pub topic: String,
+    /// Number of the partition.
+    pub partition: u32,
+    /// Its group.
+    pub group: GroupId,
+    /// The replica.
+    pub replica: ReplicaId,
+    /// First offset that may still be read …
+    pub first: Offset,
+    /// … and the offset after the last record that the files are answerable for.
+    pub end: Offset,
+    /// What came later stands in the write-ahead log: so many records, also those that may turn out to be duplicates. They were checked there.
+    pub logged: u64,
+    /// The digest chain at `end`, computed from the files, in hexadecimal; `None`: no records, or damage before it.
+    pub digest: Option<String>,
+    /// What its files do not have.
+    pub faults: Vec<Fault>,
+}
+
+impl CheckedDir {
+    /// Nothing is damaged, and everything was looked at.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        self.faults.is_empty() && self.unchecked.is_empty() && self.partitions.iter().all(|p| p.faults.is_empty())
+    }
+}
+
+/// Checks the data directory `dir`, whose log lies in `wal`. `progress` is told of the bytes read, and of those to be read.
+///
+/// # Errors
+/// A node runs on it, it is none of a data node, or the system refuses to read it.
+pub fn check(dir: &Path, wal: &Path, progress: &mut dyn FnMut(u64, u64)) -> Result<CheckedDir, ServerError> {
+    let fault = |what: String| ServerError::DataDir { path: dir.to_owned(), what };
+    // Kept until the end: nobody starts on it meanwhile.
+    let idle = Idle::open(dir).map_err(|error| fault(error.to_string()))?;
+    let identity = idle.identity().clone();
+    if identity.kind != NodeKind::Server {
+        return Err(fault("it is an observer's; only those of data nodes can be checked".to_owned()));
+    }
+    let partitions = dir.join("partitions");
+    let (faults, remarks) = (Vec::new(), Vec::new());
+    let mut found = CheckedDir { identity, faults, remarks, partitions: Vec::new(), unchecked: Vec::new() };
+    if let Ok(why) = std::fs::read_to_string(dir.join(SUSPECT)) {
+        found.remarks.push(format!("its log is suspect: {}", why.trim()));
+    }
+    let mut read = 0;
+    check_log(wal, &mut found, &mut |bytes| {
+        read += bytes;
+        progress(read, read);
+    })?;
+    let recovered = match look(wal, &dir.join(FLUSHES)) {
+        Ok(recovered) => recovered,
+        Err(error) => {
+            found.faults.push(error.to_string());
+            found.unchecked = storage::groups(&partitions)?;
+            return Ok(found);
+        }
+    };
+    if let Some(cut) = &recovered.tail_cut {
+        let (file, kept, dropped) = (cut.file.display(), cut.kept, cut.dropped);
+        let what = format!("{file} ends after byte {kept}: the {dropped} bytes behind it are no whole write");
+        if cut.lost {
+            found.faults.push(format!("{what}, and flushed ones are among them"));
+        } else {
+            found.remarks.push(format!("{what}; the next start cuts them off"));
+        }
+    }
+    if recovered.flushes_missing > 0 {
+        found.faults.push(format!("the last {} flushes of the log are missing", recovered.flushes_missing));
+    }
+    let lost = lost_groups(&partitions, &recovered)?;
+    found.faults.extend(shorter(&partitions, &recovered, &lost)?);
+    found.unchecked.extend(lost);
+    let mut replicas = Vec::new();
+    for (key, log) in recovered.groups {
+        replicas.extend(Replica::of(&partitions, key, log, &mut found));
+    }
+    let total = read + replicas.iter().map(Replica::bytes).sum::<u64>();
+    for replica in replicas {
+        let checked = replica.check(&mut |bytes| {
+            read += bytes;
+            progress(read, total);
+        });
+        found.partitions.push(checked);
+    }
+    Ok(found)
+}
+
+/// Every checksum in the log's files.
+fn check_log(wal: &Path, found: &mut CheckedDir, spend: &mut dyn FnMut(u64)) -> Result<(), ServerError> {
+    let io = |error| ServerError::io("cannot read the write-ahead log", error);
+    let files = log_files(wal).map_err(io)?;
+    for (at, file) in files.iter().enumerate() {
+        let damage = read_back(file, at + 1 < files.len(), spend).map_err(io)?;
+        found.faults.extend(damage.map(|damage| damage.to_string()));
+    }
+    Ok(())
+}
+
+/// Checks what the next start will apply, and counts its records.
+fn records(log: &Restored) -> Result<u64, String> {
+    let ahead = log.entries.iter().filter(|entry| entry.index > log.applied.get());
+    let publishes = ahead.filter(|entry| entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty());
+    let mut count = 0;
+    for entry in publishes {
+        let damaged = |what: &dyn Display| format!("entry {} of its log is damaged: {what}", entry.index);
+        for batch in EntryView::parse(entry.data.clone()).map_err(|error| damaged(&error))?.batches() {
+            let batch = BatchView::parse(batch.batch).map_err(|error| damaged(&error))?;
+            count += u64::from(batch.header().count);
+        }
+    }
+    Ok(count)
+}
+
+/// A replica as its log knows it.
+struct Replica {
+    checked: CheckedPartition,
+    stored: Option<Stored>,
+}
+
+impl Replica {
+    /// `None` for what is no replica's, which is told in `found`.
+    fn of(partitions: &Path, key: GroupId, mut log: RecoveredGroup, found: &mut CheckedDir) -> Option<Self> {
+        let assignment = log.kv.remove(ASSIGNMENT).map(decode_assignment);
+        let assignment = match assignment {
+            Some(Ok(assignment)) => assignment,
+            Some(Err(error)) => {
+                found.faults.push(format!("the log of {key} does not say what it is: {error}"));
+                return None;
+            }
+            None => {
+                found.remarks.push(format!("the log holds {key} without an assignment; it is left alone"));
+                return None;
+            }
+        };
+        let mut checked = CheckedPartition {
+            topic: assignment.topic,
+            partition: assignment.partition.get(),
+            group: assignment.group,
+            replica: assignment.replica,
+            first: Offset::ZERO,
+            end: Offset::ZERO,
+            logged: 0,
+            digest: None,
+            faults: Vec::new(),
+        };
+        let checkpoint: Option<Bytes> = log.kv.remove(CHECKPOINT_KEY);
+        let mut whole =
+            |what: String| checked.faults.push(Fault { from: Offset::ZERO, to: Offset::ZERO, what, missing: false });
+        let logged = match log.restored() {
+            Ok(restored) => restored.map_or(Ok(0), |restored| records(&restored)),
+            Err(quarantine) => Err(quarantine.reason),
+        };
+        let logged = logged.unwrap_or_else(|damage| {
+            whole(damage);
+            0
+        });
+        if let Some(what) = storage::marked(partitions, key) {
+            whole(format!("found earlier: {what}"));
+        }
+        let folder = partitions.join(key.get().to_string());
+        let (mut first, mut end) = (Offset::ZERO, Offset::ZERO);
+        let stored = match checkpoint.map(|stored| Checkpoint::from_bytes(stored, &folder)) {
+            Some(Ok(checkpoint)) => {
+                let stored = Stored::of(&folder, &checkpoint);
+                (first, end) = (checkpoint.low_watermark(), stored.next);
+                Some(stored)
+            }
+            Some(Err(error)) => {
+                whole(error.to_string());
+                None
+            }
+            // Nothing was flushed yet: everything stands in the log.
+            None => None,
+        };
+        (checked.first, checked.end, checked.logged) = (first, end, logged);
+        Some(Self { checked, stored })
+    }
+
+    fn reading(&self) -> Reading {
+        Reading { from: self.checked.first, to: self.checked.end, every: 0 }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.stored.as_ref().map_or(0, |stored| stored.bytes(&self.reading()) + stored.key_bytes())
+    }
+
+    fn check(self, spend: &mut dyn FnMut(u64)) -> CheckedPartition {
+        let reading = self.reading();
+        let Self { mut checked, stored } = self;
+        let Some(stored) = stored else { return checked };
+        let _ = stored.read_back(&reading, &mut |found| {
+            match found {
+                Found::Digest(point) if point.offset == reading.to => checked.digest = Some(point.digest.to_string()),
+                Found::Digest(_) => {}
+                Found::Fault(fault) => checked.faults.push(fault),
+                Found::Read(bytes) => spend(bytes),
+            }
+            ControlFlow::Continue(())
+        });
+        checked.faults.extend(stored.key_faults(&reading, &mut |bytes| {
+            spend(bytes);
+            ControlFlow::Continue(())
+        }));
+        checked
+    }
+}

@@ -1,0 +1,210 @@
+//! Catch-up reads: records that have left the tail cache are read from segments, on dedicated low-priority threads.
+//!
+//! ```text
+//!   fetch ─► block cached? ─ yes ─► slices of the block ─────────────────► network rate limit ─► response
+//!                  └─ no ─► reader thread: disk rate limit, read, verify ─► cache ─► every waiting fetch
+//!                                          then read-ahead, into free cache space
+//! ```
+//! - `readers`: each reader's position and read-ahead window; `cache`: the block cache; `threads`: the reader threads;
+//! - `rate_limiter`: enforces a rate; `throttle`: chooses the rate.
+//!
+//! Every block is verified when it is read from disk (protocol B6). Deleting or replacing a segment, or finding it
+//! damaged, invalidates its [`SegmentView`](crate::storage::SegmentView). The reader then asks the storage again.
+
+mod cache;
+mod rate_limiter;
+mod readers;
+mod threads;
+mod throttle;
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_host::clock::Clock;
+use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::time::BootTime;
+use tokio::sync::oneshot;
+
+pub use readers::{Found, Length};
+pub use throttle::{LatencySum, PublishLoad, ReadLimits, Throttle};
+
+use crate::storage::{StorageError, StorageHandle};
+use rate_limiter::{Budget, Turn};
+use threads::{Demand, Shared};
+
+/// A block is hardly ever longer: an entry, and what lies between two points of the index.
+const LONG_BLOCK: usize = 1 << 20;
+
+/// Bounds of catch-up reads.
+#[derive(Clone, Debug)]
+pub struct CatchUpSettings {
+    /// Threads that read.
+    pub threads: usize,
+    /// Bytes of blocks in memory.
+    pub cache_bytes: u64,
+    /// Initial limit on the bytes read from disk per second, and on the bytes returned per second.
+    pub bytes_per_second: u64,
+}
+
+/// Reads behind the tail. Dropping it ends its threads.
+pub struct CatchUp {
+    shared: Arc<Shared>,
+    clock: Arc<dyn Clock>,
+}
+
+impl CatchUp {
+    /// Starts the threads.
+    ///
+    /// # Errors
+    /// When the system gives none.
+    pub fn start(storage: StorageHandle, clock: Arc<dyn Clock>, settings: &CatchUpSettings) -> std::io::Result<Self> {
+        let shared = Arc::new(Shared::new(storage, Arc::clone(&clock), settings));
+        let catch_up = Self { shared, clock };
+        for _ in 0..settings.threads.max(1) {
+            let shared = Arc::clone(&catch_up.shared);
+            std::thread::Builder::new().name("catch-up".to_owned()).spawn(move || shared.work())?;
+        }
+        Ok(catch_up)
+    }
+
+    /// Stored batches from the one that holds `offset` on, within `max`. `None`: there is none yet.
+    /// Waits for its turn in the network's budget, so whether they may be served is to be tested afterwards (F2).
+    ///
+    /// # Errors
+    /// `Corrupt` for damage (never served), `BelowFirst`, or what the disk says.
+    pub async fn read(&self, group: GroupId, offset: Offset, max: Length) -> Result<Option<Found>, StorageError> {
+        let max = Length { room: max.room.min(self.shared.network.burst(self.clock.now())), ..max };
+        let mut found = self.shared.at_hand(group, offset, max);
+        if found.is_none() {
+            found = self.demand(group, offset, max, false).await?;
+        }
+        let Some(found) = found else { return Ok(None) };
+        let unsent = self.unsent(group, &found);
+        if self.turn(found.length as u64).await {
+            self.shared.counts.paced.increment(found.length as u64);
+        }
+        unsent.goes_on_at(found.next);
+        Ok(Some(found))
+    }
+
+    /// For what [`Self::read`] has `found`, until it is certain to be sent.
+    pub fn unsent(&self, group: GroupId, found: &Found) -> Unsent<'_> {
+        Unsent { shared: &self.shared, group, next: Some(found.next) }
+    }
+
+    /// How many readers it knows of.
+    #[cfg(test)]
+    pub(crate) fn readers(&self) -> usize {
+        self.shared.readers().count()
+    }
+
+    /// Bytes that [`Self::read`] is expected to give however little room it has: those of one block.
+    #[must_use]
+    pub fn least(&self, group: GroupId, offset: Offset) -> usize {
+        self.shared.next_block(group, offset).and_then(|bytes| bytes.try_into().ok()).unwrap_or(LONG_BLOCK)
+    }
+
+    /// Waits until so many bytes may be spent. True: that was not at once.
+    async fn turn(&self, bytes: u64) -> bool {
+        let (mut place, mut waited) = (Place::new(&self.shared.network, self.clock.as_ref(), bytes), false);
+        while let Some(wait) = place.wait() {
+            waited = true;
+            tokio::time::sleep(wait).await;
+        }
+        waited
+    }
+
+    /// The stored batch that holds `offset`, for somebody who does not go on from there: nothing is kept for him.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn look(&self, group: GroupId, offset: Offset) -> Result<Option<Found>, StorageError> {
+        self.demand(group, offset, 1.into(), true).await
+    }
+
+    async fn demand(
+        &self,
+        group: GroupId,
+        offset: Offset,
+        max: Length,
+        once: bool,
+    ) -> Result<Option<Found>, StorageError> {
+        let (reply, answer) = oneshot::channel();
+        self.shared.demand(Demand { group, offset, max, once, reply });
+        answer.await.unwrap_or(Err(StorageError::Stopped))
+    }
+
+    /// Bytes returned to readers since the start.
+    #[cfg(test)]
+    pub(crate) fn moved(&self) -> u64 {
+        self.shared.network.asked()
+    }
+
+    /// Changes the rate limit.
+    pub fn set_rate(&self, now: BootTime, bytes_per_second: u64) {
+        self.shared.disk.set_rate(now, bytes_per_second);
+        self.shared.network.set_rate(now, bytes_per_second);
+    }
+}
+
+/// An answer that may still be dropped or cut short. Its reader is then forgotten: who asks again from an earlier offset is taken for
+/// another one, and what is read ahead for this one would wait for nobody.
+#[must_use]
+pub struct Unsent<'a> {
+    shared: &'a Shared,
+    group: GroupId,
+    next: Option<Offset>,
+}
+
+impl Unsent<'_> {
+    /// It leaves, and tells its reader to go on at `next`.
+    pub fn goes_on_at(mut self, next: Offset) {
+        self.next.take_if(|read| *read == next);
+    }
+}
+
+impl Drop for Unsent<'_> {
+    fn drop(&mut self) {
+        if let Some(next) = self.next {
+            self.shared.withdraw(self.group, next);
+        }
+    }
+}
+
+/// A reader's place in a budget. If he goes before his turn has come, those behind him need not wait for his bytes.
+struct Place<'a> {
+    budget: &'a Budget,
+    clock: &'a dyn Clock,
+    turn: Turn,
+    bytes: u64,
+    had: bool,
+}
+
+impl<'a> Place<'a> {
+    fn new(budget: &'a Budget, clock: &'a dyn Clock, bytes: u64) -> Self {
+        Self { budget, clock, turn: budget.ask(clock.now(), bytes), bytes, had: false }
+    }
+
+    fn wait(&mut self) -> Option<Duration> {
+        let wait = self.budget.wait(self.clock.now(), self.turn);
+        self.had = wait.is_none();
+        wait
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        if !self.had {
+            self.budget.give_up(self.clock.now(), self.bytes);
+        }
+    }
+}
+
+impl Drop for CatchUp {
+    fn drop(&mut self) {
+        self.shared.stop();
+    }
+}

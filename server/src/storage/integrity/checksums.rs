@@ -1,0 +1,102 @@
+//! Reads one file back and tests every checksum in it, at a pace that leaves the disk to others.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_host::space::too_many_files;
+use quorate_proto::file_header::FileKind;
+use rustix::fs::{fadvise, Advice};
+
+use crate::storage::error::StorageError;
+use crate::storage::file;
+use crate::storage::keys::runs;
+use crate::storage::segment::frame::{self, HEADER};
+
+/// A pause is slept in pieces of this length at most, so that the pace is even.
+const PIECE: u64 = 1 << 20;
+
+/// Keeps reading below a pace.
+pub(crate) struct Pace {
+    bytes_per_second: u64,
+    owed: u64,
+}
+
+impl Pace {
+    pub(crate) fn new(bytes_per_second: u64) -> Self {
+        Self { bytes_per_second: bytes_per_second.max(1), owed: 0 }
+    }
+
+    /// So much was read by the scrub.
+    pub(crate) fn scrub(&mut self, bytes: u64) {
+        metrics::counter!("quorate_scrub_bytes_total").increment(bytes);
+        self.spend(bytes);
+    }
+
+    /// So much was read.
+    pub(crate) fn spend(&mut self, bytes: u64) {
+        self.owed += bytes;
+        if self.owed >= PIECE.min(self.bytes_per_second) {
+            let nanos = u128::from(self.owed) * 1_000_000_000 / u128::from(self.bytes_per_second);
+            std::thread::sleep(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)));
+            self.owed = 0;
+        }
+    }
+}
+
+/// Makes the system read the file from the disk again. Best effort: where it is not possible, memory is tested.
+pub(crate) fn forget(path: &Path) {
+    if let Ok(opened) = file::open_shared(path) {
+        let _ = fadvise(&opened, 0, None, Advice::DontNeed);
+    }
+}
+
+/// Tests the first `length` bytes of a segment or key run. A file that is not there (any more) was replaced.
+///
+/// # Errors
+/// [`StorageError::Corrupt`] names the place.
+pub(crate) fn verify(path: &Path, length: u64, spend: &mut dyn FnMut(u64)) -> Result<(), StorageError> {
+    let opened = match file::open_shared(path) {
+        Ok(opened) => opened,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        // The next pass looks at it.
+        Err(error) if too_many_files(&error) => return Ok(()),
+        Err(error) => return Err(StorageError::unreadable(path, 0)(error)),
+    };
+    if path.extension().is_some_and(|ext| ext == "keys") {
+        file::check_header(&opened, path, FileKind::KeyRun)?;
+        return verify_run(&opened, path, length, spend);
+    }
+    file::check_header(&opened, path, FileKind::Segment)?;
+    verify_segment(&opened, path, length, spend)
+}
+
+fn verify_segment(opened: &File, path: &Path, length: u64, spend: &mut dyn FnMut(u64)) -> Result<(), StorageError> {
+    let mut position = file::HEADER_LEN as u64;
+    let (mut head, mut body) = ([0; HEADER], Vec::new());
+    while position < length {
+        let corrupt = |what| StorageError::corrupt(path, position, what);
+        opened.read_exact_at(&mut head, position).map_err(StorageError::unreadable(path, position))?;
+        let header = frame::decode_header(&head).map_err(corrupt)?;
+        let next = position + HEADER as u64 + u64::from(header.body);
+        if next > length {
+            return Err(corrupt("an entry runs past the end"));
+        }
+        body.resize(header.body as usize, 0);
+        opened.read_exact_at(&mut body, position + HEADER as u64).map_err(StorageError::unreadable(path, position))?;
+        frame::decode_table(&header, &body).map_err(corrupt)?;
+        spend(next - position);
+        position = next;
+    }
+    Ok(())
+}
+
+fn verify_run(opened: &File, path: &Path, length: u64, spend: &mut dyn FnMut(u64)) -> Result<(), StorageError> {
+    // Closed at 8 MiB: read whole.
+    let mut bytes = vec![0; usize::try_from(length).unwrap_or(usize::MAX).saturating_sub(file::HEADER_LEN)];
+    opened.read_exact_at(&mut bytes, file::HEADER_LEN as u64).map_err(StorageError::unreadable(path, 0))?;
+    spend(length);
+    runs::frames(path, bytes.into(), &mut Vec::new())
+}

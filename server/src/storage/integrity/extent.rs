@@ -1,0 +1,109 @@
+//! How far a partition's files reach, by what stands in them: evidence against a log that ends earlier (B2). Segments are
+//! written from applied entries, so an entry in them was committed and flushed here.
+//!
+//! Only what was written after the checkpoint is looked at: what it covers, its log covers too. So the look costs no more
+//! than the tail that the start applies again.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use quorate_proto::ids::{GroupId, LogIndex, Offset};
+
+use crate::storage::checkpoint::Checkpoint;
+use crate::storage::error::StorageError;
+use crate::storage::file::FIRST_ENTRY;
+use crate::storage::paths::{generation_dir, group_dir};
+use crate::storage::segment::frame;
+use crate::storage::segment::writer::Segment;
+
+/// Groups that have a folder.
+///
+/// # Errors
+/// When the disk refuses.
+pub fn groups(partitions: &Path) -> Result<Vec<GroupId>, StorageError> {
+    Ok(list(partitions)?.iter().filter_map(|folder| number_of(folder)).map(GroupId).collect())
+}
+
+/// Newest entry in the files of a group that stands behind its checkpoint (`None`: it has none), `ZERO` if there is no
+/// such entry. A generation that the checkpoint does not name is a snapshot being put in place: it may well reach
+/// further than the log. `None`: some of what stands there cannot be read, so nobody knows.
+///
+/// # Errors
+/// When the disk refuses.
+pub fn reach(
+    partitions: &Path,
+    group: GroupId,
+    checkpoint: Option<&Checkpoint>,
+) -> Result<Option<LogIndex>, StorageError> {
+    let dir = generation_dir(&group_dir(partitions, group), checkpoint.map_or(0, |c| c.generation));
+    let known = checkpoint.map_or(&[][..], |c| &c.segments);
+    let known: BTreeMap<String, u64> = known.iter().map(|file| (Segment::name(Offset(file.id)), file.length)).collect();
+    let mut newest = LogIndex::ZERO;
+    for path in segments(&dir)? {
+        let flushed = path.file_name().and_then(|name| known.get(name.to_str()?));
+        let from = flushed.copied().unwrap_or(FIRST_ENTRY);
+        let Some(last) = last_entry(&path, from).map_err(StorageError::io("cannot open", &path))? else {
+            return Ok(None);
+        };
+        newest = newest.max(last);
+    }
+    Ok(Some(newest))
+}
+
+/// Any generation of a group's files holds an entry.
+///
+/// # Errors
+/// When the disk refuses.
+pub fn holds_entries(partitions: &Path, group: GroupId) -> Result<bool, StorageError> {
+    for generation in list(&group_dir(partitions, group))?.into_iter().filter(|dir| number_of(dir).is_some()) {
+        for path in segments(&generation)? {
+            if begins_with_an_entry(&path).map_err(StorageError::io("cannot open", &path))? {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+fn segments(dir: &Path) -> Result<impl Iterator<Item = PathBuf>, StorageError> {
+    Ok(list(dir)?.into_iter().filter(|path| path.extension().is_some_and(|ext| ext == "segment")))
+}
+
+fn begins_with_an_entry(segment: &Path) -> std::io::Result<bool> {
+    let mut head = [0; frame::HEADER];
+    match File::open(segment)?.read_exact_at(&mut head, FIRST_ENTRY) {
+        Ok(()) => Ok(frame::decode_header(&head).is_ok()),
+        // Something stands where nobody can read it: a replica that had entries must not pass for a new one.
+        Err(error) => Ok(error.kind() != std::io::ErrorKind::UnexpectedEof),
+    }
+}
+
+fn last_entry(segment: &Path, from: u64) -> std::io::Result<Option<LogIndex>> {
+    let file = File::open(segment)?;
+    let (mut position, mut newest) = (from, LogIndex::ZERO);
+    let mut head = [0; frame::HEADER];
+    loop {
+        match file.read_exact_at(&mut head, position) {
+            Ok(()) => {}
+            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ok(Some(newest)),
+            Err(_) => return Ok(None),
+        }
+        let Ok(header) = frame::decode_header(&head) else { return Ok(Some(newest)) };
+        newest = newest.max(LogIndex(header.index));
+        position += frame::HEADER as u64 + u64::from(header.body);
+    }
+}
+
+fn number_of(folder: &Path) -> Option<u64> {
+    folder.file_name()?.to_str()?.parse().ok()
+}
+
+fn list(dir: &Path) -> Result<Vec<PathBuf>, StorageError> {
+    if !dir.exists() {
+        return Ok(Vec::new());
+    }
+    let io = || StorageError::io("cannot list", dir);
+    std::fs::read_dir(dir).map_err(io())?.map(|entry| Ok(entry.map_err(io())?.path())).collect()
+}

@@ -1,0 +1,10 @@
+//! Detecting damaged and lost data.
+//!
+//! - `checksums`: verifies one file; `scrub`: does so for all files in the background (protocol B6);
+//! - `verify`: recomputes a partition's digest chain, for `quorate verify`;
+//! - `extent`: finds the newest entry in the segments, to detect a WAL that has lost entries (protocol B2).
+
+pub(super) mod checksums;
+pub(super) mod extent;
+pub(super) mod scrub;
+pub(super) mod verify;

@@ -1,0 +1,192 @@
+//! Scrub (B6): what lies on the disk is read back in the background and every checksum in it is tested, at a pace that leaves
+//! the disk to others. Damage that shows twice sets the replica aside before a reader or a restart meets it; damage in the
+//! write-ahead log, which is everybody's, takes the node's leaders away and makes its log suspect (B2).
+//!
+//! Only what a checkpoint covers is looked at: it is flushed and never changes. The system is made to forget its copy first,
+//! or the memory would be tested and not the disk.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::time::{Duration, Instant};
+
+use quorate_host::space::too_many_files;
+use quorate_host::wal::{log_files, read_back, LogDamage};
+use quorate_proto::ids::GroupId;
+
+use super::checksums::{forget, verify, Pace};
+use super::verify::Stored;
+use crate::storage::handle::StorageHandle;
+use crate::storage::partition::SnapshotFile;
+use crate::storage::paths::group_dir;
+
+/// Name of the file that says that a group's files are damaged; it stays until they are replaced.
+const MARKER: &str = "DAMAGED";
+/// A node that is restarted every day is scrubbed all the same.
+const FIRST: Duration = Duration::from_secs(600);
+
+/// How the scrub goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScrubSettings {
+    /// Where the write-ahead log lives.
+    pub wal: PathBuf,
+    /// Bytes read in a second at most; 0 = no scrub.
+    pub bytes_per_second: u64,
+    /// Pause between the end of a pass and the next.
+    pub every: Duration,
+}
+
+/// Groups that may wait to be read back out of turn; a refused snapshot is refused again.
+const ASKED: usize = 64;
+
+/// Has files read back out of turn.
+#[derive(Clone, Debug)]
+pub struct Scrubber(SyncSender<Request>);
+
+/// A group to read back, with its files; `None` stands for the files of its last checkpoint.
+type Request = (GroupId, Option<Vec<SnapshotFile>>);
+
+impl Scrubber {
+    /// Somebody found the group's files wanting: they are read back before the next pass.
+    pub fn look_at(&self, group: GroupId) {
+        let _ = self.0.try_send((group, None));
+    }
+
+    /// The same for everything that is flushed, which may be more than the last checkpoint covers.
+    pub fn look_at_flushed(&self, group: GroupId, flushed: &Stored) {
+        let _ = self.0.try_send((group, Some(flushed.files())));
+    }
+}
+
+/// Starts the scrubbing thread, which ends with the storage. `log_damaged` is called on it, at most once.
+///
+/// # Errors
+/// When the system gives no thread.
+pub fn start(
+    storage: StorageHandle,
+    settings: ScrubSettings,
+    log_damaged: impl FnOnce(String) + Send + 'static,
+) -> io::Result<Scrubber> {
+    let (asks, asked) = mpsc::sync_channel(ASKED);
+    if settings.bytes_per_second == 0 {
+        return Ok(Scrubber(asks));
+    }
+    let run = move || {
+        let mut pace = Pace::new(settings.bytes_per_second);
+        let mut pause = settings.every.min(FIRST);
+        let mut log_damaged = Some(log_damaged);
+        loop {
+            let next = Instant::now() + std::mem::replace(&mut pause, settings.every);
+            while let Some(request) = asked_until(&asked, next) {
+                if !serve(&storage, request, &mut pace) {
+                    return;
+                }
+            }
+            // A pass over terabytes takes days: who is asked for has his turn between two files.
+            let urgent = |pace: &mut Pace| {
+                while let Ok(request) = asked.try_recv() {
+                    serve(&storage, request, pace);
+                }
+            };
+            if !pass(&storage, None, &mut pace, &urgent) {
+                return;
+            }
+            if let Some(damage) = scrub_log(&settings.wal, &mut pace) {
+                if let Some(tell) = log_damaged.take() {
+                    tell(damage.to_string());
+                }
+            }
+            metrics::counter!("quorate_scrub_passes_total").increment(1);
+        }
+    };
+    std::thread::Builder::new().name("scrub".to_owned()).spawn(run).map(|_| Scrubber(asks))
+}
+
+/// The next group that somebody asks for; `None` when it is time for a pass.
+fn asked_until(asked: &Receiver<Request>, next: Instant) -> Option<Request> {
+    match asked.recv_timeout(next.saturating_duration_since(Instant::now())) {
+        Ok(request) => Some(request),
+        Err(RecvTimeoutError::Timeout) => None,
+        Err(RecvTimeoutError::Disconnected) => {
+            std::thread::sleep(next.saturating_duration_since(Instant::now()));
+            None
+        }
+    }
+}
+
+/// False once the storage has stopped.
+fn serve(storage: &StorageHandle, (group, files): Request, pace: &mut Pace) -> bool {
+    let Some(files) = files else { return pass(storage, Some(group), pace, &|_| {}) };
+    files.iter().for_each(|file| scrub(storage, group, file, pace));
+    true
+}
+
+/// Reads back the files of all groups, or of one; `between` is called from one file to the next. False once the storage has stopped.
+fn pass(storage: &StorageHandle, only: Option<GroupId>, pace: &mut Pace, between: &dyn Fn(&mut Pace)) -> bool {
+    let Some(targets) = storage.durable_files() else { return false };
+    for (group, files) in targets.into_iter().filter(|(group, _)| only.is_none_or(|only| only == *group)) {
+        for file in files {
+            between(pace);
+            scrub(storage, group, &file, pace);
+        }
+    }
+    true
+}
+
+fn scrub(storage: &StorageHandle, group: GroupId, file: &SnapshotFile, pace: &mut Pace) {
+    let mut look = || {
+        forget(&file.path);
+        verify(&file.path, file.length, &mut |bytes| pace.scrub(bytes))
+    };
+    let Err(first) = look() else { return };
+    // Once may be the memory or the way to it.
+    match look() {
+        Ok(()) => tracing::warn!(%group, error = %first, "scrub: read badly once, well the second time"),
+        Err(error) => {
+            tracing::error!(%group, %error, "scrub: damaged");
+            metrics::counter!("quorate_scrub_damaged_total").increment(1);
+            storage.damaged(group, error.to_string());
+        }
+    }
+}
+
+/// The whole log; what is being written meanwhile is looked at in the next pass.
+fn scrub_log(wal: &Path, pace: &mut Pace) -> Option<LogDamage> {
+    let files = log_files(wal).unwrap_or_default();
+    for (at, file) in files.iter().enumerate() {
+        let closed = at + 1 < files.len();
+        let mut look = || {
+            read_back(file, closed, &mut |bytes| pace.scrub(bytes)).unwrap_or_else(|error| {
+                (!too_many_files(&error)).then(|| LogDamage { file: file.clone(), position: 0 })
+            })
+        };
+        if look().is_none() {
+            continue;
+        }
+        if let Some(damage) = look() {
+            tracing::error!(%damage, "scrub: the write-ahead log is damaged");
+            metrics::counter!("quorate_scrub_damaged_total").increment(1);
+            return Some(damage);
+        }
+    }
+    None
+}
+
+fn marker(partitions: &Path, group: GroupId) -> PathBuf {
+    group_dir(partitions, group).join(MARKER)
+}
+
+/// Leaves word for the next start. A disk that does not take it is found damaged again then.
+pub(crate) fn mark(partitions: &Path, group: GroupId, what: &str) {
+    let path = marker(partitions, group);
+    let written = std::fs::write(&path, what).and_then(|()| File::open(&path)?.sync_all());
+    if let Err(error) = written {
+        tracing::error!(%group, %error, "that its files are damaged could not be noted");
+    }
+}
+
+/// What an earlier scrub found.
+pub fn marked(partitions: &Path, group: GroupId) -> Option<String> {
+    std::fs::read_to_string(marker(partitions, group)).ok()
+}

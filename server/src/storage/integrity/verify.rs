@@ -1,0 +1,318 @@
+//! Reads a partition's segments back and goes over its digest chain (`docs/reference/formats.md`, digest).
+//!
+//! ```text
+//!   segment ─ begins with the digest that the machine had there      an anchor: damage before it hides nothing behind it
+//!   entry   ─ checksums, offsets without a gap, each batch chained   ► a digest now and then, to compare with other replicas
+//!   end     ─ the digest that the machine has at this offset
+//! ```
+//! So a replica finds out by itself whether its disk holds what was applied here, also where every checksum fits; whether that is
+//! what the others applied, their digests at the same offsets tell. The system is made to forget its copy first, or the memory
+//! would be tested and not the disk. Nothing is written.
+
+use std::fs::File;
+use std::io;
+use std::ops::ControlFlow;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use quorate_consensus::partition::Digest;
+use quorate_proto::file_header::FileKind;
+use quorate_proto::ids::Offset;
+use rustix::fs::{fadvise, Advice};
+
+use super::checksums;
+use crate::storage::checkpoint::{Checkpoint, FileLength, StoredSegment};
+use crate::storage::file::{self, FIRST_ENTRY};
+use crate::storage::keys::runs::Runs;
+use crate::storage::partition::SnapshotFile;
+use crate::storage::paths::generation_dir;
+use crate::storage::segment::frame::{self, Header, HEADER, ROW};
+use crate::storage::segment::index::{beside, Index};
+use crate::storage::segment::writer::Segment;
+
+/// The segments of a partition, flushed up to the lengths given.
+#[derive(Clone, Debug)]
+pub struct Stored {
+    pub(crate) dir: PathBuf,
+    pub(crate) segments: Vec<StoredSegment>,
+    /// Files of idempotency keys.
+    pub(crate) runs: Vec<FileLength>,
+    /// Offset after the last record.
+    pub next: Offset,
+    /// The digest chain there, as the machine computed it; `None`: nothing says it.
+    pub digest: Option<Digest>,
+}
+
+/// What is to be read, and how many digests are told.
+#[derive(Clone, Copy, Debug)]
+pub struct Reading {
+    /// First offset of interest: reading begins with the segment that holds it.
+    pub from: Offset,
+    /// Offset after the last one.
+    pub to: Offset,
+    /// A digest is told at each end of a batch that reaches or passes a multiple of this; 0 = only at `from` and `to`.
+    pub every: u64,
+}
+
+/// The digest chain at an end of a batch, computed from what the disk has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Point {
+    /// Offset after the batch.
+    pub offset: Offset,
+    /// The digest.
+    pub digest: Digest,
+}
+
+/// The disk does not have what was stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    /// First offset that it may concern.
+    pub from: Offset,
+    /// Offset after the last one.
+    pub to: Offset,
+    /// What was found, and in which file.
+    pub what: String,
+    /// The file is not there: it was deleted, unless it should have been kept.
+    pub missing: bool,
+}
+
+/// Told while reading, in the order of the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Found {
+    /// A digest to compare.
+    Digest(Point),
+    /// Something is wrong.
+    Fault(Fault),
+    /// So many bytes more were read. Whoever is told may take its time.
+    Read(u64),
+}
+
+/// Takes what is found; `Break` ends the reading.
+type Tell<'a> = dyn FnMut(Found) -> ControlFlow<()> + 'a;
+
+impl Stored {
+    /// What a checkpoint names, below the folder of its group.
+    #[must_use]
+    pub fn of(group_dir: &Path, checkpoint: &Checkpoint) -> Self {
+        Self {
+            dir: generation_dir(group_dir, checkpoint.generation),
+            segments: checkpoint.segments.clone(),
+            runs: checkpoint.runs.clone(),
+            next: checkpoint.next(),
+            digest: checkpoint.digest(),
+        }
+    }
+
+    /// Reads the files of idempotency keys back and tells what is wrong with them, of the offsets of `reading`. A running node gives
+    /// such files up: there, one that is missing is no fault. `spend` is told of bytes read, and may break off.
+    pub fn key_faults(&self, reading: &Reading, spend: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Vec<Fault> {
+        let mut faults = Vec::new();
+        for run in &self.runs {
+            let path = self.dir.join(Runs::name(run.id));
+            let missing = !path.exists();
+            let mut gone = false;
+            checksums::forget(&path);
+            let read = checksums::verify(&path, run.length, &mut |bytes| gone |= spend(bytes).is_break());
+            let wrong = read.err().map(|error| error.to_string());
+            if let Some(what) = wrong.or_else(|| missing.then(|| format!("{} is missing", path.display()))) {
+                let what = format!("idempotency keys: {what}");
+                faults.push(Fault { from: reading.from, to: reading.to, what, missing });
+            }
+            if gone {
+                break;
+            }
+        }
+        faults
+    }
+
+    /// Every file with its flushed length.
+    pub(crate) fn files(&self) -> Vec<SnapshotFile> {
+        SnapshotFile::list(&self.dir, &self.segments, &self.runs)
+    }
+
+    /// The same files, perhaps grown: not those of a snapshot that took their place.
+    #[must_use]
+    pub fn is_of(&self, other: &Self) -> bool {
+        self.dir == other.dir
+    }
+
+    /// Bytes that this reading takes.
+    #[must_use]
+    pub fn bytes(&self, reading: &Reading) -> u64 {
+        let concerned = self.ends().filter(|(segment, end)| reading.concerns(Offset(segment.id), *end));
+        concerned.map(|(segment, _)| segment.length).sum()
+    }
+
+    /// Bytes that [`Self::key_faults`] reads.
+    #[must_use]
+    pub fn key_bytes(&self) -> u64 {
+        self.runs.iter().map(|run| run.length).sum()
+    }
+
+    /// Each segment with the offset after its last record.
+    fn ends(&self) -> impl Iterator<Item = (&StoredSegment, Offset)> {
+        let ends = self.segments.iter().skip(1).map(|next| Offset(next.id)).chain([self.next]);
+        self.segments.iter().zip(ends)
+    }
+
+    /// Reads from the disk and tells what is found, until `tell` breaks off.
+    pub fn read_back(&self, reading: &Reading, tell: &mut Tell<'_>) -> ControlFlow<()> {
+        let mut walk = Walk { reading: *reading, tell, chain: None, since: Offset::ZERO };
+        let first = self.segments.first().map_or(self.next, |segment| Offset(segment.id));
+        if first > reading.from {
+            walk.fault(reading.from, first.min(reading.to), "no file holds these records".to_owned())?;
+        }
+        for (segment, end) in self.ends() {
+            if reading.concerns(Offset(segment.id), end) {
+                walk.segment(&self.dir, segment, end)?;
+            }
+        }
+        if reading.to >= self.next {
+            walk.anchor(self.next, self.digest)?;
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+impl Reading {
+    fn concerns(&self, base: Offset, end: Offset) -> bool {
+        end > self.from && base < self.to
+    }
+
+    fn wants(&self, before: Offset, end: Offset) -> bool {
+        let passes = || end.get().checked_div(self.every) > before.get().checked_div(self.every);
+        end >= self.from && end <= self.to && (end == self.from || end == self.to || passes())
+    }
+}
+
+struct Walk<'a, 'b> {
+    reading: Reading,
+    tell: &'a mut Tell<'b>,
+    /// Over everything since the last anchor; `None` behind damage.
+    chain: Option<Digest>,
+    /// Where that anchor was.
+    since: Offset,
+}
+
+impl Walk<'_, '_> {
+    fn fault(&mut self, from: Offset, to: Offset, what: String) -> ControlFlow<()> {
+        self.chain = None;
+        (self.tell)(Found::Fault(Fault { from, to, what, missing: false }))
+    }
+
+    /// The machine had this digest at `offset`: what was read up to here must lead to it.
+    fn anchor(&mut self, offset: Offset, known: Option<Digest>) -> ControlFlow<()> {
+        if let (Some(found), Some(known)) = (self.chain, known) {
+            if found != known {
+                let what = "these are not the records that were applied here: their digest is another one";
+                self.fault(self.since, offset, what.to_owned())?;
+            }
+        }
+        if known.is_some() {
+            (self.chain, self.since) = (known, offset);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn point(&mut self, before: Offset, offset: Offset) -> ControlFlow<()> {
+        match self.chain {
+            Some(digest) if self.reading.wants(before, offset) => (self.tell)(Found::Digest(Point { offset, digest })),
+            _ => ControlFlow::Continue(()),
+        }
+    }
+
+    fn segment(&mut self, dir: &Path, segment: &StoredSegment, end: Offset) -> ControlFlow<()> {
+        let base = Offset(segment.id);
+        let path = dir.join(Segment::name(base));
+        self.anchor(base, segment.begins_with())?;
+        if base == self.reading.from {
+            self.point(base, base)?;
+        }
+        let opened = match open(&path) {
+            Ok(opened) => opened,
+            Err((what, missing)) => {
+                self.chain = None;
+                return (self.tell)(Found::Fault(Fault { from: base, to: end, what, missing }));
+            }
+        };
+        let (mut position, mut next, mut index) = (FIRST_ENTRY, base, Index::default());
+        while position < segment.length {
+            if next >= self.reading.to && next < end {
+                return ControlFlow::Continue(());
+            }
+            let header = match header(&opened, position, segment.length) {
+                Ok(header) => header,
+                Err(what) => return self.fault(next, end, place(&path, position, &what)),
+            };
+            if header.base != next.get() {
+                let what = format!("an entry of offset {} stands where {next} was due", header.base);
+                self.fault(next, Offset(header.end), place(&path, position, &what))?;
+            }
+            index.note(Offset(header.base), header.time, position);
+            if let Err(what) = self.entry(&opened, position, &header)? {
+                self.fault(Offset(header.base), Offset(header.end), place(&path, position, &what))?;
+            }
+            position += HEADER as u64 + u64::from(header.body);
+            next = Offset(header.end);
+        }
+        if next != end {
+            self.fault(next, end, place(&path, position, "the segment ends too early"))?;
+        }
+        // One that does not fit its segment is made anew; one that does is believed.
+        if Index::load(&beside(&path), segment.length).is_some_and(|stored| stored != index) {
+            return self.fault(base, end, format!("{} leads to wrong places", beside(&path).display()));
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Tests an entry and chains its batches.
+    fn entry(&mut self, opened: &File, position: u64, header: &Header) -> ControlFlow<(), Result<(), String>> {
+        let mut body = vec![0; header.body as usize];
+        if let Err(error) = opened.read_exact_at(&mut body, position + HEADER as u64) {
+            return ControlFlow::Continue(Err(unreadable(&error)));
+        }
+        (self.tell)(Found::Read((HEADER + body.len()) as u64))?;
+        let rows = match frame::decode_table(header, &body) {
+            Ok(rows) => rows,
+            Err(what) => return ControlFlow::Continue(Err(what.to_owned())),
+        };
+        let (mut at, mut before) = (rows.len() * ROW, Offset(header.base));
+        for row in rows {
+            if row.base != before.get() || row.end <= row.base {
+                return ControlFlow::Continue(Err(format!("a batch of offset {} stands at {before}", row.base)));
+            }
+            let batch = &body[at..at + row.length as usize];
+            self.chain = self.chain.map(|digest| digest.chain(batch, &[]));
+            self.point(before, Offset(row.end))?;
+            (at, before) = (at + batch.len(), Offset(row.end));
+        }
+        let whole = before.get() == header.end;
+        ControlFlow::Continue(if whole { Ok(()) } else { Err("its batches end too early".to_owned()) })
+    }
+}
+
+/// What is wrong with it, and whether it is missing.
+fn open(path: &Path) -> Result<File, (String, bool)> {
+    let told = |error: io::Error| (format!("{}: {error}", path.display()), error.kind() == io::ErrorKind::NotFound);
+    let opened = file::open_shared(path).map_err(told)?;
+    // Best effort: where it is not possible, memory is tested.
+    let _ = fadvise(&opened, 0, None, Advice::DontNeed);
+    file::check_header(&opened, path, FileKind::Segment).map_err(|error| (error.to_string(), false))?;
+    Ok(opened)
+}
+
+fn header(opened: &File, position: u64, length: u64) -> Result<Header, String> {
+    let mut bytes = [0; HEADER];
+    opened.read_exact_at(&mut bytes, position).map_err(|error| unreadable(&error))?;
+    let header = frame::decode_header(&bytes)?;
+    let fits = position + HEADER as u64 + u64::from(header.body) <= length;
+    fits.then_some(header).ok_or_else(|| "an entry runs past the end".to_owned())
+}
+
+fn unreadable(error: &io::Error) -> String {
+    format!("it cannot be read: {error}")
+}
+
+fn place(path: &Path, position: u64, what: &str) -> String {
+    format!("{} at byte {position}: {what}", path.display())
+}

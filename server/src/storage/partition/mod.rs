@@ -1,0 +1,373 @@
+//! The files of one partition: `partitions/<group>/<generation>/`, segments and key runs, in step with its checkpoint.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use quorate_consensus::node::effect::AppliedEntry;
+use quorate_consensus::partition::Digest;
+use quorate_proto::ids::{GroupId, LogIndex, Offset, Term};
+use quorate_proto::time::LogTime;
+
+use super::checkpoint::{Checkpoint, FileLength, StoredSegment};
+use super::error::StorageError;
+use super::file::{self, FIRST_ENTRY};
+use super::integrity::verify::Stored;
+use super::keys::runs::Runs;
+use super::paths::{generation_dir, group_dir};
+use super::paths::{incoming_index, INCOMING};
+use super::segment::block::SegmentView;
+use super::segment::frame;
+use super::segment::writer::Segment;
+use super::snapshot::incremental::Own;
+use super::trash::Trash;
+
+mod retention;
+
+/// One file of a snapshot, in the order in which they are sent.
+#[derive(Clone, Debug)]
+pub struct SnapshotFile {
+    /// `segment/<base offset>` or `keys/<number>`.
+    pub part: String,
+    /// The file; only its first `length` bytes belong to the snapshot.
+    pub path: PathBuf,
+    /// Bytes.
+    pub length: u64,
+}
+
+impl SnapshotFile {
+    /// The segments and key runs in `dir`, in the order in which they are sent.
+    pub(super) fn list(dir: &Path, segments: &[StoredSegment], runs: &[FileLength]) -> Vec<Self> {
+        let segments = segments.iter().map(|known| Self {
+            part: format!("segment/{}", known.id),
+            path: dir.join(Segment::name(Offset(known.id))),
+            length: known.length,
+        });
+        let runs = runs.iter().map(|known| Self {
+            part: format!("keys/{}", known.id),
+            path: dir.join(Runs::name(known.id)),
+            length: known.length,
+        });
+        segments.chain(runs).collect()
+    }
+}
+
+/// The files of one partition, owned by the storage thread.
+#[derive(Debug)]
+pub(super) struct PartitionFiles {
+    group_dir: PathBuf,
+    dir: PathBuf,
+    generation: u64,
+    segment_bytes: u64,
+    segments: Vec<Segment>,
+    runs: Runs,
+    next: Offset,
+    /// The digest chain at `next`; `None`: no checkpoint said it, and nothing was appended since.
+    digest: Option<Digest>,
+    /// Newest entry appended; a replayed one is never appended twice.
+    last_index: LogIndex,
+    names_dirty: bool,
+    pub checkpoint: Option<Checkpoint>,
+    /// Files that a checkpoint does not name any more, with its index: they go once the log names that checkpoint.
+    left: Vec<(LogIndex, Vec<PathBuf>)>,
+    /// By checkpoint: the entry from which on its machine needs keys.
+    keys_from: VecDeque<(LogIndex, LogIndex)>,
+    /// The first offset that may still be read, and the log time of the record there.
+    oldest: Option<(Offset, LogTime)>,
+}
+
+impl PartitionFiles {
+    /// A new, empty partition. What an unfinished earlier attempt left behind is removed, but for a snapshot on its way in.
+    pub fn create(partitions: &Path, group: GroupId, segment_bytes: u64) -> Result<Self, StorageError> {
+        let group_dir = group_dir(partitions, group);
+        file::create_dir(&group_dir)?;
+        for entry in list(&group_dir)?.into_iter().filter(|entry| !entry.ends_with(INCOMING)) {
+            std::fs::remove_dir_all(&entry).map_err(StorageError::io("cannot remove", &entry))?;
+        }
+        let dir = generation_dir(&group_dir, 0);
+        file::create_dir(&dir)?;
+        Ok(Self {
+            runs: Runs::empty(&dir),
+            group_dir,
+            dir,
+            generation: 0,
+            segment_bytes,
+            segments: Vec::new(),
+            next: Offset::ZERO,
+            digest: Some(Digest::default()),
+            last_index: LogIndex::ZERO,
+            names_dirty: false,
+            checkpoint: None,
+            left: Vec::new(),
+            keys_from: VecDeque::new(),
+            oldest: None,
+        })
+    }
+
+    /// Opens what `checkpoint` describes, cuts off what was written later, removes files it does not know, and
+    /// yields the key runs of entries after `covered`. Other generations stay: see [`Self::remove_other_generations`].
+    pub fn open_after(
+        partitions: &Path,
+        group: GroupId,
+        checkpoint: Checkpoint,
+        segment_bytes: u64,
+        covered: LogIndex,
+    ) -> Result<(Self, Vec<Bytes>), StorageError> {
+        let group_dir = group_dir(partitions, group);
+        let dir = generation_dir(&group_dir, checkpoint.generation);
+        let last = checkpoint.segments.len().saturating_sub(1);
+        let mut segments = Vec::with_capacity(checkpoint.segments.len());
+        for (i, known) in checkpoint.segments.iter().enumerate() {
+            segments.push(Segment::open(&dir, known, i == last)?);
+        }
+        let (runs, keys) = Runs::open(&dir, &checkpoint.runs, covered)?;
+        let mut files = Self {
+            group_dir,
+            dir,
+            generation: checkpoint.generation,
+            segment_bytes,
+            segments,
+            runs,
+            next: checkpoint.next(),
+            digest: checkpoint.digest(),
+            last_index: checkpoint.log_index(),
+            names_dirty: false,
+            checkpoint: Some(checkpoint),
+            left: Vec::new(),
+            keys_from: VecDeque::new(),
+            oldest: None,
+        };
+        files.remove_strangers()?;
+        files.sync()?;
+        Ok((files, keys))
+    }
+
+    /// The same with all key runs.
+    #[cfg(test)]
+    pub fn open(
+        partitions: &Path,
+        group: GroupId,
+        checkpoint: Checkpoint,
+        segment_bytes: u64,
+    ) -> Result<(Self, Vec<Bytes>), StorageError> {
+        Self::open_after(partitions, group, checkpoint, segment_bytes, LogIndex::ZERO)
+    }
+
+    /// The files of key runs and their folder, to be read by the caller.
+    pub fn key_runs(&self) -> (PathBuf, Vec<FileLength>) {
+        (self.dir.clone(), self.runs.files().to_vec())
+    }
+
+    /// Removes files that the checkpoint does not know.
+    fn remove_strangers(&mut self) -> Result<(), StorageError> {
+        let known: BTreeSet<String> = (self.segments.iter().map(|s| Segment::name(s.base)))
+            .chain(self.segments.iter().map(|s| Segment::index_name(s.base)))
+            .chain(self.runs.files().iter().map(|r| Runs::name(r.id)))
+            .collect();
+        for entry in list(&self.dir)? {
+            if !entry.file_name().and_then(|name| name.to_str()).is_some_and(|name| known.contains(name)) {
+                std::fs::remove_file(&entry).map_err(StorageError::io("cannot remove", &entry))?;
+                self.names_dirty = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the folders of all other generations: at start, when nothing is being received.
+    pub fn remove_other_generations(&self, trash: &mut Trash) -> Result<(), StorageError> {
+        self.remove_generations(trash, |_| true)
+    }
+
+    /// Removes the folders of older generations: only once the log names this one durably. A newer one may be
+    /// on its way in.
+    pub fn remove_older_generations(&self, trash: &mut Trash) -> Result<(), StorageError> {
+        self.remove_generations(trash, |generation| generation < self.generation)
+    }
+
+    fn remove_generations(&self, trash: &mut Trash, which: impl Fn(u64) -> bool) -> Result<(), StorageError> {
+        let mut gone = Vec::new();
+        for entry in list(&self.group_dir)? {
+            if entry.ends_with(INCOMING) {
+                // A snapshot of what is here already is of no use any more.
+                let here = self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index);
+                if incoming_index(&entry).is_none_or(|index| index <= here) {
+                    gone.push(entry);
+                }
+                continue;
+            }
+            let number = entry.file_name().and_then(|name| name.to_str()).and_then(|name| name.parse().ok());
+            if entry != self.dir && number.is_none_or(&which) {
+                gone.push(entry);
+            }
+        }
+        if gone.is_empty() {
+            return Ok(());
+        }
+        trash.throw(&gone)
+    }
+
+    /// Appends applied entries; those appended before are skipped. A segment ends with the entry that makes it long enough, however many
+    /// come at once: so all replicas have the same segments, and a snapshot brings only those that are missing.
+    pub fn append(&mut self, entries: &[AppliedEntry]) -> Result<(), StorageError> {
+        let fresh = entries.partition_point(|e| e.index <= self.last_index);
+        let mut entries = &entries[fresh..];
+        while !entries.is_empty() {
+            let open = self.segments.last().filter(|segment| segment.is_open() && segment.length < self.segment_bytes);
+            let mut length = open.map_or(FIRST_ENTRY, |segment| segment.length);
+            let fits = entries.iter().take_while(|entry| {
+                let fits = length < self.segment_bytes;
+                length += frame::length(entry);
+                fits
+            });
+            let (piece, rest) = entries.split_at(fits.count().max(1));
+            self.append_piece(piece)?;
+            entries = rest;
+        }
+        Ok(())
+    }
+
+    /// Entries of one segment.
+    fn append_piece(&mut self, entries: &[AppliedEntry]) -> Result<(), StorageError> {
+        let Some(newest) = entries.last() else { return Ok(()) };
+        let over = |s: &Segment| s.length >= self.segment_bytes || !s.is_open();
+        let full = self.segments.last().is_none_or(|s| over(s) && self.next > s.base);
+        if full {
+            if let Some(last) = self.segments.last_mut() {
+                last.seal()?;
+            }
+            self.segments.push(Segment::create(&self.dir, self.next, self.digest)?);
+            self.names_dirty = true;
+        }
+        let before = self.runs.mark();
+        let stored = self.runs.append(entries.iter().map(|e| &e.keys));
+        // A full disk may have taken a new file and none of its bytes.
+        self.names_dirty |= self.runs.mark().0 > before.0;
+        stored?;
+        let active = self.segments.last_mut().expect("one was just made if there was none");
+        if let Err(error) = active.append(entries, &mut self.next) {
+            // Nothing of them counts: after a full disk they are appended again.
+            self.runs.reset(before);
+            return Err(error);
+        }
+        self.last_index = newest.index;
+        self.digest = Some(newest.digest);
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), StorageError> {
+        for segment in &mut self.segments {
+            segment.sync()?;
+        }
+        self.runs.sync()?;
+        if self.names_dirty {
+            file::sync_dir(&self.dir)?;
+            self.names_dirty = false;
+        }
+        Ok(())
+    }
+
+    /// Flushes everything and describes it. Becomes durable with the write-ahead log's write of it.
+    pub fn checkpoint(&mut self, index: LogIndex, term: Term, state: Bytes) -> Result<Checkpoint, StorageError> {
+        assert!(index >= self.last_index, "a checkpoint at {index} would leave out {}", self.last_index);
+        self.sync()?;
+        self.leave_behind(index, &state);
+        let mut checkpoint = Checkpoint::at(index, term, state);
+        checkpoint.generation = self.generation;
+        checkpoint.next_offset = self.next.get();
+        checkpoint.segments = self.segments.iter().map(Segment::stored).collect();
+        checkpoint.runs = self.runs.files().to_vec();
+        self.checkpoint = Some(checkpoint.clone());
+        Ok(checkpoint)
+    }
+
+    /// Flushes everything and describes it, to be read back.
+    pub fn flushed(&mut self) -> Result<Stored, StorageError> {
+        self.sync()?;
+        let segments = self.segments.iter().map(Segment::stored).collect();
+        let runs = self.runs.files().to_vec();
+        Ok(Stored { dir: self.dir.clone(), segments, runs, next: self.next, digest: self.digest })
+    }
+
+    /// The segment that holds the record at `offset`, as it is now; `None`: there is no such record yet.
+    pub fn segment(&mut self, offset: Offset) -> Result<Option<SegmentView>, StorageError> {
+        if offset >= self.next {
+            return Ok(None);
+        }
+        let after = self.segments.partition_point(|s| s.base <= offset);
+        let Some(at) = after.checked_sub(1) else {
+            let first = self.segments.first().map_or(self.next, |s| s.base);
+            return Err(StorageError::BelowFirst { offset: offset.get(), first: first.get() });
+        };
+        let next = self.segments.get(after).map(|s| s.base);
+        let view = self.segments[at].view()?;
+        Ok(Some(view.ending(next.unwrap_or(self.next), next.is_some())))
+    }
+
+    /// Nothing that readers have of these files is good any more.
+    pub fn revoke(&mut self) {
+        self.segments.iter_mut().for_each(Segment::revoke);
+    }
+
+    /// The offset before the first record of this log time or later; the end if there is none. Log time never falls (W5).
+    pub fn offset_at(&mut self, time: LogTime) -> Result<Offset, StorageError> {
+        let (mut older, mut rest) = (0, self.segments.len());
+        while older < rest {
+            let middle = usize::midpoint(older, rest);
+            if self.segments[middle].first_time()?.is_some_and(|first| first < time) {
+                older = middle + 1;
+            } else {
+                rest = middle;
+            }
+        }
+        if let Some(last_older) = older.checked_sub(1) {
+            if let Some(offset) = self.segments[last_older].offset_at(time)? {
+                return Ok(offset);
+            }
+        }
+        Ok(self.segments.get(older).map_or(self.next, |segment| segment.base))
+    }
+
+    /// The offset at which the newest `bytes` begin. Assumes that the records of one segment have equal sizes.
+    pub fn offset_of_last(&self, mut bytes: u64) -> Offset {
+        let mut end = self.next;
+        for segment in self.segments.iter().rev() {
+            if segment.length > bytes {
+                let records = end.get() - segment.base.get();
+                return Offset(end.get() - records.saturating_mul(bytes).div_ceil(segment.length));
+            }
+            bytes -= segment.length;
+            end = segment.base;
+        }
+        end
+    }
+
+    /// The files of the newest checkpoint, for a snapshot of it. They only grow, so a prefix stays what it is.
+    pub fn snapshot(&self) -> Option<(Checkpoint, Vec<SnapshotFile>)> {
+        let checkpoint = self.checkpoint.clone()?;
+        let files = SnapshotFile::list(&self.dir, &checkpoint.segments, &checkpoint.runs);
+        Some((checkpoint, files))
+    }
+}
+
+impl PartitionFiles {
+    /// What a snapshot need not bring.
+    pub fn own(&self) -> Own {
+        self.checkpoint.as_ref().map_or_else(Own::default, |checkpoint| Own::new(self.dir.clone(), checkpoint))
+    }
+}
+
+fn list(dir: &Path) -> Result<Vec<PathBuf>, StorageError> {
+    let entries = std::fs::read_dir(dir).map_err(StorageError::io("cannot list", dir))?;
+    entries.map(|e| e.map(|e| e.path()).map_err(StorageError::io("cannot list", dir))).collect()
+}
+
+/// The file of a snapshot's part; `None` for a name that no part has.
+pub(super) fn part_file(part: &str) -> Option<String> {
+    let (kind, number) = part.split_once('/')?;
+    let number = number.parse().ok()?;
+    match kind {
+        "segment" => Some(Segment::name(Offset(number))),
+        "keys" => Some(Runs::name(number)),
+        _ => None,
+    }
+}

@@ -1,0 +1,217 @@
+//! Segments for readers: cut into blocks of whole entries, which are read and verified without the storage thread.
+//!
+//! ```text
+//!   segment  │ entry │ entry │ entry │ entry │ entry │ …     as on disk (frame.rs)
+//!            └─────── block ─┴──────── block ────────┴ …     begins where the index has a point, ≥ 64 KiB later than the last
+//!   in memory  [batches][batches][batches]                   one piece, without what stands between them: answers are slices
+//! ```
+
+use std::io::ErrorKind;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use quorate_proto::ids::Offset;
+
+use super::buffers::Buffers;
+use super::drop_behind::SegmentFile;
+use super::frame::{self, HEADER, ROW};
+use crate::storage::error::StorageError;
+
+/// From one block to the next at least this many bytes of the segment. A reader without read-ahead holds one block: a thousand of them
+/// must fit into the memory for blocks.
+pub const BLOCK_BYTES: u64 = 64 << 10;
+
+/// Names a segment as long as its file is what it was. None is used twice in a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct SegmentId(u64);
+
+impl SegmentId {
+    fn next() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Self(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
+}
+
+/// Bytes of a segment that are read together. A last block that has grown is another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct BlockId {
+    /// Of which segment.
+    pub segment: SegmentId,
+    begin: u64,
+    end: u64,
+}
+
+impl BlockId {
+    /// Its length on disk.
+    #[must_use]
+    pub fn length(&self) -> u64 {
+        self.end - self.begin
+    }
+
+    fn buffer(&self, buffers: &Buffers) -> Vec<u8> {
+        buffers.take(usize::try_from(self.length()).expect("a block is a little longer than an entry"))
+    }
+}
+
+/// What readers hold of a segment is good until its owner drops this: then its file was deleted, replaced or found damaged.
+#[derive(Debug)]
+pub(crate) struct Lease {
+    id: SegmentId,
+    alive: Arc<()>,
+}
+
+impl Default for Lease {
+    fn default() -> Self {
+        Self { id: SegmentId::next(), alive: Arc::default() }
+    }
+}
+
+/// Where a block begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BlockStart {
+    pub offset: Offset,
+    pub position: u64,
+}
+
+/// A segment as it stood when it was asked for. Whoever holds it reads it on any thread.
+#[derive(Debug)]
+pub struct SegmentView {
+    id: SegmentId,
+    alive: Weak<()>,
+    file: SegmentFile,
+    blocks: Vec<BlockStart>,
+    length: u64,
+    /// Offset after its last record.
+    pub end: Offset,
+    /// Nothing is appended to it any more: the next segment begins at `end`.
+    pub closed: bool,
+}
+
+impl SegmentView {
+    pub(crate) fn new(lease: &Lease, path: &Path, blocks: Vec<BlockStart>, length: u64) -> Self {
+        let alive = Arc::downgrade(&lease.alive);
+        Self { id: lease.id, alive, file: SegmentFile::new(path), blocks, length, end: Offset::ZERO, closed: false }
+    }
+
+    /// Its end, which only its owner knows.
+    pub(crate) fn ending(self, end: Offset, closed: bool) -> Self {
+        Self { end, closed, ..self }
+    }
+
+    /// False once the segment was deleted, replaced or found damaged: ask the storage again, which says what became of it.
+    #[must_use]
+    pub fn valid(&self) -> bool {
+        self.alive.strong_count() > 0
+    }
+
+    /// It goes on where another one ended.
+    #[must_use]
+    pub fn begins_at(&self, offset: Offset) -> bool {
+        self.blocks.first().is_some_and(|first| first.offset == offset)
+    }
+
+    /// The block that holds the record at `offset`, which lies in this segment.
+    #[must_use]
+    pub fn block_of(&self, offset: Offset) -> usize {
+        self.blocks.partition_point(|block| block.offset <= offset).saturating_sub(1)
+    }
+
+    /// Its blocks by number; `None` beyond the last one.
+    #[must_use]
+    pub fn block(&self, number: usize) -> Option<BlockId> {
+        let begin = self.blocks.get(number)?.position;
+        let end = self.blocks.get(number + 1).map_or(self.length, |next| next.position);
+        Some(BlockId { segment: self.id, begin, end })
+    }
+
+    /// Reads a block from the disk and tests every checksum in it: once, however many readers are answered from it.
+    ///
+    /// # Errors
+    /// `Corrupt` for damage (B6), or what the system says; both also for a segment that was deleted meanwhile.
+    pub fn read(&self, block: BlockId, buffers: &Buffers) -> Result<Block, StorageError> {
+        let (mut bytes, path) = (block.buffer(buffers), self.file.path());
+        let read = self.file.read(block.begin, |file| file.read_exact_at(&mut bytes, block.begin));
+        read.map_err(StorageError::io("cannot open", path))?.map_err(|error| match error.kind() {
+            // All of it was written before it was shown to anybody.
+            ErrorKind::UnexpectedEof => StorageError::corrupt(path, block.begin, "the segment ends too early"),
+            _ => StorageError::unreadable(path, block.begin)(error),
+        })?;
+        let (batches, first) =
+            verify(&mut bytes).map_err(|(at, what)| StorageError::corrupt(path, block.begin + at as u64, what))?;
+        Ok(Block { bytes: buffers.lend(bytes), first, batches })
+    }
+
+    /// Its reader has read `block`. What came from the disk up to there leaves the page cache (`cold.rs`), unless it is `wanted` by others.
+    pub fn passed(&self, block: BlockId, wanted: impl FnOnce() -> bool) {
+        self.file.passed(block.end, self.closed && block.end == self.length, wanted);
+    }
+}
+
+/// A batch by its end: the offset after it, and where its bytes end.
+#[derive(Clone, Copy, Debug)]
+struct BatchEnd {
+    offset: Offset,
+    at: usize,
+}
+
+/// Tests all entries and moves their batches together. Yields the batches and where the first one begins; or what is wrong,
+/// and where.
+fn verify(bytes: &mut Vec<u8>) -> Result<(Vec<BatchEnd>, usize), (usize, &'static str)> {
+    let mut batches = Vec::new();
+    let (mut at, mut first, mut kept) = (0, 0, 0);
+    while at < bytes.len() {
+        let wrong = |what| (at, what);
+        let header = frame::decode_header(&bytes[at..]).map_err(wrong)?;
+        let next = at + HEADER + header.body as usize;
+        let body = bytes.get(at + HEADER..next).ok_or((at, "an entry runs past the end"))?;
+        let rows = frame::decode_table(&header, body).map_err(wrong)?;
+        let from = at + HEADER + rows.len() * ROW;
+        if batches.is_empty() {
+            // The first ones stay where they are.
+            (first, kept) = (from, from);
+        }
+        bytes.copy_within(from..next, kept);
+        for row in rows {
+            kept += row.length as usize;
+            batches.push(BatchEnd { offset: Offset(row.end), at: kept });
+        }
+        at = next;
+    }
+    bytes.truncate(kept);
+    Ok((batches, first))
+}
+
+/// The batches of some entries, verified.
+#[derive(Debug)]
+pub struct Block {
+    bytes: Bytes,
+    first: usize,
+    batches: Vec<BatchEnd>,
+}
+
+impl Block {
+    /// Batches that end after `offset`, at most `max` bytes of them. With `one`, at least one if there is any.
+    #[must_use]
+    pub fn batches(&self, offset: Offset, max: usize, one: bool) -> Option<(Bytes, Offset)> {
+        let passed = self.batches.partition_point(|batch| batch.offset <= offset);
+        let begin = passed.checked_sub(1).map_or(self.first, |last| self.batches[last].at);
+        let fit = self.batches[passed..].partition_point(|batch| batch.at - begin <= max);
+        let last = self.batches.get((passed + fit.max(usize::from(one))).checked_sub(1)?)?;
+        (last.at > begin).then(|| (self.bytes.slice(begin..last.at), last.offset))
+    }
+
+    /// No batch of it ends after `offset`.
+    #[must_use]
+    pub fn is_passed(&self, offset: Offset) -> bool {
+        self.batches.last().is_none_or(|last| last.offset <= offset)
+    }
+
+    /// Bytes of memory.
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        (self.bytes.len() + self.batches.len() * size_of::<BatchEnd>()) as u64
+    }
+}

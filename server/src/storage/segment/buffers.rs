@@ -1,0 +1,90 @@
+//! Memory for blocks, used again and again: a fresh one for each would cost the system as much as reading into it.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+
+/// So many are kept for later at most.
+const KEPT: usize = 32;
+/// A block of one long entry needs more; such memory is given back.
+const USUAL: usize = 1 << 20;
+/// A buffer is larger than its block by this part at most.
+const SPARE: usize = 8;
+
+/// Buffers that nobody uses at the moment.
+#[derive(Clone, Debug, Default)]
+pub struct Buffers {
+    free: Arc<Mutex<Vec<Vec<u8>>>>,
+}
+
+impl Buffers {
+    /// One of this length, to be written over: it still holds what was in it.
+    pub(crate) fn take(&self, length: usize) -> Vec<u8> {
+        // Blocks count by their length: none may take much more than that.
+        let fits = |buffer: &Vec<u8>| (length..=length + length / SPARE).contains(&buffer.capacity());
+        let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
+        let used = free.iter().rposition(fits).map(|at| free.remove(at));
+        drop(free);
+        let mut buffer = used.unwrap_or_else(|| Vec::with_capacity(length + length / SPARE / 2));
+        // Only what it grows by is set to zero.
+        buffer.resize(length, 0);
+        buffer
+    }
+
+    /// Comes back by itself when the last slice of it is gone.
+    pub(crate) fn lend(&self, bytes: Vec<u8>) -> Bytes {
+        Bytes::from_owner(Lent { bytes, home: self.clone() })
+    }
+
+    /// Gives all that is kept back to the system.
+    pub fn clear(&self) {
+        self.free.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+}
+
+struct Lent {
+    bytes: Vec<u8>,
+    home: Buffers,
+}
+
+impl AsRef<[u8]> for Lent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Lent {
+    fn drop(&mut self) {
+        let bytes = std::mem::take(&mut self.bytes);
+        let mut free = self.home.free.lock().unwrap_or_else(PoisonError::into_inner);
+        if bytes.capacity() <= USUAL {
+            free.push(bytes);
+        }
+        if free.len() > KEPT {
+            free.remove(0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_buffer_comes_back_with_its_last_slice() {
+        let buffers = Buffers::default();
+        let mut memory = buffers.take(100);
+        memory[..5].copy_from_slice(b"block");
+        let place = memory.as_ptr();
+        let lent = buffers.lend(memory);
+        let slice = lent.slice(1..3);
+        drop(lent);
+        assert_eq!((&slice[..], buffers.free.lock().unwrap().len()), (&b"lo"[..], 0));
+        drop(slice);
+        assert!(buffers.take(50).capacity() < 60, "a short block does not take the memory of a long one");
+        let again = buffers.take(98);
+        assert_eq!((again.as_ptr(), again.len()), (place, 98));
+        drop(buffers.lend(vec![0; USUAL + 1]));
+        assert!(buffers.free.lock().unwrap().is_empty(), "not what is seldom needed");
+    }
+}

@@ -1,0 +1,382 @@
+//! One segment: an append-only file of applied entries, named by the offset it begins at.
+//!
+//! Its sparse index (index.rs) is looked for on first use: starting a node costs nothing per stored record.
+
+use std::fs::{File, OpenOptions};
+use std::io::{IoSlice, Write};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_consensus::node::effect::AppliedEntry;
+use quorate_consensus::partition::Digest;
+use quorate_host::write_back;
+use quorate_proto::file_header::FileKind;
+use quorate_proto::ids::Offset;
+use quorate_proto::time::LogTime;
+
+use super::block::{Lease, SegmentView};
+use super::frame::{self, HEADER};
+use super::index::{self, Index};
+use crate::storage::checkpoint::StoredSegment;
+use crate::storage::error::StorageError;
+use crate::storage::file::{self, FIRST_ENTRY};
+
+/// Read at once while headers are looked at: a little more than what lies between two points of the index.
+const PIECE: usize = 64 << 10;
+/// Written bytes after which the storage thread flushes without being asked. A flush of the log waits for all data
+/// that the file system's journal has to order before it: small steps keep that wait short, where a checkpoint's worth
+/// of dirty pages at once would stall every acknowledgement for its whole length.
+pub(crate) const WRITE_BACK_EVERY: u64 = 512 * 1024;
+/// Between two flushes, written bytes go to the disk in steps of this length. A flush of the log waits for what the disk
+/// has in hand, and all replicas reach the same byte at the same moment: no majority gets around that wait.
+const STEP: u64 = 64 * 1024;
+
+/// At most this many pieces go into one `writev` (the system's limit is 1024).
+const MAX_PIECES: usize = 512;
+
+/// A segment with what is known of it.
+#[derive(Debug)]
+pub(crate) struct Segment {
+    pub base: Offset,
+    /// The digest chain there; `None`: written before it was kept.
+    pub digest: Option<Digest>,
+    path: PathBuf,
+    /// Bytes written, header included.
+    pub length: u64,
+    /// Open for appending; sealed segments are opened when read.
+    file: Option<Arc<File>>,
+    /// Of the open segment, once somebody has read it; of others it is looked at and forgotten.
+    index: Option<Index>,
+    /// What readers have of it is good as long as this is.
+    lease: Lease,
+    /// Written since the last flush.
+    pub dirty: bool,
+    /// How much of it, bytes.
+    unflushed: u64,
+    /// Log time of its last entry; `None` until somebody asks, or something is appended.
+    newest: Option<LogTime>,
+}
+
+impl Segment {
+    /// The file name of a segment that begins at `base`.
+    pub fn name(base: Offset) -> String {
+        format!("{:020}.segment", base.get())
+    }
+
+    /// The file name of its index.
+    pub fn index_name(base: Offset) -> String {
+        index::beside(Path::new(&Self::name(base))).to_string_lossy().into_owned()
+    }
+
+    /// Makes an empty segment.
+    pub fn create(dir: &Path, base: Offset, digest: Option<Digest>) -> Result<Self, StorageError> {
+        let path = dir.join(Self::name(base));
+        let mut file = OpenOptions::new()
+            .create(true)
+            .truncate(true)
+            .read(true)
+            .write(true)
+            .open(&path)
+            .map_err(StorageError::io("cannot create", &path))?;
+        file.write_all(&file::header(FileKind::Segment)).map_err(StorageError::io("cannot write", &path))?;
+        Ok(Self {
+            base,
+            digest,
+            path,
+            length: FIRST_ENTRY,
+            file: Some(Arc::new(file)),
+            index: Some(Index::default()),
+            lease: Lease::default(),
+            dirty: true,
+            unflushed: 0,
+            newest: None,
+        })
+    }
+
+    /// Opens a segment as a checkpoint knows it; what was written after the checkpoint is cut off and will be
+    /// appended again from the log.
+    pub fn open(dir: &Path, known: &StoredSegment, active: bool) -> Result<Self, StorageError> {
+        let (base, length, digest) = (Offset(known.id), known.length, known.begins_with());
+        let path = dir.join(Self::name(base));
+        let file =
+            OpenOptions::new().read(true).write(true).open(&path).map_err(StorageError::io("cannot open", &path))?;
+        let found = file.metadata().map_err(StorageError::io("cannot examine", &path))?.len();
+        if found < length {
+            return Err(StorageError::corrupt(&path, found, format!("{length} bytes were flushed, {found} are there")));
+        }
+        file::check_header(&file, &path, FileKind::Segment)?;
+        if found > length {
+            index::remove(&path);
+            file.set_len(length).map_err(StorageError::io("cannot truncate", &path))?;
+        }
+        let (lease, dirty) = (Lease::default(), found > length);
+        let mut segment =
+            Self { base, digest, path, length, file: None, index: None, lease, dirty, unflushed: 0, newest: None };
+        if active || segment.dirty {
+            segment.file = Some(Arc::new(file));
+        }
+        Ok(segment)
+    }
+
+    /// Appends entries; `next` is the partition's next offset and is moved on.
+    pub fn append(&mut self, entries: &[AppliedEntry], next: &mut Offset) -> Result<(), StorageError> {
+        let (before, indexed) = (*next, self.index.as_ref().map_or(0, Index::len));
+        let mut heads = Vec::with_capacity(entries.len());
+        let mut position = self.length;
+        for entry in entries {
+            let head = frame::encode_head(entry, *next);
+            if let Some(index) = &mut self.index {
+                index.note(*next, entry.log_time, position);
+            }
+            let body: usize = entry.batches.iter().map(|b| b.prefix.len() + b.body.len()).sum();
+            position += (head.len() + body) as u64;
+            *next = entry.batches.last().map_or(*next, |b| b.end_offset);
+            heads.push(head);
+        }
+        let mut pieces = Vec::with_capacity(entries.len() * 3);
+        for (head, entry) in heads.iter().zip(entries) {
+            pieces.push(IoSlice::new(head));
+            for batch in &entry.batches {
+                pieces.push(IoSlice::new(&batch.prefix));
+                pieces.push(IoSlice::new(&batch.body));
+            }
+        }
+        let file = self.file.as_ref().expect("only the open segment is appended to");
+        if let Err(error) = write_pieces(file, &mut pieces, self.length) {
+            // As if it had not been tried: what was written lies behind the end.
+            *next = before;
+            if let Some(index) = &mut self.index {
+                index.truncate(indexed);
+            }
+            return Err(StorageError::io("cannot append to", &self.path)(error));
+        }
+        let steps = filled_steps(self.length, position);
+        self.unflushed += position - self.length;
+        self.length = position;
+        self.dirty = true;
+        self.newest = entries.last().map(|entry| entry.log_time).or(self.newest);
+        if self.unflushed >= WRITE_BACK_EVERY {
+            return self.sync();
+        }
+        write_back::start(file, steps);
+        Ok(())
+    }
+
+    /// Flushes what was written. That is never tried again: after an error nobody knows what the system still holds (B3).
+    pub fn sync(&mut self) -> Result<(), StorageError> {
+        if !self.dirty {
+            return Ok(());
+        }
+        let file = self.file.as_ref().expect("a dirty segment is open");
+        file.sync_data().map_err(StorageError::flush(&self.path))?;
+        self.dirty = false;
+        self.unflushed = 0;
+        Ok(())
+    }
+
+    /// No more is appended: flush and close.
+    pub fn seal(&mut self) -> Result<(), StorageError> {
+        self.sync()?;
+        // Whoever reads it looks at the one beside it: memory does not grow with the partition.
+        match (self.index.take(), self.file.take()) {
+            (Some(index), _) => index.store(&self.path, self.length),
+            // Open since the start, and nobody read it. The next start would make these for all partitions at once; damage is told to who reads.
+            (None, Some(file)) => drop(Index::of(&file, &self.path, self.length, true)),
+            (None, None) => {}
+        }
+        Ok(())
+    }
+
+    /// It is appended to.
+    pub fn is_open(&self) -> bool {
+        self.file.is_some()
+    }
+
+    /// As a checkpoint knows it.
+    pub fn stored(&self) -> StoredSegment {
+        let digest = self.digest.map_or_else(Bytes::new, Digest::to_bytes);
+        StoredSegment { id: self.base.get(), length: self.length, digest }
+    }
+
+    /// Its files.
+    pub fn paths(&self) -> [PathBuf; 2] {
+        [self.path.clone(), index::beside(&self.path)]
+    }
+
+    fn reader(&self) -> Result<Arc<File>, StorageError> {
+        match &self.file {
+            Some(file) => Ok(Arc::clone(file)),
+            None => File::open(&self.path).map(Arc::new).map_err(StorageError::io("cannot open", &self.path)),
+        }
+    }
+
+    /// The segment as it is now, for readers.
+    pub fn view(&mut self) -> Result<SegmentView, StorageError> {
+        let (_, blocks) = self.look(Index::blocks)?;
+        Ok(SegmentView::new(&self.lease, &self.path, blocks, self.length))
+    }
+
+    /// What readers have of it is not good any more.
+    pub fn revoke(&mut self) {
+        self.lease = Lease::default();
+    }
+
+    /// The offset before the first entry of this log time or later; `None`: all are older.
+    pub fn offset_at(&mut self, time: LogTime) -> Result<Option<Offset>, StorageError> {
+        let (file, mut position) = self.look(|index| index.before_time(time))?;
+        let mut piece = Piece::default();
+        while position < self.length {
+            let header = self.header_at(&file, &mut piece, position)?;
+            if header.time >= time {
+                return Ok(Some(Offset(header.base)));
+            }
+            position += HEADER as u64 + u64::from(header.body);
+        }
+        Ok(None)
+    }
+
+    /// Log time of its last entry; `None` if it has none.
+    pub fn last_time(&mut self) -> Result<Option<LogTime>, StorageError> {
+        if self.newest.is_none() {
+            let (file, from) = self.look(Index::last)?;
+            self.newest = self.scan(&file, from, |_| false)?;
+        }
+        Ok(self.newest)
+    }
+
+    /// Log time of the entry that holds the record at `offset`; `None` if it lies behind the end.
+    pub fn time_at(&mut self, offset: Offset) -> Result<Option<LogTime>, StorageError> {
+        let holds = |header: &frame::Header| header.end > offset.get();
+        let mut found = None;
+        // Every start asks for the first record of every partition, and the index of an open segment is made from all its entries.
+        let (file, from) = if offset <= self.base {
+            (self.reader()?, FIRST_ENTRY)
+        } else {
+            self.look(|index| index.before_offset(offset))?
+        };
+        self.scan(&file, from, |header| {
+            found = holds(header).then_some(header.time);
+            found.is_some()
+        })?;
+        Ok(found)
+    }
+
+    /// Goes over entry headers from `position`, until one is what is looked for; the time of the last one
+    /// that was seen.
+    fn scan(
+        &self,
+        file: &File,
+        mut position: u64,
+        mut found: impl FnMut(&frame::Header) -> bool,
+    ) -> Result<Option<LogTime>, StorageError> {
+        let mut last = None;
+        let mut bytes = [0; HEADER];
+        while position < self.length {
+            file.read_exact_at(&mut bytes, position).map_err(StorageError::unreadable(&self.path, position))?;
+            let header =
+                frame::decode_header(&bytes).map_err(|what| StorageError::corrupt(&self.path, position, what))?;
+            last = Some(header.time);
+            if found(&header) {
+                break;
+            }
+            position += HEADER as u64 + u64::from(header.body);
+        }
+        Ok(last)
+    }
+
+    /// Log time of its first entry; `None` if it has none.
+    pub fn first_time(&self) -> Result<Option<LogTime>, StorageError> {
+        if self.length == FIRST_ENTRY {
+            return Ok(None);
+        }
+        let mut bytes = [0; HEADER];
+        let read = self.reader()?.read_exact_at(&mut bytes, FIRST_ENTRY);
+        read.map_err(StorageError::unreadable(&self.path, FIRST_ENTRY))?;
+        let header = frame::decode_header(&bytes);
+        header.map(|header| Some(header.time)).map_err(|what| StorageError::corrupt(&self.path, FIRST_ENTRY, what))
+    }
+
+    /// The file, and what its index says.
+    fn look<T>(&mut self, ask: impl FnOnce(&Index) -> T) -> Result<(Arc<File>, T), StorageError> {
+        let file = self.reader()?;
+        if let Some(index) = &self.index {
+            return Ok((file, ask(index)));
+        }
+        let open = self.file.is_some();
+        let index = Index::of(&file, &self.path, self.length, !open)?;
+        let answer = ask(&index);
+        // Memory does not grow with the partition.
+        self.index = open.then_some(index);
+        Ok((file, answer))
+    }
+
+    fn header_at(&self, file: &File, piece: &mut Piece, position: u64) -> Result<frame::Header, StorageError> {
+        let bytes =
+            piece.header(file, position, self.length).map_err(StorageError::unreadable(&self.path, position))?;
+        frame::decode_header(bytes).map_err(|what| StorageError::corrupt(&self.path, position, what))
+    }
+}
+
+/// The last piece of a file that was read.
+#[derive(Default)]
+struct Piece {
+    start: u64,
+    bytes: Vec<u8>,
+}
+
+impl Piece {
+    /// The header at `position`, from memory if it was read before; reads ahead up to a piece.
+    fn header(&mut self, file: &File, position: u64, limit: u64) -> std::io::Result<&[u8]> {
+        let known = position.checked_sub(self.start).and_then(|skip| usize::try_from(skip).ok());
+        let known = known.filter(|skip| skip + HEADER <= self.bytes.len());
+        if known.is_none() {
+            let ahead = usize::try_from(limit.saturating_sub(position)).unwrap_or(usize::MAX).clamp(HEADER, PIECE);
+            self.bytes.resize(ahead, 0);
+            file.read_exact_at(&mut self.bytes, position)?;
+            self.start = position;
+        }
+        let skip = known.unwrap_or(0);
+        Ok(&self.bytes[skip..skip + HEADER])
+    }
+}
+
+/// The steps that became full when a file grew `from` one length `to` another. Their pages are not written to again.
+fn filled_steps(from: u64, to: u64) -> Range<u64> {
+    from - from % STEP..to - to % STEP
+}
+
+/// Writes all pieces at `position` (not at the file's own cursor: after a truncation that stands elsewhere).
+fn write_pieces(mut file: &File, pieces: &mut [IoSlice<'_>], position: u64) -> std::io::Result<()> {
+    use std::io::{Seek, SeekFrom};
+    file.seek(SeekFrom::Start(position))?;
+    let mut rest = pieces;
+    while !rest.is_empty() {
+        let window = rest.len().min(MAX_PIECES);
+        let written = file.write_vectored(&rest[..window])?;
+        if written == 0 && rest[..window].iter().any(|piece| !piece.is_empty()) {
+            return Err(std::io::ErrorKind::WriteZero.into());
+        }
+        IoSlice::advance_slices(&mut rest, written);
+        // Empty pieces in front would otherwise never go away.
+        while rest.first().is_some_and(|piece| piece.is_empty()) {
+            rest = &mut rest[1..];
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_step_is_sent_to_the_disk_once_when_it_is_full() {
+        assert!(filled_steps(FIRST_ENTRY, STEP - 1).is_empty());
+        assert_eq!(filled_steps(STEP - 1, STEP), 0..STEP);
+        assert!(filled_steps(STEP, STEP + 1).is_empty());
+        assert_eq!(filled_steps(STEP + 1, 4 * STEP + 1), STEP..4 * STEP);
+    }
+}

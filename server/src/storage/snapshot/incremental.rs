@@ -1,0 +1,81 @@
+//! Segments that the sender of a snapshot and its receiver have alike: they need not travel. A node that was away for some minutes has
+//! nearly all of its partitions, and one that has just got a snapshot has nearly all of the next.
+//!
+//! A closed segment is known by where it begins, its length, and the digest chain where the next one begins: that covers every record
+//! before it. Replicas cut their segments at the same entries ([`crate::storage::partition`]), unless retention cut one earlier.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use quorate_proto::file_header::FileKind;
+use quorate_proto::ids::Offset;
+
+use crate::storage::checkpoint::Checkpoint;
+use crate::storage::error::StorageError;
+use crate::storage::file;
+use crate::storage::segment::writer::Segment;
+
+/// What proves each closed segment's content, by the name of its part.
+pub(crate) fn proofs(checkpoint: &Checkpoint) -> BTreeMap<String, Bytes> {
+    let proof = |pair: &[crate::storage::checkpoint::StoredSegment]| {
+        let [own, next] = pair else { return None };
+        let digest = next.begins_with()?.to_bytes();
+        let proof = [&own.length.to_le_bytes()[..], &next.id.to_le_bytes(), &digest].concat();
+        Some((part(own.id), Bytes::from(proof)))
+    };
+    checkpoint.segments.windows(2).filter_map(proof).collect()
+}
+
+/// The part of a snapshot that is the segment of this base offset.
+pub(crate) fn part(base: u64) -> String {
+    format!("segment/{base}")
+}
+
+/// Closed segments of the replica that a snapshot is for.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Own {
+    dir: PathBuf,
+    proofs: BTreeMap<String, Bytes>,
+}
+
+impl Own {
+    /// What its newest durable checkpoint names in `dir`.
+    pub fn new(dir: PathBuf, checkpoint: &Checkpoint) -> Self {
+        Self { dir, proofs: proofs(checkpoint) }
+    }
+
+    pub fn proofs(&self) -> impl Iterator<Item = (String, Bytes)> + '_ {
+        self.proofs.iter().map(|(part, proof)| (part.clone(), proof.clone()))
+    }
+
+    /// It has the segment of this base offset with this proof.
+    pub fn has(&self, base: u64, proof: Option<&Bytes>) -> bool {
+        proof.is_some() && self.proofs.get(&part(base)) == proof
+    }
+
+    /// The file of this segment, if it looks as it must: a new generation that cannot be opened would end the node.
+    ///
+    /// # Errors
+    /// `Corrupt`; `Io` if it is gone: another snapshot may have taken the place of these files meanwhile.
+    pub fn file(&self, base: u64, length: u64) -> Result<PathBuf, StorageError> {
+        let path = self.dir.join(Segment::name(Offset(base)));
+        let file = File::open(&path).map_err(|error| match error.kind() {
+            ErrorKind::NotFound => StorageError::io("cannot open", &path)(error),
+            _ => StorageError::unreadable(&path, 0)(error),
+        })?;
+        let found = file.metadata().map_err(StorageError::unreadable(&path, 0))?.len();
+        if found != length {
+            return Err(StorageError::corrupt(&path, found, format!("it had {length} bytes")));
+        }
+        file::check_header(&file, &path, FileKind::Segment)?;
+        Ok(path)
+    }
+
+    /// The damage is to a file of the replica itself.
+    pub fn is_of(&self, error: &StorageError) -> bool {
+        matches!(error, StorageError::Corrupt { path, .. } if path.parent() == Some(&self.dir))
+    }
+}

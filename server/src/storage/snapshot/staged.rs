@@ -1,0 +1,84 @@
+//! Snapshots that were received whole, and wait for the core to install or to refuse them.
+
+use std::collections::BTreeMap;
+
+use quorate_proto::ids::{GroupId, LogIndex};
+
+use crate::storage::checkpoint::Checkpoint;
+
+/// By group and position: the newest copy, and how many of that position came. Each is told to the core, which refuses every one or
+/// installs one.
+#[derive(Debug, Default)]
+pub(crate) struct StagedSnapshots(BTreeMap<(GroupId, LogIndex), (Checkpoint, u32)>);
+
+impl StagedSnapshots {
+    /// One more arrived. Yields an earlier copy, which is of no use now.
+    pub fn put(&mut self, group: GroupId, checkpoint: Checkpoint) -> Option<Checkpoint> {
+        let at = (group, checkpoint.log_index());
+        let (earlier, came) = self.0.remove(&at).unzip();
+        self.0.insert(at, (checkpoint, came.unwrap_or(0) + 1));
+        earlier
+    }
+
+    /// The core refused one. Yields the copy if no other one of its position came meanwhile: that one may be installed.
+    pub fn refuse(&mut self, group: GroupId, index: LogIndex) -> Option<Checkpoint> {
+        let (_, came) = self.0.get_mut(&(group, index))?;
+        *came -= 1;
+        let none_left = *came == 0;
+        none_left.then(|| self.0.remove(&(group, index))).flatten().map(|(checkpoint, _)| checkpoint)
+    }
+
+    pub fn get(&self, group: GroupId, index: LogIndex) -> Option<&Checkpoint> {
+        self.0.get(&(group, index)).map(|(checkpoint, _)| checkpoint)
+    }
+
+    /// The one at `index` is in place. Yields those of earlier positions.
+    pub fn installed(&mut self, group: GroupId, index: LogIndex) -> Vec<Checkpoint> {
+        let mut later = self.0.split_off(&(group, index));
+        later.remove(&(group, index));
+        let earlier = self.0.split_off(&(group, LogIndex::ZERO));
+        self.0.append(&mut later);
+        earlier.into_values().map(|(checkpoint, _)| checkpoint).collect()
+    }
+
+    /// The group is gone, with its files.
+    pub fn forget(&mut self, group: GroupId) {
+        self.0.retain(|(staged, _), _| *staged != group);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUP: GroupId = GroupId(7);
+
+    fn copy(index: u64, generation: u64) -> Checkpoint {
+        Checkpoint { index, generation, ..Checkpoint::default() }
+    }
+
+    #[test]
+    fn a_refused_copy_leaves_the_one_that_came_meanwhile() {
+        let mut staged = StagedSnapshots::default();
+        assert!(staged.put(GROUP, copy(40, 1)).is_none());
+        assert_eq!(staged.put(GROUP, copy(40, 2)).map(|c| c.generation), Some(1));
+        assert!(staged.refuse(GROUP, LogIndex(40)).is_none());
+        assert_eq!(staged.get(GROUP, LogIndex(40)).map(|c| c.generation), Some(2));
+        assert_eq!(staged.refuse(GROUP, LogIndex(40)).map(|c| c.generation), Some(2));
+        assert!(staged.refuse(GROUP, LogIndex(40)).is_none());
+    }
+
+    #[test]
+    fn an_installed_one_makes_the_earlier_of_its_group_useless() {
+        let mut staged = StagedSnapshots::default();
+        for (group, index) in [(6, 1), (7, 1), (7, 2), (7, 3), (7, 4), (8, 1)] {
+            staged.put(GroupId(group), copy(index, index));
+        }
+        let useless: Vec<u64> = staged.installed(GROUP, LogIndex(3)).iter().map(|c| c.index).collect();
+        assert_eq!(useless, [1, 2]);
+        let left: Vec<(GroupId, u64)> = staged.0.keys().map(|(group, index)| (*group, index.0)).collect();
+        assert_eq!(left, [(GroupId(6), 1), (GROUP, 4), (GroupId(8), 1)]);
+        staged.forget(GROUP);
+        assert!(staged.get(GROUP, LogIndex(4)).is_none());
+    }
+}
