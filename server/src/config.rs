@@ -14,7 +14,7 @@ use quorate_proto::limits::PARTITIONS_WITH_ALL_KEYS;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ServerError;
-use crate::limits::{Account, Clients, Connection, Quota, Room};
+use crate::limits::{ClientLimits, Quota};
 use crate::read::catch_up::CatchUpSettings;
 
 /// One observer: where its session service listens.
@@ -332,20 +332,18 @@ impl ServerConfig {
         }
     }
 
-    /// What principals may publish.
+    /// The quotas and memory budgets for clients.
     #[must_use]
-    pub fn principals(&self) -> Clients<Account> {
-        let quota = Quota { bytes_per_second: self.principal_bytes_per_second, max_bytes: self.principal_max_bytes };
-        Clients::new(move || Account::new(quota))
-    }
-
-    /// What connections may have on their way.
-    #[must_use]
-    pub fn clients(&self) -> Clients<Connection> {
-        let sent = Quota { bytes_per_second: self.consumer_bytes_per_second, max_bytes: 0 };
-        let (unread, publishes) = (Room::new(self.unread_max_bytes), self.connection_max_bytes);
-        let part = self.consumer_max_bytes;
-        Clients::new(move || Connection::new(sent, unread.part(part), publishes))
+    pub fn client_limits(&self) -> ClientLimits {
+        ClientLimits {
+            principal: Quota { bytes_per_second: self.principal_bytes_per_second, max_bytes: self.principal_max_bytes },
+            fetch: Quota { bytes_per_second: self.consumer_bytes_per_second, max_bytes: 0 },
+            connection_publish_bytes: self.connection_max_bytes,
+            connection_response_bytes: self.consumer_max_bytes,
+            node_request_bytes: self.arriving_max_bytes,
+            node_response_bytes: self.unread_max_bytes,
+            stall_timeout: Duration::from_millis(self.client_stall_ms),
+        }
     }
 
     /// Free space at which the node changes what it does (B5).

@@ -12,6 +12,7 @@
 //!
 //! [`run_node`] is the node process; [`run_supervisor`] its parent (protocol S2).
 
+pub mod broker;
 pub mod config;
 pub mod error;
 pub mod grpc;

@@ -21,7 +21,7 @@ use tonic::body::Body;
 use tonic::Status;
 
 use super::encoder::PREFIX;
-use crate::limits::{Arrived, Arriving, Connection};
+use crate::limits::{BytePermit, ByteSemaphore, Connection};
 
 /// Public messages are at most this long.
 pub(super) const MESSAGE_MAX: usize = 5 << 20;
@@ -41,7 +41,7 @@ const TAG: (u32, usize) = (1, 11);
 #[derive(Debug)]
 pub(super) enum Intake {
     /// Its bytes, and the room that they take.
-    Taken(Bytes, Option<Arrived>),
+    Taken(Bytes, Option<BytePermit>),
     /// There was no room. The tag that it had, if it was a publish.
     Refused(u64, Box<Refusal>),
 }
@@ -52,18 +52,13 @@ pub(super) struct Messages {
     /// What has come and was not looked at.
     rest: Bytes,
     connection: Arc<Connection>,
-    room: Arriving,
+    room: ByteSemaphore,
 }
 
 impl Messages {
     /// `room`: for the long messages of all connections.
-    pub fn new(body: Body, connection: Arc<Connection>, room: Arriving) -> Self {
+    pub fn new(body: Body, connection: Arc<Connection>, room: ByteSemaphore) -> Self {
         Self { body, rest: Bytes::new(), connection, room }
-    }
-
-    /// The connection that they come on.
-    pub fn connection(&self) -> &Connection {
-        &self.connection
     }
 
     /// Length of the next message, which [`Self::take`] takes; `None`: no more come.
@@ -156,15 +151,15 @@ mod tests {
 
     use super::*;
     use crate::grpc::encoder::plain;
-    use crate::limits::{Quota, Room};
+    use crate::limits::{Quota, ResponseBudget};
 
     const MIB: usize = 1 << 20;
 
     fn connection() -> Arc<Connection> {
-        Arc::new(Connection::new(Quota::default(), Room::new(1), 1))
+        Arc::new(Connection::new(Quota::default(), ResponseBudget::new(1), 1))
     }
 
-    fn call(connection: &Arc<Connection>, room: &Arriving) -> (UnboundedSender<Bytes>, Messages) {
+    fn call(connection: &Arc<Connection>, room: &ByteSemaphore) -> (UnboundedSender<Bytes>, Messages) {
         let (client, sent) = unbounded();
         let body = Body::new(StreamBody::new(sent.map(|bytes| Ok::<_, Status>(Frame::data(bytes)))));
         (client, Messages::new(body, Arc::clone(connection), room.clone()))
@@ -188,7 +183,7 @@ mod tests {
     async fn messages_are_the_same_wherever_frames_end() {
         let all = [publish(1, 0), publish(2, 40), publish(3, SHORT), publish(4, 3)].concat();
         for frame in [1, 4, 5, 7, 4_096, all.len()] {
-            let (client, mut messages) = call(&connection(), &Arriving::new(1 << 20));
+            let (client, mut messages) = call(&connection(), &ByteSemaphore::new(1 << 20));
             all.chunks(frame).for_each(|bytes| client.unbounded_send(Bytes::copy_from_slice(bytes)).expect("open"));
             drop(client);
             for tag in 1..=4 {
@@ -200,7 +195,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn without_room_the_socket_pauses_and_a_long_message_is_refused_by_its_tag_but_no_short_one() {
-        let (connection, room) = (connection(), Arriving::new(2 << 20));
+        let (connection, room) = (connection(), ByteSemaphore::new(2 << 20));
         let (client, mut messages) = call(&connection, &room);
         let reads = || connection.link.poll_readable(&Context::from_waker(Waker::noop())).is_ready();
         for (tag, bytes) in [(u64::MAX, MIB), (2, 100), (3, MIB)] {
@@ -220,7 +215,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn half_a_message_keeps_its_room_for_seconds_only_and_one_connection_never_has_all() {
-        let (greedy, room) = (connection(), Arriving::new(8 << 20));
+        let (greedy, room) = (connection(), ByteSemaphore::new(8 << 20));
         let halves = (0..20).map(|tag| {
             let (client, mut messages) = call(&greedy, &room);
             client.unbounded_send(publish(tag, MIB).slice(..MIB / 2)).expect("open");
@@ -238,7 +233,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_message_may_trickle_in_only_while_others_have_room() {
         for (room, expected) in [(8 << 20, Ok(Ok(1))), (1 << 20, Err(Code::Unavailable))] {
-            let (client, mut messages) = call(&connection(), &Arriving::new(room));
+            let (client, mut messages) = call(&connection(), &ByteSemaphore::new(room));
             tokio::spawn(async move {
                 for piece in publish(1, MIB).chunks(10_000) {
                     let _ = client.unbounded_send(Bytes::copy_from_slice(piece));
@@ -258,7 +253,7 @@ mod tests {
             (&[0, 0, 0, 0, 9, 1], Code::InvalidArgument),
         ];
         for (bytes, code) in cases {
-            let (client, mut messages) = call(&connection(), &Arriving::new(1 << 20));
+            let (client, mut messages) = call(&connection(), &ByteSemaphore::new(1 << 20));
             client.unbounded_send(bytes.into()).expect("open");
             drop(client);
             assert_eq!(fate(&mut messages).await, Err(code), "{bytes:?}");

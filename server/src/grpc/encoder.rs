@@ -11,12 +11,14 @@ use futures::stream::{self, BoxStream, Stream, StreamExt};
 use http_body::Frame;
 use prost::encoding::{encode_key, encode_varint, encoded_len_varint, key_len, WireType};
 use prost::Message;
+use quorate_proto::v1::{self, fetch_response::Payload};
 use tokio::sync::oneshot;
 use tonic::body::Body;
 use tonic::codegen::http;
 
-use super::fetch::Fetched;
-use crate::limits::Share;
+use super::convert;
+use crate::broker::{FetchPayload, FetchResponse};
+use crate::limits::ResponseReservation;
 
 /// The field `batches` of a `FetchResponse`.
 const BATCHES: u32 = 1;
@@ -36,7 +38,7 @@ pub(super) type Written = oneshot::Receiver<Infallible>;
 /// The connection drops each piece when it is written.
 struct Piece {
     bytes: Bytes,
-    message: Arc<(Share, Option<oneshot::Sender<Infallible>>)>,
+    message: Arc<(ResponseReservation, Option<oneshot::Sender<Infallible>>)>,
 }
 
 impl Drop for Piece {
@@ -53,15 +55,73 @@ impl AsRef<[u8]> for Piece {
     }
 }
 
-/// As a `FetchResponse`.
-pub(super) fn answer(fetched: Fetched) -> Pieces {
-    encode(fetched, None, None)
+/// A `v1::FetchResponse` whose `batches` field is still in the buffers that it was read into.
+pub(super) struct FetchMessage {
+    /// Every field except `batches`.
+    head: v1::FetchResponse,
+    /// `None` if the response has decoded records instead.
+    batches: Option<Vec<Bytes>>,
+    reservation: ResponseReservation,
 }
 
-/// As a `SubscribeResponse`.
-pub(super) fn push(fetched: Fetched) -> (Pieces, Written) {
-    let (writing, written) = oneshot::channel();
-    (encode(fetched, Some(DATA), Some(writing)), written)
+impl From<FetchResponse> for FetchMessage {
+    fn from(response: FetchResponse) -> Self {
+        let (payload, batches) = match response.payload {
+            FetchPayload::Batches(batches) => (None, Some(batches)),
+            FetchPayload::Records(records) => (Some(Payload::Records(convert::records(records))), None),
+        };
+        let head = v1::FetchResponse {
+            payload,
+            next_offset: response.next_offset.get(),
+            high_watermark: response.high_watermark.get(),
+            low_watermark: response.low_watermark.get(),
+            epoch: response.term.get(),
+        };
+        Self { head, batches, reservation: response.reservation }
+    }
+}
+
+impl FetchMessage {
+    /// The length of the whole `v1::FetchResponse`.
+    pub fn encoded_len(&self) -> usize {
+        self.head.encoded_len() + self.batches_len().map_or(0, |length| field_length(BATCHES, length))
+    }
+
+    /// Encodes the response to a `Fetch` call.
+    pub fn into_response(self) -> Pieces {
+        self.encode(None, None)
+    }
+
+    /// Encodes a `SubscribeResponse`.
+    pub fn into_push(self) -> (Pieces, Written) {
+        let (writing, written) = oneshot::channel();
+        (self.encode(Some(DATA), Some(writing)), written)
+    }
+
+    fn batches_len(&self) -> Option<usize> {
+        self.batches.as_ref().map(|batches| batches.iter().map(Bytes::len).sum())
+    }
+
+    /// With `outer_field`, the response becomes that field of an enclosing message.
+    fn encode(self, outer_field: Option<u32>, writing: Option<oneshot::Sender<Infallible>>) -> Pieces {
+        let length = self.encoded_len();
+        let mut head = prefix(outer_field.map_or(length, |field| field_length(field, length)));
+        if let Some(field) = outer_field {
+            begin_field(field, length, &mut head);
+        }
+        head.reserve(self.head.encoded_len());
+        self.head.encode(&mut head).expect("the buffer grows");
+        if let Some(length) = self.batches_len() {
+            begin_field(BATCHES, length, &mut head);
+        }
+        let step = if self.reservation.oversize.is_some() { STEP } else { usize::MAX };
+        let split = |mut bytes: Bytes| {
+            std::iter::from_fn(move || (!bytes.is_empty()).then(|| bytes.split_to(step.min(bytes.len()))))
+        };
+        let message = Arc::new((self.reservation, writing));
+        let piece = |bytes| Bytes::from_owner(Piece { bytes, message: Arc::clone(&message) });
+        std::iter::once(head.freeze()).chain(self.batches.into_iter().flatten()).flat_map(split).map(piece).collect()
+    }
 }
 
 /// A message without stored batches.
@@ -69,16 +129,6 @@ pub(super) fn plain(message: &impl Message) -> Pieces {
     let mut bytes = prefix(message.encoded_len());
     message.encode(&mut bytes).expect("the buffer grows");
     vec![bytes.freeze()]
-}
-
-/// Bytes of its `FetchResponse`.
-pub(super) fn length(fetched: &Fetched) -> usize {
-    fetched.rest.encoded_len() + batches(fetched).map_or(0, |length| field_length(BATCHES, length))
-}
-
-/// Their bytes. `None`: records in the clear take their place.
-fn batches(fetched: &Fetched) -> Option<usize> {
-    fetched.rest.payload.is_none().then(|| fetched.pieces.iter().map(Bytes::len).sum())
 }
 
 fn field_length(field: u32, length: usize) -> usize {
@@ -95,27 +145,6 @@ fn prefix(length: usize) -> BytesMut {
     head.put_u8(0);
     head.put_u32(u32::try_from(length).expect("answers are far below 4 GiB"));
     head
-}
-
-/// `within`: as this field of another message.
-fn encode(fetched: Fetched, within: Option<u32>, writing: Option<oneshot::Sender<Infallible>>) -> Pieces {
-    let length = length(&fetched);
-    let mut head = prefix(within.map_or(length, |field| field_length(field, length)));
-    if let Some(field) = within {
-        begin_field(field, length, &mut head);
-    }
-    head.reserve(fetched.rest.encoded_len());
-    fetched.rest.encode(&mut head).expect("the buffer grows");
-    if let Some(length) = batches(&fetched) {
-        begin_field(BATCHES, length, &mut head);
-    }
-    let step = if fetched.share.oversize.is_some() { STEP } else { usize::MAX };
-    let cut = |mut bytes: Bytes| {
-        std::iter::from_fn(move || (!bytes.is_empty()).then(|| bytes.split_to(step.min(bytes.len()))))
-    };
-    let message = Arc::new((fetched.share, writing));
-    let piece = |bytes| Bytes::from_owner(Piece { bytes, message: Arc::clone(&message) });
-    std::iter::once(head.freeze()).chain(fetched.pieces).flat_map(cut).map(piece).collect()
 }
 
 /// These messages, then the status "ok".
@@ -156,11 +185,12 @@ impl http_body::Body for Frames {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::v1::{self, fetch_response::Payload, subscribe_response::Kind};
+    use quorate_proto::ids::{Offset, Term};
+    use quorate_proto::v1::subscribe_response::Kind;
     use tokio::sync::oneshot::error::TryRecvError;
 
     use super::*;
-    use crate::limits::Room;
+    use crate::limits::ResponseBudget;
 
     /// What a client puts together from the pieces.
     fn received<M: Message + Default>(pieces: &Pieces) -> M {
@@ -171,20 +201,37 @@ mod tests {
 
     #[test]
     fn the_pieces_are_the_message_that_a_client_knows_and_take_their_room_until_the_last_is_written() {
-        let rest = v1::FetchResponse { next_offset: 300, high_watermark: 70_000, epoch: 3, ..Default::default() };
-        let records = v1::FetchResponse { payload: Some(Payload::Records(v1::Records::default())), ..rest.clone() };
-        let three = vec![vec![1; 70_000], vec![2; 3], vec![3; 200_000]];
-        for (pieces, rest) in [(vec![], &rest), (vec![vec![7; 200]], &rest), (three, &rest), (vec![], &records)] {
-            let (pieces, room): (Pieces, _) = (pieces.into_iter().map(Bytes::from).collect(), Room::new(100));
-            let fetched = || Fetched { pieces: pieces.clone(), rest: rest.clone(), share: room.share(9) };
-            let wanted = fetched().message().0;
-            assert_eq!(received::<v1::FetchResponse>(&answer(fetched())), wanted);
-            let (mut pushed, mut written) = push(fetched());
+        let batches = |buffers: Vec<Vec<u8>>| {
+            let joined = Payload::Batches(buffers.concat().into());
+            (FetchPayload::Batches(buffers.into_iter().map(Bytes::from).collect()), joined)
+        };
+        for (payload, expected) in [
+            batches(vec![]),
+            batches(vec![vec![7; 200]]),
+            batches(vec![vec![1; 70_000], vec![2; 3], vec![3; 200_000]]),
+            (FetchPayload::Records(vec![]), Payload::Records(v1::Records::default())),
+        ] {
+            let budget = ResponseBudget::new(100);
+            let message = || {
+                FetchMessage::from(FetchResponse {
+                    payload: payload.clone(),
+                    next_offset: Offset(300),
+                    high_watermark: Offset(70_000),
+                    low_watermark: Offset(2),
+                    term: Term(3),
+                    reservation: budget.share(9),
+                })
+            };
+            let payload = Some(expected);
+            let wanted =
+                v1::FetchResponse { payload, next_offset: 300, high_watermark: 70_000, low_watermark: 2, epoch: 3 };
+            assert_eq!(received::<v1::FetchResponse>(&message().into_response()), wanted);
+            let (mut pushed, mut written) = message().into_push();
             assert_eq!(received::<v1::SubscribeResponse>(&pushed).kind, Some(Kind::Data(wanted)));
             pushed.drain(..pushed.len() - 1);
-            assert_eq!((room.used(), written.try_recv()), (9, Err(TryRecvError::Empty)));
+            assert_eq!((budget.used(), written.try_recv()), (9, Err(TryRecvError::Empty)));
             drop(pushed);
-            assert_eq!((room.used(), written.try_recv()), (0, Err(TryRecvError::Closed)));
+            assert_eq!((budget.used(), written.try_recv()), (0, Err(TryRecvError::Closed)));
         }
     }
 }

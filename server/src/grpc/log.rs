@@ -1,117 +1,114 @@
-//! The gRPC face: every method is a few lines over its own file.
+//! The unary methods of the `Log` service. The router answers the others.
 
 use std::sync::Arc;
 
-use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::refusal::Refusal;
+use quorate_proto::status::status;
 use quorate_proto::time::LogTime;
-use quorate_proto::v1::log_server::{Log, LogServer};
-use quorate_proto::v1::{self, list_offsets_request::At};
-use tokio::sync::oneshot;
-use tonic::{Request as Call, Response, Status, Streaming};
+use quorate_proto::v1::{self, log_server::Log};
+use tonic::{Request, Response, Status, Streaming};
 
-use super::ask::ask;
-use super::decoder::MESSAGE_MAX;
-use super::router::DirectFetch;
-use super::status::status;
-use super::{fetch, outcome, producer, publish, Request, Shared};
+use super::{convert, identity};
+use crate::broker::{Broker, Caller, KeyQuery, ResolveRequest};
 
-/// The `Log` service of a data node.
-pub struct LogService<E> {
-    shared: Arc<Shared<E>>,
+pub(super) struct LogService {
+    pub broker: Arc<Broker>,
 }
 
-impl<E: From<Request> + Send + 'static> LogService<E> {
-    /// The service over what the node shares, ready for a tonic router.
-    pub fn server(shared: Arc<Shared<E>>) -> DirectFetch<E, Self> {
-        let all = LogServer::new(Self { shared: Arc::clone(&shared) });
-        DirectFetch::new(shared, all.max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX))
-    }
+/// Runs `handler` with the request's caller and message. A refusal becomes the call's status.
+async fn handle<M, T, F>(request: Request<M>, handler: impl FnOnce(Caller, M) -> F) -> Result<Response<T>, Status>
+where
+    F: std::future::Future<Output = Result<T, Refusal>>,
+{
+    let caller = identity::caller(request.extensions())?;
+    handler(caller, request.into_inner()).await.map(Response::new).map_err(status)
+}
+
+fn routed_elsewhere<T>() -> Result<T, Status> {
+    Err(Status::internal("the router answers this method"))
 }
 
 #[tonic::async_trait]
-impl<E: From<Request> + Send + 'static> Log for LogService<E> {
+impl Log for LogService {
     type PublishStream = tokio_stream::Empty<Result<v1::PublishResponse, Status>>;
     type SubscribeStream = tokio_stream::Empty<Result<v1::SubscribeResponse, Status>>;
 
-    async fn publish(&self, _: Call<Streaming<v1::PublishRequest>>) -> Result<Response<Self::PublishStream>, Status> {
-        Err(Status::internal("`DirectFetch` stands before this service and answers `Publish`"))
+    async fn publish(
+        &self,
+        _: Request<Streaming<v1::PublishRequest>>,
+    ) -> Result<Response<Self::PublishStream>, Status> {
+        routed_elsewhere()
     }
 
-    async fn publish_once(&self, call: Call<v1::PublishRequest>) -> Result<Response<v1::PublishResponse>, Status> {
-        let principal = super::principal(call.remote_addr());
-        let connection = self.shared.connection(call.remote_addr());
-        publish::once(&self.shared, &connection, principal, call.into_inner()).await.map(Response::new).map_err(status)
-    }
-
-    async fn fetch(&self, _: Call<v1::FetchRequest>) -> Result<Response<v1::FetchResponse>, Status> {
-        Err(Status::internal("`DirectFetch` stands before this service and answers `Fetch`"))
+    async fn fetch(&self, _: Request<v1::FetchRequest>) -> Result<Response<v1::FetchResponse>, Status> {
+        routed_elsewhere()
     }
 
     async fn subscribe(
         &self,
-        _: Call<Streaming<v1::SubscribeRequest>>,
+        _: Request<Streaming<v1::SubscribeRequest>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
-        Err(Status::internal("`DirectFetch` stands before this service and answers `Subscribe`"))
+        routed_elsewhere()
+    }
+
+    async fn publish_once(&self, call: Request<v1::PublishRequest>) -> Result<Response<v1::PublishResponse>, Status> {
+        handle(call, |caller, request| async move {
+            self.broker.check_cluster(&request.cluster_id)?;
+            let tag = request.tag;
+            let receipt = self.broker.publish(&caller, convert::publish_request(&self.broker, request)?).await?;
+            Ok(convert::publish_response(tag, Ok(receipt)))
+        })
+        .await
     }
 
     async fn list_offsets(
         &self,
-        call: Call<v1::ListOffsetsRequest>,
+        call: Request<v1::ListOffsetsRequest>,
     ) -> Result<Response<v1::ListOffsetsResponse>, Status> {
-        list_offsets(&self.shared, &call.into_inner()).await.map(Response::new).map_err(status)
+        handle(call, |caller, request| async move {
+            let partition = convert::partition(&self.broker, &request.cluster_id, request.partition)?;
+            let spec = convert::offset_spec(request.at, &partition)?;
+            let listed = self.broker.list_offset(&caller, &partition, spec).await?;
+            Ok(v1::ListOffsetsResponse { offset: listed.offset.get(), epoch: listed.term.get() })
+        })
+        .await
     }
 
-    async fn outcome(&self, call: Call<v1::OutcomeRequest>) -> Result<Response<v1::OutcomeResponse>, Status> {
-        outcome::outcome(&self.shared, call.into_inner()).await.map(Response::new).map_err(status)
+    async fn outcome(&self, call: Request<v1::OutcomeRequest>) -> Result<Response<v1::OutcomeResponse>, Status> {
+        handle(call, |caller, request| async move {
+            let query = KeyQuery {
+                partition: convert::partition(&self.broker, &request.cluster_id, request.partition)?,
+                idempotency_key: request.idempotency_key,
+                created_at: LogTime(request.key_created_at_us),
+            };
+            self.broker.outcome(&caller, &query).await.map(convert::outcome_response)
+        })
+        .await
     }
 
-    async fn resolve(&self, call: Call<v1::ResolveRequest>) -> Result<Response<v1::OutcomeResponse>, Status> {
-        let principal = super::principal(call.remote_addr());
-        outcome::resolve(&self.shared, &principal, call.into_inner()).await.map(Response::new).map_err(status)
+    async fn resolve(&self, call: Request<v1::ResolveRequest>) -> Result<Response<v1::OutcomeResponse>, Status> {
+        handle(call, |caller, request| async move {
+            let key = KeyQuery {
+                partition: convert::partition(&self.broker, &request.cluster_id, request.partition)?,
+                idempotency_key: request.idempotency_key,
+                created_at: LogTime(request.key_created_at_us),
+            };
+            let request =
+                ResolveRequest { key, client_id: request.client_id, timeout: convert::timeout(request.deadline_ms) };
+            self.broker.resolve(&caller, &request).await.map(convert::outcome_response)
+        })
+        .await
     }
 
     async fn describe_producer(
         &self,
-        call: Call<v1::DescribeProducerRequest>,
+        call: Request<v1::DescribeProducerRequest>,
     ) -> Result<Response<v1::DescribeProducerResponse>, Status> {
-        producer::describe(&self.shared, call.into_inner()).await.map(Response::new).map_err(status)
+        handle(call, |caller, request| async move {
+            let partition = convert::partition(&self.broker, &request.cluster_id, request.partition)?;
+            let producer = convert::producer_id(&request.producer_id, &partition)?;
+            Ok((&self.broker.describe_producer(&caller, &partition, producer).await?).into())
+        })
+        .await
     }
-}
-
-/// Linearizable (R1), by read-index, in the core: an offset by time counts every record acknowledged before the call.
-pub(super) async fn list_offsets<E: From<Request>>(
-    shared: &Shared<E>,
-    request: &v1::ListOffsetsRequest,
-) -> Result<v1::ListOffsetsResponse, Refusal> {
-    shared.check_cluster(&request.cluster_id)?;
-    let view = shared.find(request.partition.as_ref())?;
-    let at = request.at.ok_or_else(|| {
-        let what = "the request does not say which offset it wants";
-        Refusal::new(Reason::InvalidArgument, what, view.subject(), "ask for `earliest`, `latest` or `log_time_us`")
-    })?;
-    let (reply, answer) = oneshot::channel();
-    let read = Request::ReadLatest { group: view.assignment.group, reply };
-    let (latest, term) = ask(shared, &view, read, answer).await?;
-    let offset = match at {
-        At::Latest(_) => latest,
-        // The low watermark only grows; it was read after the read-index confirmed this leader.
-        At::Earliest(_) => view.view().low_watermark.min(latest),
-        // Everything below `latest` was handed to the storage before the read-index was answered.
-        At::LogTimeUs(time) => {
-            let found = shared.storage.offset_at(view.key, LogTime(time)).await;
-            let found = found.map_err(|error| fetch::unreadable(&view, &format!("at time {time} µs"), &error))?;
-            let seen = view.view();
-            found.min(seen.high_watermark.max(latest)).max(seen.low_watermark)
-        }
-        At::LastBytes(bytes) => {
-            let found = shared.storage.offset_of_last(view.key, bytes).await;
-            let found =
-                found.map_err(|error| fetch::unreadable(&view, &format!("in the last {bytes} bytes"), &error))?;
-            found.min(latest).max(view.view().low_watermark)
-        }
-    };
-    if !view.serves(shared.clock.now(), term) {
-        return Err(shared.not_serving(&view));
-    }
-    Ok(v1::ListOffsetsResponse { offset: offset.get(), epoch: term.get() })
 }

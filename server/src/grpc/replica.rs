@@ -10,19 +10,19 @@ use std::time::{Duration, Instant};
 
 use quorate_proto::ids::{DiskId, Offset};
 use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::status::status;
 use quorate_proto::v1::replica_server::{Replica, ReplicaServer};
 use quorate_proto::v1::{self, VerifyResponse};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, OwnedSemaphorePermit, Semaphore};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::Stream;
-use tonic::{Request as Call, Response, Status};
+use tonic::{Request, Response, Status};
 
-use super::fetch::unreadable;
-use super::status::status;
-use super::{Request, Shared};
+use super::{convert, identity};
+use crate::broker::{unreadable, Broker, Caller};
 use crate::read::partition_view::PartitionView;
-use crate::storage::{Fault, Found, Reading, Scrubber, StorageError, Stored};
+use crate::storage::{Fault, Found, Reading, Scrubber, StorageError, StorageHandle, Stored};
 
 /// Longest wait for records that were not applied yet.
 const MAX_WAIT: Duration = Duration::from_secs(30);
@@ -41,38 +41,44 @@ const WAITING: usize = 4;
 
 type Out = mpsc::Sender<Result<VerifyResponse, Status>>;
 
+pub(super) type Server = ReplicaServer<ReplicaService>;
+
 /// The `Replica` service of a data node.
-pub struct ReplicaService<E> {
-    shared: Arc<Shared<E>>,
+pub struct ReplicaService {
+    broker: Arc<Broker>,
+    storage: StorageHandle,
     disk: DiskId,
     scrubber: Scrubber,
+    /// Admits one verification at a time.
     turn: Arc<Semaphore>,
 }
 
-impl<E: From<Request> + Send + 'static> ReplicaService<E> {
-    /// The service over what the node shares. `scrubber`: reads damaged files once more, and has them repaired (B6).
-    pub fn server(shared: Arc<Shared<E>>, disk: DiskId, scrubber: Scrubber) -> ReplicaServer<Self> {
-        ReplicaServer::new(Self { shared, disk, scrubber, turn: Arc::new(Semaphore::new(1)) })
+impl ReplicaService {
+    /// `scrubber` confirms any damage that is found, which triggers a repair (protocol B6).
+    #[must_use]
+    pub fn new(broker: Arc<Broker>, storage: StorageHandle, disk: DiskId, scrubber: Scrubber) -> Self {
+        Self { broker, storage, disk, scrubber, turn: Arc::new(Semaphore::new(1)) }
     }
 
     async fn begin(
         &self,
+        caller: &Caller,
         request: &v1::VerifyRequest,
     ) -> Result<ReceiverStream<Result<VerifyResponse, Status>>, Refusal> {
-        self.shared.check_cluster(&request.cluster_id)?;
-        let view = self.shared.find(request.partition.as_ref())?;
+        let partition = convert::partition(&self.broker, &request.cluster_id, request.partition.clone())?;
+        let view = self.broker.partition(caller, &partition)?;
         let wait = Duration::from_millis(request.max_wait_ms.into()).min(MAX_WAIT);
         // Whoever is late tells how far it came.
         let _ = tokio::time::timeout(wait, applied(&view, Offset(request.to_offset))).await;
         let turn = Arc::clone(&self.turn).acquire_owned().await.expect("it is never closed");
         let place = || format!("from offset {}", request.from_offset);
-        let (stored, damage) = match self.shared.storage.flushed(view.key).await {
+        let (stored, damage) = match self.storage.flushed(view.key).await {
             Ok(stored) => (Some(stored), None),
             Err(damage @ StorageError::Corrupt { .. }) => (None, Some(damage.to_string())),
             Err(error) => return Err(unreadable(&view, &place(), &error)),
         };
         let identity = v1::ReplicaIdentity {
-            node: self.shared.node.get(),
+            node: self.broker.node().get(),
             replica: view.assignment.replica.get(),
             group_id: view.assignment.group.get(),
             disk_id: self.disk.to_string(),
@@ -103,7 +109,7 @@ impl<E: From<Request> + Send + 'static> ReplicaService<E> {
         reading: Reading,
         mut teller: Teller,
     ) -> Result<(), Refusal> {
-        let (storage, scrubber) = (self.shared.storage.clone(), self.scrubber.clone());
+        let (storage, scrubber) = (self.storage.clone(), self.scrubber.clone());
         let keys = if with_keys(&reading, &view) { stored.key_bytes() } else { 0 };
         teller.next.total = stored.bytes(&reading) + keys;
         let (read, ended) = oneshot::channel();
@@ -261,11 +267,11 @@ impl Teller {
 }
 
 #[tonic::async_trait]
-impl<E: From<Request> + Send + 'static> Replica for ReplicaService<E> {
+impl Replica for ReplicaService {
     type VerifyStream = Pin<Box<dyn Stream<Item = Result<VerifyResponse, Status>> + Send>>;
 
-    async fn verify(&self, call: Call<v1::VerifyRequest>) -> Result<Response<Self::VerifyStream>, Status> {
-        let answers = self.begin(call.get_ref()).await.map_err(status)?;
+    async fn verify(&self, call: Request<v1::VerifyRequest>) -> Result<Response<Self::VerifyStream>, Status> {
+        let answers = self.begin(&identity::caller(call.extensions())?, call.get_ref()).await.map_err(status)?;
         Ok(Response::new(Box::pin(answers)))
     }
 }

@@ -1,8 +1,10 @@
-//! `Subscribe`: pushed records, as far as the client's credits go. Each push is a fetch, with all its tests.
+//! `Subscribe`: pushes records as far as the client's credit allows. Each push is an ordinary fetch.
 //!
-//! The next one begins when the last has gone to the socket: a client that reads nothing keeps one answer in memory (case 29).
+//! A fetch starts only after the previous push was written to the socket. A client that reads nothing therefore holds
+//! one response in memory.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use quorate_proto::refusal::{Reason, Refusal};
@@ -11,73 +13,64 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::encoder::{self, Pieces, Written};
-use super::fetch::{self, Fetched};
-use super::{Request, Shared};
-use crate::limits::Connection;
+use super::convert;
+use super::encoder::{self, FetchMessage, Pieces, Written};
+use crate::broker::{Broker, Caller, FetchRequest, FetchResponse};
 
-/// A fetch with nothing to say is repeated this often, so that a node about to close is noticed.
-const POLL_MS: u32 = 30_000;
+/// The long poll behind an idle subscription is repeated after this long.
+const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 
-type Push = Result<Fetched, Refusal>;
-
-/// The messages of one subscription. It ends when they are dropped.
-pub(super) fn subscribe<E: From<Request> + Send + 'static>(
-    shared: Arc<Shared<E>>,
-    consumer: Arc<Connection>,
+/// Starts a task that serves a subscription, and returns its messages. Dropping them ends the task.
+pub(super) fn start(
+    broker: Arc<Broker>,
+    caller: Caller,
     requests: Streaming<v1::SubscribeRequest>,
 ) -> ReceiverStream<Pieces> {
     let (out, messages) = mpsc::channel(1);
-    tokio::spawn(pump(shared, consumer, requests, out));
+    tokio::spawn(async move {
+        let kind = match serve(&broker, &caller, requests, &out).await {
+            Ok(End::Finished) => return,
+            Ok(End::NodeClosing) => subscribe_response::Kind::GoingAway(convert::going_away()),
+            Err(refusal) => subscribe_response::Kind::Error(refusal.into()),
+        };
+        let _ = out.send(encoder::plain(&v1::SubscribeResponse { kind: Some(kind) })).await;
+    });
     ReceiverStream::new(messages)
 }
 
-fn said(kind: subscribe_response::Kind) -> Pieces {
-    encoder::plain(&v1::SubscribeResponse { kind: Some(kind) })
+/// Why a subscription ended without an error.
+enum End {
+    Finished,
+    NodeClosing,
 }
 
-/// The next push: as much as the credits allow.
-fn next<E: From<Request> + Send + 'static>(
-    shared: &Arc<Shared<E>>,
-    consumer: &Arc<Connection>,
-    fetch: &v1::FetchRequest,
-    credit: u64,
-) -> BoxFuture<'static, Push> {
-    let credit = u32::try_from(credit).unwrap_or(u32::MAX);
-    let max_bytes = if fetch.max_bytes == 0 { credit.min(1 << 20) } else { fetch.max_bytes.min(credit) };
-    let poll = v1::FetchRequest { max_bytes, max_wait_ms: POLL_MS, min_bytes: 1, ..fetch.clone() };
-    let (shared, consumer) = (Arc::clone(shared), Arc::clone(consumer));
-    Box::pin(async move { fetch::fetch(&shared, &consumer, poll).await })
-}
-
-/// Serves one subscription to its end.
-async fn pump<E: From<Request> + Send + 'static>(
-    shared: Arc<Shared<E>>,
-    consumer: Arc<Connection>,
+async fn serve(
+    broker: &Broker,
+    caller: &Caller,
     mut requests: Streaming<v1::SubscribeRequest>,
-    out: mpsc::Sender<Pieces>,
-) {
-    let mut start: Option<v1::FetchRequest> = None;
+    out: &mpsc::Sender<Pieces>,
+) -> Result<End, Refusal> {
+    let mut closing = broker.closing();
+    let mut position: Option<FetchRequest> = None;
     let mut credit = 0_u64;
+    // The client has half-closed the stream, and may still read.
+    let mut requests_ended = false;
     let mut unwritten: Option<Written> = None;
-    let mut closing = shared.closing.clone();
-    // The client has said all that it will, and may still read.
-    let mut asked_all = false;
-    // Credits that come meanwhile do not break it off: a client that gives them record by record would wait for ever.
-    let mut fetching: Option<BoxFuture<'static, Push>> = None;
+    // New credit does not restart this fetch. Otherwise a client that grants credit record by record would starve.
+    let mut fetching: Option<BoxFuture<'_, Result<FetchResponse, Refusal>>> = None;
     loop {
         if *closing.borrow_and_update() {
-            let going = v1::GoingAway { reason: "the node is closing".to_owned(), leader_node: 0 };
-            let _ = out.send(said(subscribe_response::Kind::GoingAway(going))).await;
-            return;
+            return Ok(End::NodeClosing);
         }
-        if let (None, Some(fetch), 1..) = (&fetching, &start, credit) {
-            fetching = Some(next(&shared, &consumer, fetch, credit));
+        if let (None, Some(position), 1..) = (&fetching, &position, credit) {
+            let max_bytes = position.max_bytes.min(usize::try_from(credit).unwrap_or(usize::MAX));
+            let request = FetchRequest { max_bytes, min_bytes: 1, max_wait: POLL_TIMEOUT, ..position.clone() };
+            fetching = Some(Box::pin(async move { broker.fetch(caller, &request).await }));
         }
-        if asked_all && fetching.is_none() {
-            return;
+        if requests_ended && fetching.is_none() {
+            return Ok(End::Finished);
         }
-        let pushed = async {
+        let fetched = async {
             if let Some(written) = &mut unwritten {
                 let _ = written.await;
                 unwritten = None;
@@ -88,61 +81,48 @@ async fn pump<E: From<Request> + Send + 'static>(
             }
         };
         tokio::select! {
-            request = requests.message(), if !asked_all => match request {
-                Ok(Some(v1::SubscribeRequest { kind: Some(subscribe_request::Kind::Start(fetch)) })) => {
-                    (start, fetching) = (Some(meant(&shared, fetch)), None);
+            request = requests.message(), if !requests_ended => match request.map(|request| request.map(|r| r.kind)) {
+                Ok(Some(Some(subscribe_request::Kind::Start(start)))) => {
+                    (position, fetching) = (Some(start_position(broker, caller, start)?), None);
                 }
-                Ok(Some(v1::SubscribeRequest { kind: Some(subscribe_request::Kind::CreditBytes(more)) })) => {
-                    credit = credit.saturating_add(more);
-                }
-                Ok(Some(v1::SubscribeRequest { kind: None })) => {
-                    let refusal = Refusal::new(
-                        Reason::InvalidArgument,
-                        "the message is empty",
-                        shared.node.to_string(),
-                        "send `start` first, then `credit_bytes`",
-                    );
-                    let _ = out.send(said(subscribe_response::Kind::Error(refusal.into()))).await;
-                    return;
-                }
-                Ok(None) => asked_all = true,
-                Err(_) => return,
+                Ok(Some(Some(subscribe_request::Kind::CreditBytes(more)))) => credit = credit.saturating_add(more),
+                Ok(Some(None)) => return Err(empty_message(broker)),
+                Ok(None) => requests_ended = true,
+                Err(_) => return Ok(End::Finished),
             },
-            pushed = pushed => match pushed {
-                Ok(fetched) => {
-                    fetching = None;
-                    let Some(fetch) = start.as_mut() else { return };
-                    if fetched.rest.next_offset == fetch.offset {
-                        continue;
-                    }
-                    fetch.offset = fetched.rest.next_offset;
-                    credit = credit.saturating_sub(encoder::length(&fetched) as u64);
-                    let (pieces, written) = encoder::push(fetched);
-                    if out.send(pieces).await.is_err() {
-                        return;
-                    }
-                    unwritten = Some(written);
+            response = fetched => {
+                fetching = None;
+                let response = response?;
+                let Some(position) = position.as_mut() else { return Ok(End::Finished) };
+                if std::mem::replace(&mut position.offset, response.next_offset) == response.next_offset {
+                    continue;
                 }
-                Err(refusal) => {
-                    let _ = out.send(said(subscribe_response::Kind::Error(refusal.into()))).await;
-                    return;
+                let message = FetchMessage::from(response);
+                credit = credit.saturating_sub(message.encoded_len() as u64);
+                let (pieces, written) = message.into_push();
+                if out.send(pieces).await.is_err() {
+                    return Ok(End::Finished);
                 }
-            },
+                unwritten = Some(written);
+            }
             changed = closing.changed() => {
                 if changed.is_err() {
-                    return;
+                    return Ok(End::Finished);
                 }
             }
-            () = out.closed() => return,
+            () = out.closed() => return Ok(End::Finished),
         }
     }
 }
 
-/// The partition as it is now: a subscription does not go on in a namesake that takes its place.
-fn meant<E>(shared: &Shared<E>, mut fetch: v1::FetchRequest) -> v1::FetchRequest {
-    let view = shared.find(fetch.partition.as_ref());
-    if let (Ok(view), Some(partition)) = (view, fetch.partition.as_mut()) {
-        partition.group_id = view.assignment.group.get();
-    }
-    fetch
+/// Pins the partition's current Raft group, so that the subscription cannot continue in a re-created topic.
+fn start_position(broker: &Broker, caller: &Caller, start: v1::FetchRequest) -> Result<FetchRequest, Refusal> {
+    let mut request = convert::fetch_request(broker, start)?;
+    request.partition.group = Some(broker.group_of(caller, &request.partition)?);
+    Ok(request)
+}
+
+fn empty_message(broker: &Broker) -> Refusal {
+    let action = "send `start` first, then `credit_bytes`";
+    Refusal::new(Reason::InvalidArgument, "the message is empty", broker.node().to_string(), action)
 }

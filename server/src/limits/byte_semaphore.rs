@@ -11,24 +11,24 @@ const UNIT: u64 = 1 << 10;
 
 /// Bytes that may wait for the core.
 #[derive(Clone, Debug)]
-pub struct Arriving {
+pub struct ByteSemaphore {
     room: Arc<Semaphore>,
     units: u32,
 }
 
 /// A publish that the core has not taken yet; its room is free again when this is dropped.
 #[derive(Debug)]
-pub struct Arrived(OwnedSemaphorePermit);
+pub struct BytePermit(OwnedSemaphorePermit);
 
-impl Arrived {
+impl BytePermit {
     /// Gives back what is beyond `bytes`. False: it has fewer.
-    pub(super) fn cut(&mut self, bytes: u64, of: &Arriving) -> bool {
+    pub(super) fn cut(&mut self, bytes: u64, of: &ByteSemaphore) -> bool {
         let spare = self.0.num_permits().checked_sub(of.units(bytes) as usize);
         spare.map(|spare| self.0.split(spare)).is_some()
     }
 }
 
-impl Arriving {
+impl ByteSemaphore {
     /// About `limit` bytes.
     #[must_use]
     pub fn new(limit: u64) -> Self {
@@ -44,15 +44,15 @@ impl Arriving {
     /// Waits for its turn.
     ///
     /// Cancellation: safe, and the turn is lost.
-    pub async fn wait(&self, bytes: u64) -> Arrived {
+    pub async fn wait(&self, bytes: u64) -> BytePermit {
         let room = Arc::clone(&self.room).acquire_many_owned(self.units(bytes)).await;
-        Arrived(room.expect("nobody closes it"))
+        BytePermit(room.expect("nobody closes it"))
     }
 
     /// Takes room if there is some now, and nobody waits.
     #[must_use]
-    pub fn take(&self, bytes: u64) -> Option<Arrived> {
-        Arc::clone(&self.room).try_acquire_many_owned(self.units(bytes)).ok().map(Arrived)
+    pub fn take(&self, bytes: u64) -> Option<BytePermit> {
+        Arc::clone(&self.room).try_acquire_many_owned(self.units(bytes)).ok().map(BytePermit)
     }
 
     /// Bytes that it holds.
@@ -74,8 +74,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_publish_is_not_overtaken_by_small_ones() {
-        let arriving = Arriving::new(10 * UNIT);
-        let held: Vec<Arrived> = (0..10).map(|_| arriving.take(1).expect("room")).collect();
+        let arriving = ByteSemaphore::new(10 * UNIT);
+        let held: Vec<BytePermit> = (0..10).map(|_| arriving.take(1).expect("room")).collect();
         let mut large = std::pin::pin!(arriving.wait(99 * UNIT));
         assert!(futures::poll!(large.as_mut()).is_pending());
         let mut held = held.into_iter();

@@ -3,11 +3,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
-use quorate_proto::time::BootTime;
 use tokio::sync::futures::Notified;
 use tokio::sync::Notify;
 
-use super::{Account, Link, Quota, Rests, Room};
+use super::quota::{Quota, QuotaAccount};
+use super::response_budget::ResponseBudget;
+use super::socket_control::SocketControl;
 
 /// A stream gets so many times what is left.
 const SHARE: u64 = 4;
@@ -16,13 +17,13 @@ const SHARE: u64 = 4;
 #[derive(Debug)]
 pub struct Connection {
     /// What it is sent, by rate.
-    pub sent: Account,
+    pub sent: QuotaAccount,
     /// Answers that it has not taken.
-    pub unread: Arc<Room>,
+    pub unread: Arc<ResponseBudget>,
     /// Its publishes.
-    pub publishes: Arc<Line>,
+    pub publishes: Arc<PublishWindow>,
     /// Its socket.
-    pub link: Arc<Link>,
+    pub link: Arc<SocketControl>,
     /// Held by the one long message that may wait for room; others that come meanwhile get some at once, or none.
     pub receiving: tokio::sync::Mutex<()>,
 }
@@ -30,16 +31,9 @@ pub struct Connection {
 impl Connection {
     /// A new one: `quota` bounds what it is sent, `publishes` is in bytes.
     #[must_use]
-    pub fn new(quota: Quota, unread: Arc<Room>, publishes: u64) -> Self {
-        let (sent, publishes) = (Account::new(quota), Line::new(publishes));
+    pub fn new(quota: Quota, unread: Arc<ResponseBudget>, publishes: u64) -> Self {
+        let (sent, publishes) = (QuotaAccount::new(quota), PublishWindow::new(publishes));
         Self { sent, unread, publishes, link: Arc::default(), receiving: tokio::sync::Mutex::default() }
-    }
-}
-
-impl Rests for Connection {
-    fn rests(&self, now: BootTime) -> bool {
-        // An open stream keeps the line.
-        self.sent.rests(now) && self.unread.used() == 0 && Arc::strong_count(&self.publishes) == 1
     }
 }
 
@@ -48,7 +42,7 @@ impl Rests for Connection {
 /// A stream gets a few times what is left, so one whose answers nobody takes leaves some to the others (dynamic thresholds:
 /// Choudhury and Hahne, *Dynamic Queue Length Thresholds for Shared-Memory Packet Switches*, 1998).
 #[derive(Debug)]
-pub struct Line {
+pub struct PublishWindow {
     limit: u64,
     used: AtomicU64,
     freed: Notify,
@@ -57,7 +51,7 @@ pub struct Line {
 /// Whoever waits looks again whenever this part of the line was freed, not at every answer.
 const STEPS: u64 = 16;
 
-impl Line {
+impl PublishWindow {
     /// About `limit` bytes.
     #[must_use]
     pub fn new(limit: u64) -> Arc<Self> {
@@ -75,9 +69,9 @@ impl Line {
     }
 
     /// Takes `cost` for a call of its own, until what it returns is dropped.
-    pub fn call(self: &Arc<Self>, cost: u64) -> Option<Call> {
+    pub fn call(self: &Arc<Self>, cost: u64) -> Option<WindowPermit> {
         let fits = self.take_if(|left| left == self.limit || cost <= left, cost);
-        fits.then(|| Call { line: Arc::clone(self), cost })
+        fits.then(|| WindowPermit { line: Arc::clone(self), cost })
     }
 
     /// Gives bytes back.
@@ -109,12 +103,12 @@ impl Line {
 
 /// A call on its way.
 #[derive(Debug)]
-pub struct Call {
-    line: Arc<Line>,
+pub struct WindowPermit {
+    line: Arc<PublishWindow>,
     cost: u64,
 }
 
-impl Drop for Call {
+impl Drop for WindowPermit {
     fn drop(&mut self) {
         self.line.free(self.cost);
     }
@@ -125,7 +119,7 @@ mod tests {
     use super::*;
 
     /// How much a stream gets by requests of 10 bytes.
-    fn fill(line: &Line) -> u64 {
+    fn fill(line: &PublishWindow) -> u64 {
         let mut own = 0;
         while line.take(own, 10) {
             own += 10;
@@ -135,7 +129,7 @@ mod tests {
 
     #[test]
     fn streams_that_take_no_answers_leave_some_to_the_others() {
-        let line = Line::new(10_000);
+        let line = PublishWindow::new(10_000);
         let first = fill(&line);
         assert!((7_500..=8_000).contains(&first), "{first}");
         let all: Vec<u64> = (0..5).map(|_| fill(&line)).collect();
@@ -146,7 +140,7 @@ mod tests {
 
     #[test]
     fn calls_share_what_is_there_and_one_always_fits() {
-        let line = Line::new(100);
+        let line = PublishWindow::new(100);
         let large = line.call(500).expect("nothing else is on its way");
         assert!(line.call(1).is_none());
         drop(large);

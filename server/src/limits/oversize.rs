@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Arrived, Arriving, Link};
+use super::byte_semaphore::{BytePermit, ByteSemaphore};
+use super::socket_control::SocketControl;
 
 /// An answer of which no piece has left for so long is stuck. Those of one connection leave in turn: while any of them moves, each has
 /// so long for each of them.
@@ -17,25 +18,25 @@ const LOOK: Duration = Duration::from_millis(100);
 
 /// See the module.
 #[derive(Debug)]
-pub struct Oversize {
-    room: Arriving,
+pub struct OversizeBudget {
+    room: ByteSemaphore,
     /// The part of it that answers may have while they are still read: they take long, and hold up nobody who reads the tail.
-    reading: Arriving,
-    held: Mutex<Vec<Weak<Held>>>,
+    reading: ByteSemaphore,
+    held: Mutex<Vec<Weak<OversizePermit>>>,
 }
 
 /// Room for an answer that is still to be read.
 #[derive(Debug)]
 pub struct Reserved {
-    room: Arrived,
-    _reading: Option<Arrived>,
+    room: BytePermit,
+    _reading: Option<BytePermit>,
 }
 
 /// One answer's part of it, until this is dropped.
 #[derive(Debug)]
-pub struct Held {
-    _room: Arrived,
-    link: Arc<Link>,
+pub struct OversizePermit {
+    _room: BytePermit,
+    link: Arc<SocketControl>,
     moved: Mutex<Instant>,
 }
 
@@ -44,29 +45,29 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Held {
+impl OversizePermit {
     /// A piece of it has left.
     pub fn moved(&self) {
         *lock(&self.moved) = Instant::now();
     }
 }
 
-impl Oversize {
+impl OversizeBudget {
     /// About `limit` bytes.
     #[must_use]
     pub fn new(limit: u64) -> Self {
-        Self { room: Arriving::new(limit), reading: Arriving::new(limit / 4), held: Mutex::default() }
+        Self { room: ByteSemaphore::new(limit), reading: ByteSemaphore::new(limit / 4), held: Mutex::default() }
     }
 
     /// Room for an answer of so many bytes: out of what was `reserved` for it, else if there is some now and nobody waits.
     #[must_use]
-    pub fn take(&self, bytes: u64, reserved: Option<Reserved>) -> Option<Arrived> {
-        let cut = |mut room: Arrived| room.cut(bytes, &self.room).then_some(room);
+    pub fn take(&self, bytes: u64, reserved: Option<Reserved>) -> Option<BytePermit> {
+        let cut = |mut room: BytePermit| room.cut(bytes, &self.room).then_some(room);
         reserved.and_then(|reserved| cut(reserved.room)).or_else(|| self.room.take(bytes))
     }
 
     /// As [`Self::wait`], for an answer that is to come from the segments.
-    pub async fn wait_behind(&self, bytes: u64, link: &Link) -> Reserved {
+    pub async fn wait_behind(&self, bytes: u64, link: &SocketControl) -> Reserved {
         let _alone = link.behind_in_line.lock().await;
         let reading = self.reading.wait(bytes).await;
         Reserved { _reading: Some(reading), ..self.wait(bytes, link).await }
@@ -75,7 +76,7 @@ impl Oversize {
     /// Waits for its turn. A connection stands in the line once, however many answers it waits for.
     ///
     /// Cancellation: safe, and the turn is lost.
-    pub async fn wait(&self, bytes: u64, link: &Link) -> Reserved {
+    pub async fn wait(&self, bytes: u64, link: &SocketControl) -> Reserved {
         let _alone = link.in_line.lock().await;
         // Nobody is closed while there is room.
         if let Some(room) = self.room.take(bytes) {
@@ -92,8 +93,8 @@ impl Oversize {
 
     /// The answer that this room was taken for is handed to `link` now.
     #[must_use]
-    pub fn hold(&self, room: Arrived, link: &Arc<Link>) -> Arc<Held> {
-        let held = Arc::new(Held { _room: room, link: Arc::clone(link), moved: Mutex::new(Instant::now()) });
+    pub fn hold(&self, room: BytePermit, link: &Arc<SocketControl>) -> Arc<OversizePermit> {
+        let held = Arc::new(OversizePermit { _room: room, link: Arc::clone(link), moved: Mutex::new(Instant::now()) });
         let mut all = lock(&self.held);
         all.retain(|held| held.strong_count() > 0);
         all.push(Arc::downgrade(&held));
@@ -102,8 +103,8 @@ impl Oversize {
 
     fn close_stuck(&self) {
         let (mut all, now) = (lock(&self.held), Instant::now());
-        let held: Vec<Arc<Held>> = all.iter().filter_map(Weak::upgrade).collect();
-        let still = |held: &Held| now.saturating_duration_since(*lock(&held.moved));
+        let held: Vec<Arc<OversizePermit>> = all.iter().filter_map(Weak::upgrade).collect();
+        let still = |held: &OversizePermit| now.saturating_duration_since(*lock(&held.moved));
         // Of each connection: how many it has, and for how long none of them moved.
         let mut links = HashMap::new();
         for held in &held {
@@ -134,8 +135,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_takes_nothing_is_closed_once_another_needs_its_room_and_who_is_slow_is_not() {
-        let oversize = Oversize::new(2 << 20);
-        let links: [Arc<Link>; 2] = Default::default();
+        let oversize = OversizeBudget::new(2 << 20);
+        let links: [Arc<SocketControl>; 2] = Default::default();
         let [stuck, slow] =
             links.each_ref().map(|link| oversize.hold(oversize.take(1 << 20, None).expect("room"), link));
         let [stuck_closed, slow_closed] = links.each_ref().map(|link| link.closed());
@@ -144,7 +145,7 @@ mod tests {
         assert!((&mut stuck_closed).now_or_never().is_none(), "it is in nobody's way");
         slow.moved();
         assert!(oversize.take(1, None).is_none());
-        let other = Link::default();
+        let other = SocketControl::default();
         let connection = async move {
             stuck_closed.await;
             drop(stuck);
@@ -155,7 +156,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn answers_that_are_still_read_leave_room_for_the_tail_and_keep_only_what_they_need() {
-        let (oversize, link) = (Oversize::new(4 << 20), Link::default());
+        let (oversize, link) = (OversizeBudget::new(4 << 20), SocketControl::default());
         let first = oversize.wait_behind(1 << 20, &link).await;
         let mut second = std::pin::pin!(oversize.wait_behind(1 << 20, &link));
         assert!((&mut second).now_or_never().is_none());
@@ -167,7 +168,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn answers_that_share_a_slow_socket_are_not_stuck_but_none_hides_behind_the_others_for_long() {
-        let (oversize, link) = (Oversize::new(4 << 20), Arc::<Link>::default());
+        let (oversize, link) = (OversizeBudget::new(4 << 20), Arc::<SocketControl>::default());
         let held = [(); 4].map(|()| oversize.hold(oversize.take(1 << 20, None).expect("room"), &link));
         let mut closed = std::pin::pin!(link.closed());
         for (moving, stuck) in [(&held[..], false), (&held[1..], true)] {
@@ -182,7 +183,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_that_wants_many_answers_is_before_another_with_one_of_them() {
-        let (oversize, greedy, other) = (Oversize::new(1 << 20), Link::default(), Link::default());
+        let (oversize, greedy, other) =
+            (OversizeBudget::new(1 << 20), SocketControl::default(), SocketControl::default());
         let all = oversize.take(1 << 20, None);
         let mut many = Box::pin(futures::future::select_all((0..9).map(|_| Box::pin(oversize.wait(1 << 20, &greedy)))));
         let mut one = Box::pin(oversize.wait(1 << 20, &other));

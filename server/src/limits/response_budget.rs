@@ -4,26 +4,26 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
-use super::{Held, Oversize};
+use super::oversize::{OversizeBudget, OversizePermit};
 
 /// Every answer gets so much room, however many wait. A batch that is longer than its share needs room of another kind.
 const LEAST: u64 = 64 << 10;
 
 /// Room for answers.
 #[derive(Debug)]
-pub struct Room {
+pub struct ResponseBudget {
     limit: u64,
     used: AtomicU64,
-    within: Option<Arc<Room>>,
+    within: Option<Arc<ResponseBudget>>,
     /// For answers that do not fit into their share; of the whole node.
-    pub oversize: Arc<Oversize>,
+    pub oversize: Arc<OversizeBudget>,
 }
 
-impl Room {
+impl ResponseBudget {
     /// Answers may take about `limit` bytes together, and those beyond their share as much again.
     #[must_use]
     pub fn new(limit: u64) -> Arc<Self> {
-        Arc::new(Self { limit, used: AtomicU64::new(0), within: None, oversize: Arc::new(Oversize::new(limit)) })
+        Arc::new(Self { limit, used: AtomicU64::new(0), within: None, oversize: Arc::new(OversizeBudget::new(limit)) })
     }
 
     /// A part of it for one client, of about `limit` bytes.
@@ -40,13 +40,13 @@ impl Room {
 
     /// At most `wanted` bytes, and a quarter of what is left.
     #[must_use]
-    pub fn share(self: &Arc<Self>, wanted: u64) -> Share {
+    pub fn share(self: &Arc<Self>, wanted: u64) -> ResponseReservation {
         let share = |room: &Self| (room.limit.saturating_sub(room.used()) / 4).max(LEAST);
         let bytes = self.all().map(share).fold(wanted, u64::min);
         for room in self.all() {
             room.used.fetch_add(bytes, Ordering::Relaxed);
         }
-        Share { room: Arc::clone(self), bytes, oversize: None }
+        ResponseReservation { room: Arc::clone(self), bytes, oversize: None }
     }
 
     /// Bytes in use.
@@ -58,14 +58,14 @@ impl Room {
 
 /// Room of one answer until it is dropped.
 #[derive(Debug)]
-pub struct Share {
-    room: Arc<Room>,
+pub struct ResponseReservation {
+    room: Arc<ResponseBudget>,
     bytes: u64,
     /// The answer did not fit.
-    pub oversize: Option<Arc<Held>>,
+    pub oversize: Option<Arc<OversizePermit>>,
 }
 
-impl Share {
+impl ResponseReservation {
     /// How much.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -89,7 +89,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for ResponseReservation {
     fn drop(&mut self) {
         for room in self.room.all() {
             room.used.fetch_sub(self.bytes, Ordering::Relaxed);
@@ -103,8 +103,8 @@ mod tests {
 
     #[test]
     fn clients_that_stopped_reading_leave_room() {
-        let room = Room::new(64 << 20);
-        let stuck: Vec<Share> = (0..200).map(|_| room.share(4 << 20)).collect();
+        let room = ResponseBudget::new(64 << 20);
+        let stuck: Vec<ResponseReservation> = (0..200).map(|_| room.share(4 << 20)).collect();
         assert!(room.used() <= (64 << 20) + 200 * LEAST, "{}", room.used());
         let mut next = room.share(4 << 20);
         assert!(next.bytes >= LEAST);
@@ -116,9 +116,9 @@ mod tests {
 
     #[test]
     fn one_client_takes_no_more_than_its_part() {
-        let room = Room::new(64 << 20);
+        let room = ResponseBudget::new(64 << 20);
         let (greedy, modest) = (room.part(8 << 20), room.part(8 << 20));
-        let stuck: Vec<Share> = (0..50).map(|_| greedy.share(4 << 20)).collect();
+        let stuck: Vec<ResponseReservation> = (0..50).map(|_| greedy.share(4 << 20)).collect();
         assert!((7 << 20..=(8 << 20) + 50 * LEAST).contains(&room.used()), "{}", room.used());
         assert_eq!(modest.share(2 << 20).bytes(), 2 << 20);
         drop(stuck);

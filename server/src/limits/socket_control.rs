@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct Link {
+pub struct SocketControl {
     /// Calls that wait for room in the node.
     waiting: AtomicUsize,
     reader: AtomicWaker,
@@ -21,7 +21,7 @@ pub struct Link {
     pub(super) behind_in_line: tokio::sync::Mutex<()>,
 }
 
-struct Waits<'a>(&'a Link);
+struct Waits<'a>(&'a SocketControl);
 
 impl Drop for Waits<'_> {
     fn drop(&mut self) {
@@ -31,7 +31,7 @@ impl Drop for Waits<'_> {
     }
 }
 
-impl Link {
+impl SocketControl {
     /// The socket is not read until `room` is there: else HTTP/2 would take in a whole window of each connection meanwhile. Nor are pings,
     /// so that must be soon, and must not depend on anything that the client sends.
     pub async fn paused_for<T>(&self, room: impl Future<Output = T>) -> T {

@@ -10,7 +10,7 @@ use quorate_host::turn::Post;
 use quorate_host::wal::{exit_on_hang, exit_on_poison, Wal, WalNotice, WalNotices};
 use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
 
-use crate::grpc::Request;
+use crate::broker::CoreRequest;
 use crate::session::SessionEvent;
 use crate::storage::DataKeys;
 use crate::storage::KeyNotice;
@@ -20,12 +20,11 @@ use crate::storage::{Scrubber, StorageNotice};
 pub(super) const MAILBOX: usize = 65_536;
 
 /// One thing that happened.
-#[derive(Debug)]
 pub enum ShellEvent {
     /// As the core takes it.
     Core(NodeEvent),
     /// From a client.
-    Request(Request),
+    Request(CoreRequest),
     /// From an observer.
     Session(SessionEvent),
     /// From the storage thread.
@@ -44,8 +43,8 @@ pub enum ShellEvent {
     Terminate,
 }
 
-impl From<Request> for ShellEvent {
-    fn from(request: Request) -> Self {
+impl From<CoreRequest> for ShellEvent {
+    fn from(request: CoreRequest) -> Self {
         Self::Request(request)
     }
 }

@@ -1,25 +1,19 @@
 //! The listeners' services: clients (Log, health, reflection) and peers.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_host::listen::Incoming;
 use quorate_host::transport::{peer_server, server, PeerSink, TransportConfig};
 use quorate_host::turn::Post;
 use quorate_proto::ids::DiskId;
-use quorate_proto::v1::log_server::LogServer;
-use quorate_proto::v1::replica_server::ReplicaServer;
-use quorate_proto::DESCRIPTORS;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tonic::service::Routes;
 
 use super::events::ShellEvent;
 use super::shell::Shell;
+use crate::broker::{Backend, Broker};
 use crate::config::ServerConfig;
-use crate::grpc::{LogService, ReplicaService, ServiceLimits, Shared};
-use crate::limits::Arriving;
+use crate::grpc::ReplicaService;
 use crate::storage::{Scrubber, Stagings};
 
 /// Everything that the services need.
@@ -42,48 +36,20 @@ pub(super) struct Services<'a> {
 impl Services<'_> {
     /// Starts both listeners on the runtime.
     pub fn start(self) {
-        let shared = Arc::new(Shared {
+        let backend = Backend {
             cluster: self.config.cluster(),
             node: self.config.node(),
+            core: Box::new(self.post.clone()),
             views: Arc::clone(&self.shell.views),
             storage: self.shell.storage.clone(),
             catch_up: Arc::clone(&self.shell.catch_up),
-            core: self.post.clone(),
             clock: Arc::clone(&self.shell.clock),
-            limits: ServiceLimits { client_stall: Duration::from_millis(self.config.client_stall_ms) },
-            principals: self.config.principals(),
-            clients: self.config.clients(),
-            arriving: Arriving::new(self.config.arriving_max_bytes),
-            receiving: Arriving::new(self.config.arriving_max_bytes),
-            reads_yield: Arc::clone(&self.shell.reads_yield),
-            connections: AtomicU64::new(0),
-            closing: self.closing.clone(),
-        });
-        let replica = ReplicaService::server(Arc::clone(&shared), self.disk, self.scrubber);
-        let log = LogService::server(Arc::clone(&shared));
-        let (health, health_service) = tonic_health::server::health_reporter();
-        let reflection = || {
-            tonic_reflection::server::Builder::configure()
-                .register_encoded_file_descriptor_set(DESCRIPTORS)
-                .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-                .with_service_name("quorate.v1.Log")
-                .with_service_name("quorate.v1.Replica")
-                .with_service_name("grpc.health.v1.Health")
+            publishing_behind: Arc::clone(&self.shell.reads_yield),
+            closing: self.closing,
         };
-        let v1 = reflection().build_v1().expect("the build made the descriptors");
-        let v1alpha = reflection().build_v1alpha().expect("the build made the descriptors");
-        let routes =
-            Routes::new(log).add_service(replica).add_service(health_service).add_service(v1).add_service(v1alpha);
-        let known = move |remote| shared.connection(remote);
-        self.client_io.spawn(crate::grpc::listener::serve(self.clients, routes, known, self.closing.clone()));
-        let mut closing = self.closing;
-        tokio::spawn(async move {
-            health.set_serving::<LogServer<LogService<ShellEvent>>>().await;
-            health.set_serving::<ReplicaServer<ReplicaService<ShellEvent>>>().await;
-            let _ = closing.wait_for(|closing| *closing).await;
-            health.set_not_serving::<LogServer<LogService<ShellEvent>>>().await;
-            health.set_not_serving::<ReplicaServer<ReplicaService<ShellEvent>>>().await;
-        });
+        let broker = Arc::new(Broker::new(backend, self.config.client_limits()));
+        let replica = ReplicaService::new(Arc::clone(&broker), self.shell.storage.clone(), self.disk, self.scrubber);
+        self.client_io.spawn(crate::grpc::serve(self.clients, broker, replica));
         // With keep-alive: a peer whose host dies while it sends a snapshot would else hold that replica's turn for a quarter of an hour.
         let router = server().add_service(peer_server(&self.transport, self.sink, Arc::new(self.stagings)));
         let peers = self.peers;

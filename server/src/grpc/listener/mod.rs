@@ -5,7 +5,6 @@ mod socket;
 mod tests;
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,12 +17,12 @@ use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::{http, Service};
 use tonic::service::Routes;
-use tonic::transport::server::Connected;
 use tonic::Status;
 
 use socket::Socket;
 
-use crate::limits::Connection;
+use super::identity::Authenticator;
+use crate::broker::Broker;
 
 /// A client's connection that is silent for this long is pinged …
 const PING_AFTER: Duration = Duration::from_secs(5);
@@ -43,22 +42,16 @@ const SHORT_FRAME: u32 = 32 << 10;
 const STREAMS: u32 = 1_024;
 
 /// Serves `routes` until the node is `closing`.
-pub async fn serve(
-    mut incoming: listen::Incoming,
-    routes: Routes,
-    known: impl Fn(Option<SocketAddr>) -> Arc<Connection>,
-    closing: watch::Receiver<bool>,
-) {
+pub(super) async fn serve(mut incoming: listen::Incoming, routes: Routes, broker: &Broker) {
     let routes = routes.prepare();
-    // Each connection has a clone.
+    // Each connection holds a clone, so the reference count is the number of connections.
     let open = Arc::new(());
     loop {
         let accepted = tokio::select! {
             Some(Ok(accepted)) = incoming.next() => accepted,
-            () = closed(closing.clone()) => return,
+            () = closed(broker.closing()) => return,
         };
-        let client = (known(accepted.stream.peer_addr().ok()), Arc::clone(&open));
-        connect(accepted, client, routes.clone(), closing.clone());
+        spawn_connection(accepted, Arc::clone(&open), routes.clone(), broker);
     }
 }
 
@@ -66,15 +59,11 @@ async fn closed(mut closing: watch::Receiver<bool>) {
     let _ = closing.wait_for(|closing| *closing).await;
 }
 
-fn connect(
-    Accepted { stream, slot }: Accepted,
-    (client, open): (Arc<Connection>, Arc<()>),
-    routes: Routes,
-    closing: watch::Receiver<bool>,
-) {
-    let addresses = stream.connect_info();
+fn spawn_connection(Accepted { stream, slot }: Accepted, open: Arc<()>, routes: Routes, broker: &Broker) {
+    let authenticator = Authenticator::new(broker, stream.peer_addr().ok());
+    let (client, closing) = (authenticator.connection(), broker.closing());
     let service = hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
-        request.extensions_mut().insert(addresses.clone());
+        authenticator.authenticate(&mut request);
         call(routes.clone(), request.map(Body::new))
     });
     let frame = if Arc::strong_count(&open) <= FEW { FRAME } else { SHORT_FRAME };

@@ -11,13 +11,13 @@ use std::task::{ready, Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::limits::Link;
+use crate::limits::SocketControl;
 
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: TcpStream,
-    link: Arc<Link>,
+    link: Arc<SocketControl>,
     /// After so many bytes the calls have their turn.
     step: usize,
     /// Bytes since they had it.
@@ -25,7 +25,7 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    pub fn new(stream: TcpStream, link: Arc<Link>, step: usize) -> Self {
+    pub fn new(stream: TcpStream, link: Arc<SocketControl>, step: usize) -> Self {
         Self { stream, link, step, read: 0 }
     }
 }

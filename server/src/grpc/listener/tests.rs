@@ -8,7 +8,7 @@ use tonic::transport::Endpoint;
 use tonic::Code;
 
 use super::*;
-use crate::limits::{Quota, Room};
+use crate::broker::tests::node;
 
 /// Answers every method with an empty body, except `Never`.
 #[derive(Clone)]
@@ -42,18 +42,21 @@ fn request(method: &str) -> http::Request<Body> {
 #[tokio::test]
 async fn a_closing_node_ends_its_connections_and_accepts_no_more() {
     let (address, incoming) = listen::incoming(listen::Purpose::Clients, "127.0.0.1:0".parse().unwrap()).unwrap();
-    let (closing, closed) = watch::channel(false);
-    let known = |_| Arc::new(Connection::new(Quota::default(), Room::new(1), 1));
-    tokio::spawn(serve(incoming, Routes::new(Stub), known, closed));
+    let node = node();
+    let broker = Arc::clone(&node.broker);
+    let listener = tokio::spawn(async move { serve(incoming, Routes::new(Stub), &broker).await });
     let mut client = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
     let mut is_answered = async || {
         std::future::poll_fn(|context| client.poll_ready(context)).await.is_ok()
             && client.call(request("Fetch")).await.is_ok()
     };
     assert!(is_answered().await);
-    closing.send_replace(true);
-    // The listener and each connection hold a receiver.
-    closing.closed().await;
+    node.closing.send_replace(true);
+    listener.await.unwrap();
+    // Each connection holds a receiver, and so does the broker.
+    while node.closing.receiver_count() > 1 {
+        tokio::task::yield_now().await;
+    }
     assert!(!is_answered().await);
 }
 

@@ -31,7 +31,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::events::ShellEvent;
 use super::metrics::schedule::Shown;
 use super::metrics::{NodeMetrics, PartitionMetrics};
-use crate::grpc::{Reply, Request};
+use crate::broker::{CoreRequest, PublishReply};
 use crate::node::directory_backup::Keeper;
 use crate::read::catch_up::{CatchUp, LatencySum, PublishLoad, Throttle};
 use crate::read::partition_view::{PartitionView, TailBudget, Views};
@@ -48,7 +48,7 @@ pub(super) const BACKLOG_TOLD: u64 = 8 << 20;
 
 /// A publish that waits for its fate.
 pub(super) struct Waiting {
-    pub reply: Reply,
+    pub reply: PublishReply,
     pub group: GroupId,
     pub since: BootTime,
     pub bytes: u64,
@@ -163,30 +163,30 @@ impl Shell {
         }
     }
 
-    fn request(&mut self, request: Request) {
+    fn request(&mut self, request: CoreRequest) {
         self.next_ticket = self.next_ticket.next();
         let ticket = self.next_ticket;
         match request {
-            Request::Publish { mut publish, reply, arrived } => {
+            CoreRequest::Publish { mut publish, reply, queued } => {
                 publish.ticket = ticket;
                 let (bytes, now) = (publish.batch.len() as u64, self.clock.now());
                 self.waiting.insert(ticket, Waiting { reply, group: publish.group, since: now, bytes });
-                drop(arrived);
+                drop(queued);
                 self.feed(NodeEvent::Publish(publish));
             }
-            Request::ReadLatest { group, reply } => {
+            CoreRequest::ReadLatest { group, reply } => {
                 self.reads.insert(ticket, reply);
                 self.feed(NodeEvent::ReadLatest { ticket, group });
             }
-            Request::Outcome { group, asked, reply } => {
+            CoreRequest::Outcome { group, key: asked, reply } => {
                 self.key_asked.insert(ticket, reply);
                 self.feed(NodeEvent::Outcome { ticket, group, asked });
             }
-            Request::DescribeProducer { group, producer, reply } => {
+            CoreRequest::DescribeProducer { group, producer, reply } => {
                 self.producer_asked.insert(ticket, reply);
                 self.feed(NodeEvent::DescribeProducer { ticket, group, producer });
             }
-            Request::Resolve { mut resolve, reply } => {
+            CoreRequest::Resolve { mut resolve, reply } => {
                 resolve.ticket = ticket;
                 self.key_asked.insert(ticket, reply);
                 self.feed(NodeEvent::Resolve(resolve));

@@ -1,14 +1,11 @@
-//! What one principal may publish.
+//! The publish quota of a principal.
 
 use super::*;
 
 #[tokio::test]
-async fn a_principal_beyond_its_rate_is_refused_with_a_delay_and_nobody_else_is() {
+async fn a_principal_beyond_its_rate_is_refused_with_a_delay_and_others_are_not() {
     let node = node();
-    let batch = batch(&[&[7; 2_400]]).bytes().clone();
-    let publish = |who: &'static str| {
-        publish::once(&node.shared, &node.consumer, who.into(), publish_of(Payload::Batch(batch.clone())))
-    };
+    let publish = async |name| node.broker.publish(&node.principal(name), publish_of(batch(&[&[7; 2_400]]))).await;
     let take = || async { drop(node.next_request().await) };
     assert_ne!(tokio::join!(publish("a"), take()).0.unwrap_err().reason, Reason::Quota);
     let refused = publish("a").await.unwrap_err();
@@ -21,15 +18,14 @@ async fn a_principal_beyond_its_rate_is_refused_with_a_delay_and_nobody_else_is(
 
 #[tokio::test]
 async fn a_principal_with_too_much_in_flight_is_refused_with_a_delay_until_that_is_answered() {
-    let node = node_with(Quota { bytes_per_second: 0, max_bytes: 4_000 });
-    let request = publish_of(Payload::Batch(batch(&[&[7; 2_400]]).bytes().clone()));
-    let publish = || publish::once(&node.shared, &node.consumer, "a".into(), request.clone());
+    let node = node_with(ClientLimits { principal: Quota { bytes_per_second: 0, max_bytes: 4_000 }, ..LIMITS });
+    let publish = || node.broker.publish(&node.caller, publish_of(batch(&[&[7; 2_400]])));
     for _ in 0..2 {
         let (_, refused) = tokio::join!(publish(), async {
-            let Request::Publish { reply: _unanswered, arrived, .. } = node.next_request().await else {
+            let CoreRequest::Publish { reply: _unanswered, queued, .. } = node.next_request().await else {
                 panic!("a publish")
             };
-            drop(arrived);
+            drop(queued);
             publish().await.unwrap_err()
         });
         assert_eq!(refused.reason, Reason::Quota);

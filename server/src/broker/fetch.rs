@@ -1,0 +1,315 @@
+//! Fetch: a long poll for committed records.
+//!
+//! Only applied records are served (protocol R1). The fence is checked on arrival, and again after the read, for the
+//! term of the read (protocol R2, F2).
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_consensus::node::effect::View;
+use quorate_proto::batch::{BadBatch, Record, StoredBatchView, DESCRIPTOR_LEN};
+use quorate_proto::ids::{Offset, Term};
+use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::time::LogTime;
+use tokio::time::Instant;
+
+use super::refusals::unreadable;
+use super::request::{Caller, PartitionRef};
+use super::Broker;
+use crate::limits::{Connection, ResponseReservation};
+use crate::read::catch_up::{Found, Length};
+use crate::read::partition_view::{PartitionView, Tail};
+use crate::storage::StorageError;
+
+/// Upper bound of a long poll.
+const MAX_WAIT: Duration = Duration::from_secs(30);
+/// Added to every fetch while publishing is behind. Consumers then get the same records in fewer requests.
+const BACKOFF_DELAY: Duration = Duration::from_millis(100);
+/// Largest response of batches. It fits the 4 MiB receive limit of a stock gRPC client.
+const MAX_BATCH_BYTES: usize = (4 << 20) - (64 << 10);
+/// Largest response of decoded records, which are a little larger than their batches.
+const MAX_RECORD_BYTES: usize = 3 << 20;
+/// Most bytes copied from the tail cache at once, unless `min_bytes` is larger.
+const MAX_TAIL_BYTES: usize = 1 << 20;
+
+/// The form in which a fetch returns records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FetchFormat {
+    /// See [`FetchPayload::Batches`].
+    Batches,
+    /// See [`FetchPayload::Records`].
+    Records,
+}
+
+/// A request for the records from an offset on.
+#[derive(Clone, Debug)]
+pub struct FetchRequest {
+    /// The partition to read.
+    pub partition: PartitionRef,
+    /// The first offset wanted.
+    pub offset: Offset,
+    /// The response ends before the batch that would exceed this, but the first batch is always returned. The broker
+    /// may return less: never much more than 4 MiB, and less when memory is short.
+    pub max_bytes: usize,
+    /// Wait until this many bytes are available.
+    pub min_bytes: usize,
+    /// Stop waiting for `min_bytes` after this long, or after 30 s.
+    pub max_wait: Duration,
+    /// The form of the response.
+    pub format: FetchFormat,
+}
+
+/// A committed record.
+#[derive(Clone, Debug)]
+pub struct LogRecord {
+    /// Its offset in the partition.
+    pub offset: Offset,
+    /// When it was appended.
+    pub log_time: LogTime,
+    /// The record as it was published.
+    pub record: Record,
+}
+
+impl LogRecord {
+    /// The approximate size on the wire: no descriptor, but an offset and a log time.
+    fn size(&self) -> usize {
+        self.record.size_bound() - DESCRIPTOR_LEN + size_of::<Offset>() + size_of::<LogTime>()
+    }
+}
+
+/// The records of a [`FetchResponse`].
+#[derive(Clone, Debug)]
+pub enum FetchPayload {
+    /// Whole stored batches ([`StoredBatchView`]) in order, possibly several per buffer. The buffers may be slices of
+    /// the block cache. The first batch can start before the requested offset.
+    Batches(Vec<Bytes>),
+    /// Decoded records, starting at the requested offset.
+    Records(Vec<LogRecord>),
+}
+
+impl FetchPayload {
+    /// The bytes that count against the limits.
+    fn size(&self) -> usize {
+        match self {
+            Self::Batches(buffers) => buffers.iter().map(Bytes::len).sum(),
+            Self::Records(records) => records.iter().map(LogRecord::size).sum(),
+        }
+    }
+}
+
+/// The result of a fetch. It has no records if none arrived in time.
+#[derive(Debug)]
+pub struct FetchResponse {
+    /// The records.
+    pub payload: FetchPayload,
+    /// The offset to fetch next.
+    pub next_offset: Offset,
+    /// The offset after the last committed record.
+    pub high_watermark: Offset,
+    /// The first offset that retention has kept.
+    pub low_watermark: Offset,
+    /// The leader's term.
+    pub term: Term,
+    /// The memory reserved for this response. Drop it only once the response has been written to the socket.
+    pub reservation: ResponseReservation,
+}
+
+impl Broker {
+    /// Reads committed records from the leader. Waits for the connection's rate limit and for memory if necessary.
+    ///
+    /// # Errors
+    /// `NOT_LEADER`, `NO_LEADER` or `FENCED` if this node does not serve the partition, or stops doing so during the
+    /// call. `OFFSET_OUT_OF_RANGE` outside the watermarks. `CORRUPT` or `DEGRADED` if the segments cannot be read.
+    pub async fn fetch(&self, caller: &Caller, request: &FetchRequest) -> Result<FetchResponse, Refusal> {
+        if self.backend.publishing_behind.load(Ordering::Relaxed) {
+            self.sleep(BACKOFF_DELAY).await;
+        }
+        let view = self.partition(caller, &request.partition)?;
+        self.check_serving(&view)?;
+        let deadline = Instant::now() + request.max_wait.min(MAX_WAIT);
+        while let Some(delay) = caller.connection.sent.delay(self.now()) {
+            if !self.sleep(delay).await {
+                break;
+            }
+            self.check_serving(&view)?;
+        }
+        let response = self.long_poll(&view, &caller.connection, request, deadline).await?;
+        self.check_fence(&view, response.term)?;
+        Ok(response)
+    }
+
+    /// Reads until there are enough records and there is memory for them. The caller checks the fence afterwards.
+    async fn long_poll(
+        &self,
+        view: &PartitionView,
+        connection: &Connection,
+        request: &FetchRequest,
+        deadline: Instant,
+    ) -> Result<FetchResponse, Refusal> {
+        let (offset, decoded) = (request.offset, request.format == FetchFormat::Records);
+        let max_bytes = request.max_bytes.min(if decoded { MAX_RECORD_BYTES } else { MAX_BATCH_BYTES });
+        let (catch_up, oversize, socket) = (&self.backend.catch_up, &connection.unread.oversize, &connection.link);
+        let mut closing = self.closing();
+        let mut oversize_reserved = None;
+        loop {
+            let mut changed = std::pin::pin!(view.changed.notified());
+            // Register before reading the view, so that no change is missed.
+            changed.as_mut().enable();
+            // A deposed or fenced leader ends its long polls.
+            self.check_serving(view)?;
+            let mut reservation = connection.unread.share(max_bytes as u64);
+            let expired = Instant::now() >= deadline || *closing.borrow();
+            // Never wait for more than the response can hold.
+            let min_bytes = if expired { 0 } else { request.min_bytes.min(reservation.bytes()) };
+            // Decoded records are copies and do not pin their block, so they can be cut to the reservation.
+            let requested = if decoded { reservation.bytes() } else { max_bytes };
+            let limit = Length { asked: requested, room: reservation.bytes() };
+
+            let (state, tail) = view.read(offset, limit.room.min(MAX_TAIL_BYTES.max(min_bytes)), min_bytes);
+            if offset > state.high_watermark || offset < state.low_watermark {
+                return Err(out_of_range(view, offset, state));
+            }
+            // A catch-up read returns at least a whole block. Reserve for it first, so that it is not read twice.
+            let from_segments = matches!(tail, Tail::Miss);
+            let may_overflow = from_segments && !reservation.fits(requested);
+            let block = if may_overflow { requested.min(catch_up.least(view.key, offset)) } else { 0 };
+            if oversize_reserved.is_none() && !reservation.fits(block) {
+                drop(reservation);
+                oversize_reserved = Some(oversize.wait_behind(block as u64, socket).await);
+                continue;
+            }
+
+            let found = self.read(view, offset, limit, tail).await?;
+            let unsent = found.as_ref().filter(|_| from_segments).map(|found| catch_up.unsent(view.key, found));
+            // If more records exist already, another limit has cut the read short and waiting would not help.
+            let enough = |found: &Found| found.length >= min_bytes || found.next < state.high_watermark;
+            if !expired && !found.as_ref().is_some_and(enough) {
+                // An idle long poll holds no memory.
+                drop((reservation, found, unsent, oversize_reserved.take()));
+                tokio::select! {
+                    () = changed => {}
+                    () = tokio::time::sleep_until(deadline) => {}
+                    _ = closing.wait_for(|closing| *closing) => {}
+                }
+                continue;
+            }
+
+            let (batches, end) = found.map_or((Vec::new(), offset), |found| (found.pieces, found.next));
+            let (payload, next_offset) = if decoded {
+                decode(batches, offset, max_bytes).map_err(|bad| corrupt_batch(view, &bad))?
+            } else {
+                (FetchPayload::Batches(batches), end)
+            };
+            let size = payload.size();
+            if !reservation.fits(size) {
+                let Some(permit) = oversize.take(size as u64, oversize_reserved.take()) else {
+                    // Release the buffers before waiting for memory, then retry the read. It may find more records.
+                    drop((payload, reservation, unsent));
+                    let bytes = (size * 2).max(block) as u64;
+                    oversize_reserved = Some(match from_segments {
+                        true => oversize.wait_behind(bytes, socket).await,
+                        false => oversize.wait(bytes, socket).await,
+                    });
+                    continue;
+                };
+                reservation.oversize = Some(oversize.hold(permit, socket));
+            }
+            reservation.settle(size);
+            if let Some(unsent) = unsent {
+                unsent.goes_on_at(next_offset);
+            }
+            connection.sent.charge(size as u64, self.now());
+            return Ok(FetchResponse {
+                payload,
+                next_offset,
+                high_watermark: state.high_watermark.max(next_offset),
+                low_watermark: state.low_watermark,
+                term: state.term,
+                reservation,
+            });
+        }
+    }
+
+    /// Returns the tail cache's result, or reads the segments after a miss. `None`: no record is at `offset` yet.
+    async fn read(
+        &self,
+        view: &PartitionView,
+        offset: Offset,
+        limit: Length,
+        tail: Tail,
+    ) -> Result<Option<Found>, Refusal> {
+        match tail {
+            Tail::Found(bytes, next) => Ok(Some(Found { length: bytes.len(), pieces: vec![bytes], next })),
+            Tail::Empty => Ok(None),
+            // Segments hold only applied records, so the read may safely pass the high watermark that was sampled.
+            Tail::Miss => self.backend.catch_up.read(view.key, offset, limit).await.map_err(|error| match error {
+                // Retention deleted the segment after the view was sampled.
+                StorageError::BelowFirst { .. } => out_of_range(view, offset, view.view()),
+                error => unreadable(view, &format!("at {offset}"), &error),
+            }),
+        }
+    }
+}
+
+/// Decodes the records from `offset` on, up to the batch that would exceed `max_bytes` uncompressed. Also returns the
+/// offset after them.
+fn decode(buffers: Vec<Bytes>, offset: Offset, max_bytes: usize) -> Result<(FetchPayload, Offset), BadBatch> {
+    let (mut records, mut bytes, mut next) = (Vec::new(), 0, offset);
+    'buffers: for mut buffer in buffers {
+        while !buffer.is_empty() {
+            let (batch, remainder) = StoredBatchView::parse(&buffer)?;
+            buffer = remainder;
+            bytes += batch.batch().header().uncompressed as usize;
+            if !records.is_empty() && bytes > max_bytes {
+                break 'buffers;
+            }
+            for entry in batch.records()? {
+                let (at, record) = entry?;
+                if at >= offset {
+                    records.push(LogRecord { offset: at, log_time: batch.prefix().log_time, record });
+                }
+            }
+            next = batch.end_offset();
+        }
+    }
+    Ok((FetchPayload::Records(records), next))
+}
+
+fn corrupt_batch(view: &PartitionView, bad: &BadBatch) -> Refusal {
+    let action = "fetch again; if the error persists, the replica must be repaired";
+    Refusal::new(Reason::Corrupt, bad.to_string(), view.subject(), action)
+}
+
+fn out_of_range(view: &PartitionView, offset: Offset, state: View) -> Refusal {
+    let (low, high) = (state.low_watermark, state.high_watermark);
+    let what = if offset < low {
+        format!("{offset} was deleted by retention: the earliest is {low}, the log ends at {high}")
+    } else {
+        format!("{offset} is beyond the end of the log at {high}; the earliest is {low}")
+    };
+    let action = "ask for the earliest or latest offset, or one by time (ListOffsets), and decide where to go on";
+    Refusal::new(Reason::OffsetOutOfRange, what, view.subject(), action)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::batch::{StoredPrefix, Suppressed};
+
+    use super::*;
+    use crate::broker::tests::batch;
+
+    #[test]
+    fn decoding_stops_before_the_batch_that_exceeds_the_limit() {
+        let stored = |offset: u64| {
+            let body = batch(&[b"a"]);
+            let (base_offset, body_len) = (Offset(offset), u32::try_from(body.len()).unwrap());
+            let prefix =
+                StoredPrefix { base_offset, epoch: Term(3), log_time: LogTime(9), count: 1, visible: 1, body_len };
+            [&prefix.encode(&Suppressed::default())[..], &body].concat()
+        };
+        let (payload, next) = decode(vec![[stored(0), stored(1)].concat().into()], Offset(0), 1).unwrap();
+        assert!(matches!(payload, FetchPayload::Records(records) if records.len() == 1));
+        assert_eq!(next, Offset(1));
+    }
+}

@@ -1,0 +1,69 @@
+//! Offset lookup: the earliest offset, the latest, or one by time or size.
+
+use quorate_proto::ids::{Offset, Term};
+use quorate_proto::refusal::Refusal;
+use quorate_proto::time::LogTime;
+
+use super::core_request::CoreRequest;
+use super::refusals::unreadable;
+use super::request::{Caller, PartitionRef};
+use super::Broker;
+
+/// The offset to look up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OffsetSpec {
+    /// The first offset that retention has kept.
+    Earliest,
+    /// The offset after the last committed record.
+    Latest,
+    /// The first record appended at this log time or later. The latest offset if there is none.
+    AtTime(LogTime),
+    /// Approximately where the newest this many stored bytes begin.
+    LastBytes(u64),
+}
+
+/// The result of an offset lookup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListedOffset {
+    /// An offset between the low and the high watermark.
+    pub offset: Offset,
+    /// The leader's term.
+    pub term: Term,
+}
+
+impl Broker {
+    /// Looks up an offset. Linearizable: it reflects every record acknowledged before the call (protocol R1).
+    ///
+    /// # Errors
+    /// `NOT_LEADER`, `NO_LEADER` or `FENCED`; `BUSY`; `CORRUPT` or `DEGRADED` if the segments cannot be read.
+    pub async fn list_offset(
+        &self,
+        caller: &Caller,
+        partition: &PartitionRef,
+        spec: OffsetSpec,
+    ) -> Result<ListedOffset, Refusal> {
+        let view = self.partition(caller, partition)?;
+        let group = view.assignment.group;
+        let (latest, term) = self.call_core(&view, |reply| CoreRequest::ReadLatest { group, reply }).await?;
+        // Every record below `latest` was queued for the storage thread before the core's reply was delivered.
+        let storage = &self.backend.storage;
+        let offset = match spec {
+            OffsetSpec::Latest => latest,
+            // The low watermark only grows, and it is read after the read-index has confirmed this leader.
+            OffsetSpec::Earliest => view.view().low_watermark.min(latest),
+            OffsetSpec::AtTime(time) => {
+                let found = storage.offset_at(view.key, time).await;
+                let found = found.map_err(|error| unreadable(&view, &format!("at time {} µs", time.0), &error))?;
+                let state = view.view();
+                found.min(state.high_watermark.max(latest)).max(state.low_watermark)
+            }
+            OffsetSpec::LastBytes(bytes) => {
+                let found = storage.offset_of_last(view.key, bytes).await;
+                let found = found.map_err(|error| unreadable(&view, &format!("in the last {bytes} bytes"), &error))?;
+                found.min(latest).max(view.view().low_watermark)
+            }
+        };
+        self.check_fence(&view, term)?;
+        Ok(ListedOffset { offset, term })
+    }
+}

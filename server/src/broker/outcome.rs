@@ -1,0 +1,119 @@
+//! Key outcomes: was the record with this idempotency key committed (protocol I8)?
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_consensus::node::effect::KeyReport;
+use quorate_consensus::node::event::Resolve;
+use quorate_consensus::partition::KeyFate;
+use quorate_proto::batch::StoredBatchView;
+use quorate_proto::entry::{BatchMeta, KeyToResolve};
+use quorate_proto::hash::key_hash;
+use quorate_proto::ids::{Offset, OperationId, Term, Ticket};
+use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::time::LogTime;
+
+use super::core_request::CoreRequest;
+use super::request::{entry_name, Caller, PartitionRef, DEFAULT_TIMEOUT};
+use super::Broker;
+use crate::read::partition_view::{PartitionView, Tail};
+
+/// An outcome waits at most this long for [`KeyOutcome::committed_at`] to be read from disk.
+const DETAILS_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Names an idempotency key.
+#[derive(Clone, Debug)]
+pub struct KeyQuery {
+    /// The partition that the key maps to.
+    pub partition: PartitionRef,
+    /// The key. It must not be empty.
+    pub idempotency_key: Bytes,
+    /// When the application created the key, or zero if unknown.
+    pub created_at: LogTime,
+}
+
+impl KeyQuery {
+    fn hashed(&self, view: &PartitionView) -> Result<KeyToResolve, Refusal> {
+        if self.idempotency_key.is_empty() {
+            let what = "the request names no idempotency key";
+            return Err(Refusal::new(Reason::InvalidArgument, what, view.subject(), "set `idempotency_key`"));
+        }
+        Ok(KeyToResolve { key: key_hash(&self.idempotency_key), created_at: self.created_at })
+    }
+}
+
+/// A request to make a key's outcome final.
+#[derive(Clone, Debug)]
+pub struct ResolveRequest {
+    /// The key.
+    pub key: KeyQuery,
+    /// The application's name for itself, recorded in the log.
+    pub client_id: String,
+    /// How long the request may wait before it is proposed. The default is 15 s.
+    pub timeout: Option<Duration>,
+}
+
+/// What the partition knows about a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyOutcome {
+    /// The outcome, and the part of the log that it covers.
+    pub report: KeyReport,
+    /// The term and log time of a committed record. `None` also if the record was deleted or is slow to read.
+    pub committed_at: Option<(Term, LogTime)>,
+}
+
+impl Broker {
+    /// Looks up a key, linearizably. A key that has not been seen may still be committed later.
+    ///
+    /// # Errors
+    /// `NOT_LEADER`, `NO_LEADER` or `FENCED`; `BUSY`; `INVALID_ARGUMENT` for an empty key.
+    pub async fn outcome(&self, caller: &Caller, query: &KeyQuery) -> Result<KeyOutcome, Refusal> {
+        let view = self.partition(caller, &query.partition)?;
+        let (group, key) = (view.assignment.group, query.hashed(&view)?);
+        let report = self.call_core(&view, |reply| CoreRequest::Outcome { group, key, reply }).await?;
+        let committed_at = self.committed_at(&view, &report).await;
+        self.check_fence(&view, report.term)?;
+        Ok(KeyOutcome { report, committed_at })
+    }
+
+    /// Voids a key unless it is committed, so that its outcome can never change. Because the result is final, it is
+    /// returned even if this node has stopped serving meanwhile.
+    ///
+    /// # Errors
+    /// As [`Self::outcome`], or the core's refusal of the write. Retrying is always safe.
+    pub async fn resolve(&self, caller: &Caller, request: &ResolveRequest) -> Result<KeyOutcome, Refusal> {
+        let view = self.partition(caller, &request.key.partition)?;
+        let resolve = Resolve {
+            ticket: Ticket::ZERO,
+            group: view.assignment.group,
+            asked: request.key.hashed(&view)?,
+            meta: BatchMeta {
+                principal: entry_name(caller.principal.as_str()),
+                client_id: entry_name(&request.client_id),
+                connection: self.next_origin_id(),
+                operation: OperationId(rand::random()),
+                ..BatchMeta::default()
+            },
+            deadline: self.now() + request.timeout.unwrap_or(DEFAULT_TIMEOUT),
+        };
+        let report = self.call_core(&view, |reply| CoreRequest::Resolve { resolve, reply }).await?;
+        Ok(KeyOutcome { report, committed_at: self.committed_at(&view, &report).await })
+    }
+
+    async fn committed_at(&self, view: &PartitionView, report: &KeyReport) -> Option<(Term, LogTime)> {
+        let KeyFate::Committed(offset, _) = report.fate else { return None };
+        let (batch, _) = StoredBatchView::parse(&self.batch_at(view, offset).await?).ok()?;
+        Some((batch.prefix().epoch, batch.prefix().log_time))
+    }
+
+    async fn batch_at(&self, view: &PartitionView, offset: Offset) -> Option<Bytes> {
+        match view.read(offset, 1, 0).1 {
+            Tail::Found(bytes, _) => Some(bytes),
+            Tail::Empty => None,
+            Tail::Miss => {
+                let read = self.backend.catch_up.look(view.key, offset);
+                tokio::time::timeout(DETAILS_TIMEOUT, read).await.ok()?.ok()??.pieces.pop()
+            }
+        }
+    }
+}

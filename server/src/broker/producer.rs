@@ -1,0 +1,28 @@
+//! Producer lookup: a producer's epoch, next sequence and newest record in a partition (protocol I4).
+
+use quorate_consensus::node::effect::ProducerReport;
+use quorate_proto::ids::ProducerId;
+use quorate_proto::refusal::Refusal;
+
+use super::core_request::CoreRequest;
+use super::request::{Caller, PartitionRef};
+use super::Broker;
+
+impl Broker {
+    /// Looks up a producer's state, linearizably.
+    ///
+    /// # Errors
+    /// `NOT_LEADER`, `NO_LEADER` or `FENCED`; `BUSY`.
+    pub async fn describe_producer(
+        &self,
+        caller: &Caller,
+        partition: &PartitionRef,
+        producer: ProducerId,
+    ) -> Result<ProducerReport, Refusal> {
+        let view = self.partition(caller, partition)?;
+        let group = view.assignment.group;
+        let report = self.call_core(&view, |reply| CoreRequest::DescribeProducer { group, producer, reply }).await?;
+        self.check_fence(&view, report.term)?;
+        Ok(report)
+    }
+}

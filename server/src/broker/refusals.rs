@@ -1,0 +1,78 @@
+//! Refusals that several operations share.
+
+use std::time::Duration;
+
+use quorate_proto::control::Role;
+use quorate_proto::ids::NodeId;
+use quorate_proto::names::TopicName;
+use quorate_proto::refusal::{Reason, Refusal};
+
+use crate::read::partition_view::PartitionView;
+use crate::storage::StorageError;
+
+/// Retry delay when a queue is full.
+pub(super) const BUSY_DELAY: Duration = Duration::from_millis(50);
+/// Retry delay while leadership is unsettled.
+const LEADERSHIP_DELAY: Duration = Duration::from_millis(100);
+/// Retry delay for a partition that may be about to be assigned to this node.
+const ASSIGNMENT_DELAY: Duration = Duration::from_millis(500);
+/// Retry delay after a storage error. A leader with damaged files has stepped down by then (protocol B6).
+const STORAGE_DELAY: Duration = Duration::from_millis(500);
+
+pub(super) fn node_busy(subject: String) -> Refusal {
+    Refusal::new(Reason::Busy, "too many requests wait at this node", subject, "try again after the delay")
+        .retry_after(BUSY_DELAY)
+}
+
+pub(super) fn not_hosted(node: NodeId, topic: &TopicName, partition: u32, topic_known: bool) -> Refusal {
+    Refusal::new(
+        Reason::UnknownTopic,
+        if topic_known { "the topic has no such partition on this node" } else { "no such topic on this node" },
+        format!("{}/{partition} on {node}", topic.short()),
+        "topics are never created by use: create it (`quorate topic create`), or ask the observers for the route",
+    )
+    .retry_after(ASSIGNMENT_DELAY)
+}
+
+/// Explains why `node` does not serve the partition now.
+pub(super) fn not_serving(node: NodeId, view: &PartitionView) -> Refusal {
+    let state = view.view();
+    if state.deleted {
+        let action = "use another topic, or restore it (`quorate topic list --deleted`)";
+        return Refusal::new(Reason::UnknownTopic, "the topic was deleted", view.subject(), action)
+            .retry_after(LEADERSHIP_DELAY);
+    }
+    if state.role == Role::Leader {
+        let what = "the leader is fenced: no quorum contact or no valid lease";
+        let action = "try again after the given delay, or at the leader that the observers name";
+        return Refusal::new(Reason::Fenced, what, view.subject(), action)
+            .retry_after(LEADERSHIP_DELAY)
+            .led_by(Some(node));
+    }
+    match state.leader.filter(|leader| *leader != node) {
+        Some(leader) => {
+            let (what, action) =
+                (format!("{node} does not lead this partition"), format!("go to {leader}, which leads"));
+            Refusal::new(Reason::NotLeader, what, view.subject(), action).led_by(Some(leader))
+        }
+        None => {
+            let action = "try again after the given delay, or wait for the observers' route";
+            Refusal::new(Reason::NoLeader, "no leader is known at the moment", view.subject(), action)
+                .retry_after(LEADERSHIP_DELAY)
+        }
+    }
+}
+
+/// Reports a failed read. `position` says where in the partition it failed, such as "at offset 7".
+pub(crate) fn unreadable(view: &PartitionView, position: &str, error: &StorageError) -> Refusal {
+    let subject = format!("{} {position}", view.subject());
+    let refusal = if matches!(error, StorageError::Corrupt { .. }) {
+        tracing::error!(group = %view.assignment.group, position, %error, "refused to serve damaged data");
+        let action = "try again: another replica takes over, and this one is repaired from the others";
+        Refusal::new(Reason::Corrupt, error.to_string(), subject, action)
+    } else {
+        let action = "try again after the delay, or at another leader";
+        Refusal::new(Reason::Degraded, format!("the storage cannot be read: {error}"), subject, action)
+    };
+    refusal.retry_after(STORAGE_DELAY)
+}

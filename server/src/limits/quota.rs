@@ -1,0 +1,231 @@
+//! Quotas: a rate in bytes per second, and a limit on the bytes in flight.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_proto::time::BootTime;
+
+/// A client may run ahead of its rate by this much.
+const BURST: Duration = Duration::from_millis(250);
+/// Retry delay for a client that has too many bytes in flight.
+const IN_FLIGHT_DELAY: Duration = Duration::from_millis(100);
+/// Idle accounts are dropped once there are this many accounts.
+const MAX_ACCOUNTS: usize = 4_096;
+
+/// The limits of one client. Zero means unlimited.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Quota {
+    /// The sustained rate.
+    pub bytes_per_second: u64,
+    /// Bytes in flight.
+    pub max_bytes: u64,
+}
+
+impl Quota {
+    /// The time that `bytes` take at this rate. Zero if the rate is unlimited.
+    fn duration_of(self, bytes: u64) -> Duration {
+        let nanos = (u128::from(bytes) * 1_000_000_000).checked_div(self.bytes_per_second.into()).unwrap_or(0);
+        Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+    }
+}
+
+/// One account per principal, all with the same quota.
+#[derive(Debug)]
+pub struct QuotaAccounts {
+    quota: Quota,
+    accounts: Mutex<HashMap<String, Arc<QuotaAccount>>>,
+}
+
+impl QuotaAccounts {
+    /// Starts without accounts.
+    #[must_use]
+    pub fn new(quota: Quota) -> Self {
+        Self { quota, accounts: Mutex::default() }
+    }
+
+    /// Returns the principal's account, and creates it if necessary.
+    pub fn account(&self, principal: &str, now: BootTime) -> Arc<QuotaAccount> {
+        let mut accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(account) = accounts.get(principal) {
+            return Arc::clone(account);
+        }
+        if accounts.len() >= MAX_ACCOUNTS {
+            accounts.retain(|_, account| Arc::strong_count(account) > 1 || !account.is_idle(now));
+        }
+        let account = Arc::new(QuotaAccount::new(self.quota));
+        accounts.insert(principal.to_owned(), Arc::clone(&account));
+        account
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// When the bytes charged so far would have been sent at the quota's rate.
+    paid_until: BootTime,
+    in_flight: u64,
+}
+
+/// One client's use of its quota.
+#[derive(Debug)]
+pub struct QuotaAccount {
+    quota: Quota,
+    state: Mutex<State>,
+}
+
+/// The limit that a request would exceed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QuotaExceeded {
+    /// [`Quota::bytes_per_second`].
+    Rate {
+        /// The configured rate.
+        limit: u64,
+        /// When the client is within its rate again.
+        retry_after: Duration,
+    },
+    /// [`Quota::max_bytes`].
+    InFlight {
+        /// The configured number of bytes.
+        limit: u64,
+        /// The suggested delay.
+        retry_after: Duration,
+    },
+}
+
+impl QuotaAccount {
+    /// An unused account.
+    #[must_use]
+    pub fn new(quota: Quota) -> Self {
+        Self { quota, state: Mutex::default() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the account is indistinguishable from a new one.
+    fn is_idle(&self, now: BootTime) -> bool {
+        let state = self.state();
+        state.in_flight == 0 && state.paid_until <= now
+    }
+
+    /// How long the client must wait to be within its rate, if at all.
+    #[must_use]
+    pub fn delay(&self, now: BootTime) -> Option<Duration> {
+        let ahead = self.state().paid_until.since(now);
+        Some(ahead.saturating_sub(BURST)).filter(|delay| !delay.is_zero())
+    }
+
+    /// Charges `bytes` to the rate.
+    pub fn charge(&self, bytes: u64, now: BootTime) {
+        if self.quota.bytes_per_second > 0 {
+            let mut state = self.state();
+            state.paid_until = state.paid_until.max(now) + self.quota.duration_of(bytes);
+        }
+    }
+
+    /// Charges `bytes` to the rate, and counts them as in flight until the permit is dropped. A single request always
+    /// fits the in-flight limit, whatever its size.
+    ///
+    /// # Errors
+    /// The limit that was reached. Nothing is charged.
+    pub fn acquire(self: &Arc<Self>, bytes: u64, now: BootTime) -> Result<QuotaPermit, QuotaExceeded> {
+        if let Some(retry_after) = self.delay(now) {
+            return Err(QuotaExceeded::Rate { limit: self.quota.bytes_per_second, retry_after });
+        }
+        {
+            let (mut state, limit) = (self.state(), self.quota.max_bytes);
+            if limit > 0 && state.in_flight > 0 && state.in_flight + bytes > limit {
+                return Err(QuotaExceeded::InFlight { limit, retry_after: IN_FLIGHT_DELAY });
+            }
+            state.in_flight += bytes;
+        }
+        self.charge(bytes, now);
+        Ok(QuotaPermit { account: Arc::clone(self), bytes })
+    }
+}
+
+/// Counts a request's bytes as in flight until it is dropped.
+#[derive(Debug)]
+pub struct QuotaPermit {
+    account: Arc<QuotaAccount>,
+    bytes: u64,
+}
+
+impl QuotaPermit {
+    /// Also reverses the charge to the rate. For a request that was refused and certainly not applied.
+    pub fn refund(self) {
+        let mut state = self.account.state();
+        state.paid_until = state.paid_until - self.account.quota.duration_of(self.bytes);
+    }
+}
+
+impl Drop for QuotaPermit {
+    fn drop(&mut self) {
+        self.account.state().in_flight -= self.bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: BootTime = BootTime(5_000_000_000);
+
+    #[test]
+    fn a_principal_gets_its_rate_and_is_told_when_to_come_back() {
+        let accounts = QuotaAccounts::new(Quota { bytes_per_second: 1_000_000, max_bytes: 0 });
+        let (mut now, mut sent) = (START, 0);
+        let account = accounts.account("a", now);
+        while now < START + Duration::from_secs(10) {
+            match account.acquire(10_000, now) {
+                Ok(_) => sent += 10_000,
+                Err(QuotaExceeded::Rate { limit: 1_000_000, retry_after }) => now += retry_after,
+                Err(other) => panic!("{other:?}"),
+            }
+        }
+        assert!((10_000_000..=10_300_000).contains(&sent), "{sent}");
+        assert!(accounts.account("b", now).acquire(10_000, now).is_ok(), "another one has its own");
+        assert!(Arc::ptr_eq(&accounts.account("a", now), &account), "its connections share the account");
+    }
+
+    #[test]
+    fn what_is_refused_for_good_costs_nothing_of_the_rate() {
+        let accounts = QuotaAccounts::new(Quota { bytes_per_second: 1_000, max_bytes: 0 });
+        let account = accounts.account("a", START);
+        for _ in 0..100 {
+            account.acquire(250, START).expect("nothing was used").refund();
+        }
+        let kept = account.acquire(900, START).expect("the first");
+        drop(kept);
+        assert!(account.acquire(1, START).is_err());
+        assert_eq!(account.state().in_flight, 0);
+    }
+
+    #[test]
+    fn what_is_on_its_way_is_bounded_and_one_request_always_fits() {
+        let accounts = QuotaAccounts::new(Quota { bytes_per_second: 0, max_bytes: 100 });
+        let account = accounts.account("a", START);
+        let large = account.acquire(500, START).expect("the first fits");
+        assert_eq!(
+            account.acquire(1, START).err(),
+            Some(QuotaExceeded::InFlight { limit: 100, retry_after: IN_FLIGHT_DELAY })
+        );
+        drop(large);
+        let _held = (account.acquire(60, START).unwrap(), account.acquire(40, START).unwrap());
+        assert!(account.acquire(1, START).is_err());
+    }
+
+    #[test]
+    fn accounts_at_rest_are_forgotten_and_no_others() {
+        let accounts = QuotaAccounts::new(Quota { bytes_per_second: 1, max_bytes: 0 });
+        accounts.account("owes", START).charge(100, START);
+        let used = accounts.account("used", START);
+        for n in 0..MAX_ACCOUNTS * 3 {
+            accounts.account(&n.to_string(), START);
+        }
+        assert!(accounts.accounts.lock().unwrap().len() <= MAX_ACCOUNTS + 1);
+        assert!(accounts.account("owes", START).delay(START).is_some());
+        assert!(Arc::ptr_eq(&used, &accounts.account("used", START)));
+    }
+}
