@@ -10,6 +10,7 @@ use quorate_host::turn::Post;
 use quorate_host::wal::{exit_on_hang, exit_on_poison, Wal, WalNotice, WalNotices};
 use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
 
+use super::recovery::SUSPECT_FILE;
 use crate::broker::CoreRequest;
 use crate::session::SessionEvent;
 use crate::storage::DataKeys;
@@ -49,9 +50,6 @@ impl From<CoreRequest> for ShellEvent {
     }
 }
 
-/// Name of the marker that says that the log is suspect whatever it looks like (B2).
-pub(super) const SUSPECT: &str = "SUSPECT";
-
 /// A log line gets this long to be written.
 const LAST_LINE: std::time::Duration = std::time::Duration::from_millis(50);
 
@@ -89,11 +87,20 @@ impl WalNotices for FromWal {
     }
 }
 
+/// Posts the storage thread's notices.
+pub(super) fn from_storage(post: Post<ShellEvent>, data_dir: PathBuf) -> impl Fn(StorageNotice) + Send {
+    move |notice| match notice {
+        // Bypass the mailbox: the event loop may be busy, and the process must exit within 200 ms (protocol B3).
+        StorageNotice::Failed(error) => fail(&post, &data_dir, &error.to_string()),
+        notice => post.push(ShellEvent::Storage(notice)),
+    }
+}
+
 /// B3: closes fences through the shell, leaves a marker, and ends the process with status 74 within 200 ms.
-pub(super) fn fail(post: &Post<ShellEvent>, data_dir: &std::path::Path, reason: &str) {
+fn fail(post: &Post<ShellEvent>, data_dir: &std::path::Path, reason: &str) {
     exit_on_poison();
     post.push(ShellEvent::Poisoned(reason.to_owned()));
-    let marker = data_dir.join(SUSPECT);
+    let marker = data_dir.join(SUSPECT_FILE);
     let reason = reason.to_owned();
     // The disk that failed may hang: nobody waits for this. The exit status says the same to the supervisor.
     let _ = std::thread::Builder::new().name("marker".to_owned()).spawn(move || {
@@ -103,7 +110,7 @@ pub(super) fn fail(post: &Post<ShellEvent>, data_dir: &std::path::Path, reason: 
 
 /// B6: a damaged log is everybody's. The next start takes it for suspect; this process leads nothing any more.
 pub(super) fn log_damaged(post: &Post<ShellEvent>, dir: &std::path::Path, damage: String) {
-    let marker = dir.join(SUSPECT);
+    let marker = dir.join(SUSPECT_FILE);
     let written = std::fs::write(&marker, &damage).and_then(|()| std::fs::File::open(&marker)?.sync_all());
     if let Err(error) = written {
         tracing::error!(%error, "cannot write the marker of a suspect log");

@@ -1,4 +1,8 @@
-//! The node process: start, turns, stop.
+//! The node process: startup, the event loop, and shutdown.
+//!
+//! - startup: `boot` assembles the node, `recovery` restores its state, `listeners` starts its services;
+//! - running: `events` defines the mailbox, `shell` handles it, `metrics` and `directory_backup` record state;
+//! - `offline_check` inspects the data directory of a stopped node.
 
 mod boot;
 mod directory_backup;
@@ -6,12 +10,13 @@ mod events;
 mod listeners;
 mod metrics;
 mod offline_check;
+mod recovery;
 mod shell;
 
-pub use events::ShellEvent;
 pub use offline_check::{check, CheckedDir, CheckedPartition};
 
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quorate_host::listen;
@@ -21,7 +26,9 @@ use quorate_host::telemetry::{self, LogTarget};
 use quorate_host::turn;
 use quorate_host::wal::install_abort_hook;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+
+use events::ShellEvent;
+use shell::{ExitReason, Shell};
 
 use crate::config::ServerConfig;
 use crate::error::ServerError;
@@ -79,34 +86,10 @@ async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError>
         telemetry::serve_metrics(address)?;
         telemetry::describe(metrics::METRICS);
     }
-    let (closing, closed) = watch::channel(false);
-    let boot::Booted {
-        mailbox,
-        mut shell,
-        storage_thread,
-        peer_sink,
-        transport_config,
-        stagings,
-        scrubber,
-        mut data_dir,
-    } = boot::boot(&config, closing)?;
-    shell.client_connections = clients.usage();
+    let boot::Node { mailbox, mut shell, services, storage_thread, mut data_dir } =
+        boot::boot(&config, clients.usage())?;
+    services.start(clients, peers, &client_io);
     let post = mailbox.post();
-    let services = listeners::Services {
-        clients,
-        peers,
-        client_io,
-        shell: &shell,
-        post: &post,
-        closing: closed,
-        transport: transport_config,
-        sink: peer_sink,
-        stagings,
-        disk: data_dir.identity().disk,
-        scrubber,
-        config: &config,
-    };
-    services.start();
     for observer in &config.observers {
         let (post, id) = (post.clone(), quorate_proto::ids::NodeId(observer.id));
         let tell = move |event| post.push(ShellEvent::Session(event));
@@ -120,39 +103,39 @@ async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError>
         clients = %config.client_address(), peers = %config.peer_address(), "started"
     );
     turn::run(&mailbox, TICK, &mut shell).await;
-    let raise_above = shell.raise_above;
-    stop(shell, storage_thread).await?;
-    if let Some(above) = raise_above {
-        let raised = data_dir.raise_above(above);
-        raised.map_err(|e| ServerError::data_dir(&config.data_dir, &e))?;
-        return Err(ServerError::NewDisk);
-    }
-    Ok(())
-}
 
-async fn stop(shell: shell::Shell, storage_thread: std::thread::JoinHandle<()>) -> Result<(), ServerError> {
-    let fatal = shell.fatal.clone();
+    let exit_reason = shell.lifecycle.exit_reason().cloned();
     let leaders = shell.core.status(shell.clock.now()).leaders;
-    let (storage, wal) = (shell.storage.clone(), Arc::clone(&shell.wal));
-    // Connections of sessions and streams end with what they hold.
-    drop(shell);
-    storage.stop();
-    let ended = tokio::task::spawn_blocking(move || {
-        let storage = storage_thread.join();
-        if let Some(wal) = Arc::into_inner(wal) {
-            wal.close();
-        }
-        storage
-    });
-    if ended.await.map_or(true, |storage| storage.is_err()) {
-        return Err(ServerError::Storage("the storage thread failed while closing".to_owned()));
-    }
-    if let Some(reason) = fatal {
+    close_storage(shell, storage_thread).await?;
+    if let Some(ExitReason::Refused(reason)) = exit_reason {
         return Err(ServerError::Refused(reason));
     }
     if leaders > 0 {
         return Err(ServerError::Storage(format!("closed while {leaders} partitions were still led from here")));
     }
     tracing::info!("closed");
+    if let Some(ExitReason::NewDisk(above)) = exit_reason {
+        data_dir.raise_above(above).map_err(|e| ServerError::data_dir(&config.data_dir, &e))?;
+        return Err(ServerError::NewDisk);
+    }
     Ok(())
+}
+
+/// Waits until the storage thread and the WAL have finished their queues.
+async fn close_storage(shell: Shell, storage_thread: JoinHandle<()>) -> Result<(), ServerError> {
+    let (storage, wal) = (shell.replicas.storage().clone(), Arc::clone(&shell.wal));
+    // This ends the observer sessions, and fails the client requests that are still pending.
+    drop(shell);
+    storage.stop();
+    let closed = tokio::task::spawn_blocking(move || {
+        let joined = storage_thread.join();
+        if let Some(wal) = Arc::into_inner(wal) {
+            wal.close();
+        }
+        joined
+    });
+    match closed.await {
+        Ok(Ok(())) => Ok(()),
+        _ => Err(ServerError::Storage("the storage thread failed while closing".to_owned())),
+    }
 }

@@ -19,8 +19,7 @@ use quorate_proto::entry::EntryView;
 use quorate_proto::ids::{GroupId, Offset, ReplicaId};
 use raft::eraftpb::EntryType;
 
-use super::boot::{lost_groups, shorter, FLUSHES};
-use super::events::SUSPECT;
+use super::recovery::{files_ahead_of_wal, orphaned_files, FLUSH_COUNT_FILE, PARTITIONS_DIR, SUSPECT_FILE};
 use crate::error::ServerError;
 use crate::storage::{self, Checkpoint, Fault, Found, Reading, Stored, CHECKPOINT_KEY};
 
@@ -82,10 +81,10 @@ pub fn check(dir: &Path, wal: &Path, progress: &mut dyn FnMut(u64, u64)) -> Resu
     if identity.kind != NodeKind::Server {
         return Err(fault("it is an observer's; only those of data nodes can be checked".to_owned()));
     }
-    let partitions = dir.join("partitions");
+    let partitions = dir.join(PARTITIONS_DIR);
     let (faults, remarks) = (Vec::new(), Vec::new());
     let mut found = CheckedDir { identity, faults, remarks, partitions: Vec::new(), unchecked: Vec::new() };
-    if let Ok(why) = std::fs::read_to_string(dir.join(SUSPECT)) {
+    if let Ok(why) = std::fs::read_to_string(dir.join(SUSPECT_FILE)) {
         found.remarks.push(format!("its log is suspect: {}", why.trim()));
     }
     let mut read = 0;
@@ -93,7 +92,7 @@ pub fn check(dir: &Path, wal: &Path, progress: &mut dyn FnMut(u64, u64)) -> Resu
         read += bytes;
         progress(read, read);
     })?;
-    let recovered = match look(wal, &dir.join(FLUSHES)) {
+    let recovered = match look(wal, &dir.join(FLUSH_COUNT_FILE)) {
         Ok(recovered) => recovered,
         Err(error) => {
             found.faults.push(error.to_string());
@@ -113,9 +112,9 @@ pub fn check(dir: &Path, wal: &Path, progress: &mut dyn FnMut(u64, u64)) -> Resu
     if recovered.flushes_missing > 0 {
         found.faults.push(format!("the last {} flushes of the log are missing", recovered.flushes_missing));
     }
-    let lost = lost_groups(&partitions, &recovered)?;
-    found.faults.extend(shorter(&partitions, &recovered, &lost)?);
-    found.unchecked.extend(lost);
+    let orphaned = orphaned_files(&partitions, &recovered)?;
+    found.faults.extend(files_ahead_of_wal(&partitions, &recovered, &orphaned)?);
+    found.unchecked.extend(orphaned);
     let mut replicas = Vec::new();
     for (key, log) in recovered.groups {
         replicas.extend(Replica::of(&partitions, key, log, &mut found));

@@ -18,9 +18,9 @@ use super::error::StorageError;
 use super::hang_detector::Busy;
 use super::integrity::verify::Stored;
 use super::keys::runs;
-use super::partition::SnapshotFile;
 use super::segment::block::SegmentView;
 use super::snapshot::incremental::Own;
+use super::snapshot::parts::SnapshotFile;
 use super::snapshot::staging::Whole;
 
 /// Appends are held back until a tick, any other command, or this many bytes.

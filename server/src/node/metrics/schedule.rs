@@ -1,33 +1,29 @@
-//! Whose gauges are refreshed in a round: those of partitions at rest less often, where there are hundreds.
+//! When to refresh a partition's gauges. On a node with hundreds of partitions, idle ones are refreshed less often.
 
 use quorate_consensus::node::effect::View;
 
-/// So many partitions at rest are looked at in a round, in the mean, …
-const AT_REST: usize = 200;
-/// … but each within so many rounds: well within the 15 s from one scrape to the next.
-const ROUNDS_MOST: usize = 5;
+/// Idle partitions that are refreshed per round, on average.
+const IDLE_PER_ROUND: usize = 200;
+/// Every partition is refreshed within this many rounds of one second, well within a scrape interval of 15 s.
+const MAX_ROUNDS: usize = 5;
 
-/// Rounds from one look at a partition at rest to the next, on a node with so many partitions.
-pub(crate) fn rounds(partitions: usize) -> usize {
-    partitions.div_ceil(AT_REST).min(ROUNDS_MOST)
-}
-
-/// What a partition's gauges were last refreshed for.
+/// One partition's refresh state.
 #[derive(Debug, Default)]
-pub(crate) struct Shown {
-    /// Its view, and whether it served.
+pub struct RefreshSchedule {
+    /// The view at the last refresh, and whether the partition was serving.
     state: Option<(View, bool)>,
-    /// Rounds since.
+    /// Rounds since then.
     age: usize,
 }
 
-impl Shown {
-    /// One more round: whether they are refreshed in it.
-    pub(crate) fn is_due(&mut self, view: View, serves: bool, rounds: usize) -> bool {
+impl RefreshSchedule {
+    /// Counts a round, and returns whether to refresh in it. `partitions` is the number on this node.
+    pub fn is_due(&mut self, view: View, serving: bool, partitions: usize) -> bool {
         self.age += 1;
-        let due = self.state != Some((view, serves)) || self.age >= rounds;
+        let max_age = partitions.div_ceil(IDLE_PER_ROUND).min(MAX_ROUNDS);
+        let due = self.state != Some((view, serving)) || self.age >= max_age;
         if due {
-            *self = Self { state: Some((view, serves)), age: 0 };
+            *self = Self { state: Some((view, serving)), age: 0 };
         }
         due
     }
@@ -41,20 +37,20 @@ mod tests {
 
     #[test]
     fn what_changes_is_shown_at_once_and_what_rests_within_five_rounds() {
-        let looks = |partitions: usize| {
-            let mut shown = Shown::default();
-            let mut look = |(end, serves)| {
+        let refreshes = |partitions: usize| {
+            let mut schedule = RefreshSchedule::default();
+            let mut round = |(end, serves)| {
                 let view = View { high_watermark: Offset(end), ..View::default() };
-                if shown.is_due(view, serves, rounds(partitions)) {
+                if schedule.is_due(view, serves, partitions) {
                     'x'
                 } else {
                     '.'
                 }
             };
-            [(0, true); 7].into_iter().chain([(1, true), (1, false), (1, false)]).map(&mut look).collect::<String>()
+            [(0, true); 7].into_iter().chain([(1, true), (1, false), (1, false)]).map(&mut round).collect::<String>()
         };
-        assert_eq!(looks(200), "xxxxxxxxxx");
-        assert_eq!(looks(1_000), "x....x.xx.");
-        assert_eq!(looks(10_000), looks(1_000));
+        assert_eq!(refreshes(200), "xxxxxxxxxx");
+        assert_eq!(refreshes(1_000), "x....x.xx.");
+        assert_eq!(refreshes(10_000), refreshes(1_000));
     }
 }

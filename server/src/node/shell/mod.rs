@@ -1,391 +1,163 @@
-//! The shell thread: takes events from the mailbox, feeds the core, executes its effects in the order given.
+//! The shell: takes events from the mailbox, feeds them to the core, and executes the core's effects in order.
 //!
-//! The clock is read anew for each event, after it was taken from the queue (V2). Requests to the write-ahead log and
-//! frames to peers gather over a turn and leave at its end, so that they share a flush and a frame.
+//! [`Shell`] only routes. Its parts hold the state:
+//!
+//! | part | responsibility |
+//! |---|---|
+//! | [`PendingRequests`] | client requests that wait for the core's answer |
+//! | [`HostedReplicas`] | each replica's read view, files and key index |
+//! | [`ObserverSessions`] | the send queues to the observers |
+//! | [`ReadThrottle`] | slows down reads while publishing is behind |
+//! | [`DiskMonitor`] | free space, and the marker of a suspect WAL |
+//! | [`Lifecycle`] | drain, close and restart |
+//!
+//! The clock is read for each event, after the event has left the mailbox (protocol V2). WAL requests, peer messages
+//! and client replies accumulate during an event-loop iteration and leave at its end.
 
+mod disk;
 mod effects;
-mod gauges;
+mod lifecycle;
+mod observers;
+mod read_throttle;
+mod replicas;
+mod requests;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::node::effect::{KeyReport, ProducerReport};
 use quorate_consensus::node::{NodeCore, NodeEffect, NodeEvent};
 use quorate_host::clock::Clock;
-use quorate_host::copies::Copies;
-use quorate_host::space::Gauge;
 use quorate_host::transport::Transport;
 use quorate_host::turn::Turn;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
-use quorate_proto::control::SessionDown;
-use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Offset, PersistId, Term, Ticket};
-use quorate_proto::internal;
-use quorate_proto::refusal::Refusal;
-use quorate_proto::time::BootTime;
-use raft::eraftpb::ConfState;
-use tokio::sync::{mpsc, oneshot, watch};
 
+pub(super) use disk::DiskMonitor;
+pub(super) use lifecycle::{ExitReason, Lifecycle};
+pub(super) use observers::ObserverSessions;
+pub(super) use read_throttle::ReadThrottle;
+pub(super) use replicas::HostedReplicas;
+pub(super) use requests::PendingRequests;
+
+use super::directory_backup::Keeper;
 use super::events::ShellEvent;
-use super::metrics::schedule::Shown;
-use super::metrics::{NodeMetrics, PartitionMetrics};
-use crate::broker::{CoreRequest, PublishReply};
-use crate::node::directory_backup::Keeper;
-use crate::read::catch_up::{CatchUp, LatencySum, PublishLoad, Throttle};
-use crate::read::partition_view::{PartitionView, TailBudget, Views};
-use crate::session::SessionEvent;
-use crate::storage::DataKeys;
-use crate::storage::{Checkpoint, SnapshotFile, StorageHandle, StorageNotice, Turns, CHECKPOINT_KEY};
-use crate::storage::{KeyIndex, KeyNotice};
+use super::metrics::NodeMetrics;
+use crate::read::catch_up::{LatencySum, PublishLoad};
+use crate::storage::StorageNotice;
+use lifecycle::DrainProgress;
 
-/// After `Shutdown`, releases and reports get this long to leave before connections close.
-const CLOSE_GRACE: Duration = Duration::from_millis(300);
-
-/// The core is told of a group's storage queue from this length on.
-pub(super) const BACKLOG_TOLD: u64 = 8 << 20;
-
-/// A publish that waits for its fate.
-pub(super) struct Waiting {
-    pub reply: PublishReply,
-    pub group: GroupId,
-    pub since: BootTime,
-    pub bytes: u64,
-}
-
-/// A hosted partition, on the shell's side.
-pub(super) struct Hosted {
-    pub view: Arc<PartitionView>,
-    pub metrics: PartitionMetrics,
-    pub shown: Shown,
-    /// The newest snapshot handed to the core, for when it is sent.
-    pub snapshot: Option<(Checkpoint, Vec<SnapshotFile>)>,
-    /// The write that makes an installed snapshot durable; older files go after it.
-    pub retire_after: Option<PersistId>,
-    /// Writes that name a checkpoint, with its index: what it leaves out goes after them.
-    pub naming: VecDeque<(PersistId, LogIndex)>,
-    /// The core was told of a long storage queue.
-    pub backlog_told: bool,
-    /// It was logged that the key window is shorter than promised.
-    pub keys_short: bool,
-}
-
-/// Where the answer to a linearizable read goes.
-pub type ReadReply = oneshot::Sender<Result<(Offset, Term), Refusal>>;
-
-/// Where the fate of a key goes.
-pub type KeyReply = oneshot::Sender<Result<KeyReport, Refusal>>;
-
-/// Where what is known of a producer goes.
-pub type ProducerReply = oneshot::Sender<Result<ProducerReport, Refusal>>;
-
-/// Everything that the turns own.
+/// Runs the core on the event loop.
 pub(super) struct Shell {
     pub core: NodeCore,
     pub clock: Arc<dyn Clock>,
     pub wal: Arc<Wal>,
     pub transport: Transport,
-    pub client_connections: quorate_host::listen::Usage,
-    pub storage: StorageHandle,
-    pub key_index: KeyIndex,
-    pub catch_up: Arc<CatchUp>,
-    /// Snapshots for other nodes.
-    pub copies: Arc<Copies>,
-    /// Snapshots from them.
-    pub incoming: Turns,
-    /// How fast both may go …
-    pub throttle: Throttle,
-    /// … by how long publishes took to be committed.
-    pub commits: LatencySum,
-    /// Readers of the tail wait, too.
-    pub reads_yield: Arc<AtomicBool>,
-    pub views: Arc<Views>,
-    pub budget: Arc<TailBudget>,
-    pub data_dir: std::path::PathBuf,
-    /// Keeps the observers' directory (M5).
-    pub keeper: Keeper,
+    pub requests: PendingRequests,
+    pub replicas: HostedReplicas,
+    pub observers: ObserverSessions,
+    pub read_throttle: ReadThrottle,
+    pub disk: DiskMonitor,
+    pub lifecycle: Lifecycle,
+    pub directory_backup: Keeper,
     pub metrics: NodeMetrics,
-    /// Measures the disks and keeps the ballast (B5).
-    pub gauge: Gauge,
-    /// Number of the room there is, for threads that receive snapshots.
-    pub room: Arc<AtomicU32>,
-    pub closing: watch::Sender<bool>,
-    pub close_within: Duration,
-    pub drain_within: Duration,
-    pub hosted: BTreeMap<GroupId, Hosted>,
-    pub keys: DataKeys,
-    /// Keys of replicas that are being deleted.
-    pub removing: BTreeSet<GroupId>,
-    pub sessions: BTreeMap<NodeId, mpsc::Sender<internal::SessionUp>>,
-    /// What observers said that do not take this node in.
-    pub refusals: BTreeMap<NodeId, String>,
-    pub waiting: HashMap<Ticket, Waiting>,
-    pub reads: HashMap<Ticket, ReadReply>,
-    pub key_asked: HashMap<Ticket, KeyReply>,
-    pub producer_asked: HashMap<Ticket, ProducerReply>,
-    pub next_ticket: Ticket,
+    /// Effects that the core has emitted and the shell has not executed yet.
     pub effects: Vec<NodeEffect>,
-    /// Events that effects gave rise to within the turn.
-    pub echoes: Vec<NodeEvent>,
+    /// Events that result from executing effects. The core gets them before the next event from the mailbox.
+    pub follow_ups: Vec<NodeEvent>,
+    /// Submitted together at the end of the iteration, so that they share a flush.
     pub wal_requests: Vec<WalRequest>,
-    pub post: quorate_host::turn::Post<ShellEvent>,
-    /// Why the process must end, beside an order to.
-    pub fatal: Option<String>,
-    /// The next incarnation must be greater than this: the process ends so that its supervisor starts it again.
-    pub raise_above: Option<Incarnation>,
-    pub poisoned: bool,
-    /// Since when leaders are handed over, because the process is to end.
-    pub draining_since: Option<BootTime>,
-    pub closing_since: Option<BootTime>,
-    pub metrics_due: BootTime,
-    /// The log is suspect (B2) until every replica caught up.
-    pub suspect: bool,
-    /// Files whose log was gone at the start: nobody needs them after that.
-    pub lost_files: BTreeSet<GroupId>,
 }
 
 impl Shell {
-    /// Feeds one event and executes what came of it.
-    pub fn feed(&mut self, event: NodeEvent) {
+    /// Passes one event to the core and executes its effects.
+    fn feed(&mut self, event: NodeEvent) {
         let now = self.clock.now();
-        self.core.storage_waits(self.storage.waiting());
+        self.core.storage_waits(self.replicas.storage().waiting());
         self.core.handle(now, event, &mut self.effects);
-        self.execute();
-        self.hear_echoes();
+        self.settle();
     }
 
-    fn hear_echoes(&mut self) {
-        while let Some(echo) = self.echoes.pop() {
+    /// Executes effects, and feeds their follow-up events, until none are left.
+    fn settle(&mut self) {
+        self.execute_effects();
+        while let Some(event) = self.follow_ups.pop() {
             let now = self.clock.now();
-            self.core.handle(now, echo, &mut self.effects);
-            self.execute();
+            self.core.handle(now, event, &mut self.effects);
+            self.execute_effects();
         }
     }
 
-    fn request(&mut self, request: CoreRequest) {
-        self.next_ticket = self.next_ticket.next();
-        let ticket = self.next_ticket;
-        match request {
-            CoreRequest::Publish { mut publish, reply, queued } => {
-                publish.ticket = ticket;
-                let (bytes, now) = (publish.batch.len() as u64, self.clock.now());
-                self.waiting.insert(ticket, Waiting { reply, group: publish.group, since: now, bytes });
-                drop(queued);
-                self.feed(NodeEvent::Publish(publish));
+    fn on_wal(&mut self, notice: WalNotice) -> Option<NodeEvent> {
+        Some(match notice {
+            WalNotice::Persisted { group: storage_id, id, at } => {
+                NodeEvent::Persisted { group: self.replicas.on_persisted(storage_id, id)?, id, at }
             }
-            CoreRequest::ReadLatest { group, reply } => {
-                self.reads.insert(ticket, reply);
-                self.feed(NodeEvent::ReadLatest { ticket, group });
+            // The segments may be on another disk than the WAL, and that disk may hang too.
+            WalNotice::Token { seq, age } => NodeEvent::TokenBack { seq, age: age.max(self.replicas.storage().hung()) },
+            WalNotice::Canary { at } => NodeEvent::CanaryFlushed { at },
+            WalNotice::Fetched { group: storage_id, from, entries } => {
+                NodeEvent::EntriesFetched { group: self.replicas.group(storage_id)?, from, entries }
             }
-            CoreRequest::Outcome { group, key: asked, reply } => {
-                self.key_asked.insert(ticket, reply);
-                self.feed(NodeEvent::Outcome { ticket, group, asked });
+            WalNotice::CompactWanted(storage_ids) => {
+                NodeEvent::CompactWanted(storage_ids.into_iter().filter_map(|id| self.replicas.group(id)).collect())
             }
-            CoreRequest::DescribeProducer { group, producer, reply } => {
-                self.producer_asked.insert(ticket, reply);
-                self.feed(NodeEvent::DescribeProducer { ticket, group, producer });
-            }
-            CoreRequest::Resolve { mut resolve, reply } => {
-                resolve.ticket = ticket;
-                self.key_asked.insert(ticket, reply);
-                self.feed(NodeEvent::Resolve(resolve));
-            }
-        }
+        })
     }
 
-    fn session(&mut self, event: SessionEvent) {
-        match event {
-            SessionEvent::Opened { observer, queue } => {
-                if !self.refusals.contains_key(&observer) {
-                    tracing::info!(%observer, "session opened");
-                }
-                self.sessions.insert(observer, queue);
-                self.feed(NodeEvent::SessionUp(observer));
-            }
-            SessionEvent::Message { observer, message } => {
-                self.tell_refusal(observer, &message);
-                self.feed(NodeEvent::Session { observer, message });
-            }
-            SessionEvent::Closed { observer } => {
-                self.sessions.remove(&observer);
-                self.feed(NodeEvent::SessionLost(observer));
-            }
-        }
-    }
-
-    /// An observer that does not take this node in is asked every second, perhaps for days: each answer is told once.
-    fn tell_refusal(&mut self, observer: NodeId, message: &SessionDown) {
-        let reason = match message {
-            SessionDown::Refused { reason, fatal: false, .. } => reason,
-            SessionDown::Welcome { .. } => {
-                self.refusals.remove(&observer);
-                return;
-            }
-            _ => return,
-        };
-        if self.refusals.insert(observer, reason.clone()).as_ref() != Some(reason) {
-            tracing::warn!(%observer, reason, "an observer refuses this node for now; it is asked again");
-        }
-    }
-
-    fn wal(&mut self, notice: WalNotice) {
+    fn on_storage(&mut self, notice: StorageNotice) -> Option<NodeEvent> {
         match notice {
-            WalNotice::Persisted { group: key, id, at } => {
-                let Some(group) = self.keys.group(key) else { return };
-                if let Some(hosted) = self.hosted.get_mut(&group) {
-                    if hosted.retire_after.is_some_and(|after| id >= after) {
-                        hosted.retire_after = None;
-                        self.storage.retire(key);
-                    }
-                    let named = hosted.naming.iter().take_while(|(write, _)| *write <= id).count();
-                    if let Some((_, newest)) = hosted.naming.drain(..named).next_back() {
-                        self.storage.covered(key, newest);
-                    }
+            StorageNotice::Full => self.disk.measure(),
+            StorageNotice::Removed { group: storage_id } => {
+                self.replicas.on_removed(storage_id);
+                // The WAL forgets a replica only after its files are gone. Files without a log look like a lost log.
+                self.wal_requests.push(WalRequest::Forget { group: storage_id });
+            }
+            notice => {
+                let event = self.replicas.on_storage(notice)?;
+                if matches!(event, NodeEvent::SnapshotInstalled { .. }) {
+                    self.metrics.snapshots_installed.increment(1);
                 }
-                self.feed(NodeEvent::Persisted { group, id, at });
-            }
-            // Records and keys may lie on another disk than the log.
-            WalNotice::Token { seq, age } => {
-                let age = age.max(self.storage.hung());
-                self.feed(NodeEvent::TokenBack { seq, age });
-            }
-            WalNotice::Canary { at } => self.feed(NodeEvent::CanaryFlushed { at }),
-            WalNotice::Fetched { group: key, from, entries } => {
-                let Some(group) = self.keys.group(key) else { return };
-                self.feed(NodeEvent::EntriesFetched { group, from, entries });
-            }
-            WalNotice::CompactWanted(keys) => {
-                let groups = keys.into_iter().filter_map(|key| self.keys.group(key)).collect();
-                self.feed(NodeEvent::CompactWanted(groups));
+                return Some(event);
             }
         }
+        None
     }
 
-    fn storage(&mut self, notice: StorageNotice) {
-        match notice {
-            StorageNotice::Checkpointed { group: key, checkpoint } => {
-                let Some(group) = self.keys.group(key) else { return };
-                let (index, puts) = (checkpoint.log_index(), vec![(CHECKPOINT_KEY, checkpoint.to_bytes())]);
-                self.feed(NodeEvent::Checkpointed { group, index, puts });
-            }
-            StorageNotice::SnapshotReady { group: key, to, checkpoint, files } => {
-                let Some(group) = self.keys.group(key) else { return };
-                let Some(hosted) = self.hosted.get_mut(&group) else { return };
-                // The core knows the members at the checkpoint's index.
-                let conf_state = ConfState::default();
-                let (index, term, data) = (checkpoint.log_index(), Term(checkpoint.term), checkpoint.state.clone());
-                hosted.snapshot = Some((checkpoint, files));
-                self.feed(NodeEvent::SnapshotBuilt { group, to, index, term, conf_state, data });
-            }
-            StorageNotice::Installed { group: key, checkpoint, image } => {
-                let Some(group) = self.keys.group(key) else { return };
-                let (index, puts) = (checkpoint.log_index(), vec![(CHECKPOINT_KEY, checkpoint.to_bytes())]);
-                tracing::info!(%group, %index, "snapshot installed");
-                self.metrics.snapshots_installed.increment(1);
-                self.feed(NodeEvent::SnapshotInstalled { group, index, image, puts });
-            }
-            StorageNotice::Surveyed { group: key, held } => {
-                let Some(group) = self.keys.group(key) else { return };
-                self.feed(NodeEvent::Surveyed { group, held });
-            }
-            StorageNotice::Backlog { group: key, bytes } => {
-                let Some(group) = self.keys.group(key) else { return };
-                // On until it is short: what was told last counts until the next append.
-                let long = bytes > BACKLOG_TOLD;
-                let told = self.hosted.get_mut(&group).map(|hosted| std::mem::replace(&mut hosted.backlog_told, long));
-                if told == Some(true) {
-                    self.feed(NodeEvent::StorageBacklog { group, bytes });
-                }
-            }
-            // The files are gone: the log may forget the replica too. (The other way round, files without a log would
-            // look like a log that was lost.)
-            StorageNotice::Removed { group: key } => {
-                self.removing.remove(&key);
-                self.wal_requests.push(WalRequest::Forget { group: key });
-            }
-            StorageNotice::Full => self.gauge.measure(),
-            StorageNotice::Damaged { group: key, reason } => {
-                let Some(group) = self.keys.group(key) else { return };
-                self.feed(NodeEvent::Damaged { group, reason });
-            }
-            StorageNotice::Failed(error) => {
-                super::events::fail(&self.post, &self.data_dir, &error.to_string());
-            }
-        }
-    }
-
-    fn key_notice(&mut self, notice: KeyNotice) {
-        match notice {
-            KeyNotice::Indexed { group: key, block } => {
-                let Some(group) = self.keys.group(key) else { return };
-                self.feed(NodeEvent::KeysIndexed { group, block });
-            }
-            KeyNotice::Found { group: key, question, found } => {
-                let Some(group) = self.keys.group(key) else { return };
-                self.feed(NodeEvent::KeysFound { group, question, found });
-            }
-        }
-    }
-
-    /// SIGTERM: the leaders go first, in planned handoffs (H2), while the node goes on serving.
-    pub(super) fn terminate(&mut self) {
-        if self.draining_since.is_none() {
-            let leaders = self.core.status(self.clock.now()).leaders;
-            tracing::info!(leaders, "draining: handing leaders over");
-            self.draining_since = Some(self.clock.now());
-            self.feed(NodeEvent::Drain);
-        }
-    }
-
-    /// Closes once no leader is left, nobody else can take one, no observer hears, or the time is over.
-    fn close_when_drained(&mut self) {
-        let (Some(since), None) = (self.draining_since, self.closing_since) else { return };
+    /// Starts to hand off all leaders while the node keeps serving (protocol H2). Does nothing the second time.
+    fn start_drain(&mut self) -> Option<NodeEvent> {
         let now = self.clock.now();
-        let status = self.core.status(now);
-        let why = if status.leaders == 0 {
-            "no leader is left"
-        } else if status.nobody_else {
-            "no other node can take the leaders that are left"
-        } else if self.sessions.is_empty() {
-            "no observer is connected"
-        } else if now.since(since) >= self.drain_within {
-            "the time to drain is over"
-        } else {
-            return;
-        };
-        tracing::info!(leaders = status.leaders, why, "closing");
-        self.closing_since = Some(now);
-        self.feed(NodeEvent::Shutdown);
-        self.closing.send_replace(true);
+        self.lifecycle.start_drain(now).then(|| {
+            tracing::info!(leaders = self.core.status(now).leaders, "draining: handing leaders over");
+            NodeEvent::Drain
+        })
     }
 
-    /// Closing is done when nobody waits and nobody leads, or when the time for it is over.
-    fn closed(&self) -> bool {
-        let Some(since) = self.closing_since else { return false };
-        let spent = self.clock.now().since(since);
-        // Deleted halfway, a replica would be opened again by the next start.
-        let idle =
-            self.waiting.is_empty() && self.removing.is_empty() && self.core.status(self.clock.now()).leaders == 0;
-        (idle && spent >= CLOSE_GRACE) || spent >= self.close_within
-    }
-
-    /// Readers that catch up get what publishing leaves, and copies what those leave.
-    fn pace_readers(&mut self) {
-        let (now, flushes) = (self.clock.now(), self.wal.flushes());
-        let flushes = LatencySum { count: flushes.count, total: flushes.total };
-        let load = PublishLoad { flushes, commits: self.commits, pending: !self.waiting.is_empty() };
-        if let Some(limits) = self.throttle.sample(now, load) {
-            self.catch_up.set_rate(now, limits.catch_up_rate);
-            self.copies.set_pace(limits.snapshot_rate());
-            let yields = limits.publishing_behind;
-            if self.reads_yield.swap(yields, Ordering::Relaxed) != yields {
-                match yields {
-                    true => tracing::warn!("publishing is behind: whoever reads waits for it"),
-                    false => tracing::info!("publishing keeps up again: readers wait no more"),
-                }
-                metrics::gauge!("quorate_reads_yield").set(f64::from(u8::from(yields)));
+    fn close_if_drained(&mut self) {
+        let now = self.clock.now();
+        let progress = || {
+            let status = self.core.status(now);
+            DrainProgress {
+                leaders: status.leaders,
+                no_target: status.nobody_else,
+                observer: self.observers.any_open(),
             }
+        };
+        if self.lifecycle.close_if_drained(now, progress) {
+            self.feed(NodeEvent::Shutdown);
+        }
+    }
+
+    /// Once a second: updates the gauges, and checks whether a suspect WAL can be trusted again.
+    fn sample_status(&mut self) {
+        let now = self.clock.now();
+        if !self.metrics.start_refresh(now) {
+            return;
+        }
+        self.replicas.refresh_metrics(&self.core, now);
+        let (storage, tail_cache) = (self.replicas.storage(), self.replicas.tail_cache_bytes());
+        self.metrics.refresh(&self.core.status(now), self.wal.queued_bytes(), storage.waiting(), tail_cache);
+        if self.disk.wal_is_suspect() && self.core.trusts_its_log(now) {
+            self.disk.trust_wal().into_iter().for_each(|storage_id| storage.remove(storage_id));
         }
     }
 }
@@ -394,59 +166,71 @@ impl Turn for Shell {
     type Event = ShellEvent;
 
     fn handle(&mut self, event: ShellEvent) {
-        match event {
-            ShellEvent::Core(event) => self.feed(event),
-            ShellEvent::Request(request) => self.request(request),
-            ShellEvent::Session(event) => self.session(event),
-            ShellEvent::Storage(notice) => self.storage(notice),
-            ShellEvent::Keys(notice) => self.key_notice(notice),
-            ShellEvent::Wal(notice) => self.wal(notice),
+        let event = match event {
+            ShellEvent::Core(event) => Some(event),
+            ShellEvent::Request(request) => Some(self.requests.register(request, self.clock.now())),
+            ShellEvent::Session(event) => Some(self.observers.on_event(event)),
+            ShellEvent::Storage(notice) => self.on_storage(notice),
+            ShellEvent::Keys(notice) => self.replicas.on_key_index(notice),
+            ShellEvent::Wal(notice) => self.on_wal(notice),
             ShellEvent::Poisoned(reason) => {
                 tracing::error!(%reason, "the disk cannot be trusted: leaving with status 74");
-                self.poisoned = true;
-                self.feed(NodeEvent::WalPoisoned);
+                Some(NodeEvent::WalPoisoned)
             }
             ShellEvent::LogDamaged(damage) => {
-                tracing::error!(
-                    damage,
-                    "the write-ahead log is damaged: this node leads nothing until it is started again"
-                );
-                // Its marker stays until then, whatever was suspect before.
-                self.suspect = false;
-                self.feed(NodeEvent::LogDamaged);
+                self.disk.on_wal_damaged(&damage);
+                Some(NodeEvent::LogDamaged)
             }
-            ShellEvent::DiskFull => self.gauge.measure(),
-            ShellEvent::Terminate => self.terminate(),
+            ShellEvent::DiskFull => {
+                self.disk.measure();
+                None
+            }
+            ShellEvent::Terminate => self.start_drain(),
+        };
+        if let Some(event) = event {
+            self.feed(event);
         }
     }
 
     fn tick(&mut self) {
         self.feed(NodeEvent::Tick);
-        self.storage.write_held();
-        let incoming = self.incoming.bytes().into_iter();
-        self.core.receives(incoming.filter_map(|(key, bytes)| Some((self.keys.group(key)?, bytes))).collect());
-        self.pace_readers();
-        self.refresh_metrics();
+        self.replicas.storage().write_held();
+        self.core.receives(self.replicas.incoming_snapshots().collect());
+        let flushes = self.wal.flushes();
+        let load = PublishLoad {
+            flushes: LatencySum { count: flushes.count, total: flushes.total },
+            commits: self.requests.commits(),
+            pending: self.requests.has_publishes(),
+        };
+        self.read_throttle.on_tick(self.clock.now(), load);
+        self.sample_status();
     }
 
     fn rest(&self) -> Duration {
-        if self.draining_since.is_some() || self.closing_since.is_some() || self.storage.holds() {
+        if self.lifecycle.is_stopping() || self.replicas.storage().holds() {
             return Duration::ZERO;
         }
-        self.core.next_deadline().min(self.metrics_due).since(self.clock.now())
+        self.core.next_deadline().min(self.metrics.next_refresh()).since(self.clock.now())
     }
 
     fn end(&mut self) -> ControlFlow<()> {
-        self.close_when_drained();
+        self.close_if_drained();
         let now = self.clock.now();
         self.core.flush(now, &mut self.effects);
-        self.execute();
-        self.hear_echoes();
+        self.settle();
         if !self.wal_requests.is_empty() {
             self.wal.submit(self.wal_requests.drain(..));
         }
         self.transport.flush();
-        if self.fatal.is_some() || self.raise_above.is_some() || self.closed() {
+        // In this order, so that a stream gets its last refusals before it is told that the node is closing.
+        self.requests.deliver();
+        self.lifecycle.notify_clients();
+
+        let now = self.clock.now();
+        // The next start would reopen a half-deleted replica, so deletions must finish too.
+        let idle =
+            || !self.requests.has_publishes() && !self.replicas.is_deleting() && self.core.status(now).leaders == 0;
+        if self.lifecycle.should_exit(now, idle) {
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())

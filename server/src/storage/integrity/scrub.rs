@@ -18,8 +18,8 @@ use quorate_proto::ids::GroupId;
 use super::checksums::{forget, verify, Pace};
 use super::verify::Stored;
 use crate::storage::handle::StorageHandle;
-use crate::storage::partition::SnapshotFile;
 use crate::storage::paths::group_dir;
+use crate::storage::snapshot::parts::SnapshotFile;
 
 /// Name of the file that says that a group's files are damaged; it stays until they are replaced.
 const MARKER: &str = "DAMAGED";

@@ -24,11 +24,11 @@ use super::checksums;
 use crate::storage::checkpoint::{Checkpoint, FileLength, StoredSegment};
 use crate::storage::file::{self, FIRST_ENTRY};
 use crate::storage::keys::runs::Runs;
-use crate::storage::partition::SnapshotFile;
 use crate::storage::paths::generation_dir;
 use crate::storage::segment::frame::{self, Header, HEADER, ROW};
 use crate::storage::segment::index::{beside, Index};
 use crate::storage::segment::writer::Segment;
+use crate::storage::snapshot::parts::SnapshotFile;
 
 /// The segments of a partition, flushed up to the lengths given.
 #[derive(Clone, Debug)]

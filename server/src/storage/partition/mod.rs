@@ -9,7 +9,7 @@ use quorate_consensus::partition::Digest;
 use quorate_proto::ids::{GroupId, LogIndex, Offset, Term};
 use quorate_proto::time::LogTime;
 
-use super::checkpoint::{Checkpoint, FileLength, StoredSegment};
+use super::checkpoint::{Checkpoint, FileLength};
 use super::error::StorageError;
 use super::file::{self, FIRST_ENTRY};
 use super::integrity::verify::Stored;
@@ -20,37 +20,10 @@ use super::segment::block::SegmentView;
 use super::segment::frame;
 use super::segment::writer::Segment;
 use super::snapshot::incremental::Own;
+use super::snapshot::parts::SnapshotFile;
 use super::trash::Trash;
 
 mod retention;
-
-/// One file of a snapshot, in the order in which they are sent.
-#[derive(Clone, Debug)]
-pub struct SnapshotFile {
-    /// `segment/<base offset>` or `keys/<number>`.
-    pub part: String,
-    /// The file; only its first `length` bytes belong to the snapshot.
-    pub path: PathBuf,
-    /// Bytes.
-    pub length: u64,
-}
-
-impl SnapshotFile {
-    /// The segments and key runs in `dir`, in the order in which they are sent.
-    pub(super) fn list(dir: &Path, segments: &[StoredSegment], runs: &[FileLength]) -> Vec<Self> {
-        let segments = segments.iter().map(|known| Self {
-            part: format!("segment/{}", known.id),
-            path: dir.join(Segment::name(Offset(known.id))),
-            length: known.length,
-        });
-        let runs = runs.iter().map(|known| Self {
-            part: format!("keys/{}", known.id),
-            path: dir.join(Runs::name(known.id)),
-            length: known.length,
-        });
-        segments.chain(runs).collect()
-    }
-}
 
 /// The files of one partition, owned by the storage thread.
 #[derive(Debug)]
@@ -359,15 +332,4 @@ impl PartitionFiles {
 fn list(dir: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let entries = std::fs::read_dir(dir).map_err(StorageError::io("cannot list", dir))?;
     entries.map(|e| e.map(|e| e.path()).map_err(StorageError::io("cannot list", dir))).collect()
-}
-
-/// The file of a snapshot's part; `None` for a name that no part has.
-pub(super) fn part_file(part: &str) -> Option<String> {
-    let (kind, number) = part.split_once('/')?;
-    let number = number.parse().ok()?;
-    match kind {
-        "segment" => Some(Segment::name(Offset(number))),
-        "keys" => Some(Runs::name(number)),
-        _ => None,
-    }
 }

@@ -23,8 +23,8 @@ use crate::storage::handle::StorageHandle;
 use crate::storage::integrity::checksums::Pace;
 use crate::storage::keys::index::KeyIndex;
 use crate::storage::keys::runs;
-use crate::storage::partition::SnapshotFile;
 use crate::storage::paths::group_dir;
+use crate::storage::snapshot::parts::SnapshotFile;
 use crate::storage::storage_ids::DataKeys;
 
 /// The parts of a snapshot to send.

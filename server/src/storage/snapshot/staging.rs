@@ -30,9 +30,9 @@ use crate::storage::checkpoint::{Checkpoint, StoredSegment};
 use crate::storage::error::StorageError;
 use crate::storage::file;
 use crate::storage::integrity::checksums::{self, Pace};
-use crate::storage::partition::part_file;
 use crate::storage::paths::{generation_dir, group_dir, INCOMING, TRANSFER};
 use crate::storage::segment::writer::WRITE_BACK_EVERY;
+use crate::storage::snapshot::parts::part_file;
 
 /// The part that says what the other parts must be: the sender's [`Checkpoint`] without the machine's state, which
 /// travels in the Raft message.

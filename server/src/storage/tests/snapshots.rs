@@ -63,7 +63,7 @@ fn a_snapshot_that_broke_off_goes_on_behind_the_last_chunk_that_reads_back() {
         *bytes.last_mut().unwrap() ^= 1;
         std::fs::write(&path, bytes).unwrap();
     };
-    damage(&crate::storage::partition::part_file("keys/0").unwrap());
+    damage(&crate::storage::snapshot::parts::part_file("keys/0").unwrap());
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
     let left = whole(&staging);
     assert_eq!(held(&left, "keys/0"), held(&all, "keys/0") / 2, "{left:?}");
@@ -72,11 +72,11 @@ fn a_snapshot_that_broke_off_goes_on_behind_the_last_chunk_that_reads_back() {
     assert_eq!(whole(&staging), all);
     drop(staging);
     // What was tested when it was whole is not read back in the end: that takes hours where it is large. Whoever reads it tests it.
-    damage(&crate::storage::partition::part_file("segment/0").unwrap());
+    damage(&crate::storage::snapshot::parts::part_file("segment/0").unwrap());
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
     assert_eq!(whole(&staging), all);
     travel(&source, &mut staging);
-    damage(&crate::storage::partition::part_file("segment/0").unwrap());
+    damage(&crate::storage::snapshot::parts::part_file("segment/0").unwrap());
     let staged =
         place(to.path(), GROUP, staging.finish(15, &Own::default(), &mut Pace::new(u64::MAX)).unwrap()).unwrap();
     let (mut installed, _) = PartitionFiles::open(to.path(), GROUP, staged, 600).unwrap();

@@ -1,0 +1,72 @@
+//! The state of the node's disks: free space (protocol B5), and whether the WAL is suspect (protocol B2).
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::Arc;
+
+use quorate_consensus::space::Ballast;
+use quorate_host::space::Gauge;
+use quorate_proto::control::Room;
+use quorate_proto::ids::GroupId;
+
+use crate::node::recovery::WalVerdict;
+
+/// Connects the core to the thread that measures the disks, and maintains the WAL's suspect marker.
+pub struct DiskMonitor {
+    gauge: Gauge,
+    /// The disk space level as a number, shared with the storage threads.
+    space_level: Arc<AtomicU32>,
+    suspect_marker: PathBuf,
+    /// The marker is to be removed once every replica has caught up.
+    wal_suspect: bool,
+    /// Storage IDs of files whose log was missing at startup.
+    orphaned_files: BTreeSet<GroupId>,
+}
+
+impl DiskMonitor {
+    /// `verdict` is what recovery found at startup.
+    pub fn new(gauge: Gauge, space_level: Arc<AtomicU32>, verdict: WalVerdict) -> Self {
+        let WalVerdict { suspect, marker, orphaned_files, .. } = verdict;
+        Self { gauge, space_level, suspect_marker: marker, wal_suspect: suspect, orphaned_files }
+    }
+
+    /// Measures the free space now, because a write has failed for lack of it.
+    pub fn measure(&self) {
+        self.gauge.measure();
+    }
+
+    /// Releases or restores the ballast file.
+    pub fn order_ballast(&self, order: Ballast) {
+        self.gauge.order(order);
+    }
+
+    /// Publishes the level that the core has derived from the measurements.
+    pub fn set_space_level(&self, level: Room) {
+        self.space_level.store(level.number(), Ordering::Relaxed);
+        match level {
+            Room::Ample => tracing::info!("the disk has room again: publishes are taken"),
+            Room::Scarce => tracing::warn!("the disk is nearly full: no publishes are taken, leaders go elsewhere"),
+            Room::Full => tracing::error!("the disk is full: nothing that carries records is appended"),
+        }
+    }
+
+    /// Whether [`Self::trust_wal`] is still to be called.
+    pub fn wal_is_suspect(&self) -> bool {
+        self.wal_suspect
+    }
+
+    /// Removes the suspect marker. Returns the storage IDs of the files that are no longer needed.
+    pub fn trust_wal(&mut self) -> BTreeSet<GroupId> {
+        tracing::info!("every replica caught up: the log is not suspect any more");
+        self.wal_suspect = false;
+        let _ = std::fs::remove_file(&self.suspect_marker);
+        std::mem::take(&mut self.orphaned_files)
+    }
+
+    /// The WAL was found damaged while running. Its marker must now survive until the next start.
+    pub fn on_wal_damaged(&mut self, damage: &str) {
+        tracing::error!(damage, "the write-ahead log is damaged: this node leads nothing until it is started again");
+        self.wal_suspect = false;
+    }
+}

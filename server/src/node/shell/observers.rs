@@ -1,0 +1,86 @@
+//! The shell's end of the sessions with the observers. [`crate::session`] keeps the connections open.
+
+use std::collections::BTreeMap;
+
+use quorate_consensus::node::effect::Observers;
+use quorate_consensus::node::NodeEvent;
+use quorate_host::listen::Usage;
+use quorate_proto::control::{SessionDown, SessionUp};
+use quorate_proto::ids::NodeId;
+use quorate_proto::internal;
+use tokio::sync::mpsc::{self, error::TrySendError};
+
+use crate::session::SessionEvent;
+
+/// The open sessions.
+pub struct ObserverSessions {
+    queues: BTreeMap<NodeId, mpsc::Sender<internal::SessionUp>>,
+    /// The last logged reason of each observer that refuses this node.
+    refusals: BTreeMap<NodeId, String>,
+    /// Heartbeats report when the client listener is at its connection limit.
+    client_connections: Usage,
+}
+
+impl ObserverSessions {
+    /// Starts without sessions.
+    pub fn new(client_connections: Usage) -> Self {
+        Self { queues: BTreeMap::new(), refusals: BTreeMap::new(), client_connections }
+    }
+
+    /// Whether any observer is connected.
+    pub fn any_open(&self) -> bool {
+        !self.queues.is_empty()
+    }
+
+    /// Tracks a session event, and returns it for the core.
+    pub fn on_event(&mut self, event: SessionEvent) -> NodeEvent {
+        match event {
+            SessionEvent::Opened { observer, queue } => {
+                if !self.refusals.contains_key(&observer) {
+                    tracing::info!(%observer, "session opened");
+                }
+                self.queues.insert(observer, queue);
+                NodeEvent::SessionUp(observer)
+            }
+            SessionEvent::Message { observer, message } => {
+                self.log_refusal(observer, &message);
+                NodeEvent::Session { observer, message }
+            }
+            SessionEvent::Closed { observer } => {
+                self.queues.remove(&observer);
+                NodeEvent::SessionLost(observer)
+            }
+        }
+    }
+
+    /// A refused node reconnects every second, possibly for days. Each reason is logged only once.
+    fn log_refusal(&mut self, observer: NodeId, message: &SessionDown) {
+        match message {
+            SessionDown::Refused { reason, fatal: false, .. } if self.refusals.get(&observer) != Some(reason) => {
+                tracing::warn!(%observer, reason, "an observer refuses this node for now; it is asked again");
+                self.refusals.insert(observer, reason.clone());
+            }
+            SessionDown::Welcome { .. } => drop(self.refusals.remove(&observer)),
+            _ => {}
+        }
+    }
+
+    /// Queues a message. Observers without an open session miss it.
+    pub fn send(&mut self, to: Observers, mut message: SessionUp) {
+        if let SessionUp::Heartbeat(heartbeat) = &mut message {
+            heartbeat.connection_limit_reached = self.client_connections.limit_reached();
+        }
+        let message = internal::SessionUp::from(message);
+        self.queues.retain(|observer, queue| {
+            if matches!(to, Observers::One(recipient) if recipient != *observer) {
+                return true;
+            }
+            // A full queue means minutes without progress. Dropping it ends the stream, and the session reconnects.
+            let full = matches!(queue.try_send(message.clone()), Err(TrySendError::Full(_)));
+            if full {
+                tracing::warn!(%observer, "the session's send queue is full: reconnecting");
+            }
+            !full
+        });
+    }
+}

@@ -1,0 +1,44 @@
+//! Applies the decisions of the [`Throttle`] to everything that competes with publishing.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+
+use quorate_host::copies::Copies;
+use quorate_proto::time::BootTime;
+
+use crate::read::catch_up::{CatchUp, PublishLoad, Throttle};
+
+/// Slows down catch-up reads, outgoing snapshots and fetches while publishing is behind.
+pub struct ReadThrottle {
+    throttle: Throttle,
+    catch_up: Arc<CatchUp>,
+    snapshots: Arc<Copies>,
+    publishing_behind: Arc<AtomicBool>,
+}
+
+impl ReadThrottle {
+    /// `snapshots` limits the rate of all outgoing snapshots.
+    pub fn new(throttle: Throttle, catch_up: Arc<CatchUp>, snapshots: Arc<Copies>) -> Self {
+        Self { throttle, catch_up, snapshots, publishing_behind: Arc::default() }
+    }
+
+    /// The flag on which the broker delays fetches.
+    pub fn publishing_behind(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.publishing_behind)
+    }
+
+    /// Adjusts the limits if a sample is due.
+    pub fn on_tick(&mut self, now: BootTime, load: PublishLoad) {
+        let Some(limits) = self.throttle.sample(now, load) else { return };
+        self.catch_up.set_rate(now, limits.catch_up_rate);
+        self.snapshots.set_pace(limits.snapshot_rate());
+        let behind = limits.publishing_behind;
+        if self.publishing_behind.swap(behind, Ordering::Relaxed) != behind {
+            match behind {
+                true => tracing::warn!("publishing is behind: throttling reads"),
+                false => tracing::info!("publishing has caught up: reads are no longer throttled"),
+            }
+            metrics::gauge!("quorate_reads_yield").set(f64::from(u8::from(behind)));
+        }
+    }
+}
