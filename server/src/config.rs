@@ -1,4 +1,4 @@
-//! Configuration of a data node. Defaults are stated here; `docs/` repeats them.
+//! The configuration of a data node, with its defaults.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use crate::error::ServerError;
 use crate::limits::{ClientLimits, Quota};
 use crate::read::catch_up::CatchUpSettings;
 
-/// One observer: where its session service listens.
+/// The address of one observer's session service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ObserverAddress {
@@ -27,7 +27,7 @@ pub struct ObserverAddress {
     pub address: String,
 }
 
-/// How large the write-ahead log is (`3-architecture`, storage).
+/// The size of the write-ahead log (WAL).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum WalSize {
@@ -38,29 +38,30 @@ pub enum WalSize {
     Dev,
 }
 
-/// What leaders do that cannot renew their lease, because no observer majority answers (protocol L6).
+/// What a leader does when it cannot renew its lease because no observer majority responds (protocol L6).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ObserverLossSetting {
     /// Stop serving when the lease ends.
     #[default]
     Stop,
-    /// Go on with the data majority, each read confirmed by it.
+    /// Keep serving with a majority of data nodes, which confirms every read.
     ReadIndex,
 }
 
-/// How a leader makes sure that it still leads before it answers a linearizable read (protocol R1).
+/// How a leader confirms its leadership before it answers a linearizable read (protocol R1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReadsSetting {
-    /// A majority confirms it, once for all reads that wait.
+    /// A majority confirms it, once for all pending reads.
     #[default]
     ReadIndex,
-    /// Its lease and its fence do: quicker by a round trip, and right as long as clocks run within their bound.
+    /// The lease and the fence confirm it. This saves a round trip, and is correct while clock drift is within its
+    /// bound.
     Lease,
 }
 
-/// A data node's configuration. Unknown keys are errors. Times are in the units that the names say.
+/// A data node's configuration. Unknown keys are errors. Each name states its unit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ServerConfig {
@@ -68,11 +69,11 @@ pub struct ServerConfig {
     pub cluster_id: String,
     /// This node's number, from 1, unique in the cluster.
     pub node_id: u64,
-    /// Its name, for people.
+    /// A human-readable name.
     pub name: String,
     /// Rack, host or zone: replicas of a partition go to distinct ones. Empty = the node's name.
     pub fault_domain: String,
-    /// Where segments, key runs and the identity live.
+    /// The directory for segments, key runs and the node's identity.
     pub data_dir: PathBuf,
     /// Where the write-ahead log lives; default `data_dir/wal`.
     pub wal_dir: Option<PathBuf>,
@@ -82,49 +83,50 @@ pub struct ServerConfig {
     pub listen: SocketAddr,
     /// Listener for the other data nodes.
     pub peer_listen: SocketAddr,
-    /// host:port that clients are told; default: `listen`.
+    /// The host:port advertised to clients. Default: `listen`.
     pub advertise: Option<String>,
-    /// host:port that other nodes are told; default: `peer_listen`.
+    /// The host:port advertised to other nodes. Default: `peer_listen`.
     pub peer_advertise: Option<String>,
     /// Listener for Prometheus; none = no metrics.
     pub metrics_listen: Option<SocketAddr>,
-    /// What leaders do that cannot renew their lease.
+    /// What a leader does when it cannot renew its lease.
     pub observer_loss: ObserverLossSetting,
     /// How linearizable reads are confirmed.
     pub reads: ReadsSetting,
     /// All observers.
     pub observers: Vec<ObserverAddress>,
-    /// Listeners outside loopback carry plain text: they must be asked for by name.
+    /// Allows unencrypted listeners on addresses other than loopback.
     pub allow_plaintext: bool,
     /// Log file; none = standard error.
     pub log_file: Option<PathBuf>,
     /// Filter for logs, as in `RUST_LOG`.
     pub log_filter: String,
-    /// Children die with their parent (`quorate dev`).
+    /// Exit when the parent process exits. Used by `quorate dev`.
     pub die_with_parent: bool,
-    /// Bytes of one connection's publishes that may wait for their fate, on all its streams together.
+    /// Bytes of unanswered publishes per connection, across all its streams.
     pub connection_max_bytes: u64,
-    /// Bytes of all connections' publishes that arrived and that the node has not looked at; as much again for long requests that are
-    /// still arriving. Beyond it sockets are not read for 300 ms at most, then `BUSY`.
+    /// Bytes of publishes, from all connections, that wait for the core. Large requests that are still being received
+    /// get as much again. At the limit, sockets pause for up to 300 ms, and then requests are refused with `BUSY`.
     pub arriving_max_bytes: u64,
-    /// Bytes a second that one principal may publish to this node; beyond it `QUOTA`. 0 = no bound.
+    /// Bytes per second that one principal may publish to this node before it gets `QUOTA`. 0 = unlimited.
     pub principal_bytes_per_second: u64,
-    /// Bytes of one principal's publishes that may wait for their fate; beyond it `QUOTA`. 0 = no bound.
+    /// Bytes of unanswered publishes that one principal may have before it gets `QUOTA`. 0 = unlimited.
     pub principal_max_bytes: u64,
-    /// Bytes a second that one consumer's connection is sent. 0 = no bound.
+    /// Bytes per second that one connection may fetch. 0 = unlimited.
     pub consumer_bytes_per_second: u64,
-    /// Bytes of answers that one consumer's connection has not taken yet. The more there are, the smaller its next ones get.
+    /// Bytes of unsent fetch responses per connection. Responses get smaller as the limit is approached.
     pub consumer_max_bytes: u64,
-    /// Bytes of answers that consumers have not taken yet, all of them together. The fuller it is, the smaller answers get. Batches
-    /// too long for that have as much again; when that is full, connections that took nothing of theirs for a second are closed.
+    /// Bytes of unsent fetch responses on all connections. Responses get smaller as the limit is approached. Batches
+    /// too large for that get as much again. When that is used up too, connections that have read nothing for 1 s are
+    /// closed.
     pub unread_max_bytes: u64,
-    /// A leader whose oldest entry waits for so long for room in the log, a flush or a majority refuses low priority; normal priority after
-    /// twice and core priority after four times that.
+    /// A leader whose oldest uncommitted entry is this old refuses low-priority publishes. It refuses normal priority
+    /// at twice this age, and core priority at four times.
     pub degraded_after_ms: u64,
     /// Bytes that all tail caches of the node may hold together.
     pub tail_cache_bytes: u64,
-    /// Bytes that blocks of segments may take in memory, for readers behind the tail caches. Enough for ten times as many
-    /// readers as it has MiB; with more of them, or with records of more than 64 KiB, blocks are read more than once.
+    /// Size of the block cache for catch-up reads. Each MiB serves about ten readers. With more readers, or with
+    /// records above 64 KiB, blocks are read more than once.
     pub catch_up_cache_bytes: u64,
     /// Threads that read segments for catch-up reads. 0 = half of the CPUs, between 2 and 8.
     pub catch_up_threads: usize,
@@ -133,37 +135,39 @@ pub struct ServerConfig {
     pub catch_up_bytes_per_second: u64,
     /// Threads that serve client connections. 0 = half of the CPUs, between 1 and 8.
     pub client_threads: usize,
-    /// Idempotency keys that a partition keeps in memory; older ones of its window are looked up on the disk. A node whose
-    /// partitions keep more than three times as many together gives each its fair share.
+    /// Idempotency keys that a partition keeps in memory. Older keys are looked up on disk. If all partitions together
+    /// exceed three times this number, each gets a fair share.
     pub keys_in_memory: usize,
-    /// Idempotency keys that all partitions here remember together; each takes about 9 bytes of memory and 100 of disk. Topics that
-    /// promise more are refused, and beyond it the longest windows are cut, on all their replicas.
+    /// Idempotency keys that all partitions on this node retain together. Each takes about 9 bytes of memory and 100
+    /// bytes of disk. Topics that would need more are refused. Above the limit, the longest key windows shrink on all
+    /// their replicas.
     pub node_keys_max: u64,
     /// Bytes that may wait for the storage thread before publishes are refused `BUSY`.
     pub storage_queue_bytes: u64,
     /// A segment is closed and a new one begun at this length.
     pub segment_bytes: u64,
-    /// With fewer free bytes on a disk no publishes are taken and leaders go elsewhere (B5).
+    /// Below this much free disk space, publishes are refused and leaders are handed off (protocol B5).
     pub disk_soft_bytes: u64,
-    /// With fewer, nothing that carries records is appended.
+    /// Below this much free disk space, no entry with records is appended.
     pub disk_hard_bytes: u64,
-    /// As `disk_soft_bytes`, for inodes. 0 = no such mark.
+    /// Like `disk_soft_bytes`, for inodes. 0 = disabled.
     pub disk_soft_inodes: u64,
-    /// As `disk_hard_bytes`, for inodes. 0 = no such mark.
+    /// Like `disk_hard_bytes`, for inodes. 0 = disabled.
     pub disk_hard_inodes: u64,
-    /// Size of the file that is removed when a disk is full, so that what must go on can. 0 = none.
+    /// Size of the ballast file, which is deleted when the disk is full so that essential writes can continue. 0 =
+    /// none.
     pub disk_ballast_bytes: u64,
-    /// Stored records are read back at this pace at most, to find damage before a reader does (B6). 0 = never.
+    /// Rate limit of the scrub, which finds damaged data before a reader does (protocol B6). 0 = no scrub.
     pub scrub_bytes_per_second: u64,
-    /// A snapshot is sent to a follower at this pace at most, and what a broken transfer left is read back at it (M2).
+    /// Rate limit for sending one snapshot, and for verifying a resumed transfer (protocol M2).
     pub snapshot_bytes_per_second: u64,
-    /// So long after one pass over everything the next begins.
+    /// Pause between two passes of the scrub.
     pub scrub_every_s: u64,
-    /// A client whose stream takes no answer for this long is cut off.
+    /// A publish stream whose client reads no responses for this long is aborted.
     pub client_stall_ms: u64,
-    /// A closing node hands its leaders over for at most this long …
+    /// Time allowed for handing off leaders at shutdown.
     pub drain_ms: u64,
-    /// … and then takes at most this long to close.
+    /// Time allowed for closing, after the drain.
     pub close_ms: u64,
 }
 
@@ -223,10 +227,10 @@ impl Default for ServerConfig {
 }
 
 impl ServerConfig {
-    /// Checks every value and the rules between them.
+    /// Validates all settings.
     ///
     /// # Errors
-    /// One text that names every value at fault.
+    /// One message that names every invalid setting.
     pub fn validate(&self) -> Result<(), ServerError> {
         let mut faults = Vec::new();
         if ClusterId::from_hex(&self.cluster_id).is_none_or(|id| id == ClusterId::NONE) {
@@ -325,7 +329,7 @@ impl ServerConfig {
             node_keys_in_memory: self.keys_in_memory.saturating_mul(PARTITIONS_WITH_ALL_KEYS),
             node_retain_bytes: match self.wal_size {
                 WalSize::Production => NodeLimits::default().node_retain_bytes,
-                // A quarter of the log. raft-engine copies what is still needed of one that is over its size.
+                // A quarter of the WAL. Above its size limit, raft-engine has to rewrite the live entries.
                 WalSize::Dev => 16 << 20,
             },
             ..NodeLimits::default()
@@ -346,7 +350,7 @@ impl ServerConfig {
         }
     }
 
-    /// Free space at which the node changes what it does (B5).
+    /// The free-space thresholds (protocol B5).
     #[must_use]
     pub fn marks(&self) -> Marks {
         Marks {
@@ -374,7 +378,7 @@ impl ServerConfig {
         thread_count(self.client_threads, 1)
     }
 
-    /// The disks that must have room: the data directory's and the log's, as far as they are there yet.
+    /// The disks of the data directory and of the WAL, as far as these exist.
     ///
     /// # Errors
     /// A directory cannot be examined.
@@ -423,7 +427,7 @@ impl ServerConfig {
         }
     }
 
-    /// How long a closing node hands its leaders over before it gives up what is left.
+    /// Time allowed for handing off leaders at shutdown.
     #[must_use]
     pub fn drain_within(&self) -> Duration {
         Duration::from_millis(self.drain_ms)

@@ -9,16 +9,17 @@ use quorate_host::wal::WalError;
 
 use crate::storage::StorageError;
 
-/// Exit status after a flush or append error: the disk cannot be trusted, the supervisor does not restart (B3).
+/// Exit status after a failed write or flush. The supervisor does not restart the node (protocol B3).
 pub const EXIT_DISK: i32 = 74;
-/// Exit status after a flush that hung for 30 s: the supervisor starts the node again (B4).
+/// Exit status after a flush has hung for 30 s. The supervisor restarts the node (protocol B4).
 pub const EXIT_HUNG: i32 = 75;
-/// Exit status after the observers refused this identity for good: the supervisor does not restart (S2).
+/// Exit status after the observers refused this node permanently. The supervisor does not restart it (protocol S2).
 pub const EXIT_REFUSED: i32 = 77;
-/// Exit status for a mistake in the configuration, or a data directory that is not this node's: the supervisor does not restart.
+/// Exit status for a mistake in the configuration, or a data directory that is not this node's: the supervisor does not
+/// restart.
 pub const EXIT_CONFIG: i32 = 78;
 
-/// A start that failed, or a stop that was not asked for. Each text is one line for the operator.
+/// A failed start or an unrequested stop. Each message is one line for the operator.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// The configuration contradicts itself or misses something.
@@ -27,12 +28,12 @@ pub enum ServerError {
     /// The data directory is in use, foreign, or of a newer format.
     #[error("data directory {path}: {what}")]
     DataDir {
-        /// Which.
+        /// The directory.
         path: PathBuf,
         /// What is wrong with it.
         what: String,
     },
-    /// The data directory or the log can't be opened now, for a reason that may be gone at the next start.
+    /// The data directory or the WAL cannot be opened, but a restart may succeed.
     #[error("{0}")]
     NotNow(String),
     /// A listener could not be opened.
@@ -50,18 +51,18 @@ pub enum ServerError {
     /// The observers refuse this identity.
     #[error("refused by the observers: {0}")]
     Refused(String),
-    /// The node's disk is a new one, and its incarnation was raised above those of the old one: start again.
+    /// The disk is new, and the incarnation was raised above the old disk's. The node must restart.
     #[error("this node's disk is a new one: starting again with a greater incarnation")]
     NewDisk,
     /// The child process could not be started or watched.
     #[error("supervisor: {0}")]
     Supervisor(String),
-    /// Anything else of the operating system.
+    /// Any other operating system error.
     #[error("{context}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         context: String,
-        /// What the system said.
+        /// The system's error.
         source: std::io::Error,
     },
 }

@@ -1,16 +1,24 @@
-//! The data node: the shell around [`quorate_consensus::node`], its storage, its public `Log` service, its session
-//! with the observers, and the supervisor process that stands over it.
+//! The data node: the shell around [`quorate_consensus::node`], with its storage and its client interface.
 //!
-//! ```text
-//!   thread       what runs there
-//!   I/O + shard  tokio (current thread): sockets, gRPC services, and the turn: drain → NodeCore::handle → flush → effects
-//!   wal          host::wal: one writer, group commit over all partitions
-//!   storage      segments, key runs, checkpoints, snapshots
-//!   keys-in/-out idempotency keys that do not fit into memory
-//!   catch-up     reads of records that have left the tail cache
-//! ```
+//! | module | role |
+//! |---|---|
+//! | [`grpc`] | the gRPC adapter: listener, identity, wire format |
+//! | [`broker`] | the protocol-neutral interface: publish, fetch, offsets, key outcomes |
+//! | [`limits`] | quotas and memory budgets for clients |
+//! | [`read`] | the tail cache and catch-up reads |
+//! | [`node`] | the process: recovery, the event loop around the core, shutdown ([`run_node`]) |
+//! | [`storage`] | segments, idempotency keys, checkpoints, snapshots, scrub |
+//! | [`session`] | the connections to the observers |
+//! | [`supervisor`] | the parent process, which reports exits and restarts the node ([`run_supervisor`]) |
 //!
-//! [`run_node`] is the node process; [`run_supervisor`] its parent (protocol S2).
+//! | thread | work |
+//! |---|---|
+//! | main | the event loop that runs the core; connections to peers and observers |
+//! | `client-io` (several) | client connections and the broker, so that no client can stall the core |
+//! | WAL writer | group commit for all partitions |
+//! | `storage` | writes segments, key runs and checkpoints |
+//! | `keys-in`, `keys-out` | idempotency keys that do not fit in memory |
+//! | `catch-up` (several) | reads records that have left the tail cache |
 
 pub mod broker;
 pub mod config;

@@ -1,10 +1,10 @@
-//! The messages of one call, taken in only as far as the node has room for them. tonic's own decoder takes in whatever comes, on every
-//! stream at once, and keeps the memory of a stream's largest message.
+//! Reads the messages of one call, within the node's memory budget. tonic's own decoder buffers whatever arrives, on
+//! all streams at once, and keeps the memory of each stream's largest message.
 //!
 //! ```text
-//!   length ─► short? ─ yes ────────────────────────────────────────► its bytes
-//!               └─ no ─► room, or its turn comes soon (the socket pauses) ──┘
-//!                              └─ no ─► its bytes are passed over: BUSY
+//!   length ─► small? ─ yes ───────────────────────────────────────► read the message
+//!               └─ no ─► memory within 300 ms? (socket paused) ─ yes ──┘
+//!                              └─ no ─► skip the message: BUSY
 //! ```
 
 use std::future::poll_fn;
@@ -23,47 +23,45 @@ use tonic::Status;
 use super::encoder::PREFIX;
 use crate::limits::{BytePermit, ByteSemaphore, Connection};
 
-/// Public messages are at most this long.
+/// The largest message accepted.
 pub(super) const MESSAGE_MAX: usize = 5 << 20;
-/// Messages up to this length need no room, and so never stand behind long ones. All streams of a connection together have no more of them
-/// than its window.
+/// Messages up to this length need no reservation, so they never queue behind large ones. The connection's HTTP/2
+/// window bounds their total.
 pub(super) const SHORT: usize = 16 << 10;
-/// Longest wait for room. Clients hear something before they probe the connection, which the SDK does after 500 ms.
+/// The longest wait for memory. It is below the 500 ms after which the SDK probes a silent connection.
 const PATIENCE: Duration = Duration::from_millis(300);
-/// A message of which nothing more comes for so long ends its call.
+/// A call fails if its message makes no progress for this long.
 const SILENCE: Duration = Duration::from_secs(5);
-/// While room is short, less than so many bytes count as nothing.
+/// While memory is low, fewer bytes than this do not count as progress.
 const TRICKLE: usize = 256 << 10;
-/// The field `tag` of a `PublishRequest`, which comes first; and its bytes at most.
+/// The field number of `PublishRequest.tag`, which is encoded first, and its maximum encoded length.
 const TAG: (u32, usize) = (1, 11);
 
-/// What became of a message.
+/// The result of reading one message.
 #[derive(Debug)]
 pub(super) enum Intake {
-    /// Its bytes, and the room that they take.
+    /// The message, and its memory reservation.
     Taken(Bytes, Option<BytePermit>),
-    /// There was no room. The tag that it had, if it was a publish.
+    /// There was no memory, and the message was skipped. Has the tag, if it was a publish.
     Refused(u64, Box<Refusal>),
 }
 
-/// See the module.
+/// Decodes the messages of one call.
 pub(super) struct Messages {
     body: Body,
-    /// What has come and was not looked at.
+    /// Bytes received and not yet consumed.
     rest: Bytes,
     connection: Arc<Connection>,
     room: ByteSemaphore,
 }
 
 impl Messages {
-    /// `room`: for the long messages of all connections.
+    /// The semaphore is shared by the large messages of all connections.
     pub fn new(body: Body, connection: Arc<Connection>, room: ByteSemaphore) -> Self {
         Self { body, rest: Bytes::new(), connection, room }
     }
 
-    /// Length of the next message, which [`Self::take`] takes; `None`: no more come.
-    ///
-    /// Cancellation: the call is of no use afterwards.
+    /// Returns the length of the next message, or `None` at the end of the stream. Not cancellation-safe.
     pub async fn next(&mut self) -> Result<Option<usize>, Status> {
         if !self.more().await? {
             return Ok(None);
@@ -78,7 +76,7 @@ impl Messages {
         }
     }
 
-    /// The message of this length.
+    /// Reads the message whose length was just returned.
     pub async fn take(&mut self, length: usize) -> Result<Intake, Status> {
         if length <= SHORT {
             return Ok(Intake::Taken(self.read(length, length).await?, None));
@@ -88,7 +86,8 @@ impl Messages {
         let room = if alone.is_ok() {
             tokio::time::timeout(PATIENCE, connection.link.paused_for(self.room.wait(bytes))).await.ok()
         } else {
-            // The socket must go on for the other one. And one connection leaves room for others.
+            // Another large message of this connection needs the socket, so do not pause it. Leave a quarter for other
+            // connections.
             self.room.take(bytes).filter(|_| self.room.left() >= self.room.limit() / 4)
         };
         if room.is_some() {
@@ -103,10 +102,10 @@ impl Messages {
         Ok(Intake::Refused(tag, Box::new(busy.retry_after(PATIENCE))))
     }
 
-    /// Passes `length` bytes, and copies the first `kept` of them: nothing holds on to the connection's buffer.
+    /// Consumes `length` bytes and returns a copy of the leading ones, so that nothing pins the connection's buffer.
     async fn read(&mut self, mut length: usize, kept: usize) -> Result<Bytes, Status> {
         let mut bytes = Vec::with_capacity(kept);
-        // When it last got on, and what was left then.
+        // The time of the last progress, and the bytes that remained then.
         let mut moved: Option<(Instant, usize)> = None;
         while length > 0 {
             if self.rest.is_empty() {
@@ -125,7 +124,7 @@ impl Messages {
         Ok(bytes.into())
     }
 
-    /// Waits until something has come. `false`: nothing will.
+    /// Waits for data. Returns false at the end of the stream.
     async fn more(&mut self) -> Result<bool, Status> {
         while self.rest.is_empty() {
             let Some(frame) = poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await else {

@@ -1,5 +1,5 @@
-//! gRPC messages that carry stored batches, in pieces: these go from the memory that they were read into to the socket, and take their
-//! room until then.
+//! Encodes gRPC responses without copying stored batches. A response keeps its memory reservation until its last chunk
+//! has been written to the socket.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -24,18 +24,18 @@ use crate::limits::ResponseReservation;
 const BATCHES: u32 = 1;
 /// The field `data` of a `SubscribeResponse`.
 const DATA: u32 = 1;
-/// What gRPC puts before each message: not compressed, and its length.
+/// The gRPC message prefix: a compression flag and the length.
 pub(super) const PREFIX: usize = 5;
-/// An answer beyond its share leaves in pieces of this length, which tell a slow reader from one that is stuck.
+/// An oversize response is written in chunks of this length, to distinguish a slow consumer from a stalled one.
 const STEP: usize = 256 << 10;
 
-/// One message.
+/// The chunks of one message.
 pub(super) type Pieces = Vec<Bytes>;
 
-/// Ends, with an error, once the connection has written all of a message or is gone.
+/// Completes, with an error, once the whole message has been written or the connection is gone.
 pub(super) type Written = oneshot::Receiver<Infallible>;
 
-/// The connection drops each piece when it is written.
+/// One chunk. The connection drops it after writing it.
 struct Piece {
     bytes: Bytes,
     message: Arc<(ResponseReservation, Option<oneshot::Sender<Infallible>>)>,
@@ -147,7 +147,7 @@ fn prefix(length: usize) -> BytesMut {
     head
 }
 
-/// These messages, then the status "ok".
+/// A response with these messages, followed by the status `OK`.
 pub(super) fn response(messages: impl Stream<Item = Pieces> + Send + 'static) -> http::Response<Body> {
     let mut trailers = http::HeaderMap::new();
     trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
@@ -155,13 +155,13 @@ pub(super) fn response(messages: impl Stream<Item = Pieces> + Send + 'static) ->
     grpc(Body::new(Frames(frames.boxed())))
 }
 
-/// A request of this one message.
+/// A request body with this one message.
 pub(super) fn body(message: Bytes) -> Body {
     let frames = [prefix(message.len()).freeze(), message].map(Frame::data);
     Body::new(Frames(stream::iter(frames).boxed()))
 }
 
-/// A body of messages that ends with a status, as an answer.
+/// Wraps a body of messages and trailers in a gRPC response.
 pub(super) fn grpc(body: Body) -> http::Response<Body> {
     let mut response = http::Response::new(body);
     let grpc = http::HeaderValue::from_static("application/grpc");

@@ -1,7 +1,7 @@
-//! `Verify`: what this node's replica of a partition has on its disk (`storage/verify.rs`), for whoever compares replicas.
+//! `Verify`: reports what this node's replica of a partition has on disk, so that replicas can be compared.
 //!
-//! The offsets asked for are waited for, everything appended so far is flushed, then a thread of its own reads it back at a pace
-//! that leaves the disk to others. One partition at a time: the rest of the node must not notice.
+//! The call waits for the requested offsets and flushes the partition. A dedicated thread then reads the files back at
+//! a limited rate. One partition is verified at a time.
 
 use std::ops::ControlFlow;
 use std::pin::Pin;
@@ -26,17 +26,17 @@ use crate::storage::{Fault, Found, Reading, Scrubber, StorageError, StorageHandl
 
 /// Longest wait for records that were not applied yet.
 const MAX_WAIT: Duration = Duration::from_secs(30);
-/// Unless the caller says otherwise: a disk has more, and publishing needs little of it.
+/// Bytes per second, unless the request sets a rate.
 const PACE: u64 = 64 << 20;
-/// Slower than this nobody reads: the others wait for their turn.
+/// The lowest rate accepted, because other verifications wait for this one.
 const SLOWEST: u64 = 1 << 20;
-/// A caller that takes no answer for so long has lost his turn.
+/// The call is aborted if the client reads no message for this long.
 const TAKEN_WITHIN: Duration = Duration::from_secs(60);
 /// Digests in one message, at most.
 const TOLD: usize = 1_024;
-/// A message at least so often, with how far it is.
+/// Progress is reported at least this often.
 const TELL_EVERY: Duration = Duration::from_millis(250);
-/// Messages that wait for the caller; then the reading waits too.
+/// Messages buffered for the client. Reading pauses when the buffer is full.
 const WAITING: usize = 4;
 
 type Out = mpsc::Sender<Result<VerifyResponse, Status>>;
@@ -68,7 +68,7 @@ impl ReplicaService {
         let partition = convert::partition(&self.broker, &request.cluster_id, request.partition.clone())?;
         let view = self.broker.partition(caller, &partition)?;
         let wait = Duration::from_millis(request.max_wait_ms.into()).min(MAX_WAIT);
-        // Whoever is late tells how far it came.
+        // A replica that is behind reports how far it has come.
         let _ = tokio::time::timeout(wait, applied(&view, Offset(request.to_offset))).await;
         let turn = Arc::clone(&self.turn).acquire_owned().await.expect("it is never closed");
         let place = || format!("from offset {}", request.from_offset);
@@ -101,7 +101,7 @@ impl ReplicaService {
         Ok(ReceiverStream::new(answers))
     }
 
-    /// On a thread of its own, which ends with the call.
+    /// Verifies on a new thread, which ends with the call.
     fn read(
         &self,
         view: Arc<PartitionView>,
@@ -116,7 +116,7 @@ impl ReplicaService {
         let (seen, files) = (Arc::clone(&view), stored.clone());
         let run = move || {
             if let Some(faults) = read_back(&files, &reading, &seen, &mut teller) {
-                // Nobody waits once the runtime has ended.
+                // Sending fails if the runtime has stopped.
                 let _ = read.send((teller, faults));
             }
         };
@@ -144,19 +144,19 @@ impl ReplicaService {
     }
 }
 
-/// Whoever reads from the beginning is told of the idempotency keys, too.
+/// A verification from the low watermark also covers the idempotency keys.
 fn with_keys(reading: &Reading, view: &PartitionView) -> bool {
     reading.from <= view.view().low_watermark
 }
 
-/// What is wrong; `None`: the caller is gone.
+/// Returns the faults, or `None` if the client has gone away.
 fn read_back(stored: &Stored, reading: &Reading, view: &PartitionView, teller: &mut Teller) -> Option<Vec<Fault>> {
     let mut faults = Vec::new();
     let read = stored.read_back(reading, &mut |found| match found {
         Found::Digest(point) => teller.digest(point.offset, point.digest.to_bytes()),
         Found::Read(bytes) => teller.read(bytes),
         Found::Fault(fault) => {
-            // Deleted meanwhile, as it should be (W6).
+            // A file that retention has deleted meanwhile is not a fault (protocol W6).
             if !fault.missing || fault.to > view.view().low_watermark {
                 faults.push(fault);
             }
@@ -191,7 +191,7 @@ async fn applied(view: &PartitionView, to: Offset) {
     loop {
         let changed = view.changed.notified();
         tokio::pin!(changed);
-        // From here on no change is missed.
+        // Register before checking, so that no change is missed.
         changed.as_mut().enable();
         if view.view().high_watermark >= to {
             return;
@@ -200,14 +200,14 @@ async fn applied(view: &PartitionView, to: Offset) {
     }
 }
 
-/// Gathers what is found into messages, and keeps the pace.
+/// Batches findings into messages, and enforces the rate limit.
 struct Teller {
     out: Out,
     next: VerifyResponse,
     told: Instant,
     begun: Instant,
     bytes_per_second: u64,
-    /// The next partition's turn comes when this one is over.
+    /// Dropping this admits the next verification.
     _turn: OwnedSemaphorePermit,
 }
 
@@ -231,7 +231,6 @@ impl Teller {
         self.next.read += bytes;
         let nanos = u128::from(self.next.read) * 1_000_000_000 / u128::from(self.bytes_per_second);
         let due = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        // Slept in even pieces: an entry is far shorter than a second's worth.
         std::thread::sleep(due.saturating_sub(self.begun.elapsed()));
         if self.told.elapsed() < TELL_EVERY {
             return ControlFlow::Continue(());
@@ -245,7 +244,7 @@ impl Teller {
         std::mem::replace(&mut self.next, rest)
     }
 
-    /// `Break`: the caller is gone.
+    /// Returns `Break` if the client has gone away.
     fn tell(&mut self) -> ControlFlow<()> {
         let mut message = Ok(self.message());
         let waits = Instant::now();
@@ -261,7 +260,7 @@ impl Teller {
 
     async fn end(mut self) {
         let message = VerifyResponse { done: true, ..self.message() };
-        // Nobody may be waiting any more.
+        // The client may have gone away.
         let _ = tokio::time::timeout(TAKEN_WITHIN, self.out.send(Ok(message))).await;
     }
 }

@@ -1,27 +1,25 @@
-//! Publishes between their sockets and the core, of all connections together (Q29). Whatever clients do, the core goes on and takes
-//! them; so whoever waits here gets its turn, in the order in which they came. Long requests and long answers wait in
-//! rooms of the same kind (`services/intake.rs`, `oversize.rs`).
+//! A FIFO semaphore that counts bytes. It bounds the memory of queued publishes, large requests and oversize responses.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Room is counted in these.
+/// Bytes per permit.
 const UNIT: u64 = 1 << 10;
 
-/// Bytes that may wait for the core.
+/// A budget of bytes. Waiters are served in order of arrival.
 #[derive(Clone, Debug)]
 pub struct ByteSemaphore {
     room: Arc<Semaphore>,
     units: u32,
 }
 
-/// A publish that the core has not taken yet; its room is free again when this is dropped.
+/// Bytes held from a [`ByteSemaphore`] until this is dropped.
 #[derive(Debug)]
 pub struct BytePermit(OwnedSemaphorePermit);
 
 impl BytePermit {
-    /// Gives back what is beyond `bytes`. False: it has fewer.
+    /// Releases everything beyond `bytes`. Returns false if the permit is smaller than that.
     pub(super) fn cut(&mut self, bytes: u64, of: &ByteSemaphore) -> bool {
         let spare = self.0.num_permits().checked_sub(of.units(bytes) as usize);
         spare.map(|spare| self.0.split(spare)).is_some()
@@ -36,32 +34,30 @@ impl ByteSemaphore {
         Self { room: Arc::new(Semaphore::new(units as usize)), units }
     }
 
-    /// One that is larger than all the room takes all of it.
+    /// A request larger than the whole budget takes the whole budget.
     fn units(&self, bytes: u64) -> u32 {
         u32::try_from(bytes.div_ceil(UNIT)).unwrap_or(u32::MAX).clamp(1, self.units)
     }
 
-    /// Waits for its turn.
-    ///
-    /// Cancellation: safe, and the turn is lost.
+    /// Waits for `bytes`. Cancellation-safe, but the queue position is lost.
     pub async fn wait(&self, bytes: u64) -> BytePermit {
         let room = Arc::clone(&self.room).acquire_many_owned(self.units(bytes)).await;
         BytePermit(room.expect("nobody closes it"))
     }
 
-    /// Takes room if there is some now, and nobody waits.
+    /// Takes `bytes` if they are available and no other task is waiting.
     #[must_use]
     pub fn take(&self, bytes: u64) -> Option<BytePermit> {
         Arc::clone(&self.room).try_acquire_many_owned(self.units(bytes)).ok().map(BytePermit)
     }
 
-    /// Bytes that it holds.
+    /// The size of the budget.
     #[must_use]
     pub fn limit(&self) -> u64 {
         u64::from(self.units) * UNIT
     }
 
-    /// Bytes that are left, about.
+    /// The bytes available, approximately.
     #[must_use]
     pub fn left(&self) -> u64 {
         self.room.available_permits() as u64 * UNIT

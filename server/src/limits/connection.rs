@@ -1,4 +1,4 @@
-//! What one connection has on its way (case 37): publishes whose answers it has not taken, and answers to its fetches.
+//! The budgets of one client connection: unanswered publishes, unsent fetch responses, and the fetch rate.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
@@ -10,26 +10,26 @@ use super::quota::{Quota, QuotaAccount};
 use super::response_budget::ResponseBudget;
 use super::socket_control::SocketControl;
 
-/// A stream gets so many times what is left.
+/// A stream may hold this many times the window's free bytes.
 const SHARE: u64 = 4;
 
-/// A client's connection. A consumer is known by it.
+/// The limits of one client connection.
 #[derive(Debug)]
 pub struct Connection {
-    /// What it is sent, by rate.
+    /// The rate limit for fetches.
     pub sent: QuotaAccount,
-    /// Answers that it has not taken.
+    /// Memory for unsent fetch responses.
     pub unread: Arc<ResponseBudget>,
-    /// Its publishes.
+    /// Memory for unanswered publishes.
     pub publishes: Arc<PublishWindow>,
-    /// Its socket.
+    /// Pauses or closes the socket.
     pub link: Arc<SocketControl>,
-    /// Held by the one long message that may wait for room; others that come meanwhile get some at once, or none.
+    /// Held by the one large request that may wait for memory. Concurrent ones get memory at once or are refused.
     pub receiving: tokio::sync::Mutex<()>,
 }
 
 impl Connection {
-    /// A new one: `quota` bounds what it is sent, `publishes` is in bytes.
+    /// `quota` limits the fetch rate, and `publishes` is the window in bytes.
     #[must_use]
     pub fn new(quota: Quota, unread: Arc<ResponseBudget>, publishes: u64) -> Self {
         let (sent, publishes) = (QuotaAccount::new(quota), PublishWindow::new(publishes));
@@ -37,10 +37,11 @@ impl Connection {
     }
 }
 
-/// Publishes of one connection, all its streams and calls together: bytes of requests whose answers it has not taken.
+/// Bounds the bytes of one connection's publishes whose responses the client has not read, across all streams and
+/// calls.
 ///
-/// A stream gets a few times what is left, so one whose answers nobody takes leaves some to the others (dynamic thresholds:
-/// Choudhury and Hahne, *Dynamic Queue Length Thresholds for Shared-Memory Packet Switches*, 1998).
+/// A stream may hold a multiple of the free bytes, so a stalled stream always leaves some for the others (Choudhury and
+/// Hahne, *Dynamic Queue Length Thresholds for Shared-Memory Packet Switches*, 1998).
 #[derive(Debug)]
 pub struct PublishWindow {
     limit: u64,
@@ -48,7 +49,7 @@ pub struct PublishWindow {
     freed: Notify,
 }
 
-/// Whoever waits looks again whenever this part of the line was freed, not at every answer.
+/// Waiters are woken each time this fraction of the window is freed, not for every response.
 const STEPS: u64 = 16;
 
 impl PublishWindow {
@@ -63,18 +64,18 @@ impl PublishWindow {
         self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, taken).is_ok()
     }
 
-    /// Takes `cost` for a stream that has `own` bytes of it. Its only request always fits: the message limit bounds it.
+    /// Reserves `cost` for a stream, given what it already holds. A stream's only request always fits.
     pub fn take(&self, own: u64, cost: u64) -> bool {
         self.take_if(|left| own == 0 || own + cost <= left.saturating_mul(SHARE), cost)
     }
 
-    /// Takes `cost` for a call of its own, until what it returns is dropped.
+    /// Reserves `cost` for a unary call, until the permit is dropped.
     pub fn call(self: &Arc<Self>, cost: u64) -> Option<WindowPermit> {
         let fits = self.take_if(|left| left == self.limit || cost <= left, cost);
         fits.then(|| WindowPermit { line: Arc::clone(self), cost })
     }
 
-    /// Gives bytes back.
+    /// Releases bytes that a stream reserved.
     pub fn free(&self, cost: u64) {
         let before = self.used.fetch_sub(cost, Ordering::Relaxed);
         let step = (self.limit / STEPS).max(1);
@@ -83,7 +84,7 @@ impl PublishWindow {
         }
     }
 
-    /// Ends when there is more room, from when it is enabled on. A stream also has to look when its own requests are answered.
+    /// Completes when bytes have been freed. A stream must also check again after its own responses.
     pub fn freed(&self) -> Notified<'_> {
         self.freed.notified()
     }
@@ -94,14 +95,14 @@ impl PublishWindow {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// What it holds, about.
+    /// The size of the window.
     #[must_use]
     pub fn limit(&self) -> u64 {
         self.limit
     }
 }
 
-/// A call on its way.
+/// A unary call's part of the window.
 #[derive(Debug)]
 pub struct WindowPermit {
     line: Arc<PublishWindow>,

@@ -1,5 +1,5 @@
-//! Room for answers that are larger than their share (`room.rs`), as a batch cannot be cut. It is never overdrawn: who finds none waits,
-//! and connections that have stopped taking theirs are closed for him (case 29).
+//! Memory for responses that exceed their reservation, because a batch cannot be split. This budget is never overdrawn.
+//! A fetch waits for it, and meanwhile closes connections that have stopped reading their oversize responses.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -10,29 +10,29 @@ use tokio::time::Instant;
 use super::byte_semaphore::{BytePermit, ByteSemaphore};
 use super::socket_control::SocketControl;
 
-/// An answer of which no piece has left for so long is stuck. Those of one connection leave in turn: while any of them moves, each has
-/// so long for each of them.
+/// A response is stalled if none of its chunks was written for this long. The responses of one connection share its
+/// socket, so while any of them progresses, the timeout is multiplied by their number.
 const STUCK: Duration = Duration::from_secs(1);
-/// Who waits looks for stuck ones this often.
+/// A waiting fetch checks for stalled responses this often.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// The node's budget for oversize responses.
 #[derive(Debug)]
 pub struct OversizeBudget {
     room: ByteSemaphore,
-    /// The part of it that answers may have while they are still read: they take long, and hold up nobody who reads the tail.
+    /// The part that catch-up reads may hold while they read. They are slow, and must not block consumers at the tail.
     reading: ByteSemaphore,
     held: Mutex<Vec<Weak<OversizePermit>>>,
 }
 
-/// Room for an answer that is still to be read.
+/// Memory for a response that has yet to be read.
 #[derive(Debug)]
 pub struct Reserved {
     room: BytePermit,
     _reading: Option<BytePermit>,
 }
 
-/// One answer's part of it, until this is dropped.
+/// The memory of one oversize response, until this is dropped.
 #[derive(Debug)]
 pub struct OversizePermit {
     _room: BytePermit,
@@ -41,12 +41,11 @@ pub struct OversizePermit {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Every critical section leaves it whole.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl OversizePermit {
-    /// A piece of it has left.
+    /// Records that a chunk was written.
     pub fn moved(&self) {
         *lock(&self.moved) = Instant::now();
     }
@@ -59,26 +58,25 @@ impl OversizeBudget {
         Self { room: ByteSemaphore::new(limit), reading: ByteSemaphore::new(limit / 4), held: Mutex::default() }
     }
 
-    /// Room for an answer of so many bytes: out of what was `reserved` for it, else if there is some now and nobody waits.
+    /// Takes `bytes` from the reservation, or else from the budget if no other task is waiting.
     #[must_use]
     pub fn take(&self, bytes: u64, reserved: Option<Reserved>) -> Option<BytePermit> {
         let cut = |mut room: BytePermit| room.cut(bytes, &self.room).then_some(room);
         reserved.and_then(|reserved| cut(reserved.room)).or_else(|| self.room.take(bytes))
     }
 
-    /// As [`Self::wait`], for an answer that is to come from the segments.
+    /// Waits for memory for a response that will be read from the segments.
     pub async fn wait_behind(&self, bytes: u64, link: &SocketControl) -> Reserved {
         let _alone = link.behind_in_line.lock().await;
         let reading = self.reading.wait(bytes).await;
         Reserved { _reading: Some(reading), ..self.wait(bytes, link).await }
     }
 
-    /// Waits for its turn. A connection stands in the line once, however many answers it waits for.
-    ///
-    /// Cancellation: safe, and the turn is lost.
+    /// Waits for memory. A connection has one position in the queue, however many of its fetches wait.
+    /// Cancellation-safe, but the position is lost.
     pub async fn wait(&self, bytes: u64, link: &SocketControl) -> Reserved {
         let _alone = link.in_line.lock().await;
-        // Nobody is closed while there is room.
+        // Close no connection while memory is available.
         if let Some(room) = self.room.take(bytes) {
             return Reserved { room, _reading: None };
         }
@@ -91,7 +89,7 @@ impl OversizeBudget {
         }
     }
 
-    /// The answer that this room was taken for is handed to `link` now.
+    /// Starts to watch a response that is being handed to its socket.
     #[must_use]
     pub fn hold(&self, room: BytePermit, link: &Arc<SocketControl>) -> Arc<OversizePermit> {
         let held = Arc::new(OversizePermit { _room: room, link: Arc::clone(link), moved: Mutex::new(Instant::now()) });
@@ -105,7 +103,7 @@ impl OversizeBudget {
         let (mut all, now) = (lock(&self.held), Instant::now());
         let held: Vec<Arc<OversizePermit>> = all.iter().filter_map(Weak::upgrade).collect();
         let still = |held: &OversizePermit| now.saturating_duration_since(*lock(&held.moved));
-        // Of each connection: how many it has, and for how long none of them moved.
+        // Per connection: the number of responses, and the time since any of them progressed.
         let mut links = HashMap::new();
         for held in &held {
             let (count, least) = links.entry(Arc::as_ptr(&held.link)).or_insert((0_u32, Duration::MAX));

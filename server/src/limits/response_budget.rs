@@ -1,44 +1,44 @@
-//! Room for answers that nobody has taken yet: each gets a quarter of what is left, of the node's room and of its client's part of
-//! it. So clients that stopped reading leave room for those that go on.
+//! Memory for unsent fetch responses. Each response may reserve a quarter of the free bytes, of both the node's budget
+//! and its connection's. Clients that stop reading therefore leave memory for the others.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
 use super::oversize::{OversizeBudget, OversizePermit};
 
-/// Every answer gets so much room, however many wait. A batch that is longer than its share needs room of another kind.
+/// Every response gets at least this much. A batch larger than its reservation uses the oversize budget.
 const LEAST: u64 = 64 << 10;
 
-/// Room for answers.
+/// The response budget of the node or of one connection.
 #[derive(Debug)]
 pub struct ResponseBudget {
     limit: u64,
     used: AtomicU64,
     within: Option<Arc<ResponseBudget>>,
-    /// For answers that do not fit into their share; of the whole node.
+    /// The node's budget for responses that exceed their reservation.
     pub oversize: Arc<OversizeBudget>,
 }
 
 impl ResponseBudget {
-    /// Answers may take about `limit` bytes together, and those beyond their share as much again.
+    /// Responses may use about `limit` bytes together, and oversize responses as much again.
     #[must_use]
     pub fn new(limit: u64) -> Arc<Self> {
         Arc::new(Self { limit, used: AtomicU64::new(0), within: None, oversize: Arc::new(OversizeBudget::new(limit)) })
     }
 
-    /// A part of it for one client, of about `limit` bytes.
+    /// Creates one connection's budget within this one.
     #[must_use]
     pub fn part(self: &Arc<Self>, limit: u64) -> Arc<Self> {
         let oversize = Arc::clone(&self.oversize);
         Arc::new(Self { limit, used: AtomicU64::new(0), within: Some(Arc::clone(self)), oversize })
     }
 
-    /// This room and those that it is a part of.
+    /// This budget and the budgets that contain it.
     fn all(&self) -> impl Iterator<Item = &Self> {
         std::iter::successors(Some(self), |room| room.within.as_deref())
     }
 
-    /// At most `wanted` bytes, and a quarter of what is left.
+    /// Reserves at most `wanted` bytes, and at most a quarter of the free bytes.
     #[must_use]
     pub fn share(self: &Arc<Self>, wanted: u64) -> ResponseReservation {
         let share = |room: &Self| (room.limit.saturating_sub(room.used()) / 4).max(LEAST);
@@ -56,29 +56,29 @@ impl ResponseBudget {
     }
 }
 
-/// Room of one answer until it is dropped.
+/// The memory of one response, until this is dropped.
 #[derive(Debug)]
 pub struct ResponseReservation {
     room: Arc<ResponseBudget>,
     bytes: u64,
-    /// The answer did not fit.
+    /// Set if the response exceeds the reservation.
     pub oversize: Option<Arc<OversizePermit>>,
 }
 
 impl ResponseReservation {
-    /// How much.
+    /// The reserved bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         usize::try_from(self.bytes).unwrap_or(usize::MAX)
     }
 
-    /// An answer of this length needs no other room.
+    /// Whether a response of this length needs no oversize memory.
     #[must_use]
     pub fn fits(&self, length: usize) -> bool {
         length as u64 <= self.bytes.max(LEAST)
     }
 
-    /// The answer turned out to be this long.
+    /// Adjusts the reservation to the response's actual length.
     pub fn settle(&mut self, length: usize) {
         let length = length as u64;
         for room in self.room.all() {

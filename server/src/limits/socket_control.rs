@@ -1,4 +1,4 @@
-//! What the calls of a connection tell its socket: not to be read for a moment, or to be closed.
+//! Lets a connection's requests pause or close its socket.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,16 +8,16 @@ use futures::task::AtomicWaker;
 use tokio::sync::futures::Notified;
 use tokio::sync::Notify;
 
-/// See the module.
+/// The control handle of one socket.
 #[derive(Debug, Default)]
 pub struct SocketControl {
-    /// Calls that wait for room in the node.
+    /// The number of requests that wait for memory.
     waiting: AtomicUsize,
     reader: AtomicWaker,
     closed: Notify,
-    /// Held by the one answer that waits for room beyond its share (`oversize.rs`).
+    /// Held by the connection's one response that waits for oversize memory.
     pub(super) in_line: tokio::sync::Mutex<()>,
-    /// The same among those that are to come from the segments.
+    /// The same, among responses from the segments.
     pub(super) behind_in_line: tokio::sync::Mutex<()>,
 }
 
@@ -32,8 +32,8 @@ impl Drop for Waits<'_> {
 }
 
 impl SocketControl {
-    /// The socket is not read until `room` is there: else HTTP/2 would take in a whole window of each connection meanwhile. Nor are pings,
-    /// so that must be soon, and must not depend on anything that the client sends.
+    /// Pauses reading from the socket until the future completes. Otherwise HTTP/2 would buffer a whole window per
+    /// connection. Pings are not read either, so the future must complete soon and must not depend on the client.
     pub async fn paused_for<T>(&self, room: impl Future<Output = T>) -> T {
         self.waiting.fetch_add(1, Ordering::SeqCst);
         let _waits = Waits(self);
@@ -52,12 +52,12 @@ impl SocketControl {
         Poll::Ready(())
     }
 
-    /// Ends the connection, with all its calls and all that they hold.
+    /// Closes the connection, which ends its calls and frees their memory.
     pub fn close(&self) {
         self.closed.notify_waiters();
     }
 
-    /// Ends at the next [`Self::close`] after this call.
+    /// Completes at the next [`Self::close`] after this call.
     pub fn closed(&self) -> Notified<'_> {
         self.closed.notified()
     }

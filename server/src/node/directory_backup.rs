@@ -1,10 +1,10 @@
-//! The newest directory that the observers showed this node, kept for the day on which they lose theirs (M5).
+//! A local backup of the observers' newest directory, from which they can rebuild it if they lose theirs (protocol M5).
 //!
 //! ```text
 //! <data_dir>/DIRECTORY   FileHeader 32 · length u64 LE · crc32c u32 LE of what follows · DirectoryState (protobuf)
 //! ```
-//! Written beside, flushed, renamed, on a thread of its own: the loop waits for no disk. What cannot be read is none: the
-//! observers show it again.
+//! A dedicated thread replaces the file atomically, so the event loop never waits for the disk. An unreadable file
+//! counts as no backup, and the observers send the directory again.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -17,7 +17,7 @@ use quorate_proto::file_header::{FileHeader, FileKind, FILE_HEADER_LEN};
 const FILE: &str = "DIRECTORY";
 const FIXED: usize = FILE_HEADER_LEN + 8 + 4;
 
-/// What an earlier start kept; empty if nothing.
+/// Loads the backup. Empty if there is none.
 pub fn load(dir: &Path) -> Bytes {
     match fs::read(dir.join(FILE)) {
         Ok(bytes) => parse(&bytes).unwrap_or_else(|| {
@@ -28,22 +28,22 @@ pub fn load(dir: &Path) -> Bytes {
     }
 }
 
-/// Keeps the newest one.
+/// Writes the backup in the background.
 #[derive(Debug)]
 pub struct Keeper {
     jobs: mpsc::Sender<Bytes>,
 }
 
 impl Keeper {
-    /// Starts the thread; it ends with the keeper.
+    /// Starts the thread, which ends when this is dropped.
     ///
     /// # Errors
-    /// No more threads.
+    /// The thread cannot be started.
     pub fn start(dir: PathBuf) -> io::Result<Self> {
         let (jobs, work) = mpsc::channel::<Bytes>();
         let run = move || {
             while let Ok(first) = work.recv() {
-                // Only the newest of those that gathered is worth a write.
+                // Skip versions that are already superseded.
                 let newest = work.try_iter().last().unwrap_or(first);
                 if let Err(error) = save(&dir, &newest) {
                     tracing::warn!(%error, "the observers' directory could not be kept");
@@ -54,7 +54,7 @@ impl Keeper {
         Ok(Self { jobs })
     }
 
-    /// Keeps this one in place of older ones.
+    /// Replaces the backup.
     pub fn keep(&self, directory: Bytes) {
         // The thread lives as long as this queue.
         let _ = self.jobs.send(directory);

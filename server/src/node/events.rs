@@ -1,4 +1,4 @@
-//! Everything that happens to the node comes through one mailbox: this is what it holds, and who puts it there.
+//! The events in the node's mailbox, and the adapters through which other threads post them.
 
 use std::path::PathBuf;
 use std::sync::Weak;
@@ -17,12 +17,12 @@ use crate::storage::DataKeys;
 use crate::storage::KeyNotice;
 use crate::storage::{Scrubber, StorageNotice};
 
-/// Frames of peers are not read while this many events wait.
+/// Peer connections are not read while this many events are queued.
 pub(super) const MAILBOX: usize = 65_536;
 
-/// One thing that happened.
+/// An input of the event loop.
 pub enum ShellEvent {
-    /// As the core takes it.
+    /// An event that goes to the core unchanged.
     Core(NodeEvent),
     /// From a client.
     Request(CoreRequest),
@@ -34,13 +34,13 @@ pub enum ShellEvent {
     Keys(KeyNotice),
     /// From the write-ahead log.
     Wal(WalNotice),
-    /// The write-ahead log or the storage failed (B3). The process ends within 200 ms.
+    /// The WAL or the storage failed. The process exits within 200 ms (protocol B3).
     Poisoned(String),
-    /// The write-ahead log was found damaged by reading it back (B6).
+    /// The WAL was found damaged (protocol B6).
     LogDamaged(String),
-    /// A write found no room; it is tried again (B5).
+    /// A write failed for lack of space, and is being retried (protocol B5).
     DiskFull,
-    /// Stop in order.
+    /// Drain and shut down.
     Terminate,
 }
 
@@ -50,10 +50,10 @@ impl From<CoreRequest> for ShellEvent {
     }
 }
 
-/// A log line gets this long to be written.
+/// Time allowed for writing the last log line.
 const LAST_LINE: std::time::Duration = std::time::Duration::from_millis(50);
 
-/// What the write-ahead log tells.
+/// Posts the WAL's notices.
 pub(super) struct FromWal {
     pub post: Post<ShellEvent>,
     pub data_dir: PathBuf,
@@ -77,7 +77,8 @@ impl WalNotices for FromWal {
     }
 
     fn hung(&self, since: std::time::Duration) {
-        // The leaders are gone since the first second (B4). A log line may hang with the disk: nobody waits for it.
+        // The leaders stepped down after one second (protocol B4). Logging may hang with the disk, so do it on another
+        // thread.
         let line = move || tracing::error!(?since, "a flush of the write-ahead log hangs: leaving with status 75");
         let _ = std::thread::Builder::new().name("last-line".to_owned()).spawn(line).map(|line| {
             std::thread::sleep(LAST_LINE);
@@ -96,19 +97,19 @@ pub(super) fn from_storage(post: Post<ShellEvent>, data_dir: PathBuf) -> impl Fn
     }
 }
 
-/// B3: closes fences through the shell, leaves a marker, and ends the process with status 74 within 200 ms.
+/// Closes the fences, marks the WAL as suspect, and exits with status 74 within 200 ms (protocol B3).
 fn fail(post: &Post<ShellEvent>, data_dir: &std::path::Path, reason: &str) {
     exit_on_poison();
     post.push(ShellEvent::Poisoned(reason.to_owned()));
     let marker = data_dir.join(SUSPECT_FILE);
     let reason = reason.to_owned();
-    // The disk that failed may hang: nobody waits for this. The exit status says the same to the supervisor.
+    // The failed disk may hang, so do not wait. The exit status carries the same information to the supervisor.
     let _ = std::thread::Builder::new().name("marker".to_owned()).spawn(move || {
         let _ = std::fs::write(marker, reason);
     });
 }
 
-/// B6: a damaged log is everybody's. The next start takes it for suspect; this process leads nothing any more.
+/// Marks the WAL as suspect for the next start, and stops this process from leading (protocol B6).
 pub(super) fn log_damaged(post: &Post<ShellEvent>, dir: &std::path::Path, damage: String) {
     let marker = dir.join(SUSPECT_FILE);
     let written = std::fs::write(&marker, &damage).and_then(|()| std::fs::File::open(&marker)?.sync_all());
@@ -118,7 +119,7 @@ pub(super) fn log_damaged(post: &Post<ShellEvent>, dir: &std::path::Path, damage
     post.push(ShellEvent::LogDamaged(damage));
 }
 
-/// What peers tell.
+/// Posts the transport's events.
 pub(super) struct FromPeers {
     pub post: Post<ShellEvent>,
     pub wal: Weak<Wal>,
@@ -141,12 +142,11 @@ impl PeerSink for FromPeers {
     }
 
     fn snapshot_refused(&self, _peer: NodeId, group: GroupId) {
-        // The receiver tests every file. Without this, damage here would be found by the next pass, a day later.
+        // The receiver verifies every file, so a refusal hints at local damage. Scrub now, not in the next daily pass.
         self.scrubber.look_at(self.keys.of(group));
     }
 
     fn snapshot_resumed(&self, _peer: NodeId, bytes: u64) {
-        // Rare: no handle is kept for it.
         metrics::counter!("quorate_snapshot_bytes_kept_total").increment(bytes);
     }
 

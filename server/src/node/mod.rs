@@ -34,16 +34,15 @@ use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::supervisor::{end_with, ENV_DIE_WITH};
 
-/// The core gets a tick this often. Its finest deadline is the candidate's retry of 50 ms (P2).
+/// The core's tick interval. Its finest deadline is a candidate's retry after 50 ms (protocol P2).
 const TICK: Duration = Duration::from_millis(10);
-/// After the last turn, connections get this long to end by themselves.
+/// Time allowed for each runtime's threads to stop.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// Runs a data node until it is told to stop (SIGTERM, SIGINT) or must stop.
+/// Runs a data node until it receives SIGTERM or SIGINT, or has to stop.
 ///
 /// # Errors
-/// Everything that keeps it from starting, and what made it stop; `ServerError::exit_code` tells the supervisor
-/// whether a restart can help.
+/// Why it could not start or had to stop. [`ServerError::exit_code`] tells the supervisor whether a restart can help.
 pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
     install_abort_hook();
     config.validate()?;
@@ -55,7 +54,7 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
     allow_open_files();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        // Snapshots are received on threads of their own: a few at a time are enough.
+        // These threads receive snapshots.
         .max_blocking_threads(8)
         .build()
         .map_err(|e| ServerError::io("cannot start the runtime", e))?;
@@ -67,7 +66,7 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
         .map_err(|e| ServerError::io("cannot start the client threads", e))?;
     let result = runtime.block_on(run(config, client_io.handle().clone()));
     client_io.shutdown_timeout(LAST_WORDS);
-    // What is left are connections and blocking reads that nobody waits for.
+    // Only peer connections and abandoned blocking reads remain.
     runtime.shutdown_timeout(LAST_WORDS);
     if let Err(error) = &result {
         tracing::error!(%error, "stopped");

@@ -1,9 +1,9 @@
-//! Checks the data directory of a node that does not run, as its next start would read it, and changes nothing in it.
+//! Checks the data directory of a stopped node, as its next start would read it. Changes nothing.
 //!
 //! ```text
 //!   lock, identity ─► log: every checksum, then what it holds ─► per replica: checkpoint ─► segments, indexes, key files, digest chain
 //! ```
-//! Where the log cannot be read nobody knows how far the files of a partition were flushed: they are then named as not checked.
+//! If the WAL is unreadable, the flushed lengths of the partitions' files are unknown. They are reported as unchecked.
 
 use std::fmt::Display;
 use std::ops::ControlFlow;
@@ -26,11 +26,11 @@ use crate::storage::{self, Checkpoint, Fault, Found, Reading, Stored, CHECKPOINT
 /// What was found in a data directory.
 #[derive(Clone, Debug)]
 pub struct CheckedDir {
-    /// Whose it is.
+    /// The node that owns it.
     pub identity: Identity,
-    /// Damage that is not one partition's.
+    /// Damage that does not belong to one partition.
     pub faults: Vec<String>,
-    /// Nothing wrong, but good to know.
+    /// Observations that are not faults.
     pub remarks: Vec<String>,
     /// Each replica that has a log here.
     pub partitions: Vec<CheckedPartition>,
@@ -49,33 +49,33 @@ pub struct CheckedPartition {
     pub group: GroupId,
     /// The replica.
     pub replica: ReplicaId,
-    /// First offset that may still be read …
+    /// The low watermark.
     pub first: Offset,
-    /// … and the offset after the last record that the files are answerable for.
+    /// The offset after the last checkpointed record.
     pub end: Offset,
-    /// What came later stands in the write-ahead log: so many records, also those that may turn out to be duplicates. They were checked there.
+    /// Later records, which were checked in the WAL. Includes those that may turn out to be duplicates.
     pub logged: u64,
     /// The digest chain at `end`, computed from the files, in hexadecimal; `None`: no records, or damage before it.
     pub digest: Option<String>,
-    /// What its files do not have.
+    /// Damaged or missing ranges.
     pub faults: Vec<Fault>,
 }
 
 impl CheckedDir {
-    /// Nothing is damaged, and everything was looked at.
+    /// Whether everything was checked and nothing is damaged.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.faults.is_empty() && self.unchecked.is_empty() && self.partitions.iter().all(|p| p.faults.is_empty())
     }
 }
 
-/// Checks the data directory `dir`, whose log lies in `wal`. `progress` is told of the bytes read, and of those to be read.
+/// Checks the data directory `dir` and its WAL in `wal`. `progress` gets the bytes read and the total.
 ///
 /// # Errors
-/// A node runs on it, it is none of a data node, or the system refuses to read it.
+/// A node is running on the directory, it is not a data node's, or it cannot be read.
 pub fn check(dir: &Path, wal: &Path, progress: &mut dyn FnMut(u64, u64)) -> Result<CheckedDir, ServerError> {
     let fault = |what: String| ServerError::DataDir { path: dir.to_owned(), what };
-    // Kept until the end: nobody starts on it meanwhile.
+    // Holding this prevents a node from starting meanwhile.
     let idle = Idle::open(dir).map_err(|error| fault(error.to_string()))?;
     let identity = idle.identity().clone();
     if identity.kind != NodeKind::Server {
@@ -163,7 +163,7 @@ struct Replica {
 }
 
 impl Replica {
-    /// `None` for what is no replica's, which is told in `found`.
+    /// Returns `None`, and reports why in `found`, if the log belongs to no replica.
     fn of(partitions: &Path, key: GroupId, mut log: RecoveredGroup, found: &mut CheckedDir) -> Option<Self> {
         let assignment = log.kv.remove(ASSIGNMENT).map(decode_assignment);
         let assignment = match assignment {

@@ -1,5 +1,5 @@
-//! What readers need of a partition, outside the core: its view, the word that says how long it may serve (F1),
-//! and on leaders the tail cache.
+//! What readers need of a partition, outside the core: its watermarks and role, its fence (protocol F1), and on a
+//! leader the tail cache.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,9 +20,9 @@ const PARTITION_TAIL_BYTES: u64 = 16 << 20;
 pub struct PartitionView {
     /// Its identity.
     pub assignment: Assignment,
-    /// Under which its files lie.
+    /// The storage ID of its files.
     pub key: GroupId,
-    /// Changed: new records, another role, or serving ended. Long polls wait here.
+    /// Notified on new records, a role change, or the end of serving. Long polls wait here.
     pub changed: Notify,
     /// Bytes of this partition that wait for the storage thread.
     pub storage_waiting: Arc<AtomicU64>,
@@ -40,18 +40,17 @@ struct State {
 
 #[derive(Debug)]
 struct Cached {
-    /// How much all partitions had cached before it, since the start.
+    /// Bytes that all partitions had cached before this batch.
     at: u64,
     batch: StoredBatch,
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    // Every critical section leaves the state whole.
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Bytes that all tail caches of the node hold, and may hold. What was cached first goes first, whoever's it is: partitions at rest take
-/// no room from busy ones.
+/// The size limit of all tail caches together. The oldest batches are evicted first, whichever partition they belong
+/// to.
 #[derive(Debug)]
 pub struct TailBudget {
     used: AtomicU64,
@@ -78,12 +77,12 @@ impl TailBudget {
         self.tails.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Frees a sixteenth at least, so that not every batch has to look at all partitions. Call it without any of their locks.
+    /// Frees at least a sixteenth, so that not every append scans all partitions. Call it without holding their locks.
     fn make_room(&self) {
         let (cached, enough) = (self.cached.load(Ordering::Relaxed), self.limit - self.limit / 16);
         let mut tails = self.tails();
         tails.retain(|tail| tail.strong_count() > 0);
-        // Much of what was cached since then is gone already: first what is older than many times the limit.
+        // Much of the recent data may be evicted already, so start with a wide window and narrow it.
         for window in [64, 16, 4, 1].map(|times| enough.saturating_mul(times)) {
             for tail in tails.iter().filter_map(Weak::upgrade) {
                 let mut state = lock(&tail);
@@ -145,13 +144,13 @@ impl PartitionView {
         lock(&self.state)
     }
 
-    /// F1's word: serve before this instant.
+    /// The partition may be served before this instant (protocol F1).
     #[must_use]
     pub fn serve_until(&self) -> BootTime {
         BootTime(self.serve_until.load(Ordering::Acquire))
     }
 
-    /// New value of F1's word. Zero wakes the readers: they must answer a refusal.
+    /// Moves the fence. Zero wakes the long polls, which then refuse.
     pub fn set_serve_until(&self, until: BootTime) {
         self.serve_until.store(until.0, Ordering::Release);
         if until == BootTime::ZERO {
@@ -176,7 +175,7 @@ impl PartitionView {
         self.changed.notify_waiters();
     }
 
-    /// Applied entries. Only leaders cache: nobody reads from the others.
+    /// Caches applied entries. Only leaders cache, because followers serve no reads.
     pub fn append(&self, entries: &[AppliedEntry]) {
         let mut state = self.state();
         if state.view.role != Role::Leader {
@@ -198,7 +197,7 @@ impl PartitionView {
         }
     }
 
-    /// The files were replaced: what is cached belongs to the past.
+    /// Empties the tail cache, because the files were replaced.
     pub fn forget(&self) {
         let mut state = self.state();
         self.clear(&mut state);
@@ -210,8 +209,8 @@ impl PartitionView {
         state.tail = VecDeque::new();
     }
 
-    /// Reads from `offset`, about `max` bytes but at least one batch, and tells the view that goes with it. What reaches to the end of
-    /// the log and has fewer than `min` bytes is not there yet.
+    /// Reads about `max` bytes from `offset`, at least one batch, together with the matching view. A read that reaches
+    /// the high watermark with fewer than `min` bytes is empty.
     #[must_use]
     pub fn read(&self, offset: Offset, max: usize, min: usize) -> (View, Tail) {
         let state = self.state();
@@ -243,12 +242,12 @@ impl PartitionView {
         let batches = state.tail.range(first..first + count);
         let pieces: Vec<Bytes> =
             batches.flat_map(|Cached { batch, .. }| [&batch.prefix, &batch.body]).cloned().collect();
-        // The shard does not wait for the copy, which a thread of low priority may be making.
+        // Copy without the lock, so that the event loop does not wait.
         drop(state);
         (view, Tail::Found(pieces.concat().into(), next))
     }
 
-    /// Test of F1 for a read that was made in `term` (F2).
+    /// Whether a read made in `term` may be answered now (protocol F1, F2).
     #[must_use]
     pub fn serves(&self, now: BootTime, term: Term) -> bool {
         let view = self.view();
@@ -260,14 +259,14 @@ fn size(batch: &StoredBatch) -> u64 {
     (batch.prefix.len() + batch.body.len()) as u64
 }
 
-/// All hosted partitions, by name and by group.
+/// All hosted partitions, by name.
 #[derive(Debug, Default)]
 pub struct Views {
     by_name: RwLock<BTreeMap<String, BTreeMap<u32, Arc<PartitionView>>>>,
 }
 
 impl Views {
-    /// Adds a partition; a re-created namesake takes the place of the older one.
+    /// Adds a partition. A re-created topic replaces the old one.
     pub fn insert(&self, view: &Arc<PartitionView>) {
         let mut names = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
         let topic = names.entry(view.assignment.topic.clone()).or_default();

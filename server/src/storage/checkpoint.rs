@@ -1,7 +1,7 @@
-//! A partition's checkpoint: what of its files is flushed, and the machine's state that goes with it.
+//! A partition's checkpoint: the flushed lengths of its files, and the state machine's matching state.
 //!
-//! It is a key–value of the group in the write-ahead log, in the same write as the compaction that it allows
-//! (`3-architecture`, storage): atomic, without a flush of its own.
+//! It is stored as a key-value pair of the group in the WAL, in the same write as the compaction that it allows. So it
+//! is atomic and needs no flush of its own.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use quorate_proto::ids::{LogIndex, Offset, Term};
 
 use super::error::StorageError;
 
-/// Under this key the checkpoint stands in the write-ahead log.
+/// The checkpoint's key in the WAL.
 pub const CHECKPOINT_KEY: &str = "checkpoint";
 
 const SCHEMA: u32 = 1;
@@ -53,7 +53,7 @@ impl StoredSegment {
     }
 }
 
-/// The part of a machine's state (`PartitionState`, by its tags) that says where the digest chain stands.
+/// The fields of the state machine's `PartitionState` that the storage needs, with the same tags.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Chained {
     #[prost(uint64, tag = "5")]
@@ -86,7 +86,7 @@ pub struct Checkpoint {
     /// Key runs in order.
     #[prost(message, repeated, tag = "7")]
     pub runs: Vec<FileLength>,
-    /// The machine (`PartitionState` without keys).
+    /// The state machine (`PartitionState` without keys).
     #[prost(bytes = "bytes", tag = "8")]
     pub state: Bytes,
 }
@@ -117,7 +117,7 @@ impl Checkpoint {
         self.encode_to_vec().into()
     }
 
-    /// From what was stored; `place` is for the texts of errors.
+    /// Decodes a stored checkpoint. The path appears in errors.
     ///
     /// # Errors
     /// `Newer`, naming the schema, or `Corrupt`.
@@ -147,13 +147,13 @@ impl Checkpoint {
         Offset(self.next_offset)
     }
 
-    /// The digest chain there, as the machine computed it.
+    /// The digest at that offset, as the state machine computed it.
     #[must_use]
     pub fn digest(&self) -> Option<Digest> {
         Digest::from_slice(&Chained::decode(self.state.clone()).ok()?.digest)
     }
 
-    /// First offset that may still be read, as the machine knew it.
+    /// The state machine's low watermark.
     #[must_use]
     pub fn low_watermark(&self) -> Offset {
         Offset(Chained::decode(self.state.clone()).map_or(0, |state| state.low_watermark))

@@ -7,7 +7,7 @@ use quorate_host::space::passes;
 /// A failed operation of the storage.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// The system refused: after a write, the disk cannot be trusted (B3).
+    /// An I/O error. After a failed write the disk cannot be trusted (protocol B3).
     #[error("{what} {path}: {source}")]
     Io {
         /// What was tried.
@@ -17,18 +17,17 @@ pub enum StorageError {
         /// What the system said.
         source: std::io::Error,
     },
-    /// Bytes on disk are not what was written. Never served (B6).
+    /// The bytes on disk are not those that were written. They are never served (protocol B6).
     #[error("{path} is damaged{}: {what}", at_byte(*position))]
     Corrupt {
         /// Which file.
         path: PathBuf,
         /// Where; 0 for the whole of it.
         position: u64,
-        /// How it shows.
+        /// The symptom.
         what: String,
     },
-    /// Written by a newer version. Not damage: the files stay as they are, and the node does not start (`3-architecture`,
-    /// change).
+    /// Written by a newer version. The files stay untouched, and the node does not start.
     #[error("{path}: {what}")]
     Newer {
         /// Which file.
@@ -63,7 +62,7 @@ impl StorageError {
         move |source| Self::Io { what, path: path.to_owned(), source }
     }
 
-    /// A flush that failed, whatever for: "no room" here is no reason to wait for room (B3, B5).
+    /// A failed flush. It is never retried, even if the cause is a full disk (protocol B3, B5).
     pub(super) fn flush(path: &Path) -> impl FnOnce(std::io::Error) -> Self + '_ {
         move |source| {
             let source = if passes(&source) { std::io::Error::other(source) } else { source };
@@ -71,7 +70,7 @@ impl StorageError {
         }
     }
 
-    /// A place that cannot be read is damaged: the rest of the disk may well be in order (B6).
+    /// A failed read counts as damage to that file. The rest of the disk may be healthy (protocol B6).
     pub(super) fn unreadable(path: &Path, position: u64) -> impl FnOnce(std::io::Error) -> Self + '_ {
         move |error| match passes(&error) {
             true => Self::io("cannot read", path)(error),

@@ -1,4 +1,4 @@
-//! What every file of the storage begins with, and durable directory changes.
+//! The header of every storage file, and durable directory operations.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -35,19 +35,18 @@ pub(super) fn check_header(file: &File, path: &Path, kind: FileKind) -> Result<(
     }
 }
 
-/// Opens a file of a partition for a reader that may take its time. While anybody has one open so, its content stays, also when it
-/// was deleted meanwhile ([`super::trash`]).
+/// Opens a file with a shared lock. While it is open, its content survives deletion ([`super::trash`]).
 pub(super) fn open_shared(path: &Path) -> std::io::Result<File> {
     let file = File::open(path)?;
-    // It is being taken down: its name was gone an instant after it was found.
+    // The file was deleted just after it was opened.
     flock(&file, FlockOperation::NonBlockingLockShared).map_err(|_| std::io::ErrorKind::NotFound)?;
     Ok(file)
 }
 
-/// So long, and so often, for a free place in the table of open files.
+/// The delay and the number of retries while the process is out of file descriptors.
 const FILES_RETRY: (Duration, u32) = (Duration::from_millis(50), 600);
 
-/// Makes the names in `dir` durable. A full table of open files is no fault of the disk: it is waited for.
+/// Flushes a directory. Running out of file descriptors is not a disk failure, so it is retried.
 pub(super) fn sync_dir(dir: &Path) -> Result<(), StorageError> {
     let mut tries = 0;
     let opened = loop {

@@ -1,4 +1,4 @@
-//! What the rest of the node asks of the storage thread: commands, over a queue bounded in bytes.
+//! The interface to the storage thread: a queue of commands. Groups are named by their storage IDs.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,7 +23,7 @@ use super::snapshot::incremental::Own;
 use super::snapshot::parts::SnapshotFile;
 use super::snapshot::staging::Whole;
 
-/// Appends are held back until a tick, any other command, or this many bytes.
+/// Appends are buffered until the next tick, any other command, or this many bytes.
 const HELD_BYTES: u64 = 128 * 1024;
 
 /// Appends that the thread was not woken for yet.
@@ -55,7 +55,7 @@ pub(super) enum Command {
     Stop,
 }
 
-/// They see all that was appended before them.
+/// A read sees every append that was queued before it.
 pub(super) enum Read {
     Segment { offset: Offset, reply: Sender<Result<Option<SegmentView>, StorageError>> },
     KeyRuns { reply: Sender<Result<(PathBuf, Vec<FileLength>), StorageError>> },
@@ -85,7 +85,7 @@ impl StorageHandle {
         Self { commands, waiting, held: Arc::default(), stopping, busy }
     }
 
-    /// How long the disk of records and keys has hung; zero if it does not (B4).
+    /// How long the storage disk has hung, or zero (protocol B4).
     #[must_use]
     pub fn hung(&self) -> Duration {
         self.busy.hung()
@@ -128,8 +128,8 @@ impl StorageHandle {
         }
     }
 
-    /// Hands over what is held back. To be called at every tick: nothing waits for these writes (the log has the
-    /// entries, readers at the end have the tail cache), so a wake-up of the thread for each entry would be for nothing.
+    /// Sends the buffered appends. Call it on every tick. No client waits for these writes, because the WAL and the
+    /// tail cache have the entries, so waking the thread for each one would be wasted.
     pub fn write_held(&self) {
         let mut held = self.held.lock().expect("no thread panics while it holds the queue");
         for command in held.commands.drain(..) {
@@ -138,7 +138,7 @@ impl StorageHandle {
         held.bytes = 0;
     }
 
-    /// Something is held back until the next tick.
+    /// Whether appends are buffered.
     #[must_use]
     pub fn holds(&self) -> bool {
         !self.held.lock().expect("no thread panics while it holds the queue").commands.is_empty()
@@ -160,27 +160,27 @@ impl StorageHandle {
         self.send(Command::BuildSnapshot { group, to });
     }
 
-    /// Puts the staged snapshot at `index` in place, `state` being the machine in it; then `Installed`.
+    /// Installs the staged snapshot at `index`, with `state` as its state machine. Then `Installed`.
     pub fn install(&self, group: GroupId, index: LogIndex, state: Bytes) {
         self.send(Command::Install { group, index, state });
     }
 
-    /// The snapshot at `index` came, and nobody installs it.
+    /// Deletes the staged snapshot at `index`, which the core has refused.
     pub fn discard(&self, group: GroupId, index: LogIndex) {
         self.send(Command::Discard { group, index });
     }
 
-    /// What a transfer set away is taken down, a little at a time.
+    /// Deletes the group's abandoned snapshot transfers.
     pub(super) fn clean(&self, group: GroupId) {
         self.send(Command::Clean { group });
     }
 
-    /// The log names the installed generation durably: older ones can go.
+    /// Deletes older generations. Call it once the installed snapshot is durable in the WAL.
     pub fn retire(&self, group: GroupId) {
         self.send(Command::Retire { group });
     }
 
-    /// The log names the group's checkpoint at `index` durably: files that it leaves out can go.
+    /// Deletes the files that the checkpoint at `index` omits. Call it once that checkpoint is durable in the WAL.
     pub fn covered(&self, group: GroupId, index: LogIndex) {
         self.send(Command::Covered { group, index });
     }
@@ -190,7 +190,7 @@ impl StorageHandle {
         self.send(Command::Survey { group, low });
     }
 
-    /// What is appended from here on stands in a new segment.
+    /// Starts a new segment for later appends.
     pub fn roll(&self, group: GroupId) {
         self.send(Command::Roll { group });
     }
@@ -207,11 +207,10 @@ impl StorageHandle {
         answer.recv().ok()
     }
 
-    /// Flushes everything that was appended to the group before, and describes its segments: what is read back then is what the
-    /// disk has.
+    /// Flushes all earlier appends of the group, and describes its files for verification.
     ///
     /// # Errors
-    /// `Corrupt` if its files were found damaged before, `UnknownGroup`, `Stopped`.
+    /// `Corrupt` if its files are known to be damaged, `UnknownGroup`, or `Stopped`.
     pub async fn flushed(&self, group: GroupId) -> Result<Stored, StorageError> {
         let (reply, answer) = oneshot::channel();
         self.send(Command::Flushed { group, reply });
@@ -223,26 +222,26 @@ impl StorageHandle {
         self.send(Command::Damaged { group, reason });
     }
 
-    /// Makes a snapshot that was received whole and flushed a generation of the group's files, and names it. Blocks.
+    /// Turns a complete, flushed snapshot into a new generation of the group's files. Blocks.
     ///
     /// # Errors
-    /// `UnknownGroup` if its replica is gone, `Stopped`, or what the disk says.
+    /// `UnknownGroup` if the replica is gone, `Stopped`, or an I/O error.
     pub(super) fn place(&self, group: GroupId, whole: Whole) -> Result<Checkpoint, StorageError> {
         let (reply, answer) = std::sync::mpsc::channel();
         self.send(Command::Place { group, whole, reply });
         answer.recv().unwrap_or(Err(StorageError::Stopped))
     }
 
-    /// A snapshot is in its place, and its keys are in the index: its manifest, which names its generation.
+    /// Registers a snapshot whose files and key index blocks are ready for installation.
     pub(super) fn staged(&self, group: GroupId, checkpoint: Checkpoint) {
         self.send(Command::Staged { group, checkpoint });
     }
 
-    /// The segment that holds the record at `offset`, to be read by the caller; `None`: there is no such record yet.
-    /// Blocks: not for the thread that owns the sockets.
+    /// The segment that holds the record at `offset`, or `None` if there is no such record yet. Blocks, so do not call
+    /// it on a runtime's thread.
     ///
     /// # Errors
-    /// `Corrupt` for damage (B6), `BelowFirst`, `UnknownGroup`, or what the disk says.
+    /// `Corrupt`, `BelowFirst`, `UnknownGroup`, or an I/O error.
     pub fn segment(&self, group: GroupId, offset: Offset) -> Result<Option<SegmentView>, StorageError> {
         let (reply, answer) = std::sync::mpsc::channel();
         self.send(Command::Read { group, read: Read::Segment { offset, reply } });

@@ -1,17 +1,17 @@
-//! Since when the thread that owns the files is at one command: a disk that hangs lets nobody else know (B4). The log may lie on
-//! another one, which is well.
+//! Detects a hung storage disk by timing the storage thread's current command (protocol B4). The WAL may be on another,
+//! healthy disk, so its own check is not enough.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// A flush of much on a busy disk takes seconds, and nobody waits for it: only what lasts longer than this is a disk that hangs.
+/// A large flush on a busy disk can take seconds. Only a command that takes longer than this counts as hung.
 const HANGS_AFTER: Duration = Duration::from_secs(10);
 
-/// One thread begins and ends, others look.
+/// Written by the storage thread, read by others.
 #[derive(Debug)]
 pub(super) struct Busy {
     base: Instant,
-    /// Milliseconds after the base, and one; zero: at rest.
+    /// Start of the current command in milliseconds after `base`, plus one. Zero while idle.
     since: AtomicU64,
 }
 

@@ -1,16 +1,18 @@
-//! Storage of a data node: one thread owns the files of all partitions. Readers get a [`SegmentView`] from it and read on
-//! threads of their own (`catch_up`).
+//! The storage of a data node. One thread (`worker`, reached through `handle`) owns the files of all partitions.
+//! Readers get a [`SegmentView`] from it and read on their own threads.
 //!
 //! ```text
-//!   data_dir/partitions/<group id>/<generation>/<base offset>.segment   applied entries (frame.rs)
-//!                                               <base offset>.index     where to begin to look in it (index.rs)
-//!                                               <number>.keys           key runs (runs.rs)
-//!                      removed/                             files that are being taken down (trash.rs)
-//!   checkpoint (checkpoint.rs): key–value of the group in the write-ahead log
+//!   partitions/<storage id>/<generation>/<base offset>.segment   applied entries            segment/
+//!                                        <base offset>.index     sparse index               segment/
+//!                                        <number>.keys           idempotency keys           keys/
+//!                           incoming/                            a snapshot being received  snapshot/
+//!              removed/                                          files being deleted        trash
+//!   index/                                                       the key index              keys/
 //! ```
-//! The shell sends commands over a queue bounded in bytes and gets [`StorageNotice`]s. Appends are buffered by the
-//! system; only a checkpoint flushes. What lies after a checkpoint is cut off at start and appended again from the
-//! write-ahead log, so a torn tail is never looked at.
+//! `partition` keeps one partition's files in step with its `checkpoint`, and `integrity` detects damage.
+//!
+//! The shell queues commands and receives [`StorageNotice`]s. Only checkpointed data count as durable. Anything after
+//! the checkpoint is truncated at startup and appended again from the WAL, so a torn tail is never read.
 
 mod checkpoint;
 mod error;

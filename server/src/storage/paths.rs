@@ -1,4 +1,4 @@
-//! The folders of a partition: its own, one for each generation, and that of a snapshot on its way in.
+//! The folders of a partition: its own, one per generation, and one for an incoming snapshot.
 
 use std::path::{Path, PathBuf};
 

@@ -1,8 +1,7 @@
-//! Under which key the data of a replica lie, in the write-ahead log and among the files.
+//! Storage IDs: the numbers under which replicas' data are kept in the WAL and in `partitions/`.
 //!
-//! The replicas that a partition was made with use their group's number: a node hosts one of them. A replica that joined
-//! later (M1) uses a number of its own, so that the data of the replica whose place it takes stay untouched until it is
-//! promoted.
+//! A partition's initial replicas use their group ID, since a node hosts only one of them. A replica that joins later
+//! gets an ID of its own, so that the replica it replaces stays untouched until it is promoted (protocol M1).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -10,9 +9,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 use quorate_proto::control::Assignment;
 use quorate_proto::ids::{GroupId, ReplicaId};
 
-/// Set in the keys of replicas that joined later. Groups are counted from 1 and never get here.
+/// Set in the IDs of replicas that joined later. Group IDs never reach it.
 const JOINED: u64 = 1 << 63;
-/// Where such keys count how often the replica began anew because its log was gone.
+/// The position of the bits that count how often the replica started over because its log was lost.
 const ANEW: u32 = 56;
 
 #[derive(Debug, Default)]
@@ -20,11 +19,11 @@ struct Inner {
     by_replica: BTreeMap<(GroupId, ReplicaId), GroupId>,
     /// The replica of each group that is hosted now, or was last.
     current: BTreeMap<GroupId, ReplicaId>,
-    /// Keys of files whose log is gone.
+    /// IDs of files whose log is lost.
     lost: BTreeSet<GroupId>,
 }
 
-/// All keys of a node. Shared with the threads that receive snapshots.
+/// All storage IDs of a node. Shared with the threads that receive snapshots.
 #[derive(Clone, Debug, Default)]
 pub struct DataKeys {
     inner: Arc<RwLock<Inner>>,
@@ -37,13 +36,14 @@ impl DataKeys {
         inner.by_replica.insert((group, replica), key);
     }
 
-    /// The log knows nothing of the files under these keys. They are left alone: its disk may only not be mounted.
+    /// Marks IDs whose files the WAL does not know. They are not reused, because the WAL's disk may merely be
+    /// unmounted.
     pub fn lose(&self, keys: impl IntoIterator<Item = GroupId>) {
         let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
         inner.lost.extend(keys);
     }
 
-    /// The key of a replica that is hosted from now on.
+    /// Makes a replica the hosted one of its group, and returns its ID.
     pub fn host(&self, assignment: &Assignment) -> GroupId {
         let (group, replica) = (assignment.group, assignment.replica);
         let joins = assignment.change.is_some_and(|change| change.add == replica);
@@ -55,7 +55,7 @@ impl DataKeys {
         *inner.by_replica.entry((group, replica)).or_insert(fresh)
     }
 
-    /// The key of the group's hosted replica; the group itself if none is.
+    /// The ID of the group's hosted replica, or the group ID if there is none.
     #[must_use]
     pub fn of(&self, group: GroupId) -> GroupId {
         let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
@@ -63,7 +63,7 @@ impl DataKeys {
         key.copied().unwrap_or(group)
     }
 
-    /// The key of this replica if it is hosted now.
+    /// The ID of this replica, if it is the hosted one.
     #[must_use]
     pub fn hosted(&self, group: GroupId, replica: ReplicaId) -> Option<GroupId> {
         let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
@@ -71,7 +71,7 @@ impl DataKeys {
         inner.by_replica.get(&(group, replica)).copied().filter(|_| current)
     }
 
-    /// The group whose hosted replica has this key; `None` if that replica was replaced since.
+    /// The group whose hosted replica has this ID. `None` if that replica has been replaced.
     #[must_use]
     pub fn group(&self, key: GroupId) -> Option<GroupId> {
         let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
@@ -79,7 +79,7 @@ impl DataKeys {
         known.find(|((group, replica), _)| inner.current.get(group) == Some(replica)).map(|((group, _), _)| *group)
     }
 
-    /// Forgets a replica; its key, if there are data of it.
+    /// Forgets a replica, and returns its ID if it has data.
     pub fn retire(&self, group: GroupId, replica: ReplicaId) -> Option<GroupId> {
         let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
         if inner.current.get(&group) == Some(&replica) {

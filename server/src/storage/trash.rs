@@ -1,11 +1,11 @@
-//! Where files of partitions go that are not needed any more: their names are gone at once, their content in small steps
-//! (`host/src/remover.rs`), because a file system that frees much at once makes every flush wait.
+//! Deletes files gradually. Their names disappear at once and their content in small steps, because a file system that
+//! frees much at once delays every flush.
 //!
 //! ```text
 //!  partitions/removed/<number>             a segment or key run behind the low watermark, or a whole partition
-//!                     <number>.removed     a file that is being taken down
+//!                     <number>.removed     a file that is being deleted
 //! ```
-//! What a process leaves there the next one goes on with. While the disk has little room there are no pauses.
+//! The next process finishes what this one leaves. While disk space is low, there are no pauses.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -47,7 +47,8 @@ impl Trash {
         Ok(trash)
     }
 
-    /// Files and folders of one folder: gone under their names, for good, when this returns. What is not there is gone already.
+    /// Files and folders of one folder: gone under their names, for good, when this returns. What is not there is gone
+    /// already.
     pub fn throw(&mut self, paths: &[PathBuf]) -> Result<(), StorageError> {
         let moved: Vec<PathBuf> = paths.iter().filter_map(|path| self.take_in(path)).collect();
         if let Some(parent) = paths.first().and_then(|path| path.parent()) {

@@ -1,4 +1,4 @@
-//! The storage thread: takes commands in order, does reads after writes, tells what became durable.
+//! The storage thread: executes commands in order, and reports what has become durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ use super::snapshot::staging;
 use super::trash::Trash;
 use crate::storage::keys::index::KeyIndex;
 
-/// A queue that never grew beyond this is nobody's business.
+/// A shorter queue is not reported.
 const BACKLOG_WORTH_TELLING: u64 = 4 << 20;
 
 /// A write that found no room is tried again after this long.
@@ -42,7 +42,7 @@ pub struct StorageSettings {
     pub segment_bytes: u64,
 }
 
-/// What the storage thread tells its owner.
+/// A notice for the shell. Groups are named by their storage IDs.
 #[derive(Debug)]
 pub enum StorageNotice {
     /// Everything up to the checkpoint's index is flushed.
@@ -69,7 +69,7 @@ pub enum StorageNotice {
         group: GroupId,
         /// Its checkpoint, of the new generation.
         checkpoint: Checkpoint,
-        /// The machine in it.
+        /// The state machine in it.
         image: MachineImage,
     },
     /// What lies on the disk of the group.
@@ -91,9 +91,9 @@ pub enum StorageNotice {
         /// The group.
         group: GroupId,
     },
-    /// A write found no room; it is tried again until there is some (B5).
+    /// A write failed for lack of space, and is being retried (protocol B5).
     Full,
-    /// The files of the group are damaged (B6): they serve nobody any more.
+    /// The group's files are damaged and are no longer served (protocol B6).
     Damaged {
         /// The group.
         group: GroupId,
@@ -115,7 +115,7 @@ pub struct Storage {
     damaged: BTreeMap<GroupId, String>,
     trash: Trash,
     room: Arc<AtomicU32>,
-    /// Holds old keys of the machines; `None`: every machine keeps all of its keys in memory.
+    /// Holds old keys of the state machines; `None`: every state machine keeps all of its keys in memory.
     keys: Option<KeyIndex>,
 }
 
@@ -144,7 +144,7 @@ impl Storage {
         self.keys = Some(index);
     }
 
-    /// The files of a checkpoint, and the machine in it.
+    /// The files of a checkpoint, and the state machine in it.
     fn open_files(
         &self,
         group: GroupId,
@@ -161,17 +161,17 @@ impl Storage {
         Ok((files, MachineImage { state: checkpoint.state.clone(), key_blocks, key_runs }))
     }
 
-    /// Where to put the number of the room that the disk has: files are deleted without pauses while there is little.
+    /// The shared disk space level. While space is low, files are deleted without pauses.
     #[must_use]
     pub fn room(&self) -> Arc<AtomicU32> {
         Arc::clone(&self.room)
     }
 
-    /// Brings the files of a group to what its newest checkpoint says, and yields the machine in it. Without a
-    /// checkpoint nothing of the group was ever flushed: it begins empty and is applied again from the log.
+    /// Restores a group's files to its newest checkpoint, and returns the state machine in it. Without a checkpoint the
+    /// group starts empty and is applied again from the WAL.
     ///
     /// # Errors
-    /// When files are missing, damaged, or the disk refuses. The files are then left as they are.
+    /// Files are missing or damaged, or an I/O error. The files are then left untouched.
     pub fn recover(&mut self, group: GroupId, checkpoint: Option<Bytes>) -> Result<Option<Recovered>, StorageError> {
         let recovered = self.try_recover(group, checkpoint);
         if recovered.is_err() {
@@ -197,16 +197,16 @@ impl Storage {
         Ok(Some(Recovered { checkpoint, image }))
     }
 
-    /// Leaves the files of a group alone: they are those of a replica that another one replaces, kept until it is
-    /// promoted (M1).
+    /// Leaves a group's files untouched: their replica is being replaced, and is kept until the promotion (protocol
+    /// M1).
     pub fn keep(&mut self, group: GroupId) {
         self.aside.insert(group);
     }
 
-    /// Starts the thread. `notify` is called on it and must not block.
+    /// Starts the thread. It calls `notify`, which must not block.
     ///
     /// # Errors
-    /// When the system gives no thread.
+    /// The thread cannot be started.
     pub fn start(
         self,
         notify: impl Fn(StorageNotice) + Send + 'static,
@@ -227,7 +227,7 @@ impl Storage {
 pub struct Recovered {
     /// Position and files.
     pub checkpoint: Checkpoint,
-    /// The machine there.
+    /// The state machine there.
     pub image: MachineImage,
 }
 
@@ -320,8 +320,8 @@ impl<F: Fn(StorageNotice)> Worker<F> {
         sound.filter_map(|(group, files)| files.snapshot().map(|(_, files)| (*group, files))).collect()
     }
 
-    /// B5: a full disk is no failed one. What is appended here stands in the log, so it can wait; its queue is bounded, and
-    /// publishes are refused when it is long.
+    /// A full disk is not a failed disk (protocol B5). The entries are safe in the WAL, so the write can wait.
+    /// Publishes are refused once the queue is long.
     fn when_there_is_room(
         &mut self,
         mut write: impl FnMut(&mut Self) -> Result<(), StorageError>,
@@ -410,7 +410,7 @@ impl<F: Fn(StorageNotice)> Worker<F> {
                 }
             }
             Command::Survey { group, low } => {
-                // A replica that was set aside keeps its files as they are; damage is told by `read`.
+                // A replica that was quarantined keeps its files as they are; damage is told by `read`.
                 if let Ok(held) = self.read(group, |files| files.survey(low)) {
                     (self.notify)(StorageNotice::Surveyed { group, held });
                 }

@@ -1,4 +1,5 @@
-//! Exit notices: warm streams to all observers, the newest notice sent at once and again until one has logged it.
+//! Exit notices. The supervisor keeps a stream open to every observer, and repeats the newest notice until one observer
+//! has logged it.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
-//! The supervisor process (protocol S2): parent of the node process.
+//! The supervisor: the parent of the node process (protocol S2).
 //!
-//! It starts the node, learns its exit from the kernel (pidfd), tells all observers over warm streams at once and
-//! again until one has logged it, and starts the node again. If the supervisor dies, the node goes on; the next
-//! supervisor of the same data directory finds it and watches it. Of the data disk it touches only its own file.
+//! It starts the node, learns of its exit from the kernel (pidfd), notifies all observers at once, and restarts the
+//! node. If the supervisor dies, the node keeps running, and the next supervisor of the same data directory adopts it.
 
 mod child;
 mod exit_notices;
@@ -47,11 +46,11 @@ pub struct ChildCommand {
     pub args: Vec<OsString>,
 }
 
-/// Stands over a node process until told to stop: starts it, tells the observers of its exit, starts it again.
-/// Returns the status to exit with.
+/// Runs and restarts the node process until told to stop, and notifies the observers of each exit. Returns the exit
+/// status.
 ///
 /// # Errors
-/// When the supervisor itself could not do its work.
+/// The supervisor itself failed.
 pub fn run_supervisor(config: &ServerConfig, child: &ChildCommand) -> Result<i32, ServerError> {
     config.validate()?;
     // The node appends to the same file.
@@ -78,8 +77,8 @@ enum Verdict {
     GiveUp,
 }
 
-/// S2: after 1, 2, 4 … ≤ 30 s, from 1 s again after 10 s up; not after a disk error, a refused identity, or a start
-/// that a person must mend.
+/// Restarts after 1, 2, 4 … 30 s, and after 1 s again once the node was up for 10 s. Never after a disk error, a
+/// refused identity or a configuration error (protocol S2).
 fn verdict(status: Option<i32>, up: Duration, last: Duration) -> Verdict {
     if matches!(status, Some(EXIT_DISK | EXIT_REFUSED | EXIT_CONFIG)) {
         return Verdict::GiveUp;

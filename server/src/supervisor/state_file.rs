@@ -1,7 +1,7 @@
-//! `data_dir/supervisor.pid`: the lock that makes a supervisor the only one, and what its successor must know.
+//! `data_dir/supervisor.pid`: the lock that admits only one supervisor, and the state that its successor needs.
 //!
-//! Text, `key = value` lines: `supervisor`, `node` (process ids), `secret` (shown to the observers with an exit
-//! notice; the file is readable by its owner only), `last_exit`. It is not flushed: it matters only on this boot.
+//! It has `key = value` lines: `supervisor` and `node` (process IDs), `secret` (authenticates exit notices; only the
+//! owner can read the file) and `last_exit`. It is not flushed, because it matters only until the next reboot.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};

@@ -24,21 +24,21 @@ use socket::Socket;
 use super::identity::Authenticator;
 use crate::broker::Broker;
 
-/// A client's connection that is silent for this long is pinged …
+/// A connection that is silent for this long is pinged.
 const PING_AFTER: Duration = Duration::from_secs(5);
-/// … and given up this much later: half-open ones and those that read nothing do not pile up.
+/// It is closed if the ping is not answered in this time.
 const PING_LOST: Duration = Duration::from_secs(5);
-/// HTTP/2 window of a stream, for bulk …
+/// The HTTP/2 flow-control window of a stream.
 const WINDOW: u32 = 4 << 20;
-/// … and of a connection: a few streams that stand still do not stop the others.
+/// The window of a connection. It is larger, so that a few stalled streams do not block the others.
 const CONNECTION_WINDOW: u32 = 4 * WINDOW;
-/// HTTP/2 frames, for bulk: fewer system calls for a busy producer. …
+/// Large HTTP/2 frames save system calls for a busy producer.
 const FRAME: u32 = 256 << 10;
-/// … But each connection keeps a buffer for the longest that it has had, so those that come when so many are there …
+/// Each connection keeps a buffer for its largest frame, so only this many connections get large frames.
 const FEW: usize = 64;
-/// … get these.
+/// The frame size for further connections.
 const SHORT_FRAME: u32 = 32 << 10;
-/// Calls at a time on one connection: bounds what one client can have waiting.
+/// Concurrent calls per connection.
 const STREAMS: u32 = 1_024;
 
 /// Serves `routes` until the node is `closing`.
@@ -84,7 +84,7 @@ fn spawn_connection(Accepted { stream, slot }: Accepted, open: Arc<()>, routes: 
             let mut connection = std::pin::pin!(connection);
             tokio::select! {
                 ended = &mut connection => ended,
-                // The receiver is kept until the last call has ended: its sender can wait for that.
+                // Pass a clone, so that the task holds a receiver until its last call has ended.
                 () = closed(closing.clone()) => {
                     connection.as_mut().graceful_shutdown();
                     connection.await
@@ -101,7 +101,7 @@ fn spawn_connection(Accepted { stream, slot }: Accepted, open: Arc<()>, routes: 
     });
 }
 
-/// One call, whose answer begins within its deadline or not at all.
+/// Runs one call. It fails if the response has not started by the call's deadline.
 async fn call(mut routes: Routes, request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
     let Some(limit) = deadline(request.headers()) else { return routes.call(request).await };
     let late = |_| Ok(Status::deadline_exceeded("the call's deadline has passed").into_http());

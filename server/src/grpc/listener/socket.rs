@@ -13,14 +13,14 @@ use tokio::net::TcpStream;
 
 use crate::limits::SocketControl;
 
-/// See the module.
+/// A TCP stream that obeys its [`SocketControl`].
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: TcpStream,
     link: Arc<SocketControl>,
-    /// After so many bytes the calls have their turn.
+    /// Yield to the connection's calls after reading this many bytes.
     step: usize,
-    /// Bytes since they had it.
+    /// Bytes read since the last yield.
     read: usize,
 }
 

@@ -1,12 +1,13 @@
-//! Blocks in memory, within a bound of bytes. What nobody is interested in any more goes at once: each block is held for the
-//! readers that come to it, and no fast reader's past pushes out what a slow one has before it. A reader *claims* the blocks
-//! that are read for it, and the one that it stands in. What another reader left on its way is spare: kept while there is room, and first
-//! to go. Only if claimed blocks do not fit, some are evicted: first what was read ahead, the farthest first, then the least recently used.
+//! The block cache, bounded in bytes.
+//!
+//! A block is kept only while some reader will come to it, so a fast reader's past never evicts a slow reader's future.
+//! A reader *claims* its current block and the blocks read for it. Unclaimed blocks are kept while there is space and
+//! are evicted first. Claimed blocks follow: read-ahead first, farthest first, and then the least recently used.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 
-/// When a block is given up: the smallest first. What was read ahead counts down from zero, what was used counts up.
+/// Eviction order, lowest first. Read-ahead counts down from zero, and used blocks count up.
 type Turn = i64;
 
 #[derive(Debug)]
@@ -25,21 +26,21 @@ struct Slot<V> {
     held: Option<Held<V>>,
 }
 
-/// See the module.
+/// The cache.
 #[derive(Debug)]
 pub(super) struct Cache<K, V> {
     limit: u64,
     used: u64,
     evicted: u64,
     slots: HashMap<K, Slot<V>>,
-    /// By whether they are claimed, then by turn.
+    /// Unclaimed blocks first, then by rank.
     turns: BTreeMap<(bool, Turn), K>,
     newest: Turn,
     farthest: Turn,
 }
 
 impl<K: Copy + Eq + Hash, V> Cache<K, V> {
-    /// An empty one for so many bytes.
+    /// An empty cache of `limit` bytes.
     pub fn new(limit: u64) -> Self {
         Self { limit, used: 0, evicted: 0, slots: HashMap::new(), turns: BTreeMap::new(), newest: 0, farthest: 0 }
     }
@@ -49,12 +50,12 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
         self.used
     }
 
-    /// Bytes that were pushed out while a reader claimed them.
+    /// Bytes evicted while a reader claimed them.
     pub fn evicted(&self) -> u64 {
         self.evicted
     }
 
-    /// Room for what is read ahead. A quarter stays free for those who wait: they push out nobody's blocks.
+    /// Whether read-ahead may add `bytes`. A quarter stays free for reads that a fetch waits for.
     pub fn has_free(&self, bytes: u64) -> bool {
         self.used + bytes <= self.limit / 4 * 3
     }
@@ -64,7 +65,7 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
         self.slots.entry(key).or_insert(Slot { readers: 0, claims: 0, held: None }).readers += 1;
     }
 
-    /// One who is interested would have to read it a second time if it went.
+    /// Marks a watched block as one that its reader would have to read again if it were evicted.
     pub fn claim(&mut self, key: K) {
         self.count_claims(key, |claims| claims + 1);
     }
@@ -92,7 +93,7 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
         }
     }
 
-    /// It is here.
+    /// Whether the block is cached.
     pub fn holds(&self, key: K) -> bool {
         self.slots.get(&key).is_some_and(|slot| slot.held.is_some())
     }
@@ -108,7 +109,7 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
         Some(&held.value)
     }
 
-    /// Holds a block that was read: for a reader that waits for it, or `ahead` of one. Not if nobody is interested any more.
+    /// Caches a block, unless no reader watches it any more. `ahead`: it was read ahead.
     pub fn hold(&mut self, key: K, value: V, bytes: u64, ahead: bool) {
         self.give_up(key);
         let Some(claimed) = self.slots.get(&key).map(|slot| slot.claims > 0) else { return };
@@ -158,7 +159,8 @@ mod tests {
     const STEPS: u64 = 8;
     const READERS: u64 = 1_000;
 
-    /// Who reads when: reader `r` makes a step every `1 + r % 97` turns, so that the fastest is a hundred times as fast as the
+    /// Who reads when: reader `r` makes a step every `1 + r % 97` turns, so that the fastest is a hundred times as fast
+    /// as the
     /// slowest. Yields (reader, block).
     fn trace() -> impl Iterator<Item = (u64, u64)> {
         (0..4_000_u64).flat_map(|turn| {

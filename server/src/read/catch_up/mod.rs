@@ -35,7 +35,7 @@ use crate::storage::{StorageError, StorageHandle};
 use rate_limiter::{Budget, Turn};
 use threads::{Demand, Shared};
 
-/// A block is hardly ever longer: an entry, and what lies between two points of the index.
+/// Blocks are rarely larger: one entry plus one index interval.
 const LONG_BLOCK: usize = 1 << 20;
 
 /// Bounds of catch-up reads.
@@ -49,17 +49,17 @@ pub struct CatchUpSettings {
     pub bytes_per_second: u64,
 }
 
-/// Reads behind the tail. Dropping it ends its threads.
+/// Reads records that have left the tail cache. Dropping it stops its threads.
 pub struct CatchUp {
     shared: Arc<Shared>,
     clock: Arc<dyn Clock>,
 }
 
 impl CatchUp {
-    /// Starts the threads.
+    /// Starts the reader threads.
     ///
     /// # Errors
-    /// When the system gives none.
+    /// A thread cannot be started.
     pub fn start(storage: StorageHandle, clock: Arc<dyn Clock>, settings: &CatchUpSettings) -> std::io::Result<Self> {
         let shared = Arc::new(Shared::new(storage, Arc::clone(&clock), settings));
         let catch_up = Self { shared, clock };
@@ -70,11 +70,11 @@ impl CatchUp {
         Ok(catch_up)
     }
 
-    /// Stored batches from the one that holds `offset` on, within `max`. `None`: there is none yet.
-    /// Waits for its turn in the network's budget, so whether they may be served is to be tested afterwards (F2).
+    /// Reads stored batches, starting with the one that holds `offset`. `None`: there is none yet. This waits for the
+    /// rate limit, so check the fence afterwards (protocol F2).
     ///
     /// # Errors
-    /// `Corrupt` for damage (never served), `BelowFirst`, or what the disk says.
+    /// `Corrupt`, `BelowFirst`, or an I/O error.
     pub async fn read(&self, group: GroupId, offset: Offset, max: Length) -> Result<Option<Found>, StorageError> {
         let max = Length { room: max.room.min(self.shared.network.burst(self.clock.now())), ..max };
         let mut found = self.shared.at_hand(group, offset, max);
@@ -90,7 +90,7 @@ impl CatchUp {
         Ok(Some(found))
     }
 
-    /// For what [`Self::read`] has `found`, until it is certain to be sent.
+    /// Guards the result of [`Self::read`] until it is certain to be sent.
     pub fn unsent(&self, group: GroupId, found: &Found) -> Unsent<'_> {
         Unsent { shared: &self.shared, group, next: Some(found.next) }
     }
@@ -101,13 +101,13 @@ impl CatchUp {
         self.shared.readers().count()
     }
 
-    /// Bytes that [`Self::read`] is expected to give however little room it has: those of one block.
+    /// The bytes that [`Self::read`] is expected to return however small the reservation is: one block.
     #[must_use]
     pub fn least(&self, group: GroupId, offset: Offset) -> usize {
         self.shared.next_block(group, offset).and_then(|bytes| bytes.try_into().ok()).unwrap_or(LONG_BLOCK)
     }
 
-    /// Waits until so many bytes may be spent. True: that was not at once.
+    /// Waits for the network rate limit. Returns whether it had to wait.
     async fn turn(&self, bytes: u64) -> bool {
         let (mut place, mut waited) = (Place::new(&self.shared.network, self.clock.as_ref(), bytes), false);
         while let Some(wait) = place.wait() {
@@ -117,7 +117,7 @@ impl CatchUp {
         waited
     }
 
-    /// The stored batch that holds `offset`, for somebody who does not go on from there: nothing is kept for him.
+    /// Reads only the batch that holds `offset`, ahead of all other reads. Keeps no reader state.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -150,8 +150,8 @@ impl CatchUp {
     }
 }
 
-/// An answer that may still be dropped or cut short. Its reader is then forgotten: who asks again from an earlier offset is taken for
-/// another one, and what is read ahead for this one would wait for nobody.
+/// A response that may still be dropped or truncated. Its reader is then removed: a retry from an earlier offset counts
+/// as a new reader, so the old one's read-ahead would be wasted.
 #[must_use]
 pub struct Unsent<'a> {
     shared: &'a Shared,
@@ -160,7 +160,7 @@ pub struct Unsent<'a> {
 }
 
 impl Unsent<'_> {
-    /// It leaves, and tells its reader to go on at `next`.
+    /// Confirms that the response is sent, and that the client continues at `next`.
     pub fn goes_on_at(mut self, next: Offset) {
         self.next.take_if(|read| *read == next);
     }
@@ -174,7 +174,7 @@ impl Drop for Unsent<'_> {
     }
 }
 
-/// A reader's place in a budget. If he goes before his turn has come, those behind him need not wait for his bytes.
+/// A position in a rate limiter's queue. Dropping it early cancels the request.
 struct Place<'a> {
     budget: &'a Budget,
     clock: &'a dyn Clock,

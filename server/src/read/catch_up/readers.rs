@@ -1,5 +1,5 @@
-//! Who reads behind the tail, where, and what is held in memory for them. Fetches carry no session: whoever comes to the offset
-//! where a reader stopped is that reader.
+//! Tracks each catch-up reader's position and read-ahead. Fetches have no session: a fetch at the offset where a reader
+//! stopped continues that reader.
 
 use std::collections::btree_set::Range;
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
@@ -12,39 +12,40 @@ use quorate_proto::time::BootTime;
 use super::cache::Cache;
 use crate::storage::{Block, BlockId, SegmentView};
 
-/// What is read ahead for a reader at first …
+/// The initial read-ahead.
 const WINDOW: u64 = 512 << 10;
-/// … and at most: it doubles whenever the reader has to wait.
+/// The largest read-ahead. It doubles whenever the reader has to wait.
 const WINDOW_MAX: u64 = 32 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct ReaderId(u64);
 
-/// Stored batches where they were read into, in order, and the offset after them.
+/// Stored batches in order, as slices of the buffers that they were read into.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
     /// The batches.
     pub pieces: Vec<Bytes>,
     /// Bytes in them.
     pub length: usize,
-    /// Where to go on.
+    /// The offset after the last batch.
     pub next: Offset,
 }
 
-/// How long an answer may be, in bytes; it has one batch at least.
+/// The size limit of a read, in bytes. A read returns at least one batch.
 ///
-/// A slice keeps its whole block in memory. So the block that a reader stands in is given to its end whatever the room, and further
-/// ones whole or not at all: nothing has to be held for a reader between its fetches, unless it asks for less than a block.
+/// A slice pins its whole block. So the current block is returned to its end whatever the reservation, and further
+/// blocks entirely or not at all. Nothing then stays cached between fetches, unless the client asks for less than a
+/// block.
 #[derive(Clone, Copy, Debug)]
 pub struct Length {
-    /// What the reader takes at most.
+    /// The client's limit.
     pub asked: usize,
-    /// What the node has room for.
+    /// The memory that the node has reserved.
     pub room: usize,
 }
 
 impl From<usize> for Length {
-    /// There is room for all that is asked for.
+    /// A limit for which all memory is reserved.
     fn from(asked: usize) -> Self {
         Self { asked, room: asked }
     }
@@ -55,19 +56,19 @@ impl From<usize> for Length {
 pub(super) enum Need {
     /// The segment that holds this offset.
     Segment(Offset),
-    /// A block, to be read by whoever is told this.
+    /// A block that the caller must now read.
     Block(Arc<SegmentView>, BlockId),
     /// A block that another thread is reading.
     Patience,
 }
 
-/// One block on a reader's way.
+/// One block that a reader will read.
 #[derive(Clone, Debug)]
 struct Step {
     segment: Arc<SegmentView>,
     number: usize,
     id: BlockId,
-    /// It is read for this reader, or this reader stands in it (`cache.rs`).
+    /// This reader claims the block in the cache.
     claimed: bool,
 }
 
@@ -86,13 +87,13 @@ impl Step {
 #[derive(Debug)]
 struct Reader {
     group: GroupId,
-    /// Blocks that it is interested in: the one that it reads, and what is read ahead.
+    /// The current block, followed by the read-ahead.
     way: VecDeque<Step>,
-    /// The segment behind the one in which its way ends.
+    /// The segment after the last planned block.
     following: Option<Arc<SegmentView>>,
     /// How often it had to wait for a block. Its first fetch does not count: that may be the only one.
     misses: u32,
-    /// Its read-ahead is on the list of work.
+    /// A read-ahead job is queued.
     queued: bool,
     seen: BootTime,
 }
@@ -118,7 +119,7 @@ impl Reader {
 pub(super) struct Readers {
     cache: Cache<BlockId, Arc<Block>>,
     readers: HashMap<ReaderId, Reader>,
-    /// Where each one that is not being served will go on.
+    /// Readers between two fetches, by the offset at which they will continue.
     places: BTreeSet<(GroupId, Offset, ReaderId)>,
     loading: HashSet<BlockId>,
     last: u64,
@@ -139,7 +140,7 @@ impl Readers {
         self.cache.used()
     }
 
-    /// Bytes of blocks that had to go although a reader was still to read them, and had claimed them, since the start.
+    /// Bytes of claimed blocks that were evicted since the start.
     pub fn evicted_bytes(&self) -> u64 {
         self.cache.evicted()
     }
@@ -157,7 +158,7 @@ impl Readers {
         self.all_at(group, offset).next().copied()
     }
 
-    /// What is in memory for the reader that stopped here, and who that is if there is something to be read ahead for it.
+    /// Serves the reader at this offset from the cache. Also returns its ID if it needs read-ahead.
     pub fn at_hand(
         &mut self,
         group: GroupId,
@@ -177,7 +178,7 @@ impl Readers {
         Some(self.readers.get(&self.place(group, offset)?.2)?.way.front()?.id)
     }
 
-    /// The reader that stopped here, else a new one. It is nobody else's until it [stays](Self::stay) or [goes](Self::gone).
+    /// Takes the reader that is parked at this offset, or creates one. The caller must park or remove it.
     pub fn come(&mut self, group: GroupId, offset: Offset, now: BootTime) -> ReaderId {
         if let Some(place) = self.place(group, offset) {
             self.places.remove(&place);
@@ -195,7 +196,7 @@ impl Readers {
         id
     }
 
-    /// It was answered up to `next` and will be back. True: there is something to be read ahead for it.
+    /// Parks a reader at `next`. Returns whether it needs read-ahead.
     pub fn stay(&mut self, id: ReaderId, next: Offset, now: BootTime) -> bool {
         let Some(reader) = self.readers.get_mut(&id) else { return false };
         reader.seen = now;
@@ -205,20 +206,20 @@ impl Readers {
         hungry
     }
 
-    /// Another reader than this one stands in the segment of `block`.
+    /// Whether another reader is in the segment of `block`.
     pub fn is_shared(&self, id: ReaderId, block: BlockId) -> bool {
         let there = |reader: &Reader| reader.way.front().is_some_and(|step| step.id.segment == block.segment);
         self.readers.iter().any(|(other, reader)| *other != id && there(reader))
     }
 
-    /// It will not be back.
+    /// Removes a reader.
     pub fn gone(&mut self, id: ReaderId) {
         self.stray(id);
         self.readers.remove(&id);
     }
 
-    /// An answer up to `next` did not leave: nobody will be back for what follows it. Of several there the newest goes: least
-    /// was read ahead for it.
+    /// Removes a reader whose response up to `next` was not sent. Among several it takes the newest, which has the
+    /// least read-ahead.
     pub fn withdraw(&mut self, group: GroupId, next: Offset) {
         if let Some(place) = self.all_at(group, next).next_back().copied() {
             self.places.remove(&place);
@@ -235,7 +236,7 @@ impl Readers {
         }
     }
 
-    /// The reader leaves its way.
+    /// Releases the reader's planned blocks.
     fn stray(&mut self, id: ReaderId) {
         let Some(reader) = self.readers.get_mut(&id) else { return };
         reader.following = None;
@@ -244,7 +245,7 @@ impl Readers {
         }
     }
 
-    /// Its way begins with the block of `segment` that holds `offset`.
+    /// Positions the reader at the block of `segment` that holds `offset`.
     pub fn set_out(&mut self, id: ReaderId, segment: &Arc<SegmentView>, offset: Offset) {
         self.stray(id);
         let (Some(reader), Some(step)) = (self.readers.get_mut(&id), Step::new(segment, segment.block_of(offset)))
@@ -255,8 +256,8 @@ impl Readers {
         reader.way.push_back(step);
     }
 
-    /// What is in memory from `offset` on, within `max`; `at_hand` is the block that the reader
-    /// waited for, whether the cache has room for it or not.
+    /// Reads cached blocks from `offset` on. The last argument is the block that the reader waited for, which may not
+    /// have fitted into the cache.
     pub fn read(
         &mut self,
         id: ReaderId,
@@ -327,7 +328,7 @@ impl Readers {
         }
     }
 
-    /// What to read ahead for it now, into free space only. Ask again after each piece, or say that it [rests](Self::rest).
+    /// The next thing to read ahead, into free cache space only. Call it again afterwards, or stop the read-ahead.
     pub fn need_ahead(&mut self, id: ReaderId) -> Option<(GroupId, Need)> {
         let need = self.next_ahead(id);
         let reader = self.readers.get_mut(&id)?;
@@ -375,7 +376,7 @@ impl Readers {
         }
     }
 
-    /// The segment that was asked for by [`Self::need_ahead`]. False: nobody needs it any more.
+    /// Supplies the segment that the read-ahead needed. Returns false if it is no longer needed.
     pub fn goes_on(&mut self, id: ReaderId, segment: Arc<SegmentView>) -> bool {
         let Some(reader) = self.readers.get_mut(&id) else { return false };
         let fits = reader.way.back().is_some_and(|last| segment.begins_at(last.segment.end));
@@ -383,7 +384,7 @@ impl Readers {
         fits
     }
 
-    /// A block that somebody was told to read; `None`: that failed.
+    /// Completes the read of a block. `None`: the read failed.
     pub fn loaded(&mut self, id: BlockId, block: Option<&Arc<Block>>, ahead: bool) {
         self.loading.remove(&id);
         if let Some(block) = block {

@@ -1,4 +1,5 @@
-//! Catch-up reads over a real storage: every record once, whoever reads how fast; nothing wrong, whatever happens to the files.
+//! Catch-up reads over a real storage: every record once, whoever reads how fast; nothing wrong, whatever happens to
+//! the files.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;

@@ -1,4 +1,4 @@
-//! The threads that read segments: first for those who wait, then ahead of them.
+//! The threads that read segments. Waiting fetches come first, then read-ahead.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -15,20 +15,20 @@ use super::readers::{Found, Length, Need, ReaderId, Readers};
 use super::CatchUpSettings;
 use crate::storage::{Block, BlockId, Buffers, SegmentView, StorageError, StorageHandle};
 
-/// A reader that was not seen for so long is forgotten, with what is held for it. Should it come back, a block is read again.
+/// A reader that is idle for this long is removed, with its cached blocks.
 const IDLE: Duration = Duration::from_secs(30);
 /// Idle readers are looked for this often.
 const SWEEP: Duration = Duration::from_secs(10);
 
-/// Where processors are short these threads get a tenth of what one gets that publishes (mission, Q29).
+/// Under CPU contention, these threads get a tenth of a normal thread's share.
 const NICE: i32 = 10;
 
-/// One fetch that waits. Those whose callers are gone are passed over.
+/// A read that a fetch waits for. It is skipped if the caller has gone away.
 pub(super) struct Demand {
     pub group: GroupId,
     pub offset: Offset,
     pub max: Length,
-    /// Who asks does not go on from there.
+    /// The caller will not continue from there.
     pub once: bool,
     pub reply: oneshot::Sender<Result<Option<Found>, StorageError>>,
 }
@@ -44,13 +44,13 @@ struct Jobs {
     demands: VecDeque<Demand>,
     /// Each reader once at most.
     ahead: VecDeque<ReaderId>,
-    /// Where answers ended that did not leave. They go before all else, so they are few.
+    /// End offsets of responses that were not sent. They are handled first, so the list stays short.
     withdrawn: Vec<(GroupId, Offset)>,
     sweep_at: BootTime,
     stop: bool,
 }
 
-/// Handles of the metrics (`node/metrics.rs`).
+/// Handles of the catch-up metrics.
 pub(super) struct Counts {
     hits: Counter,
     misses: Counter,
@@ -108,7 +108,7 @@ impl Shared {
         self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is in memory already. Called on the thread that owns the sockets: it never waits for the others.
+    /// Reads from the cache. Runs on a client thread, so it never waits for the lock.
     pub fn at_hand(&self, group: GroupId, offset: Offset, max: Length) -> Option<Found> {
         let (found, ahead) = self.readers.try_lock().ok()?.at_hand(group, offset, max, self.clock.now())?;
         self.counts.hits.increment(1);
@@ -123,7 +123,7 @@ impl Shared {
 
     pub fn demand(&self, demand: Demand) {
         let mut jobs = self.jobs();
-        // A question about one record is short, and somebody waits to know what became of a payment.
+        // A one-off read is short, and a client waits for it to learn the outcome of a key.
         if demand.once {
             jobs.demands.push_front(demand);
         } else {
@@ -140,7 +140,7 @@ impl Shared {
         }
     }
 
-    /// Left to the threads: the one that publishes does not wait for the readers' lock.
+    /// Deferred to the reader threads, so that a client thread does not wait for the readers' lock.
     pub fn withdraw(&self, group: GroupId, next: Offset) {
         self.jobs().withdrawn.push((group, next));
         self.work.notify_one();
@@ -151,7 +151,7 @@ impl Shared {
         self.work.notify_all();
     }
 
-    /// A thread's life.
+    /// The body of a reader thread.
     pub fn work(&self) {
         // On Linux this affects only the calling thread. If it fails, the rate limit still applies.
         let _ = rustix::process::nice(NICE);
@@ -251,7 +251,8 @@ impl Shared {
             let need = readers.need(id, demand.offset);
             if !std::mem::replace(&mut waited, true) {
                 self.counts.misses.increment(1);
-                // A reader that the page cache keeps up with waits at the beginning of each segment, and needs no read-ahead.
+                // A reader that the page cache keeps up with waits at the beginning of each segment, and needs no
+                // read-ahead.
                 if !matches!(need, Need::Segment(_)) {
                     readers.missed(id);
                 }
@@ -275,7 +276,7 @@ impl Shared {
         }
     }
 
-    /// Waits for a block's turn in the disk's budget. What is `urgent` counts there, but waits behind nobody.
+    /// Waits for the disk rate limit. An `urgent` read is charged but does not wait.
     fn pay(&self, block: BlockId, urgent: bool) {
         let turn = self.disk.ask(self.clock.now(), block.length());
         while let Some(wait) = self.disk.wait(self.clock.now(), turn).filter(|_| !urgent) {
@@ -283,7 +284,7 @@ impl Shared {
         }
     }
 
-    /// Reads a block that this thread was told to read. `None`: its segment is not good any more, ask the storage again.
+    /// Reads a block. `None`: its segment has become invalid, and the storage must be asked again.
     fn load(
         &self,
         group: GroupId,
@@ -305,13 +306,13 @@ impl Shared {
         }
     }
 
-    /// The system need not keep what it fetched for a reader that has a segment to itself.
+    /// Drops what was read from the page cache, unless another reader is in the same segment.
     fn passed(&self, reader: ReaderId, segment: &SegmentView, block: BlockId) {
         segment.passed(block, || self.readers().is_shared(reader, block));
     }
 
-    /// Damage is told (B6), unless the segment was just being deleted. When the storage has answered, it has done all that it
-    /// was told before: nobody hears of the error while blocks of damaged files are still served from memory.
+    /// Reports damage (protocol B6), unless the segment was being deleted. Each round trip to the storage thread is a
+    /// barrier: no client sees the error while cached blocks of the damaged files are still served.
     fn look_into(&self, group: GroupId, segment: &SegmentView, error: &StorageError) {
         let _ = self.storage.segment(group, segment.end);
         if segment.valid() && (matches!(error, StorageError::Corrupt { .. }) || error.is_missing()) {
@@ -320,14 +321,14 @@ impl Shared {
         }
     }
 
-    /// One piece ahead of a reader; then others have their turn.
+    /// Reads one block ahead, and queues the reader again.
     fn load_ahead(&self, id: ReaderId) {
         let Some((group, need)) = self.readers().need_ahead(id) else { return };
         let on = match need {
             Need::Block(segment, block) => {
                 self.counts.ahead.increment(block.length());
                 self.pay(block, false);
-                // Whoever comes to a block that cannot be read is told why.
+                // A fetch that reaches an unreadable block gets the error itself.
                 self.load(group, &segment, block, true).inspect(|_| self.passed(id, &segment, block)).is_ok()
             }
             Need::Segment(offset) => match self.storage.segment(group, offset) {

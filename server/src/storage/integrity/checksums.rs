@@ -1,4 +1,4 @@
-//! Reads one file back and tests every checksum in it, at a pace that leaves the disk to others.
+//! Reads one file back and verifies every checksum, optionally at a limited rate.
 
 use std::fs::File;
 use std::io;
@@ -18,7 +18,7 @@ use crate::storage::segment::frame::{self, HEADER};
 /// A pause is slept in pieces of this length at most, so that the pace is even.
 const PIECE: u64 = 1 << 20;
 
-/// Keeps reading below a pace.
+/// Limits a reading thread's rate by sleeping.
 pub(crate) struct Pace {
     bytes_per_second: u64,
     owed: u64,
@@ -46,7 +46,7 @@ impl Pace {
     }
 }
 
-/// Makes the system read the file from the disk again. Best effort: where it is not possible, memory is tested.
+/// Evicts the file from the page cache, so that the next read tests the disk. Best effort.
 pub(crate) fn forget(path: &Path) {
     if let Ok(opened) = file::open_shared(path) {
         let _ = fadvise(&opened, 0, None, Advice::DontNeed);

@@ -1,8 +1,6 @@
-//! How far a partition's files reach, by what stands in them: evidence against a log that ends earlier (B2). Segments are
-//! written from applied entries, so an entry in them was committed and flushed here.
+//! Finds the newest entry in a partition's segments, as evidence against a WAL that ends earlier (protocol B2).
 //!
-//! Only what was written after the checkpoint is looked at: what it covers, its log covers too. So the look costs no more
-//! than the tail that the start applies again.
+//! Only data after the checkpoint are scanned, so this costs no more than the replay at startup.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -26,12 +24,11 @@ pub fn groups(partitions: &Path) -> Result<Vec<GroupId>, StorageError> {
     Ok(list(partitions)?.iter().filter_map(|folder| number_of(folder)).map(GroupId).collect())
 }
 
-/// Newest entry in the files of a group that stands behind its checkpoint (`None`: it has none), `ZERO` if there is no
-/// such entry. A generation that the checkpoint does not name is a snapshot being put in place: it may well reach
-/// further than the log. `None`: some of what stands there cannot be read, so nobody knows.
+/// The newest entry in a group's files after its checkpoint, or zero if there is none. `None` if part of that range is
+/// unreadable. Other generations are ignored: a snapshot that is being installed may be ahead of the WAL.
 ///
 /// # Errors
-/// When the disk refuses.
+/// An I/O error.
 pub fn reach(
     partitions: &Path,
     group: GroupId,

@@ -1,9 +1,10 @@
-//! Scrub (B6): what lies on the disk is read back in the background and every checksum in it is tested, at a pace that leaves
-//! the disk to others. Damage that shows twice sets the replica aside before a reader or a restart meets it; damage in the
-//! write-ahead log, which is everybody's, takes the node's leaders away and makes its log suspect (B2).
+//! The scrub reads all stored data back in the background, at a limited rate, and verifies every checksum (protocol
+//! B6).
 //!
-//! Only what a checkpoint covers is looked at: it is flushed and never changes. The system is made to forget its copy first,
-//! or the memory would be tested and not the disk.
+//! Damage that shows twice quarantines the replica before a reader or a restart meets it. Damage in the WAL makes the
+//! node give up its leaders and marks the WAL as suspect (protocol B2).
+//!
+//! Only checkpointed data are read, because they never change. They are evicted from the page cache first.
 
 use std::fs::File;
 use std::io;
@@ -37,10 +38,10 @@ pub struct ScrubSettings {
     pub every: Duration,
 }
 
-/// Groups that may wait to be read back out of turn; a refused snapshot is refused again.
+/// The most requests that may be queued. A dropped one is repeated when the next snapshot is refused.
 const ASKED: usize = 64;
 
-/// Has files read back out of turn.
+/// Requests a scrub of one group ahead of schedule.
 #[derive(Clone, Debug)]
 pub struct Scrubber(SyncSender<Request>);
 
@@ -48,7 +49,7 @@ pub struct Scrubber(SyncSender<Request>);
 type Request = (GroupId, Option<Vec<SnapshotFile>>);
 
 impl Scrubber {
-    /// Somebody found the group's files wanting: they are read back before the next pass.
+    /// Scrubs the group's checkpointed files as soon as possible.
     pub fn look_at(&self, group: GroupId) {
         let _ = self.0.try_send((group, None));
     }
@@ -59,10 +60,10 @@ impl Scrubber {
     }
 }
 
-/// Starts the scrubbing thread, which ends with the storage. `log_damaged` is called on it, at most once.
+/// Starts the scrub thread, which ends with the storage. It calls `log_damaged` at most once.
 ///
 /// # Errors
-/// When the system gives no thread.
+/// The thread cannot be started.
 pub fn start(
     storage: StorageHandle,
     settings: ScrubSettings,
@@ -83,7 +84,7 @@ pub fn start(
                     return;
                 }
             }
-            // A pass over terabytes takes days: who is asked for has his turn between two files.
+            // A pass over terabytes takes days, so requests are served between two files.
             let urgent = |pace: &mut Pace| {
                 while let Ok(request) = asked.try_recv() {
                     serve(&storage, request, pace);
@@ -122,7 +123,8 @@ fn serve(storage: &StorageHandle, (group, files): Request, pace: &mut Pace) -> b
     true
 }
 
-/// Reads back the files of all groups, or of one; `between` is called from one file to the next. False once the storage has stopped.
+/// Reads back the files of all groups, or of one; `between` is called from one file to the next. False once the storage
+/// has stopped.
 fn pass(storage: &StorageHandle, only: Option<GroupId>, pace: &mut Pace, between: &dyn Fn(&mut Pace)) -> bool {
     let Some(targets) = storage.durable_files() else { return false };
     for (group, files) in targets.into_iter().filter(|(group, _)| only.is_none_or(|only| only == *group)) {
@@ -140,7 +142,7 @@ fn scrub(storage: &StorageHandle, group: GroupId, file: &SnapshotFile, pace: &mu
         verify(&file.path, file.length, &mut |bytes| pace.scrub(bytes))
     };
     let Err(first) = look() else { return };
-    // Once may be the memory or the way to it.
+    // A single failure may be caused by memory or the bus, so read again.
     match look() {
         Ok(()) => tracing::warn!(%group, error = %first, "scrub: read badly once, well the second time"),
         Err(error) => {
@@ -177,7 +179,7 @@ fn marker(partitions: &Path, group: GroupId) -> PathBuf {
     group_dir(partitions, group).join(MARKER)
 }
 
-/// Leaves word for the next start. A disk that does not take it is found damaged again then.
+/// Records the damage for the next start. If this write fails, the damage is found again later.
 pub(crate) fn mark(partitions: &Path, group: GroupId, what: &str) {
     let path = marker(partitions, group);
     let written = std::fs::write(&path, what).and_then(|()| File::open(&path)?.sync_all());

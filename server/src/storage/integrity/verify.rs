@@ -1,13 +1,13 @@
-//! Reads a partition's segments back and goes over its digest chain (`docs/reference/formats.md`, digest).
+//! Reads a partition's segments back and recomputes its digest chain (`docs/reference/formats.md`).
 //!
 //! ```text
 //!   segment ─ begins with the digest that the machine had there      an anchor: damage before it hides nothing behind it
 //!   entry   ─ checksums, offsets without a gap, each batch chained   ► a digest now and then, to compare with other replicas
 //!   end     ─ the digest that the machine has at this offset
 //! ```
-//! So a replica finds out by itself whether its disk holds what was applied here, also where every checksum fits; whether that is
-//! what the others applied, their digests at the same offsets tell. The system is made to forget its copy first, or the memory
-//! would be tested and not the disk. Nothing is written.
+//! A replica thus learns whether its disk holds what it applied, even where every checksum matches. Comparing digests
+//! at equal offsets shows whether the other replicas applied the same. The page cache is bypassed, and nothing is
+//! written.
 
 use std::fs::File;
 use std::io;
@@ -39,18 +39,18 @@ pub struct Stored {
     pub(crate) runs: Vec<FileLength>,
     /// Offset after the last record.
     pub next: Offset,
-    /// The digest chain there, as the machine computed it; `None`: nothing says it.
+    /// The digest chain there, as the state machine computed it; `None`: nothing says it.
     pub digest: Option<Digest>,
 }
 
-/// What is to be read, and how many digests are told.
+/// The range to verify, and how often to report a digest.
 #[derive(Clone, Copy, Debug)]
 pub struct Reading {
     /// First offset of interest: reading begins with the segment that holds it.
     pub from: Offset,
     /// Offset after the last one.
     pub to: Offset,
-    /// A digest is told at each end of a batch that reaches or passes a multiple of this; 0 = only at `from` and `to`.
+    /// A digest is reported at each batch end that reaches or passes a multiple of this. 0 = only at `from` and `to`.
     pub every: u64,
 }
 
@@ -76,14 +76,14 @@ pub struct Fault {
     pub missing: bool,
 }
 
-/// Told while reading, in the order of the log.
+/// A result of verification. They are reported in log order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
     /// A digest to compare.
     Digest(Point),
     /// Something is wrong.
     Fault(Fault),
-    /// So many bytes more were read. Whoever is told may take its time.
+    /// This many more bytes were read. The receiver may block, to limit the rate.
     Read(u64),
 }
 
@@ -103,8 +103,8 @@ impl Stored {
         }
     }
 
-    /// Reads the files of idempotency keys back and tells what is wrong with them, of the offsets of `reading`. A running node gives
-    /// such files up: there, one that is missing is no fault. `spend` is told of bytes read, and may break off.
+    /// Verifies the key runs. A running node deletes old ones, so there a missing file is not a fault. The callback
+    /// gets the bytes read, and may cancel.
     pub fn key_faults(&self, reading: &Reading, spend: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Vec<Fault> {
         let mut faults = Vec::new();
         for run in &self.runs {
@@ -130,7 +130,7 @@ impl Stored {
         SnapshotFile::list(&self.dir, &self.segments, &self.runs)
     }
 
-    /// The same files, perhaps grown: not those of a snapshot that took their place.
+    /// Whether both describe the same generation, not a snapshot that replaced it.
     #[must_use]
     pub fn is_of(&self, other: &Self) -> bool {
         self.dir == other.dir
@@ -155,7 +155,7 @@ impl Stored {
         self.segments.iter().zip(ends)
     }
 
-    /// Reads from the disk and tells what is found, until `tell` breaks off.
+    /// Reads the range from disk and reports each finding, until the callback returns `Break`.
     pub fn read_back(&self, reading: &Reading, tell: &mut Tell<'_>) -> ControlFlow<()> {
         let mut walk = Walk { reading: *reading, tell, chain: None, since: Offset::ZERO };
         let first = self.segments.first().map_or(self.next, |segment| Offset(segment.id));
@@ -200,7 +200,7 @@ impl Walk<'_, '_> {
         (self.tell)(Found::Fault(Fault { from, to, what, missing: false }))
     }
 
-    /// The machine had this digest at `offset`: what was read up to here must lead to it.
+    /// The state machine had this digest at `offset`: what was read up to here must lead to it.
     fn anchor(&mut self, offset: Offset, known: Option<Digest>) -> ControlFlow<()> {
         if let (Some(found), Some(known)) = (self.chain, known) {
             if found != known {
@@ -258,7 +258,7 @@ impl Walk<'_, '_> {
         if next != end {
             self.fault(next, end, place(&path, position, "the segment ends too early"))?;
         }
-        // One that does not fit its segment is made anew; one that does is believed.
+        // One that does not fit its segment is rebuilt; one that does is believed.
         if Index::load(&beside(&path), segment.length).is_some_and(|stored| stored != index) {
             return self.fault(base, end, format!("{} leads to wrong places", beside(&path).display()));
         }

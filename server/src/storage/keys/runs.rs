@@ -102,7 +102,8 @@ impl Runs {
         Ok(())
     }
 
-    /// Forgets the files that hold nothing but runs of entries before `needed`, and tells which they are. The newest one stays: new
+    /// Forgets the files that hold nothing but runs of entries before `needed`, and tells which they are. The newest
+    /// one stays: new
     /// ones are numbered after it.
     pub fn forget_before(&mut self, needed: LogIndex) -> Vec<PathBuf> {
         // What stands in a file ends where the next one begins.
@@ -223,7 +224,8 @@ pub(crate) fn between(
     Ok(found)
 }
 
-/// The blocks of the key index that the machine in `checkpoint` goes by. Those that are not there are made again out of its
+/// The blocks of the key index that the state machine in `checkpoint` goes by. Those that are not there are rebuilt out
+/// of its
 /// key runs.
 pub(crate) fn key_blocks(
     index: &KeyIndex,

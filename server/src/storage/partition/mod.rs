@@ -1,4 +1,5 @@
-//! The files of one partition: `partitions/<group>/<generation>/`, segments and key runs, in step with its checkpoint.
+//! The files of one partition: its segments and key runs in `partitions/<group>/<generation>/`, kept in step with its
+//! checkpoint.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -43,14 +44,14 @@ pub(super) struct PartitionFiles {
     pub checkpoint: Option<Checkpoint>,
     /// Files that a checkpoint does not name any more, with its index: they go once the log names that checkpoint.
     left: Vec<(LogIndex, Vec<PathBuf>)>,
-    /// By checkpoint: the entry from which on its machine needs keys.
+    /// By checkpoint: the entry from which on its state machine needs keys.
     keys_from: VecDeque<(LogIndex, LogIndex)>,
     /// The first offset that may still be read, and the log time of the record there.
     oldest: Option<(Offset, LogTime)>,
 }
 
 impl PartitionFiles {
-    /// A new, empty partition. What an unfinished earlier attempt left behind is removed, but for a snapshot on its way in.
+    /// Creates an empty partition. Leftovers of an earlier attempt are removed, except for an incoming snapshot.
     pub fn create(partitions: &Path, group: GroupId, segment_bytes: u64) -> Result<Self, StorageError> {
         let group_dir = group_dir(partitions, group);
         file::create_dir(&group_dir)?;
@@ -179,8 +180,9 @@ impl PartitionFiles {
         trash.throw(&gone)
     }
 
-    /// Appends applied entries; those appended before are skipped. A segment ends with the entry that makes it long enough, however many
-    /// come at once: so all replicas have the same segments, and a snapshot brings only those that are missing.
+    /// Appends applied entries, and skips those that were appended before. A segment ends with the entry that fills it,
+    /// however the entries are batched. So all replicas have the same segments, and a snapshot sends only the missing
+    /// ones.
     pub fn append(&mut self, entries: &[AppliedEntry]) -> Result<(), StorageError> {
         let fresh = entries.partition_point(|e| e.index <= self.last_index);
         let mut entries = &entries[fresh..];
@@ -276,12 +278,13 @@ impl PartitionFiles {
         Ok(Some(view.ending(next.unwrap_or(self.next), next.is_some())))
     }
 
-    /// Nothing that readers have of these files is good any more.
+    /// Invalidates all readers' views of these files.
     pub fn revoke(&mut self) {
         self.segments.iter_mut().for_each(Segment::revoke);
     }
 
-    /// The offset before the first record of this log time or later; the end if there is none. Log time never falls (W5).
+    /// The offset before the first record of this log time or later; the end if there is none. Log time never falls
+    /// (W5).
     pub fn offset_at(&mut self, time: LogTime) -> Result<Offset, StorageError> {
         let (mut older, mut rest) = (0, self.segments.len());
         while older < rest {
@@ -323,7 +326,7 @@ impl PartitionFiles {
 }
 
 impl PartitionFiles {
-    /// What a snapshot need not bring.
+    /// The segments that a snapshot need not send.
     pub fn own(&self) -> Own {
         self.checkpoint.as_ref().map_or_else(Own::default, |checkpoint| Own::new(self.dir.clone(), checkpoint))
     }

@@ -1,7 +1,7 @@
-//! What retention needs of a partition's files (W6): to know how old and how large they are, and to be rid of whole segments.
+//! Retention on a partition's files: reports their age and size, and deletes whole segments (protocol W6).
 //!
-//! A checkpoint leaves out the files that its own machine needs no more. They are deleted once the write-ahead log names that
-//! checkpoint: until then a start would look for them.
+//! A checkpoint omits the files that its state machine no longer needs. They are deleted only once that checkpoint is
+//! durable in the WAL, because until then a restart would look for them.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ use quorate_proto::ids::{LogIndex, Offset};
 use super::{PartitionFiles, Segment, StorageError, Trash};
 use crate::storage::file::FIRST_ENTRY;
 
-/// The part of a machine's state (`PartitionState`, by its tags) that says which files it needs.
+/// The part of a state machine's state (`PartitionState`, by its tags) that says which files it needs.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Needs {
     #[prost(uint32, tag = "1")]
@@ -72,7 +72,8 @@ impl PartitionFiles {
         Ok(None)
     }
 
-    /// Closes the segment in use; the next entry begins a new one. A segment without records stays: the new one would have its name.
+    /// Closes the segment in use; the next entry begins a new one. A segment without records stays: the new one would
+    /// have its name.
     pub fn roll(&mut self) -> Result<(), StorageError> {
         match self.segments.last_mut() {
             Some(last) if last.is_open() && self.next > last.base => last.seal(),
@@ -80,7 +81,8 @@ impl PartitionFiles {
         }
     }
 
-    /// Forgets the files that the machine at `index` needs no more: segments that lie wholly behind its low watermark, and keys that
+    /// Forgets the files that the state machine at `index` needs no more: segments that lie wholly behind its low
+    /// watermark, and keys that
     /// left its window.
     pub(super) fn leave_behind(&mut self, index: LogIndex, state: &Bytes) {
         let Some(needs) = Needs::of(state) else { return };
@@ -97,7 +99,8 @@ impl PartitionFiles {
         }
     }
 
-    /// The log names the checkpoint at `index`, or a later one: what it leaves out may go. Tells from which entry on its machine
+    /// The log names the checkpoint at `index`, or a later one: what it leaves out may go. Tells from which entry on
+    /// its state machine
     /// needs keys.
     pub fn covered(&mut self, index: LogIndex, trash: &mut Trash) -> Result<Option<LogIndex>, StorageError> {
         let named = self.keys_from.iter().take_while(|(at, _)| *at <= index).count();

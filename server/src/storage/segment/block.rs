@@ -1,4 +1,4 @@
-//! Segments for readers: cut into blocks of whole entries, which are read and verified without the storage thread.
+//! Segments as readers see them: blocks of whole entries, which are read and verified without the storage thread.
 //!
 //! ```text
 //!   segment  │ entry │ entry │ entry │ entry │ entry │ …     as on disk (frame.rs)
@@ -20,8 +20,7 @@ use super::drop_behind::SegmentFile;
 use super::frame::{self, HEADER, ROW};
 use crate::storage::error::StorageError;
 
-/// From one block to the next at least this many bytes of the segment. A reader without read-ahead holds one block: a thousand of them
-/// must fit into the memory for blocks.
+/// The minimum block size. A reader without read-ahead holds one block, and a thousand must fit in the block cache.
 pub const BLOCK_BYTES: u64 = 64 << 10;
 
 /// Names a segment as long as its file is what it was. None is used twice in a process.
@@ -35,7 +34,7 @@ impl SegmentId {
     }
 }
 
-/// Bytes of a segment that are read together. A last block that has grown is another one.
+/// A range of a segment that is read as a unit. The last block gets a new ID when it grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct BlockId {
     /// Of which segment.
@@ -56,7 +55,7 @@ impl BlockId {
     }
 }
 
-/// What readers hold of a segment is good until its owner drops this: then its file was deleted, replaced or found damaged.
+/// Readers' views of a segment are valid until the storage thread drops this.
 #[derive(Debug)]
 pub(crate) struct Lease {
     id: SegmentId,
@@ -76,7 +75,7 @@ pub(crate) struct BlockStart {
     pub position: u64,
 }
 
-/// A segment as it stood when it was asked for. Whoever holds it reads it on any thread.
+/// A segment as it was when it was requested. It can be read on any thread.
 #[derive(Debug)]
 pub struct SegmentView {
     id: SegmentId,
@@ -101,7 +100,8 @@ impl SegmentView {
         Self { end, closed, ..self }
     }
 
-    /// False once the segment was deleted, replaced or found damaged: ask the storage again, which says what became of it.
+    /// False once the segment was deleted, replaced or found damaged: ask the storage again, which says what became of
+    /// it.
     #[must_use]
     pub fn valid(&self) -> bool {
         self.alive.strong_count() > 0
@@ -127,10 +127,10 @@ impl SegmentView {
         Some(BlockId { segment: self.id, begin, end })
     }
 
-    /// Reads a block from the disk and tests every checksum in it: once, however many readers are answered from it.
+    /// Reads a block from disk and verifies every checksum in it.
     ///
     /// # Errors
-    /// `Corrupt` for damage (B6), or what the system says; both also for a segment that was deleted meanwhile.
+    /// `Corrupt` (protocol B6) or an I/O error. Either can also mean that the segment was deleted meanwhile.
     pub fn read(&self, block: BlockId, buffers: &Buffers) -> Result<Block, StorageError> {
         let (mut bytes, path) = (block.buffer(buffers), self.file.path());
         let read = self.file.read(block.begin, |file| file.read_exact_at(&mut bytes, block.begin));
@@ -144,7 +144,7 @@ impl SegmentView {
         Ok(Block { bytes: buffers.lend(bytes), first, batches })
     }
 
-    /// Its reader has read `block`. What came from the disk up to there leaves the page cache (`cold.rs`), unless it is `wanted` by others.
+    /// Evicts what was read from disk up to `block` from the page cache, unless other readers want it.
     pub fn passed(&self, block: BlockId, wanted: impl FnOnce() -> bool) {
         self.file.passed(block.end, self.closed && block.end == self.length, wanted);
     }
@@ -157,7 +157,8 @@ struct BatchEnd {
     at: usize,
 }
 
-/// Tests all entries and moves their batches together. Yields the batches and where the first one begins; or what is wrong,
+/// Tests all entries and moves their batches together. Yields the batches and where the first one begins; or what is
+/// wrong,
 /// and where.
 fn verify(bytes: &mut Vec<u8>) -> Result<(Vec<BatchEnd>, usize), (usize, &'static str)> {
     let mut batches = Vec::new();
@@ -193,7 +194,7 @@ pub struct Block {
 }
 
 impl Block {
-    /// Batches that end after `offset`, at most `max` bytes of them. With `one`, at least one if there is any.
+    /// The batches that end after `offset`, up to `max` bytes. With the flag set, at least one batch if there is any.
     #[must_use]
     pub fn batches(&self, offset: Offset, max: usize, one: bool) -> Option<(Bytes, Offset)> {
         let passed = self.batches.partition_point(|batch| batch.offset <= offset);

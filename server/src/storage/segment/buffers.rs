@@ -1,4 +1,4 @@
-//! Memory for blocks, used again and again: a fresh one for each would cost the system as much as reading into it.
+//! A pool of block buffers. Allocating a fresh one would cost as much as reading into it.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

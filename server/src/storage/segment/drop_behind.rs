@@ -1,7 +1,7 @@
-//! Pages that a reader had the system fetch from the disk go back to it once the reader has passed them (drop-behind).
+//! Drop-behind: pages that a reader has fetched from disk are evicted from the page cache once it has passed them.
 //!
-//! A backlog of any length then passes through a few MiB of the page cache. It pushes nothing out that others need, and the system
-//! fills memory that it has just used, which in a virtual machine costs a third of what untouched memory does.
+//! A backlog of any length then passes through a few MiB of the page cache and evicts nothing that others need. The
+//! kernel also reuses warm memory, which in a virtual machine costs a third as much as untouched memory.
 //!
 //! ```text
 //!   segment  │ found in memory: stays │ given back │ fetched ──── │ not read yet
@@ -19,7 +19,8 @@ use std::sync::OnceLock;
 use quorate_host::usage::fetched_bytes;
 use rustix::fs::{fadvise, Advice};
 
-/// Pages go back so many bytes at a time, from one multiple of it to another: the system keeps them in pieces of up to 2 MiB, and
+/// Pages go back so many bytes at a time, from one multiple of it to another: the system keeps them in pieces of up to
+/// 2 MiB, and
 /// drops none that reaches beyond the range that it is told.
 const STEP: u64 = 4 << 20;
 
@@ -28,8 +29,10 @@ const STEP: u64 = 4 << 20;
 pub(crate) struct SegmentFile {
     path: PathBuf,
     fetched: Fetched,
-    /// Open since pages went back, which holds for one reader of a segment. Through one descriptor the system reads ahead in ever
-    /// larger pieces of memory, which are cheaper to fill and to drop. All others open the file for each block: readers are not bounded.
+    /// Open since pages went back, which holds for one reader of a segment. Through one descriptor the system reads
+    /// ahead in ever
+    /// larger pieces of memory, which are cheaper to fill and to drop. All others open the file for each block: readers
+    /// are not bounded.
     kept: OnceLock<File>,
 }
 
@@ -57,7 +60,8 @@ impl SegmentFile {
         Ok(made)
     }
 
-    /// All before `position` is read; `last`: nothing follows it. What was fetched of it goes back, unless others want it.
+    /// All before `position` is read; `last`: nothing follows it. What was fetched of it goes back, unless others want
+    /// it.
     pub fn passed(&self, position: u64, last: bool, wanted: impl FnOnce() -> bool) {
         let Some(pages) = self.fetched.passed(position, last).filter(|_| !wanted()) else { return };
         let opened = || File::open(&self.path).ok().map(|file| self.kept.get_or_init(|| file));

@@ -1,4 +1,4 @@
-//! One applied entry as it stands in a segment. Little endian.
+//! The format of one applied entry in a segment. Little endian.
 //!
 //! ```text
 //!  0  u32  magic "QEN1"
@@ -15,7 +15,7 @@
 //! 64  per batch, 24 bytes: u32 length, u32 reserved, u64 base offset, u64 end offset
 //!     then the stored batches (what apply wrote, then the batch as it came), one after the other
 //! ```
-//! Header and body have checksums of their own, so that an index is built by reading headers alone.
+//! The header and the body have separate checksums, so that an index can be built from the headers alone.
 
 use quorate_consensus::node::effect::AppliedEntry;
 use quorate_proto::ids::Offset;

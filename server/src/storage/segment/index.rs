@@ -1,8 +1,7 @@
-//! The sparse index of a segment: where to begin to look for an offset or a log time.
+//! The sparse index of a segment, from offsets and log times to file positions.
 //!
-//! It is made as entries are appended. When the segment is closed it is written beside it, `<base offset>.index`, so
-//! that a later start reads a few kilobytes instead of every entry header. It is a shortcut and nothing else: an index
-//! that is missing, torn, damaged or of another length is made anew from the segment, never trusted.
+//! It is built as entries are appended, and written to `<base offset>.index` when the segment is closed. It is only a
+//! cache: an index that is missing, damaged or for another length is rebuilt from the segment.
 //!
 //! ```text
 //!  0  file header (32 bytes)
@@ -44,7 +43,8 @@ struct Point {
 pub(crate) struct Index(Vec<Point>);
 
 impl Index {
-    /// The index of this segment: the one beside it if that fits, else made from its entry headers, and written beside it
+    /// The index of this segment: the one beside it if that fits, else made from its entry headers, and written beside
+    /// it
     /// if the segment is `closed`.
     ///
     /// # Errors

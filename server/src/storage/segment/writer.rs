@@ -1,6 +1,6 @@
-//! One segment: an append-only file of applied entries, named by the offset it begins at.
+//! One segment, as the storage thread owns it: an append-only file of applied entries, named by its base offset.
 //!
-//! Its sparse index (index.rs) is looked for on first use: starting a node costs nothing per stored record.
+//! Its index is loaded on first use, so startup time does not depend on the number of stored records.
 
 use std::fs::{File, OpenOptions};
 use std::io::{IoSlice, Write};
@@ -26,12 +26,12 @@ use crate::storage::file::{self, FIRST_ENTRY};
 
 /// Read at once while headers are looked at: a little more than what lies between two points of the index.
 const PIECE: usize = 64 << 10;
-/// Written bytes after which the storage thread flushes without being asked. A flush of the log waits for all data
-/// that the file system's journal has to order before it: small steps keep that wait short, where a checkpoint's worth
-/// of dirty pages at once would stall every acknowledgement for its whole length.
+/// The storage thread flushes after this many bytes. A WAL flush waits for all data that the file system's journal
+/// orders before it. Small steps keep that wait short, whereas a whole checkpoint's dirty pages would stall every
+/// acknowledgement.
 pub(crate) const WRITE_BACK_EVERY: u64 = 512 * 1024;
-/// Between two flushes, written bytes go to the disk in steps of this length. A flush of the log waits for what the disk
-/// has in hand, and all replicas reach the same byte at the same moment: no majority gets around that wait.
+/// Between flushes, write-back starts in steps of this length. A WAL flush waits for the disk's queue, and all replicas
+/// reach the same byte at the same time, so no majority would avoid a long queue.
 const STEP: u64 = 64 * 1024;
 
 /// At most this many pieces go into one `writev` (the system's limit is 1024).
@@ -165,7 +165,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Flushes what was written. That is never tried again: after an error nobody knows what the system still holds (B3).
+    /// Flushes the segment. A failure is never retried, because the state of the page cache is then unknown (protocol
+    /// B3).
     pub fn sync(&mut self) -> Result<(), StorageError> {
         if !self.dirty {
             return Ok(());
@@ -183,7 +184,8 @@ impl Segment {
         // Whoever reads it looks at the one beside it: memory does not grow with the partition.
         match (self.index.take(), self.file.take()) {
             (Some(index), _) => index.store(&self.path, self.length),
-            // Open since the start, and nobody read it. The next start would make these for all partitions at once; damage is told to who reads.
+            // Open since the start, and nobody read it. The next start would make these for all partitions at once;
+            // damage is told to who reads.
             (None, Some(file)) => drop(Index::of(&file, &self.path, self.length, true)),
             (None, None) => {}
         }
@@ -251,7 +253,8 @@ impl Segment {
     pub fn time_at(&mut self, offset: Offset) -> Result<Option<LogTime>, StorageError> {
         let holds = |header: &frame::Header| header.end > offset.get();
         let mut found = None;
-        // Every start asks for the first record of every partition, and the index of an open segment is made from all its entries.
+        // Every start asks for the first record of every partition, and the index of an open segment is made from all
+        // its entries.
         let (file, from) = if offset <= self.base {
             (self.reader()?, FIRST_ENTRY)
         } else {

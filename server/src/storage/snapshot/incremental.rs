@@ -1,8 +1,8 @@
-//! Segments that the sender of a snapshot and its receiver have alike: they need not travel. A node that was away for some minutes has
-//! nearly all of its partitions, and one that has just got a snapshot has nearly all of the next.
+//! Incremental snapshots: segments that the receiver already has are not sent.
 //!
-//! A closed segment is known by where it begins, its length, and the digest chain where the next one begins: that covers every record
-//! before it. Replicas cut their segments at the same entries ([`crate::storage::partition`]), unless retention cut one earlier.
+//! A closed segment is identified by its base offset, its length, and the digest at the start of the next segment,
+//! which covers every earlier record. Replicas cut their segments at the same entries, unless retention rolled one
+//! early.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,5 +1,5 @@
-//! Which snapshots come in: one of each partition at a time, from the leader of the latest term that wants to send. The files
-//! are those of `staging.rs`.
+//! Admits incoming snapshots: one per partition at a time, from the leader with the highest term. `staging` writes
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -44,7 +44,7 @@ pub fn snapshot_parts(checkpoint: &Checkpoint, files: &[SnapshotFile]) -> Result
     Ok(parts)
 }
 
-/// Takes snapshots that peers send.
+/// Receives the snapshots that peers send.
 #[derive(Clone)]
 pub struct Stagings {
     partitions: PathBuf,
@@ -57,14 +57,14 @@ pub struct Stagings {
     in_vain: Arc<Mutex<BTreeSet<GroupId>>>,
 }
 
-/// What snapshots that come in may take up.
+/// Limits for incoming snapshots.
 #[derive(Clone, Debug)]
 pub struct StagingLimits {
-    /// Number of the room that the disk has.
+    /// The current disk space level, as a number.
     pub room: Arc<AtomicU32>,
     /// Bytes that must stay free (B5).
     pub reserve: u64,
-    /// What has to be read back is read so fast.
+    /// The rate at which a resumed transfer is verified.
     pub bytes_per_second: u64,
 }
 
@@ -76,19 +76,20 @@ impl StagingLimits {
     }
 }
 
-/// Groups that are being received: each from one sender at a time.
+/// The transfers in progress, at most one per replica.
 #[derive(Clone, Default)]
 pub struct Turns(Arc<Mutex<BTreeMap<GroupId, Receiving>>>);
 
 impl Turns {
-    /// The replicas' keys, with the bytes that are there.
+    /// The storage IDs that are receiving a snapshot, with the bytes received.
     #[must_use]
     pub fn bytes(&self) -> Vec<(GroupId, u64)> {
         let busy = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         busy.iter().map(|(key, receiving)| (*key, receiving.there.load(Ordering::Relaxed))).collect()
     }
 
-    /// Keeps room for what is still to come of a snapshot, if there is any beside what the others need. Else: how much they do.
+    /// Reserves disk space for the remainder of a snapshot. On failure, returns the bytes that the other transfers
+    /// need.
     fn reserve(&self, key: GroupId, missing: u64, free: u64) -> Result<(), u64> {
         let mut busy = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let others: u64 = busy.iter().filter(|(other, _)| **other != key).map(|(_, other)| other.missing()).sum();
@@ -103,8 +104,8 @@ impl Turns {
         }
     }
 
-    /// The right to receive a group from the leader of `term`. `None`: another one has it; it loses it to a later leader, who
-    /// gets it with the next attempt.
+    /// Claims the right to receive from the leader of `term`. `None`: another transfer is running. If its term is lower
+    /// it is cancelled, and the next attempt succeeds.
     fn take(&self, key: GroupId, term: u64) -> Option<Turn> {
         let mut busy = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(other) = busy.get(&key) {
@@ -256,7 +257,7 @@ struct Incoming {
 }
 
 impl Incoming {
-    /// B5: nobody else is to run out of room for it. What is there of it goes, so that there is some again.
+    /// Checks that the snapshot fits on the disk (protocol B5). If it cannot, the received part is deleted.
     fn make_sure_it_fits(&mut self) -> Result<(), String> {
         let mut why = self.limits.no_room();
         if let (None, false, Some(missing)) =

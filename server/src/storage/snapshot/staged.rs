@@ -1,4 +1,4 @@
-//! Snapshots that were received whole, and wait for the core to install or to refuse them.
+//! Complete snapshots that wait for the core to install or refuse them.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,8 @@ use quorate_proto::ids::{GroupId, LogIndex};
 
 use crate::storage::checkpoint::Checkpoint;
 
-/// By group and position: the newest copy, and how many of that position came. Each is told to the core, which refuses every one or
+/// By group and position: the newest copy, and how many of that position came. Each is told to the core, which refuses
+/// every one or
 /// installs one.
 #[derive(Debug, Default)]
 pub(crate) struct StagedSnapshots(BTreeMap<(GroupId, LogIndex), (Checkpoint, u32)>);

@@ -1,20 +1,18 @@
-//! A snapshot on its way in: its parts become the files of a new generation, beside those in use.
+//! One incoming snapshot. Its parts become a new generation of files, next to the one in use.
 //!
 //! ```text
 //! partitions/<group>/incoming/TRANSFER   whose snapshot it is: text, one line
 //!                             CHUNKS     a record for each chunk that was written: what, where, checksum
 //!                             <files>    as in a generation; renamed to one when whole
 //! ```
-//! A transfer that broke off stays, also over a restart. The same snapshot goes on behind the last chunk that was flushed, or
-//! reads back with its checksum; another one begins anew.
+//! An interrupted transfer survives a restart. The same snapshot resumes after the last chunk that was flushed or that
+//! verifies. Any other snapshot starts over.
 //!
-//! The disk belongs to the log, for whose flushes publishers wait (M2): what comes in is flushed a little at a time, and tested
-//! file by file, while the system still has it in memory. Read back in one go in the end, it made flushes wait for 20 ms.
+//! Publishes wait for WAL flushes on the same disk (protocol M2). So incoming data are flushed in small steps, and each
+//! file is verified while it is still in the page cache.
 //!
-//! The thread that owns the group's folder makes them a generation ([`place`]): it also removes what it does not know there.
-//!
-//! Nothing refers to them before the write-ahead log names the generation, so a crash at any point leaves either
-//! the old files or the new ones, whole.
+//! The storage thread, which owns the group's folder, turns the files into a generation. Nothing refers to them until
+//! the WAL names that generation, so a crash leaves either the old files or the new ones, complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
@@ -34,7 +32,8 @@ use crate::storage::paths::{generation_dir, group_dir, INCOMING, TRANSFER};
 use crate::storage::segment::writer::WRITE_BACK_EVERY;
 use crate::storage::snapshot::parts::part_file;
 
-/// The part that says what the other parts must be: the sender's [`Checkpoint`] without the machine's state, which
+/// The part that says what the other parts must be: the sender's [`Checkpoint`] without the state machine's state,
+/// which
 /// travels in the Raft message.
 pub(crate) const MANIFEST_PART: &str = "manifest";
 /// The manifest is gathered in memory: a few bytes per file.
@@ -62,7 +61,8 @@ impl Staging {
         std::fs::read_to_string(group_dir.join(INCOMING).join(TRANSFER)).is_ok_and(|known| known == transfer)
     }
 
-    /// Goes on with this transfer if an earlier attempt left some of it, beside whatever `group` has now; else begins it.
+    /// Goes on with this transfer if an earlier attempt left some of it, beside whatever `group` has now; else begins
+    /// it.
     pub fn begin(partitions: &Path, group: GroupId, transfer: &str) -> Result<Self, StorageError> {
         let group_dir = group_dir(partitions, group);
         file::create_dir(&group_dir)?;
@@ -219,7 +219,8 @@ impl Staging {
         self.chunks.write_all(&record.encode()).map_err(StorageError::io("cannot write", &path))
     }
 
-    /// The part that came in is whole: flushes and tests it. The sender may not know yet that its files are damaged (B6).
+    /// The part that came in is whole: flushes and tests it. The sender may not know yet that its files are damaged
+    /// (B6).
     fn complete(&mut self) -> Result<(), StorageError> {
         let Some(name) = self.current.take() else { return Ok(()) };
         let Some((file, length)) = self.files.get(&name) else { return Ok(()) };
@@ -239,7 +240,8 @@ impl Staging {
         Ok(())
     }
 
-    /// Checks that everything is there, of this index, and flushes it: to be put in place by [`place`]. If it is not, nothing of it is
+    /// Checks that everything is there, of this index, and flushes it: to be put in place by [`place`]. If it is not,
+    /// nothing of it is
     /// kept. What came before the transfer was taken up is read back at this pace.
     pub fn finish(self, index: u64, own: &Own, pace: &mut Pace) -> Result<Whole, StorageError> {
         let dir = self.dir.clone();
@@ -335,7 +337,8 @@ fn flushes(from: u64, to: u64) -> bool {
     from / WRITE_BACK_EVERY != to / WRITE_BACK_EVERY
 }
 
-/// If it fails, nobody knows what the system still holds (B3): a later flush would succeed, so nothing may be gone on with.
+/// If it fails, nobody knows what the system still holds (B3): a later flush would succeed, so nothing may be gone on
+/// with.
 fn flush(file: &File, dir: &Path, path: &Path) -> Result<(), StorageError> {
     file.sync_data().map_err(|error| {
         let _ = set_away(dir);
@@ -343,7 +346,8 @@ fn flush(file: &File, dir: &Path, path: &Path) -> Result<(), StorageError> {
     })
 }
 
-/// Gone under its name. Its files, hundreds of gigabytes perhaps, are for the thread that owns the group's folder to take down: at once
+/// Gone under its name. Its files, hundreds of gigabytes perhaps, are for the thread that owns the group's folder to
+/// take down: at once
 /// they would hold up every flush of the log.
 fn set_away(dir: &Path) -> Result<(), StorageError> {
     match std::fs::rename(dir, unused_name(dir)) {
@@ -367,11 +371,11 @@ pub(crate) fn abandon(partitions: &Path, group: GroupId, generation: u64) {
     let _ = std::fs::rename(generation_dir(&dir, generation), unused_name(&dir.join(INCOMING)));
 }
 
-/// Folders of a group that were set away, also of one whose replica is set aside.
+/// Folders of a group that were set away, also of one whose replica is quarantined.
 pub(crate) fn set_away_before(partitions: &Path, group: GroupId) -> Vec<PathBuf> {
     let prefix = format!("{INCOMING}.");
     let is_one = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix));
-    // What cannot be listed now is taken down later.
+    // What cannot be listed now is deleted later.
     let all = std::fs::read_dir(group_dir(partitions, group)).into_iter().flatten().flatten();
     all.map(|entry| entry.path()).filter(is_one).collect()
 }
@@ -385,7 +389,8 @@ fn remove(dir: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// `length of the name u8 | name | offset u64 | length u32 | crc32c of the data u32 | crc32c of all before u32`, little endian.
+/// `length of the name u8 | name | offset u64 | length u32 | crc32c of the data u32 | crc32c of all before u32`, little
+/// endian.
 #[derive(Debug, PartialEq, Eq)]
 struct Record {
     part: String,

@@ -18,7 +18,7 @@ use crate::storage::partition::PartitionFiles;
 use crate::storage::trash::Trash;
 use crate::storage::{StorageError, StorageNotice};
 
-/// A machine that needs the records from `low` on, and the key runs from the entry `runs` on.
+/// A state machine that needs the records from `low` on, and the key runs from the entry `runs` on.
 fn state(low: u64, runs: u64) -> Bytes {
     let state = PartitionState {
         schema: 1,

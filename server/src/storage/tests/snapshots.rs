@@ -1,4 +1,5 @@
-//! Snapshots on their way in: taken up again where they broke off, whole before they count, and only what is missing travels.
+//! Snapshots on their way in: taken up again where they broke off, whole before they count, and only what is missing
+//! travels.
 
 use std::sync::{mpsc, Arc};
 use std::time::Duration;
@@ -71,7 +72,8 @@ fn a_snapshot_that_broke_off_goes_on_behind_the_last_chunk_that_reads_back() {
     travel(&source, &mut staging);
     assert_eq!(whole(&staging), all);
     drop(staging);
-    // What was tested when it was whole is not read back in the end: that takes hours where it is large. Whoever reads it tests it.
+    // What was tested when it was whole is not read back in the end: that takes hours where it is large. Whoever reads
+    // it tests it.
     damage(&crate::storage::snapshot::parts::part_file("segment/0").unwrap());
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
     assert_eq!(whole(&staging), all);
@@ -105,7 +107,8 @@ fn the_next_snapshot_brings_only_what_the_replica_does_not_have() {
         let bytes = std::fs::read(&file.path).unwrap();
         staging.write(&file.part, 0, &bytes[..usize::try_from(file.length).unwrap()]).unwrap();
     }
-    // The process ends before it is put in place, and the next one goes on with it: the files that are in use stay as they are.
+    // The process ends before it is put in place, and the next one goes on with it: the files that are in use stay as
+    // they are.
     staging.finish(15, &own, &mut Pace::new(u64::MAX)).unwrap();
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
     staging.write("manifest", 0, &checkpoint.to_bytes()).unwrap();

@@ -1,4 +1,5 @@
-//! Reading back over the digest chain: every change on the disk is told by its offsets, and equal logs have equal digests wherever
+//! Reading back over the digest chain: every change on the disk is told by its offsets, and equal logs have equal
+//! digests wherever
 //! their segments begin.
 
 use std::ops::ControlFlow;
@@ -8,7 +9,7 @@ use quorate_consensus::partition::Digest;
 use super::*;
 use crate::storage::Found;
 
-/// The entries with the digests that the machine gives them.
+/// The entries with the digests that the state machine gives them.
 fn chained(entries: Vec<AppliedEntry>) -> Vec<AppliedEntry> {
     let mut digest = Digest::default();
     let chain = |entry: AppliedEntry| {

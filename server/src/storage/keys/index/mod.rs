@@ -1,13 +1,12 @@
-//! The key index: idempotency keys of the window (I7) that do not fit into memory, by where the machine looks for them.
+//! The key index: the idempotency keys of the key window that do not fit in memory (protocol I7).
 //!
 //! ```text
 //!   shard    machine ── IndexKeys (a table of keys) ──► keys-in    sorts and stores them ──► KeysIndexed (where each lies)
 //!                    ── FindKeys (places) ────────────► keys-out   reads them ─────────────► KeysFound; an entry waits for it
 //!   storage  checkpoint durable ── forget_before ─────► keys-in    removes blocks that left the window
 //! ```
-//! It is never the truth: that are the key runs. A checkpoint names the blocks that its machine goes by, each with a hash over
-//! its keys; what is missing here, or is not exactly that, is made again out of the runs ([`KeyIndex::take_up`]), at the start
-//! as well as under way.
+//! The key runs are the source of truth, not the index. A checkpoint names the blocks that its state machine uses, each
+//! with a hash of its keys. A block that is missing or differs is rebuilt from the runs, at startup or later.
 
 mod store;
 #[cfg(test)]
@@ -28,7 +27,7 @@ use quorate_proto::key_run::KeyRun;
 use crate::storage::StorageError;
 use store::Store;
 
-/// What the index tells the shell. Groups are named by their data's keys.
+/// A notice for the shell. Groups are named by their storage IDs.
 #[derive(Debug)]
 pub enum KeyNotice {
     /// A table is in the index.
@@ -62,13 +61,13 @@ struct Find {
     places: Vec<KeyPlace>,
 }
 
-/// Blocks in use, by group: the same ones that the machines hold.
+/// Blocks in use, by group: the same ones that the state machines hold.
 type Blocks = BTreeMap<(GroupId, BlockId), Arc<KeyBlock>>;
 
 struct Inner {
     store: Store,
     blocks: RwLock<Blocks>,
-    /// Spreads the keys of blocks that are made again. No client knows it.
+    /// Spreads the keys of blocks that are rebuilt. No client knows it.
     seed: u64,
 }
 
@@ -88,7 +87,7 @@ pub struct KeyWork {
 }
 
 impl KeyIndex {
-    /// In the folder `dir`. `distrust`: begin with an empty one. `room`: number of the room that the disk has.
+    /// Opens the index in `dir`. The flag discards its content. The last argument is the current disk space level.
     #[must_use]
     pub fn open(dir: &Path, distrust: bool, room: Arc<AtomicU32>) -> (Self, KeyWork) {
         let ((puts, put), (finds, find)) = (channel(), channel());
@@ -98,11 +97,10 @@ impl KeyIndex {
         (index.clone(), KeyWork { index, puts: put, finds: find })
     }
 
-    /// The block `name`, whole and in the index. If it is not there, or there is any doubt, it is made again out of `runs`: the
-    /// key runs of its entries.
+    /// Loads the block `name`. If it is missing or differs, it is rebuilt from `runs`, the key runs of its entries.
     ///
     /// # Errors
-    /// Of reading them; `Corrupt` if they hold other keys.
+    /// The runs cannot be read, or `Corrupt` if they hold other keys.
     pub fn take_up(
         &self,
         group: GroupId,
@@ -118,7 +116,7 @@ impl KeyIndex {
                 tracing::info!(%group, from = %name.from, through = %name.through, "key index: made again out of key runs");
                 metrics::counter!("quorate_key_blocks_rebuilt_total").increment(1);
                 let (block, keys) = KeyBlock::again(name, runs()?, self.inner.seed).ok_or_else(|| other_keys(group))?;
-                // Not stored, it is made again when it is asked for.
+                // Not stored, it is rebuilt when it is asked for.
                 self.inner.store.put(group, &block, &keys);
                 block
             }
@@ -136,7 +134,7 @@ impl KeyIndex {
         let _ = self.finds.send(Find { group, question, places });
     }
 
-    /// The group's machine needs nothing of entries before `needed` any more, whatever happens.
+    /// Removes the blocks of entries before `needed`, which no recoverable state uses any more.
     pub fn forget_before(&self, group: GroupId, needed: LogIndex) {
         if self.inner.holds_any(group) {
             let _ = self.puts.send(Put::ForgetBefore { group, needed });

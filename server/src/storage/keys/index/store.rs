@@ -1,12 +1,12 @@
-//! One sled for all partitions of the node.
+//! One sled database for all partitions of the node.
 //!
 //! ```text
 //!   "b" group block                 that something of the block may be here: written first, removed last
 //!   "k" group block number u32      keys by place, 448 in each, and a checksum
 //!   "s" group block number u32      what stays in memory of the block, in pieces: written last, removed first
 //! ```
-//! Numbers are big-endian in keys. sled panics on some kinds of damage, which ends the process (its status tells the next start
-//! to begin anew); on others it returns an error, and then the whole is thrown away at once.
+//! Numbers in keys are big-endian. sled panics on some kinds of damage. The exit status then tells the next start to
+//! discard the index. After any error that sled returns, the index is discarded at once.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -18,18 +18,19 @@ use quorate_proto::ids::GroupId;
 
 /// sled's default of 1 GiB is for a database on its own.
 const CACHE_BYTES: u64 = 32 << 20;
-/// Keys of one value, 16 KiB. sled writes values together with their neighbours, again and again; from this size on they get files of
+/// Keys of one value, 16 KiB. sled writes values together with their neighbours, again and again; from this size on
+/// they get files of
 /// their own, which its cleaning leaves alone. That takes half the processor time that values of 4 KiB take.
 const PAGE_KEYS: usize = 448;
 /// A piece of a summary. sled writes up to 16 neighbours at once.
 const PIECE: usize = 4_096;
-/// So much is written before it is flushed: what a crash takes is made again, and a flush makes those of the log wait.
+/// So much is written before it is flushed: what a crash takes is rebuilt, and a flush makes those of the log wait.
 const FLUSH_BYTES: u64 = 16 << 20;
 const SUM: usize = 4;
 
 pub(super) struct Store {
     dir: PathBuf,
-    /// Number of the room on the disks: what can be made again takes none of the last.
+    /// Number of the room on the disks: what can be rebuilt takes none of the last.
     room: Arc<AtomicU32>,
     /// `None`: nothing was put in yet, or the disk takes nothing.
     db: RwLock<Option<sled::Db>>,

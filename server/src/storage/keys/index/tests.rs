@@ -21,7 +21,7 @@ const GROUP: GroupId = GroupId(9);
 /// Keys of one entry: more than a value of the store holds.
 const KEYS: u64 = 300;
 
-/// A machine whose keys all go into the index, and what it works with.
+/// A state machine whose keys all go into the index, and what it works with.
 struct Node {
     machine: Partition,
     storage: StorageHandle,

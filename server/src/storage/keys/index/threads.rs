@@ -1,4 +1,4 @@
-//! The two threads of the index: one stores and removes, which takes its time; one looks up, for which entries wait.
+//! The two threads of the key index. One stores and removes blocks. The other serves lookups, for which entries wait.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,10 +18,10 @@ use crate::storage::{StorageError, StorageHandle};
 const AGAIN: Duration = Duration::from_millis(50);
 
 impl KeyWork {
-    /// Starts the threads; they end with the last [`KeyIndex`]. `notify` is called on them and must not block.
+    /// Starts the threads, which end with the last [`KeyIndex`]. They call `notify`, which must not block.
     ///
     /// # Errors
-    /// When the system gives none.
+    /// A thread cannot be started.
     pub fn start(
         self,
         storage: StorageHandle,
@@ -50,7 +50,7 @@ impl KeyWork {
                     Ok(found) => notify(KeyNotice::Found { group, question, found }),
                     // The node is closing, or has deleted the replica.
                     Err(StorageError::Stopped | StorageError::UnknownGroup(_)) => {}
-                    // B6: the replica is set aside. Until then its entries wait.
+                    // B6: the replica is quarantined. Until then its entries wait.
                     Err(error) => storage.damaged(group, error.to_string()),
                 }
             }
@@ -110,7 +110,8 @@ impl Inner {
                 found.insert(*place, key);
                 continue;
             }
-            // Not there, the machine that asked has gone on: a snapshot took its place, or the keys left its window.
+            // Not there, the state machine that asked has gone on: a snapshot took its place, or the keys left its
+            // window.
             let Some(keys) = self.again(group, &block, storage)? else { continue };
             found.extend(keys.get(place.at).map(|key| (*place, key)));
             again.insert(place.block, keys);
@@ -119,7 +120,8 @@ impl Inner {
         Ok(found)
     }
 
-    /// All keys of a block that the store does not give, each at the place that its machine knows. `None`: its key runs are not
+    /// All keys of a block that the store does not give, each at the place that its state machine knows. `None`: its
+    /// key runs are not
     /// here any more.
     fn again(
         &self,
@@ -143,7 +145,8 @@ impl Inner {
         self.blocks.read().unwrap_or_else(PoisonError::into_inner).get(&(group, id)).cloned()
     }
 
-    /// From here on the places of the block's keys are these. If it was there already they stay what they were: a machine may
+    /// From here on the places of the block's keys are these. If it was there already they stay what they were: a state
+    /// machine may
     /// go by them.
     pub(super) fn keep(&self, group: GroupId, block: KeyBlock) -> Arc<KeyBlock> {
         let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
