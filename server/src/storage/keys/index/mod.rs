@@ -1,9 +1,9 @@
 //! The key index: the idempotency keys of the key window that do not fit in memory (protocol I7).
 //!
 //! ```text
-//!   shard    machine ── IndexKeys (a table of keys) ──► keys-in    sorts and stores them ──► KeysIndexed (where each lies)
-//!                    ── FindKeys (places) ────────────► keys-out   reads them ─────────────► KeysFound; an entry waits for it
-//!   storage  checkpoint durable ── forget_before ─────► keys-in    removes blocks that left the window
+//!   core     IndexKeys (a table of keys) ──► keys-in    sorts and stores them ──► KeysIndexed (their positions)
+//!   core     FindKeys (positions) ─────────► keys-out   reads them ─────────────► KeysFound; an entry waits for it
+//!   storage  checkpoint durable ───────────► keys-in    removes the blocks that have left the key window
 //! ```
 //! The key runs are the source of truth, not the index. A checkpoint names the blocks that its state machine uses, each
 //! with a hash of its keys. A block that is missing or differs is rebuilt from the runs, at startup or later.
