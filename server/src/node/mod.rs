@@ -1,20 +1,22 @@
-//! The node process: start, turns, stop.
+//! The node process: startup, the event loop, and shutdown.
+//!
+//! - startup: `boot` assembles the node, `recovery` restores its state, `listeners` starts its services;
+//! - running: `events` defines the mailbox, `shell` handles it, `metrics` and `directory_backup` record state;
+//! - `offline_check` inspects the data directory of a stopped node.
 
 mod boot;
-mod check;
-mod effects;
-mod gauges;
-mod inlets;
-mod linger;
+mod directory_backup;
+mod events;
+mod listeners;
 mod metrics;
-mod serve;
+mod offline_check;
+mod recovery;
 mod shell;
-mod shown;
 
-pub use check::{check, CheckedDir, CheckedPartition};
-pub use inlets::ShellEvent;
+pub use offline_check::{check, CheckedDir, CheckedPartition};
 
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quorate_host::listen;
@@ -24,22 +26,23 @@ use quorate_host::telemetry::{self, LogTarget};
 use quorate_host::turn;
 use quorate_host::wal::install_abort_hook;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+
+use events::ShellEvent;
+use shell::{ExitReason, Shell};
 
 use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::supervisor::{end_with, ENV_DIE_WITH};
 
-/// The core gets a tick this often. Its finest deadline is the candidate's retry of 50 ms (P2).
+/// The core's tick interval. Its finest deadline is a candidate's retry after 50 ms (protocol P2).
 const TICK: Duration = Duration::from_millis(10);
-/// After the last turn, connections get this long to end by themselves.
+/// Time allowed for each runtime's threads to stop.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// Runs a data node until it is told to stop (SIGTERM, SIGINT) or must stop.
+/// Runs a data node until it receives SIGTERM or SIGINT, or has to stop.
 ///
 /// # Errors
-/// Everything that keeps it from starting, and what made it stop; `ServerError::exit_code` tells the supervisor
-/// whether a restart can help.
+/// Why it could not start or had to stop. [`ServerError::exit_code`] tells the supervisor whether a restart can help.
 pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
     install_abort_hook();
     config.validate()?;
@@ -51,16 +54,19 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
     allow_open_files();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        // Snapshots are received on threads of their own: a few at a time are enough.
+        // These threads receive snapshots.
         .max_blocking_threads(8)
         .build()
         .map_err(|e| ServerError::io("cannot start the runtime", e))?;
-    let catch_up = crate::catch_up::runtime(&config.catch_up());
-    let catch_up = catch_up.map_err(|e| ServerError::io("cannot start the threads of catch-up reads", e))?;
-    let result = runtime.block_on(run(config, catch_up.handle().clone()));
-    // First: its connections may have timers of the other one.
-    catch_up.shutdown_timeout(LAST_WORDS);
-    // What is left are connections and blocking reads that nobody waits for.
+    let client_io = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(config.client_thread_count())
+        .thread_name("client-io")
+        .enable_all()
+        .build()
+        .map_err(|e| ServerError::io("cannot start the client threads", e))?;
+    let result = runtime.block_on(run(config, client_io.handle().clone()));
+    client_io.shutdown_timeout(LAST_WORDS);
+    // Only peer connections and abandoned blocking reads remain.
     runtime.shutdown_timeout(LAST_WORDS);
     if let Err(error) = &result {
         tracing::error!(%error, "stopped");
@@ -68,41 +74,21 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
     result
 }
 
-async fn run(config: ServerConfig, catch_up: Handle) -> Result<(), ServerError> {
-    let (_, clients) = listen::incoming(listen::Purpose::Clients, config.listen)?;
+async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError> {
+    let (_, clients) = {
+        // A socket belongs to the runtime in which it was opened.
+        let _runtime = client_io.enter();
+        listen::incoming(listen::Purpose::Clients, config.listen)?
+    };
     let (_, peers) = listen::incoming(listen::Purpose::Peers, config.peer_listen)?;
     if let Some(address) = config.metrics_listen {
         telemetry::serve_metrics(address)?;
         telemetry::describe(metrics::METRICS);
     }
-    let (closing, closed) = watch::channel(false);
-    let boot::Booted {
-        mailbox,
-        mut shell,
-        storage_thread,
-        peer_sink,
-        transport_config,
-        stagings,
-        scrubber,
-        mut data_dir,
-    } = boot::boot(&config, closing)?;
-    shell.client_connections = clients.usage();
+    let boot::Node { mailbox, mut shell, services, storage_thread, mut data_dir } =
+        boot::boot(&config, clients.usage())?;
+    services.start(clients, peers, &client_io);
     let post = mailbox.post();
-    let services = serve::Services {
-        clients,
-        peers,
-        catch_up,
-        shell: &shell,
-        post: &post,
-        closing: closed,
-        transport: transport_config,
-        sink: peer_sink,
-        stagings,
-        disk: data_dir.identity().disk,
-        scrubber,
-        config: &config,
-    };
-    services.start();
     for observer in &config.observers {
         let (post, id) = (post.clone(), quorate_proto::ids::NodeId(observer.id));
         let tell = move |event| post.push(ShellEvent::Session(event));
@@ -116,39 +102,39 @@ async fn run(config: ServerConfig, catch_up: Handle) -> Result<(), ServerError> 
         clients = %config.client_address(), peers = %config.peer_address(), "started"
     );
     turn::run(&mailbox, TICK, &mut shell).await;
-    let raise_above = shell.raise_above;
-    stop(shell, storage_thread).await?;
-    if let Some(above) = raise_above {
-        let raised = data_dir.raise_above(above);
-        raised.map_err(|e| ServerError::data_dir(&config.data_dir, &e))?;
-        return Err(ServerError::NewDisk);
-    }
-    Ok(())
-}
 
-async fn stop(shell: shell::Shell, storage_thread: std::thread::JoinHandle<()>) -> Result<(), ServerError> {
-    let fatal = shell.fatal.clone();
+    let exit_reason = shell.lifecycle.exit_reason().cloned();
     let leaders = shell.core.status(shell.clock.now()).leaders;
-    let (storage, wal) = (shell.storage.clone(), Arc::clone(&shell.wal));
-    // Connections of sessions and streams end with what they hold.
-    drop(shell);
-    storage.stop();
-    let ended = tokio::task::spawn_blocking(move || {
-        let storage = storage_thread.join();
-        if let Some(wal) = Arc::into_inner(wal) {
-            wal.close();
-        }
-        storage
-    });
-    if ended.await.map_or(true, |storage| storage.is_err()) {
-        return Err(ServerError::Storage("the storage thread failed while closing".to_owned()));
-    }
-    if let Some(reason) = fatal {
+    close_storage(shell, storage_thread).await?;
+    if let Some(ExitReason::Refused(reason)) = exit_reason {
         return Err(ServerError::Refused(reason));
     }
     if leaders > 0 {
         return Err(ServerError::Storage(format!("closed while {leaders} partitions were still led from here")));
     }
     tracing::info!("closed");
+    if let Some(ExitReason::NewDisk(above)) = exit_reason {
+        data_dir.raise_above(above).map_err(|e| ServerError::data_dir(&config.data_dir, &e))?;
+        return Err(ServerError::NewDisk);
+    }
     Ok(())
+}
+
+/// Waits until the storage thread and the WAL have finished their queues.
+async fn close_storage(shell: Shell, storage_thread: JoinHandle<()>) -> Result<(), ServerError> {
+    let (storage, wal) = (shell.replicas.storage().clone(), Arc::clone(&shell.wal));
+    // This ends the observer sessions, and fails the client requests that are still pending.
+    drop(shell);
+    storage.stop();
+    let closed = tokio::task::spawn_blocking(move || {
+        let joined = storage_thread.join();
+        if let Some(wal) = Arc::into_inner(wal) {
+            wal.close();
+        }
+        joined
+    });
+    match closed.await {
+        Ok(Ok(())) => Ok(()),
+        _ => Err(ServerError::Storage("the storage thread failed while closing".to_owned())),
+    }
 }

@@ -14,11 +14,11 @@ use quorate_proto::key_run::{self, KeyItem};
 use quorate_proto::time::LogTime;
 
 use super::{create, entry, next, read_all, ten, thread, ReadBlocks, GROUP};
-use crate::storage::files::PartitionFiles;
+use crate::storage::partition::PartitionFiles;
 use crate::storage::trash::Trash;
 use crate::storage::{StorageError, StorageNotice};
 
-/// A machine that needs the records from `low` on, and the key runs from the entry `runs` on.
+/// A state machine that needs the records from `low` on, and the key runs from the entry `runs` on.
 fn state(low: u64, runs: u64) -> Bytes {
     let state = PartitionState {
         schema: 1,

@@ -1,4 +1,5 @@
-//! Reading back over the digest chain: every change on the disk is told by its offsets, and equal logs have equal digests wherever
+//! Reading back over the digest chain: every change on the disk is told by its offsets, and equal logs have equal
+//! digests wherever
 //! their segments begin.
 
 use std::ops::ControlFlow;
@@ -8,7 +9,7 @@ use quorate_consensus::partition::Digest;
 use super::*;
 use crate::storage::Found;
 
-/// The entries with the digests that the machine gives them.
+/// The entries with the digests that the state machine gives them.
 fn chained(entries: Vec<AppliedEntry>) -> Vec<AppliedEntry> {
     let mut digest = Digest::default();
     let chain = |entry: AppliedEntry| {
@@ -96,7 +97,7 @@ fn damaged_and_missing_files_of_idempotency_keys_are_told() {
     let faults = || all.key_faults(&ALL, &mut |_| ControlFlow::Continue(()));
     assert_eq!(faults(), []);
     let (folder, runs) = files.key_runs();
-    let path = folder.join(crate::storage::runs::Runs::name(runs[0].id));
+    let path = folder.join(crate::storage::keys::runs::Runs::name(runs[0].id));
     let mut bytes = std::fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     std::fs::write(&path, bytes).unwrap();
@@ -132,7 +133,7 @@ fn an_index_that_fits_its_segment_and_leads_astray_is_noticed() {
     files.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
     let paths = segments(&files);
     let length = std::fs::metadata(&paths[0]).unwrap().len();
-    let mut astray = crate::storage::index::Index::default();
+    let mut astray = crate::storage::segment::index::Index::default();
     astray.note(Offset(3), LogTime(1), 77);
     astray.store(&paths[0], length);
     let (_, faults) = read(&files.flushed().unwrap(), ALL);

@@ -1,0 +1,34 @@
+//! The publish quota of a principal.
+
+use super::*;
+
+#[tokio::test]
+async fn a_principal_beyond_its_rate_is_refused_with_a_delay_and_others_are_not() {
+    let node = node();
+    let publish = async |name| node.broker.publish(&node.principal(name), publish_of(batch(&[&[7; 2_400]]))).await;
+    let take = || async { drop(node.next_request().await) };
+    assert_ne!(tokio::join!(publish("a"), take()).0.unwrap_err().reason, Reason::Quota);
+    let refused = publish("a").await.unwrap_err();
+    assert_eq!((refused.reason, refused.subject.as_str()), (Reason::Quota, "principal a"));
+    assert!(refused.decisive() && refused.retry_after > Some(Duration::from_millis(300)), "{refused:?}");
+    assert_ne!(tokio::join!(publish("b"), take()).0.unwrap_err().reason, Reason::Quota);
+    node.clock.advance(refused.retry_after.unwrap_or_default());
+    assert_ne!(tokio::join!(publish("a"), take()).0.unwrap_err().reason, Reason::Quota);
+}
+
+#[tokio::test]
+async fn a_principal_with_too_much_in_flight_is_refused_with_a_delay_until_that_is_answered() {
+    let node = node_with(ClientLimits { principal: Quota { bytes_per_second: 0, max_bytes: 4_000 }, ..LIMITS });
+    let publish = || node.broker.publish(&node.caller, publish_of(batch(&[&[7; 2_400]])));
+    for _ in 0..2 {
+        let (_, refused) = tokio::join!(publish(), async {
+            let CoreRequest::Publish { reply: _unanswered, queued, .. } = node.next_request().await else {
+                panic!("a publish")
+            };
+            drop(queued);
+            publish().await.unwrap_err()
+        });
+        assert_eq!(refused.reason, Reason::Quota);
+        assert!(refused.decisive() && refused.retry_after.is_some() && refused.action.contains("principal_max_bytes"));
+    }
+}

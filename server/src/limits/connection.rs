@@ -1,0 +1,151 @@
+//! The budgets of one client connection: unanswered publishes, unsent fetch responses, and the fetch rate.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+
+use tokio::sync::futures::Notified;
+use tokio::sync::Notify;
+
+use super::quota::{Quota, QuotaAccount};
+use super::response_budget::ResponseBudget;
+use super::socket_control::SocketControl;
+
+/// A stream may hold this many times the window's free bytes.
+const SHARE: u64 = 4;
+
+/// The limits of one client connection.
+#[derive(Debug)]
+pub struct Connection {
+    /// The rate limit for fetches.
+    pub sent: QuotaAccount,
+    /// Memory for unsent fetch responses.
+    pub unread: Arc<ResponseBudget>,
+    /// Memory for unanswered publishes.
+    pub publishes: Arc<PublishWindow>,
+    /// Pauses or closes the socket.
+    pub link: Arc<SocketControl>,
+    /// Held by the one large request that may wait for memory. Concurrent ones get memory at once or are refused.
+    pub receiving: tokio::sync::Mutex<()>,
+}
+
+impl Connection {
+    /// `quota` limits the fetch rate, and `publishes` is the window in bytes.
+    #[must_use]
+    pub fn new(quota: Quota, unread: Arc<ResponseBudget>, publishes: u64) -> Self {
+        let (sent, publishes) = (QuotaAccount::new(quota), PublishWindow::new(publishes));
+        Self { sent, unread, publishes, link: Arc::default(), receiving: tokio::sync::Mutex::default() }
+    }
+}
+
+/// Bounds the bytes of one connection's publishes whose responses the client has not read, across all streams and
+/// calls.
+///
+/// A stream may hold a multiple of the free bytes, so a stalled stream always leaves some for the others (Choudhury and
+/// Hahne, *Dynamic Queue Length Thresholds for Shared-Memory Packet Switches*, 1998).
+#[derive(Debug)]
+pub struct PublishWindow {
+    limit: u64,
+    used: AtomicU64,
+    freed: Notify,
+}
+
+/// Waiters are woken each time this fraction of the window is freed, not for every response.
+const STEPS: u64 = 16;
+
+impl PublishWindow {
+    /// About `limit` bytes.
+    #[must_use]
+    pub fn new(limit: u64) -> Arc<Self> {
+        Arc::new(Self { limit, used: AtomicU64::new(0), freed: Notify::new() })
+    }
+
+    fn take_if(&self, fits: impl Fn(u64) -> bool, cost: u64) -> bool {
+        let taken = |used: u64| fits(self.limit.saturating_sub(used)).then_some(used + cost);
+        self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, taken).is_ok()
+    }
+
+    /// Reserves `cost` for a stream, given what it already holds. A stream's only request always fits.
+    pub fn take(&self, own: u64, cost: u64) -> bool {
+        self.take_if(|left| own == 0 || own + cost <= left.saturating_mul(SHARE), cost)
+    }
+
+    /// Reserves `cost` for a unary call, until the permit is dropped.
+    pub fn call(self: &Arc<Self>, cost: u64) -> Option<WindowPermit> {
+        let fits = self.take_if(|left| left == self.limit || cost <= left, cost);
+        fits.then(|| WindowPermit { line: Arc::clone(self), cost })
+    }
+
+    /// Releases bytes that a stream reserved.
+    pub fn free(&self, cost: u64) {
+        let before = self.used.fetch_sub(cost, Ordering::Relaxed);
+        let step = (self.limit / STEPS).max(1);
+        if before / step != (before - cost) / step {
+            self.freed.notify_waiters();
+        }
+    }
+
+    /// Completes when bytes have been freed. A stream must also check again after its own responses.
+    pub fn freed(&self) -> Notified<'_> {
+        self.freed.notified()
+    }
+
+    /// Bytes in use.
+    #[must_use]
+    pub fn used(&self) -> u64 {
+        self.used.load(Ordering::Relaxed)
+    }
+
+    /// The size of the window.
+    #[must_use]
+    pub fn limit(&self) -> u64 {
+        self.limit
+    }
+}
+
+/// A unary call's part of the window.
+#[derive(Debug)]
+pub struct WindowPermit {
+    line: Arc<PublishWindow>,
+    cost: u64,
+}
+
+impl Drop for WindowPermit {
+    fn drop(&mut self) {
+        self.line.free(self.cost);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How much a stream gets by requests of 10 bytes.
+    fn fill(line: &PublishWindow) -> u64 {
+        let mut own = 0;
+        while line.take(own, 10) {
+            own += 10;
+        }
+        own
+    }
+
+    #[test]
+    fn streams_that_take_no_answers_leave_some_to_the_others() {
+        let line = PublishWindow::new(10_000);
+        let first = fill(&line);
+        assert!((7_500..=8_000).contains(&first), "{first}");
+        let all: Vec<u64> = (0..5).map(|_| fill(&line)).collect();
+        assert!(all.iter().all(|own| *own >= 10) && line.used() <= 10_050, "{all:?}");
+        line.free(first);
+        assert!(fill(&line) > 5_000);
+    }
+
+    #[test]
+    fn calls_share_what_is_there_and_one_always_fits() {
+        let line = PublishWindow::new(100);
+        let large = line.call(500).expect("nothing else is on its way");
+        assert!(line.call(1).is_none());
+        drop(large);
+        let _held = (line.call(60).expect("fits"), line.call(40).expect("fits"));
+        assert!(line.call(1).is_none() && line.take(0, 1), "a stream that has nothing gets on");
+    }
+}

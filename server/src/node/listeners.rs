@@ -1,0 +1,36 @@
+//! Starts the services behind the node's listening sockets.
+
+use std::sync::Arc;
+
+use quorate_host::listen::Incoming;
+use quorate_host::transport::{peer_server, server, PeerSink, TransportConfig};
+use tokio::runtime::Handle;
+
+use crate::broker::Broker;
+use crate::grpc::{self, ReplicaService};
+use crate::storage::Stagings;
+
+/// What the node offers to clients and to peers.
+pub(super) struct Services {
+    pub broker: Arc<Broker>,
+    pub replica: ReplicaService,
+    pub transport: TransportConfig,
+    pub peer_sink: Arc<dyn PeerSink>,
+    pub snapshot_receiver: Stagings,
+}
+
+impl Services {
+    /// Serves clients on `client_io`, and peers on the current runtime. A listener for another protocol belongs here.
+    pub fn start(self, clients: Incoming, peers: Incoming, client_io: &Handle) {
+        client_io.spawn(grpc::serve(clients, self.broker, self.replica));
+        // `server()` enables keep-alive. Otherwise a peer that dies while sending a snapshot would block that replica's
+        // next snapshot for 15 minutes.
+        let router =
+            server().add_service(peer_server(&self.transport, self.peer_sink, Arc::new(self.snapshot_receiver)));
+        tokio::spawn(async move {
+            if let Err(error) = router.serve_with_incoming(peers).await {
+                tracing::error!(%error, "the peer listener ended");
+            }
+        });
+    }
+}

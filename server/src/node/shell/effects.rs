@@ -1,0 +1,172 @@
+//! Routes each of the core's effects to the part that executes it.
+
+use quorate_consensus::effect::Note;
+use quorate_consensus::envelope::{Envelope, Lane};
+use quorate_consensus::node::{NodeEffect, NodeEvent};
+use quorate_host::wal::WalRequest;
+use quorate_proto::control::Strain;
+use quorate_proto::ids::{GroupId, NodeId};
+
+use super::lifecycle::ExitReason;
+use super::Shell;
+use crate::storage::snapshot_parts;
+
+impl Shell {
+    /// Executes the pending effects, in order.
+    pub fn execute_effects(&mut self) {
+        let mut effects = std::mem::take(&mut self.effects);
+        for effect in effects.drain(..) {
+            self.execute(effect);
+        }
+        // Reuse the allocation.
+        self.effects = effects;
+    }
+
+    fn execute(&mut self, effect: NodeEffect) {
+        let replicas = &mut self.replicas;
+        match effect {
+            // The WAL.
+            NodeEffect::Persist(mut write) => {
+                replicas.on_persist(write.group, write.id, write.clear, &write.puts);
+                write.group = replicas.storage_id(write.group);
+                self.wal_requests.push(WalRequest::Persist(write));
+            }
+            NodeEffect::WalToken { seq } => self.wal_requests.push(WalRequest::Token { seq }),
+            NodeEffect::Canary => self.wal_requests.push(WalRequest::Canary),
+            NodeEffect::Fetch { group, from, to, max_bytes } => {
+                self.wal_requests.push(WalRequest::Fetch { group: replicas.storage_id(group), from, to, max_bytes });
+            }
+
+            // Peers and observers.
+            NodeEffect::Send { node, lane: Lane::Snapshot, envelope } => self.send_snapshot(node, *envelope),
+            NodeEffect::Send { node, lane, envelope } => self.transport.send(node, lane, envelope),
+            NodeEffect::Peers(peers) => {
+                self.transport.set_peers(peers.into_iter().map(|peer| (peer.node, peer.peer_address)));
+            }
+            NodeEffect::Session { to, message } => {
+                self.metrics.on_report(&message);
+                self.observers.send(to, *message);
+            }
+            NodeEffect::KeepDirectory(directory) => self.directory_backup.keep(directory),
+
+            // Clients.
+            NodeEffect::Answer { ticket, result } => {
+                self.requests.answer_publish(ticket, result, self.clock.now(), |publish, result| {
+                    if let Some(metrics) = replicas.metrics(publish.group) {
+                        metrics.on_publish(result, publish.latency, publish.bytes);
+                    }
+                });
+            }
+            NodeEffect::ReadAnswer { ticket, result } => self.requests.answer_read(ticket, result),
+            NodeEffect::KeyAnswer { ticket, result } => self.requests.answer_key(ticket, result),
+            NodeEffect::ProducerAnswer { ticket, result } => self.requests.answer_producer(ticket, result),
+
+            // Replicas and their read views.
+            NodeEffect::Open(assignment) => replicas.open(assignment),
+            NodeEffect::Retire { group, replica } => replicas.retire(group, replica),
+            NodeEffect::Append { group, entries } => self.follow_ups.extend(replicas.append(group, entries)),
+            NodeEffect::View { group, view } => replicas.set_view(group, view),
+            NodeEffect::ServeUntil { group, until } => replicas.set_serve_until(group, until),
+
+            // Storage.
+            NodeEffect::Checkpoint { group, index, term, state } => {
+                replicas.storage().checkpoint(replicas.storage_id(group), index, term, state);
+            }
+            NodeEffect::Survey { group, low } => replicas.storage().survey(replicas.storage_id(group), low),
+            NodeEffect::Roll(group) => replicas.storage().roll(replicas.storage_id(group)),
+            NodeEffect::BuildSnapshot { group, to } => {
+                replicas.storage().build_snapshot(replicas.storage_id(group), to)
+            }
+            NodeEffect::InstallSnapshot { group, index, data, .. } => replicas.install_snapshot(group, index, data),
+            NodeEffect::DiscardSnapshot { group, index } => {
+                replicas.storage().discard(replicas.storage_id(group), index)
+            }
+            NodeEffect::IndexKeys { group, table } => replicas.key_index().put(replicas.storage_id(group), table),
+            NodeEffect::FindKeys { group, question, places } => {
+                replicas.key_index().find(replicas.storage_id(group), question, places);
+            }
+            NodeEffect::Room(level) => self.disk.set_space_level(level),
+            NodeEffect::Ballast(order) => self.disk.order_ballast(order),
+
+            // The process.
+            NodeEffect::Reopen { group, replica } => {
+                tracing::warn!(
+                    %group, %replica,
+                    "the replica that was to take this one's place was given up: starting again to open its data"
+                );
+                let drain = self.start_drain();
+                self.follow_ups.extend(drain);
+            }
+            NodeEffect::RaiseIncarnation(above) => {
+                tracing::warn!(%above, "this node's disk is a new one: raising its incarnation and starting again");
+                self.lifecycle.exit(ExitReason::NewDisk(above));
+            }
+            NodeEffect::Fatal(reason) => {
+                tracing::error!(%reason, "the observers refuse this node for good");
+                self.lifecycle.exit(ExitReason::Refused(reason));
+            }
+
+            // Logs and metrics.
+            NodeEffect::Quarantined { group, reason } => {
+                tracing::error!(%group, %reason, "replica set aside: its data cannot be trusted; its files are kept");
+                self.metrics.quarantined.increment(1);
+            }
+            NodeEffect::Note { group, note } => self.log_note(group, &note),
+        }
+    }
+
+    /// Sends a snapshot message together with the files that the snapshot was built from.
+    fn send_snapshot(&mut self, node: NodeId, envelope: Envelope) {
+        let index = envelope.message.get_snapshot().get_metadata().index;
+        let (group, to) = (envelope.group, envelope.to);
+        let Some((checkpoint, files)) = self.replicas.built_snapshot(group, index) else {
+            tracing::warn!(%group, %node, index, "snapshot not sent: none of this index was built");
+            self.follow_ups.push(NodeEvent::SnapshotSent { group, to, ok: false });
+            return;
+        };
+        tracing::info!(%group, %node, index, "sending a snapshot");
+        self.metrics.snapshots_sent.increment(1);
+        let parts = move || snapshot_parts(&checkpoint, &files).map_err(|e| e.to_string());
+        self.transport.send_snapshot(node, envelope, parts);
+    }
+
+    fn log_note(&self, group: GroupId, note: &Note) {
+        match note {
+            Note::Elected(term) => {
+                tracing::info!(%group, %term, "elected leader");
+                self.metrics.elections.increment(1);
+            }
+            Note::Resigned(why) => tracing::warn!(%group, why, "leader resigned"),
+            Note::Fenced(true) => {
+                tracing::warn!(%group, "fence closed: no contact with a majority");
+                self.metrics.fences.increment(1);
+            }
+            Note::Fenced(false) => tracing::info!(%group, "fence open"),
+            Note::Vetoed { rule, candidate } => {
+                tracing::debug!(%group, rule, %candidate, "vote refused");
+                self.metrics.vetoes.increment(1);
+            }
+            Note::HandoffFailed(why) => tracing::warn!(%group, why, "planned handoff given up"),
+            Note::PutBack(reported) => tracing::error!(
+                %group, %reported,
+                "the log ends before an entry that this replica had reported as flushed: the host was put back from an old copy. \
+                 It only vetoes until it has caught up with a leader"
+            ),
+            Note::PermitSeen(epoch) => tracing::debug!(%group, %epoch, "permit seen"),
+            Note::MembershipStep => tracing::info!(%group, "changing the members"),
+            Note::Strained(Strain::None) => tracing::info!(%group, "the log has caught up: nothing is refused"),
+            Note::Strained(strain) => {
+                tracing::warn!(%group, refused = strain.refused(), "the log is behind: degraded mode");
+            }
+            Note::Implausible { from, field } => {
+                tracing::warn!(%group, %from, field, "refused an implausible message from a peer");
+                metrics::counter!("quorate_implausible_messages_total").increment(1);
+            }
+            Note::Dropped(why) => tracing::debug!(%group, why, "message dropped"),
+            Note::ToldStale { by } => tracing::warn!(
+                %group, node = %by,
+                "STALE_INCARNATION: that node does not host the replica addressed (not yet, or not any more)"
+            ),
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! The block cache, bounded in bytes.
+//!
+//! A block is kept only while some reader will come to it, so a fast reader's past never evicts a slow reader's future.
+//! A reader *claims* its current block and the blocks read for it. Unclaimed blocks are kept while there is space and
+//! are evicted first. Claimed blocks follow: read-ahead first, farthest first, and then the least recently used.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::Hash;
+
+/// Eviction order, lowest first. Read-ahead counts down from zero, and used blocks count up.
+type Turn = i64;
+
+#[derive(Debug)]
+struct Held<V> {
+    value: V,
+    bytes: u64,
+    turn: Turn,
+}
+
+#[derive(Debug)]
+struct Slot<V> {
+    /// How many readers are interested.
+    readers: u32,
+    /// How many of them claim it.
+    claims: u32,
+    held: Option<Held<V>>,
+}
+
+/// The cache.
+#[derive(Debug)]
+pub(super) struct Cache<K, V> {
+    limit: u64,
+    used: u64,
+    evicted: u64,
+    slots: HashMap<K, Slot<V>>,
+    /// Unclaimed blocks first, then by rank.
+    turns: BTreeMap<(bool, Turn), K>,
+    newest: Turn,
+    farthest: Turn,
+}
+
+impl<K: Copy + Eq + Hash, V> Cache<K, V> {
+    /// An empty cache of `limit` bytes.
+    pub fn new(limit: u64) -> Self {
+        Self { limit, used: 0, evicted: 0, slots: HashMap::new(), turns: BTreeMap::new(), newest: 0, farthest: 0 }
+    }
+
+    /// Bytes held.
+    pub fn used(&self) -> u64 {
+        self.used
+    }
+
+    /// Bytes evicted while a reader claimed them.
+    pub fn evicted(&self) -> u64 {
+        self.evicted
+    }
+
+    /// Whether read-ahead may add `bytes`. A quarter stays free for reads that a fetch waits for.
+    pub fn has_free(&self, bytes: u64) -> bool {
+        self.used + bytes <= self.limit / 4 * 3
+    }
+
+    /// One more reader is interested in a block.
+    pub fn watch(&mut self, key: K) {
+        self.slots.entry(key).or_insert(Slot { readers: 0, claims: 0, held: None }).readers += 1;
+    }
+
+    /// Marks a watched block as one that its reader would have to read again if it were evicted.
+    pub fn claim(&mut self, key: K) {
+        self.count_claims(key, |claims| claims + 1);
+    }
+
+    fn count_claims(&mut self, key: K, change: impl FnOnce(u32) -> u32) {
+        let Some(slot) = self.slots.get_mut(&key) else { return };
+        let was = slot.claims > 0;
+        slot.claims = change(slot.claims);
+        if let Some(held) = &slot.held {
+            self.turns.remove(&(was, held.turn));
+            self.turns.insert((slot.claims > 0, held.turn), key);
+        }
+    }
+
+    /// A reader has passed a block, or will never come to it.
+    pub fn pass(&mut self, key: K, claimed: bool) {
+        if claimed {
+            self.count_claims(key, |claims| claims - 1);
+        }
+        let Some(slot) = self.slots.get_mut(&key) else { return };
+        slot.readers -= 1;
+        if slot.readers == 0 {
+            self.give_up(key);
+            self.slots.remove(&key);
+        }
+    }
+
+    /// Whether the block is cached.
+    pub fn holds(&self, key: K) -> bool {
+        self.slots.get(&key).is_some_and(|slot| slot.held.is_some())
+    }
+
+    /// The block, if it is here.
+    pub fn get(&mut self, key: K) -> Option<&V> {
+        let slot = self.slots.get_mut(&key)?;
+        let (claimed, held) = (slot.claims > 0, slot.held.as_mut()?);
+        self.newest += 1;
+        self.turns.remove(&(claimed, held.turn));
+        held.turn = self.newest;
+        self.turns.insert((claimed, held.turn), key);
+        Some(&held.value)
+    }
+
+    /// Caches a block, unless no reader watches it any more. `ahead`: it was read ahead.
+    pub fn hold(&mut self, key: K, value: V, bytes: u64, ahead: bool) {
+        self.give_up(key);
+        let Some(claimed) = self.slots.get(&key).map(|slot| slot.claims > 0) else { return };
+        if bytes > self.limit || !(claimed || self.has_free(bytes)) {
+            return;
+        }
+        while self.used + bytes > self.limit {
+            let Some((&(evicts, _), &first)) = self.turns.first_key_value() else { break };
+            let before = self.used;
+            self.give_up(first);
+            if evicts {
+                self.evicted += before - self.used;
+            }
+        }
+        let turn = if ahead {
+            self.farthest -= 1;
+            self.farthest
+        } else {
+            self.newest += 1;
+            self.newest
+        };
+        if let Some(slot) = self.slots.get_mut(&key) {
+            slot.held = Some(Held { value, bytes, turn });
+            self.turns.insert((claimed, turn), key);
+            self.used += bytes;
+        }
+    }
+
+    fn give_up(&mut self, key: K) {
+        let Some(slot) = self.slots.get_mut(&key) else { return };
+        if let Some(held) = slot.held.take() {
+            self.turns.remove(&(slot.claims > 0, held.turn));
+            self.used -= held.bytes;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::ServerConfig;
+    use crate::storage::BLOCK_BYTES;
+
+    /// Blocks end where the index has a point, one every 32 KiB.
+    const BLOCK: u64 = BLOCK_BYTES + (32 << 10);
+    /// Fetches that a reader needs for one block.
+    const STEPS: u64 = 8;
+    const READERS: u64 = 1_000;
+
+    /// Who reads when: reader `r` makes a step every `1 + r % 97` turns, so that the fastest is a hundred times as fast
+    /// as the
+    /// slowest. Yields (reader, block).
+    fn trace() -> impl Iterator<Item = (u64, u64)> {
+        (0..4_000_u64).flat_map(|turn| {
+            (0..READERS).filter_map(move |reader| {
+                let every = 1 + reader % 97;
+                (turn % every == 0).then_some((reader, turn / every / STEPS))
+            })
+        })
+    }
+
+    /// The same memory, least recently used first, whoever is interested.
+    struct Plain {
+        blocks: HashMap<(u64, u64), u64>,
+        uses: BTreeMap<u64, (u64, u64)>,
+        clock: u64,
+    }
+
+    impl Plain {
+        fn read(&mut self, key: (u64, u64)) -> bool {
+            self.clock += 1;
+            let before = self.blocks.insert(key, self.clock);
+            before.map(|at| self.uses.remove(&at));
+            self.uses.insert(self.clock, key);
+            if self.blocks.len() as u64 > READERS {
+                let (_, oldest) = self.uses.pop_first().unwrap();
+                self.blocks.remove(&oldest);
+            }
+            before.is_some()
+        }
+    }
+
+    #[test]
+    fn a_thousand_readers_at_different_speeds_keep_their_blocks_where_plain_lru_loses_them() {
+        assert!(READERS * BLOCK <= ServerConfig::default().catch_up_cache_bytes, "they fit without any setting");
+        let (mut cache, mut at) = (Cache::new(READERS * BLOCK), HashMap::new());
+        let mut plain = Plain { blocks: HashMap::new(), uses: BTreeMap::new(), clock: 0 };
+        // Of each reader: its reads, those found here, those found there.
+        let mut counts = vec![[0_u64; 3]; usize::try_from(READERS).unwrap()];
+        let (mut loads, mut blocks) = (0, 0);
+        for key in trace() {
+            if at.get(&key.0) != Some(&key) {
+                blocks += 1;
+                cache.watch(key);
+                cache.claim(key);
+                at.insert(key.0, key).into_iter().for_each(|passed| cache.pass(passed, true));
+            }
+            let hit = cache.get(key).is_some();
+            if !hit {
+                loads += 1;
+                cache.hold(key, (), BLOCK, false);
+            }
+            let count = &mut counts[usize::try_from(key.0).unwrap()];
+            for (sum, one) in count.iter_mut().zip([true, hit, plain.read(key)]) {
+                *sum += u64::from(one);
+            }
+        }
+        assert_eq!(loads, blocks, "each block is read from the disk once");
+        let rate = |which: usize, readers: &[[u64; 3]]| {
+            readers.iter().map(|count| count[which] * 100 / count[0]).sum::<u64>() / readers.len() as u64
+        };
+        counts.sort_unstable();
+        let slow = &counts[..counts.len() / 4];
+        let (ours, plain) = ((rate(1, &counts), rate(1, slow)), (rate(2, &counts), rate(2, slow)));
+        println!("hit rate of a reader, and of the slowest quarter: {ours:?} %; plain LRU: {plain:?} %");
+        assert!(ours.0 >= 80 && ours.1 >= 80 && plain.0 <= 60 && plain.1 <= 5, "{ours:?} {plain:?}");
+    }
+
+    #[test]
+    fn a_block_goes_with_its_last_reader_although_there_is_room() {
+        let mut cache = Cache::new(100);
+        cache.watch('a');
+        cache.watch('a');
+        cache.hold('a', 1, 10, false);
+        cache.pass('a', false);
+        assert_eq!(cache.get('a'), Some(&1));
+        cache.pass('a', false);
+        assert!(cache.get('a').is_none() && cache.used() == 0);
+        cache.hold('a', 1, 10, true);
+        assert!(!cache.holds('a'), "its reader went away while it was read");
+    }
+
+    #[test]
+    fn what_a_reader_left_on_the_way_of_another_goes_before_anything_that_is_claimed() {
+        let mut cache = Cache::new(30);
+        "abbccd".chars().for_each(|key| cache.watch(key));
+        "abccd".chars().for_each(|key| cache.claim(key));
+        "abc".chars().for_each(|key| cache.hold(key, (), 10, key == 'a'));
+        "bc".chars().for_each(|key| cache.pass(key, true));
+        assert!(cache.holds('b'), "there is room");
+        cache.hold('d', (), 10, false);
+        cache.hold('b', (), 10, true);
+        assert_eq!("abcd".chars().filter(|key| cache.holds(*key)).collect::<String>(), "acd");
+        assert_eq!(cache.evicted(), 0);
+    }
+
+    #[test]
+    fn without_room_what_was_read_ahead_goes_first_from_its_far_end_then_the_least_recently_used() {
+        let mut cache = Cache::new(50);
+        "abcdef".chars().for_each(|key| cache.watch(key));
+        "abcdef".chars().for_each(|key| cache.claim(key));
+        cache.hold('a', (), 10, false);
+        cache.hold('b', (), 10, false);
+        "cde".chars().for_each(|key| cache.hold(key, (), 10, true));
+        let held = |cache: &Cache<char, ()>| "abcdef".chars().filter(|key| cache.holds(*key)).collect::<String>();
+        cache.hold('f', (), 10, false);
+        assert_eq!(held(&cache), "abcdf");
+        cache.get('a');
+        cache.hold('e', (), 30, false);
+        assert_eq!(held(&cache), "aef");
+        cache.hold('b', (), 60, false);
+        assert_eq!((held(&cache).as_str(), cache.used()), ("aef", 50), "what never fits pushes nobody out");
+        assert_eq!(cache.evicted(), 40);
+    }
+}

@@ -1,0 +1,384 @@
+//! Catch-up reads over a real storage: every record once, whoever reads how fast; nothing wrong, whatever happens to
+//! the files.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_consensus::node::effect::{AppliedEntry, StoredBatch};
+use quorate_host::clock::{ManualClock, SystemClock};
+use quorate_host::usage::fetched_bytes;
+use quorate_proto::ids::{GroupId, LogIndex, Offset, Term};
+use quorate_proto::time::{BootTime, LogTime};
+
+use super::readers::{Need, Readers};
+use super::*;
+use crate::storage::{Buffers, SegmentView, Storage, StorageSettings};
+
+const GROUP: GroupId = GroupId(9);
+const BATCH: usize = 100_000;
+const MIB: u64 = 1 << 20;
+
+/// `count` entries of one batch with one record each; its bytes are made of its offset.
+fn entries(count: u64) -> Vec<AppliedEntry> {
+    let entry = |n: u64| AppliedEntry {
+        index: LogIndex(6 + n),
+        term: Term(2),
+        log_time: LogTime(77),
+        batches: vec![StoredBatch {
+            base_offset: Offset(n),
+            end_offset: Offset(n + 1),
+            prefix: Bytes::new(),
+            body: n.to_le_bytes().repeat(BATCH / 8).into(),
+        }],
+        keys: Bytes::new(),
+        digest: Default::default(),
+    };
+    (0..count).map(entry).collect()
+}
+
+struct Disk {
+    storage: StorageHandle,
+    partitions: PathBuf,
+    _dir: tempfile::TempDir,
+}
+
+fn disk(records: u64, segment_bytes: u64) -> Disk {
+    let dir = tempfile::tempdir().unwrap();
+    let partitions = dir.path().join("partitions");
+    let storage = Storage::open(StorageSettings { partitions: partitions.clone(), segment_bytes }).unwrap();
+    let (storage, _) = storage.start(|_| {}).unwrap();
+    storage.open(GROUP);
+    for entry in entries(records) {
+        storage.append(GROUP, vec![entry], &Arc::new(AtomicU64::new(0)));
+    }
+    Disk { storage, partitions, _dir: dir }
+}
+
+fn catch_up(disk: &Disk, cache_bytes: u64) -> CatchUp {
+    let bounds = CatchUpSettings { threads: 2, cache_bytes, bytes_per_second: u64::MAX };
+    CatchUp::start(disk.storage.clone(), Arc::new(SystemClock), &bounds).unwrap()
+}
+
+/// Reads to the end and checks every byte; yields the offset there.
+async fn follow(reads: &CatchUp, from: u64, max: usize) -> u64 {
+    let mut at = from;
+    while let Some(found) = reads.read(GROUP, Offset(at), max.into()).await.unwrap() {
+        let bytes = found.pieces.concat();
+        assert!(bytes.len() == found.length && (found.length <= max || found.length == BATCH));
+        for batch in bytes.chunks(BATCH) {
+            assert!(batch.chunks(8).all(|word| word == at.to_le_bytes()), "record {at}");
+            at += 1;
+        }
+        assert_eq!(found.next, Offset(at));
+    }
+    at
+}
+
+#[tokio::test]
+async fn readers_at_any_place_with_answers_of_any_size_get_every_record_once_with_much_or_little_memory() {
+    let disk = disk(120, 3 << 20);
+    for cache_bytes in [0, 2 << 20, 64 << 20] {
+        let reads = catch_up(&disk, cache_bytes);
+        let readers = [(0, 1), (0, 250_000), (0, 1 << 20), (17, 1 << 20), (17, 1 << 20), (90, 3 << 20)];
+        let ends = futures::future::join_all(readers.map(|(from, max)| follow(&reads, from, max))).await;
+        assert_eq!(ends, [120; 6], "{cache_bytes} bytes of memory");
+        assert!(reads.read(GROUP, Offset(120), 1.into()).await.unwrap().is_none());
+    }
+}
+
+/// First from the disk, then from the page cache.
+#[tokio::test]
+async fn every_block_counts_for_the_disk_rate_and_damage_in_the_page_cache_is_never_served() {
+    let disk = disk(120, 3 << 20);
+    let reads = catch_up(&disk, 64 << 20);
+    disk.storage.segment(GROUP, Offset(119)).unwrap();
+    let files = segments(&disk.partitions);
+    forget(&files);
+    for max in [1 << 20, 1, 250_000, 3 << 20] {
+        let before = reads.shared.disk.asked();
+        assert_eq!(follow(&reads, 0, max).await, 120);
+        assert!(reads.shared.disk.asked() - before >= 120 * BATCH as u64);
+        // Drop-behind has evicted what the reader fetched.
+        fetch(&files);
+    }
+    let mut bytes = std::fs::read(&files[0]).unwrap();
+    bytes[BATCH * 41 / 2] ^= 1;
+    std::fs::write(&files[0], bytes).unwrap();
+    let mut at = Offset(0);
+    let error = loop {
+        match reads.read(GROUP, at, (1 << 20).into()).await {
+            Ok(found) => at = found.unwrap().next,
+            Err(error) => break error,
+        }
+    };
+    assert!(at <= Offset(20) && matches!(error, StorageError::Corrupt { .. }), "{at}: {error}");
+}
+
+/// The system has nothing of these in memory afterwards, if it keeps them on a disk.
+fn forget(files: &[PathBuf]) {
+    for file in files.iter().map(|path| std::fs::File::open(path).unwrap()) {
+        file.sync_all().unwrap();
+        rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+    }
+}
+
+/// Has the system hold all of these in memory: how many bytes came from the disk.
+fn fetch(files: &[PathBuf]) -> u64 {
+    let before = fetched_bytes();
+    files.iter().for_each(|path| drop(std::fs::read(path).unwrap()));
+    fetched_bytes() - before
+}
+
+#[tokio::test]
+async fn a_backlog_from_the_disk_does_not_stay_in_the_page_cache() {
+    let disk = disk(400, 10 << 20);
+    disk.storage.segment(GROUP, Offset(399)).unwrap();
+    let files = segments(&disk.partitions);
+    forget(&files);
+    // Nothing, where files have no disk.
+    let all = fetch(&files);
+    forget(&files);
+    assert_eq!(follow(&catch_up(&disk, 64 << 20), 0, 1 << 20).await, 400);
+    let gone = fetch(&files);
+    assert!(gone >= all / 4 * 3, "{gone} of {all} bytes have left the page cache");
+}
+
+#[test]
+fn a_segment_is_shared_while_another_reader_stands_in_it() {
+    let (disk, mut readers) = (disk(60, 3 << 20), Readers::new(0));
+    let [one, other, far] = [5, 20, 50].map(|offset| {
+        let segment = Arc::new(disk.storage.segment(GROUP, Offset(offset)).unwrap().unwrap());
+        let id = readers.enter(GROUP, BootTime(1));
+        readers.set_out(id, &segment, Offset(offset));
+        (id, segment.block(0).unwrap())
+    });
+    assert_eq!([one, other, far].map(|(id, block)| readers.is_shared(id, block)), [true, true, false]);
+    readers.gone(other.0);
+    assert!(!readers.is_shared(one.0, one.1));
+}
+
+fn segments(partitions: &Path) -> Vec<PathBuf> {
+    let generation = partitions.join(GROUP.get().to_string()).join(format!("{:020}", 0));
+    let files = std::fs::read_dir(generation).unwrap().map(|entry| entry.unwrap().path());
+    let mut segments: Vec<_> = files.filter(|path| path.extension().is_some_and(|ext| ext == "segment")).collect();
+    segments.sort();
+    segments
+}
+
+#[tokio::test]
+async fn damage_is_never_served_and_ends_every_reader_of_the_partition_also_those_with_blocks_in_memory() {
+    let disk = disk(60, 64 << 20);
+    let reads = catch_up(&disk, 64 << 20);
+    let first = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
+    let path = segments(&disk.partitions).remove(0);
+    let mut bytes = std::fs::read(&path).unwrap();
+    let last = bytes.len() - 1;
+    bytes[last] ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+    let damaged = reads.read(GROUP, Offset(59), BATCH.into()).await.unwrap_err();
+    assert!(matches!(damaged, StorageError::Corrupt { .. }), "{damaged}");
+    let other = reads.read(GROUP, first.next, BATCH.into()).await.unwrap_err();
+    assert!(matches!(other, StorageError::Corrupt { .. }), "its block was in memory: {other}");
+}
+
+#[tokio::test]
+async fn a_partition_that_is_removed_while_it_is_read_has_a_typed_answer() {
+    let disk = disk(60, 2 << 20);
+    let reads = catch_up(&disk, 64 << 20);
+    let mut at = Offset(0);
+    for _ in 0..4 {
+        at = reads.read(GROUP, at, BATCH.into()).await.unwrap().unwrap().next;
+    }
+    disk.storage.remove(GROUP);
+    // Until the storage comes to it, what is read is right.
+    let error = loop {
+        match reads.read(GROUP, at, BATCH.into()).await {
+            Ok(found) => at = found.map_or(Offset(0), |found| found.next),
+            Err(error) => break error,
+        }
+    };
+    assert!(matches!(error, StorageError::UnknownGroup(9)), "{error}");
+}
+
+/// Does what the threads do, on this one. Yields the block read.
+fn load(readers: &mut Readers, need: Need, ahead: bool) -> Arc<crate::storage::Block> {
+    let Need::Block(segment, id) = need else { panic!("{need:?}") };
+    let block = Arc::new(segment.read(id, &Buffers::default()).unwrap());
+    readers.loaded(id, Some(&block), ahead);
+    block
+}
+
+/// Everything that is to be read ahead for a reader now, in bytes.
+fn load_ahead(readers: &mut Readers, id: super::readers::ReaderId) -> u64 {
+    let before = readers.cached_bytes();
+    while let Some((_, need)) = readers.need_ahead(id) {
+        load(readers, need, true);
+    }
+    readers.cached_bytes() - before
+}
+
+#[test]
+fn read_ahead_begins_with_a_block_doubles_when_the_reader_waits_and_takes_free_space_only() {
+    let disk = disk(400, 64 << 20);
+    let segment: Arc<SegmentView> = Arc::new(disk.storage.segment(GROUP, Offset(0)).unwrap().unwrap());
+    let mut readers = Readers::new(16 * MIB);
+    let (mut at, now) = (Offset(0), BootTime(1));
+    let mut windows = Vec::new();
+    for _ in 0..7 {
+        // A reader that is always a little faster: it comes when all that was read ahead is used up.
+        while let Some((found, _)) = readers.at_hand(GROUP, at, (1 << 20).into(), now) {
+            at = found.next;
+        }
+        let id = readers.come(GROUP, at, now);
+        assert!(readers.read(id, at, (1 << 20).into(), None).is_none());
+        if at == Offset(0) {
+            assert!(matches!(readers.need(id, at), Need::Segment(Offset(0))));
+            readers.set_out(id, &segment, at);
+        } else {
+            readers.missed(id);
+        }
+        let need = readers.need(id, at);
+        let block = load(&mut readers, need, false);
+        at = readers.read(id, at, (1 << 20).into(), Some(block)).expect("it is here").next;
+        readers.stay(id, at, now);
+        windows.push(load_ahead(&mut readers, id) / (MIB / 2));
+    }
+    assert_eq!(windows[..4], [0, 1, 2, 4], "in blocks: the first fetch may be the only one");
+    assert!(windows[4..].iter().all(|blocks| *blocks <= 24), "three quarters of the memory: {windows:?}");
+    assert!(readers.cached_bytes() <= 12 * MIB + MIB);
+    let slow = readers.come(GROUP, Offset(1), now);
+    readers.set_out(slow, &segment, Offset(1));
+    (0..9).for_each(|_| readers.missed(slow));
+    assert!(load_ahead(&mut readers, slow) <= MIB, "no free space, nothing ahead");
+    readers.forget(BootTime(2));
+    readers.gone(slow);
+    assert_eq!((readers.count(), readers.cached_bytes()), (0, 0), "whoever is gone leaves nothing");
+}
+
+#[test]
+fn a_reader_holds_32_mib_ahead_at_most_and_less_than_two_without_read_ahead() {
+    let disk = disk(450, 64 << 20);
+    let segment: Arc<SegmentView> = Arc::new(disk.storage.segment(GROUP, Offset(0)).unwrap().unwrap());
+    let mut readers = Readers::new(256 * MIB);
+    let id = readers.come(GROUP, Offset(0), BootTime(1));
+    readers.set_out(id, &segment, Offset(0));
+    let need = readers.need(id, Offset(0));
+    load(&mut readers, need, false);
+    assert!(load_ahead(&mut readers, id) == 0 && (1..=2 * MIB).contains(&readers.cached_bytes()));
+    (0..20).for_each(|_| readers.missed(id));
+    let ahead = load_ahead(&mut readers, id);
+    assert!(ahead.abs_diff(32 * MIB) <= BATCH as u64 * 2, "{ahead}: whole blocks");
+}
+
+/// A busy partition's entries, and so its blocks, are too long for the cache to hold one for each reader.
+#[test]
+fn more_readers_than_blocks_fit_into_memory_evict_nothing_however_little_room_answers_have() {
+    const READERS: u64 = 24;
+    const EACH: u64 = 20;
+    let disk = disk(0, 64 << 20);
+    for (index, five) in (6..).zip(entries(READERS * EACH).chunks(5)) {
+        let batches = five.iter().flat_map(|entry| entry.batches.clone()).collect();
+        let entry = AppliedEntry { index: LogIndex(index), batches, ..five[0].clone() };
+        disk.storage.append(GROUP, vec![entry], &Arc::default());
+    }
+    let segment = Arc::new(disk.storage.segment(GROUP, Offset(0)).unwrap().unwrap());
+    let evicted = |max: Length| {
+        let mut readers = Readers::new(3 * MIB);
+        let mut all: Vec<_> = (0..READERS).map(|n| (n, readers.enter(GROUP, BootTime(1)), Offset(n * EACH))).collect();
+        all.iter().for_each(|(_, id, at)| readers.set_out(*id, &segment, *at));
+        for turn in 0..EACH * 7 {
+            for (_, id, at) in all.iter_mut().filter(|(n, _, at)| turn % (1 + n % 7) == 0 && at.0 < (n + 1) * EACH) {
+                let found = readers.read(*id, *at, max, None).or_else(|| {
+                    readers.missed(*id);
+                    let need = readers.need(*id, *at);
+                    let block = load(&mut readers, need, false);
+                    readers.read(*id, *at, max, Some(block))
+                });
+                *at = found.expect("its block is at hand").next;
+                load_ahead(&mut readers, *id);
+            }
+        }
+        assert!(all.iter().all(|(n, _, at)| at.0 >= (n + 1) * EACH));
+        readers.evicted_bytes()
+    };
+    assert_eq!(evicted(Length { asked: 1 << 20, room: 64 << 10 }), 0);
+    assert_eq!(evicted(800_000.into()), 0);
+    assert!(evicted(BATCH.into()) > 0, "who asks for less than a block needs memory for the rest of it");
+}
+
+/// Whatever a fast one reads lies on the way of a slow one.
+#[test]
+fn readers_that_overtake_each_other_evict_nothing() {
+    const END: u64 = 300;
+    let disk = disk(END, 64 << 20);
+    let segment = Arc::new(disk.storage.segment(GROUP, Offset(0)).unwrap().unwrap());
+    let (mut readers, max) = (Readers::new(MIB), Length { asked: 1 << 20, room: 64 << 10 });
+    let mut all: Vec<_> = (0..40).map(|n| (n, readers.enter(GROUP, BootTime(1)), Offset(n * 5))).collect();
+    all.iter().for_each(|(_, id, at)| readers.set_out(*id, &segment, *at));
+    let mut fullest = 0;
+    for turn in 0..100 {
+        for (_, id, at) in all.iter_mut().filter(|(n, _, at)| turn % (1 + n % 13) == 0 && at.0 < END) {
+            let found = readers.read(*id, *at, max, None).or_else(|| {
+                readers.missed(*id);
+                let need = readers.need(*id, *at);
+                let block = load(&mut readers, need, false);
+                readers.read(*id, *at, max, Some(block))
+            });
+            *at = found.expect("its block is at hand").next;
+            fullest = fullest.max(readers.cached_bytes());
+            while let Some((_, need @ Need::Block(..))) = readers.need_ahead(*id) {
+                load(&mut readers, need, true);
+            }
+        }
+    }
+    assert!(fullest > MIB - BATCH as u64, "what they left for each other filled the memory: {fullest}");
+    assert_eq!(readers.evicted_bytes(), 0);
+}
+
+#[tokio::test]
+async fn an_answer_that_is_dropped_or_cut_short_leaves_no_reader_behind() {
+    let disk = disk(20, 64 << 20);
+    let bounds = CatchUpSettings { threads: 1, cache_bytes: 64 << 20, bytes_per_second: u64::MAX };
+    let reads = CatchUp::start(disk.storage.clone(), Arc::new(SystemClock), &bounds).unwrap();
+    for (goes_on, readers) in [(None, 0), (Some(Offset(0)), 0), (Some(Offset(1)), 1)] {
+        let found = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
+        let unsent = reads.unsent(GROUP, &found);
+        match goes_on {
+            Some(next) => unsent.goes_on_at(next),
+            None => drop(unsent),
+        }
+        // The one thread has done what it was told before.
+        reads.look(GROUP, Offset(9)).await.unwrap();
+        assert_eq!(reads.readers(), readers, "{goes_on:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_answer_waits_for_its_turn_in_the_budget() {
+    let disk = disk(20, 64 << 20);
+    let bounds = CatchUpSettings { threads: 1, cache_bytes: 64 << 20, bytes_per_second: u64::MAX };
+    let clock = Arc::new(ManualClock::new(BootTime(1_000_000_000), LogTime(0)));
+    let reads = CatchUp::start(disk.storage.clone(), Arc::clone(&clock) as Arc<dyn Clock>, &bounds).unwrap();
+    reads.set_rate(clock.now(), BATCH as u64);
+    let first = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
+    assert_eq!(reads.moved(), BATCH as u64);
+    let second = reads.read(GROUP, first.next, BATCH.into());
+    tokio::pin!(second);
+    // The clock stands still: its turn does not come.
+    let early = tokio::time::timeout(Duration::from_millis(50), second.as_mut()).await;
+    assert!(early.is_err());
+    // The disk's budget, then the network's.
+    clock.advance(Duration::from_secs(3));
+    assert_eq!(second.await.unwrap().unwrap().next, Offset(2));
+}
+
+#[tokio::test]
+async fn a_question_about_one_record_waits_behind_no_reader() {
+    let disk = disk(20, 64 << 20);
+    let reads = catch_up(&disk, 64 << 20);
+    reads.set_rate(SystemClock.now(), 1);
+    reads.shared.disk.ask(SystemClock.now(), 1 << 40);
+    assert_eq!(reads.look(GROUP, Offset(9)).await.unwrap().unwrap().next, Offset(10));
+}

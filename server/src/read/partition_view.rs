@@ -1,0 +1,410 @@
+//! What readers need of a partition, outside the core: its watermarks and role, its fence (protocol F1), and on a
+//! leader the tail cache.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+
+use bytes::Bytes;
+use quorate_consensus::node::effect::{AppliedEntry, StoredBatch, View};
+use quorate_proto::control::{Assignment, Role};
+use quorate_proto::ids::{GroupId, Offset, Term};
+use quorate_proto::time::BootTime;
+use tokio::sync::Notify;
+
+/// A led partition's tail cache holds at most this much; all caches together hold `tail_cache_bytes`.
+const PARTITION_TAIL_BYTES: u64 = 16 << 20;
+
+/// One hosted partition as readers see it.
+#[derive(Debug)]
+pub struct PartitionView {
+    /// Its identity.
+    pub assignment: Assignment,
+    /// The storage ID of its files.
+    pub key: GroupId,
+    /// Notified on new records, a role change, or the end of serving. Long polls wait here.
+    pub changed: Notify,
+    /// Bytes of this partition that wait for the storage thread.
+    pub storage_waiting: Arc<AtomicU64>,
+    serve_until: AtomicU64,
+    state: Arc<Mutex<State>>,
+    budget: Arc<TailBudget>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    view: View,
+    tail: VecDeque<Cached>,
+    tail_bytes: u64,
+}
+
+#[derive(Debug)]
+struct Cached {
+    /// Bytes that all partitions had cached before this batch.
+    at: u64,
+    batch: StoredBatch,
+}
+
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The size limit of all tail caches together. The oldest batches are evicted first, whichever partition they belong
+/// to.
+#[derive(Debug)]
+pub struct TailBudget {
+    used: AtomicU64,
+    limit: u64,
+    /// Bytes cached since the start.
+    cached: AtomicU64,
+    tails: Mutex<Vec<Weak<Mutex<State>>>>,
+}
+
+impl TailBudget {
+    /// An empty budget.
+    #[must_use]
+    pub fn new(limit: u64) -> Arc<Self> {
+        Arc::new(Self { used: AtomicU64::new(0), limit, cached: AtomicU64::new(0), tails: Mutex::default() })
+    }
+
+    /// Bytes held now.
+    #[must_use]
+    pub fn used(&self) -> u64 {
+        self.used.load(Ordering::Relaxed)
+    }
+
+    fn tails(&self) -> MutexGuard<'_, Vec<Weak<Mutex<State>>>> {
+        self.tails.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Frees at least a sixteenth, so that not every append scans all partitions. Call it without holding their locks.
+    fn make_room(&self) {
+        let (cached, enough) = (self.cached.load(Ordering::Relaxed), self.limit - self.limit / 16);
+        let mut tails = self.tails();
+        tails.retain(|tail| tail.strong_count() > 0);
+        // Much of the recent data may be evicted already, so start with a wide window and narrow it.
+        for window in [64, 16, 4, 1].map(|times| enough.saturating_mul(times)) {
+            for tail in tails.iter().filter_map(Weak::upgrade) {
+                let mut state = lock(&tail);
+                while state.tail.front().is_some_and(|oldest| oldest.at < cached.saturating_sub(window)) {
+                    state.drop_oldest(self);
+                }
+            }
+            if self.used() <= enough {
+                return;
+            }
+        }
+    }
+}
+
+impl State {
+    fn drop_oldest(&mut self, budget: &TailBudget) {
+        if let Some(oldest) = self.tail.pop_front() {
+            self.tail_bytes -= size(&oldest.batch);
+            budget.used.fetch_sub(size(&oldest.batch), Ordering::Relaxed);
+        }
+    }
+}
+
+/// What the tail cache has at an offset.
+#[derive(Debug)]
+pub enum Tail {
+    /// Stored batches, one after the other, and the offset after them.
+    Found(Bytes, Offset),
+    /// Nothing is there yet: the offset is the high watermark, or nearly.
+    Empty,
+    /// Older than what is cached: read the segments.
+    Miss,
+}
+
+impl PartitionView {
+    /// A partition that does not serve yet.
+    #[must_use]
+    pub fn new(assignment: Assignment, key: GroupId, budget: Arc<TailBudget>) -> Self {
+        let state = Arc::default();
+        budget.tails().push(Arc::downgrade(&state));
+        Self {
+            assignment,
+            key,
+            changed: Notify::new(),
+            storage_waiting: Arc::new(AtomicU64::new(0)),
+            serve_until: AtomicU64::new(0),
+            state,
+            budget,
+        }
+    }
+
+    /// `topic/partition (group)`, for error texts.
+    #[must_use]
+    pub fn subject(&self) -> String {
+        format!("{}/{} ({})", self.assignment.topic, self.assignment.partition.get(), self.assignment.group)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// The partition may be served before this instant (protocol F1).
+    #[must_use]
+    pub fn serve_until(&self) -> BootTime {
+        BootTime(self.serve_until.load(Ordering::Acquire))
+    }
+
+    /// Moves the fence. Zero wakes the long polls, which then refuse.
+    pub fn set_serve_until(&self, until: BootTime) {
+        self.serve_until.store(until.0, Ordering::Release);
+        if until == BootTime::ZERO {
+            self.changed.notify_waiters();
+        }
+    }
+
+    /// The newest view.
+    #[must_use]
+    pub fn view(&self) -> View {
+        self.state().view
+    }
+
+    /// A new view, after the `append` that it covers.
+    pub fn set_view(&self, view: View) {
+        let mut state = self.state();
+        if view.role != Role::Leader {
+            self.clear(&mut state);
+        }
+        state.view = view;
+        drop(state);
+        self.changed.notify_waiters();
+    }
+
+    /// Caches applied entries. Only leaders cache, because followers serve no reads.
+    pub fn append(&self, entries: &[AppliedEntry]) {
+        let mut state = self.state();
+        if state.view.role != Role::Leader {
+            return;
+        }
+        for batch in entries.iter().flat_map(|e| &e.batches) {
+            let bytes = size(batch);
+            state.tail_bytes += bytes;
+            self.budget.used.fetch_add(bytes, Ordering::Relaxed);
+            let at = self.budget.cached.fetch_add(bytes, Ordering::Relaxed);
+            state.tail.push_back(Cached { at, batch: batch.clone() });
+        }
+        while state.tail_bytes > PARTITION_TAIL_BYTES {
+            state.drop_oldest(&self.budget);
+        }
+        drop(state);
+        if self.budget.used() > self.budget.limit {
+            self.budget.make_room();
+        }
+    }
+
+    /// Empties the tail cache, because the files were replaced.
+    pub fn forget(&self) {
+        let mut state = self.state();
+        self.clear(&mut state);
+    }
+
+    fn clear(&self, state: &mut State) {
+        self.budget.used.fetch_sub(state.tail_bytes, Ordering::Relaxed);
+        state.tail_bytes = 0;
+        state.tail = VecDeque::new();
+    }
+
+    /// Reads about `max` bytes from `offset`, at least one batch, together with the matching view. A read that reaches
+    /// the high watermark with fewer than `min` bytes is empty.
+    #[must_use]
+    pub fn read(&self, offset: Offset, max: usize, min: usize) -> (View, Tail) {
+        let state = self.state();
+        let view = state.view;
+        if offset >= view.high_watermark {
+            return (view, Tail::Empty);
+        }
+        let first = state.tail.partition_point(|cached| cached.batch.end_offset <= offset);
+        let Some(begin) = state.tail.get(first).map(|cached| &cached.batch) else { return (view, Tail::Miss) };
+        if begin.base_offset > offset {
+            return (view, Tail::Miss);
+        }
+        let mut count = 0_usize;
+        let mut bytes = 0;
+        for Cached { batch, .. } in state.tail.range(first..) {
+            // A batch that the view does not cover yet is not served.
+            let more = batch.prefix.len() + batch.body.len();
+            if batch.end_offset > view.high_watermark || (count > 0 && bytes + more > max) {
+                break;
+            }
+            count += 1;
+            bytes += more;
+        }
+        let last = count.checked_sub(1).and_then(|last| state.tail.get(first + last));
+        if bytes < min && last.is_none_or(|last| last.batch.end_offset >= view.high_watermark) {
+            return (view, Tail::Empty);
+        }
+        let Some(next) = last.map(|last| last.batch.end_offset) else { return (view, Tail::Empty) };
+        let batches = state.tail.range(first..first + count);
+        let pieces: Vec<Bytes> =
+            batches.flat_map(|Cached { batch, .. }| [&batch.prefix, &batch.body]).cloned().collect();
+        // Copy without the lock, so that the event loop does not wait.
+        drop(state);
+        (view, Tail::Found(pieces.concat().into(), next))
+    }
+
+    /// Whether a read made in `term` may be answered now (protocol F1, F2).
+    #[must_use]
+    pub fn serves(&self, now: BootTime, term: Term) -> bool {
+        let view = self.view();
+        view.role == Role::Leader && view.term == term && !view.deleted && now < self.serve_until()
+    }
+}
+
+fn size(batch: &StoredBatch) -> u64 {
+    (batch.prefix.len() + batch.body.len()) as u64
+}
+
+/// All hosted partitions, by name.
+#[derive(Debug, Default)]
+pub struct Views {
+    by_name: RwLock<BTreeMap<String, BTreeMap<u32, Arc<PartitionView>>>>,
+}
+
+impl Views {
+    /// Adds a partition. A re-created topic replaces the old one.
+    pub fn insert(&self, view: &Arc<PartitionView>) {
+        let mut names = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
+        let topic = names.entry(view.assignment.topic.clone()).or_default();
+        topic.insert(view.assignment.partition.get(), Arc::clone(view));
+    }
+
+    /// Takes a partition out, unless another replica of it took its place.
+    pub fn remove(&self, view: &Arc<PartitionView>) {
+        let mut names = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
+        let Some(topic) = names.get_mut(&view.assignment.topic) else { return };
+        let number = view.assignment.partition.get();
+        if topic.get(&number).is_some_and(|known| Arc::ptr_eq(known, view)) {
+            topic.remove(&number);
+        }
+    }
+
+    /// Looks a partition up by its full topic name. `Err(true)`: the topic is known, the partition is not.
+    ///
+    /// # Errors
+    /// Whether at least the topic is known here.
+    pub fn find(&self, topic: &str, partition: u32) -> Result<Arc<PartitionView>, bool> {
+        let names = self.by_name.read().unwrap_or_else(PoisonError::into_inner);
+        let topic = names.get(topic).ok_or(false)?;
+        topic.get(&partition).cloned().ok_or(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::ids::{LogIndex, PartitionNo, ReplicaId, TopicId};
+    use quorate_proto::time::LogTime;
+
+    fn view_of(limit: u64) -> PartitionView {
+        view_in(&TailBudget::new(limit))
+    }
+
+    fn view_in(budget: &Arc<TailBudget>) -> PartitionView {
+        let assignment = Assignment {
+            partition_count: 1,
+            group: GroupId(7),
+            replica: ReplicaId(1),
+            topic: "default/t".into(),
+            topic_id: TopicId(1),
+            partition: PartitionNo(0),
+            members: Vec::new(),
+            config_version: Default::default(),
+            change: None,
+            retention: Default::default(),
+            deleted: false,
+        };
+        PartitionView::new(assignment, GroupId(7), Arc::clone(budget))
+    }
+
+    fn entry(base: u64, end: u64, bytes: usize) -> AppliedEntry {
+        AppliedEntry {
+            index: LogIndex(base),
+            term: Term(1),
+            log_time: LogTime(1),
+            batches: vec![StoredBatch {
+                base_offset: Offset(base),
+                end_offset: Offset(end),
+                prefix: Bytes::from_static(b"p"),
+                body: Bytes::from(vec![7; bytes]),
+            }],
+            keys: Bytes::new(),
+            digest: Default::default(),
+        }
+    }
+
+    fn leading(high: u64) -> View {
+        View { high_watermark: Offset(high), term: Term(1), role: Role::Leader, ..View::default() }
+    }
+
+    #[test]
+    fn a_read_yields_whole_batches_up_to_the_view() {
+        let view = view_of(1 << 20);
+        view.set_view(leading(0));
+        view.append(&[entry(0, 3, 10), entry(3, 5, 10), entry(5, 6, 10)]);
+        view.set_view(leading(5));
+        let (_, Tail::Found(bytes, next)) = view.read(Offset(1), 1000, 0) else { panic!("cached") };
+        assert_eq!((bytes.len(), next), (22, Offset(5)), "the third batch is beyond the view");
+        let (_, Tail::Found(bytes, next)) = view.read(Offset(4), 1, 0) else { panic!("cached") };
+        assert_eq!((bytes.len(), next), (11, Offset(5)), "at least one batch");
+        assert!(matches!(view.read(Offset(5), 1000, 0).1, Tail::Empty));
+        assert!(matches!(view.read(Offset(1), 1000, 23).1, Tail::Empty), "it has 22 bytes, and more may come");
+        assert!(matches!(view.read(Offset(1), 11, 12).1, Tail::Found(..)), "there is more: waiting adds nothing");
+    }
+
+    #[test]
+    fn the_cache_stays_within_its_budget_and_what_left_it_is_a_miss() {
+        let view = view_of(25);
+        view.set_view(leading(0));
+        view.append(&[entry(0, 1, 10), entry(1, 2, 10), entry(2, 3, 10)]);
+        view.set_view(leading(3));
+        assert!(view.budget.used() <= 25);
+        assert!(matches!(view.read(Offset(0), 1000, 0).1, Tail::Miss));
+        assert!(matches!(view.read(Offset(1), 1000, 0).1, Tail::Found(..)));
+    }
+
+    #[test]
+    fn a_partition_at_rest_gives_way_to_a_busy_one() {
+        let budget = TailBudget::new(100);
+        let (resting, busy) = (view_in(&budget), view_in(&budget));
+        for view in [&resting, &busy] {
+            view.set_view(leading(0));
+        }
+        resting.append(&(0..8).map(|n| entry(n, n + 1, 10)).collect::<Vec<_>>());
+        (0..8).for_each(|n| busy.append(&[entry(n, n + 1, 10)]));
+        for view in [&resting, &busy] {
+            view.set_view(leading(8));
+        }
+        assert!(budget.used() <= 100);
+        assert!(matches!(busy.read(Offset(0), 10, 0).1, Tail::Found(..)), "all that is new");
+        assert!(matches!(resting.read(Offset(0), 10, 0).1, Tail::Miss));
+    }
+
+    #[test]
+    fn a_follower_caches_nothing_and_a_deposed_leader_forgets() {
+        let view = view_of(1 << 20);
+        view.append(&[entry(0, 1, 10)]);
+        assert_eq!(view.budget.used(), 0);
+        view.set_view(leading(1));
+        assert!(matches!(view.read(Offset(0), 10, 0).1, Tail::Miss));
+        view.append(&[entry(1, 2, 10)]);
+        view.set_view(View { role: Role::Follower, ..leading(2) });
+        assert_eq!(view.budget.used(), 0);
+    }
+
+    #[test]
+    fn a_read_of_another_term_or_after_the_fence_is_not_served() {
+        let view = view_of(1 << 20);
+        view.set_view(leading(1));
+        view.set_serve_until(BootTime(100));
+        assert!(view.serves(BootTime(99), Term(1)));
+        assert!(!view.serves(BootTime(100), Term(1)));
+        assert!(!view.serves(BootTime(99), Term(2)));
+        view.set_serve_until(BootTime::ZERO);
+        assert!(!view.serves(BootTime(1), Term(1)));
+    }
+}
