@@ -9,7 +9,7 @@ MODE ?=
 SEEDS ?= 10000
 HOURS ?= 1
 
-.PHONY: run test test-long chaos check fix bench timelines failovers sim sim-mutants sim-long sim-quiet docs help
+.PHONY: run test test-long chaos check fix bench failovers sim sim-mutants sim-long sim-quiet docs help
 
 help:            ## this list
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
@@ -35,11 +35,8 @@ fix:             ## format and apply what clippy can fix by itself
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-bench:           ## figures of this machine, audited: publish, steady, failover
+bench:           ## measure this machine: throughput, latency, failover gaps, catch-up reads
 	@.ci/bench
-
-timelines:       ## every fault of the design's timelines, often, audited: table, picture, verdict; REPEAT=3 for a short one
-	@.ci/timelines
 
 failovers:       ## one producer gives records up and decides them: 1 000 failovers simulated, 100 with real processes
 	@$(CARGO) run --quiet -p quorate-sim -- --failovers 1000 --impatient --seed $(or $(SEED),$$(date +%s))

@@ -20,7 +20,7 @@ use crate::volume::Volume;
 use crate::Error;
 
 pub(crate) use view::supervisor_of;
-pub use view::{connect, connect_all, View};
+pub use view::{connect, View};
 
 /// A cold start on a loaded machine with two cores; a healthy one takes two seconds.
 const START_LIMIT: Duration = Duration::from_secs(120);

@@ -139,12 +139,6 @@ impl Ledger {
         self.audit.acknowledged
     }
 
-    /// Records handed over whose fate is not known yet.
-    #[must_use]
-    pub fn open(&self) -> u64 {
-        self.audit.sent - self.audit.acknowledged - self.audit.refused - self.audit.unresolved
-    }
-
     /// The reader found this value. Values of other runs are passed over.
     pub fn read(&mut self, partition: u32, offset: u64, value: &[u8]) {
         let part = partition as usize;

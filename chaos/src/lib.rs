@@ -6,8 +6,7 @@
 //! - [`load`]: open- and closed-loop generators; [`ledger`] and [`reader`]: the exact audit.
 //! - [`cluster`]: real processes, real signals; [`proc`](mod@proc): what the kernel says of them; [`volume`] and [`network`]:
 //!   disks that hang or are full, hosts that are cut off; [`metrics`]: what nodes say of themselves.
-//! - [`mod@bench`]: the benchmarks; [`probe`]: the machine's own limits beside them; [`pulse`]: whether the
-//!   rest of the machine waited, too.
+//! - [`mod@bench`]: the benchmarks; [`probe`]: the machine's own limits beside them.
 //! - [`mod@verify`]: whether all replicas hold the same records on their disks.
 //! - [`slo`]: recorded failovers summed up by cause.
 //! - [`orders`]: seeded rows in the shape of real order events.
@@ -29,9 +28,9 @@ pub mod orders;
 pub mod payload;
 pub mod probe;
 pub mod proc;
-pub mod pulse;
 pub mod reader;
 pub mod slo;
+pub mod usage;
 pub mod verify;
 pub mod volume;
 

@@ -4,7 +4,7 @@
 
 mod source;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -109,12 +109,6 @@ impl Run {
         self.progress.lock().expect("no holder of the account panics")
     }
 
-    /// The start.
-    #[must_use]
-    pub fn began(&self) -> Instant {
-        self.start
-    }
-
     /// Time since the start.
     #[must_use]
     pub fn now(&self) -> Duration {
@@ -173,27 +167,11 @@ async fn producer(client: &Client, shape: &Shape) -> Result<Producer, Error> {
         .map_err(|refusal| Error::new(format!("cannot publish to {}: {refusal}", shape.topic)))
 }
 
-/// Has an open-loop load keep records in flight, beside those that are due.
-#[derive(Clone, Debug, Default)]
-pub struct Pressure(Arc<AtomicU64>);
-
-impl Pressure {
-    /// At least so many from now on; 0: what is due, and no more.
-    pub fn set(&self, in_flight: u64) {
-        self.0.store(in_flight, Ordering::Relaxed);
-    }
-
-    fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-}
-
 /// An open-loop load in progress.
 pub struct OpenLoop {
     /// Its account.
     pub run: Run,
     stop: Arc<AtomicBool>,
-    pressure: Pressure,
     generator: std::thread::JoinHandle<()>,
     collector: tokio::task::JoinHandle<()>,
     done: tokio::sync::watch::Receiver<bool>,
@@ -213,9 +191,8 @@ impl OpenLoop {
         let stop = Arc::new(AtomicBool::new(false));
         // Bounded by the producer's own limit of records in flight.
         let (pendings, arrivals) = mpsc::unbounded_channel();
-        let pressure = Pressure::default();
         let limit = limit.unwrap_or(u64::MAX);
-        let pace = Pace { run: run.clone(), stop: stop.clone(), pressure: pressure.clone(), rate, limit };
+        let pace = Pace { run: run.clone(), stop: stop.clone(), rate, limit };
         let source = Source::new(shape, 0, routes_of(client, &topic).as_deref());
         let runtime = tokio::runtime::Handle::current();
         let generator = std::thread::Builder::new()
@@ -236,13 +213,7 @@ impl OpenLoop {
             // Nobody may be listening.
             let _ = announce.send(true);
         });
-        Ok(Self { run, stop, pressure, generator, collector, done })
-    }
-
-    /// What keeps more in flight than the rate alone.
-    #[must_use]
-    pub fn pressure(&self) -> Pressure {
-        self.pressure.clone()
+        Ok(Self { run, stop, generator, collector, done })
     }
 
     /// Waits until the limit is published and every outcome is known; then [`Self::wait`] gives the account.
@@ -291,7 +262,6 @@ struct InFlight {
 struct Pace {
     run: Run,
     stop: Arc<AtomicBool>,
-    pressure: Pressure,
     rate: f64,
     limit: u64,
 }
@@ -303,20 +273,15 @@ impl Pace {
     }
 
     fn generate(&self, mut source: Source, producer: &Producer, pendings: &mpsc::UnboundedSender<InFlight>) {
-        let mut beside = 0;
         for number in 0..self.limit {
             // A generator that is behind never waits, so it must look for a stop request here too.
             if self.stop.load(Ordering::Relaxed) {
                 return;
             }
-            let mut due = self.due(number - beside);
+            let due = self.due(number);
             while let Some(ahead) = due.checked_sub(self.run.now()).filter(|ahead| !ahead.is_zero()) {
                 if self.stop.load(Ordering::Relaxed) {
                     return;
-                }
-                if self.run.look().ledger.open() < self.pressure.get() {
-                    (beside, due) = (beside + 1, self.run.now());
-                    break;
                 }
                 std::thread::sleep(ahead.min(Duration::from_millis(5)));
             }
@@ -380,19 +345,6 @@ async fn collect(run: Run, mut arrivals: mpsc::UnboundedReceiver<InFlight>) {
 /// # Errors
 /// The topic cannot be published to.
 pub async fn closed_loop(clients: &[Client], shape: Shape, in_flight: usize, time: Duration) -> Result<Closed, Error> {
-    closed_loop_while(clients, shape, in_flight, move |lasted| lasted < time).await
-}
-
-/// The same for as long as `goes_on` says, which is told how long the load has lasted.
-///
-/// # Errors
-/// The topic cannot be published to.
-pub async fn closed_loop_while(
-    clients: &[Client],
-    shape: Shape,
-    in_flight: usize,
-    goes_on: impl Fn(Duration) -> bool + Clone + Send + 'static,
-) -> Result<Closed, Error> {
     let mut producers = Vec::new();
     for client in clients.iter().cycle().take(shape.producers as usize) {
         producers.push(producer(client, &shape).await?);
@@ -402,12 +354,12 @@ pub async fn closed_loop_while(
     let mut tasks = Vec::new();
     for (number, producer) in (0..).zip(producers) {
         let source = Source::new(shape.clone(), number, topic.as_deref());
-        tasks.push(tokio::spawn(keep_in_flight(run.clone(), source, producer, in_flight, goes_on.clone())));
+        tasks.push(tokio::spawn(keep_in_flight(run.clone(), source, producer, in_flight, time)));
     }
     for task in tasks {
         task.await.map_err(|e| Error::new(format!("a producer broke off: {e}")))?;
     }
-    Ok(Closed { began: run.began(), took: run.now(), progress: run.finish()? })
+    Ok(Closed { took: run.now(), progress: run.finish()? })
 }
 
 /// A finished closed-loop run.
@@ -415,22 +367,14 @@ pub async fn closed_loop_while(
 pub struct Closed {
     /// Its account.
     pub progress: Progress,
-    /// The first hand-over.
-    pub began: Instant,
-    /// From there to the last outcome.
+    /// Time from the first send to the last outcome.
     pub took: Duration,
 }
 
-async fn keep_in_flight(
-    run: Run,
-    mut source: Source,
-    producer: Producer,
-    in_flight: usize,
-    goes_on: impl Fn(Duration) -> bool,
-) {
+async fn keep_in_flight(run: Run, mut source: Source, producer: Producer, in_flight: usize, time: Duration) {
     let mut waiting = FuturesUnordered::new();
     loop {
-        while waiting.len() < in_flight && goes_on(run.now()) {
+        while waiting.len() < in_flight && run.now() < time {
             let due = run.now();
             let (index, record) = source.make(due);
             run.sent(index);

@@ -40,11 +40,6 @@ impl Latency {
         self.0.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1));
     }
 
-    /// Adds all of another.
-    pub fn add(&mut self, other: &Self) {
-        self.0.add(&other.0).expect("equal bounds");
-    }
-
     /// Percentiles; all zero if nothing was recorded.
     #[must_use]
     pub fn summary(&self) -> LatencyMs {

@@ -126,8 +126,7 @@ impl Networks {
     /// This process is not in a network namespace of its own, or a tool refuses.
     pub fn new() -> Result<Self, Error> {
         if !entered() {
-            let what = "cutting hosts off needs a network of this process's own";
-            return Err(Error::new(format!("{what}: run it by `quorate bench failover`, which enters one first")));
+            return Err(Error::new("network faults need a separate network namespace; call `network::enter` first"));
         }
         let mut hub = String::from("link set lo up\n");
         for (lane, number) in LANES {
@@ -356,7 +355,7 @@ mod tests {
     #[test]
     fn without_a_network_of_its_own_nothing_is_changed() {
         let refused = Networks::new().map(drop);
-        assert!(refused.is_err_and(|e| e.to_string().contains("network of this process's own")));
+        assert!(refused.is_err_and(|e| e.to_string().contains("separate network namespace")));
     }
 
     #[test]

@@ -40,23 +40,9 @@ pub async fn ends(client: &Client, topic: &str) -> Result<Positions, Error> {
 /// # Errors
 /// The topic cannot be read.
 pub async fn read_back(client: &Client, topic: &str, from: &Positions, ledger: &mut Ledger) -> Result<bool, Error> {
-    let ends = ends(client, topic).await?;
-    read_between(client, topic, from, &ends, ledger).await
-}
-
-/// Reads every record between two positions of each partition into `ledger`. True if it came to the second one of each.
-///
-/// # Errors
-/// The topic cannot be read.
-pub async fn read_between(
-    client: &Client,
-    topic: &str,
-    from: &Positions,
-    to: &Positions,
-    ledger: &mut Ledger,
-) -> Result<bool, Error> {
+    let to = ends(client, topic).await?;
     let mut complete = true;
-    for ((partition, start), (_, end)) in from.iter().zip(to) {
+    for ((partition, start), (_, end)) in from.iter().zip(&to) {
         complete &= read_partition(client, topic, *partition, *start, *end, ledger).await?;
     }
     Ok(complete)

@@ -15,7 +15,7 @@ use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 
 use crate::span::parse_span;
 
-pub use bench::{BenchArgs, BenchCommon, BenchVerb, BurdenName, FailoverCommon, FaultName, HandoffArgs, TargetFault};
+pub use bench::{BenchArgs, BenchVerb};
 pub use chaos::{ChaosArgs, ChaosVerb, RunOptions};
 pub use consume::ConsumeArgs;
 pub use key::{ClusterVerb, KeyArgs};
@@ -157,7 +157,7 @@ pub struct DevArgs {
     /// Write-ahead log of the data nodes; `production` takes 3 GB of disk for each
     #[arg(long, default_value = "dev", value_parser = ["dev", "production"])]
     pub wal_size: String,
-    /// A process in the network namespace of each data node (set by `quorate bench`)
+    /// A process in the network namespace of each data node (set by `quorate chaos`)
     #[arg(long, hide = true, value_delimiter = ',')]
     pub hosts: Vec<u32>,
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::signal::unix::{signal, SignalKind};
+use tokio::signal::unix::{signal, Signal, SignalKind};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -11,6 +11,28 @@ use crate::fail::{complain, Exit, Fail};
 /// Signals within this time count as one: `timeout` signals both the process and its group.
 const SAME_SIGNAL: Duration = Duration::from_millis(500);
 
+/// Listens for SIGINT and SIGTERM.
+pub struct Signals {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl Signals {
+    /// Replaces the default handlers. Must be called inside a runtime.
+    pub fn install() -> Result<Self, Fail> {
+        let listen = |kind| signal(kind).map_err(|error| Fail::error(format!("cannot handle signals: {error}")));
+        Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
+    }
+
+    /// Completes when the next signal arrives. Cancellation: safe.
+    pub async fn recv(&mut self) {
+        tokio::select! {
+            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => {}
+        }
+    }
+}
+
 /// The first signal asks the command to stop. A second one exits the process at once.
 #[derive(Clone)]
 pub struct Interrupt(watch::Receiver<bool>);
@@ -18,16 +40,12 @@ pub struct Interrupt(watch::Receiver<bool>);
 impl Interrupt {
     /// Installs the handlers. `if_forced` is printed if a second signal exits the process.
     pub fn install(if_forced: &'static str) -> Result<Self, Fail> {
-        let listen = |kind| signal(kind).map_err(|error| Fail::error(format!("cannot handle signals: {error}")));
-        let (mut int, mut term) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+        let mut signals = Signals::install()?;
         let (sender, receiver) = watch::channel(false);
         tokio::spawn(async move {
             let mut first = None;
             loop {
-                tokio::select! {
-                    _ = int.recv() => {}
-                    _ = term.recv() => {}
-                }
+                signals.recv().await;
                 sender.send_replace(true);
                 if first.get_or_insert_with(Instant::now).elapsed() > SAME_SIGNAL {
                     exit_now(if_forced);

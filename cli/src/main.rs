@@ -22,7 +22,6 @@ mod server;
 mod slo;
 mod span;
 mod task;
-mod timelines;
 mod topic;
 mod verify;
 mod why;
@@ -119,10 +118,7 @@ fn run(args: Args, output: &Output) -> Result<ExitCode, Fail> {
         Verb::Why(why) => client_side(why::run(why, &global, output)),
         Verb::Slo(slo) => client_side(slo::run(slo, &global, output)),
         Verb::Chaos(chaos) => chaos::run(chaos, &global, output),
-        Verb::Bench(bench) => {
-            bench::enter_network(&bench, &global)?;
-            client_side(bench::run(bench, &global, output))
-        }
+        Verb::Bench(bench) => client_side(bench::run(bench, &global, output)),
     }
 }
 

@@ -2,51 +2,52 @@
 
 use std::time::Duration;
 
-use super::{Bench, Report, Target, Tell};
+use super::harness::{Harness, ProgressFn, Target};
+use super::report::Report;
 use crate::load::{closed_loop, Shape};
 use crate::reader::ends;
 use crate::Error;
 
-/// What to measure.
+/// Parameters of [`publish()`].
 #[derive(Clone, Debug)]
 pub struct PublishSettings {
-    /// Producer objects.
+    /// Number of producers.
     pub producers: u32,
-    /// Records in flight of each.
+    /// Records in flight per producer.
     pub in_flight: usize,
-    /// Bytes of a payload.
+    /// Payload size in bytes.
     pub size: usize,
-    /// How long.
-    pub time: Duration,
+    /// How long to publish.
+    pub duration: Duration,
     /// Partitions of the topic.
     pub partitions: u32,
     /// Give each record an idempotency key.
     pub idempotency_keys: bool,
 }
 
-/// Measures; every record acknowledged after the flush of a majority, every record read back.
+/// Measures throughput, then reads every record back.
 ///
 /// # Errors
-/// The cluster cannot be used at all.
-pub async fn publish(target: Target, settings: &PublishSettings, tell: Tell<'_>) -> Result<Report, Error> {
-    let bench = Bench::prepare(target, settings.partitions, tell).await?;
+/// The cluster cannot be started, reached or read.
+pub async fn publish(target: Target, settings: &PublishSettings, progress: ProgressFn<'_>) -> Result<Report, Error> {
+    let bench = Harness::prepare(target, settings.partitions, progress).await?;
     let from = ends(&bench.client, &bench.topic).await?;
-    let one = Shape::one_producer(&bench.topic, bench.run, settings.size);
+    let one = Shape::one_producer(&bench.topic, bench.run_id, settings.size);
     let shape = Shape { producers: settings.producers, idempotency_keys: settings.idempotency_keys, ..one };
-    tell(&format!("publishing for {:?}", settings.time));
+    progress(&format!("publishing for {:?}", settings.duration));
     let meter = bench.meter().await?;
-    let closed = closed_loop(std::slice::from_ref(&bench.client), shape, settings.in_flight, settings.time).await?;
-    let spent = meter.read();
+    let closed = closed_loop(std::slice::from_ref(&bench.client), shape, settings.in_flight, settings.duration).await?;
+    let usage = meter.read();
     let mut report = Report::new("publish");
     report.set("producers", settings.producers);
     report.set("in_flight", settings.in_flight);
     report.set("size", settings.size);
-    report.set("seconds", settings.time.as_secs_f64());
+    report.set("seconds", settings.duration.as_secs_f64());
     report.set("partitions", settings.partitions);
     report.set("idempotency_keys", settings.idempotency_keys);
     let acknowledged = closed.progress.ledger.acknowledged();
-    report.rates(acknowledged, settings.size, closed.took, Some(&spent));
-    tell("reading everything back");
+    report.set_rates(acknowledged, settings.size, closed.took, Some(&usage));
+    progress("reading everything back");
     bench.audit(&from, closed.progress, &mut report).await?;
     Ok(report)
 }

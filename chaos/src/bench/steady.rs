@@ -2,69 +2,69 @@
 
 use std::time::Duration;
 
-use super::{Bench, Report, Target, Tell};
+use super::harness::{Harness, ProgressFn, Target};
+use super::report::Report;
 use crate::load::{OpenLoop, Shape};
 use crate::reader::ends;
 use crate::Error;
 
-/// What to measure.
+/// Parameters of [`steady()`].
 #[derive(Clone, Debug)]
 pub struct SteadySettings {
-    /// Records a second.
+    /// Records per second.
     pub rate: f64,
-    /// Bytes of a payload.
+    /// Payload size in bytes.
     pub size: usize,
-    /// How long.
-    pub time: Duration,
+    /// How long to publish.
+    pub duration: Duration,
     /// Partitions of the topic.
     pub partitions: u32,
     /// Give each record an idempotency key.
     pub idempotency_keys: bool,
 }
 
-/// Measures; record `i` is due at `start + i / rate`.
+/// Measures latency, then reads every record back. Record `i` is due at `start + i / rate`.
 ///
 /// # Errors
-/// The cluster cannot be used at all.
-pub async fn steady(target: Target, settings: &SteadySettings, tell: Tell<'_>) -> Result<Report, Error> {
-    let bench = Bench::prepare(target, settings.partitions, tell).await?;
+/// The cluster cannot be started, reached or read.
+pub async fn steady(target: Target, settings: &SteadySettings, progress: ProgressFn<'_>) -> Result<Report, Error> {
+    let bench = Harness::prepare(target, settings.partitions, progress).await?;
     let from = ends(&bench.client, &bench.topic).await?;
     let shape = Shape {
         idempotency_keys: settings.idempotency_keys,
-        ..Shape::one_producer(&bench.topic, bench.run, settings.size)
+        ..Shape::one_producer(&bench.topic, bench.run_id, settings.size)
     };
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-    let records = (settings.rate * settings.time.as_secs_f64()).round().max(1.0) as u64;
-    tell(&format!("publishing {records} records at {} a second", settings.rate));
+    let records = (settings.rate * settings.duration.as_secs_f64()).round().max(1.0) as u64;
+    progress(&format!("publishing {records} records at {} per second", settings.rate));
     let meter = bench.meter().await?;
     let mut load = OpenLoop::start(&bench.client, shape, settings.rate, Some(records)).await?;
     let run = load.run.clone();
-    let telling = async {
+    let reporting = async {
         let mut last = 0;
         while last < records {
             tokio::time::sleep(Duration::from_secs(5)).await;
             let acknowledged = run.look().ledger.acknowledged();
-            tell(&format!("{acknowledged} of {records} acknowledged (+{})", acknowledged - last));
+            progress(&format!("{acknowledged} of {records} acknowledged (+{})", acknowledged - last));
             last = acknowledged;
         }
         std::future::pending::<()>().await;
     };
     tokio::select! {
         () = load.settled() => {}
-        () = telling => {}
+        () = reporting => {}
     }
-    let (spent, took) = (meter.read(), run.now());
+    let (usage, took) = (meter.read(), run.now());
     drop(run);
-    let progress = load.wait().await?;
+    let stats = load.wait().await?;
     let mut report = Report::new("steady");
     report.set("rate", settings.rate);
     report.set("size", settings.size);
-    report.set("seconds", settings.time.as_secs_f64());
+    report.set("seconds", settings.duration.as_secs_f64());
     report.set("partitions", settings.partitions);
-    report.set("shape", "orders");
     report.set("idempotency_keys", settings.idempotency_keys);
-    report.rates(progress.ledger.acknowledged(), settings.size, took, Some(&spent));
-    tell("reading everything back");
-    bench.audit(&from, progress, &mut report).await?;
+    report.set_rates(stats.ledger.acknowledged(), settings.size, took, Some(&usage));
+    progress("reading everything back");
+    bench.audit(&from, stats, &mut report).await?;
     Ok(report)
 }

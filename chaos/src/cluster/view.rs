@@ -2,16 +2,12 @@
 
 use std::time::Instant;
 
-use futures::stream::{self, StreamExt, TryStreamExt};
 use quorate_client::{Client, PartitionNo};
 use quorate_proto::v1::{NodeDescription, PartitionDescription};
 
 use super::{POLL, WAIT_LIMIT};
 use crate::proc::ProcessId;
 use crate::Error;
-
-/// Clients that are built at a time.
-const AT_ONCE: usize = 16;
 
 /// A client of the cluster with these observers.
 ///
@@ -24,15 +20,6 @@ pub async fn connect(observers: &[String]) -> Result<Client, Error> {
         .build()
         .await
         .map_err(|e| Error::new(e.to_string()))
-}
-
-/// So many of them, each with connections of its own, as so many applications have.
-///
-/// # Errors
-/// As [`connect`].
-pub async fn connect_all(observers: &[String], count: u32) -> Result<Vec<Client>, Error> {
-    let connecting = (0..count).map(|_| connect(observers));
-    stream::iter(connecting).buffered(AT_ONCE).try_collect().await
 }
 
 /// Questions about a running cluster, wherever it came from.

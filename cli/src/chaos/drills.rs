@@ -17,9 +17,9 @@ use serde_json::json;
 
 use super::{invalid, reports};
 use crate::args::{Global, RunOptions};
-use crate::bench::told_to_stop;
 use crate::connect::{named_by_hand, observers};
 use crate::fail::{complain, Exit, Fail};
+use crate::interrupt::Signals;
 use crate::output::{fitted, Output};
 
 /// Everything that running drills needs.
@@ -39,10 +39,10 @@ impl<'a> Session<'a> {
         let failed = |error: std::io::Error| Fail::error(format!("cannot start: {error}"));
         let signals =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(failed)?;
-        let (signalled, interrupt) = (signals.block_on(async { told_to_stop() })?, Arc::<AtomicBool>::default());
+        let (mut listener, interrupt) = (signals.block_on(async { Signals::install() })?, Arc::<AtomicBool>::default());
         let (flag, for_task) = (Arc::clone(&interrupt), output.clone());
         signals.spawn(async move {
-            signalled.await;
+            listener.recv().await;
             flag.store(true, Ordering::Relaxed);
             for_task.remark("interrupted: undoing any active fault");
         });

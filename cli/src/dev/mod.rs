@@ -8,10 +8,9 @@ mod setup;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use tokio::signal::unix::{signal, Signal, SignalKind};
-
 use crate::args::DevArgs;
 use crate::fail::{Exit, Fail};
+use crate::interrupt::Signals;
 use crate::output::Output;
 
 use processes::Processes;
@@ -32,12 +31,12 @@ pub fn run(args: &DevArgs, output: &Output) -> Result<ExitCode, Fail> {
 }
 
 async fn serve(args: &DevArgs, setup: &Setup, output: &Output, started: Instant) -> Result<ExitCode, Fail> {
-    let mut stop = Stop::new()?;
+    let mut signals = Signals::install()?;
     let mut processes = Processes::start(setup, args.restart_observers.0)?;
     let ready = tokio::select! {
         biased;
-        () = stop.asked() => {
-            processes.stop(&mut stop).await;
+        () = signals.recv() => {
+            processes.stop(&mut signals).await;
             return Ok(Exit::Ok.into());
         }
         failed = processes.first_exit() => Err(failed),
@@ -49,38 +48,17 @@ async fn serve(args: &DevArgs, setup: &Setup, output: &Output, started: Instant)
     let picture = match ready {
         Ok(picture) => picture,
         Err(failed) => {
-            processes.stop(&mut stop).await;
+            processes.stop(&mut signals).await;
             return Err(failed);
         }
     };
     screen::show(setup, &picture, started.elapsed(), output);
     tokio::select! {
         biased;
-        () = stop.asked() => {}
+        () = signals.recv() => {}
         () = processes.watch(output) => {}
     }
     output.remark("stopping (once more to stop at once)");
-    processes.stop(&mut stop).await;
+    processes.stop(&mut signals).await;
     Ok(Exit::Ok.into())
-}
-
-/// SIGINT and SIGTERM.
-pub struct Stop {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl Stop {
-    fn new() -> Result<Self, Fail> {
-        let listen = |kind| signal(kind).map_err(|e| Fail::error(format!("cannot listen for signals: {e}")));
-        Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
-    }
-
-    /// Comes back when one arrives.
-    async fn asked(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
-    }
 }

@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 
 use super::setup::Setup;
-use super::Stop;
 use crate::fail::Fail;
+use crate::interrupt::Signals;
 use crate::output::Output;
 
 /// A supervisor that dies is started again at once; if it dies at once again, not too often.
@@ -153,7 +153,7 @@ impl<'a> Processes<'a> {
 
     /// Data nodes first, so that they can tell the observers; then the observers. A second signal ends all at once,
     /// and so does the end of this process (the lifeline).
-    pub async fn stop(&mut self, stop: &mut Stop) {
+    pub async fn stop(&mut self, signals: &mut Signals) {
         for (verb, limit) in [("server", CLOSE_NODES), ("observer", CLOSE_OBSERVERS)] {
             self.signal(verb, Signal::TERM);
             let until = Instant::now() + limit;
@@ -161,7 +161,7 @@ impl<'a> Processes<'a> {
                 tokio::select! {
                     _ = self.next_exit() => {}
                     () = tokio::time::sleep_until(until) => break,
-                    () = stop.asked() => {
+                    () = signals.recv() => {
                         self.signal("server", Signal::KILL);
                         self.signal("observer", Signal::KILL);
                         return;

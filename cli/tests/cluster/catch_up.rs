@@ -137,25 +137,19 @@ fn all_replicas_hold_the_same(cluster: &Cluster) {
     }
 }
 
-/// A backlog that has left the tail cache, read by several while publishing goes on. From the disk where root runs the tests.
+/// A backlog that has left the tail cache, read by several while publishing goes on.
 fn a_backlog_is_read_while_publishing_goes_on(cluster: &Cluster) {
     let mut args = vec!["bench", "catch-up", "--backlog", "32MiB", "--readers", "3", "--rate", "300", "--seconds", "1"];
-    args.extend(["--rounds", "1", "--output", "json"]);
-    if !rustix::process::geteuid().is_root() {
-        args.push("--cached");
-    }
+    args.extend(["--output", "json"]);
     let waits = |id| sample(&scrape(cluster.ports().node_metrics(id)), "quorate_catch_up_misses_total").unwrap_or(0.0);
     let behind = || (1..=3).map(waits).sum::<f64>();
     let before = behind();
-    let done = quorate(cluster, &args);
-    // Figures of so short a run, in a build for tests, may miss their objectives.
-    assert!([0, 11].contains(&done.code()), "{}", done.stderr);
-    let report = done.json();
+    let report = quorate(cluster, &args).ok().json();
     for fault in ["lost", "duplicate", "reordered", "phantom", "corrupt", "unconfirmed"] {
         assert_eq!(report["audit"][fault], 0, "{fault}: {report}");
     }
-    for part in ["publish_before", "publish_during", "publish_after"] {
-        assert!(report[part]["p99_ms"].as_f64() > Some(0.0), "{part}: {report}");
+    for part in ["baseline_latency_ms", "latency_ms"] {
+        assert!(report[part]["p99"].as_f64() > Some(0.0), "{part}: {report}");
     }
     assert!(report["catch_up_mb_s"].as_f64() > Some(0.0), "{report}");
     assert!(behind() > before, "from the segments, not from the tail cache: {report}");

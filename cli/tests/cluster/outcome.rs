@@ -6,13 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_chaos::bench::longest_answer;
 use quorate_chaos::cluster::{Cluster, View};
 use quorate_chaos::metrics::sample;
-use quorate_chaos::proc::{signal_all, Signal};
+use quorate_chaos::proc::{signal_all, ProcessId, Signal};
 use quorate_chaos::reader::ends;
-use quorate_chaos::Error;
-use quorate_client::{Client, KeyOutcome, Offset, OnGap, Reason, Record, SendError, Unresolved};
+use quorate_client::{Client, KeyOutcome, Offset, OnGap, PartitionNo, Reason, Record, SendError, Unresolved};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::runtime::Runtime;
@@ -293,6 +291,33 @@ fn the_later_of_two_publishers_with_one_name_goes_on(cluster: &Cluster) {
     assert_eq!(read_gateways(cluster), expected, "each row once, in the order of its account");
 }
 
+/// Resolves and looks up new keys of `orders/0` without a pause, and kills `leader` after the first ten. Ends when a new
+/// leader has answered for 500 ms. Returns the longest time for the two calls of one key.
+async fn longest_lookup(client: &Client, prefix: &str, leader: ProcessId) -> Duration {
+    const BEFORE_KILL: u32 = 10;
+    let epoch = || Some(client.routes().topic("default/orders")?.partitions.get(&PartitionNo(0))?.epoch);
+    let void = Ok(KeyOutcome::Voided { partition: PartitionNo(0) });
+    let (started, mut longest) = (Instant::now(), Duration::ZERO);
+    let (mut old_epoch, mut moved_at) = (None, None);
+    for number in 0.. {
+        if number == BEFORE_KILL {
+            old_epoch = epoch();
+            leader.kill().expect("the leader's process");
+        }
+        let sent_at = Instant::now();
+        let key = client.key("orders", format!("{prefix}-{number}")).partition(PartitionNo(0));
+        let (resolved, looked_up) = (key.resolve().await, key.outcome().await);
+        longest = longest.max(sent_at.elapsed());
+        assert_eq!((&resolved, &looked_up), (&void, &void), "{prefix}-{number}");
+        let moved = number >= BEFORE_KILL && epoch() > old_epoch;
+        if moved && moved_at.get_or_insert_with(Instant::now).elapsed() > Duration::from_millis(500) {
+            break;
+        }
+        assert!(started.elapsed() < Duration::from_secs(60), "{prefix}: no new leader");
+    }
+    longest
+}
+
 /// Asks and decides without a pause while the leader is killed: every answer comes, and soon.
 fn questions_go_on_while_leaders_die(cluster: &Cluster) {
     const KILLS: usize = 3;
@@ -304,9 +329,7 @@ fn questions_go_on_while_leaders_die(cluster: &Cluster) {
             view.healthy("orders", 0).await.unwrap_or_else(|e| panic!("{e}"));
             let leader = view.leader("orders", 0).await.unwrap_or_else(|e| panic!("{e}"));
             let pid = view.pid("server", leader).await.unwrap_or_else(|e| panic!("{e}"));
-            let strike = || pid.kill().map_err(|e| Error::new(e.to_string()));
-            let wait = longest_answer(&client, "orders", &format!("kill-{kill}"), strike).await;
-            waits.push(wait.unwrap_or_else(|e| panic!("{e}")));
+            waits.push(longest_lookup(&client, &format!("kill-{kill}"), pid).await);
         }
         waits
     });

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::proc::Signal;
+use quorate_chaos::proc::{ProcessId, Signal};
 use serde_json::Value;
 
 /// Longest wait for what a cluster does by itself, on a loaded machine.
@@ -187,6 +187,13 @@ pub fn take_away(cluster: &Cluster, nodes: &[u64]) {
     for victim in victims {
         victim.kill().expect("it runs");
     }
+}
+
+/// The peak resident memory of a process, in MiB.
+pub fn peak_memory_mib(pid: ProcessId) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", pid.0)).expect("it runs");
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("Linux reports it");
+    peak.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10
 }
 
 /// Whether this process can mount file systems. Prints `skipped` and the reason if it cannot.

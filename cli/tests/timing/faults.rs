@@ -9,17 +9,17 @@ use std::time::Duration;
 use quorate_chaos::bench::{failover, FailoverSettings, Fault, Report, Target};
 use quorate_chaos::cluster::{Cluster, View};
 use quorate_chaos::layout::NODES;
-use quorate_chaos::load::{OpenLoop, Progress, Shape};
-use quorate_chaos::reader::{ends, read_back, Positions};
+use quorate_chaos::load::Progress;
 
 use crate::common::{self, cluster, configured, quorate, runtime};
+use crate::load::{audit, start_load, until};
 
 fn inject(cluster: &Cluster, fault: Fault) -> Report {
     let settings = FailoverSettings::new(fault, 3);
     let target = Target::Running(cluster.observers());
     let told = |text: &str| println!("{text}");
     let report = runtime().block_on(failover(target, &settings, &told)).unwrap_or_else(|e| panic!("{e}"));
-    println!("{}", report.verdict());
+    println!("{}", report.summary());
     assert!(report.audit.clean(), "{:?}\n{:?}", report.audit, report.findings);
     assert_eq!(report.audit.unconfirmed, 0, "{:?}", report.audit);
     report
@@ -36,8 +36,9 @@ fn a_killed_leader_process_costs_half_a_second_and_its_phases_add_up_to_the_gap(
     for phase in ["permit", "elected", "noop_committed", "lease", "first_acknowledgement"] {
         assert!(figures.phases_ms.contains_key(phase), "{phase} is missing: {figures:?}");
     }
-    assert_eq!(figures.phases_known, 3, "every failover is on record: {figures:?}");
-    assert!(figures.phases_agree >= 2, "phases {:?} against gaps {:?}", figures.phases_sum_ms, figures.gap_ms.all);
+    assert_eq!(figures.phases_sum_ms.iter().flatten().count(), 3, "every failover is on record: {figures:?}");
+    let pairs = figures.phases_sum_ms.iter().flatten().zip(&figures.gap_ms.all);
+    assert!(pairs.filter(|(phases, gap)| (*phases - *gap).abs() <= 20.0).count() >= 2, "{figures:?}");
     let text = quorate(&cluster, &["slo"]).ok().text();
     assert!(text.contains("noop committed"), "{text}");
     assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
@@ -68,39 +69,6 @@ fn a_killed_observer_is_not_felt_whether_it_leads_or_follows() {
         let figures = inject(&cluster, fault).failover.expect("figures");
         assert!(figures.gap_ms.p50 <= 100.0, "{}: {figures:?}", fault.name());
         assert_eq!(figures.failed, 0, "{}", fault.name());
-    }
-}
-
-/// A load on a topic of its own.
-async fn start_load(cluster: &Cluster, topic: &str, run: u64, rate: f64) -> (OpenLoop, Positions) {
-    let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-    match client.admin().create_topic(topic, 1).await {
-        Ok(_) => {}
-        Err(refusal) => assert_eq!(refusal.reason, quorate_client::Reason::AlreadyExists, "{refusal}"),
-    }
-    View::new(&client).healthy(topic, 0).await.unwrap_or_else(|e| panic!("{e}"));
-    let from = ends(&client, topic).await.unwrap_or_else(|e| panic!("{e}"));
-    let shape = Shape::one_producer(topic, run, 200);
-    let load = OpenLoop::start(&client, shape, rate, None).await.unwrap_or_else(|e| panic!("{e}"));
-    (load, from)
-}
-
-async fn audit(cluster: &Cluster, topic: &str, from: &Positions, progress: Progress) {
-    let reader = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-    let mut ledger = progress.ledger;
-    let to_end = read_back(&reader, topic, from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"));
-    let (audit, complaints) = ledger.close(to_end);
-    println!("{audit:?}");
-    assert!(audit.clean() && to_end, "{audit:?}\n{complaints:?}");
-    assert!(audit.acknowledged > 0);
-}
-
-/// Waits until `reached` holds for the run.
-async fn until(load: &OpenLoop, what: &str, limit: Duration, reached: impl Fn(&Progress) -> bool) {
-    let started = std::time::Instant::now();
-    while !reached(&load.run.look()) {
-        assert!(started.elapsed() < limit, "{what} was not reached within {limit:?}: {:?}", load.run.look().failures);
-        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 

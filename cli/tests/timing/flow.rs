@@ -18,7 +18,7 @@ use quorate_proto::v1::{self, Priority, Reason};
 use tonic::transport::{Channel, Endpoint};
 use tonic::Streaming;
 
-use crate::common::{configured, pipe, quorate, runtime, until};
+use crate::common::{configured, peak_memory_mib, pipe, quorate, runtime, until};
 
 const TOPIC: &str = "orders";
 
@@ -48,9 +48,7 @@ impl Scene {
 
     /// Most memory that the leader ever had, MiB.
     fn memory(&self) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.leader_pid.0)).expect("it runs");
-        let most = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("Linux says it");
-        most.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10
+        peak_memory_mib(self.leader_pid)
     }
 
     fn followers(&self, signal: Signal) {

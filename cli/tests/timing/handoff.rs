@@ -5,9 +5,11 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt};
 use quorate_chaos::bench::{failover, FailoverSettings, Fault, Target};
 use quorate_chaos::cluster::{Cluster, View};
+use quorate_chaos::fault::Injection;
 use quorate_chaos::load::{OpenLoop, Shape};
 use quorate_chaos::proc::ProcessId;
 use quorate_chaos::reader::{ends, read_back};
+use quorate_client::PartitionNo;
 use quorate_proto::v1;
 use quorate_proto::v1::log_client::LogClient;
 use quorate_proto::v1::subscribe_request::Kind as Ask;
@@ -15,6 +17,7 @@ use quorate_proto::v1::subscribe_response::Kind as Pushed;
 use serde_json::Value;
 
 use crate::common::{self, cluster, quorate, runtime};
+use crate::load::{audit, client, processes_of, start_load, wait_for_acks, MAX_GAP};
 
 #[test]
 fn handoffs_under_load_fail_no_request_and_send_none_again() {
@@ -24,14 +27,46 @@ fn handoffs_under_load_fail_no_request_and_send_none_again() {
     let told = |text: &str| println!("{text}");
     let run = failover(Target::Running(cluster.observers()), &settings, &told);
     let report = runtime().block_on(run).unwrap_or_else(|e| panic!("{e}"));
-    println!("{}", report.verdict());
+    println!("{}", report.summary());
     assert!(report.audit.clean(), "{:?}\n{:?}", report.audit, report.findings);
     let figures = report.failover.expect("figures");
     // H1: what is sent after the release is told who leads now, and goes there.
-    assert_eq!((figures.failed, figures.resent - figures.resent_late), (0, 0), "{figures:?}");
-    assert_eq!(figures.phases_known, 5, "every handoff is on record: {figures:?}");
+    assert_eq!((figures.failed, figures.resent - figures.resent_after_release), (0, 0), "{figures:?}");
+    assert_eq!(figures.phases_sum_ms.iter().flatten().count(), 5, "every handoff is on record: {figures:?}");
     let slo = quorate(&cluster, &["slo"]).ok().text();
     assert!(slo.contains("handoff"), "{slo}");
+}
+
+/// Protocol H2. The delays hit the target at different steps of the handoff.
+#[test]
+#[ignore = "long: repeated faults"]
+fn a_handoff_whose_target_dies_or_stops() {
+    let _machine = crate::exclusive();
+    for (kill, delay_ms) in [(true, 5), (true, 12), (false, 5), (false, 12)] {
+        // A new cluster each time: a node is no valid target for 30 s after a fault.
+        let cluster = cluster();
+        runtime().block_on(async {
+            let (load, from) = start_load(&cluster, "moved", 1, 500.0).await;
+            wait_for_acks(&load).await;
+            let client = client(&cluster).await;
+            let (admin, view) = (client.admin(), View::new(&client));
+            let target = view.leader("moved", 0).await.expect("a leader") % 3 + 1;
+            let (name, host) = (format!("node-{target}"), processes_of(&view, [target]).await);
+            let fault = if kill { Injection::Kill(host[1..].to_vec()) } else { Injection::Pause(host) };
+            let inject = async {
+                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                fault.inject(None).expect("our processes");
+            };
+            let (handoff, ()) = tokio::join!(admin.handoff("moved", PartitionNo(0), &name, false), inject);
+            println!("{fault:?} after {delay_ms} ms: {:?}", handoff.map(|partition| partition.leader));
+            wait_for_acks(&load).await;
+            fault.undo(None).expect("our processes");
+            let stats = load.stop().await.expect("the load stops");
+            assert!(stats.failures.is_empty(), "no request fails: {:?}", stats.failures);
+            assert!(stats.timeline.longest_gap().length() < MAX_GAP, "{:?}", stats.timeline.longest_gap());
+            audit(&cluster, "moved", &from, stats).await;
+        });
+    }
 }
 
 fn leaders(cluster: &Cluster, node: &str) -> u64 {

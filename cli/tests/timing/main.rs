@@ -5,12 +5,15 @@
 mod common;
 
 mod abandoned_records;
+mod bench;
 mod chaos;
 mod disk;
 mod faults;
 mod flow;
 mod handoff;
-mod timelines;
+mod isolation;
+mod load;
+mod network;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

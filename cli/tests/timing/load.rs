@@ -1,0 +1,80 @@
+//! Helpers for tests that inject a fault under an audited load.
+
+use std::time::{Duration, Instant};
+
+use quorate_chaos::cluster::{Cluster, View};
+use quorate_chaos::load::{OpenLoop, Progress, Shape};
+use quorate_chaos::proc::ProcessId;
+use quorate_chaos::reader::{ends, read_back, Positions};
+use quorate_client::{Client, Reason};
+
+/// Upper bound of the gap of a single failover. It is far below the next slower mechanism, the replicas' own election
+/// timeout of 12 s, so a longer gap means that failure detection did not work.
+pub const MAX_GAP: Duration = Duration::from_secs(6);
+/// Longest wait for something that the cluster does by itself.
+pub const TIMEOUT: Duration = Duration::from_secs(90);
+
+pub async fn client(cluster: &Cluster) -> Client {
+    cluster.client().await.expect("an observer answers")
+}
+
+/// Creates a topic with one partition unless it exists, and waits until it is healthy. Returns the end of its log.
+pub async fn prepare_topic(client: &Client, topic: &str) -> Positions {
+    if let Err(refusal) = client.admin().create_topic(topic, 1).await {
+        assert_eq!(refusal.reason, Reason::AlreadyExists, "{refusal}");
+    }
+    View::new(client).healthy(topic, 0).await.expect("a healthy partition");
+    ends(client, topic).await.expect("a leader answers")
+}
+
+/// Starts to publish `rate` records per second with a new client.
+pub async fn start_load(cluster: &Cluster, topic: &str, run: u64, rate: f64) -> (OpenLoop, Positions) {
+    let client = client(cluster).await;
+    let from = prepare_topic(&client, topic).await;
+    let load = OpenLoop::start(&client, Shape::one_producer(topic, run, 200), rate, None).await.expect("a producer");
+    (load, from)
+}
+
+/// Reads the topic back, and fails unless the audit is clean.
+pub async fn audit(cluster: &Cluster, topic: &str, from: &Positions, stats: Progress) {
+    let mut ledger = stats.ledger;
+    let reached_end = read_back(&client(cluster).await, topic, from, &mut ledger).await.expect("readable");
+    let (audit, findings) = ledger.close(reached_end);
+    println!("{audit:?}");
+    assert!(audit.clean() && reached_end, "{audit:?}\n{findings:?}");
+    assert!(audit.acknowledged > 0);
+}
+
+/// Waits until `reached` holds for the load.
+pub async fn until(load: &OpenLoop, what: &str, limit: Duration, reached: impl Fn(&Progress) -> bool) {
+    let started = Instant::now();
+    while !reached(&load.run.look()) {
+        assert!(started.elapsed() < limit, "{what} was not reached within {limit:?}: {:?}", load.run.look().failures);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Waits until the load has had 200 more acknowledgements.
+pub async fn wait_for_acks(load: &OpenLoop) {
+    let target = load.run.look().ledger.acknowledged() + 200;
+    until(load, "200 more acknowledgements", TIMEOUT, |stats| stats.ledger.acknowledged() >= target).await;
+}
+
+/// Polls an asynchronous condition.
+pub async fn wait_for(what: &str, reached: impl AsyncFn() -> bool) {
+    let started = Instant::now();
+    while !reached().await {
+        assert!(started.elapsed() < TIMEOUT, "timed out waiting for {what}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// The supervisor and then the node process of each of these data nodes.
+pub async fn processes_of(view: &View, nodes: impl IntoIterator<Item = u64>) -> Vec<ProcessId> {
+    let mut processes = Vec::new();
+    for id in nodes {
+        processes.push(view.supervisor(id).await.expect("a supervisor"));
+        processes.push(view.pid("server", id).await.expect("a node process"));
+    }
+    processes
+}
