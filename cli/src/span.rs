@@ -2,25 +2,18 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{Span, SpanRelativeTo, Timestamp};
 use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::time::LogTime;
 
 /// `500ms`, `10s`, `2m`, `1h`, `7d`, `1w`; a bare number means seconds.
 pub fn parse_span(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: f64 = number.parse().map_err(|_| format!("`{text}` is no duration; write 500ms, 10s, 2m, 1h or 7d"))?;
-    let seconds = match unit.trim() {
-        "ms" => number / 1_000.0,
-        "" | "s" => number,
-        "m" | "min" => number * 60.0,
-        "h" => number * 3_600.0,
-        "d" => number * 86_400.0,
-        "w" => number * 7.0 * 86_400.0,
-        _ => return Err(format!("`{text}`: the unit is ms, s, m, h, d or w")),
-    };
-    Duration::try_from_secs_f64(seconds).map_err(|_| format!("`{text}` is out of range"))
+    let unit = if text.ends_with(|last: char| last.is_ascii_digit()) { "s" } else { "" };
+    // Months and years have no fixed length, so the conversion rejects them.
+    let span = format!("{text}{unit}").parse::<Span>();
+    span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
+        .and_then(Duration::try_from)
+        .map_err(|_| format!("`{text}` is not a valid duration; write 500ms, 10s, 2m, 1h, 7d or 1w"))
 }
 
 /// A bound that may be taken away.
@@ -81,8 +74,7 @@ pub fn parse_size(text: &str) -> Result<usize, String> {
 
 /// This host's wall clock, microseconds since the Unix epoch; 0 before it.
 pub fn now_micros() -> i64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
+    Timestamp::now().as_microsecond().max(0)
 }
 
 /// An RFC 3339 time with `Z` or a zone offset, in microseconds since the Unix epoch.
@@ -160,6 +152,9 @@ mod tests {
         assert_eq!(parse_span("3"), Ok(Duration::from_secs(3)));
         assert_eq!(parse_span("2m"), Ok(Duration::from_secs(120)));
         assert_eq!(parse_span("7d"), Ok(Duration::from_secs(7 * 86_400)));
+        assert_eq!(parse_span("0.25"), Ok(Duration::from_millis(250)));
+        assert_eq!(parse_span("90min"), parse_span("1h30m"));
+        assert!(parse_span("1mo").is_err() && parse_age("6m").is_err() && parse_age("6M").is_err());
         assert_eq!(parse_age("1w"), parse_age("7d"));
         assert!(parse_span("2y").is_err() && parse_span("").is_err() && parse_span("-1s").is_err());
     }

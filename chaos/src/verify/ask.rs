@@ -1,7 +1,7 @@
 //! One replica's answer, put together from its messages.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use quorate_proto::v1::replica_client::ReplicaClient;
 use quorate_proto::v1::{ReplicaFault, ReplicaIdentity, VerifyRequest};
@@ -56,8 +56,7 @@ pub(super) async fn ask(address: &str, request: VerifyRequest, progress: &Progre
         progress.total.fetch_add(answer.total - total, Ordering::Relaxed);
         (told.read, total) = (answer.read, answer.total);
         if answer.done {
-            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-            told.read_at_us = i64::try_from(now.as_micros()).unwrap_or(i64::MAX);
+            told.read_at_us = jiff::Timestamp::now().as_microsecond();
             return Ok(told);
         }
     }
