@@ -149,7 +149,7 @@ pub struct DevArgs {
     #[arg(long, default_value = "quorate-data")]
     pub data: PathBuf,
     /// First of the 60 ports used
-    #[arg(long, default_value_t = quorate_chaos::layout::DEFAULT_BASE)]
+    #[arg(long, default_value_t = quorate_chaos::cluster::layout::DEFAULT_BASE)]
     pub port_base: u16,
     /// Start an observer that died again after this time (`never` leaves it dead)
     #[arg(long, default_value = "20s", value_parser = parse_restart)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_chaos::layout::Ports;
+use quorate_chaos::cluster::layout::Ports;
 use quorate_client::Client;
 
 use crate::args::Global;

@@ -43,7 +43,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     // First of all: a panic in any thread of a node must end the process, not a part of it (protocol B3).
     quorate_host::wal::install_abort_hook();
-    quorate_chaos::lifeline::watch();
+    quorate_chaos::cluster::parent_pipe::watch();
     use_small_pages();
     let code = match Args::try_parse() {
         Ok(args) => {

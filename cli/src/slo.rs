@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use quorate_chaos::measure::ms;
-use quorate_chaos::slo::{is_false, summary, total, ByCause, Spread, Summary, HANDOFF};
+use quorate_chaos::measure::slo::{is_false, summary, total, ByCause, Spread, Summary, HANDOFF};
 use quorate_proto::time::spoken;
 use quorate_proto::v1::Failover;
 use serde_json::{json, Value};

@@ -10,9 +10,9 @@ use quorate_client::{Offset, StartAt};
 
 use super::harness::{Harness, ProgressFn, Target};
 use super::report::{CatchUpFigures, Report};
+use crate::audit::ends;
 use crate::cluster::connect;
-use crate::load::{OpenLoop, Run, Shape};
-use crate::reader::ends;
+use crate::workload::{OpenLoop, Run, Shape};
 use crate::Error;
 
 /// Records per second while the backlog is written: more than any cluster accepts.

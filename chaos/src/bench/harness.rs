@@ -5,13 +5,13 @@ use std::path::Path;
 use quorate_client::{Client, Reason, Retention};
 
 use super::report::Report;
+use crate::audit::{read_back, Positions};
+use crate::cluster::process::ProcessId;
 use crate::cluster::{connect, Cluster, Launch, View};
-use crate::load::Progress;
 use crate::measure::ms;
-use crate::probe::{machine, Machine};
-use crate::proc::ProcessId;
-use crate::reader::{read_back, Positions};
-use crate::usage::UsageMeter;
+use crate::measure::probe::{machine, Machine};
+use crate::measure::usage::UsageMeter;
+use crate::workload::Progress;
 use crate::Error;
 
 /// The cluster to measure.

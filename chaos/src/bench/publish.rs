@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::harness::{Harness, ProgressFn, Target};
 use super::report::Report;
-use crate::load::{closed_loop, Shape};
-use crate::reader::ends;
+use crate::audit::ends;
+use crate::workload::{closed_loop, Shape};
 use crate::Error;
 
 /// Parameters of [`publish()`].

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::ledger::Audit;
+use crate::audit::Audit;
+use crate::measure::probe::Machine;
+use crate::measure::usage::Usage;
 use crate::measure::{LatencyMs, Repeats, Second};
-use crate::probe::Machine;
-use crate::usage::Usage;
 
 /// The result of one benchmark.
 #[derive(Clone, Debug, Default, Serialize)]

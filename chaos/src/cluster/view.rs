@@ -6,7 +6,7 @@ use quorate_client::{Client, PartitionNo};
 use quorate_proto::v1::{NodeDescription, PartitionDescription};
 
 use super::{POLL, WAIT_LIMIT};
-use crate::proc::ProcessId;
+use crate::cluster::process::ProcessId;
 use crate::Error;
 
 /// A client of the cluster with these observers.

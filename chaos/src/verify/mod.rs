@@ -6,8 +6,8 @@
 //!   compare   equal digests at equal offsets; else the stretch in which they part is asked for again, batch by batch
 //! ```
 
-mod ask;
 mod compare;
+mod scan;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,8 +16,8 @@ use futures::future::join_all;
 use quorate_client::{Client, PartitionNo, StartAt};
 use quorate_proto::v1::{self, PartitionDescription, VerifyRequest};
 
-pub use ask::Told;
 pub use compare::{compare, last_common, Difference, Digests};
+pub use scan::Told;
 
 use crate::Error;
 
@@ -193,7 +193,7 @@ async fn ask_all(
         let address =
             nodes.iter().find(|node| node.role == "server" && node.id == replica.node).map(|node| node.address.clone());
         let told = match address {
-            Some(address) => ask::ask(&address, request.clone(), progress).await,
+            Some(address) => scan::ask(&address, request.clone(), progress).await,
             None => Err("the observers do not know its node's address".to_owned()),
         };
         Member { node: replica.node_name.clone(), replica: replica.replica, told }

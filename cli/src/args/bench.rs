@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{value_parser, Args, Subcommand, ValueEnum};
 use quorate_chaos::bench::Fault;
-use quorate_chaos::payload::MIN_SIZE;
+use quorate_chaos::workload::payload::MIN_SIZE;
 
 use crate::span::parse_size;
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use quorate_chaos::layout::NODES;
-use quorate_chaos::network::on_host_of;
-use quorate_chaos::proc::ProcessId;
+use quorate_chaos::cluster::layout::NODES;
+use quorate_chaos::cluster::network::on_host_of;
+use quorate_chaos::cluster::process::ProcessId;
 use rustix::process::Signal;
 use tokio::process::Command;
 use tokio::sync::mpsc;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use quorate_chaos::layout::NODES;
+use quorate_chaos::cluster::layout::NODES;
 use quorate_client::{Client, Reason, Refusal};
 use quorate_proto::v1::{NodeDescription, TopicDescription};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_chaos::layout::{Ports, NODES};
+use quorate_chaos::cluster::layout::{Ports, NODES};
 use serde_json::json;
 
 use super::ready::{Picture, PARTITIONS, TOPIC};

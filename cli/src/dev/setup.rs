@@ -5,9 +5,9 @@ use std::io::{Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use quorate_chaos::layout::{Files, Hosts, Ports, NODES, PORTS};
-use quorate_chaos::lifeline::Lifeline;
-use quorate_chaos::orders;
+use quorate_chaos::cluster::layout::{Files, Hosts, Ports, NODES, PORTS};
+use quorate_chaos::cluster::parent_pipe::Lifeline;
+use quorate_chaos::workload::orders;
 use quorate_proto::ids::ClusterId;
 use rand::Rng;
 use rustix::fs::{flock, FlockOperation};
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn a_second_start_finds_the_same_cluster_and_a_second_instance_is_refused() {
         let dir = tempfile::tempdir().expect("a directory");
-        let ports = quorate_chaos::layout::ReservedPorts::find().expect("ports");
+        let ports = quorate_chaos::cluster::layout::ReservedPorts::find().expect("ports");
         let args = args(&dir.path().join("data"), ports.ports.base);
         let first = Setup::prepare(&args).map_err(|_| "refused").expect("prepares");
         let id = fs::read_to_string(first.files.marker()).expect("marker");
@@ -259,7 +259,7 @@ mod tests {
     fn a_foreign_directory_is_refused_and_left_alone() {
         let dir = tempfile::tempdir().expect("a directory");
         fs::write(dir.path().join("letter.txt"), "mine").expect("writes");
-        let ports = quorate_chaos::layout::ReservedPorts::find().expect("ports");
+        let ports = quorate_chaos::cluster::layout::ReservedPorts::find().expect("ports");
         assert!(Setup::prepare(&args(dir.path(), ports.ports.base)).is_err());
         assert_eq!(fs::read_dir(dir.path()).expect("readable").count(), 1);
     }

@@ -39,7 +39,7 @@ struct Scene {
     leader: u64,
     leader_at: SocketAddr,
     follower_at: SocketAddr,
-    leader_pid: quorate_chaos::proc::ProcessId,
+    leader_pid: quorate_chaos::cluster::process::ProcessId,
 }
 
 async fn scene() -> Scene {
@@ -373,7 +373,7 @@ fn half_open_connections_disturb_nobody() {
 }
 
 /// Resident memory of a process in bytes.
-fn resident(pid: quorate_chaos::proc::ProcessId) -> u64 {
+fn resident(pid: quorate_chaos::cluster::process::ProcessId) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{}/status", pid.0)).expect("it runs");
     let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line");
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") << 10

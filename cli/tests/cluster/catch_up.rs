@@ -6,9 +6,9 @@ mod retention;
 
 use std::time::{Duration, Instant};
 
+use quorate_chaos::cluster::process::Signal;
 use quorate_chaos::cluster::Cluster;
-use quorate_chaos::metrics::sample;
-use quorate_chaos::proc::Signal;
+use quorate_chaos::measure::metrics::sample;
 use serde_json::Value;
 
 use crate::common::{cluster, pipe, quorate, scrape, take_away};

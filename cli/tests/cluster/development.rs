@@ -3,8 +3,8 @@
 use std::net::TcpListener;
 use std::process::Command;
 
-use quorate_chaos::layout::ReservedPorts;
-use quorate_chaos::proc::ProcessId;
+use quorate_chaos::cluster::layout::ReservedPorts;
+use quorate_chaos::cluster::process::ProcessId;
 
 use crate::common::{alone, binary, cluster, pipe, quorate, Done};
 

@@ -2,10 +2,10 @@
 
 use std::net::TcpStream;
 
+use quorate_chaos::cluster::layout::Ports;
+use quorate_chaos::cluster::process::Signal;
 use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::layout::Ports;
-use quorate_chaos::metrics::sample;
-use quorate_chaos::proc::Signal;
+use quorate_chaos::measure::metrics::sample;
 use rustix::process::{getrlimit, prlimit, setrlimit, Pid, Resource, Rlimit};
 
 use crate::common::{cluster, pipe, quorate, runtime, scrape, take_away, until};
@@ -86,7 +86,7 @@ fn a_topic_is_created_while_a_node_is_down_and_its_metrics_go_when_it_is_deleted
     cluster.dev_pid().expect("runs").signal(Signal::CONT).expect("our child");
     let metrics = cluster.ports().node_metrics(3);
     until("node-3 has every record", || {
-        let page = quorate_chaos::metrics::scrape(metrics).ok()?;
+        let page = quorate_chaos::measure::metrics::scrape(metrics).ok()?;
         (sample(&page, "quorate_high_watermark") == Some(100.0)).then_some(())
     });
 

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_chaos::cluster::layout::{Files, NODES};
+use quorate_chaos::cluster::volume::Volume;
 use quorate_chaos::cluster::Cluster;
-use quorate_chaos::layout::{Files, NODES};
-use quorate_chaos::metrics::sample;
-use quorate_chaos::volume::Volume;
+use quorate_chaos::measure::metrics::sample;
 use serde_json::Value;
 
 use crate::common::{self, can_mount, pipe, quorate};

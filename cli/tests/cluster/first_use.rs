@@ -13,8 +13,8 @@ use std::sync::mpsc::{channel, Receiver};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use quorate_chaos::cluster::process::{ProcessId, Signal};
 use quorate_chaos::cluster::Cluster;
-use quorate_chaos::proc::{ProcessId, Signal};
 
 use crate::common::{binary, pipe, until, Done};
 

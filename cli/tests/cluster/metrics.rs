@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_chaos::metrics::sample;
+use quorate_chaos::measure::metrics::sample;
 
 use crate::common::{cluster, order_file, quorate, scrape};
 

@@ -6,9 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use quorate_chaos::audit::{ends, read_back};
 use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::load::{OpenLoop, Shape};
-use quorate_chaos::reader::{ends, read_back};
+use quorate_chaos::workload::{OpenLoop, Shape};
 use serde_json::Value;
 
 use crate::common::{cluster, quorate, runtime, until};
@@ -38,7 +38,7 @@ fn leader(cluster: &Cluster) -> Option<u64> {
 
 fn kill(cluster: &Cluster, id: u64) {
     let pid = until("its process", || observers(cluster).into_iter().find(|(o, ..)| *o == id).map(|(_, pid, _)| pid));
-    let pid = quorate_chaos::proc::ProcessId(pid);
+    let pid = quorate_chaos::cluster::process::ProcessId(pid);
     pid.kill().expect("an observer");
     until("its end", || (!pid.alive()).then_some(()));
     // Its threads let go of the listeners a moment later.

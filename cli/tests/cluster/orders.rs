@@ -111,7 +111,7 @@ fn all_rows_arrive_once_in_order_although_the_leader_is_killed_and_a_second_run_
     // Linearizable ends; what `topic describe` shows may be half a second old.
     let ends: u64 = runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let ends = quorate_chaos::reader::ends(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
+        let ends = quorate_chaos::audit::ends(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
         ends.iter().map(|(_, end)| end.0).sum()
     });
     assert_eq!(ends, rows as u64, "nothing was added");
@@ -160,7 +160,7 @@ fn times(cluster: &Cluster, from: &str, count: usize) -> Vec<(u64, String)> {
 fn a_time_is_where_reading_begins(cluster: &Cluster, rows: usize) {
     let end = runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let ends = quorate_chaos::reader::ends(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
+        let ends = quorate_chaos::audit::ends(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
         ends.into_iter().find(|(partition, _)| partition.0 == 0).map_or(0, |(_, end)| end.0)
     });
     let all = times(cluster, "earliest", usize::try_from(end).expect("few"));

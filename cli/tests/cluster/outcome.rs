@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use quorate_chaos::audit::ends;
+use quorate_chaos::cluster::process::{signal_all, ProcessId, Signal};
 use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::metrics::sample;
-use quorate_chaos::proc::{signal_all, ProcessId, Signal};
-use quorate_chaos::reader::ends;
+use quorate_chaos::measure::metrics::sample;
 use quorate_client::{Client, KeyOutcome, Offset, OnGap, PartitionNo, Reason, Record, SendError, Unresolved};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -39,7 +39,7 @@ fn whoever_wants_to_know_whether_a_payment_went_in_gets_an_answer_that_stays_tru
     keys_are_asked_for_and_decided(&cluster);
     keys_that_are_too_old_and_late_messages_are_refused_by_name(&cluster);
     let undecided = a_publisher_dies_and_every_row_is_settled(&cluster);
-    for node in 1..=quorate_chaos::layout::NODES {
+    for node in 1..=quorate_chaos::cluster::layout::NODES {
         let page = scrape(cluster.ports().node_metrics(node));
         assert!(
             sample(&page, "quorate_keys_looked_up_total") > Some(20.0),
@@ -208,7 +208,7 @@ fn wait_for_more(cluster: &Cluster, more: u64) {
     runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let published = || async {
-            let ends = quorate_chaos::reader::ends(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
+            let ends = quorate_chaos::audit::ends(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
             ends.iter().map(|(_, end)| end.0).sum::<u64>()
         };
         let (before, begun) = (published().await, Instant::now());
@@ -378,7 +378,7 @@ async fn publish_without_a_majority(client: &Client, view: &View, attempt: u32) 
     let connected = publish(0).await.expect("admitted").await;
     let leader = view.leader("keyless", 0).await.unwrap_or_else(|e| panic!("{e}"));
     let mut others = Vec::new();
-    for id in (1..=quorate_chaos::layout::NODES).filter(|id| *id != leader) {
+    for id in (1..=quorate_chaos::cluster::layout::NODES).filter(|id| *id != leader) {
         others.push(view.pid("server", id).await.unwrap_or_else(|e| panic!("{e}")));
     }
     signal_all(&others, Signal::STOP).unwrap_or_else(|e| panic!("{e}"));
@@ -421,7 +421,7 @@ fn a_key_whose_record_was_given_up_waits_until_it_is_settled(
         };
         publish("account-1", "opened").await.expect("there is a majority");
         let mut all = Vec::new();
-        for id in 1..=quorate_chaos::layout::NODES {
+        for id in 1..=quorate_chaos::cluster::layout::NODES {
             all.push(view.pid("server", id).await.unwrap_or_else(|e| panic!("{e}")));
         }
         signal_all(&all, Signal::STOP).unwrap_or_else(|e| panic!("{e}"));
@@ -493,7 +493,7 @@ fn a_node_remembers_no_more_keys_than_it_may_and_says_so() {
         pipe(cluster.command().args(args), rows.as_bytes()).ok().json()["duplicates"].clone()
     };
     assert_eq!(publish(0..120_000), 0);
-    for node in 1..=quorate_chaos::layout::NODES {
+    for node in 1..=quorate_chaos::cluster::layout::NODES {
         until("fewer keys, and the alarm of all three partitions", || {
             let page = scrape(cluster.ports().node_metrics(node));
             (sample(&page, "quorate_keys")? <= 64_000.0 && sample(&page, "quorate_keys_short")? >= 3.0).then_some(())

@@ -1,8 +1,8 @@
 //! All observers' disks lost (M5): the directory is rebuilt from what the data nodes know, and the same client goes on.
 
+use quorate_chaos::audit::{ends, read_back};
 use quorate_chaos::cluster::View;
-use quorate_chaos::load::{OpenLoop, Shape};
-use quorate_chaos::reader::{ends, read_back};
+use quorate_chaos::workload::{OpenLoop, Shape};
 use serde_json::Value;
 
 use crate::common::{self, cluster, quorate, runtime, until};
@@ -47,7 +47,7 @@ fn a_directory_whose_disks_are_all_gone_is_rebuilt_from_the_data_nodes() {
         .collect();
     for node in &observers {
         let pid = u32::try_from(node["pid"].as_u64().unwrap_or_default()).unwrap_or_default();
-        let pid = quorate_chaos::proc::ProcessId(pid);
+        let pid = quorate_chaos::cluster::process::ProcessId(pid);
         pid.kill().expect("an observer");
         until("its end", || (!pid.alive()).then_some(()));
     }

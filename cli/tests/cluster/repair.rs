@@ -4,10 +4,10 @@
 mod survivor;
 mod verify;
 
+use quorate_chaos::audit::{ends, read_back};
+use quorate_chaos::cluster::process::ProcessId;
 use quorate_chaos::cluster::{Cluster, HeldRestarts, View};
-use quorate_chaos::load::{OpenLoop, Shape};
-use quorate_chaos::proc::ProcessId;
-use quorate_chaos::reader::{ends, read_back};
+use quorate_chaos::workload::{OpenLoop, Shape};
 use serde_json::Value;
 
 use crate::common::{self, cluster, pipe, quorate, runtime, until, Done};
@@ -259,7 +259,7 @@ fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm(
         healthy(&cluster).filter(|now| on(now, &name).is_some_and(|(replica, _)| replica > old))
     });
     let sender = (1..=3).find(|id| format!("node-{id}") == leader).expect("one of them");
-    let kept = quorate_chaos::metrics::sample(
+    let kept = quorate_chaos::measure::metrics::sample(
         &common::scrape(cluster.ports().node_metrics(sender)),
         "quorate_snapshot_bytes_kept_total",
     );

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_chaos::cluster::Cluster;
-use quorate_chaos::metrics::sample;
+use quorate_chaos::measure::metrics::sample;
 use quorate_proto::file_header::{FileHeader, FileKind};
 
 use crate::common::{cluster, order_file, order_rows, quorate, scrape, split_rows, take_away, until};

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use quorate_chaos::cluster::process::Signal;
 use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::proc::Signal;
 use serde_json::Value;
 
 use crate::common::{cluster, quorate, runtime, take_away};
@@ -122,7 +122,7 @@ fn it_says_what_is_missing_and_who_must_do_what() {
     let slo = quorate(&cluster, &["slo", "--output", "json"]).ok().json();
     assert!(slo["summary"]["window_s"].as_f64() > Some(0.0), "{slo}");
 
-    let nobody = quorate_chaos::layout::ReservedPorts::find().expect("ports").ports.observers().join(",");
+    let nobody = quorate_chaos::cluster::layout::ReservedPorts::find().expect("ports").ports.observers().join(",");
     let refused = quorate(&cluster, &["why", "orders/0", "--observers", &nobody, "--timeout", "1s"]);
     assert!(refused.code() == 1 && refused.stderr.contains("docs/runbooks/observers-lost.md"), "{}", refused.stderr);
 }

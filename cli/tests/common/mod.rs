@@ -7,8 +7,8 @@ use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use quorate_chaos::cluster::process::{ProcessId, Signal};
 use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::proc::{ProcessId, Signal};
 use serde_json::Value;
 
 /// Longest wait for what a cluster does by itself, on a loaded machine.
@@ -41,7 +41,7 @@ pub fn cluster() -> Cluster {
 pub fn configured(line: &str) -> Cluster {
     let mut cluster = cluster();
     cluster.kill_all();
-    for id in 1..=quorate_chaos::layout::NODES {
+    for id in 1..=quorate_chaos::cluster::layout::NODES {
         let path = cluster.files().config(&format!("node-{id}"));
         let text = std::fs::read_to_string(&path).expect("a configuration");
         std::fs::write(&path, format!("{line}\n{text}")).expect("writable");
@@ -128,7 +128,11 @@ pub fn order_rows() -> &'static [u8] {
             }
             Err(_) => {
                 println!("order rows: the seeded generator (no NASDAQ file lies beside the clone)");
-                quorate_chaos::orders::rows(quorate_chaos::orders::SEED, quorate_chaos::orders::ROWS).into_bytes()
+                quorate_chaos::workload::orders::rows(
+                    quorate_chaos::workload::orders::SEED,
+                    quorate_chaos::workload::orders::ROWS,
+                )
+                .into_bytes()
             }
         }
     })
@@ -166,7 +170,7 @@ pub fn pipe(command: &mut Command, input: &[u8]) -> Done {
 
 /// What a node's Prometheus listener answers.
 pub fn scrape(address: std::net::SocketAddr) -> String {
-    quorate_chaos::metrics::scrape(address).unwrap_or_else(|e| panic!("{address}: {e}"))
+    quorate_chaos::measure::metrics::scrape(address).unwrap_or_else(|e| panic!("{address}: {e}"))
 }
 
 /// Kills both processes of each of these data nodes; `quorate dev`, which would start them again, is stopped until it
@@ -198,7 +202,7 @@ pub fn peak_memory_mib(pid: ProcessId) -> u64 {
 
 /// Whether this process can mount file systems. Prints `skipped` and the reason if it cannot.
 pub fn can_mount() -> bool {
-    let reason = quorate_chaos::volume::unavailable();
+    let reason = quorate_chaos::cluster::volume::unavailable();
     if let Some(reason) = &reason {
         skipped(reason);
     }

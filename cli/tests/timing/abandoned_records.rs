@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
+use quorate_chaos::audit::{ends, read_back};
+use quorate_chaos::audit::{Fate, Ledger, ANYWHERE};
+use quorate_chaos::cluster::process::{signal_all, Signal};
 use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::ledger::{Fate, Ledger, ANYWHERE};
-use quorate_chaos::payload::Stamp;
-use quorate_chaos::proc::{signal_all, Signal};
-use quorate_chaos::reader::{ends, read_back};
+use quorate_chaos::workload::payload::Stamp;
 use quorate_client::{KeyOutcome, Pending, Producer, Receipt, Record, SendError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

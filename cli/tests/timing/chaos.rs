@@ -48,7 +48,8 @@ fn every_built_in_plan_passes_or_is_a_known_failure() {
     let _machine = crate::exclusive();
     let (_, drills) = chaos(Command::new(common::binary()), "", &["run", "all", "--short"]);
     assert_eq!(drills.len(), quorate_chaos::drill::plan::builtin().count());
-    let privileged = quorate_chaos::network::unavailable().or_else(quorate_chaos::volume::unavailable).is_none();
+    let privileged =
+        quorate_chaos::cluster::network::unavailable().or_else(quorate_chaos::cluster::volume::unavailable).is_none();
     let expected = |drill: &&Value| match drill["verdict"].as_str() {
         Some("pass") => true,
         // A known failure may miss its objectives. It may not lose or duplicate a record.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_chaos::cluster::layout::{Files, NODES};
+use quorate_chaos::cluster::volume::Volume;
 use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::layout::{Files, NODES};
-use quorate_chaos::volume::Volume;
 use quorate_client::Client;
 
 use crate::common::{binary, can_mount, runtime};
@@ -63,7 +63,7 @@ fn flushes_of_200_ms_cost_nobody_the_lead() {
         });
         let after = leaders_and_processes(&client).await;
         let mut recorded = failovers().await.failovers;
-        recorded.retain(|failover| failover.at_us > since && failover.cause != quorate_chaos::slo::HANDOFF);
+        recorded.retain(|failover| failover.at_us > since && failover.cause != quorate_chaos::measure::slo::HANDOFF);
         let stats = load.stop().await.expect("the load stops");
         // If the underlying disk stalls for a second, leaders are right to step down.
         let stable = after == before && recorded.is_empty();

@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use quorate_chaos::bench::{failover, FailoverSettings, Fault, Report, Target};
+use quorate_chaos::cluster::layout::NODES;
 use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::layout::NODES;
-use quorate_chaos::load::Progress;
+use quorate_chaos::workload::Progress;
 
 use crate::common::{self, cluster, configured, quorate, runtime};
 use crate::load::{audit, start_load, until};

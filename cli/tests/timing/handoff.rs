@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use quorate_chaos::audit::{ends, read_back};
 use quorate_chaos::bench::{failover, FailoverSettings, Fault, Target};
+use quorate_chaos::cluster::fault::Injection;
+use quorate_chaos::cluster::process::ProcessId;
 use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::fault::Injection;
-use quorate_chaos::load::{OpenLoop, Shape};
-use quorate_chaos::proc::ProcessId;
-use quorate_chaos::reader::{ends, read_back};
+use quorate_chaos::workload::{OpenLoop, Shape};
 use quorate_client::PartitionNo;
 use quorate_proto::v1;
 use quorate_proto::v1::log_client::LogClient;
@@ -108,7 +108,7 @@ fn a_drained_node_and_one_that_is_told_to_end_hand_their_leaders_over_under_load
     let pid = runtime.block_on(view.pid("server", 2)).unwrap_or_else(|e| panic!("{e}"));
     assert!(leaders(&cluster, "node-2") > 0);
     let mut unread = runtime.block_on(subscribed(&cluster, &view, 2));
-    pid.signal(quorate_chaos::proc::Signal::TERM).expect("the node runs");
+    pid.signal(quorate_chaos::cluster::process::Signal::TERM).expect("the node runs");
     wait_for_another(&runtime, &view, pid);
     // Case 38: nobody read from it, and the node did not wait for that.
     let last = runtime.block_on(async {
@@ -194,6 +194,6 @@ fn a_pinned_leader_is_shown_and_unpinned_and_goes_to_no_sick_node() {
         list["nodes"].as_array()?.iter().any(|node| node["name"] == "node-1" && node["health"] != "up").then_some(())
     });
     common::until("a refusal of the dead", || refusal().contains("the target is not fit to lead").then_some(()));
-    cluster.dev_pid().expect("runs").signal(quorate_chaos::proc::Signal::CONT).expect("our child");
+    cluster.dev_pid().expect("runs").signal(quorate_chaos::cluster::process::Signal::CONT).expect("our child");
     common::until("a refusal of the lately sick", || refusal().contains("the target had a fault").then_some(()));
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
+use quorate_chaos::cluster::fault::Injection;
+use quorate_chaos::cluster::layout::NODES;
 use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::fault::Injection;
-use quorate_chaos::layout::NODES;
-use quorate_chaos::load::{closed_loop, OpenLoop, Shape};
-use quorate_chaos::metrics::sample;
+use quorate_chaos::measure::metrics::sample;
+use quorate_chaos::workload::{closed_loop, OpenLoop, Shape};
 use quorate_client::{Client, Offset, PartitionNo, StartAt};
 use quorate_proto::v1::log_client::LogClient;
 use quorate_proto::v1::{self, subscribe_request::Kind};

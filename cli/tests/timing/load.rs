@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_chaos::audit::{ends, read_back, Positions};
+use quorate_chaos::cluster::process::ProcessId;
 use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::load::{OpenLoop, Progress, Shape};
-use quorate_chaos::proc::ProcessId;
-use quorate_chaos::reader::{ends, read_back, Positions};
+use quorate_chaos::workload::{OpenLoop, Progress, Shape};
 use quorate_client::{Client, Reason};
 
 /// Upper bound of the gap of a single failover. It is far below the next slower mechanism, the replicas' own election

@@ -1,8 +1,8 @@
 //! The network faults that no built-in chaos plan covers. Needs root and iproute2.
 
+use quorate_chaos::cluster::fault::Injection;
+use quorate_chaos::cluster::network::{self, Cut};
 use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::fault::Injection;
-use quorate_chaos::network::{self, Cut};
 
 use crate::common::{binary, runtime, skipped};
 use crate::load::{audit, client, start_load, wait_for, wait_for_acks, MAX_GAP};

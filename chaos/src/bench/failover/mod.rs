@@ -17,9 +17,9 @@ use trial::{Sample, Trial};
 
 use super::harness::{Harness, ProgressFn, Target};
 use super::report::{FailoverFigures, Report};
-use crate::load::{OpenLoop, Run, Shape};
+use crate::audit::ends;
 use crate::measure::{ms, Repeats};
-use crate::reader::ends;
+use crate::workload::{OpenLoop, Run, Shape};
 use crate::Error;
 
 /// Measures the gaps, then reads every record back. An attempt is discarded and repeated if a leader moved before it.
@@ -92,7 +92,10 @@ fn summarise(samples: &[Sample]) -> FailoverFigures {
         gap_ms: Repeats::new(samples.iter().map(|sample| ms(sample.gap)).collect()),
         longest_pause_ms: Repeats::new(samples.iter().map(|sample| ms(sample.longest_pause)).collect()),
         phases_ms: phases.into_iter().map(|(name, all)| (name, Repeats::new(all).p50)).collect(),
-        phases_sum_ms: samples.iter().map(|sample| sample.record.as_ref().map(crate::slo::total).map(ms)).collect(),
+        phases_sum_ms: samples
+            .iter()
+            .map(|sample| sample.record.as_ref().map(crate::measure::slo::total).map(ms))
+            .collect(),
         ..FailoverFigures::default()
     }
 }

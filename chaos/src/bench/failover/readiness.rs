@@ -9,8 +9,8 @@ use quorate_proto::v1::{NodeDescription, PartitionDescription};
 
 use super::settings::{FailoverSettings, Fault};
 use crate::bench::harness::{Harness, ProgressFn};
-use crate::load::Run;
-use crate::proc::ProcessId;
+use crate::cluster::process::ProcessId;
+use crate::workload::Run;
 use crate::Error;
 
 /// Acknowledgements are steady if no partition pauses for `MAX_PAUSE` within this time.

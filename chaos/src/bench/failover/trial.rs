@@ -9,10 +9,10 @@ use quorate_proto::v1::Failover;
 use super::readiness::Baseline;
 use super::settings::{FailoverSettings, Fault};
 use crate::bench::harness::{Harness, ProgressFn};
-use crate::fault::Injection;
-use crate::load::Run;
+use crate::cluster::fault::Injection;
+use crate::cluster::process::ProcessId;
 use crate::measure::{Gap, Gaps};
-use crate::proc::ProcessId;
+use crate::workload::Run;
 use crate::Error;
 
 /// A trial ends once acknowledgements have arrived for this long after the fault and after the longest pause.

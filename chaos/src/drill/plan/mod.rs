@@ -194,7 +194,11 @@ impl Plan {
         require(!(installed && self.allow_majority), "allow_majority", "only allowed on a private cluster")?;
         let load = &self.load;
         require((10..=50_000).contains(&load.rate), "load.rate", "must be 10 to 50000 records per second")?;
-        require((crate::payload::MIN_SIZE..=65_536).contains(&load.size), "load.size", "must be 48 to 65536 bytes")?;
+        require(
+            (crate::workload::payload::MIN_SIZE..=65_536).contains(&load.size),
+            "load.size",
+            "must be 48 to 65536 bytes",
+        )?;
         require(!(installed && load.partitions.is_some()), "load.partitions", "only allowed on a private cluster")?;
         require(load.partitions.is_none_or(|count| (1..=32).contains(&count)), "load.partitions", "must be 1 to 32")?;
         require(load.warmup >= Duration::from_secs(1), "load.warmup", "must be at least 1s")?;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub use verdict::{Judgement, Objective, Verdict};
 
 use super::plan::Plan;
-use crate::ledger::Audit;
+use crate::audit::Audit;
 
 /// The value of [`Report::schema`].
 pub const SCHEMA: &str = "quorate.drill.v1";

@@ -6,9 +6,9 @@ use quorate_proto::v1::PartitionDescription;
 
 use super::topology::{summarise, Topology};
 use super::{canary, cluster_lock, Runner};
+use crate::audit::Ledger;
+use crate::audit::{read_back, Positions};
 use crate::drill::report::{Check, Failover, Phase};
-use crate::ledger::Ledger;
-use crate::reader::{read_back, Positions};
 use crate::verify::compare_newest;
 use crate::Error;
 

@@ -11,7 +11,7 @@ use super::measurements::AckLog;
 use super::topology::summarise;
 use crate::drill::report::{format_ms, Check};
 use crate::measure::ms;
-use crate::slo::{outages, Outage};
+use crate::measure::slo::{outages, Outage};
 
 /// `why` must show a stall that has lasted this long: a leader's last report is trusted for 1.5 s.
 const WHY_DELAY: Duration = Duration::from_secs(2);
@@ -106,7 +106,7 @@ fn judge_slo(log: &AckLog<'_>, outages: &[Outage]) -> Check {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::Ack;
+    use crate::workload::Ack;
 
     const MS: fn(u64) -> Duration = Duration::from_millis;
 

@@ -10,10 +10,11 @@ use rand::SeedableRng;
 
 use super::injector::{actions, check_local_victim};
 use super::topology::{is_observer, summarise, Topology};
+use crate::cluster::{network, volume};
 use crate::drill::config::{Config, Host, Schedule};
 use crate::drill::plan::{ClusterKind, Fault, FaultKind, Plan, Requirement, Target};
 use crate::drill::report::{Skip, SkipCause};
-use crate::{network, volume, Error};
+use crate::Error;
 
 /// A cluster counts as unhealthy if no sample within this time is healthy. One sample may catch a planned handoff.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);

@@ -7,12 +7,12 @@ use quorate_proto::v1::NodeDescription;
 
 use super::journal::{Journal, Undo};
 use super::topology::is_observer;
+use crate::cluster::fault::Injection;
+use crate::cluster::network::{Cut, Impairment};
+use crate::cluster::process::{signal_all, ProcessId, Signal};
 use crate::cluster::{supervisor_of, Cluster};
 use crate::drill::config::{Action, Config, Host};
 use crate::drill::plan::{Direction, Fault, FaultKind};
-use crate::fault::Injection;
-use crate::network::{Cut, Impairment};
-use crate::proc::{signal_all, ProcessId, Signal};
 use crate::Error;
 
 /// Holds the active fault.

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{flock, FlockOperation};
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::fault::Injection;
+use crate::cluster::process::ProcessId;
 use crate::drill::config::{Action, Config, Host};
 use crate::drill::files::{lock_file, read_optional, replace};
-use crate::fault::Injection;
-use crate::proc::ProcessId;
 use crate::Error;
 
 const FILE: &str = "undo.json";

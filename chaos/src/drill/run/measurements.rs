@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::drill::report::{FaultRecord, Measurements, Second};
-use crate::load::Ack;
 use crate::measure::{self, ms, Latency};
+use crate::workload::Ack;
 
 /// One fault, from its injection to the recovery.
 pub(super) struct Episode {

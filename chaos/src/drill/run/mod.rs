@@ -37,13 +37,13 @@ use topology::Topology;
 use super::config::Config;
 use super::plan::{ClusterKind, Plan, Requirement, WEEKLY};
 use super::report::{Check, Report, Skip, SkipCause};
-use crate::cluster::{connect, Cluster};
-use crate::layout::{Files, NODES};
-use crate::load::{OpenLoop, Shape, KEYS};
+use crate::audit::ends;
+use crate::cluster::layout::{Files, NODES};
+use crate::cluster::volume::Volume;
+use crate::cluster::{connect, network, Cluster};
 use crate::measure::ms;
-use crate::reader::ends;
-use crate::volume::Volume;
-use crate::{network, Error};
+use crate::workload::{OpenLoop, Shape, KEYS};
+use crate::Error;
 
 /// Size of each file system of a private cluster with disk faults, in MiB. The images are sparse files.
 const VOLUME_MIB: u64 = 1_024;

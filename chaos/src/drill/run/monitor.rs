@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::diagnostics::WhySample;
 use super::topology::Topology;
-use crate::load::Run;
+use crate::workload::Run;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);

@@ -22,9 +22,9 @@ use super::topology::{summarise, Topology};
 use super::{guards, Runner};
 use crate::drill::plan::{Fault, FaultKind, Plan};
 use crate::drill::report::{format_ms, FaultRecord};
-use crate::load::Run;
 use crate::measure::ms;
 use crate::verify::{verify, Progress};
+use crate::workload::Run;
 use crate::Error;
 
 /// Interval at which the abort conditions are checked.

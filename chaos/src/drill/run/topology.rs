@@ -7,8 +7,8 @@ use quorate_proto::v1::{NodeDescription, PartitionDescription, ReplicaDescriptio
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
+use crate::cluster::layout::NODES;
 use crate::drill::plan::{Fault, FaultKind, Target};
-use crate::layout::NODES;
 use crate::Error;
 
 const REPLICAS: usize = 3;

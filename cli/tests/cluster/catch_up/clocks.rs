@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::retention::json;
 use crate::common::{pipe, quorate, runtime, scrape, until};
-use quorate_chaos::metrics::sample;
+use quorate_chaos::measure::metrics::sample;
 
 const TOPIC: &str = "clocks";
 const BUSY: &str = "busy";

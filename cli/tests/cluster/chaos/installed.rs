@@ -4,8 +4,8 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use quorate_chaos::cluster::process::{ProcessId, Signal};
 use quorate_chaos::cluster::Cluster;
-use quorate_chaos::proc::{ProcessId, Signal};
 use serde_json::Value;
 
 use super::{chaos, expect, read, run, write};

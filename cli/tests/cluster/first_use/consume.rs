@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use quorate_chaos::proc::Signal;
+use quorate_chaos::cluster::process::Signal;
 
 use super::{assert_fails, command, create, feed, numbers, read, run, Running};
 use crate::common::{until, Done};

@@ -4,8 +4,8 @@ use std::net::TcpListener;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use quorate_chaos::cluster::process::Signal;
 use quorate_chaos::cluster::Cluster;
-use quorate_chaos::proc::Signal;
 
 use super::{assert_fails, command_on, Running};
 use crate::common::{binary, cluster, quorate, skipped, take_away, until, Done};

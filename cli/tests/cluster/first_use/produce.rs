@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_chaos::proc::Signal;
+use quorate_chaos::cluster::process::Signal;
 use serde_json::Value;
 
 use super::{assert_fails, command, create, feed, numbers, read, run, shared, Running};

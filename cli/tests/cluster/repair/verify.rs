@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{describe, healthy, kill_host};
 use crate::common::{alone, quorate, scrape, until, Done};
-use quorate_chaos::metrics::sample;
+use quorate_chaos::measure::metrics::sample;
 
 /// Files below a directory, with their lengths and the time of their last change.
 fn files(dir: &Path) -> Vec<(PathBuf, u64, std::time::SystemTime)> {

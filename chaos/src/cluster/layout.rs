@@ -22,7 +22,7 @@ pub enum Hosts {
     /// All on the loopback address.
     #[default]
     One,
-    /// Each data node on a network host of its own ([`crate::network`]), everything else on another.
+    /// Each data node on a network host of its own ([`crate::cluster::network`]), everything else on another.
     Several,
 }
 

@@ -8,7 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::payload::Stamp;
+use crate::workload::payload::Stamp;
 
 /// What the client knows about one record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

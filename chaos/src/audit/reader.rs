@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, Offset, PartitionNo, StartAt};
 
-use crate::ledger::Ledger;
+use super::ledger::Ledger;
 use crate::Error;
 
 /// Where each partition of a topic ends: start a run here, so that only its own records are read back.

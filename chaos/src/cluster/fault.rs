@@ -3,10 +3,10 @@
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::cluster::Cluster;
-use crate::network::{Cut, Impairment, Networks};
-use crate::proc::{signal_all, ProcessId, Signal};
-use crate::volume::Volume;
+use super::handle::Cluster;
+use crate::cluster::network::{Cut, Impairment, Networks};
+use crate::cluster::process::{signal_all, ProcessId, Signal};
+use crate::cluster::volume::Volume;
 use crate::Error;
 
 /// Position of the byte that [`Injection::FlipBit`] changes: inside the first records of a segment.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::proc::{cpu_by_thread, cpu_of, ProcessId};
+use crate::cluster::process::{cpu_by_thread, cpu_of, ProcessId};
 
 /// Resources that a set of processes has used.
 #[derive(Clone, Debug, Default)]

@@ -151,7 +151,7 @@ impl Volume {
     /// The volume was not made by [`Self::on_disk`].
     pub fn shut_down(&self) -> Result<(), Error> {
         std::fs::write(self.at.join(UNFLUSHED), UNFLUSHED)
-            .and_then(|()| crate::ioctl::shut_down_ext4(&self.at))
+            .and_then(|()| crate::cluster::ioctl::shut_down_ext4(&self.at))
             .map_err(|error| Error::file("shut down", &self.at, &error))
     }
 

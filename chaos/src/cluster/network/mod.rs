@@ -22,10 +22,10 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use rustix::thread::{move_into_link_name_space, LinkNameSpaceType};
 
-use crate::layout::{host_number, NODES};
+use crate::cluster::layout::{host_number, NODES};
 use crate::Error;
 
-pub use crate::layout::{data_address, OBSERVERS};
+pub use crate::cluster::layout::{data_address, OBSERVERS};
 pub use relay::Impairment;
 use relay::Relay;
 
@@ -201,7 +201,7 @@ impl Networks {
         for (lane, _) in LANES {
             // host ═ port ─ bridge `<port>b` ─ TAP `<port>h` ─ relay ─ TAP `<port>n` ─ bridge `<lane>`
             let port = format!("{lane}{node}");
-            let [host, network] = ["h", "n"].map(|end| crate::ioctl::create_tap(&format!("{port}{end}")));
+            let [host, network] = ["h", "n"].map(|end| crate::cluster::ioctl::create_tap(&format!("{port}{end}")));
             taps.push([host.map_err(failed)?, network.map_err(failed)?]);
             prepare += &format!("link add {port}b up type bridge\nlink set {port}h master {port}b up\n");
             prepare += &format!("link set {port}n master {lane} up\n");

@@ -2,8 +2,6 @@
 //! so a stall of the cluster cannot hide behind a generator that waits for it. *Closed loop*: so many records
 //! in flight per producer, for throughput.
 
-mod source;
-
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -12,41 +10,14 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use quorate_client::{Client, OnGap, Pending, Producer, Receipt, Record, SendError};
 use tokio::sync::mpsc;
 
-use crate::ledger::{Fate, Ledger, ANYWHERE};
+use super::shape::Shape;
+use super::source::{routes_of, Source};
+use crate::audit::{Fate, Ledger, ANYWHERE};
 use crate::measure::{Latency, Timeline};
 use crate::Error;
-use source::{routes_of, Source};
-
-/// Keys per producer of drills and benchmarks.
-pub const KEYS: u32 = 64;
 
 /// The generator looks at the clock at least this often.
 const RESOLUTION: Duration = Duration::from_micros(200);
-
-/// What to publish.
-#[derive(Clone, Debug)]
-pub struct Shape {
-    /// Topic.
-    pub topic: String,
-    /// Names the run within the topic.
-    pub run: u64,
-    /// Producer objects.
-    pub producers: u32,
-    /// Keys of each.
-    pub keys: u32,
-    /// Bytes of each payload.
-    pub size: usize,
-    /// Give each record an idempotency key of its own.
-    pub idempotency_keys: bool,
-}
-
-impl Shape {
-    /// One producer with [`KEYS`] keys, and an idempotency key for each record.
-    #[must_use]
-    pub fn one_producer(topic: impl Into<String>, run: u64, size: usize) -> Self {
-        Self { topic: topic.into(), run, producers: 1, keys: KEYS, size, idempotency_keys: true }
-    }
-}
 
 /// What is known about a run, kept up to date while it goes on.
 #[derive(Debug)]

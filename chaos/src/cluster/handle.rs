@@ -1,7 +1,5 @@
 //! A handle on a real cluster of real processes: starts `quorate dev`, kills its processes, starts them again.
 
-mod view;
-
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -12,24 +10,20 @@ use std::time::{Duration, Instant};
 use quorate_client::Client;
 use rustix::process::Signal;
 
-use crate::layout::{Files, Hosts, Ports, ReservedPorts};
-use crate::lifeline::Lifeline;
-use crate::network::Networks;
-use crate::proc::{descendants, ProcessId};
-use crate::volume::Volume;
+use super::view::connect;
+use super::{POLL, WAIT_LIMIT};
+use crate::cluster::layout::{Files, Hosts, Ports, ReservedPorts};
+use crate::cluster::network::Networks;
+use crate::cluster::parent_pipe::Lifeline;
+use crate::cluster::process::{descendants, ProcessId};
+use crate::cluster::volume::Volume;
 use crate::Error;
-
-pub(crate) use view::supervisor_of;
-pub use view::{connect, View};
 
 /// A cold start on a loaded machine with two cores; a healthy one takes two seconds.
 const START_LIMIT: Duration = Duration::from_secs(120);
-/// Longest wait for a state that the cluster must reach by itself.
-const WAIT_LIMIT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(20);
 
 /// The line with which `quorate dev` says that everything is ready.
-pub const READY: &str = "Ready";
+const READY: &str = "Ready";
 
 /// The size of the data nodes' write-ahead logs unless another is asked for: three of production take 9 GB.
 pub const SMALL_LOG: &str = "dev";
@@ -132,7 +126,7 @@ impl Cluster {
     /// The same with each data node and its supervisor on a network host of its own, which can be cut off.
     ///
     /// # Errors
-    /// This process is not in a network of its own ([`crate::network::enter`]), or the cluster did not come up.
+    /// This process is not in a network of its own ([`crate::cluster::network::enter`]), or the cluster did not come up.
     pub fn start_on_networks(launch: impl Into<Launch>, restart_observers: &'static str) -> Result<Self, Error> {
         let mut cluster = Self::temporary(launch.into(), restart_observers)?;
         cluster.networks = Some(Networks::new()?);

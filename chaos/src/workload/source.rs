@@ -8,8 +8,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use quorate_client::core::TopicRoutes;
 use quorate_client::{Client, PartitionNo, Record};
 
-use super::Shape;
-use crate::payload::Stamp;
+use super::shape::Shape;
+use crate::workload::payload::Stamp;
 
 /// Makes the records of one producer.
 pub(super) struct Source {
