@@ -1,11 +1,6 @@
 //! Arguments of all commands: noun, then verb.
 
-mod bench;
-mod chaos;
-mod consume;
-mod key;
-mod produce;
-mod topic;
+pub mod key;
 mod verify;
 
 use std::path::PathBuf;
@@ -13,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 
-use crate::span::parse_span;
+use crate::support::time::parse_span;
 
-pub use bench::{BenchArgs, BenchVerb};
-pub use chaos::{ChaosArgs, ChaosVerb, RunOptions};
-pub use consume::ConsumeArgs;
+pub use crate::commands::bench::args::{BenchArgs, BenchVerb};
+pub use crate::commands::chaos::args::{ChaosArgs, ChaosVerb, RunOptions};
+pub use crate::commands::consume::args::ConsumeArgs;
+pub use crate::commands::produce::args::ProduceArgs;
+pub use crate::commands::topic::args::{RetentionArgs, TopicVerb};
 pub use key::{ClusterVerb, KeyArgs};
-pub use produce::ProduceArgs;
-pub use topic::{RetentionArgs, TopicVerb};
 pub use verify::VerifyArgs;
 
 /// A message log for money: majority-replicated, in order, once per key.
@@ -256,7 +251,7 @@ pub enum NodeVerb {
         /// Name or number of the data node
         node: String,
         /// Give up waiting after so long; the node stays drained
-        #[arg(long, default_value = "60s", value_parser = crate::span::parse_span)]
+        #[arg(long, default_value = "60s", value_parser = crate::support::time::parse_span)]
         within: std::time::Duration,
     },
     /// Let a drained node lead again

@@ -1,30 +1,9 @@
 //! The `quorate` binary: every process of a cluster, and the tools around it.
 
 mod args;
-mod bench;
-mod chaos;
-mod cluster;
-mod config;
-mod connect;
-mod consume;
+mod commands;
 mod dev;
-mod fail;
-mod interrupt;
-mod key;
-mod layers;
-mod leader;
-mod node;
-mod observer;
-mod output;
-mod partition;
-mod produce;
-mod server;
-mod slo;
-mod span;
-mod task;
-mod topic;
-mod verify;
-mod why;
+mod support;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -33,8 +12,12 @@ use clap::{CommandFactory, Parser};
 use quorate_proto::address::check_address;
 
 use args::{Args, Verb};
-use fail::Fail;
-use output::Output;
+use commands::{
+    bench, chaos, cluster, config, consume, leader, node, observer, outcome as key, partition, produce, server, slo,
+    task, topic, verify, why,
+};
+use support::error::{self as fail, Fail};
+use support::output::{self, Output};
 
 /// A node allocates for every message: with a thousand partitions at rest a tenth of its time went there.
 #[global_allocator]

@@ -2,7 +2,7 @@
 
 use clap::{Args as ClapArgs, Subcommand};
 
-use crate::span::{parse_ago, parse_expiry, Expiry};
+use crate::support::time::{parse_ago, parse_expiry, Expiry};
 
 #[derive(Debug, ClapArgs)]
 pub struct KeyArgs {

@@ -1,17 +1,17 @@
 //! `quorate dev`: a whole cluster on this machine, as separate processes, gone with Ctrl-C.
 
+mod banner;
 mod processes;
 mod ready;
-mod screen;
 mod setup;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use crate::args::DevArgs;
-use crate::fail::{Exit, Fail};
-use crate::interrupt::Signals;
-use crate::output::Output;
+use crate::support::error::{Exit, Fail};
+use crate::support::output::Output;
+use crate::support::signals::Signals;
 
 use processes::Processes;
 use setup::Setup;
@@ -52,7 +52,7 @@ async fn serve(args: &DevArgs, setup: &Setup, output: &Output, started: Instant)
             return Err(failed);
         }
     };
-    screen::show(setup, &picture, started.elapsed(), output);
+    banner::show(setup, &picture, started.elapsed(), output);
     tokio::select! {
         biased;
         () = signals.recv() => {}

@@ -15,9 +15,9 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 
 use super::setup::Setup;
-use crate::fail::Fail;
-use crate::interrupt::Signals;
-use crate::output::Output;
+use crate::support::error::Fail;
+use crate::support::output::Output;
+use crate::support::signals::Signals;
 
 /// A supervisor that dies is started again at once; if it dies at once again, not too often.
 const RESTART_SUPERVISOR: Duration = Duration::from_secs(1);

@@ -9,8 +9,8 @@ use quorate_proto::v1::{NodeDescription, TopicDescription};
 
 use super::setup::Setup;
 use super::START_LIMIT;
-use crate::fail::Fail;
-use crate::output::Output;
+use crate::support::error::Fail;
+use crate::support::output::Output;
 
 pub const TOPIC: &str = "orders";
 pub const PARTITIONS: u32 = 3;

@@ -13,7 +13,7 @@ use rand::Rng;
 use rustix::fs::{flock, FlockOperation};
 
 use crate::args::DevArgs;
-use crate::fail::Fail;
+use crate::support::error::Fail;
 
 /// Version of the directory's layout.
 const FORMAT: u32 = 1;
@@ -273,11 +273,11 @@ mod tests {
             file
         };
         let file = written(node_config(&files, Ports::default(), ClusterId(7), 2, "production"));
-        let config = crate::server::load(file.path(), &[]).expect("loads").value;
+        let config = crate::commands::server::load(file.path(), &[]).expect("loads").value;
         assert_eq!((config.node_id, config.observers.len()), (2, 3));
         config.validate().expect("valid");
         let file = written(observer_config(&files, Ports::default(), ClusterId(7), 3));
-        let config = crate::observer::load(file.path()).expect("loads").value;
+        let config = crate::commands::observer::load(file.path()).expect("loads").value;
         assert_eq!((config.node_id, config.observers.len()), (3, 3));
         config.validate().expect("valid");
     }

@@ -5,15 +5,15 @@
 mod common;
 
 mod abandoned_records;
+mod backpressure;
 mod bench;
 mod chaos;
-mod disk;
-mod faults;
-mod flow;
+mod failover;
 mod handoff;
 mod isolation;
 mod load;
 mod network;
+mod slow_disk;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

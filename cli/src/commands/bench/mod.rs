@@ -1,0 +1,166 @@
+//! `quorate bench`: figures on standard output, progress on standard error.
+
+pub mod args;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use indicatif::ProgressBar;
+use quorate_chaos::bench::{
+    catch_up, failover, publish, steady, CatchUpSettings, FailoverSettings, ProgressFn, PublishSettings, Report,
+    SteadySettings, Target,
+};
+use quorate_chaos::cluster::{Launch, SMALL_LOG};
+use quorate_client::{Client, RetentionChange};
+use quorate_host::space::allow_open_files;
+use quorate_proto::limits::KEYS_FEWEST;
+
+use crate::args::{BenchArgs, BenchVerb, Global};
+use crate::support::connect::{named_by_hand, observers};
+use crate::support::error::{Exit, Fail};
+use crate::support::output::Output;
+use crate::support::signals::Signals;
+
+pub async fn run(args: BenchArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+    // The processes of a private cluster inherit the limit.
+    allow_open_files();
+    let BenchArgs { private, wal_size, verb } = args;
+    // clap's `requires` would need both flags on the same side of the subcommand.
+    if wal_size.is_some() && !private {
+        return Err(Fail::usage("--wal-size applies only to a private cluster: add --private"));
+    }
+    let wal_size = wal_size.as_deref().unwrap_or(SMALL_LOG);
+    if matches!(verb, BenchVerb::Failover { .. }) && !private && !global.observers.is_empty() && !named_by_hand() {
+        return Err(Fail::usage(
+            "this would inject faults into the cluster in QUORATE_OBSERVERS: add --private, or confirm it with --observers",
+        ));
+    }
+    let target = target(private, wal_size, global, output).await?;
+    let bar = if output.watched() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
+    bar.enable_steady_tick(Duration::from_millis(200));
+    let progress = |text: &str| if bar.is_hidden() { output.remark(text) } else { bar.set_message(text.to_owned()) };
+    let mut signals = Signals::install()?;
+    // Dropping the benchmark resumes paused processes, and stops and deletes a private cluster.
+    let mut report = tokio::select! {
+        report = measure(verb, target.clone(), &progress) => report?,
+        () = signals.recv() => return Err(Fail::error("interrupted: nothing was measured")),
+    };
+    bar.finish_and_clear();
+    match target {
+        Target::Running(_) => report.set("cluster", "running"),
+        Target::Private(_) => {
+            report.set("cluster", "private");
+            report.set("wal_size", wal_size);
+        }
+    }
+    print_report(&report, output);
+    if report.audit.sent > 0 && report.audit.acknowledged == 0 {
+        return Err(Fail::error("no record was acknowledged: nothing was measured"));
+    }
+    if !report.audit.clean() {
+        // The topic stays for investigation.
+        return Ok(Exit::Verification.into());
+    }
+    if let Target::Running(observers) = target {
+        delete_topic(observers, &report, output).await;
+    }
+    Ok(Exit::Ok.into())
+}
+
+/// Unless `private` is set, prefers the configured cluster, and then a running `quorate dev`.
+async fn target(private: bool, wal_size: &str, global: &Global, output: &Output) -> Result<Target, Fail> {
+    if !private && !global.observers.is_empty() {
+        return Ok(Target::Running(global.observers.clone()));
+    }
+    let local = observers(global);
+    let probe = Client::builder().observers(local.clone()).connect_timeout(Duration::from_millis(500));
+    if !private && probe.build().await.is_ok() {
+        output.remark(&format!("using the running cluster at {}", local.join(",")));
+        return Ok(Target::Running(local));
+    }
+    let binary = std::env::current_exe().map_err(|e| Fail::error(format!("cannot locate this binary: {e}")))?;
+    Ok(Target::Private(Launch { binary, wal_size: wal_size.to_owned() }))
+}
+
+async fn measure(verb: BenchVerb, target: Target, progress: ProgressFn<'_>) -> Result<Report, quorate_chaos::Error> {
+    match verb {
+        BenchVerb::Publish { producers, in_flight, load } => {
+            let settings = PublishSettings {
+                producers,
+                in_flight: in_flight as usize,
+                size: load.size,
+                duration: load.seconds,
+                partitions: load.partitions,
+                idempotency_keys: !load.no_idempotency_keys,
+            };
+            publish(target, &settings, progress).await
+        }
+        BenchVerb::Steady { rate, load } => {
+            let settings = SteadySettings {
+                rate,
+                size: load.size,
+                duration: load.seconds,
+                partitions: load.partitions,
+                idempotency_keys: !load.no_idempotency_keys,
+            };
+            steady(target, &settings, progress).await
+        }
+        BenchVerb::Failover { fault, repeat, partitions, rate, size } => {
+            failover(target, &FailoverSettings { fault: fault.into(), repeat, partitions, rate, size }, progress).await
+        }
+        BenchVerb::CatchUp { backlog, rate, readers, size, seconds } => {
+            let settings = CatchUpSettings { backlog: backlog as u64, rate, readers, size, baseline: seconds };
+            catch_up(target, &settings, progress).await
+        }
+    }
+}
+
+/// Deletes the benchmark's topic from a cluster that keeps running.
+async fn delete_topic(observers: Vec<String>, report: &Report, output: &Output) {
+    let Some(topic) = report.settings.get("topic").and_then(|topic| topic.as_str()) else { return };
+    let delete = async {
+        let admin = Client::builder().observers(observers).build().await.map_err(|e| e.to_string())?.admin();
+        // A deleted topic keeps its reserved key capacity, so shrink that first. This is only an optimisation.
+        let _ =
+            admin.alter_topic(topic, RetentionChange { keys: Some(KEYS_FEWEST), ..RetentionChange::default() }).await;
+        let plan = admin.delete_topic(topic, None).await.map_err(|e| e.to_string())?.plan;
+        admin.delete_topic(topic, Some(&plan)).await.map_err(|e| e.to_string())
+    };
+    match delete.await {
+        Ok(_) => output.remark(&format!("deleted {topic}; its records are purged in 72 h")),
+        Err(error) => output.remark(&format!("cannot delete {topic}: {error}")),
+    }
+}
+
+fn print_report(report: &Report, output: &Output) {
+    report.findings.iter().for_each(|finding| output.remark(finding));
+    if output.json {
+        return output.json(report);
+    }
+    output.line(&report.summary());
+    let machine = &report.machine;
+    output.line(&format!(
+        "this machine: append+fdatasync {} µs, sequential write {} MB/s, loopback gRPC {} µs, {} CPUs",
+        machine.flush_us, machine.write_mb_s, machine.grpc_rtt_us, machine.cpus
+    ));
+    if let (Some(cpu), Some(written)) = (report.cpu_us_per_record, report.bytes_written_per_byte) {
+        output.line(&format!("cost: {cpu} µs CPU per record over all processes, {written} bytes written per byte"));
+    }
+    for (thread, cpu) in &report.cpu_us_by_thread {
+        output.line(&format!("    {thread:<24}{cpu:>10.1} µs"));
+    }
+    let Some(figures) = &report.failover else { return };
+    output.line(&format!("gaps (ms): {:?}", figures.gap_ms.all));
+    let pause = &figures.longest_pause_ms;
+    output.line(&format!("longest pause of any cause: p50 {} ms, max {} ms", pause.p50, pause.max));
+    output.line(&format!("records failed: {}, resent: {}", figures.failed, figures.resent));
+    if figures.resent_after_release > 0 {
+        output.line(&format!(
+            "    {} of them were first sent after the old leader's release",
+            figures.resent_after_release
+        ));
+    }
+    for (phase, median) in &figures.phases_ms {
+        output.line(&format!("    {:<24}{median:>10.2} ms (median)", phase.replace('_', " ")));
+    }
+}

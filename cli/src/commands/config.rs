@@ -1,0 +1,88 @@
+//! `quorate config`.
+
+use std::process::ExitCode;
+
+use quorate_host::config::Setting;
+use serde_json::{json, Value};
+
+use crate::args::{ConfigArgs, ConfigVerb, ProcessKind};
+use crate::support::error::{Exit, Fail};
+use crate::support::output::Output;
+use crate::support::process_config::{flags, shown};
+
+pub fn run(verb: &ConfigVerb, output: &Output) -> Result<ExitCode, Fail> {
+    let (ConfigVerb::Show(args) | ConfigVerb::Lint(args)) = verb;
+    let (settings, faults) = load(args)?;
+    match verb {
+        ConfigVerb::Show(_) => show(&settings, output),
+        ConfigVerb::Lint(_) => {}
+    }
+    match faults {
+        Some(text) => Err(Fail::usage(text)),
+        None => {
+            if matches!(verb, ConfigVerb::Lint(_)) && !output.quiet && !output.json {
+                output.line("no fault found");
+            }
+            Ok(Exit::Ok.into())
+        }
+    }
+}
+
+/// Every key as it takes effect, and what the rules between keys say.
+fn load(args: &ConfigArgs) -> Result<(Vec<Setting>, Option<String>), Fail> {
+    let flags = flags(&args.process.set)?;
+    let file = args.process.config.as_deref();
+    match args.kind {
+        ProcessKind::Server => {
+            let loaded = crate::commands::server::effective(file, &flags).map_err(shown)?;
+            Ok((loaded.settings, loaded.value.validate().err().map(|e| e.to_string())))
+        }
+        ProcessKind::Observer => {
+            let loaded = crate::commands::observer::effective(file, &flags).map_err(shown)?;
+            Ok((loaded.settings, loaded.value.validate().err().map(|e| e.to_string())))
+        }
+    }
+}
+
+/// Characters of a value in the table.
+const VALUE_MAX: usize = 20;
+
+fn show(settings: &[Setting], output: &Output) {
+    if output.json {
+        let all: Vec<Value> = settings
+            .iter()
+            .map(|s| json!({"key": s.key, "value": s.value, "default": s.default, "source": s.source.to_string()}))
+            .collect();
+        output.json(&json!({"schema": "quorate.config.v1", "settings": all}));
+        return;
+    }
+    // One long value would take all others their room. JSON has it whole.
+    let short = |value: &String| match value.char_indices().nth(VALUE_MAX) {
+        Some((end, _)) => format!("{}…", &value[..end]),
+        None => value.clone(),
+    };
+    let or_dash = |value: &Option<String>| value.as_ref().map_or_else(|| "-".to_owned(), short);
+    let row = |s: &Setting| vec![s.key.clone(), or_dash(&s.value), or_dash(&s.default), s.source.to_string()];
+    output.table(&["key", "value", "default", "source"], settings.iter().map(row).collect(), &[]);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    /// What people copy must work.
+    #[test]
+    fn the_configurations_of_the_installation_page_are_valid() {
+        let page = include_str!("../../../docs/guides/install.md");
+        let mut files = Vec::new();
+        for block in page.split("```toml").skip(1) {
+            let text = block.split("```").next().expect("a block ends");
+            let mut file = tempfile::NamedTempFile::new().expect("a file");
+            file.write_all(text.as_bytes()).expect("writes");
+            files.push(file);
+        }
+        let [observer, server] = files.as_slice() else { panic!("{} configurations", files.len()) };
+        crate::commands::observer::load(observer.path()).expect("loads").value.validate().expect("valid");
+        crate::commands::server::load(server.path(), &[]).expect("loads").value.validate().expect("valid");
+    }
+}

@@ -1,0 +1,211 @@
+//! `--from` and `--until`: which records of each partition are printed.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use std::sync::Once;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use quorate_client::{Client, ConsumedRecord, Consumer, LogTime, Offset, PartitionNo, Reason, Refusal, StartAt};
+
+use crate::args::{ConsumeArgs, Global};
+use crate::support::connect::{within, WARN_AFTER};
+use crate::support::error::{complain, Fail};
+use crate::support::time::{near, now_micros};
+
+/// Time limit for one offset lookup without `--timeout`.
+const LOOKUP_LIMIT: Duration = Duration::from_secs(15);
+
+/// A place in a partition, as given on the command line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Position {
+    Earliest,
+    /// This many records before the end that the partition has when the command starts.
+    BeforeEnd(u64),
+    Offset(Offset),
+    Time(LogTime),
+}
+
+impl FromStr for Position {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if let Ok(offset) = text.parse() {
+            return Ok(Self::Offset(Offset(offset)));
+        }
+        if let Some(count) = text.strip_prefix('-').and_then(|count| count.parse().ok()) {
+            return Ok(Self::BeforeEnd(count));
+        }
+        match text {
+            "earliest" => Ok(Self::Earliest),
+            "latest" | "end" => Ok(Self::BeforeEnd(0)),
+            _ => near(text, now_micros(), i64::checked_sub).map(|at| Self::Time(LogTime(at))).map_err(|_| {
+                "write earliest, end, an offset, -10 for the last 10 records, a time with its zone \
+                 (2026-01-31T09:30:00Z, 2026-01-31T10:30:00+01:00), or 15m for 15 minutes ago"
+            }),
+        }
+    }
+}
+
+/// Looks offsets up within `--timeout`, and warns once if a partition does not answer promptly.
+pub struct Offsets<'a> {
+    client: &'a Client,
+    topic: &'a str,
+    global: &'a Global,
+    warning: Once,
+}
+
+impl<'a> Offsets<'a> {
+    pub fn new(client: &'a Client, topic: &'a str, global: &'a Global) -> Self {
+        Self { client, topic, global, warning: Once::new() }
+    }
+
+    async fn get(&self, partition: PartitionNo, at: StartAt) -> Result<Offset, Fail> {
+        let limit = || self.global.time_left().unwrap_or(LOOKUP_LIMIT);
+        let ask = |limit| self.client.list_offset_within(self.topic, partition, at, limit);
+        let answer = match ask(limit().min(WARN_AFTER)).await {
+            Err(refusal) if is_transient(&refusal) && limit() > WARN_AFTER / 10 => {
+                let Refusal { reason, what, subject, .. } = refusal;
+                let reason = reason.as_str_name();
+                self.warning.call_once(|| complain(&format!("warning: {subject}: {what} ({reason}); retrying")));
+                ask(limit()).await
+            }
+            answer => answer,
+        };
+        Ok(answer?)
+    }
+
+    /// The offset of a position in a partition whose end is `end`.
+    async fn of(&self, partition: PartitionNo, position: Position, end: Offset) -> Result<Offset, Fail> {
+        match position {
+            Position::Offset(offset) => Ok(offset),
+            Position::Earliest => self.get(partition, StartAt::Earliest).await,
+            Position::Time(time) => self.get(partition, StartAt::Time(time)).await,
+            Position::BeforeEnd(0) => Ok(end),
+            Position::BeforeEnd(count) => {
+                Ok(self.get(partition, StartAt::Earliest).await?.max(Offset(end.get().saturating_sub(count))))
+            }
+        }
+    }
+}
+
+fn is_transient(refusal: &Refusal) -> bool {
+    !matches!(refusal.reason, Reason::UnknownTopic | Reason::InvalidArgument)
+}
+
+/// Progress in one partition.
+struct Cursor {
+    next: Offset,
+    /// The end of the partition when the command started.
+    initial_end: Offset,
+    /// Stop before this offset.
+    until: Option<Offset>,
+}
+
+impl Cursor {
+    fn is_done(&self) -> bool {
+        self.until.is_some_and(|until| self.next >= until)
+    }
+}
+
+/// The records that are still to be printed.
+pub struct Range {
+    /// Partitions that have not reached `--until`.
+    open: BTreeMap<PartitionNo, Cursor>,
+    /// Older records are skipped. They arrive if `--from` is in the future.
+    from_time: Option<LogTime>,
+    /// `--until`, while it is in the future and has no offsets yet.
+    until_time: Option<LogTime>,
+}
+
+/// Finds the start and the end in every partition, and starts to fetch.
+pub async fn open(args: &ConsumeArgs, offsets: &Offsets<'_>) -> Result<(Consumer, Range), Fail> {
+    let Offsets { client, topic, global, .. } = *offsets;
+    let all = within(global, "topic lookup", async { Ok(client.list_partitions(topic).await?) }).await?;
+    let partitions = args.partition.map_or(all, |partition| vec![PartitionNo(partition)]);
+    let time_of = |position| if let Position::Time(time) = position { Some(time) } else { None };
+    let until_time = args.until.and_then(time_of).filter(|time| time.0 > now_micros());
+    let find = |partition| async move {
+        let initial_end = offsets.get(partition, StartAt::Latest).await?;
+        let next = offsets.of(partition, args.from, initial_end).await?;
+        if matches!(args.from, Position::Offset(_)) && next > initial_end {
+            let what = format!("offset {} is beyond the end, {}", next.get(), initial_end.get());
+            let (subject, action) = (format!("{topic}/{}", partition.get()), "give a smaller offset, or --partition");
+            return Err(Refusal::new(Reason::OffsetOutOfRange, what, subject, action).into());
+        }
+        let until = match args.until.filter(|_| until_time.is_none()) {
+            Some(until) => Some(offsets.of(partition, until, initial_end).await?),
+            None => None,
+        };
+        Ok::<_, Fail>((partition, Cursor { next, initial_end, until }))
+    };
+    let cursors = try_join_all(partitions.into_iter().map(find)).await?;
+    let mut open: BTreeMap<_, _> = cursors.into_iter().filter(|(_, cursor)| !cursor.is_done()).collect();
+    let mut builder = client.consumer(topic).partitions(open.keys().copied());
+    // For `earliest` the consumer finds the start itself, and moves it if retention deletes it meanwhile.
+    if args.from != Position::Earliest {
+        for (partition, cursor) in &open {
+            builder = builder.from_in(*partition, StartAt::Offset(cursor.next));
+        }
+    }
+    let mut consumer = within(global, "offset lookup", async { Ok(builder.build().await?) }).await?;
+    open.iter_mut().for_each(|(partition, cursor)| cursor.next = consumer.start_offsets()[partition]);
+    let mut range = Range { open, from_time: time_of(args.from), until_time };
+    range.stop_finished(&mut consumer);
+    Ok((consumer, range))
+}
+
+impl Range {
+    pub fn is_complete(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// The number of records that existed at the start and have not been read.
+    pub fn unread(&self) -> u64 {
+        self.open.values().map(|cursor| cursor.initial_end.get().saturating_sub(cursor.next.get())).sum()
+    }
+
+    /// Advances past a record. Returns whether it is to be printed.
+    pub fn take(&mut self, record: &ConsumedRecord, consumer: &mut Consumer) -> bool {
+        let Some(cursor) = self.open.get_mut(&record.partition) else { return false };
+        let beyond = cursor.until.is_some_and(|until| record.offset >= until)
+            || self.until_time.is_some_and(|until| record.log_time >= until);
+        cursor.next = record.offset.next();
+        if beyond || cursor.is_done() {
+            self.open.remove(&record.partition);
+            consumer.stop(record.partition);
+        }
+        !beyond && self.from_time.is_none_or(|from| record.log_time >= from)
+    }
+
+    /// Once the time of `--until` has come, looks up its offsets: an idle partition sends no record that would end it.
+    pub async fn fix_ends_when_due(&mut self, offsets: &Offsets<'_>, consumer: &mut Consumer) -> Result<(), Fail> {
+        let Some(time) = self.until_time.take_if(|time| time.0 <= now_micros()) else { return Ok(()) };
+        let ends = try_join_all(self.open.keys().map(|partition| offsets.get(*partition, StartAt::Time(time)))).await?;
+        self.open.values_mut().zip(ends).for_each(|(cursor, end)| cursor.until = Some(end));
+        self.stop_finished(consumer);
+        Ok(())
+    }
+
+    fn stop_finished(&mut self, consumer: &mut Consumer) {
+        self.open.iter().filter(|(_, cursor)| cursor.is_done()).for_each(|(partition, _)| consumer.stop(*partition));
+        self.open.retain(|_, cursor| !cursor.is_done());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_position_is_a_word_an_offset_a_count_from_the_end_or_a_time() {
+        assert_eq!("12".parse(), Ok(Position::Offset(Offset(12))));
+        assert_eq!("-3".parse(), Ok(Position::BeforeEnd(3)));
+        assert_eq!("end".parse(), Ok(Position::BeforeEnd(0)));
+        assert_eq!("1970-01-01T01:00:01+01:00".parse(), Ok(Position::Time(LogTime(1_000_000))));
+        assert!(matches!("2s".parse(), Ok(Position::Time(time)) if time.0 <= now_micros() - 2_000_000));
+        for wrong in ["soon", "", "-", "2026-01-31", "5 parsecs", "1.5", "12 ", "1769851800.5"] {
+            assert!(wrong.parse::<Position>().is_err(), "{wrong}");
+        }
+    }
+}

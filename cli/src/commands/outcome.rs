@@ -1,0 +1,258 @@
+//! `quorate outcome` and `quorate resolve`: did this message go in?
+
+use std::borrow::Cow;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use quorate_client::{Client, KeyLookup, KeyOutcome, LogTime};
+use quorate_proto::names::TopicName;
+use serde_json::{json, Value};
+
+use crate::args::{Global, KeyArgs};
+use crate::support::connect::{client, within};
+use crate::support::error::{Exit, Fail};
+use crate::support::output::Output;
+use crate::support::time::show_instant;
+
+/// How long an answer is waited for without `--timeout`.
+const LIMIT: Duration = Duration::from_secs(15);
+/// Time limit for the partitions that the keys do not select.
+const ELSEWHERE: Duration = Duration::from_secs(3);
+
+pub async fn outcome(args: KeyArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+    let asked = Asked::new(args, global).await?;
+    let found = asked.look_everywhere().await?;
+    Ok(asked.show(&found, output))
+}
+
+pub async fn resolve(args: KeyArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+    let asked = Asked::new(args, global).await?;
+    if asked.partitions > 1 {
+        // Void nothing if some partition has the message or cannot rule it out.
+        let found = asked.look_everywhere().await?;
+        if !matches!(found, KeyOutcome::NotSeenYet { .. } | KeyOutcome::Voided { .. }) {
+            return Ok(asked.show(&found, output));
+        }
+    }
+    let mut decided = asked.lookup(None).resolve().await?;
+    if matches!(decided, KeyOutcome::Voided { .. }) {
+        // The record key may be missing or mistyped, so a copy may be in flight to any partition.
+        decided = weigh(decided, asked.lookup(None).resolve_elsewhere().await?);
+    }
+    Ok(asked.show(&decided, output))
+}
+
+struct Asked<'a> {
+    args: KeyArgs,
+    global: &'a Global,
+    client: Client,
+    partitions: usize,
+}
+
+impl<'a> Asked<'a> {
+    async fn new(args: KeyArgs, global: &'a Global) -> Result<Self, Fail> {
+        let client = client(global).await?;
+        let find = async { Ok(client.list_partitions(&args.topic).await?) };
+        let partitions = within(global, "topic lookup", find).await?.len();
+        Ok(Self { args, global, client, partitions })
+    }
+
+    /// A lookup that ends after `limit`, and with `--timeout` at the latest.
+    fn lookup(&self, limit: Option<Duration>) -> KeyLookup {
+        let left = self.global.time_left().unwrap_or(LIMIT);
+        let lookup = self.client.key(self.args.topic.as_str(), self.args.idempotency_key.clone());
+        let mut lookup = lookup.within(limit.map_or(left, |limit| limit.min(left)));
+        if let Some(key) = &self.args.key {
+            lookup = lookup.record_key(key.clone());
+        }
+        if let Some(at) = self.args.created_at {
+            lookup = lookup.created_at(LogTime(at));
+        }
+        lookup
+    }
+
+    /// The answer of the partition that the keys select, unless another one has the message or cannot rule it out.
+    async fn look_everywhere(&self) -> Result<KeyOutcome, Fail> {
+        let elsewhere = self.lookup(Some(ELSEWHERE));
+        let others = tokio::spawn(async move { elsewhere.elsewhere().await });
+        let found = self.lookup(None).outcome().await?;
+        if matches!(found, KeyOutcome::Committed { .. }) {
+            return Ok(found);
+        }
+        let mut others = others.await.map_err(|error| Fail::error(error.to_string()))??;
+        if self.args.key.is_some() {
+            // An SDK voids a key only in the partition of its record key.
+            others.retain(|other| !matches!(other, KeyOutcome::NotSeenYet { .. }));
+        }
+        Ok(weigh(found, others))
+    }
+
+    /// The message is committed, but not in the partition that `--key` selects.
+    fn has_other_record_key(&self, outcome: &KeyOutcome) -> bool {
+        let selected = || {
+            let name: TopicName = self.args.topic.parse().ok()?;
+            let routes = self.client.routes();
+            routes.topic(&name.to_string())?.partition_of(Some(self.args.key.as_ref()?.as_bytes()), None)
+        };
+        matches!(outcome, KeyOutcome::Committed { .. }) && selected().is_some_and(|own| own != outcome.partition())
+    }
+
+    fn show(&self, outcome: &KeyOutcome, output: &Output) -> ExitCode {
+        if output.json {
+            output.json(&self.json(outcome));
+        } else {
+            let place = format!("{}/{}", self.args.topic, outcome.partition().get());
+            let (answer, advice) = self.words(outcome, &place);
+            output.line(&format!("{}: {answer}", word(outcome)));
+            output.remark(&advice);
+        }
+        exit(outcome).into()
+    }
+
+    fn json(&self, outcome: &KeyOutcome) -> Value {
+        let mut value = json!({
+            "schema": "quorate.outcome.v1",
+            "outcome": word(outcome),
+            "topic": self.args.topic,
+            "partition": outcome.partition().get(),
+            "offset": null,
+            "epoch": null,
+            "other_record_key": self.has_other_record_key(outcome),
+        });
+        match outcome {
+            KeyOutcome::Committed { offset, at, .. } => {
+                value["offset"] = offset.get().into();
+                value["epoch"] = at.map(|(epoch, _)| epoch.get()).into();
+                value["committed_at_us"] = at.map(|(_, time)| time.0).into();
+            }
+            KeyOutcome::NotSeenYet { as_of, .. } => value["as_of_us"] = as_of.0.into(),
+            KeyOutcome::OutsideWindow { remembers_since, .. } => {
+                value["remembers_since_us"] = remembers_since.0.into();
+            }
+            KeyOutcome::Indeterminate { why, .. } => {
+                value["reason"] = why.reason.as_str_name().into();
+                value["message"] = why.to_string().into();
+            }
+            KeyOutcome::Voided { .. } => {}
+        }
+        value
+    }
+
+    /// What is so, and what to do now.
+    fn words(&self, outcome: &KeyOutcome, place: &str) -> (String, String) {
+        let args = &self.args;
+        let (topic, key) = (&args.topic, in_shell(&args.idempotency_key));
+        match outcome {
+            KeyOutcome::Committed { offset, at, .. } => {
+                let when = at.map_or_else(String::new, |(_, time)| format!(", since {}", show_instant(time.0)));
+                let advice = if self.has_other_record_key(outcome) {
+                    "That copy has another record key than --key. Check --key before you send the message\nagain: \
+                     duplicates are detected only within a partition."
+                } else {
+                    "The message went in, once. Sending it again under this key adds nothing."
+                };
+                (format!("{place} has it at offset {}{when}", offset.get()), advice.to_owned())
+            }
+            KeyOutcome::NotSeenYet { as_of, .. } => {
+                let record_key = args.key.as_ref().map_or_else(String::new, |key| format!(" --key {}", in_shell(key)));
+                let advice = format!(
+                    "It did not go in so far, but a copy may be on its way. To settle it for good:\n  \
+                     quorate resolve {topic} {key}{record_key}"
+                );
+                (format!("{place} has not seen this key as of {}", show_instant(as_of.0)), advice)
+            }
+            KeyOutcome::Voided { .. } => {
+                let advice =
+                    "Copies that are still on their way are refused (KEY_VOID). If the message is still\nwanted, \
+                              send it under a new idempotency key.";
+                (format!("{place} does not have it and never will"), advice.to_owned())
+            }
+            KeyOutcome::OutsideWindow { remembers_since, .. } => {
+                let advice = format!(
+                    "An older copy may be in the log. If you know a time before the message was first\nsent, add it: \
+                     --created-at 3h. Else look for the message:\n  quorate consume {topic} --partition {} --format \
+                     '%T %i %v' --until end",
+                    outcome.partition().get()
+                );
+                (format!("{place} remembers keys since {} only", show_instant(remembers_since.0)), advice)
+            }
+            KeyOutcome::Indeterminate { why, .. } => {
+                let advice = format!(
+                    "{} ({})\nThe message may be in or not. `quorate why {place}` says what the partition waits for; \
+                     then ask again.",
+                    why.what,
+                    why.reason.as_str_name()
+                );
+                (format!("{place} did not answer in time"), advice)
+            }
+        }
+    }
+}
+
+/// A word of a command that is to be copied into a shell.
+fn in_shell(word: &str) -> Cow<'_, str> {
+    // No argument of this command could hold the one byte that cannot be quoted.
+    shlex::try_quote(word).unwrap_or(Cow::Borrowed(word))
+}
+
+/// The answer for a message that may lie in any of these partitions: where it is committed; else whoever cannot tell.
+fn weigh(found: KeyOutcome, others: Vec<KeyOutcome>) -> KeyOutcome {
+    let weight = |outcome: &KeyOutcome| match outcome {
+        KeyOutcome::Committed { .. } => 4,
+        KeyOutcome::Indeterminate { .. } => 3,
+        KeyOutcome::OutsideWindow { .. } => 2,
+        KeyOutcome::NotSeenYet { .. } => 1,
+        KeyOutcome::Voided { .. } => 0,
+    };
+    others.into_iter().fold(found, |best, other| if weight(&other) > weight(&best) { other } else { best })
+}
+
+/// As in the JSON output.
+fn word(outcome: &KeyOutcome) -> &'static str {
+    match outcome {
+        KeyOutcome::Committed { .. } => "committed",
+        KeyOutcome::NotSeenYet { .. } => "unknown",
+        KeyOutcome::Voided { .. } => "void",
+        KeyOutcome::OutsideWindow { .. } => "outside_window",
+        KeyOutcome::Indeterminate { .. } => "indeterminate",
+    }
+}
+
+fn exit(outcome: &KeyOutcome) -> Exit {
+    match outcome {
+        KeyOutcome::Committed { .. } | KeyOutcome::NotSeenYet { .. } | KeyOutcome::Voided { .. } => Exit::Ok,
+        KeyOutcome::OutsideWindow { .. } | KeyOutcome::Indeterminate { .. } => Exit::Undecided,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_client::{Offset, PartitionNo, Refusal};
+    use quorate_proto::refusal::Reason;
+
+    #[test]
+    fn a_key_can_be_copied_into_a_shell() {
+        assert_eq!([in_shell("pay-7"), in_shell("o'hara 7")], ["pay-7", "\"o'hara 7\""]);
+    }
+
+    #[test]
+    fn a_partition_that_cannot_tell_leaves_the_message_undecided() {
+        let partition = PartitionNo;
+        let unseen = |no| KeyOutcome::NotSeenYet { partition: partition(no), as_of: LogTime(5) };
+        let silent = KeyOutcome::Indeterminate {
+            partition: partition(2),
+            why: Refusal::new(Reason::Deadline, "no answer", "t/2", "ask again"),
+        };
+        let committed = KeyOutcome::Committed { partition: partition(3), offset: Offset(7), at: None };
+        let place = |found: &KeyOutcome| found.partition().get();
+        assert_eq!(place(&weigh(unseen(0), vec![unseen(1), silent.clone()])), 2);
+        assert_eq!(place(&weigh(unseen(0), vec![silent.clone(), committed])), 3);
+        assert_eq!(
+            place(&weigh(KeyOutcome::Voided { partition: partition(0) }, vec![unseen(1)])),
+            1,
+            "it may come there"
+        );
+        assert_eq!(exit(&weigh(KeyOutcome::Voided { partition: partition(0) }, vec![silent])), Exit::Undecided);
+    }
+}

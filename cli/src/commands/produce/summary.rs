@@ -1,0 +1,361 @@
+//! What became of the rows, and the verdict in one line.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use indicatif::ProgressBar;
+use quorate_chaos::measure::Latency;
+use quorate_client::{KeyOutcome, Reason, Receipt, SendError, Unresolved};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::support::error::{complain, Exit};
+use crate::support::output::Output;
+
+/// Print at most this many failures within [`BURST_TIME`].
+const BURST_MAX: usize = 10;
+const BURST_TIME: Duration = Duration::from_secs(1);
+/// Failures listed in the JSON summary, at most. The counts are complete.
+const LISTED: usize = 10_000;
+/// Ranges of first copies told; JSON holds all.
+const PLACES: usize = 6;
+/// Rows whose fate is asked for in the end; those beyond stay unresolved.
+const OPEN_MAX: usize = 16_384;
+
+/// A row that was not committed.
+#[derive(Debug, Serialize)]
+struct Failure {
+    line: u64,
+    /// None for a row that could not be made a message.
+    reason: Option<&'static str>,
+    what: String,
+}
+
+/// Counts of rows.
+#[derive(Debug, Default)]
+pub struct Tally {
+    rows: u64,
+    committed: u64,
+    duplicates: u64,
+    /// Settled by earlier runs of a named producer: in the log, or refused for good.
+    earlier: u64,
+    failed: u64,
+    unresolved: u64,
+    /// Some of them, to be asked for.
+    open: Vec<(u64, Arc<Unresolved>)>,
+    /// The producer sends nothing more, …
+    halted: bool,
+    /// … because another process has its name.
+    taken_over: bool,
+    latency: Latency,
+    took: Duration,
+    /// Rows that were not committed.
+    told: Vec<Failure>,
+    /// Offsets of the first copies of what was a duplicate, by partition, as ranges from first to last.
+    originals: BTreeMap<u32, BTreeMap<u64, u64>>,
+    last_line: u64,
+    /// Failures that were printed.
+    printed: u64,
+    /// Start of the current burst of failures, and their number.
+    burst: Option<(Instant, usize)>,
+    bar: Option<ProgressBar>,
+}
+
+impl Tally {
+    pub fn new(bar: ProgressBar) -> Self {
+        Self { bar: Some(bar), ..Self::default() }
+    }
+
+    /// A row was handed to the producer. Its outcome follows.
+    pub fn sent(&mut self, line: u64, bytes: usize) {
+        self.take(line);
+        if let Some(bar) = self.bar.as_ref().filter(|bar| !bar.is_hidden()) {
+            bar.inc(bytes as u64 + 1);
+            bar.set_message(format!("{} committed", self.committed));
+        }
+    }
+
+    /// A row failed without being sent.
+    pub fn not_sent(&mut self, line: u64, reason: Option<Reason>, why: &str) {
+        self.take(line);
+        self.failed += 1;
+        self.tell(line, reason, format!("not published: {why}"));
+    }
+
+    /// A row that an earlier run settled.
+    pub fn earlier(&mut self, line: u64) {
+        self.take(line);
+        self.earlier += 1;
+    }
+
+    fn take(&mut self, line: u64) {
+        self.rows += 1;
+        self.last_line = line;
+    }
+
+    /// The line on which the last counted row begins; 0 if there is none.
+    pub fn last_line(&self) -> u64 {
+        self.last_line
+    }
+
+    /// A row was given up, or another process took the producer over: no later one is sent.
+    pub fn halted(&self) -> bool {
+        self.halted
+    }
+
+    /// Another process took the producer over.
+    pub fn taken_over(&self) -> bool {
+        self.taken_over
+    }
+
+    /// The outcome of a published row.
+    pub fn outcome(&mut self, line: u64, took: Duration, outcome: Result<Receipt, SendError>) {
+        match outcome {
+            Ok(receipt) => {
+                self.committed += 1;
+                if let Some(original) = receipt.duplicate {
+                    self.duplicates += 1;
+                    self.original(receipt.partition.0, original.0);
+                }
+                self.latency.record(took);
+            }
+            Err(error) => {
+                self.taken_over |= error.reason() == Reason::ProducerFenced;
+                // The SDK goes on only after the log's verdict on a single record.
+                self.halted |= !matches!(
+                    error.reason(),
+                    Reason::KeyConflict | Reason::KeyVoid | Reason::KeyTooOld | Reason::Expired
+                );
+                if error.decisive() {
+                    self.failed += 1;
+                } else {
+                    self.unresolved += 1;
+                }
+                match error {
+                    // A row with an idempotency key can safely be published again, so it is not resolved here.
+                    SendError::Unresolved(record) if record.key().is_none() && self.open.len() < OPEN_MAX => {
+                        self.print(line, &format!("no answer; its outcome is looked up at the end: {record}"));
+                        self.open.push((line, record));
+                    }
+                    error if error.reason() == Reason::RefusedUnsafe => {
+                        let what = "not published: an earlier row was not acknowledged".to_owned();
+                        self.tell(line, Some(error.reason()), what);
+                    }
+                    error => self.tell(line, Some(error.reason()), error.to_string()),
+                }
+            }
+        }
+    }
+
+    /// Rows that got no answer, each with the way to find out what became of it; to be told by [`Self::settled`].
+    pub fn open(&mut self) -> Vec<(u64, Arc<Unresolved>)> {
+        std::mem::take(&mut self.open)
+    }
+
+    /// What became of a row that got no answer, as far as anybody can tell.
+    pub fn settled(&mut self, line: u64, record: &Unresolved, fate: Option<KeyOutcome>) {
+        match fate {
+            Some(KeyOutcome::Committed { .. }) => {
+                self.unresolved -= 1;
+                self.committed += 1;
+            }
+            Some(KeyOutcome::Voided { .. }) => {
+                self.unresolved -= 1;
+                self.failed += 1;
+                let what = format!("it is not in the log, and never will be; it had got no answer: {record}");
+                self.tell(line, Some(record.refusal.reason), what);
+            }
+            _ => self.tell(line, Some(record.refusal.reason), record.to_string()),
+        }
+    }
+
+    fn original(&mut self, partition: u32, offset: u64) {
+        let ranges = self.originals.entry(partition).or_default();
+        let last = ranges.remove(&(offset + 1)).unwrap_or(offset);
+        match ranges.range_mut(..=offset).next_back() {
+            Some((_, end)) if *end + 1 >= offset => *end = last.max(*end),
+            _ => _ = ranges.insert(offset, last),
+        }
+    }
+
+    /// Where the first copies of the duplicates stand: `1/0-41, 2/7`.
+    fn places(&self) -> Vec<String> {
+        let place = |(partition, (first, last)): (u32, (&u64, &u64))| {
+            if first == last {
+                format!("{partition}/{first}")
+            } else {
+                format!("{partition}/{first}-{last}")
+            }
+        };
+        let ranges = self.originals.iter().flat_map(|(p, ranges)| ranges.iter().map(|range| (*p, range)));
+        ranges.map(place).collect()
+    }
+
+    /// Prints a line about a row, unless many were printed just now. Returns whether it did.
+    fn print(&mut self, line: u64, what: &str) -> bool {
+        let burst = self.burst.take().filter(|(since, _)| since.elapsed() < BURST_TIME);
+        let (since, count) = burst.unwrap_or((Instant::now(), 0));
+        self.burst = Some((since, count + 1));
+        if count >= BURST_MAX {
+            return false;
+        }
+        let print = || complain(&format!("line {line}: {what}"));
+        self.bar.as_ref().map_or_else(print, |bar| bar.suspend(print));
+        true
+    }
+
+    /// Prints a failure at once, and keeps it for the JSON summary.
+    fn tell(&mut self, line: u64, reason: Option<Reason>, what: String) {
+        self.printed += u64::from(self.print(line, &what));
+        if self.told.len() < LISTED {
+            self.told.push(Failure { line, reason: reason.map(|reason| reason.as_str_name()), what });
+        }
+    }
+
+    /// The run is over.
+    pub fn ended(&mut self, took: Duration) {
+        self.took = took;
+        self.bar.take().inspect(ProgressBar::finish_and_clear);
+    }
+
+    /// 0 only if every row is committed; 3 if nothing failed for certain but some fates are unknown.
+    pub fn exit(&self) -> Exit {
+        match (self.failed, self.unresolved) {
+            (0, 0) => Exit::Ok,
+            (0, _) => Exit::Undecided,
+            _ => Exit::Error,
+        }
+    }
+
+    #[allow(clippy::cast_precision_loss)]
+    fn msgs_per_s(&self) -> f64 {
+        (self.committed as f64 / self.took.as_secs_f64().max(1e-6) * 10.0).round() / 10.0
+    }
+
+    /// Failures on standard error, the verdict on standard output. `stopped`: why not all of the input was read.
+    pub fn show(&mut self, stopped: Option<&str>, output: &Output) {
+        self.told.sort_by_key(|failure| failure.line);
+        let more = (self.failed + self.unresolved).saturating_sub(self.printed);
+        if more > 0 {
+            complain(&format!("… and {more} more"));
+        }
+        let latency = self.latency.summary();
+        if output.json {
+            output.json(&json!({
+                "schema": "quorate.produce.v1",
+                "rows": self.rows,
+                "committed": self.committed,
+                "duplicates": self.duplicates,
+                "earlier": self.earlier,
+                "originals": self.places(),
+                "failed": self.failed,
+                "unresolved": self.unresolved,
+                "failures": self.told,
+                "stopped": stopped,
+                "last_line": self.last_line,
+                "msgs_per_s": self.msgs_per_s(),
+                "latency_ms": {"p50": latency.p50, "p99": latency.p99, "p999": latency.p999, "max": latency.max},
+            }));
+        } else if !output.quiet {
+            let mut places = self.places();
+            if !places.is_empty() {
+                let more = places.len().saturating_sub(PLACES);
+                places.truncate(PLACES);
+                let more = if more > 0 { format!(" and {more} more ranges") } else { String::new() };
+                output.remark(&format!("first copies stand at {}{more}", places.join(", ")));
+            }
+            output.line(&self.line(latency.p99));
+        }
+        if let Some(why) = stopped {
+            complain(&format!("error: reading stopped: {why}; last line taken: {}", self.last_line));
+        }
+    }
+
+    fn line(&self, p99: f64) -> String {
+        let Self { rows, committed, duplicates, .. } = *self;
+        let mut text =
+            format!("{rows} rows, {committed} committed ({} new, {duplicates} duplicates)", committed - duplicates);
+        if self.earlier > 0 {
+            text.push_str(&format!(", {} settled by earlier runs", self.earlier));
+        }
+        if self.failed > 0 {
+            text.push_str(&format!(", {} failed", self.failed));
+        }
+        if self.unresolved > 0 {
+            text.push_str(&format!(", {} unresolved", self.unresolved));
+        }
+        text.push_str(&format!(", {} msgs/s, p99 {p99} ms", self.msgs_per_s()));
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_client::Refusal;
+
+    use super::*;
+
+    fn refused(maybe_applied: bool) -> SendError {
+        let refusal = Refusal::new(Reason::Busy, "a", "b", "c");
+        if maybe_applied {
+            let record = quorate_client::core::Unresolved {
+                refusal: refusal.of_unknown_fate(),
+                partition: quorate_client::PartitionNo(0),
+                producer: quorate_proto::ids::ProducerId::NONE,
+                epoch: quorate_proto::ids::ProducerEpoch(0),
+                sequence: quorate_proto::ids::Sequence(0),
+                idempotency_key: None,
+                key_created_at: quorate_client::LogTime(0),
+                admitted: quorate_proto::time::BootTime(0),
+                after: None,
+                named: false,
+                payload: quorate_proto::hash::PayloadHash::NONE,
+            };
+            SendError::Unresolved(std::sync::Arc::new(record.into()))
+        } else {
+            SendError::refused(refusal)
+        }
+    }
+
+    #[test]
+    fn only_a_run_with_every_row_committed_is_a_success() {
+        let mut tally = Tally::default();
+        assert_eq!(tally.exit(), Exit::Ok);
+        for line in 1..=3 {
+            tally.outcome(line, Duration::ZERO, Err(refused(true)));
+        }
+        assert_eq!(tally.exit(), Exit::Undecided);
+        let partition = quorate_client::PartitionNo(0);
+        let offset = quorate_client::Offset(7);
+        let open = tally.open();
+        tally.settled(1, &open[0].1, Some(KeyOutcome::Committed { partition, offset, at: None }));
+        tally.settled(2, &open[1].1, None);
+        assert_eq!((tally.exit(), tally.committed, tally.unresolved), (Exit::Undecided, 1, 2));
+        tally.settled(3, &open[2].1, Some(KeyOutcome::Voided { partition }));
+        assert_eq!((tally.exit(), tally.failed, tally.told.len()), (Exit::Error, 1, 2));
+        tally.outcome(2, Duration::ZERO, Err(refused(false)));
+        assert_eq!(tally.exit(), Exit::Error);
+    }
+
+    #[test]
+    fn a_malformed_row_is_a_failed_row() {
+        let mut tally = Tally::default();
+        tally.not_sent(7, None, "no column 3");
+        assert_eq!((tally.rows, tally.failed, tally.exit()), (1, 1, Exit::Error));
+        assert!(tally.line(0.0).starts_with("1 rows, 0 committed (0 new, 0 duplicates), 1 failed"));
+    }
+
+    #[test]
+    fn duplicates_are_shown_as_part_of_the_committed_rows() {
+        let tally = Tally { rows: 5, committed: 5, duplicates: 3, ..Tally::default() };
+        assert!(tally.line(0.0).starts_with("5 rows, 5 committed (2 new, 3 duplicates), "));
+    }
+
+    #[test]
+    fn first_copies_form_ranges_in_whatever_order_they_are_answered() {
+        let mut tally = Tally::default();
+        [2, 0, 7, 1, 1, 3].into_iter().for_each(|offset| tally.original(0, offset));
+        assert_eq!(tally.places(), ["0/0-3", "0/7"]);
+    }
+}

@@ -1,0 +1,225 @@
+//! The preview of a `topic alter` that deletes records or idempotency keys.
+//!
+//! The plan token guards against mistakes, not against an attacker: it is a hash that this client computes.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorate_client::{Client, LogTime, PartitionNo, Retention, RetentionChange, StartAt};
+use quorate_proto::hash::payload_hash;
+use quorate_proto::limits::KEY_WINDOW;
+use quorate_proto::v1::{PartitionDescription, TopicDescription};
+use serde_json::json;
+
+use crate::args::Global;
+use crate::support::error::{complain, Fail};
+use crate::support::output::Output;
+
+/// A token is valid for this many minutes. Records that expire within that time count as deleted by the change.
+const PLAN_MINUTES: i64 = 10;
+const MINUTE_MICROS: i64 = 60_000_000;
+/// After this time without an answer from a leader, assume the worst for its partition.
+const COUNT_LIMIT: Duration = Duration::from_secs(5);
+
+/// A requested change of one topic's retention.
+pub struct Change<'a> {
+    topic: &'a TopicDescription,
+    requested: RetentionChange,
+    before: Retention,
+    after: Retention,
+    /// Cluster time, in microseconds.
+    now: i64,
+}
+
+/// What a change deletes.
+#[derive(Default)]
+pub struct Loss {
+    /// Records that the topic holds.
+    stored: u64,
+    /// Those of them that are beyond the new limits.
+    records: u64,
+    /// Upper bound of the idempotency keys that are forgotten.
+    keys: u64,
+    /// Partitions that did not answer; all their reported records are counted.
+    unanswered: usize,
+}
+
+impl<'a> Change<'a> {
+    pub fn new(topic: &'a TopicDescription, requested: RetentionChange) -> Self {
+        let before = super::kept(topic);
+        let now = topic.partition.iter().map(|partition| partition.as_of_us).max().unwrap_or_default();
+        Self { topic, requested, before, after: requested.of(before), now }
+    }
+
+    /// `None` if the change deletes nothing, or if it is invalid and the observers will refuse it.
+    pub async fn loss(&self, client: &Client, global: &Global) -> Option<Loss> {
+        if self.after.validate().is_err() || (self.new_starts().is_empty() && !self.keeps_fewer_keys()) {
+            return None;
+        }
+        let limit = global.time_left().map_or(COUNT_LIMIT, |left| left.min(COUNT_LIMIT));
+        let count = |partition| async move {
+            let counted = tokio::time::timeout(limit, self.count(client, partition)).await;
+            counted.ok().flatten().unwrap_or_else(|| self.worst_case(partition))
+        };
+        let mut total = Loss::default();
+        for loss in join_all(self.topic.partition.iter().map(count)).await {
+            total.stored += loss.stored;
+            total.records += loss.records;
+            total.keys += loss.keys;
+            total.unanswered += loss.unanswered;
+        }
+        (total.records > 0 || total.keys > 0 || total.unanswered > 0).then_some(total)
+    }
+
+    /// Where the log begins under each limit that the change tightens.
+    fn new_starts(&self) -> Vec<StartAt> {
+        let age = self.after.age.filter(|age| self.before.age.is_none_or(|before| *age < before));
+        let bytes = self.after.bytes.filter(|bytes| self.before.bytes.is_none_or(|before| *bytes < before));
+        let by_age = age.map(|age| time_before(self.now + PLAN_MINUTES * MINUTE_MICROS, age));
+        by_age.into_iter().chain(bytes.map(StartAt::LastBytes)).collect()
+    }
+
+    fn keeps_fewer_keys(&self) -> bool {
+        self.after.keys_kept().least < self.before.keys_kept().least
+    }
+
+    /// Upper bound for a partition that has had `ever` records, `recent` of them within the key window.
+    fn keys_forgotten(&self, ever: u64, recent: u64) -> u64 {
+        let remembered = |retention: Retention| {
+            let kept = retention.keys_kept();
+            recent.clamp(kept.least.into(), kept.most.into()).min(ever)
+        };
+        remembered(self.before).saturating_sub(remembered(self.after))
+    }
+
+    async fn count(&self, client: &Client, partition: &PartitionDescription) -> Option<Loss> {
+        let offset = |at| async move {
+            let offset = client.list_offset(&self.topic.name, PartitionNo(partition.partition), at).await;
+            offset.ok().map(|offset| offset.get())
+        };
+        let first = offset(StartAt::Earliest).await?;
+        let mut kept_from = first;
+        for start in self.new_starts() {
+            kept_from = kept_from.max(offset(start).await?);
+        }
+        let window_from = offset(time_before(self.now, KEY_WINDOW)).await?;
+        let end = offset(StartAt::Latest).await?;
+        // If retention has deleted the start of the key window, any older record may belong to it.
+        let recent = if window_from > first { end.saturating_sub(window_from) } else { end };
+        let keys = self.keys_forgotten(end, recent);
+        Some(Loss { stored: end.saturating_sub(first), records: kept_from - first, keys, unanswered: 0 })
+    }
+
+    fn worst_case(&self, partition: &PartitionDescription) -> Loss {
+        let end = partition.high_watermark;
+        let stored = end.saturating_sub(partition.low_watermark);
+        let records = if self.new_starts().is_empty() { 0 } else { stored };
+        Loss { stored, records, keys: self.keys_forgotten(end, end).max(self.keys_forgotten(end, 0)), unanswered: 1 }
+    }
+
+    fn token(&self, minutes_ago: i64) -> String {
+        let minute = self.now / MINUTE_MICROS - minutes_ago;
+        let basis = format!("{:?} {:?} {minute}", self.before, self.after);
+        let hash = payload_hash(Some(&self.topic.topic_id), basis.as_bytes()).0;
+        format!("{:04X}-{:02X}", hash & 0xFFFF, (hash >> 16) & 0xFF)
+    }
+
+    /// Accepts only a token that a recent preview of the same change of the same topic printed.
+    pub fn check_token(&self, token: &str) -> Result<(), Fail> {
+        if (0..=PLAN_MINUTES).any(|minutes_ago| self.token(minutes_ago).eq_ignore_ascii_case(token)) {
+            return Ok(());
+        }
+        Err(Fail::plan_stale(format!(
+            "PLAN_STALE: plan {token} is for another change or older than {PLAN_MINUTES} min; {} was not changed; run \
+             the command without --plan for a new preview",
+            self.topic.name
+        )))
+    }
+
+    pub fn preview(&self, loss: &Loss, output: &Output) {
+        let (name, token, effect) = (&self.topic.name, self.token(0), self.effect(loss));
+        if output.json {
+            output.json(&json!({
+                "schema": "quorate.topic_alter.v1",
+                "done": false,
+                "plan": token,
+                "effect": effect,
+                "records_stored": loss.stored,
+                "records_deleted": loss.records,
+                "keys_forgotten": loss.keys,
+            }));
+        } else {
+            output.line(&format!("{name}: nothing was done yet. This is what would happen:"));
+            effect.iter().for_each(|line| output.item(line));
+            output.line(&format!("plan {token}, valid {PLAN_MINUTES} min. To execute it:"));
+            output.line(&format!("  quorate topic alter {name}{} --plan {token}", self.flags()));
+        }
+        complain(&format!("error: {name} was not changed: this change deletes data and needs --plan"));
+    }
+
+    fn effect(&self, loss: &Loss) -> Vec<String> {
+        let Loss { stored, records, keys, unanswered } = *loss;
+        let mut lines = vec![format!("Records are kept {} (now: {}).", self.after, self.before)];
+        if records > 0 {
+            let by_size = self.new_starts().iter().any(|start| matches!(start, StartAt::LastBytes(_)));
+            lines.push(format!(
+                "{}{records} records of {stored} are beyond that limit, now or within {PLAN_MINUTES} min. They are \
+                 deleted segment by segment and cannot be restored.",
+                if by_size { "About " } else { "" }
+            ));
+        }
+        if keys > 0 {
+            lines
+                .push(format!("Up to {keys} idempotency keys are forgotten: their duplicates are no longer detected."));
+        }
+        if unanswered > 0 {
+            lines.push(format!("{unanswered} partitions did not answer; all their reported records are counted."));
+        }
+        lines
+    }
+
+    /// The flags that request this change.
+    fn flags(&self) -> String {
+        let limit = |flag: &str, value: Option<String>| format!(" --{flag} {}", value.as_deref().unwrap_or("forever"));
+        let age =
+            self.requested.age.map(|age| limit("retention-age", age.map(|age| format!("{}s", age.as_secs_f64()))));
+        let bytes = self.requested.bytes.map(|bytes| limit("retention-bytes", bytes.map(|bytes| format!("{bytes}B"))));
+        let keys = self.requested.keys.map(|keys| format!(" --keys {keys}"));
+        [age, bytes, keys].into_iter().flatten().collect()
+    }
+}
+
+fn time_before(micros: i64, span: Duration) -> StartAt {
+    let span = i64::try_from(span.as_micros()).unwrap_or(i64::MAX);
+    StartAt::Time(LogTime(micros.saturating_sub(span).max(0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn topic(id: &'static str, minute: i64) -> TopicDescription {
+        let partition = vec![PartitionDescription { as_of_us: minute * MINUTE_MICROS, ..Default::default() }];
+        TopicDescription { topic_id: id.into(), partition, keys_min: 1_000_000, ..Default::default() }
+    }
+
+    #[test]
+    fn a_token_is_valid_for_one_change_of_one_topic_for_ten_minutes() {
+        let days = |days: u64| RetentionChange::from_numbers(Some(days * 86_400_000), None, None);
+        let token = Change::new(&topic("a", 100), days(7)).token(0);
+        let accepted = |topic, change| Change::new(&topic, change).check_token(&token).is_ok();
+        assert!(accepted(topic("a", 110), days(7)));
+        assert!(!accepted(topic("a", 111), days(7)));
+        assert!(!accepted(topic("a", 100), days(1)));
+        assert!(!accepted(topic("b", 100), days(7)));
+    }
+
+    #[test]
+    fn a_smaller_key_window_counts_the_keys_that_no_longer_fit() {
+        let topic = topic("a", 0);
+        let change = Change::new(&topic, RetentionChange::from_numbers(None, None, Some(10_000)));
+        assert_eq!(change.keys_forgotten(50_000, 50_000), 0);
+        assert_eq!(change.keys_forgotten(50_000, 0), 40_000);
+        assert_eq!(change.keys_forgotten(150_000, 150_000), 50_000);
+    }
+}

@@ -1,0 +1,244 @@
+//! `quorate topic`.
+
+mod alter;
+pub mod args;
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use quorate_client::{Admin, Reason, Retention, RetentionChange, TopicId};
+use quorate_proto::control::KeysKept;
+use quorate_proto::v1::{DeleteTopicResponse, ListTopicsResponse, TopicDescription};
+use serde_json::{json, Value};
+
+use crate::args::{Global, RetentionArgs, TopicVerb};
+use crate::support::connect::{client, within};
+use crate::support::error::{Exit, Fail};
+use crate::support::output::{size, Output};
+use crate::support::time::show_instant;
+
+use alter::Change;
+
+pub async fn run(verb: TopicVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+    let client = client(global).await?;
+    let admin = client.admin();
+    match verb {
+        TopicVerb::Create { topic, partitions, if_not_exists, retention } => {
+            let keep = changed(retention).of(Retention::default());
+            let call = async { Ok(admin.create_topic_keeping(&topic, partitions, keep).await?) };
+            match within(global, "topic create", call).await {
+                Err(failed) if if_not_exists && failed.is(Reason::AlreadyExists) => {
+                    let found =
+                        within(global, "topic create", async { Ok(admin.describe_topic(&topic).await?) }).await?;
+                    if found.partitions != partitions || changed(retention).of(kept(&found)) != kept(&found) {
+                        output.remark("warning: the topic has other settings than those given; it was not changed");
+                    }
+                    done(output, &found, &format!("{} exists, with {} partitions", found.name, found.partitions));
+                }
+                made => {
+                    let made = made?;
+                    done(output, &made, &format!("created {} with {} partitions", made.name, made.partitions));
+                    tell_keys(output, &made);
+                }
+            }
+        }
+        TopicVerb::Alter { topic, retention, plan } => {
+            let before = within(global, "topic alter", async { Ok(admin.describe_topic(&topic).await?) }).await?;
+            let change = Change::new(&before, changed(retention));
+            if let Some(token) = plan {
+                change.check_token(&token)?;
+            } else if let Some(loss) = change.loss(&client, global).await {
+                change.preview(&loss, output);
+                return Ok(Exit::Error.into());
+            }
+            let call = async { Ok(admin.alter_topic(&topic, changed(retention)).await?) };
+            let made = within(global, "topic alter", call).await?;
+            done(output, &made, &format!("{}: records are kept {}", made.name, kept(&made)));
+            tell_keys(output, &made);
+        }
+        TopicVerb::List { deleted } => list(&admin, deleted, global, output).await?,
+        TopicVerb::Describe { topic } => {
+            let call = async { Ok(admin.describe_topic(&topic).await?) };
+            let found = within(global, "topic describe", call).await?;
+            if output.json {
+                output.json(&described("quorate.topic.v1", &found));
+            } else {
+                show(output, &found);
+            }
+        }
+        TopicVerb::Delete { topic, plan } => {
+            let call = async { Ok(admin.delete_topic(&topic, plan.as_deref()).await?) };
+            let answer = within(global, "topic delete", call).await?;
+            deleted(output, &topic, &answer);
+        }
+        TopicVerb::Restore { topic, id } => {
+            let id = id.map(|text| {
+                let unreadable = || Fail::usage(format!("`{text}` is no topic id: see `topic list --deleted`"));
+                TopicId::from_hex(&text).ok_or_else(unreadable)
+            });
+            let id = id.transpose()?;
+            let call = async { Ok(admin.restore_topic(&topic, id).await?) };
+            let back = within(global, "topic restore", call).await?;
+            done(output, &back, &format!("{} is there again, with {} partitions", back.name, back.partitions));
+        }
+    }
+    Ok(Exit::Ok.into())
+}
+
+fn changed(args: RetentionArgs) -> RetentionChange {
+    RetentionChange {
+        age: args.retention_age.map(|bound| bound.0),
+        bytes: args.retention_bytes.map(|bound| bound.0),
+        keys: args.keys,
+    }
+}
+
+/// What the fewest and the most keys of a topic take of the node that holds most of its partitions, in bytes.
+struct KeysCost {
+    disk: [u64; 2],
+    memory: [u64; 2],
+}
+
+impl KeysCost {
+    fn of(topic: &TopicDescription) -> Self {
+        let KeysKept { least, most } = KeysKept::at_least(topic.keys_min);
+        let mut held = BTreeMap::<&str, u64>::new();
+        for replica in topic.partition.iter().flat_map(|partition| &partition.replicas) {
+            *held.entry(&replica.node_name).or_default() += 1;
+        }
+        let held = held.into_values().max().unwrap_or_default();
+        let keys = [least, most].map(|each| held * u64::from(each));
+        Self { disk: keys.map(KeysKept::disk_bytes), memory: keys.map(|keys| KeysKept::memory_bytes(keys, held)) }
+    }
+}
+
+/// How many keys are remembered, and what that costs.
+fn tell_keys(output: &Output, topic: &TopicDescription) {
+    if output.json || output.quiet || topic.keys_min == 0 {
+        return;
+    }
+    let (KeysKept { least, most }, cost) = (KeysKept::at_least(topic.keys_min), KeysCost::of(topic));
+    let [disk, memory] = [cost.disk, cost.memory].map(|bytes| bytes.map(size).join(" to "));
+    output.line(&format!("idempotency keys: those of 24 h, {least} to {most} of each partition;"));
+    output.line(&format!("  {disk} of disk and {memory} of memory on a node,"));
+    output.line("  within its `node_keys_max`");
+}
+
+fn done(output: &Output, topic: &TopicDescription, line: &str) {
+    if output.json {
+        output.json(&described("quorate.topic.v1", topic));
+    } else if !output.quiet {
+        output.line(line);
+    }
+}
+
+fn deleted(output: &Output, topic: &str, answer: &DeleteTopicResponse) {
+    if output.json {
+        output.json(&json!({
+            "schema": "quorate.topic_delete.v1",
+            "done": answer.done,
+            "plan": answer.plan,
+            "effect": answer.effect,
+        }));
+    } else if answer.done {
+        output.line(&format!("{topic} is deleted, and that is audited (`quorate audit show`)."));
+        output.line("Until its data go (`quorate topic list --deleted`) it can be restored:");
+        output.line(&format!("  quorate topic restore {topic}"));
+    } else {
+        output.line(&format!("{topic}: nothing was done yet. This is what would happen:"));
+        answer.effect.iter().for_each(|line| output.item(line));
+        output.line(&format!("plan {}, valid 10 min. To execute it:", answer.plan));
+        output.line(&format!("  quorate topic delete {topic} --plan {}", answer.plan));
+    }
+}
+
+async fn list(admin: &Admin, deleted: bool, global: &Global, output: &Output) -> Result<(), Fail> {
+    let call = async {
+        let list = if deleted { admin.list_deleted_topics().await } else { admin.list_topics().await };
+        Ok(list?)
+    };
+    let ListTopicsResponse { directory_version, topics } = within(global, "topic list", call).await?;
+    if output.json {
+        let topics: Vec<Value> = topics.iter().map(summary).collect();
+        let schema = "quorate.topics.v1";
+        output.json(&json!({ "schema": schema, "directory_version": directory_version, "topics": topics }));
+    } else if deleted {
+        let row = |t: &TopicDescription| {
+            let hours = t.restorable_ms.div_ceil(3_600_000);
+            vec![t.name.clone(), id(t).to_string(), show_instant(t.deleted_at_us), format!("{hours} h")]
+        };
+        output.table(&["topic", "id", "deleted", "left"], topics.iter().map(row).collect(), &[3]);
+    } else {
+        let row = |t: &TopicDescription| {
+            vec![t.name.clone(), t.partitions.to_string(), led(t), show_instant(t.created_at_us)]
+        };
+        output.table(&["topic", "partitions", "led", "created"], topics.iter().map(row).collect(), &[1, 2]);
+    }
+    Ok(())
+}
+
+/// Partitions with a leader.
+fn led(topic: &TopicDescription) -> String {
+    topic.partition.iter().filter(|p| p.leader_node != 0).count().to_string()
+}
+
+fn id(topic: &TopicDescription) -> TopicId {
+    TopicId::from_slice(&topic.topic_id).unwrap_or_default()
+}
+
+fn kept(topic: &TopicDescription) -> Retention {
+    Retention::from_numbers(topic.retention_age_ms, topic.retention_bytes, topic.keys_min)
+}
+
+fn summary(topic: &TopicDescription) -> Value {
+    let mut value = json!({
+        "topic": topic.name,
+        "topic_id": id(topic).to_string(),
+        "partitions": topic.partitions,
+        "created_at_us": topic.created_at_us,
+        "retention_age_ms": (topic.retention_age_ms != 0).then_some(topic.retention_age_ms),
+        "retention_bytes": (topic.retention_bytes != 0).then_some(topic.retention_bytes),
+        "keys_min": topic.keys_min,
+    });
+    if topic.deleted_at_us != 0 {
+        value["deleted_at_us"] = topic.deleted_at_us.into();
+        value["restorable_ms"] = topic.restorable_ms.into();
+    }
+    value
+}
+
+fn described(schema: &str, topic: &TopicDescription) -> Value {
+    let mut value = summary(topic);
+    value["schema"] = schema.into();
+    value["directory_version"] = topic.directory_version.into();
+    let cost = KeysCost::of(topic);
+    value["keys_max"] = KeysKept::at_least(topic.keys_min).most.into();
+    for (name, [least, most]) in [("keys_disk_bytes", cost.disk), ("keys_memory_bytes", cost.memory)] {
+        value[name] = json!({ "least": least, "most": most });
+    }
+    value["partition"] = topic.partition.iter().map(crate::commands::partition::value).collect();
+    value
+}
+
+fn show(output: &Output, topic: &TopicDescription) {
+    let (name, count) = (&topic.name, topic.partitions);
+    output.line(&format!("{name}: {count} partitions, created {}", show_instant(topic.created_at_us)));
+    output.line(&format!("records are kept {}", kept(topic)));
+    tell_keys(output, topic);
+    let oldest = topic.partition.iter().filter(|p| p.oldest_record_us != 0).min_by_key(|p| p.oldest_record_us);
+    if let Some(p) = oldest {
+        let (when, offset) = (show_instant(p.oldest_record_us), p.low_watermark);
+        output.line(&format!("oldest record {when}, at offset {offset} of partition {}", p.partition));
+    }
+    let rows = topic.partition.iter().map(|p| {
+        let replicas: Vec<String> = p.replicas.iter().map(|r| format!("{}={}", r.node_name, r.state)).collect();
+        vec![
+            p.partition.to_string(),
+            crate::commands::partition::leader(p),
+            p.epoch.to_string(),
+            p.high_watermark.to_string(),
+            replicas.join(" "),
+        ]
+    });
+    output.table(&["partition", "leader", "epoch", "end", "replicas"], rows.collect(), &[0, 2, 3]);
+}

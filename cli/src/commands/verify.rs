@@ -1,0 +1,307 @@
+//! `quorate verify`: do the replicas hold the same records, does a directory hold what was stored?
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use quorate_chaos::verify::{verify, Difference, Member, Progress, Verdict};
+use quorate_proto::v1::PartitionDescription;
+use quorate_server::{check, CheckedDir, CheckedPartition};
+use serde_json::{json, Value};
+
+use crate::args::{Global, VerifyArgs};
+use crate::commands::partition::topic_or_partition;
+use crate::support::connect::{client, within};
+use crate::support::error::{Exit, Fail};
+use crate::support::output::{size, Output};
+
+const SHOW_EVERY: Duration = Duration::from_millis(250);
+
+pub async fn online(args: VerifyArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+    let client = client(global).await?;
+    let topics = within(global, "verify", async { Ok(client.admin().list_topics().await?.topics) }).await?;
+    let all: Vec<PartitionDescription> = topics.into_iter().flat_map(|topic| topic.partition).collect();
+    let chosen = choose(all, &args.what)?;
+    let progress = Progress::default();
+    let work = async {
+        let mut verdicts = Vec::with_capacity(chosen.len());
+        for (n, partition) in chosen.iter().enumerate() {
+            let place = format!("{}/{} ({} of {})", partition.topic, partition.partition, n + 1, chosen.len());
+            let one = verify(&client, partition, args.rate << 20, &progress);
+            verdicts.push(watched(one, &place, &progress, output).await?);
+        }
+        Ok::<_, Fail>(verdicts)
+    };
+    let verdicts = match global.timeout {
+        Some(limit) => tokio::time::timeout(global.time_left().unwrap_or(limit), work).await.unwrap_or_else(|_| {
+            Err(Fail::deadline(format!("verify: not done within {limit:?}; name fewer partitions, or give it longer")))
+        }),
+        None => work.await,
+    };
+    output.progress("");
+    let verdicts = verdicts?;
+    if output.json {
+        output.json(&json!({
+            "schema": "quorate.verify.v1",
+            "identical": verdicts.iter().all(|v| v.differences.is_empty() && v.is_complete()),
+            "partitions": verdicts.iter().map(value).collect::<Vec<_>>(),
+        }));
+    } else {
+        show(&verdicts, progress.get().0, output);
+    }
+    Ok(if verdicts.iter().any(|verdict| !verdict.differences.is_empty()) {
+        Exit::Verification.into()
+    } else if verdicts.iter().all(Verdict::is_complete) {
+        Exit::Ok.into()
+    } else {
+        Exit::Unhealthy.into()
+    })
+}
+
+/// The partitions that were named, in order; all if none was.
+fn choose(all: Vec<PartitionDescription>, named: &[String]) -> Result<Vec<PartitionDescription>, Fail> {
+    if named.is_empty() {
+        return Ok(all);
+    }
+    let mut chosen = Vec::new();
+    for name in named {
+        let full = |topic: &str| if topic.contains('/') { topic.to_owned() } else { format!("default/{topic}") };
+        let (topic, number) = topic_or_partition(name, |topic| all.iter().any(|p| full(&p.topic) == full(topic)))?;
+        let is_named =
+            |p: &&PartitionDescription| full(&p.topic) == full(&topic) && number.is_none_or(|n| p.partition == n);
+        let before = chosen.len();
+        chosen.extend(all.iter().filter(is_named).cloned());
+        if chosen.len() == before {
+            return Err(Fail::usage(format!("there is no topic or partition `{name}` (`quorate topic list`)")));
+        }
+    }
+    Ok(chosen)
+}
+
+/// Shows how far it is while it runs.
+async fn watched(
+    work: impl std::future::Future<Output = Result<Verdict, quorate_chaos::Error>>,
+    place: &str,
+    progress: &Progress,
+    output: &Output,
+) -> Result<Verdict, Fail> {
+    tokio::pin!(work);
+    loop {
+        tokio::select! {
+            done = &mut work => return Ok(done?),
+            () = tokio::time::sleep(SHOW_EVERY) => {
+                let (read, total) = progress.get();
+                output.progress(&format!("{place}: {} of {} read", size(read), size(total)));
+            }
+        }
+    }
+}
+
+fn value(verdict: &Verdict) -> Value {
+    let compared = verdict.compared();
+    json!({
+        "topic": verdict.topic,
+        "partition": verdict.partition,
+        "group_id": verdict.group,
+        "from_offset": verdict.from,
+        "to_offset": verdict.to,
+        "compared_to": compared.as_ref().map(|(offset, _)| offset),
+        "digest": compared.map(|(_, digest)| hex(&digest)),
+        "complete": verdict.is_complete(),
+        "replicas": verdict.members.iter().map(member).collect::<Vec<_>>(),
+        "differences": verdict.differences.iter().map(difference).collect::<Vec<_>>(),
+    })
+}
+
+fn member(member: &Member) -> Value {
+    let told = member.told.as_ref().ok();
+    json!({
+        "node": member.node,
+        "replica": member.replica,
+        "disk_id": told.map(|told| &told.identity.disk_id),
+        "end_offset": told.map(|told| told.identity.end_offset),
+        "digest": told.and_then(|told| told.digests.last_key_value()).map(|(_, digest)| hex(digest)),
+        "bytes_read": told.map(|told| told.read),
+        "read_at_us": told.map(|told| told.read_at_us),
+        "error": member.told.as_ref().err(),
+    })
+}
+
+fn difference(difference: &Difference) -> Value {
+    json!({
+        "from_offset": difference.from,
+        "to_offset": difference.to,
+        "nodes": difference.nodes,
+        "what": difference.what,
+    })
+}
+
+fn show(verdicts: &[Verdict], read: u64, output: &Output) {
+    let rows = verdicts.iter().map(|verdict| {
+        let answered = verdict.members.iter().filter(|member| member.told.is_ok()).count();
+        let result = match (verdict.differences.is_empty(), verdict.is_complete()) {
+            (false, _) => "DIFFERENT",
+            (true, true) => "identical",
+            (true, false) => "not all compared",
+        };
+        vec![
+            format!("{}/{}", verdict.topic, verdict.partition),
+            range(verdict.from, verdict.to),
+            format!("{answered} of {}", verdict.members.len()),
+            result.to_owned(),
+        ]
+    });
+    output.table(&["partition", "offsets", "replicas", "result"], rows.collect(), &[]);
+    for verdict in verdicts {
+        let place = format!("{}/{}", verdict.topic, verdict.partition);
+        for found in &verdict.differences {
+            output.line(&format!("{place}, offsets {}, {}:", range(found.from, found.to), found.nodes.join(" and ")));
+            output.item(&found.what);
+        }
+        for member in &verdict.members {
+            match &member.told {
+                Ok(told) if told.identity.end_offset < verdict.to => {
+                    output.line(&format!("{place}: {} has come to offset {}", member.node, told.identity.end_offset));
+                }
+                Ok(_) => {}
+                Err(why) => output.line(&format!("{place}: {} did not answer: {why}", member.node)),
+            }
+        }
+    }
+    let differences: usize = verdicts.iter().map(|verdict| verdict.differences.len()).sum();
+    output.line(&format!("{} read back from the disks, {differences} differences", size(read)));
+}
+
+/// `quorate verify --data-dir`.
+pub fn offline(dir: &Path, wal: Option<&Path>, output: &Output) -> Result<ExitCode, Fail> {
+    let wal = wal.map_or_else(|| dir.join("wal"), Path::to_owned);
+    if dir.join("partitions").is_dir() && !wal.is_dir() {
+        return Err(Fail::usage(format!(
+            "there is no write-ahead log at {}; if the node's configuration sets wal_dir, name it with --wal-dir DIR",
+            wal.display()
+        )));
+    }
+    let mut shown = Instant::now();
+    let checked = check(dir, &wal, &mut |read, total| {
+        if shown.elapsed() >= SHOW_EVERY {
+            shown = Instant::now();
+            output.progress(&format!("{} of {} read", size(read), size(total)));
+        }
+    });
+    output.progress("");
+    let checked = checked.map_err(|error| Fail::error(error.to_string()))?;
+    if output.json {
+        output.json(&directory(&checked));
+    } else {
+        show_directory(&checked, output);
+    }
+    if !checked.unchecked.is_empty() {
+        let wal = wal.display();
+        output.remark(&format!("The log was read from {wal}. If the node's wal_dir is elsewhere, use --wal-dir DIR."));
+    }
+    Ok(if checked.is_sound() { Exit::Ok.into() } else { Exit::Verification.into() })
+}
+
+fn directory(checked: &CheckedDir) -> Value {
+    let partition = |p: &CheckedPartition| {
+        let fault = |fault: &quorate_server::storage::Fault| json!({ "from_offset": fault.from.get(), "to_offset": fault.to.get(), "what": fault.what });
+        json!({
+            "topic": p.topic,
+            "partition": p.partition,
+            "group_id": p.group.get(),
+            "replica": p.replica.get(),
+            "from_offset": p.first.get(),
+            "to_offset": p.end.get(),
+            "records_in_log": p.logged,
+            "digest": p.digest,
+            "differences": p.faults.iter().map(fault).collect::<Vec<_>>(),
+        })
+    };
+    json!({
+        "schema": "quorate.verify_directory.v1",
+        "sound": checked.is_sound(),
+        "cluster_id": checked.identity.cluster.to_string(),
+        "node": checked.identity.node.get(),
+        "disk_id": checked.identity.disk.to_string(),
+        "faults": checked.faults,
+        "remarks": checked.remarks,
+        "unchecked": checked.unchecked.iter().map(|group| group.get()).collect::<Vec<_>>(),
+        "partitions": checked.partitions.iter().map(partition).collect::<Vec<_>>(),
+    })
+}
+
+fn show_directory(checked: &CheckedDir, output: &Output) {
+    let identity = &checked.identity;
+    output.line(&format!("data directory of {} in cluster {}", identity.node, identity.cluster));
+    let rows = checked.partitions.iter().map(|p| {
+        let result = if p.faults.is_empty() { "sound" } else { "DAMAGED" };
+        let name = format!("{}/{}", p.topic, p.partition);
+        let files = range(p.first.get(), p.end.get());
+        vec![name, p.replica.get().to_string(), files, p.logged.to_string(), result.to_owned()]
+    });
+    output.table(
+        &["partition", "replica", "offsets in its files", "newer, in its log", "result"],
+        rows.collect(),
+        &[1, 3],
+    );
+    if checked.partitions.iter().any(|p| p.logged > 0) {
+        output
+            .line("In its log records count as they were sent, repeats too; the next start writes them to the files.");
+    }
+    for p in &checked.partitions {
+        for fault in &p.faults {
+            output.line(&format!("{}/{}, offsets {}:", p.topic, p.partition, range(fault.from.get(), fault.to.get())));
+            output.item(&fault.what);
+        }
+    }
+    checked.faults.iter().for_each(|fault| output.line(&format!("DAMAGED: {fault}")));
+    for group in &checked.unchecked {
+        output.line(&format!("not checked: the files of {group}, of which the log says nothing"));
+    }
+    checked.remarks.iter().for_each(|remark| output.line(remark));
+}
+
+/// Offsets as people count them: both ends belong to it.
+fn range(from: u64, to: u64) -> String {
+    match to.saturating_sub(from) {
+        0 => "none".to_owned(),
+        1 => from.to_string(),
+        _ => format!("{from}-{}", to - 1),
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_topic_is_all_of_its_partitions_and_unknown_names_are_refused() {
+        let partition =
+            |topic: &str, partition| PartitionDescription { topic: topic.into(), partition, ..Default::default() };
+        let all = vec![partition("default/a", 0), partition("default/a", 1), partition("bank/a", 0)];
+        let chosen = |named: &[&str]| {
+            let named: Vec<String> = named.iter().map(|name| (*name).to_owned()).collect();
+            Some(
+                choose(all.clone(), &named)
+                    .ok()?
+                    .iter()
+                    .map(|p| format!("{}/{}", p.topic, p.partition))
+                    .collect::<Vec<_>>(),
+            )
+        };
+        assert_eq!(chosen(&[]).map(|c| c.len()), Some(3));
+        assert_eq!(chosen(&["a"]), Some(vec!["default/a/0".to_owned(), "default/a/1".to_owned()]));
+        assert_eq!(chosen(&["a/1", "bank/a"]), Some(vec!["default/a/1".to_owned(), "bank/a/0".to_owned()]));
+        assert_eq!(chosen(&["b"]), None);
+        assert_eq!(chosen(&["a/7"]), None);
+    }
+
+    #[test]
+    fn ranges_are_shown_with_both_ends() {
+        assert_eq!([range(3, 3), range(3, 4), range(3, 7)], ["none", "3", "3-6"]);
+    }
+}

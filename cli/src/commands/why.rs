@@ -1,0 +1,184 @@
+//! `quorate why`: what a partition is doing, in words.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use quorate_client::{PartitionNo, Reason};
+use quorate_proto::time::spoken;
+use quorate_proto::v1::{ExplainResponse, Explanation, Remark};
+use serde_json::{json, Value};
+
+use crate::args::{Global, WhyArgs};
+use crate::commands::partition::topic_or_partition;
+use crate::support::connect::{client, within};
+use crate::support::error::{Exit, Fail};
+use crate::support::output::Output;
+use crate::support::time::show_instant;
+
+/// Partitions in one state of which so many different things are to be said are told with the words of one.
+const APART: usize = 4;
+/// The page for what no observer can say.
+const NO_OBSERVER: &str =
+    "no observer answers: leaders stop serving when their leases end, within 8 s, and nobody is elected. \
+                           Start the observers, then ask again: docs/runbooks/observers-lost.md";
+
+pub async fn run(args: WhyArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+    let client = match client(global).await {
+        Ok(client) => client,
+        Err(failed) if failed.is(Reason::Unreachable) => return Err(failed.with(NO_OBSERVER)),
+        Err(failed) => return Err(failed),
+    };
+    let exists = |topic: &str| client.partitions(topic).is_some();
+    let (topic, number) = args.partition.map(|text| topic_or_partition(&text, exists)).transpose()?.unzip();
+    let (admin, number) = (client.admin(), number.flatten());
+    let call = async { Ok(admin.explain(topic.as_deref(), number.map(PartitionNo)).await?) };
+    let answer = within(global, "why", call).await?;
+    if output.json {
+        output.json(&value(&answer));
+    } else {
+        show(&answer, number.is_some(), output);
+    }
+    Ok(if all_is_served(&answer) { Exit::Ok } else { Exit::Unhealthy }.into())
+}
+
+fn all_is_served(answer: &ExplainResponse) -> bool {
+    answer.serving == answer.partitions && !answer.directory_lost && !knows_nothing(answer)
+}
+
+/// That there is no partition only the observers' leader can say: another one may just have started.
+fn knows_nothing(answer: &ExplainResponse) -> bool {
+    answer.partitions == 0 && !answer.authoritative
+}
+
+fn optional(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}
+
+fn remark(remark: &Remark) -> Value {
+    json!({ "text": remark.text, "runbook": optional(&remark.runbook) })
+}
+
+fn value(answer: &ExplainResponse) -> Value {
+    let one = |e: &Explanation| {
+        let remarks: Vec<Value> = e.remarks.iter().map(remark).collect();
+        json!({
+            "topic": e.topic,
+            "partition": e.partition,
+            "state": e.state,
+            "cause": optional(&e.cause),
+            "serving": e.serving,
+            "leader": optional(&e.leader),
+            "since_ms": (e.since_ms >= 0).then_some(e.since_ms),
+            "what": e.what,
+            "waits_for": e.waits_for,
+            "next": e.next,
+            "action": e.action,
+            "runbook": optional(&e.runbook),
+            "remarks": remarks,
+        })
+    };
+    json!({
+        "schema": "quorate.why.v1",
+        "partitions": answer.partitions,
+        "serving": answer.serving,
+        "remarks": answer.remarks.iter().map(remark).collect::<Vec<Value>>(),
+        "explanations": answer.explanations.iter().map(one).collect::<Vec<Value>>(),
+        "observer": answer.observer,
+        "authoritative": answer.authoritative,
+        "observers_have_majority": answer.observers_have_majority,
+        "directory_lost": answer.directory_lost,
+        "directory_version": answer.directory_version,
+        "as_of_us": answer.as_of_us,
+    })
+}
+
+fn show(answer: &ExplainResponse, one: bool, output: &Output) {
+    if one {
+        answer.explanations.iter().for_each(|explanation| show_one(explanation, output));
+    } else {
+        show_all(answer, output);
+    }
+    answer.remarks.iter().for_each(|remark| also(remark, output));
+    let source = if answer.authoritative {
+        format!("from {}, which leads the observers", answer.observer)
+    } else if answer.observers_have_majority {
+        format!("from {}, not the observers' leader", answer.observer)
+    } else {
+        format!("from {} alone (no majority)", answer.observer)
+    };
+    output.line(&format!("as of {}, {source}", show_instant(answer.as_of_us)));
+}
+
+/// Partitions in the same state together, with their words; of many different ones with the first.
+fn show_all(answer: &ExplainResponse, output: &Output) {
+    if answer.directory_lost {
+        output.line("Nothing is served: the observers lost their directory.");
+        return;
+    }
+    let (all, serving) = (answer.partitions, answer.serving);
+    output.line(&match (serving == all, answer.explanations.len()) {
+        _ if knows_nothing(answer) => "Nothing is known of any partition until an observer leads.".to_owned(),
+        (true, 0) if !answer.remarks.is_empty() => format!("All {all} partitions serve, but see below."),
+        (true, 0) => format!("All {all} partitions serve. Nothing to do."),
+        (true, left) => format!("All {all} partitions serve; {left} of them not with everything in order."),
+        (false, _) => format!("{} of {all} partitions are not served.", all - serving),
+    });
+    let mut groups: BTreeMap<(bool, &str, &str), Vec<&Explanation>> = BTreeMap::new();
+    for explanation in &answer.explanations {
+        let key = (explanation.serving, explanation.state.as_str(), explanation.cause.as_str());
+        groups.entry(key).or_default().push(explanation);
+    }
+    for group in groups.values() {
+        let mut alike: BTreeMap<(&str, &str, &str), Vec<&Explanation>> = BTreeMap::new();
+        for explanation in group {
+            let words = (explanation.what.as_str(), explanation.waits_for.as_str(), explanation.action.as_str());
+            alike.entry(words).or_default().push(explanation);
+        }
+        let alike = if alike.len() > APART { vec![group.clone()] } else { alike.into_values().collect() };
+        for group in alike {
+            output.line("");
+            group[1..].iter().for_each(|other| header(other, output));
+            show_one(group[0], output);
+        }
+    }
+    if !answer.explanations.is_empty() {
+        output.line("");
+    }
+}
+
+fn also(remark: &Remark, output: &Output) {
+    let page = if remark.runbook.is_empty() { String::new() } else { format!(" ({})", remark.runbook) };
+    output.paragraph("also", &format!("{}{page}", remark.text));
+}
+
+fn header(e: &Explanation, output: &Output) {
+    let cause = if e.cause.is_empty() { String::new() } else { format!(" ({})", e.cause.replace('_', " ")) };
+    let since = u64::try_from(e.since_ms)
+        .map_or_else(|_| String::new(), |ms| format!(", for {}", spoken(Duration::from_millis(ms))));
+    output.line(&format!("{}/{}: {}{cause}{since}", e.topic, e.partition, e.state.replace('_', " ")));
+}
+
+fn show_one(e: &Explanation, output: &Output) {
+    header(e, output);
+    output.paragraph("", &e.what);
+    output.paragraph("waits", &e.waits_for);
+    output.paragraph("next", &e.next);
+    output.paragraph("do", &e.action);
+    if !e.runbook.is_empty() {
+        output.paragraph("runbook", &e.runbook);
+    }
+    e.remarks.iter().for_each(|remark| also(remark, output));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_observer_that_knows_of_no_partition_is_believed_only_if_it_leads() {
+        for authoritative in [false, true] {
+            assert_eq!(all_is_served(&ExplainResponse { authoritative, ..ExplainResponse::default() }), authoritative);
+        }
+    }
+}

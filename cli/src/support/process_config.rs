@@ -1,0 +1,29 @@
+//! How the layers of a configuration are put together.
+
+use std::path::Path;
+
+use quorate_host::config::{ConfigError, Layers};
+
+use crate::support::error::Fail;
+
+/// Variables with the prefix of configuration keys that the tools read.
+const OTHER_VARIABLES: &[&str] = &["QUORATE_OBSERVERS"];
+
+/// `--set KEY=VALUE`.
+pub fn flags(set: &[String]) -> Result<Vec<(String, String)>, Fail> {
+    let parse = |text: &String| {
+        let pair = text.split_once('=').map(|(key, value)| (key.trim().to_owned(), value.to_owned()));
+        pair.ok_or_else(|| Fail::usage(format!("--set {text}: write KEY=VALUE")))
+    };
+    set.iter().map(parse).collect()
+}
+
+/// Flags over environment over file over defaults.
+pub fn layers<'a>(file: Option<&'a Path>, flags: &[(String, String)], optional_keys: &'a [&'a str]) -> Layers<'a> {
+    Layers { file, other_env: OTHER_VARIABLES, flags: flags.to_vec(), optional_keys, ..Layers::default() }
+}
+
+/// A configuration that cannot be loaded is a usage error.
+pub fn shown(error: ConfigError) -> Fail {
+    Fail::usage(error.to_string())
+}

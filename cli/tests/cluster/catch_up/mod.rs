@@ -1,0 +1,156 @@
+//! Catching up: a node that was away for longer than the others' logs reach back, and readers behind the tail; then retention,
+//! and a deleted topic.
+
+mod clock_jumps;
+mod retention;
+
+use std::time::{Duration, Instant};
+
+use quorate_chaos::cluster::process::Signal;
+use quorate_chaos::cluster::Cluster;
+use quorate_chaos::measure::metrics::sample;
+use serde_json::Value;
+
+use crate::common::{cluster, pipe, quorate, scrape, take_away};
+
+const LIMIT: Duration = Duration::from_secs(120);
+const TOPIC: &str = "away";
+/// More than a partition's checkpoint bound (8 MiB) and what is kept for followers (4 MiB) together.
+const MISSED: usize = 16_000;
+/// So long after its last word a follower may need all of the log (`served_from`).
+const KEPT_FOR: Duration = Duration::from_secs(60);
+const BEFORE: usize = 50;
+
+fn row(n: usize) -> String {
+    format!("{n:07},{}", "payment ".repeat(128))
+}
+
+fn publish(cluster: &Cluster, from: usize, to: usize) {
+    let rows: String = (from..to).map(|n| row(n) + "\n").collect();
+    let args = ["produce", TOPIC, "--format", "csv", "--key-field", "1", "--idempotency-field", "1"];
+    let mut command = cluster.command();
+    let done = pipe(command.args(args).args(["--output", "json"]), rows.as_bytes()).ok().json();
+    assert_eq!(done["committed"], to - from, "{done}");
+}
+
+fn describe(cluster: &Cluster) -> Value {
+    let done = quorate(cluster, &["partition", "describe", &format!("{TOPIC}/0"), "--output", "json"]);
+    serde_json::from_str(done.text().lines().last().unwrap_or_default()).unwrap_or(Value::Null)
+}
+
+fn until(cluster: &Cluster, what: &str, reached: impl Fn(&Value) -> bool) -> Value {
+    let started = Instant::now();
+    loop {
+        let now = describe(cluster);
+        if reached(&now) {
+            return now;
+        }
+        assert!(started.elapsed() < LIMIT, "{what}: never seen; now {now}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+fn replica(partition: &Value, id: u64) -> &Value {
+    let replicas = partition["replicas"].as_array().map(Vec::as_slice).unwrap_or_default();
+    replicas.iter().find(|r| r["node_id"] == id).unwrap_or(&Value::Null)
+}
+
+/// A target is refused for 30 s after its last fault (H1): the refusal says so, and passes.
+fn hand_over(cluster: &Cluster, to: &str) {
+    let started = Instant::now();
+    loop {
+        let args = ["leader", "handoff", &format!("{TOPIC}/0"), "--to", to, "--no-pin", "--output", "json"];
+        let done = quorate(cluster, &args);
+        if done.code() == 0 {
+            return;
+        }
+        let refused = done.json();
+        assert!(refused["error"]["message"].as_str().unwrap_or_default().contains("fault"), "{refused}");
+        assert!(started.elapsed() < LIMIT, "{refused}");
+        std::thread::sleep(Duration::from_millis(500));
+    }
+}
+
+#[test]
+fn a_node_that_missed_more_than_the_log_holds_catches_up_by_snapshot_and_leads_with_every_record() {
+    let mut cluster = cluster();
+    quorate(&cluster, &["topic", "create", TOPIC, "--partitions", "1"]).ok();
+    publish(&cluster, 0, BEFORE);
+    let led = until(&cluster, "a leader", |p| !p["leader"].is_null() && p["authoritative"] == true);
+    let away = (1..=3).find(|id| replica(&led, *id)["state"] == "follower").expect("two follow");
+    let name = format!("node-{away}");
+    take_away(&cluster, &[away]);
+    // For a minute the log is kept for one that was just heard.
+    std::thread::sleep(KEPT_FOR);
+    publish(&cluster, BEFORE, BEFORE + MISSED);
+    let behind = until(&cluster, "the node is missed", |p| replica(p, away)["state"] == "down");
+    assert!(!behind["leader"].is_null(), "two replicas go on: {behind}");
+
+    cluster.dev_pid().expect("runs").signal(Signal::CONT).expect("our child");
+    until(&cluster, "a healthy follower with everything", |p| {
+        let last = p["replicas"].as_array().into_iter().flatten().filter_map(|r| r["last_index"].as_u64()).max();
+        let back = replica(p, away);
+        back["state"] == "follower"
+            && back["lag"] == 0
+            && back["last_index"].as_u64() == last
+            && p["authoritative"] == true
+    });
+    let page = scrape(cluster.ports().node_metrics(away));
+    assert_eq!(sample(&page, "quorate_snapshots_installed_total"), Some(1.0), "not from the log: {page}");
+    let said = std::fs::read_to_string(cluster.files().log(&name)).unwrap_or_default();
+    assert!(said.contains("snapshot installed"), "the operator is told: {said}");
+
+    hand_over(&cluster, &name);
+    let now = until(&cluster, "it leads", |p| p["leader"] == name.as_str());
+    assert_eq!(replica(&now, away)["state"], "leader", "{now}");
+    let count = (BEFORE + MISSED).to_string();
+    let read = quorate(&cluster, &["consume", TOPIC, "--from", "earliest", "--count", &count, "--timeout", "60s"]).ok();
+    let mut rows: Vec<String> = read.text().lines().map(str::to_owned).collect();
+    rows.sort_unstable();
+    let wanted: Vec<String> = (0..BEFORE + MISSED).map(row).collect();
+    assert!(rows == wanted, "{} rows read, {} wanted, each once and byte for byte", rows.len(), wanted.len());
+    // The same cluster, and its 16 MB, serve what follows.
+    retention::old_records_go_and_their_keys_stay(&cluster);
+    retention::a_deleted_topic_never_meets_its_namesake_and_comes_back(&cluster);
+    retention::a_topic_remembers_as_many_keys_as_it_says(&cluster);
+    a_backlog_is_read_while_publishing_goes_on(&cluster);
+    all_replicas_hold_the_same(&cluster);
+    clock_jumps::mislead_the_observers(&mut cluster);
+    clock_jumps::steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(&cluster);
+    clock_jumps::records_go_by_age(&cluster);
+    clock_jumps::the_data_of_a_deleted_topic_go_after_their_time(&cluster);
+    clock_jumps::a_step_while_every_process_is_down_raises_the_alarm_too(&mut cluster);
+    clock_jumps::a_step_that_is_accepted_while_the_data_nodes_are_down_deletes_nothing(&mut cluster);
+}
+
+/// One of them came by snapshot, old records are gone, and what is left is the same on all three disks.
+fn all_replicas_hold_the_same(cluster: &Cluster) {
+    let found = quorate(cluster, &["verify", "--output", "json"]).ok().json();
+    assert_eq!((&found["schema"], &found["identical"]), (&"quorate.verify.v1".into(), &true.into()), "{found}");
+    let topic = format!("default/{TOPIC}");
+    let partition = found["partitions"].as_array().into_iter().flatten().find(|p| p["topic"] == topic.as_str());
+    let partition = partition.unwrap_or_else(|| panic!("{found}"));
+    assert!(partition["from_offset"].as_u64() > Some(0), "trimmed: {partition}");
+    assert_eq!(partition["compared_to"], partition["to_offset"], "{partition}");
+    for replica in partition["replicas"].as_array().expect("three") {
+        assert!(replica["digest"] == partition["digest"] && replica["bytes_read"].as_u64() > Some(0), "{partition}");
+    }
+}
+
+/// A backlog that has left the tail cache, read by several while publishing goes on.
+fn a_backlog_is_read_while_publishing_goes_on(cluster: &Cluster) {
+    let mut args = vec!["bench", "catch-up", "--backlog", "32MiB", "--readers", "3", "--rate", "300", "--seconds", "1"];
+    args.extend(["--output", "json"]);
+    let waits = |id| sample(&scrape(cluster.ports().node_metrics(id)), "quorate_catch_up_misses_total").unwrap_or(0.0);
+    let behind = || (1..=3).map(waits).sum::<f64>();
+    let before = behind();
+    let report = quorate(cluster, &args).ok().json();
+    for fault in ["lost", "duplicate", "reordered", "phantom", "corrupt", "unconfirmed"] {
+        assert_eq!(report["audit"][fault], 0, "{fault}: {report}");
+    }
+    for part in ["baseline_latency_ms", "latency_ms"] {
+        assert!(report[part]["p99"].as_f64() > Some(0.0), "{part}: {report}");
+    }
+    assert!(report["catch_up_mb_s"].as_f64() > Some(0.0), "{report}");
+    assert!(behind() > before, "from the segments, not from the tail cache: {report}");
+}
