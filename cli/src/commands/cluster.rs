@@ -2,15 +2,42 @@
 
 use std::process::ExitCode;
 
+use clap::Subcommand;
 use serde_json::json;
 
-use crate::args::Global;
 use crate::support::connect::{client, within};
 use crate::support::error::{Exit, Fail};
+use crate::support::options::Global;
 use crate::support::output::Output;
 use crate::support::time::show_instant;
 
-pub async fn finalize(global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+#[derive(Debug, Subcommand)]
+pub enum ClusterVerb {
+    /// Finish an upgrade by raising the feature level; this cannot be undone
+    #[command(after_help = "\
+Until then, the cluster writes nothing that the older version cannot read, so you can downgrade
+node by node. The command is refused while any node or observer runs the older version.")]
+    Finalize,
+    /// Accept a clock jump and resume retention
+    #[command(after_help = "\
+Cluster time is the median of the observers' wall clocks. After it jumps, nothing expires until you
+accept the new time. Existing records and keys then count as new, so the jump deletes nothing.
+Without --plan, this only shows the time and a plan token. Follow docs/runbooks/time-leap.md.")]
+    AcceptTime {
+        /// Execute the plan with this token
+        #[arg(long, value_name = "TOKEN")]
+        plan: Option<String>,
+    },
+}
+
+pub async fn run(verb: ClusterVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+    match verb {
+        ClusterVerb::Finalize => finalize(global, output).await,
+        ClusterVerb::AcceptTime { plan } => accept_time(plan.as_deref(), global, output).await,
+    }
+}
+
+async fn finalize(global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     let admin = client(global).await?.admin();
     let level = within(global, "cluster finalize", async { Ok(admin.finalize().await?) }).await?;
     if output.json {
@@ -21,7 +48,7 @@ pub async fn finalize(global: &Global, output: &Output) -> Result<ExitCode, Fail
     Ok(Exit::Ok.into())
 }
 
-pub async fn accept_time(plan: Option<&str>, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+async fn accept_time(plan: Option<&str>, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     let admin = client(global).await?.admin();
     let answer = within(global, "cluster accept-time", async { Ok(admin.accept_time(plan).await?) }).await?;
     let time = show_instant(answer.cluster_time_us);

@@ -2,13 +2,36 @@
 
 use std::process::ExitCode;
 
+use clap::{Args, Subcommand, ValueEnum};
 use quorate_host::config::Setting;
 use serde_json::{json, Value};
 
-use crate::args::{ConfigArgs, ConfigVerb, ProcessKind};
 use crate::support::error::{Exit, Fail};
 use crate::support::output::Output;
-use crate::support::process_config::{flags, shown};
+use crate::support::process_config::{flags, shown, ProcessArgs};
+
+#[derive(Debug, Subcommand)]
+pub enum ConfigVerb {
+    /// Print every effective value and its source
+    Show(ConfigArgs),
+    /// Validate a configuration
+    Lint(ConfigArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct ConfigArgs {
+    /// The kind of process
+    #[arg(value_enum)]
+    kind: ProcessKind,
+    #[command(flatten)]
+    process: ProcessArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum ProcessKind {
+    Server,
+    Observer,
+}
 
 pub fn run(verb: &ConfigVerb, output: &Output) -> Result<ExitCode, Fail> {
     let (ConfigVerb::Show(args) | ConfigVerb::Lint(args)) = verb;

@@ -3,13 +3,39 @@
 use std::process::ExitCode;
 use std::time::Instant;
 
+use clap::Subcommand;
 use quorate_client::PartitionNo;
 
-use crate::args::{Global, LeaderVerb};
 use crate::commands::partition;
 use crate::support::connect::{client, within};
 use crate::support::error::{Exit, Fail};
+use crate::support::options::Global;
 use crate::support::output::Output;
+
+#[derive(Debug, Subcommand)]
+pub enum LeaderVerb {
+    /// Move a partition's leadership to another replica, without failing any request
+    #[command(after_help = "\
+The leader is pinned to that node, and returns there after a failover, until `quorate leader unpin`.
+
+Example:
+  quorate leader handoff orders/0 --to node-2")]
+    Handoff {
+        /// Topic and partition number, as in orders/0
+        partition: String,
+        /// Name or ID of the data node
+        #[arg(long)]
+        to: String,
+        /// Move the leader once, without pinning it
+        #[arg(long)]
+        no_pin: bool,
+    },
+    /// Let the cluster choose a partition's leader again
+    Unpin {
+        /// Topic and partition number, as in orders/0
+        partition: String,
+    },
+}
 
 pub async fn run(verb: LeaderVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     let admin = client(global).await?.admin();

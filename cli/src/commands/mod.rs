@@ -1,19 +1,208 @@
-//! One module for each command.
+//! The command line: `quorate <noun> <verb>`. Each command has a module with its arguments and its handler.
+//!
+//! - Processes: `server`, `observer`, `config`. `quorate dev` is in [`crate::dev`].
+//! - Records: `produce`, `consume`, `outcome` (which also has `resolve`).
+//! - Administration: `topic`, `partition`, `node`, `leader`, `replica`, `task`, `cluster`, `audit`.
+//! - Diagnosis and testing: `why`, `slo`, `verify`, `chaos`, `bench`.
 
-pub mod bench;
-pub mod chaos;
-pub mod cluster;
-pub mod config;
-pub mod consume;
-pub mod leader;
-pub mod node;
+mod audit;
+mod bench;
+mod chaos;
+mod cluster;
+mod config;
+mod consume;
+mod leader;
+mod node;
 pub mod observer;
-pub mod outcome;
-pub mod partition;
-pub mod produce;
+mod outcome;
+mod partition;
+mod produce;
+mod replica;
 pub mod server;
-pub mod slo;
-pub mod task;
-pub mod topic;
-pub mod verify;
-pub mod why;
+mod slo;
+mod task;
+mod topic;
+mod verify;
+mod why;
+
+use std::future::Future;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{CommandFactory, Parser, Subcommand};
+use quorate_proto::address::check_address;
+
+use crate::dev;
+use crate::support::error::Fail;
+use crate::support::options::Global;
+use crate::support::output::Output;
+use crate::support::process_config::ProcessArgs;
+
+/// A replicated message log: majority-acknowledged, ordered, and deduplicated by idempotency key
+#[derive(Debug, Parser)]
+#[command(name = "quorate", version, propagate_version = true, arg_required_else_help = true)]
+#[command(after_help = "\
+Start here:
+  quorate dev
+  quorate produce orders --file orders.csv --format csv --key-field 3 \\
+    --idempotency-field '{3}:{line}'
+  quorate consume orders --from earliest --count 10
+
+Exit codes: 0 success, 1 error, 2 invalid usage, 3 outcome unknown, 10 unhealthy,
+11 objective missed, 12 verification failed.")]
+pub struct Cli {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    pub global: Global,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Start a cluster on this machine: three data nodes, three observers and the topic `orders`
+    Dev(dev::DevArgs),
+    /// Run a data node under its supervisor
+    Server(ProcessArgs),
+    /// Run an observer, or rebuild the observers' directory
+    Observer(observer::ObserverArgs),
+    /// Create, inspect, alter, delete and restore topics
+    #[command(subcommand)]
+    Topic(topic::args::TopicVerb),
+    /// Inspect a partition, or force its recovery
+    #[command(subcommand)]
+    Partition(partition::PartitionVerb),
+    /// List data nodes and observers, and drain data nodes
+    #[command(subcommand)]
+    Node(node::NodeVerb),
+    /// Move and pin partition leaders
+    #[command(subcommand)]
+    Leader(leader::LeaderVerb),
+    /// Replace and move replicas
+    #[command(subcommand)]
+    Replica(replica::ReplicaVerb),
+    /// Inspect, wait for and cancel replica changes
+    #[command(subcommand)]
+    Task(task::TaskVerb),
+    /// Show the audit log of dangerous operations
+    #[command(subcommand)]
+    Audit(audit::AuditVerb),
+    /// Publish the rows of a file or of standard input
+    Produce(produce::args::ProduceArgs),
+    /// Print the records of a topic
+    Consume(consume::args::ConsumeArgs),
+    /// Look up whether a record was committed, by its idempotency key
+    #[command(after_help = outcome::OUTCOME_HELP)]
+    Outcome(outcome::KeyArgs),
+    /// Decide a record's outcome permanently: committed or void
+    #[command(after_help = outcome::RESOLVE_HELP)]
+    Resolve(outcome::KeyArgs),
+    /// Manage the cluster
+    #[command(subcommand)]
+    Cluster(cluster::ClusterVerb),
+    /// Compare the replicas' data on disk, or check a stopped node's data directory
+    Verify(verify::VerifyArgs),
+    /// Explain why a partition is not served, and what to do
+    Why(why::WhyArgs),
+    /// Show failover durations by cause and by phase
+    Slo(slo::SloArgs),
+    /// Run chaos drills, and keep signed reports of them
+    Chaos(chaos::args::ChaosArgs),
+    /// Benchmark a cluster, and audit every record
+    Bench(bench::args::BenchArgs),
+    /// Show and check the configuration of a data node or an observer
+    #[command(subcommand)]
+    Config(config::ConfigVerb),
+    /// Print a shell completion script
+    #[command(alias = "completions", after_help = "Example:\n  source <(quorate completion bash)")]
+    Completion {
+        /// The shell to generate the script for
+        shell: clap_complete::Shell,
+    },
+}
+
+/// Runs the command, and returns its exit code.
+pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Fail> {
+    let global = &global;
+    // Data nodes and observers take their log settings and their observers from their configuration.
+    let is_node = matches!(command, Command::Server(_) | Command::Observer(observer::ObserverArgs { verb: None, .. }));
+    if let Some(filter) = global.client_log.as_ref().filter(|_| !is_node) {
+        quorate_host::telemetry::init_logs(&quorate_host::telemetry::LogTarget::Stderr, filter)
+            .map_err(|error| Fail::usage(error.to_string()))?;
+    }
+    if !is_node && !matches!(command, Command::Dev(_) | Command::Config(_) | Command::Completion { .. }) {
+        for address in &global.observers {
+            check_address(address)
+                .map_err(|fault| Fail::usage(format!("--observers or QUORATE_OBSERVERS: {fault}")))?;
+        }
+    }
+    match command {
+        Command::Dev(args) => block_on(dev::run(&args, output)),
+        Command::Server(args) => server::run(&args),
+        Command::Observer(args) => match args.verb {
+            None => observer::run(&args.process),
+            Some(observer::ObserverVerb::Rebuild { plan, .. }) => {
+                block_on(observer::rebuild(plan.as_deref(), global, output))
+            }
+        },
+        Command::Topic(command) => block_on(topic::run(command, global, output)),
+        Command::Partition(command) => block_on(partition::run(command, global, output)),
+        Command::Node(command) => block_on(node::run(command, global, output)),
+        Command::Leader(command) => block_on(leader::run(command, global, output)),
+        Command::Replica(command) => block_on(replica::run(command, global, output)),
+        Command::Task(command) => block_on(task::run(command, global, output)),
+        Command::Audit(audit::AuditVerb::Show) => block_on(audit::show(global, output)),
+        Command::Produce(args) => block_on(produce::run(args, global, output)),
+        Command::Consume(args) => block_on(consume::run(args, global, output)),
+        Command::Outcome(args) => block_on(outcome::outcome(args, global, output)),
+        Command::Resolve(args) => block_on(outcome::resolve(args, global, output)),
+        Command::Cluster(command) => block_on(cluster::run(command, global, output)),
+        Command::Verify(args) => match &args.data_dir {
+            Some(dir) => verify::offline(dir, args.wal_dir.as_deref(), output),
+            None => block_on(verify::online(args, global, output)),
+        },
+        Command::Why(args) => block_on(why::run(args, global, output)),
+        Command::Slo(args) => block_on(slo::run(args, global, output)),
+        Command::Chaos(args) => chaos::run(args, global, output),
+        Command::Bench(args) => block_on(bench::run(args, global, output)),
+        Command::Config(command) => config::run(&command, output),
+        Command::Completion { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "quorate", &mut script);
+            output.line(String::from_utf8_lossy(&script).trim_end());
+            Ok(ExitCode::SUCCESS)
+        }
+    }
+}
+
+/// Runs an asynchronous command on a new runtime.
+fn block_on(command: impl Future<Output = Result<ExitCode, Fail>>) -> Result<ExitCode, Fail> {
+    /// A DNS lookup cannot be cancelled, and must not delay the exit for longer than this.
+    const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .map_err(|e| Fail::error(format!("cannot start a runtime: {e}")))?;
+    let result = runtime.block_on(command);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::support::options::OutputForm;
+
+    #[test]
+    fn the_arguments_are_consistent() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn global_options_may_stand_behind_the_verb() {
+        let cli = Cli::try_parse_from(["quorate", "node", "list", "--output", "json", "--observers", "a:1,b:2"]);
+        let global = cli.expect("parses").global;
+        assert_eq!(global.output, OutputForm::Json);
+        assert_eq!(global.observers, ["a:1", "b:2"]);
+    }
+}

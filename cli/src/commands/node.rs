@@ -3,18 +3,39 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use clap::Subcommand;
 use quorate_client::Admin;
 use quorate_proto::v1::{ClientsOfVersion, NodeDescription};
 use serde_json::{json, Value};
 
-use crate::args::{Global, NodeVerb};
 use crate::support::connect::{client, within};
 use crate::support::error::{Exit, Fail};
+use crate::support::options::Global;
 use crate::support::output::Output;
-use crate::support::time::show_instant;
+use crate::support::time::{parse_span, show_instant};
 
 /// Leaders left are counted this often.
 const POLL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Subcommand)]
+pub enum NodeVerb {
+    /// List data nodes and observers
+    List,
+    /// Hand off all leaders of a data node, and give it no new ones
+    #[command(after_help = "Waits until the node leads no partition.\n\nExample:\n  quorate node drain node-1")]
+    Drain {
+        /// Name or ID of the data node
+        node: String,
+        /// Stop waiting after this time; the node stays drained
+        #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_span)]
+        within: Duration,
+    },
+    /// Let a drained node lead again
+    Undrain {
+        /// Name or ID of the data node
+        node: String,
+    },
+}
 
 pub async fn run(verb: NodeVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     let admin = client(global).await?.admin();

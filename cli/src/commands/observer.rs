@@ -3,19 +3,45 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use clap::{Args, Subcommand};
 use quorate_host::config::{load as load_layers, ConfigError, Effective};
 use quorate_observer::{run_observer, Ended, ObserverConfig};
 
 use serde_json::json;
 
-use crate::args::{Global, ProcessArgs};
 use crate::support::connect::{client, within};
 use crate::support::error::{complain, Exit, Fail};
+use crate::support::options::Global;
 use crate::support::output::Output;
-use crate::support::process_config::{flags, layers, shown};
+use crate::support::process_config::{flags, layers, shown, ProcessArgs};
 
 /// Keys that have no default.
 const OPTIONAL: &[&str] = &["metrics_listen", "log_file", "drill_wall_clock_file"];
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct ObserverArgs {
+    #[command(subcommand)]
+    pub verb: Option<ObserverVerb>,
+    #[command(flatten)]
+    pub process: ProcessArgs,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ObserverVerb {
+    /// Rebuild the directory from the data nodes after all observers have lost their disks
+    #[command(after_help = "\
+Without --plan, this only previews the effect and prints a plan token.
+Follow docs/runbooks/observers-rebuild.md.")]
+    Rebuild {
+        /// Use the copies of the directory that the data nodes keep
+        #[arg(long, required = true)]
+        from_nodes: bool,
+        /// Execute the plan with this token
+        #[arg(long, value_name = "TOKEN")]
+        plan: Option<String>,
+    },
+}
 
 pub fn run(args: &ProcessArgs) -> Result<ExitCode, Fail> {
     let config = effective(args.config.as_deref(), &flags(&args.set)?).map_err(shown)?.value;

@@ -4,20 +4,57 @@ use std::borrow::Cow;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use quorate_client::{Client, KeyLookup, KeyOutcome, LogTime};
 use quorate_proto::names::TopicName;
 use serde_json::{json, Value};
 
-use crate::args::{Global, KeyArgs};
 use crate::support::connect::{client, within};
 use crate::support::error::{Exit, Fail};
+use crate::support::options::Global;
 use crate::support::output::Output;
-use crate::support::time::show_instant;
+use crate::support::time::{parse_ago, show_instant};
 
 /// How long an answer is waited for without `--timeout`.
 const LIMIT: Duration = Duration::from_secs(15);
 /// Time limit for the partitions that the keys do not select.
 const ELSEWHERE: Duration = Duration::from_secs(3);
+
+pub const OUTCOME_HELP: &str = "\
+Changes nothing. The answer is one of:
+  committed       the record is in the log, once
+  unknown         not seen so far; it may still be in flight, and `quorate resolve` decides it
+  void            it was not committed, and never will be
+  outside_window  keys of that age are no longer kept (exit code 3)
+  indeterminate   the partition did not answer within --timeout (exit code 3)
+
+Examples:
+  quorate outcome payments payment-17 --key account-7
+  quorate outcome orders 2047:13 --key 2047 --output json";
+
+pub const RESOLVE_HELP: &str = "\
+If the record is not in the log, its idempotency key becomes void in every partition. Copies that
+are still in flight are then refused (KEY_VOID), so it is safe to publish it under a new key.
+The command is idempotent. The exit code is 3 if the outcome could not be decided.
+
+Examples:
+  quorate resolve payments payment-17 --key account-7
+  quorate resolve payments payment-17 --key account-7 --created-at 3h";
+
+#[derive(Debug, Args)]
+pub struct KeyArgs {
+    /// Topic: [namespace/]name
+    topic: String,
+    /// The record's idempotency key
+    idempotency_key: String,
+    /// Its record key, which selects the partition to ask first. The other partitions are asked too
+    #[arg(long, value_name = "RECORD_KEY")]
+    key: Option<String>,
+    /// A time before the record was first sent: 2026-01-31T09:30:00Z, or how long ago (3h). Needed only if the
+    /// partition has already evicted keys
+    #[arg(long, value_name = "TIME", value_parser = parse_ago)]
+    created_at: Option<i64>,
+}
 
 pub async fn outcome(args: KeyArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     let asked = Asked::new(args, global).await?;

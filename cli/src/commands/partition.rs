@@ -2,18 +2,46 @@
 
 use std::process::ExitCode;
 
+use clap::Subcommand;
 use quorate_client::PartitionNo;
-use quorate_proto::v1::{AuditRecord, PartitionDescription};
+use quorate_proto::v1::PartitionDescription;
 use serde_json::{json, Value};
 
-use crate::args::{Global, PartitionVerb};
 use crate::support::connect::{client, within};
 use crate::support::error::{Exit, Fail};
+use crate::support::options::Global;
 use crate::support::output::Output;
 use crate::support::time::show_instant;
 
-/// Audit records shown.
-const AUDITED: u32 = 100;
+#[derive(Debug, Subcommand)]
+pub enum PartitionVerb {
+    /// Show a partition's leader and replicas
+    #[command(
+        after_help = "The exit code is 10 if it has no leader.\n\nExample:\n  quorate partition describe orders/0"
+    )]
+    Describe {
+        /// Topic and partition number, as in orders/0
+        partition: String,
+    },
+    /// Last resort: recover a partition from one node's log, which may lose records
+    #[command(after_help = "\
+Without --plan, this only shows every known log, what would be lost, and a plan token.
+Read docs/runbooks/needs-operator.md first.
+
+Examples:
+  quorate partition break-glass orders/0 --node node-2
+  quorate partition break-glass orders/0 --node node-2 --plan 7F3A-92")]
+    BreakGlass {
+        /// Topic and partition number, as in orders/0
+        partition: String,
+        /// Name or ID of the node whose log becomes authoritative
+        #[arg(long)]
+        node: String,
+        /// Execute the plan with this token
+        #[arg(long, value_name = "TOKEN")]
+        plan: Option<String>,
+    },
+}
 
 pub async fn run(verb: PartitionVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     let partition = match verb {
@@ -66,36 +94,6 @@ async fn break_glass(
         }
         output.line(&format!("plan {}, valid 10 min. To execute it:", answer.plan));
         output.line(&format!("  quorate partition break-glass {partition} --node {node} --plan {}", answer.plan));
-    }
-    Ok(Exit::Ok.into())
-}
-
-/// `quorate audit show`.
-pub async fn audit(global: &Global, output: &Output) -> Result<ExitCode, Fail> {
-    let admin = client(global).await?.admin();
-    let records = within(global, "audit show", async { Ok(admin.list_audit(AUDITED).await?) }).await?;
-    if output.json {
-        let value = |r: &AuditRecord| {
-            json!({
-                "id": r.id,
-                "at_us": r.at_us,
-                "principal": r.principal,
-                "verb": r.verb,
-                "subject": r.subject,
-                "arguments": r.arguments,
-                "effect": r.effect,
-            })
-        };
-        let records: Vec<Value> = records.iter().map(value).collect();
-        output.json(&json!({ "schema": "quorate.audit.v1", "records": records }));
-    } else if records.is_empty() {
-        output.line("No operator did anything dangerous.");
-    } else {
-        for r in &records {
-            let when = show_instant(r.at_us);
-            output.line(&format!("{} {when} {} {} {} ({})", r.id, r.principal, r.verb, r.subject, r.arguments));
-            output.item(&r.effect);
-        }
     }
     Ok(Exit::Ok.into())
 }

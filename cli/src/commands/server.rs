@@ -7,9 +7,8 @@ use std::process::ExitCode;
 use quorate_host::config::{load as load_layers, ConfigError, Effective};
 use quorate_server::{run_node, run_supervisor, ChildCommand, ServerConfig, ServerError};
 
-use crate::args::ProcessArgs;
 use crate::support::error::{complain, Fail};
-use crate::support::process_config::{flags, layers, shown};
+use crate::support::process_config::{flags, layers, shown, ProcessArgs};
 
 /// Keys that have no default.
 pub const OPTIONAL: &[&str] = &["wal_dir", "advertise", "peer_advertise", "metrics_listen", "log_file"];

@@ -3,20 +3,38 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use quorate_chaos::measure::ms;
 use quorate_chaos::measure::slo::{is_false, summary, total, ByCause, Spread, Summary, HANDOFF};
 use quorate_proto::time::spoken;
 use quorate_proto::v1::Failover;
 use serde_json::{json, Value};
 
-use crate::args::{Global, SloArgs};
 use crate::support::connect::{client, within};
 use crate::support::error::{Exit, Fail};
+use crate::support::options::Global;
 use crate::support::output::Output;
-use crate::support::time::show_instant;
+use crate::support::time::{parse_span, show_instant};
 
 /// All that the observers keep.
 const ALL: u32 = 1_000;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+A failover counts as false if its permit was withdrawn, or if its cause was silence and the same
+process was heard from again. That is an upper bound: a process that was paused for 2 s looks the
+same. Planned handoffs do not count as failovers.
+
+Example:
+  quorate slo --since 24h --limit 3")]
+pub struct SloArgs {
+    /// Number of recent failovers to show phase by phase
+    #[arg(long, default_value_t = 10)]
+    limit: u32,
+    /// Count only this recent period, such as 10m, 24h or 7d [default: the newest 1000 failovers]
+    #[arg(long, value_name = "DURATION", value_parser = parse_span)]
+    since: Option<Duration>,
+}
 
 pub async fn run(args: SloArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     let client = client(global).await?;

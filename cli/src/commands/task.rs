@@ -1,16 +1,16 @@
-//! `quorate task` and `quorate replica`: changes of a partition's members.
+//! `quorate task`: membership changes that are running or have finished.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorate_client::{Admin, PartitionNo};
+use clap::Subcommand;
+use quorate_client::Admin;
 use quorate_proto::v1::TaskDescription;
 use serde_json::{json, Value};
 
-use crate::args::{Global, ReplicaVerb, TaskVerb};
-use crate::commands::partition;
 use crate::support::connect::{client, within};
 use crate::support::error::{Exit, Fail};
+use crate::support::options::Global;
 use crate::support::output::Output;
 use crate::support::time::show_instant;
 
@@ -18,6 +18,27 @@ use crate::support::time::show_instant;
 const POLL: Duration = Duration::from_millis(300);
 /// Tasks listed.
 const LISTED: u32 = 50;
+
+#[derive(Debug, Subcommand)]
+pub enum TaskVerb {
+    /// List the newest tasks
+    List,
+    /// Show a task
+    Show {
+        /// Task ID
+        task: u64,
+    },
+    /// Wait until a task has finished; the exit code is 1 if it was cancelled
+    Wait {
+        /// Task ID
+        task: u64,
+    },
+    /// Cancel a task whose new replica is still a learner
+    Cancel {
+        /// Task ID
+        task: u64,
+    },
+}
 
 pub async fn run(verb: TaskVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     let admin = client(global).await?.admin();
@@ -54,33 +75,7 @@ pub async fn run(verb: TaskVerb, global: &Global, output: &Output) -> Result<Exi
     }
 }
 
-pub async fn replica(verb: ReplicaVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
-    let (name, partition, from, to, wait_for_it) = match verb {
-        ReplicaVerb::Replace { partition, on, to, wait } => {
-            let to = to.unwrap_or_else(|| on.clone());
-            ("replica replace", partition, on, to, wait)
-        }
-        ReplicaVerb::Move { from, to, .. } if from == to => {
-            let what = format!("{from} is where the replica is: `quorate replica replace` makes it anew there");
-            return Err(Fail::usage(what));
-        }
-        ReplicaVerb::Move { partition, from, to, wait } => ("replica move", partition, from, to, wait),
-    };
-    let (topic, number) = partition::parse(&partition)?;
-    let admin = client(global).await?.admin();
-    let call = Box::pin(async { Ok(admin.replace_replica(&topic, PartitionNo(number), &from, &to).await?) });
-    let begun = within(global, name, call).await?;
-    if wait_for_it {
-        return wait(&admin, begun.id, global, output).await;
-    }
-    show(&begun, output);
-    if !output.json {
-        output.remark(&format!("`quorate task wait {0}` follows it, `quorate task cancel {0}` gives it up.", begun.id));
-    }
-    Ok(Exit::Ok.into())
-}
-
-async fn wait(admin: &Admin, task: u64, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn wait(admin: &Admin, task: u64, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     loop {
         let found = within(global, "task wait", async { Ok(admin.describe_task(task).await?) }).await?;
         if found.ended_us != 0 {
@@ -119,7 +114,7 @@ fn state(t: &TaskDescription) -> String {
     }
 }
 
-fn show(t: &TaskDescription, output: &Output) {
+pub fn show(t: &TaskDescription, output: &Output) {
     if output.json {
         let mut value = value(t);
         value["schema"] = "quorate.task.v1".into();

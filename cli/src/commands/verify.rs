@@ -1,27 +1,57 @@
 //! `quorate verify`: do the replicas hold the same records, does a directory hold what was stored?
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use clap::Args;
 use quorate_chaos::verify::{verify, Difference, Member, Progress, Verdict};
 use quorate_proto::v1::PartitionDescription;
 use quorate_server::{check, CheckedDir, CheckedPartition};
 use serde_json::{json, Value};
 
-use crate::args::{Global, VerifyArgs};
 use crate::commands::partition::topic_or_partition;
 use crate::support::connect::{client, within};
 use crate::support::error::{Exit, Fail};
-use crate::support::output::{size, Output};
+use crate::support::options::Global;
+use crate::support::output::Output;
+use crate::support::units::format_size;
 
 const SHOW_EVERY: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Every replica reads its files from disk, validates all checksums and computes the digest chain.
+Differences are reported by partition, offsets and node. A damaged replica is then repaired
+automatically.
+
+With --data-dir, the directory of a stopped node is checked instead, without changing it.
+
+The exit code is 12 if anything differs or is damaged, and 10 if a replica did not answer.
+
+Examples:
+  quorate verify
+  quorate verify orders/0 --output json
+  quorate verify --data-dir /var/lib/quorate/node-1")]
+pub struct VerifyArgs {
+    /// Topics or partitions (orders, orders/0); a final slash marks a topic [default: all]
+    targets: Vec<String>,
+    /// Maximum read rate of each node, in MiB per second
+    #[arg(long, value_name = "MIB", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=65_536))]
+    rate: u64,
+    /// Check this data directory of a stopped node
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["targets", "rate"])]
+    pub data_dir: Option<PathBuf>,
+    /// The node's `wal_dir` [default: `wal` in the data directory]
+    #[arg(long, value_name = "DIR", requires = "data_dir")]
+    pub wal_dir: Option<PathBuf>,
+}
 
 pub async fn online(args: VerifyArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     let client = client(global).await?;
     let topics = within(global, "verify", async { Ok(client.admin().list_topics().await?.topics) }).await?;
     let all: Vec<PartitionDescription> = topics.into_iter().flat_map(|topic| topic.partition).collect();
-    let chosen = choose(all, &args.what)?;
+    let chosen = choose(all, &args.targets)?;
     let progress = Progress::default();
     let work = async {
         let mut verdicts = Vec::with_capacity(chosen.len());
@@ -91,7 +121,7 @@ async fn watched(
             done = &mut work => return Ok(done?),
             () = tokio::time::sleep(SHOW_EVERY) => {
                 let (read, total) = progress.get();
-                output.progress(&format!("{place}: {} of {} read", size(read), size(total)));
+                output.progress(&format!("{place}: {} of {} read", format_size(read), format_size(total)));
             }
         }
     }
@@ -169,7 +199,7 @@ fn show(verdicts: &[Verdict], read: u64, output: &Output) {
         }
     }
     let differences: usize = verdicts.iter().map(|verdict| verdict.differences.len()).sum();
-    output.line(&format!("{} read back from the disks, {differences} differences", size(read)));
+    output.line(&format!("{} read back from the disks, {differences} differences", format_size(read)));
 }
 
 /// `quorate verify --data-dir`.
@@ -185,7 +215,7 @@ pub fn offline(dir: &Path, wal: Option<&Path>, output: &Output) -> Result<ExitCo
     let checked = check(dir, &wal, &mut |read, total| {
         if shown.elapsed() >= SHOW_EVERY {
             shown = Instant::now();
-            output.progress(&format!("{} of {} read", size(read), size(total)));
+            output.progress(&format!("{} of {} read", format_size(read), format_size(total)));
         }
     });
     output.progress("");

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use quorate_client::{PartitionNo, Reason};
 use quorate_proto::time::spoken;
 use quorate_proto::v1::{ExplainResponse, Explanation, Remark};
 use serde_json::{json, Value};
 
-use crate::args::{Global, WhyArgs};
 use crate::commands::partition::topic_or_partition;
 use crate::support::connect::{client, within};
 use crate::support::error::{Exit, Fail};
+use crate::support::options::Global;
 use crate::support::output::Output;
 use crate::support::time::show_instant;
 
@@ -22,6 +23,19 @@ const APART: usize = 4;
 const NO_OBSERVER: &str =
     "no observer answers: leaders stop serving when their leases end, within 8 s, and nobody is elected. \
                            Start the observers, then ask again: docs/runbooks/observers-lost.md";
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Any observer can answer, even without a majority. The exit code is 10 if a partition is not served.
+
+Examples:
+  quorate why orders/0
+  quorate why orders
+  quorate why")]
+pub struct WhyArgs {
+    /// A partition (orders/0) or a topic (orders); a final slash marks a topic [default: the whole cluster]
+    partition: Option<String>,
+}
 
 pub async fn run(args: WhyArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     let client = match client(global).await {

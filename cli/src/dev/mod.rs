@@ -1,5 +1,6 @@
 //! `quorate dev`: a whole cluster on this machine, as separate processes, gone with Ctrl-C.
 
+mod args;
 mod banner;
 mod processes;
 mod ready;
@@ -8,29 +9,20 @@ mod setup;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use crate::args::DevArgs;
 use crate::support::error::{Exit, Fail};
 use crate::support::output::Output;
 use crate::support::signals::Signals;
 
+pub use args::DevArgs;
 use processes::Processes;
 use setup::Setup;
 
 /// A cold start takes about two seconds; a machine that is busy otherwise may need much longer.
 const START_LIMIT: Duration = Duration::from_secs(90);
 
-pub fn run(args: &DevArgs, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn run(args: &DevArgs, output: &Output) -> Result<ExitCode, Fail> {
     let started = Instant::now();
-    let setup = Setup::prepare(args)?;
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .map_err(|e| Fail::error(format!("cannot start: {e}")))?
-        .block_on(serve(args, &setup, output, started))
-}
-
-async fn serve(args: &DevArgs, setup: &Setup, output: &Output, started: Instant) -> Result<ExitCode, Fail> {
+    let setup = &Setup::prepare(args)?;
     let mut signals = Signals::install()?;
     let mut processes = Processes::start(setup, args.restart_observers.0)?;
     let ready = tokio::select! {

@@ -12,7 +12,7 @@ use quorate_proto::ids::ClusterId;
 use rand::Rng;
 use rustix::fs::{flock, FlockOperation};
 
-use crate::args::DevArgs;
+use super::args::DevArgs;
 use crate::support::error::Fail;
 
 /// Version of the directory's layout.
@@ -236,7 +236,7 @@ mod tests {
         DevArgs {
             data: data.to_path_buf(),
             port_base: base,
-            restart_observers: crate::args::Restart(None),
+            restart_observers: crate::dev::args::RestartDelay(None),
             wal_size: "dev".to_owned(),
             hosts: Vec::new(),
         }

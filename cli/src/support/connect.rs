@@ -5,8 +5,8 @@ use std::time::Duration;
 use quorate_chaos::cluster::layout::Ports;
 use quorate_client::Client;
 
-use crate::args::Global;
 use crate::support::error::{complain, Fail};
+use crate::support::options::Global;
 
 /// Warn if the cluster has not answered after this time.
 pub const WARN_AFTER: Duration = Duration::from_millis(1_500);

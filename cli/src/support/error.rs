@@ -148,7 +148,7 @@ impl From<quorate_chaos::Error> for Fail {
 }
 
 /// Wrong arguments, and requests for help, as clap words them; JSON too if it was asked for.
-pub fn usage(error: &clap::Error) -> ExitCode {
+pub fn report_clap_error(error: &clap::Error) -> ExitCode {
     let printed = error.print();
     if !error.use_stderr() {
         note_write(printed);

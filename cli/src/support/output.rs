@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use comfy_table::{presets, CellAlignment, ColumnConstraint, ContentArrangement, Table};
 use serde::Serialize;
 
-use crate::args::{Global, OutputForm};
+use super::options::{Global, OutputForm};
 
 /// Sentences are broken at this width, also on a wider terminal.
 const TEXT: usize = 80;
@@ -145,15 +145,6 @@ pub fn fitted(line: &str) -> String {
 
 fn width() -> u16 {
     rustix::termios::tcgetwinsize(std::io::stdout()).map_or(80, |size| size.ws_col.max(80))
-}
-
-/// Bytes as people read them.
-pub fn size(count: u64) -> String {
-    match count {
-        0..=0xF_FFFF => format!("{} KiB", count.div_ceil(1 << 10)),
-        0x10_0000..=0x3FFF_FFFF => format!("{} MiB", count >> 20),
-        _ => format!("{:.1} GiB", count as f64 / f64::from(1 << 30)),
-    }
 }
 
 #[cfg(test)]

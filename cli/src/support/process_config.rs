@@ -1,13 +1,30 @@
 //! How the layers of a configuration are put together.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use clap::Args;
 use quorate_host::config::{ConfigError, Layers};
 
 use crate::support::error::Fail;
 
 /// Variables with the prefix of configuration keys that the tools read.
 const OTHER_VARIABLES: &[&str] = &["QUORATE_OBSERVERS"];
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Precedence: --set, then QUORATE_* environment variables, then the file, then the defaults.
+`quorate config show server` prints every value and its source.")]
+pub struct ProcessArgs {
+    /// Configuration file (TOML)
+    #[arg(long)]
+    pub config: Option<PathBuf>,
+    /// Override one key, as in --set listen=127.0.0.1:7301; may be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub set: Vec<String>,
+    /// Run the node process itself (set by its supervisor)
+    #[arg(long, hide = true)]
+    pub node_process: bool,
+}
 
 /// `--set KEY=VALUE`.
 pub fn flags(set: &[String]) -> Result<Vec<(String, String)>, Fail> {

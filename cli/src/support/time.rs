@@ -6,6 +6,8 @@ use jiff::{Span, SpanRelativeTo, Timestamp};
 use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::time::LogTime;
 
+use super::units::{Bound, FOREVER};
+
 /// `500ms`, `10s`, `2m`, `1h`, `7d`, `1w`; a bare number means seconds.
 pub fn parse_span(text: &str) -> Result<Duration, String> {
     let unit = if text.ends_with(|last: char| last.is_ascii_digit()) { "s" } else { "" };
@@ -15,12 +17,6 @@ pub fn parse_span(text: &str) -> Result<Duration, String> {
         .and_then(Duration::try_from)
         .map_err(|_| format!("`{text}` is not a valid duration; write 500ms, 10s, 2m, 1h, 7d or 1w"))
 }
-
-/// A bound that may be taken away.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bound<T>(pub Option<T>);
-
-const FOREVER: &str = "forever";
 
 /// As [`parse_span`], with its unit, or `forever`: what is older is deleted, so a forgotten `d` must not mean seconds.
 pub fn parse_age(text: &str) -> Result<Bound<Duration>, String> {
@@ -35,41 +31,6 @@ pub fn parse_age(text: &str) -> Result<Bound<Duration>, String> {
         return Err(format!("`{text}`: minutes or months? Write 90min, or 180d"));
     }
     parse_span(text).map(|age| Bound(Some(age)))
-}
-
-/// As [`parse_size`], with its unit, or `forever`.
-pub fn parse_bound(text: &str) -> Result<Bound<u64>, String> {
-    if text == FOREVER {
-        return Ok(Bound(None));
-    }
-    if text.ends_with(|c: char| c.is_ascii_digit()) {
-        return Err(format!("`{text}` has no unit; write 500MiB, 10GiB or {FOREVER}"));
-    }
-    parse_size(text).map(|bytes| Bound(Some(bytes as u64)))
-}
-
-/// `200`, `64k`, `1.5GiB`, `10GB`: bytes. KB, MB, GB and TB are powers of 1000; the other units are powers of 1024.
-pub fn parse_size(text: &str) -> Result<usize, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: f64 = number.parse().map_err(|_| format!("`{text}` is no size; write 200, 1KiB or 2MiB"))?;
-    let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "ki" | "kib" => 1 << 10,
-        "m" | "mi" | "mib" => 1 << 20,
-        "g" | "gi" | "gib" => 1 << 30,
-        "t" | "ti" | "tib" => 1 << 40,
-        "kb" => 1_000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        "tb" => 1_000_000_000_000,
-        _ => return Err(format!("`{text}`: the unit is B, KiB, MiB, GiB, TiB, KB, MB, GB or TB")),
-    };
-    let bytes = (number * factor as f64).round();
-    if bytes >= usize::MAX as f64 {
-        return Err(format!("`{text}` is out of range"));
-    }
-    Ok(bytes as usize)
 }
 
 /// This host's wall clock, microseconds since the Unix epoch; 0 before it.
@@ -171,14 +132,6 @@ mod tests {
     fn what_has_happened_may_be_ahead_by_as_much_as_clocks_differ_but_not_by_a_time_zone() {
         assert_eq!([0, 1_000_000, 61_000_000].map(|at| past(at, 1_000_000)), [Ok(0), Ok(1_000_000), Ok(61_000_000)]);
         assert!(past(1_801_000_000, 1_000_000).is_err_and(|why| why.contains("UTC")));
-    }
-
-    #[test]
-    fn sizes_have_binary_and_decimal_units() {
-        assert_eq!(["10GB", "10GiB", "1.5 KiB"].map(parse_size), [Ok(10_000_000_000), Ok(10 << 30), Ok(1536)]);
-        assert_eq!(parse_size("200"), Ok(200));
-        assert_eq!(parse_size("1KiB"), Ok(1024));
-        assert!(parse_size("1kb2").is_err());
     }
 
     #[test]

@@ -6,7 +6,7 @@ use clap::{value_parser, Args, Subcommand, ValueEnum};
 use quorate_chaos::bench::Fault;
 use quorate_chaos::workload::payload::MIN_SIZE;
 
-use crate::support::time::parse_size;
+use crate::support::units::parse_size;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -15,9 +15,10 @@ use quorate_client::{Client, RetentionChange};
 use quorate_host::space::allow_open_files;
 use quorate_proto::limits::KEYS_FEWEST;
 
-use crate::args::{BenchArgs, BenchVerb, Global};
+use self::args::{BenchArgs, BenchVerb};
 use crate::support::connect::{named_by_hand, observers};
 use crate::support::error::{Exit, Fail};
+use crate::support::options::Global;
 use crate::support::output::Output;
 use crate::support::signals::Signals;
 

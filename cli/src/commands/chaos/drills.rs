@@ -15,10 +15,11 @@ use quorate_chaos::drill::report::{Report, Skip, SkipCause, Verdict};
 use quorate_chaos::drill::run::{reserved_time, Refusal, Runner};
 use serde_json::json;
 
+use super::args::RunOptions;
 use super::{invalid, reports};
-use crate::args::{Global, RunOptions};
 use crate::support::connect::{named_by_hand, observers};
 use crate::support::error::{complain, Exit, Fail};
+use crate::support::options::Global;
 use crate::support::output::{fitted, Output};
 use crate::support::signals::Signals;
 

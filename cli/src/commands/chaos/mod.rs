@@ -10,10 +10,11 @@ use std::process::ExitCode;
 use quorate_chaos::drill::config::Config;
 use quorate_chaos::drill::library::Library;
 
-use crate::args::{ChaosArgs, ChaosVerb, Global};
 use crate::support::error::Fail;
+use crate::support::options::Global;
 use crate::support::output::Output;
 
+use args::{ChaosArgs, ChaosVerb};
 use drills::Session;
 
 const DEFAULT_CONFIG: &str = "chaos.toml";

@@ -1,8 +1,8 @@
 //! Arguments of `quorate consume`.
 
-use clap::Args as ClapArgs;
+use clap::Args;
 
-use crate::commands::consume::range::Position;
+use super::position::Position;
 
 const DETAILS: &str = "\
 Joins no group and commits nothing. Without --until, --count or --timeout it follows the topic.
@@ -19,7 +19,7 @@ Examples:
   quorate consume orders --from 2026-01-31T09:30:00+01:00 --until 15m --format '%T %v'
   quorate consume images --partition 0 --from 17 --count 1 --raw > image.png";
 
-#[derive(Debug, ClapArgs)]
+#[derive(Debug, Args)]
 #[command(after_help = DETAILS)]
 pub struct ConsumeArgs {
     /// Topic: [namespace/]name

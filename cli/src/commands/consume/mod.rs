@@ -1,8 +1,9 @@
 //! `quorate consume`: prints messages, fit for a pipe. Joins no group and commits nothing.
 
 pub mod args;
+mod position;
 mod print;
-pub mod range;
+mod range;
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -13,12 +14,13 @@ use quorate_client::{Consumer, Outage, PartitionNo, Refusal};
 use rustix::event::{poll, PollFd, PollFlags, Timespec};
 use tokio::time::Instant;
 
-use crate::args::{ConsumeArgs, Global};
 use crate::support::connect::client;
 use crate::support::error::{complain, Exit, Fail};
+use crate::support::options::Global;
 use crate::support::output::Output;
 use crate::support::signals::{exit_now, Interrupt};
 
+use args::ConsumeArgs;
 use print::Printer;
 use range::{Offsets, Range};
 

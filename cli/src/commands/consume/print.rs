@@ -5,7 +5,7 @@ use std::io::Write;
 use quorate_client::ConsumedRecord;
 use serde_json::{json, Value};
 
-use crate::args::ConsumeArgs;
+use super::args::ConsumeArgs;
 use crate::support::error::Fail;
 use crate::support::output::Output;
 use crate::support::time::show_instant;

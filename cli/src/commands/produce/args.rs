@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use clap::{Args as ClapArgs, ValueEnum};
+use clap::{Args, ValueEnum};
 use quorate_client::Priority;
 
-use crate::args::key::Ages;
-use crate::commands::produce::fields::Selector;
-use crate::commands::produce::rows::Format;
+use super::fields::Selector;
+use super::format::Format;
+use crate::support::time::{parse_ago, parse_expiry, Expiry};
 
 const DETAILS: &str = "\
 A message is its row, byte for byte, without the line end and without a UTF-8 byte order mark.
@@ -35,7 +35,7 @@ Examples:
   quorate produce orders --file payment.bin --key account-7 --idempotency-key payment-17
   quorate produce orders --file orders.csv --format csv --key-field 3 --producer gw-3";
 
-#[derive(Clone, Debug, ClapArgs)]
+#[derive(Clone, Debug, Args)]
 #[command(after_help = DETAILS)]
 pub struct ProduceArgs {
     /// Topic: [namespace/]name
@@ -88,8 +88,13 @@ pub struct ProduceArgs {
     /// Rows a second, at most
     #[arg(long, value_parser = parse_rate)]
     pub rate: Option<f64>,
-    #[command(flatten)]
-    pub ages: Ages,
+    /// When the idempotency keys were created: 2026-01-31T09:30:00Z, or how long ago (3h). Input that is sent again
+    /// after the key window (24 h) is then refused (KEY_TOO_OLD) instead of being published twice
+    #[arg(long, value_name = "TIME", value_parser = parse_ago)]
+    pub key_created_at: Option<i64>,
+    /// Refuse records that arrive after this time (EXPIRED): a timestamp, or a duration (30s) from when each row is sent
+    #[arg(long, value_name = "TIME", value_parser = parse_expiry)]
+    pub not_after: Option<Expiry>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

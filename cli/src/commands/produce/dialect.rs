@@ -6,7 +6,7 @@ use std::io;
 
 use serde::de::IgnoredAny;
 
-use super::rows::Format;
+use super::format::Format;
 
 const WIDE_TEXT: &str = "looks like UTF-16 or UTF-32; convert it with `iconv -f UTF-16 -t UTF-8`";
 pub const BARE_CARRIAGE_RETURN: &str =

@@ -9,7 +9,8 @@ use std::str::FromStr;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::rows::{Format, Row};
+use super::format::Format;
+use super::rows::Row;
 
 /// What makes a key, as the user wrote it.
 #[derive(Clone, Debug, PartialEq, Eq)]

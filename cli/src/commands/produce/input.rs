@@ -10,10 +10,11 @@ use bytes::Bytes;
 use quorate_client::{LogTime, Record};
 use tokio::sync::mpsc;
 
+use super::args::ProduceArgs;
 use super::dialect;
 use super::fields::{FieldError, Fields, Selector};
-use super::rows::{Format, Row, Rows};
-use crate::args::ProduceArgs;
+use super::format::Format;
+use super::rows::{Row, Rows};
 use crate::support::error::Fail;
 
 /// Rows that are read before they can be sent.
@@ -266,7 +267,7 @@ impl<'a, R: BufRead> Parser<'a, R> {
         if let Some(key) = idempotency_key {
             record = record.idempotency_key(key);
         }
-        if let Some(at) = args.ages.key_created_at {
+        if let Some(at) = args.key_created_at {
             record = record.key_created_at(LogTime(at));
         }
         Ok(Ok(args.headers.iter().fold(record, |record, (name, value)| record.header(name, value.clone()))))
@@ -284,12 +285,12 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::args::{Args, Verb};
+    use crate::commands::{Cli, Command};
 
     /// The record key and the value of every record.
     fn parse(flags: &str, input: &[u8]) -> Result<Vec<(String, Vec<u8>)>, String> {
         let line = ["quorate", "produce", "t"].into_iter().chain(flags.split_whitespace());
-        let Verb::Produce(args) = Args::try_parse_from(line).expect("valid flags").verb else { unreachable!() };
+        let Command::Produce(args) = Cli::try_parse_from(line).expect("valid flags").command else { unreachable!() };
         let mut parser = Parser::new(&args, input);
         let mut all = Vec::new();
         while let Some(item) = parser.next().map_err(|error| error.to_string())? {

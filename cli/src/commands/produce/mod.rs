@@ -2,10 +2,11 @@
 
 pub mod args;
 mod dialect;
-pub mod fields;
+mod fields;
+mod format;
 mod input;
 mod resolve;
-pub mod rows;
+mod rows;
 mod sender;
 mod summary;
 
@@ -15,12 +16,13 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::{OnGap, Producer, Resumed};
 
-use crate::args::{Global, ProduceArgs};
 use crate::support::connect::client;
 use crate::support::error::{Exit, Fail};
+use crate::support::options::Global;
 use crate::support::output::Output;
 use crate::support::signals::Interrupt;
 
+use args::ProduceArgs;
 use input::Input;
 use resolve::settle;
 use sender::Sender;

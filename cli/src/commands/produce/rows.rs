@@ -3,22 +3,9 @@
 use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
-use clap::ValueEnum;
 
 use super::dialect::{self, misread};
-
-/// How the input is cut into messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Format {
-    /// One message a row; a quoted field may hold line ends. Empty rows are passed over.
-    Csv,
-    /// One JSON object a line. Empty lines are passed over.
-    Json,
-    /// One message a line, empty lines too.
-    Lines,
-    /// The whole input is one message, byte for byte.
-    Raw,
-}
+use super::format::Format;
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 

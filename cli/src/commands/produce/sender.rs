@@ -15,9 +15,9 @@ use futures::FutureExt;
 use quorate_client::{Pending, Producer, Reason, Receipt, Record, Resumed, SendError};
 use tokio::time::Instant;
 
+use super::args::ProduceArgs;
 use super::input::{Input, Item, Malformed, RowKey};
 use super::summary::Tally;
-use crate::args::ProduceArgs;
 use crate::support::time::Expiry;
 
 /// Rows whose outcome is awaited, at most. The producer also bounds their bytes.
@@ -61,12 +61,12 @@ pub struct Sender {
 
 impl Sender {
     pub fn new(args: &ProduceArgs, before: Option<Resumed>, tally: Tally) -> Self {
-        let refusable = args.idempotency_field.is_some() || args.ages.not_after.is_some();
+        let refusable = args.idempotency_field.is_some() || args.not_after.is_some();
         Self {
             before,
             keep_going: args.keep_going,
             one_per_key: refusable && !args.keep_going,
-            expiry: args.ages.not_after,
+            expiry: args.not_after,
             interval: args.rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(1.0 / rate)),
             due: Instant::now(),
             in_flight: FuturesUnordered::new(),

@@ -11,8 +11,8 @@ use quorate_proto::limits::KEY_WINDOW;
 use quorate_proto::v1::{PartitionDescription, TopicDescription};
 use serde_json::json;
 
-use crate::args::Global;
 use crate::support::error::{complain, Fail};
+use crate::support::options::Global;
 use crate::support::output::Output;
 
 /// A token is valid for this many minutes. Records that expire within that time count as deleted by the change.

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use clap::{Args as ClapArgs, Subcommand};
+use clap::{Args, Subcommand};
 
-use crate::support::time::{parse_age, parse_bound, Bound};
+use crate::support::time::parse_age;
+use crate::support::units::{parse_bound, Bound};
 
 #[derive(Debug, Subcommand)]
 pub enum TopicVerb {
@@ -70,7 +71,7 @@ pub enum TopicVerb {
     },
 }
 
-#[derive(Clone, Copy, Debug, ClapArgs)]
+#[derive(Clone, Copy, Debug, Args)]
 pub struct RetentionArgs {
     /// Delete records older than this: 90min, 12h, 7d, 1w; `forever` = none for its age
     #[arg(long, value_name = "AGE", value_parser = parse_age)]

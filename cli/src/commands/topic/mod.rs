@@ -11,13 +11,15 @@ use quorate_proto::control::KeysKept;
 use quorate_proto::v1::{DeleteTopicResponse, ListTopicsResponse, TopicDescription};
 use serde_json::{json, Value};
 
-use crate::args::{Global, RetentionArgs, TopicVerb};
 use crate::support::connect::{client, within};
 use crate::support::error::{Exit, Fail};
-use crate::support::output::{size, Output};
+use crate::support::options::Global;
+use crate::support::output::Output;
 use crate::support::time::show_instant;
+use crate::support::units::format_size;
 
 use alter::Change;
+use args::{RetentionArgs, TopicVerb};
 
 pub async fn run(verb: TopicVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     let client = client(global).await?;
@@ -118,7 +120,7 @@ fn tell_keys(output: &Output, topic: &TopicDescription) {
         return;
     }
     let (KeysKept { least, most }, cost) = (KeysKept::at_least(topic.keys_min), KeysCost::of(topic));
-    let [disk, memory] = [cost.disk, cost.memory].map(|bytes| bytes.map(size).join(" to "));
+    let [disk, memory] = [cost.disk, cost.memory].map(|bytes| bytes.map(format_size).join(" to "));
     output.line(&format!("idempotency keys: those of 24 h, {least} to {most} of each partition;"));
     output.line(&format!("  {disk} of disk and {memory} of memory on a node,"));
     output.line("  within its `node_keys_max`");

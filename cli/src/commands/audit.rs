@@ -1,0 +1,50 @@
+//! `quorate audit`: the log of dangerous operations.
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use quorate_proto::v1::AuditRecord;
+use serde_json::{json, Value};
+
+use crate::support::connect::{client, within};
+use crate::support::error::{Exit, Fail};
+use crate::support::options::Global;
+use crate::support::output::Output;
+use crate::support::time::show_instant;
+
+const MAX_RECORDS: u32 = 100;
+
+#[derive(Debug, Subcommand)]
+pub enum AuditVerb {
+    /// Show the newest 100 entries
+    Show,
+}
+
+pub async fn show(global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+    let admin = client(global).await?.admin();
+    let records = within(global, "audit show", async { Ok(admin.list_audit(MAX_RECORDS).await?) }).await?;
+    if output.json {
+        let value = |r: &AuditRecord| {
+            json!({
+                "id": r.id,
+                "at_us": r.at_us,
+                "principal": r.principal,
+                "verb": r.verb,
+                "subject": r.subject,
+                "arguments": r.arguments,
+                "effect": r.effect,
+            })
+        };
+        let records: Vec<Value> = records.iter().map(value).collect();
+        output.json(&json!({ "schema": "quorate.audit.v1", "records": records }));
+    } else if records.is_empty() {
+        output.line("No operator did anything dangerous.");
+    } else {
+        for r in &records {
+            let when = show_instant(r.at_us);
+            output.line(&format!("{} {when} {} {} {} ({})", r.id, r.principal, r.verb, r.subject, r.arguments));
+            output.item(&r.effect);
+        }
+    }
+    Ok(Exit::Ok.into())
+}

@@ -1,0 +1,77 @@
+//! `quorate replica`: starts a task that replaces or moves a replica.
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use quorate_client::PartitionNo;
+
+use super::{partition, task};
+use crate::support::connect::{client, within};
+use crate::support::error::{Exit, Fail};
+use crate::support::options::Global;
+use crate::support::output::Output;
+
+#[derive(Debug, Subcommand)]
+pub enum ReplicaVerb {
+    /// Replace a replica, on the same node or on another one
+    #[command(after_help = "\
+The new replica catches up as a learner and is promoted. Only then is the old one removed.
+Replicas on lost disks are replaced automatically after 30 s.
+
+Example:
+  quorate replica replace orders/0 --on node-2")]
+    Replace {
+        /// Topic and partition number, as in orders/0
+        partition: String,
+        /// Name or ID of the data node whose replica is replaced
+        #[arg(long)]
+        on: String,
+        /// Data node for the new replica [default: the same node]
+        #[arg(long)]
+        to: Option<String>,
+        /// Wait until the task has finished
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Move a replica to another node
+    #[command(after_help = "Example:\n  quorate replica move orders/0 --from node-2 --to node-4 --wait")]
+    Move {
+        /// Topic and partition number, as in orders/0
+        partition: String,
+        /// Name or ID of the data node that has the replica
+        #[arg(long)]
+        from: String,
+        /// Name or ID of the data node that gets it
+        #[arg(long)]
+        to: String,
+        /// Wait until the task has finished
+        #[arg(long)]
+        wait: bool,
+    },
+}
+
+pub async fn run(verb: ReplicaVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+    let (name, partition, from, to, wait) = match verb {
+        ReplicaVerb::Replace { partition, on, to, wait } => {
+            let to = to.unwrap_or_else(|| on.clone());
+            ("replica replace", partition, on, to, wait)
+        }
+        ReplicaVerb::Move { from, to, .. } if from == to => {
+            let what = format!("{from} is where the replica is: `quorate replica replace` makes it anew there");
+            return Err(Fail::usage(what));
+        }
+        ReplicaVerb::Move { partition, from, to, wait } => ("replica move", partition, from, to, wait),
+    };
+    let (topic, number) = partition::parse(&partition)?;
+    let admin = client(global).await?.admin();
+    let call = Box::pin(async { Ok(admin.replace_replica(&topic, PartitionNo(number), &from, &to).await?) });
+    let begun = within(global, name, call).await?;
+    if wait {
+        return task::wait(&admin, begun.id, global, output).await;
+    }
+    task::show(&begun, output);
+    if !output.json {
+        output.remark(&format!("`quorate task wait {0}` follows it, `quorate task cancel {0}` gives it up.", begun.id));
+    }
+    Ok(Exit::Ok.into())
+}

@@ -1,0 +1,41 @@
+//! Arguments of `quorate dev`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::support::time::parse_span;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Ctrl-C stops every process. The data is kept for the next start.
+
+Examples:
+  quorate dev
+  quorate dev --data /tmp/second --port-base 7400")]
+pub struct DevArgs {
+    /// Directory for all data and logs; created if it is missing
+    #[arg(long, default_value = "quorate-data")]
+    pub data: PathBuf,
+    /// First of the 60 ports that the cluster uses
+    #[arg(long, default_value_t = quorate_chaos::cluster::layout::DEFAULT_BASE)]
+    pub port_base: u16,
+    /// Delay before an observer that has exited is restarted, or `never`
+    #[arg(long, value_name = "DELAY", default_value = "20s", value_parser = parse_restart_delay)]
+    pub restart_observers: RestartDelay,
+    /// Write-ahead log size of the data nodes; `production` takes 3 GB of disk per node
+    #[arg(long, default_value = "dev", value_parser = ["dev", "production"])]
+    pub wal_size: String,
+    /// For each data node, the ID of a process in its network namespace (set by `quorate chaos`)
+    #[arg(long, hide = true, value_delimiter = ',')]
+    pub hosts: Vec<u32>,
+}
+
+/// `None` means that observers are never restarted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RestartDelay(pub Option<Duration>);
+
+fn parse_restart_delay(text: &str) -> Result<RestartDelay, String> {
+    (text != "never").then(|| parse_span(text)).transpose().map(RestartDelay)
+}

@@ -1,0 +1,42 @@
+//! The flags that every command accepts.
+
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+
+use super::time::parse_span;
+
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Global options")]
+pub struct Global {
+    /// Output format: `table` for people, or `json` with a `schema` field for programs
+    #[arg(long, global = true, value_enum, value_name = "FORMAT", default_value_t = OutputForm::Table)]
+    pub output: OutputForm,
+    /// Print only results and errors
+    #[arg(long, short, global = true)]
+    pub quiet: bool,
+    /// Time limit for the whole command (500ms, 10s, 2m)
+    #[arg(long, global = true, value_parser = parse_span)]
+    pub timeout: Option<Duration>,
+    /// Comma-separated host:port of the observers [default: those of `quorate dev`]
+    #[arg(long, global = true, env = "QUORATE_OBSERVERS", hide_env_values = true, value_delimiter = ',')]
+    pub observers: Vec<String>,
+    /// Write the client's log to standard error, filtered by `info` or `quorate_client=debug`, for example
+    #[arg(long, global = true, value_name = "FILTER")]
+    pub client_log: Option<String>,
+    #[arg(skip = Instant::now())]
+    started: Instant,
+}
+
+impl Global {
+    /// The remainder of `--timeout`, which counts from the start of the command.
+    pub fn time_left(&self) -> Option<Duration> {
+        self.timeout.map(|timeout| timeout.saturating_sub(self.started.elapsed()))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum OutputForm {
+    Table,
+    Json,
+}
