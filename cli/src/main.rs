@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use commands::Cli;
-use support::error::{self, complain, Exit};
+use support::error::{self, print_stderr, Exit};
 use support::output::{self, Output};
 
 /// A node allocates for every message. With 1 000 idle partitions, the system allocator took 10 % of its CPU time.
@@ -33,7 +33,7 @@ fn main() -> ExitCode {
         Err(error) => error::report_clap_error(&error),
     };
     let Some(error) = output::write_error() else { return code };
-    complain(&format!("error: cannot write to standard output: {error}; the command itself was carried out"));
+    print_stderr(&format!("error: cannot write to standard output: {error}; the command itself was carried out"));
     if code == ExitCode::SUCCESS {
         Exit::Error.into()
     } else {

@@ -8,11 +8,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::workload::payload::Stamp;
+use crate::workload::payload::PayloadHeader;
 
 /// What the client knows about one record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Fate {
+pub enum RecordState {
     /// Never handed to the SDK, or still pending.
     #[default]
     Pending,
@@ -20,7 +20,7 @@ pub enum Fate {
     Acknowledged {
         /// Partition.
         partition: u32,
-        /// Offset in it; [`ANYWHERE`] if the receipt did not say.
+        /// Offset in it; [`UNKNOWN_OFFSET`] if the receipt did not say.
         offset: u64,
     },
     /// Decisively refused: never applied, never will be.
@@ -30,18 +30,18 @@ pub enum Fate {
 }
 
 /// Offset of a record whose receipt proves the commit but not the place.
-pub const ANYWHERE: u64 = u64::MAX;
+pub const UNKNOWN_OFFSET: u64 = u64::MAX;
 
 /// One run's records, by number.
 #[derive(Debug)]
 pub struct Ledger {
     run: u64,
-    fates: Vec<Fate>,
+    states: Vec<RecordState>,
     seen: Bitmap,
     keys: Vec<Option<u64>>,
     read_to: Vec<u64>,
     audit: Audit,
-    complaints: Vec<String>,
+    findings: Vec<String>,
 }
 
 /// The account of a run. All counts are records.
@@ -75,7 +75,7 @@ impl Audit {
     /// No message was lost, doubled, reordered, changed, or there against the client's word; and all that were acknowledged could be
     /// looked for.
     #[must_use]
-    pub fn clean(&self) -> bool {
+    pub fn is_clean(&self) -> bool {
         [self.lost, self.duplicate, self.reordered, self.phantom, self.corrupt, self.unconfirmed] == [0; 6]
     }
 
@@ -101,35 +101,35 @@ impl Ledger {
     pub fn new(run: u64) -> Self {
         Self {
             run,
-            fates: Vec::new(),
+            states: Vec::new(),
             seen: Bitmap::default(),
             keys: Vec::new(),
             read_to: Vec::new(),
             audit: Audit::default(),
-            complaints: Vec::new(),
+            findings: Vec::new(),
         }
     }
 
     /// Record `index` was handed to the SDK.
     pub fn sent(&mut self, index: u64) {
         let at = usize::try_from(index).expect("record numbers fit in memory");
-        if self.fates.len() <= at {
-            self.fates.resize(at + 1, Fate::Pending);
+        if self.states.len() <= at {
+            self.states.resize(at + 1, RecordState::Pending);
         }
         self.audit.sent += 1;
     }
 
     /// Its fate became known.
-    pub fn settle(&mut self, index: u64, fate: Fate) {
+    pub fn settle(&mut self, index: u64, state: RecordState) {
         let at = usize::try_from(index).expect("record numbers fit in memory");
-        let slot = self.fates.get_mut(at).expect("sent before it is settled");
-        assert_eq!(*slot, Fate::Pending, "record {index} was settled twice");
-        *slot = fate;
-        match fate {
-            Fate::Pending => {}
-            Fate::Acknowledged { .. } => self.audit.acknowledged += 1,
-            Fate::Refused => self.audit.refused += 1,
-            Fate::Unresolved => self.audit.unresolved += 1,
+        let slot = self.states.get_mut(at).expect("sent before it is settled");
+        assert_eq!(*slot, RecordState::Pending, "record {index} was settled twice");
+        *slot = state;
+        match state {
+            RecordState::Pending => {}
+            RecordState::Acknowledged { .. } => self.audit.acknowledged += 1,
+            RecordState::Refused => self.audit.refused += 1,
+            RecordState::Unresolved => self.audit.unresolved += 1,
         }
     }
 
@@ -146,76 +146,76 @@ impl Ledger {
             self.read_to.resize(part + 1, 0);
         }
         self.read_to[part] = self.read_to[part].max(offset + 1);
-        let Some(stamp) = Stamp::decode(value) else {
+        let Some(header) = PayloadHeader::decode(value) else {
             self.audit.corrupt += 1;
-            self.complain(format!("{partition}/{offset}: not a record of any run"));
+            self.add_finding(format!("{partition}/{offset}: not a record of any run"));
             return;
         };
-        if stamp.run != self.run {
+        if header.run != self.run {
             return;
         }
         self.audit.read += 1;
-        if !self.seen.insert(stamp.index) {
+        if !self.seen.insert(header.index) {
             self.audit.duplicate += 1;
-            self.complain(format!("{partition}/{offset}: record {} is there again", stamp.index));
+            self.add_finding(format!("{partition}/{offset}: record {} is there again", header.index));
             return;
         }
-        let at = usize::try_from(stamp.index).unwrap_or(usize::MAX);
-        match self.fates.get(at).copied() {
-            Some(Fate::Acknowledged { partition: p, offset: o })
-                if p != partition || (o != offset && o != ANYWHERE) =>
+        let at = usize::try_from(header.index).unwrap_or(usize::MAX);
+        match self.states.get(at).copied() {
+            Some(RecordState::Acknowledged { partition: p, offset: o })
+                if p != partition || (o != offset && o != UNKNOWN_OFFSET) =>
             {
                 self.audit.duplicate += 1;
-                self.complain(format!("{partition}/{offset}: record {} was acknowledged at {p}/{o}", stamp.index));
+                self.add_finding(format!("{partition}/{offset}: record {} was acknowledged at {p}/{o}", header.index));
             }
-            Some(Fate::Refused) | None => {
+            Some(RecordState::Refused) | None => {
                 self.audit.phantom += 1;
-                self.complain(format!("{partition}/{offset}: record {} was refused, yet is there", stamp.index));
+                self.add_finding(format!("{partition}/{offset}: record {} was refused, yet is there", header.index));
             }
             _ => {}
         }
-        self.check_order(partition, offset, stamp);
+        self.check_order(partition, offset, header);
     }
 
-    fn check_order(&mut self, partition: u32, offset: u64, stamp: Stamp) {
-        let key = stamp.key as usize;
+    fn check_order(&mut self, partition: u32, offset: u64, header: PayloadHeader) {
+        let key = header.key as usize;
         if self.keys.len() <= key {
             self.keys.resize(key + 1, None);
         }
         match self.keys[key] {
-            Some(last) if stamp.key_sequence < last => {
+            Some(last) if header.key_sequence < last => {
                 self.audit.reordered += 1;
-                let (number, key) = (stamp.key_sequence, stamp.key);
-                self.complain(format!("{partition}/{offset}: record {number} of key {key} stands behind {last}"));
+                let (number, key) = (header.key_sequence, header.key);
+                self.add_finding(format!("{partition}/{offset}: record {number} of key {key} stands behind {last}"));
             }
-            _ => self.keys[key] = Some(stamp.key_sequence),
+            _ => self.keys[key] = Some(header.key_sequence),
         }
     }
 
     /// Closes the account. `read_to_end`: the reader came as far as the partitions' ends.
     #[must_use]
     pub fn close(mut self, read_to_end: bool) -> (Audit, Vec<String>) {
-        for index in 0..self.fates.len() {
-            let Fate::Acknowledged { partition, offset } = self.fates[index] else { continue };
+        for index in 0..self.states.len() {
+            let RecordState::Acknowledged { partition, offset } = self.states[index] else { continue };
             if self.seen.contains(index as u64) {
                 continue;
             }
             let passed = self.read_to.get(partition as usize).is_some_and(|&to| offset < to);
             if read_to_end || passed {
                 self.audit.lost += 1;
-                self.complain(format!("record {index}, acknowledged at {partition}/{offset}, is not there"));
+                self.add_finding(format!("record {index}, acknowledged at {partition}/{offset}, is not there"));
             } else {
                 self.audit.unconfirmed += 1;
             }
         }
-        (self.audit, self.complaints)
+        (self.audit, self.findings)
     }
 
-    fn complain(&mut self, text: String) {
+    fn add_finding(&mut self, text: String) {
         // Enough to find the fault; the counts are complete.
-        const SHOWN: usize = 20;
-        if self.complaints.len() < SHOWN {
-            self.complaints.push(text);
+        const MAX_FINDINGS: usize = 20;
+        if self.findings.len() < MAX_FINDINGS {
+            self.findings.push(text);
         }
     }
 }
@@ -248,14 +248,14 @@ mod tests {
     use super::*;
 
     fn value(index: u64, key: u32, key_sequence: u64) -> bytes::Bytes {
-        Stamp { run: 1, index, key, producer: 0, key_sequence, due_ns: 0 }.encode(64)
+        PayloadHeader { run: 1, index, key, producer: 0, key_sequence, due_ns: 0 }.encode(64)
     }
 
     fn ledger(acknowledged: u64) -> Ledger {
         let mut ledger = Ledger::new(1);
         for index in 0..acknowledged {
             ledger.sent(index);
-            ledger.settle(index, Fate::Acknowledged { partition: 0, offset: index });
+            ledger.settle(index, RecordState::Acknowledged { partition: 0, offset: index });
         }
         ledger
     }
@@ -264,8 +264,8 @@ mod tests {
     fn a_complete_run_is_clean() {
         let mut ledger = ledger(3);
         (0..3).for_each(|i| ledger.read(0, i, &value(i, 0, i)));
-        let (audit, complaints) = ledger.close(true);
-        assert!(audit.clean(), "{complaints:?}");
+        let (audit, findings) = ledger.close(true);
+        assert!(audit.is_clean(), "{findings:?}");
         assert_eq!((audit.sent, audit.acknowledged, audit.read), (3, 3, 3));
     }
 
@@ -276,7 +276,7 @@ mod tests {
         ledger.read(0, 2, &value(2, 0, 2));
         let (audit, _) = ledger.close(false);
         assert_eq!(audit.lost, 1);
-        assert!(!audit.clean());
+        assert!(!audit.is_clean());
     }
 
     #[test]
@@ -284,9 +284,9 @@ mod tests {
         let mut short = ledger(3);
         short.read(0, 0, &value(0, 0, 0));
         assert_eq!(short.close(false).0.unconfirmed, 2);
-        let mut whole = ledger(3);
-        whole.read(0, 0, &value(0, 0, 0));
-        assert_eq!(whole.close(true).0.lost, 2);
+        let mut complete = ledger(3);
+        complete.read(0, 0, &value(0, 0, 0));
+        assert_eq!(complete.close(true).0.lost, 2);
     }
 
     #[test]
@@ -312,8 +312,8 @@ mod tests {
     fn a_refused_record_that_is_there_is_a_phantom_and_an_unresolved_one_is_not() {
         let mut ledger = Ledger::new(1);
         (0..2).for_each(|i| ledger.sent(i));
-        ledger.settle(0, Fate::Refused);
-        ledger.settle(1, Fate::Unresolved);
+        ledger.settle(0, RecordState::Refused);
+        ledger.settle(1, RecordState::Unresolved);
         ledger.read(0, 0, &value(0, 0, 0));
         ledger.read(0, 1, &value(1, 0, 1));
         let (audit, _) = ledger.close(true);
@@ -323,7 +323,7 @@ mod tests {
     #[test]
     fn foreign_runs_are_passed_over_and_foreign_bytes_are_corrupt() {
         let mut ledger = Ledger::new(1);
-        let other = Stamp { run: 2, index: 0, key: 0, producer: 0, key_sequence: 0, due_ns: 0 };
+        let other = PayloadHeader { run: 2, index: 0, key: 0, producer: 0, key_sequence: 0, due_ns: 0 };
         ledger.read(0, 0, &other.encode(64));
         ledger.read(0, 1, b"hello");
         let (audit, _) = ledger.close(true);

@@ -6,5 +6,5 @@
 mod ledger;
 mod reader;
 
-pub use ledger::{Audit, Fate, Ledger, ANYWHERE};
-pub use reader::{ends, read_back, Positions};
+pub use ledger::{Audit, Ledger, RecordState, UNKNOWN_OFFSET};
+pub use reader::{end_offsets, read_back, PartitionOffsets};

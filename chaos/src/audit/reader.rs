@@ -8,16 +8,16 @@ use super::ledger::Ledger;
 use crate::Error;
 
 /// Where each partition of a topic ends: start a run here, so that only its own records are read back.
-pub type Positions = Vec<(PartitionNo, Offset)>;
+pub type PartitionOffsets = Vec<(PartitionNo, Offset)>;
 
 /// Without a record for this long the reader gives up short of the end.
-const PATIENCE: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The ends of all partitions (linearizable).
 ///
 /// # Errors
 /// Unknown topic, or no leader answers.
-pub async fn ends(client: &Client, topic: &str) -> Result<Positions, Error> {
+pub async fn end_offsets(client: &Client, topic: &str) -> Result<PartitionOffsets, Error> {
     let description = client
         .admin()
         .describe_topic(topic)
@@ -39,8 +39,13 @@ pub async fn ends(client: &Client, topic: &str) -> Result<Positions, Error> {
 ///
 /// # Errors
 /// The topic cannot be read.
-pub async fn read_back(client: &Client, topic: &str, from: &Positions, ledger: &mut Ledger) -> Result<bool, Error> {
-    let to = ends(client, topic).await?;
+pub async fn read_back(
+    client: &Client,
+    topic: &str,
+    from: &PartitionOffsets,
+    ledger: &mut Ledger,
+) -> Result<bool, Error> {
+    let to = end_offsets(client, topic).await?;
     let mut complete = true;
     for ((partition, start), (_, end)) in from.iter().zip(&to) {
         complete &= read_partition(client, topic, *partition, *start, *end, ledger).await?;
@@ -68,7 +73,7 @@ async fn read_partition(
         .map_err(|refusal| Error::new(format!("cannot read {topic}: {refusal}")))?;
     let mut next = start;
     while next < end {
-        let record = match tokio::time::timeout(PATIENCE, consumer.next()).await {
+        let record = match tokio::time::timeout(READ_TIMEOUT, consumer.next()).await {
             Ok(Some(Ok(record))) => record,
             Ok(Some(Err(refusal))) => {
                 return Err(Error::new(format!("reading {topic}/{}: {refusal}", partition.0)));

@@ -10,9 +10,9 @@ use quorate_client::{Offset, StartAt};
 
 use super::harness::{Harness, ProgressFn, Target};
 use super::report::{CatchUpFigures, Report};
-use crate::audit::ends;
+use crate::audit::end_offsets;
 use crate::cluster::connect;
-use crate::workload::{OpenLoop, Run, Shape};
+use crate::workload::{LoadSpec, LoadTracker, OpenLoop};
 use crate::Error;
 
 /// Records per second while the backlog is written: more than any cluster accepts.
@@ -41,16 +41,17 @@ pub struct CatchUpSettings {
 /// The cluster cannot be started, reached or read.
 pub async fn catch_up(target: Target, settings: &CatchUpSettings, progress: ProgressFn<'_>) -> Result<Report, Error> {
     let bench = Harness::prepare(target, 1, progress).await?;
-    let shape = |run_id| Shape { idempotency_keys: false, ..Shape::one_producer(&bench.topic, run_id, settings.size) };
-    let start = ends(&bench.client, &bench.topic).await?;
+    let spec =
+        |run_id| LoadSpec { idempotency_keys: false, ..LoadSpec::one_producer(&bench.topic, run_id, settings.size) };
+    let start = end_offsets(&bench.client, &bench.topic).await?;
     let records = settings.backlog.div_ceil(settings.size as u64).max(1);
     progress(&format!("writing a backlog of {records} records"));
-    let backlog = OpenLoop::start(&bench.client, shape(!bench.run_id), FILL_RATE, Some(records)).await?.wait().await?;
-    let end = ends(&bench.client, &bench.topic).await?;
+    let backlog = OpenLoop::start(&bench.client, spec(!bench.run_id), FILL_RATE, Some(records)).await?.wait().await?;
+    let end = end_offsets(&bench.client, &bench.topic).await?;
 
-    let load = OpenLoop::start(&bench.client, shape(bench.run_id), settings.rate, None).await?;
-    let figures = measure(&bench, settings, &load.run, start[0].1..end[0].1, progress).await;
-    let elapsed = load.run.now();
+    let load = OpenLoop::start(&bench.client, spec(bench.run_id), settings.rate, None).await?;
+    let figures = measure(&bench, settings, &load.tracker, start[0].1..end[0].1, progress).await;
+    let elapsed = load.tracker.now();
     // Stop the load even if the measurement failed.
     let stats = load.stop().await?;
 
@@ -73,11 +74,11 @@ pub async fn catch_up(target: Target, settings: &CatchUpSettings, progress: Prog
 async fn measure(
     bench: &Harness,
     settings: &CatchUpSettings,
-    load: &Run,
+    load: &LoadTracker,
     backlog: Range<Offset>,
     progress: ProgressFn<'_>,
 ) -> Result<CatchUpFigures, Error> {
-    let take_latency = || std::mem::take(&mut load.look().latency).summary();
+    let take_latency = || std::mem::take(&mut load.stats().latency).summary();
     progress("publishing without readers");
     tokio::time::sleep(WARM_UP).await;
     take_latency();

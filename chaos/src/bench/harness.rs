@@ -5,13 +5,13 @@ use std::path::Path;
 use quorate_client::{Client, Reason, Retention};
 
 use super::report::Report;
-use crate::audit::{read_back, Positions};
+use crate::audit::{read_back, PartitionOffsets};
 use crate::cluster::process::ProcessId;
-use crate::cluster::{connect, Cluster, Launch, View};
+use crate::cluster::{connect, Cluster, ClusterView, LaunchOptions};
 use crate::measure::ms;
-use crate::measure::probe::{machine, Machine};
+use crate::measure::probe::{machine_limits, MachineLimits};
 use crate::measure::usage::UsageMeter;
-use crate::workload::Progress;
+use crate::workload::LoadStats;
 use crate::Error;
 
 /// The cluster to measure.
@@ -20,7 +20,7 @@ pub enum Target {
     /// A running cluster, given by the addresses of its observers.
     Running(Vec<String>),
     /// A private cluster in a temporary directory, which is deleted afterwards.
-    Private(Launch),
+    Private(LaunchOptions),
 }
 
 /// Receives progress messages. They are not part of the result.
@@ -29,11 +29,11 @@ pub type ProgressFn<'a> = &'a (dyn Fn(&str) + Sync);
 /// A cluster to measure, with a client and a topic for one benchmark run.
 pub(super) struct Harness {
     pub(super) client: Client,
-    pub(super) view: View,
+    pub(super) view: ClusterView,
     pub(super) observers: Vec<String>,
     pub(super) topic: String,
     pub(super) run_id: u64,
-    machine: Machine,
+    machine: MachineLimits,
     /// Dropping a private cluster stops it.
     _cluster: Option<Cluster>,
 }
@@ -51,28 +51,33 @@ impl Harness {
             }
         };
         progress("measuring the machine's limits");
-        let machine = machine(cluster.as_ref().map_or(Path::new("."), |cluster| &cluster.files().root)).await?;
+        let machine = machine_limits(cluster.as_ref().map_or(Path::new("."), |cluster| &cluster.files().root)).await?;
         let client = connect(&observers).await?;
         let run_id: u64 = rand::random();
         let topic = format!("bench-{run_id:016x}");
         create_topic(&client, &topic, partitions).await?;
-        let view = View::new(&client);
+        let view = ClusterView::new(&client);
         for partition in 0..partitions {
-            view.healthy(&topic, partition).await?;
+            view.wait_healthy(&topic, partition).await?;
         }
         Ok(Self { client, view, observers, topic, run_id, machine, _cluster: cluster })
     }
 
     /// Starts to measure the resource usage of this process and of the cluster's processes on this host.
     pub(super) async fn meter(&self) -> Result<UsageMeter, Error> {
-        let mut processes = vec![("client", ProcessId::own())];
+        let mut processes = vec![("client", ProcessId::current())];
         processes.extend(self.view.processes().await?);
         Ok(UsageMeter::start(processes))
     }
 
     /// Reads the topic back from `from` with a new client, and adds the audit and the load's figures to `report`.
-    pub(super) async fn audit(&self, from: &Positions, load: Progress, report: &mut Report) -> Result<(), Error> {
-        let Progress { mut ledger, latency, timeline, failures, .. } = load;
+    pub(super) async fn audit(
+        &self,
+        from: &PartitionOffsets,
+        load: LoadStats,
+        report: &mut Report,
+    ) -> Result<(), Error> {
+        let LoadStats { mut ledger, latency, timeline, failures, .. } = load;
         let reader = connect(&self.observers).await?;
         let reached_end = read_back(&reader, &self.topic, from, &mut ledger).await?;
         let (audit, findings) = ledger.close(reached_end);

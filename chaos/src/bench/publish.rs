@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::harness::{Harness, ProgressFn, Target};
 use super::report::Report;
-use crate::audit::ends;
-use crate::workload::{closed_loop, Shape};
+use crate::audit::end_offsets;
+use crate::workload::{closed_loop, LoadSpec};
 use crate::Error;
 
 /// Parameters of [`publish()`].
@@ -31,12 +31,12 @@ pub struct PublishSettings {
 /// The cluster cannot be started, reached or read.
 pub async fn publish(target: Target, settings: &PublishSettings, progress: ProgressFn<'_>) -> Result<Report, Error> {
     let bench = Harness::prepare(target, settings.partitions, progress).await?;
-    let from = ends(&bench.client, &bench.topic).await?;
-    let one = Shape::one_producer(&bench.topic, bench.run_id, settings.size);
-    let shape = Shape { producers: settings.producers, idempotency_keys: settings.idempotency_keys, ..one };
+    let from = end_offsets(&bench.client, &bench.topic).await?;
+    let one = LoadSpec::one_producer(&bench.topic, bench.run_id, settings.size);
+    let spec = LoadSpec { producers: settings.producers, idempotency_keys: settings.idempotency_keys, ..one };
     progress(&format!("publishing for {:?}", settings.duration));
     let meter = bench.meter().await?;
-    let closed = closed_loop(std::slice::from_ref(&bench.client), shape, settings.in_flight, settings.duration).await?;
+    let result = closed_loop(std::slice::from_ref(&bench.client), spec, settings.in_flight, settings.duration).await?;
     let usage = meter.read();
     let mut report = Report::new("publish");
     report.set("producers", settings.producers);
@@ -45,9 +45,9 @@ pub async fn publish(target: Target, settings: &PublishSettings, progress: Progr
     report.set("seconds", settings.duration.as_secs_f64());
     report.set("partitions", settings.partitions);
     report.set("idempotency_keys", settings.idempotency_keys);
-    let acknowledged = closed.progress.ledger.acknowledged();
-    report.set_rates(acknowledged, settings.size, closed.took, Some(&usage));
+    let acknowledged = result.stats.ledger.acknowledged();
+    report.set_rates(acknowledged, settings.size, result.elapsed, Some(&usage));
     progress("reading everything back");
-    bench.audit(&from, closed.progress, &mut report).await?;
+    bench.audit(&from, result.stats, &mut report).await?;
     Ok(report)
 }

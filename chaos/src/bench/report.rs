@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::audit::Audit;
-use crate::measure::probe::Machine;
+use crate::measure::probe::MachineLimits;
 use crate::measure::usage::Usage;
-use crate::measure::{LatencyMs, Repeats, Second};
+use crate::measure::{LatencyMs, Percentiles, Second};
 
 /// The result of one benchmark.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -20,7 +20,7 @@ pub struct Report {
     /// The benchmark's parameters.
     pub settings: BTreeMap<&'static str, serde_json::Value>,
     /// The machine's limits, measured in the same run.
-    pub machine: Machine,
+    pub machine: MachineLimits,
     /// Records acknowledged per second, over the whole run.
     pub msgs_per_s: f64,
     /// Payload acknowledged per second, in MB (10⁶ bytes).
@@ -63,9 +63,9 @@ pub struct FailoverFigures {
     /// Attempts that were discarded, because a leader moved beforehand or a handoff was refused.
     pub discarded: u32,
     /// Time from the last acknowledgement before each fault to the first one after it, at the client.
-    pub gap_ms: Repeats,
+    pub gap_ms: Percentiles,
     /// Longest time between two acknowledgements, whatever its cause, until they had been steady again for 1 s.
-    pub longest_pause_ms: Repeats,
+    pub longest_pause_ms: Percentiles,
     /// Records that were refused or abandoned.
     pub failed: u64,
     /// Records that the client sent again.
@@ -128,7 +128,7 @@ impl Report {
             "{}: {figures}; {acknowledged} acknowledged, {lost} lost, {duplicate} duplicate, {reordered} reordered, \
              {phantom} phantom: {}",
             self.benchmark,
-            if self.audit.clean() { "clean" } else { "NOT CLEAN" }
+            if self.audit.is_clean() { "clean" } else { "NOT CLEAN" }
         )
     }
 }

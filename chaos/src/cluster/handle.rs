@@ -11,35 +11,35 @@ use quorate_client::Client;
 use rustix::process::Signal;
 
 use super::view::connect;
-use super::{POLL, WAIT_LIMIT};
-use crate::cluster::layout::{Files, Hosts, Ports, ReservedPorts};
+use super::{POLL, WAIT_TIMEOUT};
+use crate::cluster::layout::{FileLayout, Hosts, PortLayout, ReservedPorts};
 use crate::cluster::network::Networks;
-use crate::cluster::parent_pipe::Lifeline;
+use crate::cluster::parent_pipe::ParentPipe;
 use crate::cluster::process::{descendants, ProcessId};
 use crate::cluster::volume::Volume;
 use crate::Error;
 
 /// A cold start on a loaded machine with two cores; a healthy one takes two seconds.
-const START_LIMIT: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The line with which `quorate dev` says that everything is ready.
 const READY: &str = "Ready";
 
 /// The size of the data nodes' write-ahead logs unless another is asked for: three of production take 9 GB.
-pub const SMALL_LOG: &str = "dev";
+pub const DEV_WAL_SIZE: &str = "dev";
 
 /// What a cluster is started from.
 #[derive(Clone, Debug)]
-pub struct Launch {
+pub struct LaunchOptions {
     /// `quorate`.
     pub binary: PathBuf,
     /// As `quorate dev --wal-size` takes it.
     pub wal_size: String,
 }
 
-impl From<&Path> for Launch {
+impl From<&Path> for LaunchOptions {
     fn from(binary: &Path) -> Self {
-        Self { binary: binary.to_owned(), wal_size: SMALL_LOG.to_owned() }
+        Self { binary: binary.to_owned(), wal_size: DEV_WAL_SIZE.to_owned() }
     }
 }
 
@@ -49,12 +49,12 @@ pub struct Cluster {
     binary: PathBuf,
     wal_size: String,
     ports: ReservedPorts,
-    files: Files,
+    files: FileLayout,
     _temporary: Option<tempfile::TempDir>,
     dev: Option<Child>,
-    alone: Vec<(String, Child)>,
+    standalone: Vec<(String, Child)>,
     output: Arc<Mutex<String>>,
-    lifeline: Option<Lifeline>,
+    parent_pipe: Option<ParentPipe>,
     restart_observers: &'static str,
     volumes: Vec<Arc<Volume>>,
     networks: Option<Networks>,
@@ -73,9 +73,9 @@ impl Cluster {
     ///
     /// # Errors
     /// It did not come up.
-    pub fn start_with(launch: impl Into<Launch>, restart_observers: &'static str) -> Result<Self, Error> {
+    pub fn start_with(launch: impl Into<LaunchOptions>, restart_observers: &'static str) -> Result<Self, Error> {
         let mut cluster = Self::temporary(launch.into(), restart_observers)?;
-        cluster.start_again()?;
+        cluster.restart()?;
         Ok(cluster)
     }
 
@@ -83,10 +83,10 @@ impl Cluster {
     ///
     /// # Errors
     /// It did not come up.
-    pub fn start_on(
-        launch: impl Into<Launch>,
+    pub fn start_on_volumes(
+        launch: impl Into<LaunchOptions>,
         restart_observers: &'static str,
-        mount: impl FnOnce(&Files) -> Result<Vec<Arc<Volume>>, Error>,
+        mount: impl FnOnce(&FileLayout) -> Result<Vec<Arc<Volume>>, Error>,
     ) -> Result<Self, Error> {
         let mut cluster = Self::start_with(launch, restart_observers)?;
         cluster.move_to_volumes(mount)?;
@@ -99,16 +99,16 @@ impl Cluster {
     /// Mounting failed, or the cluster did not come up.
     pub fn move_to_volumes(
         &mut self,
-        mount: impl FnOnce(&Files) -> Result<Vec<Arc<Volume>>, Error>,
+        mount: impl FnOnce(&FileLayout) -> Result<Vec<Arc<Volume>>, Error>,
     ) -> Result<(), Error> {
         self.interrupt()?;
         self.volumes = mount(&self.files)?;
-        self.start_again()
+        self.restart()
     }
 
     /// Imitates a power cut: kills every process and discards what its volume had not flushed.
     ///
-    /// Returns whether every volume lost a marker file that was deliberately left unflushed. [`Self::start_again`]
+    /// Returns whether every volume lost a marker file that was deliberately left unflushed. [`Self::restart`]
     /// turns the power back on.
     ///
     /// # Errors
@@ -119,7 +119,7 @@ impl Cluster {
         let shut_down = self.volumes.iter().try_for_each(|volume| volume.shut_down());
         self.kill_all();
         shut_down?;
-        let lost = self.volumes.iter().map(|volume| volume.mount_again()).collect::<Result<Vec<bool>, Error>>()?;
+        let lost = self.volumes.iter().map(|volume| volume.remount()).collect::<Result<Vec<bool>, Error>>()?;
         Ok(!lost.is_empty() && !lost.contains(&false))
     }
 
@@ -127,27 +127,27 @@ impl Cluster {
     ///
     /// # Errors
     /// This process is not in a network of its own ([`crate::cluster::network::enter`]), or the cluster did not come up.
-    pub fn start_on_networks(launch: impl Into<Launch>, restart_observers: &'static str) -> Result<Self, Error> {
+    pub fn start_on_networks(launch: impl Into<LaunchOptions>, restart_observers: &'static str) -> Result<Self, Error> {
         let mut cluster = Self::temporary(launch.into(), restart_observers)?;
         cluster.networks = Some(Networks::new()?);
-        cluster.ports.ports.hosts = Hosts::Several;
-        cluster.start_again()?;
+        cluster.ports.ports.hosts = Hosts::Namespaces;
+        cluster.restart()?;
         Ok(cluster)
     }
 
     /// Not started yet, in a temporary directory.
-    fn temporary(launch: Launch, restart_observers: &'static str) -> Result<Self, Error> {
+    fn temporary(launch: LaunchOptions, restart_observers: &'static str) -> Result<Self, Error> {
         let temporary = tempfile::Builder::new()
             .prefix("quorate-")
             .tempdir()
             .map_err(|e| Error::new(format!("no temporary directory: {e}")))?;
-        let files = Files::new(temporary.path().join("data"));
+        let files = FileLayout::new(temporary.path().join("data"));
         Self::not_started(launch, files, Some(temporary), restart_observers)
     }
 
     fn not_started(
-        Launch { binary, wal_size }: Launch,
-        files: Files,
+        LaunchOptions { binary, wal_size }: LaunchOptions,
+        files: FileLayout,
         temporary: Option<tempfile::TempDir>,
         restart_observers: &'static str,
     ) -> Result<Self, Error> {
@@ -159,9 +159,9 @@ impl Cluster {
             files,
             _temporary: temporary,
             dev: None,
-            alone: Vec::new(),
+            standalone: Vec::new(),
             output: Arc::default(),
-            lifeline: None,
+            parent_pipe: None,
             restart_observers,
             volumes: Vec::new(),
             networks: None,
@@ -180,8 +180,8 @@ impl Cluster {
             _ => {}
         }
         std::fs::create_dir_all(directory).map_err(failed)?;
-        let mut cluster = Self::not_started(binary.into(), Files::new(directory.join("data")), None, "never")?;
-        cluster.start_again()?;
+        let mut cluster = Self::not_started(binary.into(), FileLayout::new(directory.join("data")), None, "never")?;
+        cluster.restart()?;
         Ok(cluster)
     }
 
@@ -189,9 +189,9 @@ impl Cluster {
     ///
     /// # Errors
     /// It did not come up.
-    pub fn start_again(&mut self) -> Result<(), Error> {
-        let lifeline = Lifeline::new().map_err(|e| Error::new(format!("no pipe: {e}")))?;
-        let (variable, value) = lifeline.environment();
+    pub fn restart(&mut self) -> Result<(), Error> {
+        let parent_pipe = ParentPipe::new().map_err(|e| Error::new(format!("no pipe: {e}")))?;
+        let (variable, value) = parent_pipe.environment();
         let mut child = self
             .dev_command()
             .env(variable, value)
@@ -220,14 +220,14 @@ impl Cluster {
             });
         }
         self.dev = Some(child);
-        self.lifeline = Some(lifeline);
+        self.parent_pipe = Some(parent_pipe);
         self.wait_ready()
     }
 
     fn wait_ready(&mut self) -> Result<(), Error> {
         let started = Instant::now();
         loop {
-            if self.said().lines().any(|line| line.starts_with(READY)) {
+            if self.dev_output().lines().any(|line| line.starts_with(READY)) {
                 return Ok(());
             }
             let ended = match &mut self.dev {
@@ -235,10 +235,18 @@ impl Cluster {
                 None => return Err(Error::new("the cluster was not started")),
             };
             if let Some(status) = ended {
-                return Err(Error::new(format!("quorate dev ended with {status}:\n{}{}", self.said(), self.logs())));
+                return Err(Error::new(format!(
+                    "quorate dev ended with {status}:\n{}{}",
+                    self.dev_output(),
+                    self.logs()
+                )));
             }
-            if started.elapsed() > START_LIMIT {
-                return Err(Error::new(format!("not ready after {START_LIMIT:?}:\n{}{}", self.said(), self.logs())));
+            if started.elapsed() > START_TIMEOUT {
+                return Err(Error::new(format!(
+                    "not ready after {START_TIMEOUT:?}:\n{}{}",
+                    self.dev_output(),
+                    self.logs()
+                )));
             }
             std::thread::sleep(POLL);
         }
@@ -268,7 +276,7 @@ impl Cluster {
 
     /// What `quorate dev` has printed since its last start.
     #[must_use]
-    pub fn said(&self) -> String {
+    pub fn dev_output(&self) -> String {
         self.output.lock().map(|output| output.clone()).unwrap_or_default()
     }
 
@@ -299,13 +307,13 @@ impl Cluster {
 
     /// Its ports.
     #[must_use]
-    pub fn ports(&self) -> Ports {
+    pub fn ports(&self) -> PortLayout {
         self.ports.ports
     }
 
     /// Its files.
     #[must_use]
-    pub fn files(&self) -> &Files {
+    pub fn files(&self) -> &FileLayout {
         &self.files
     }
 
@@ -337,9 +345,9 @@ impl Cluster {
 
     /// Nothing that is killed is started again by `quorate dev`, as long as this is held.
     #[must_use]
-    pub fn hold_restarts(&self) -> HeldRestarts {
+    pub fn suspend_restarts(&self) -> RestartGuard {
         let dev = self.dev_pid().filter(|dev| dev.signal(Signal::STOP).is_ok());
-        HeldRestarts(dev)
+        RestartGuard(dev)
     }
 
     /// Every process of the cluster, `quorate dev` last.
@@ -350,7 +358,7 @@ impl Cluster {
             all.extend(descendants(dev));
             all.push(dev);
         }
-        for (_, child) in &self.alone {
+        for (_, child) in &self.standalone {
             let pid = ProcessId(child.id());
             all.extend(descendants(pid));
             all.push(pid);
@@ -367,11 +375,11 @@ impl Cluster {
         let failed = |e: std::io::Error| Error::new(format!("no configuration for {name}: {e}"));
         let text = std::fs::read_to_string(self.files.config("node-3")).map_err(failed)?;
         let mut text = text.replace("node-3", &name).replace("node_id = 3", &format!("node_id = {id}"));
-        for address in [Ports::node, Ports::node_peer, Ports::node_metrics] {
+        for address in [PortLayout::node, PortLayout::node_peer, PortLayout::node_metrics] {
             text = text.replace(&address(ports, 3).to_string(), &address(ports, id).to_string());
         }
         std::fs::write(self.files.config(&name), text).map_err(failed)?;
-        self.start_alone("server", id)
+        self.start_process("server", id)
     }
 
     /// Starts one process by itself, from its configuration file, as an operator would: `kind` is `observer` or
@@ -379,12 +387,12 @@ impl Cluster {
     ///
     /// # Errors
     /// It cannot be started.
-    pub fn start_alone(&mut self, kind: &str, id: u64) -> Result<(), Error> {
+    pub fn start_process(&mut self, kind: &str, id: u64) -> Result<(), Error> {
         let name = if kind == "observer" { format!("observer-{id}") } else { format!("node-{id}") };
         let failed = |e: std::io::Error| Error::new(format!("cannot start {name}: {e}"));
         let output = File::options().create(true).append(true).open(self.files.output(&name)).map_err(failed)?;
-        let lifeline = self.lifeline.as_ref().ok_or_else(|| Error::new("the cluster was not started"))?;
-        let (variable, value) = lifeline.environment();
+        let parent_pipe = self.parent_pipe.as_ref().ok_or_else(|| Error::new("the cluster was not started"))?;
+        let (variable, value) = parent_pipe.environment();
         let mut command = match self.networks.as_ref().filter(|_| kind == "server") {
             Some(networks) => networks.command(id, &self.binary)?,
             None => Command::new(&self.binary),
@@ -399,7 +407,7 @@ impl Cluster {
             .stderr(output)
             .spawn()
             .map_err(failed)?;
-        self.alone.push((name, child));
+        self.standalone.push((name, child));
         Ok(())
     }
 
@@ -416,12 +424,12 @@ impl Cluster {
         if let Some(mut dev) = self.dev.take() {
             let _ = dev.wait();
         }
-        for (_, child) in &mut self.alone {
+        for (_, child) in &mut self.standalone {
             let _ = child.wait();
         }
-        self.alone.clear();
+        self.standalone.clear();
         let started = Instant::now();
-        while all.iter().any(|pid| pid.alive()) && started.elapsed() < WAIT_LIMIT {
+        while all.iter().any(|pid| pid.is_alive()) && started.elapsed() < WAIT_TIMEOUT {
             std::thread::sleep(POLL);
         }
     }
@@ -437,7 +445,7 @@ impl Cluster {
         loop {
             match dev.try_wait() {
                 Ok(Some(status)) => return Ok(status),
-                Ok(None) if started.elapsed() < WAIT_LIMIT => std::thread::sleep(POLL),
+                Ok(None) if started.elapsed() < WAIT_TIMEOUT => std::thread::sleep(POLL),
                 other => {
                     self.dev = Some(dev);
                     return Err(Error::new(format!("quorate dev did not end on SIGINT: {other:?}\n{}", self.logs())));
@@ -447,11 +455,11 @@ impl Cluster {
     }
 }
 
-/// See [`Cluster::hold_restarts`].
+/// See [`Cluster::suspend_restarts`].
 #[derive(Debug)]
-pub struct HeldRestarts(Option<ProcessId>);
+pub struct RestartGuard(Option<ProcessId>);
 
-impl Drop for HeldRestarts {
+impl Drop for RestartGuard {
     fn drop(&mut self) {
         if let Some(dev) = self.0 {
             // It may be gone, with the whole cluster.
@@ -463,7 +471,7 @@ impl Drop for HeldRestarts {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("quorate dev said:\n{}\n{}", self.said(), self.logs());
+            eprintln!("quorate dev said:\n{}\n{}", self.dev_output(), self.logs());
         }
         for volume in &self.volumes {
             // A process that waits for a frozen disk does not even die.

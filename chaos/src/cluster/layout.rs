@@ -11,25 +11,25 @@ use rustix::fs::{flock, FlockOperation};
 pub const NODES: u64 = 3;
 
 /// First port of a development cluster if nothing else is said.
-pub const DEFAULT_BASE: u16 = 7300;
+pub const DEFAULT_BASE_PORT: u16 = 7300;
 
 /// Ports that a cluster takes from its base on.
-pub const PORTS: u16 = 60;
+pub const PORT_COUNT: u16 = 60;
 
 /// Where the processes of one cluster listen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Hosts {
     /// All on the loopback address.
     #[default]
-    One,
+    Loopback,
     /// Each data node on a network host of its own ([`crate::cluster::network`]), everything else on another.
-    Several,
+    Namespaces,
 }
 
-/// Where observers, and everything that is no data node, listen for data nodes, with [`Hosts::Several`].
-pub const OBSERVERS: Ipv4Addr = Ipv4Addr::new(10, 77, 1, 1);
+/// Where observers, and everything that is no data node, listen for data nodes, with [`Hosts::Namespaces`].
+pub const OBSERVER_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 1, 1);
 
-/// Where a data node listens, with [`Hosts::Several`].
+/// Where a data node listens, with [`Hosts::Namespaces`].
 #[must_use]
 pub fn data_address(node: u64) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, host_number(node))
@@ -41,25 +41,25 @@ pub(crate) fn host_number(node: u64) -> u8 {
 
 /// The ports of one cluster: `base + 10 × kind + node`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ports {
-    /// First of [`PORTS`] ports.
+pub struct PortLayout {
+    /// First of [`PORT_COUNT`] ports.
     pub base: u16,
     /// On which addresses.
     pub hosts: Hosts,
 }
 
-impl Default for Ports {
+impl Default for PortLayout {
     fn default() -> Self {
-        Self { base: DEFAULT_BASE, hosts: Hosts::One }
+        Self { base: DEFAULT_BASE_PORT, hosts: Hosts::Loopback }
     }
 }
 
-impl Ports {
+impl PortLayout {
     fn at(self, kind: u16, node: u64) -> SocketAddr {
         let address = match (self.hosts, kind) {
-            (Hosts::One, _) => Ipv4Addr::LOCALHOST,
-            (Hosts::Several, 0..=2) => OBSERVERS,
-            (Hosts::Several, _) => data_address(node),
+            (Hosts::Loopback, _) => Ipv4Addr::LOCALHOST,
+            (Hosts::Namespaces, 0..=2) => OBSERVER_ADDRESS,
+            (Hosts::Namespaces, _) => data_address(node),
         };
         let node = u16::try_from(node).expect("few nodes");
         SocketAddr::from((address, self.base + 10 * kind + node))
@@ -124,7 +124,7 @@ impl Ports {
 
     /// Ports of this cluster that something listens on.
     #[must_use]
-    pub fn taken(self) -> Vec<(SocketAddr, String)> {
+    pub fn in_use(self) -> Vec<(SocketAddr, String)> {
         self.all().into_iter().filter(|(address, _)| TcpListener::bind(address).is_err()).collect()
     }
 }
@@ -133,7 +133,7 @@ impl Ports {
 #[derive(Debug)]
 pub struct ReservedPorts {
     /// The ports.
-    pub ports: Ports,
+    pub ports: PortLayout,
     _lock: File,
 }
 
@@ -150,13 +150,13 @@ impl ReservedPorts {
         // Start at different places, so that parallel tests seldom meet.
         let seed = u16::try_from(std::process::id() % u32::from(BLOCKS)).expect("below 300");
         for step in 0..BLOCKS {
-            let base = FIRST + (seed + step * 7) % BLOCKS * PORTS;
+            let base = FIRST + (seed + step * 7) % BLOCKS * PORT_COUNT;
             let lock = OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(base.to_string()))?;
             if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
                 continue;
             }
-            let ports = Ports { base, hosts: Hosts::One };
-            if ports.taken().is_empty() {
+            let ports = PortLayout { base, hosts: Hosts::Loopback };
+            if ports.in_use().is_empty() {
                 return Ok(Self { ports, _lock: lock });
             }
         }
@@ -166,12 +166,12 @@ impl ReservedPorts {
 
 /// Files of a development cluster below its data directory.
 #[derive(Clone, Debug)]
-pub struct Files {
+pub struct FileLayout {
     /// The data directory.
     pub root: PathBuf,
 }
 
-impl Files {
+impl FileLayout {
     /// Below `root`.
     #[must_use]
     pub fn new(root: impl AsRef<Path>) -> Self {
@@ -223,15 +223,15 @@ mod tests {
 
     #[test]
     fn all_ports_differ_and_lie_within_the_block() {
-        let ports = Ports { base: 20_000, hosts: Hosts::One };
+        let ports = PortLayout { base: 20_000, hosts: Hosts::Loopback };
         let all: BTreeSet<u16> = ports.all().iter().map(|(address, _)| address.port()).collect();
         assert_eq!(all.len(), 18);
-        assert!(all.iter().all(|port| (20_000..20_000 + PORTS).contains(port)));
+        assert!(all.iter().all(|port| (20_000..20_000 + PORT_COUNT).contains(port)));
     }
 
     #[test]
     fn on_several_hosts_each_data_node_has_an_address_of_its_own_and_observers_share_another() {
-        let ports = Ports { base: 20_000, hosts: Hosts::Several };
+        let ports = PortLayout { base: 20_000, hosts: Hosts::Namespaces };
         assert_eq!(ports.node(1).ip(), ports.node_peer(1).ip());
         assert_ne!(ports.node(1).ip(), ports.node(2).ip());
         assert_eq!(ports.observer(1).ip(), ports.observer_peer(3).ip());

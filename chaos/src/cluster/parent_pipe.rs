@@ -12,19 +12,19 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use rustix::io::{fcntl_setfd, FdFlags};
 
 /// Names the inherited pipe.
-const VARIABLE: &str = "QUORATED_LIFELINE";
+const VARIABLE: &str = "QUORATED_PARENT_PIPE";
 
 /// Exit status of a process whose starter is gone: that of SIGKILL, which it replaces.
 const EXIT: i32 = 137;
 
 /// The end that the starter holds.
 #[derive(Debug)]
-pub struct Lifeline {
+pub struct ParentPipe {
     reader: OwnedFd,
     _writer: PipeWriter,
 }
 
-impl Lifeline {
+impl ParentPipe {
     /// A pipe whose reading end children inherit.
     ///
     /// # Errors
@@ -49,7 +49,7 @@ pub fn watch() {
     let Ok(number) = number.parse::<u32>() else { return };
     // Opened anew by its number: no ownership of a foreign descriptor is claimed.
     let Ok(mut pipe) = File::open(format!("/proc/self/fd/{number}")) else { return };
-    let watcher = std::thread::Builder::new().name("lifeline".to_owned()).spawn(move || {
+    let watcher = std::thread::Builder::new().name("parent-pipe".to_owned()).spawn(move || {
         let mut nothing = [0_u8; 1];
         while !matches!(pipe.read(&mut nothing), Ok(0)) {}
         std::process::exit(EXIT);

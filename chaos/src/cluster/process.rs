@@ -45,7 +45,7 @@ impl ProcessId {
 
     /// This process.
     #[must_use]
-    pub fn own() -> Self {
+    pub fn current() -> Self {
         Self(std::process::id())
     }
 
@@ -68,7 +68,7 @@ impl ProcessId {
     /// It runs, or its files and ports are still in use: of a process that was killed one thread may be a zombie already while another
     /// one waits for a flush. A whole zombie is not alive.
     #[must_use]
-    pub fn alive(self) -> bool {
+    pub fn is_alive(self) -> bool {
         match self.stat() {
             Ok(stat) if matches!(stat.state, 'Z' | 'X') => {
                 std::fs::read_dir(format!("/proc/{}/task", self.0)).is_ok_and(|threads| threads.count() > 1)
@@ -80,7 +80,7 @@ impl ProcessId {
 
     /// It runs `quorate` with this verb, or `quorate dev` does: a process of the same number on another host is somebody else.
     #[must_use]
-    pub fn runs(self, verb: &str) -> bool {
+    pub fn runs_subcommand(self, verb: &str) -> bool {
         self.arguments().get(1).is_some_and(|argument| argument == verb)
     }
 
@@ -181,8 +181,8 @@ mod tests {
 
     #[test]
     fn this_process_is_alive_and_has_a_parent() {
-        let own = ProcessId::own();
-        assert!(own.alive());
+        let own = ProcessId::current();
+        assert!(own.is_alive());
         assert!(!cpu_by_thread(own).is_empty());
         assert!(descendants(own.stat().expect("own stat").parent).contains(&own));
     }
@@ -191,9 +191,9 @@ mod tests {
     fn a_killed_child_is_not_alive_even_as_a_zombie() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().expect("sleep starts");
         let pid = ProcessId(child.id());
-        assert!(pid.alive());
+        assert!(pid.is_alive());
         pid.kill().expect("our own child");
-        while pid.alive() {
+        while pid.is_alive() {
             std::thread::yield_now();
         }
         child.wait().expect("reaped");

@@ -5,7 +5,7 @@ use std::time::Instant;
 use quorate_client::{Client, PartitionNo};
 use quorate_proto::v1::{NodeDescription, PartitionDescription};
 
-use super::{POLL, WAIT_LIMIT};
+use super::{POLL, WAIT_TIMEOUT};
 use crate::cluster::process::ProcessId;
 use crate::Error;
 
@@ -24,11 +24,11 @@ pub async fn connect(observers: &[String]) -> Result<Client, Error> {
 
 /// Questions about a running cluster, wherever it came from.
 #[derive(Clone, Debug)]
-pub struct View {
+pub struct ClusterView {
     client: Client,
 }
 
-impl View {
+impl ClusterView {
     /// Through this client.
     #[must_use]
     pub fn new(client: &Client) -> Self {
@@ -56,7 +56,7 @@ impl View {
             match node.map(|node| node.pid) {
                 Some(pid) if pid != 0 => {
                     let process = ProcessId(pid);
-                    if process.alive() && !process.runs(role) {
+                    if process.is_alive() && !process.runs_subcommand(role) {
                         return Err(Error::new(format!(
                             "{process} is no {role} here: {role} {id} runs on another host"
                         )));
@@ -64,7 +64,7 @@ impl View {
                     return Ok(process);
                 }
                 None => return Err(Error::new(format!("there is no {role} {id}"))),
-                Some(_) if started.elapsed() > WAIT_LIMIT => {
+                Some(_) if started.elapsed() > WAIT_TIMEOUT => {
                     return Err(Error::new(format!("no process of {role} {id} is known: {node:?}")));
                 }
                 Some(_) => tokio::time::sleep(POLL).await,
@@ -89,7 +89,7 @@ impl View {
         let mut all = Vec::new();
         for node in self.nodes().await? {
             let pid = ProcessId(node.pid);
-            if !pid.alive() || !pid.runs(&node.role) {
+            if !pid.is_alive() || !pid.runs_subcommand(&node.role) {
                 continue;
             }
             let server = node.role == "server";
@@ -126,25 +126,25 @@ impl View {
     ///
     /// # Errors
     /// One of these did not come true within a minute.
-    pub async fn healthy(&self, topic: &str, partition: u32) -> Result<PartitionDescription, Error> {
-        let whole = |d: &PartitionDescription| {
-            let leads = d.replicas.iter().filter(|r| r.state == "leader").count() == 1;
-            let follows = d.replicas.iter().all(|r| r.state == "leader" || r.state == "follower");
+    pub async fn wait_healthy(&self, topic: &str, partition: u32) -> Result<PartitionDescription, Error> {
+        let healthy = |d: &PartitionDescription| {
+            let has_leader = d.replicas.iter().filter(|r| r.state == "leader").count() == 1;
+            let all_replicating = d.replicas.iter().all(|r| r.state == "leader" || r.state == "follower");
             // Reports are up to one heartbeat old, so a busy partition's followers seem a little behind.
-            leads && follows && d.authoritative && d.replicas.iter().all(|r| r.lag < 5_000)
+            has_leader && all_replicating && d.authoritative && d.replicas.iter().all(|r| r.lag < 5_000)
         };
         let started = Instant::now();
         // One that came back lately may be close behind and not yet have heard of this leader.
-        let (mut term, mut written) = (0, u64::MAX);
+        let (mut term, mut leader_index) = (0, u64::MAX);
         let found = loop {
-            let found = self.wait(topic, partition, "three healthy replicas", whole).await?;
+            let found = self.wait(topic, partition, "three healthy replicas", healthy).await?;
             if found.term != term {
                 let leader = found.replicas.iter().find(|r| r.state == "leader");
-                (term, written) = (found.term, leader.map_or(0, |leader| leader.last_index));
-            } else if found.replicas.iter().all(|r| r.last_index >= written) {
+                (term, leader_index) = (found.term, leader.map_or(0, |leader| leader.last_index));
+            } else if found.replicas.iter().all(|r| r.last_index >= leader_index) {
                 break found;
             }
-            if started.elapsed() > WAIT_LIMIT {
+            if started.elapsed() > WAIT_TIMEOUT {
                 return Err(Error::new(format!("a replica of {topic}/{partition} does not follow: {found:?}")));
             }
             tokio::time::sleep(POLL).await;
@@ -155,7 +155,7 @@ impl View {
             if nodes.iter().all(|node| node.health == "up") {
                 return Ok(found);
             }
-            if started.elapsed() > WAIT_LIMIT {
+            if started.elapsed() > WAIT_TIMEOUT {
                 return Err(Error::new(format!("not every node is up: {nodes:?}")));
             }
             tokio::time::sleep(POLL).await;
@@ -174,7 +174,7 @@ impl View {
             let last = self.partition(topic, partition).await;
             match last {
                 Ok(description) if reached(&description) => return Ok(description),
-                _ if started.elapsed() > WAIT_LIMIT => {
+                _ if started.elapsed() > WAIT_TIMEOUT => {
                     return Err(Error::new(format!("{topic}/{partition} has not {what}: {last:?}")));
                 }
                 _ => tokio::time::sleep(POLL).await,

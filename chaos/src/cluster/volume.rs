@@ -12,7 +12,7 @@ use crate::Error;
 
 /// What a keeper does: waits until its standard input ends, which it does with the process that mounted, however that ends. A
 /// file system that somebody still uses is unmounted lazily: it is gone with its last user.
-const KEEP: &str = r#"trap '' HUP INT TERM
+const CLEANUP_SCRIPT: &str = r#"trap '' HUP INT TERM
 cat >/dev/null
 fsfreeze -u "$1" 2>/dev/null
 umount "$1" 2>/dev/null || umount -l "$1"
@@ -26,8 +26,8 @@ const UNFLUSHED: &str = "unflushed";
 /// A mounted file system. It is thawed, unmounted and deleted when dropped, and also if this process is killed.
 #[derive(Debug)]
 pub struct Volume {
-    at: PathBuf,
-    keeper: Child,
+    path: PathBuf,
+    cleaner: Child,
     frozen: AtomicBool,
 }
 
@@ -49,37 +49,37 @@ impl Volume {
     ///
     /// # Errors
     /// A tool refuses; the text holds what it said.
-    pub fn on_disk(at: &Path, mib: u64) -> Result<Self, Error> {
-        let image = at.with_extension("image");
+    pub fn on_disk(path: &Path, mib: u64) -> Result<Self, Error> {
+        let image = path.with_extension("image");
         let failed = |e: std::io::Error| Error::new(format!("{}: {e}", image.display()));
         std::fs::File::create(&image).and_then(|file| file.set_len(mib << 20)).map_err(failed)?;
         run(Command::new("mkfs.ext4").arg("-q").arg(&image))?;
         let mut mount = Command::new("mount");
         mount.args(["-o", "loop"]).arg(&image);
-        Self::over(at, &mut mount, Some(image))
+        Self::mount_at(path, &mut mount, Some(image))
     }
 
     /// For a directory that no process uses: a tmpfs of `mib` MiB and so many inodes: it can be filled at memory's speed.
     ///
     /// # Errors
     /// `mount` refuses.
-    pub fn in_memory(at: &Path, mib: u64, inodes: u64) -> Result<Self, Error> {
+    pub fn in_memory(path: &Path, mib: u64, inodes: u64) -> Result<Self, Error> {
         let options = format!("size={mib}m,nr_inodes={inodes},mode=755");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &options, "tmpfs"]);
-        Self::over(at, &mut mount, None)
+        Self::mount_at(path, &mut mount, None)
     }
 
     /// Mounts at `at`; what is in the directory moves along.
-    fn over(at: &Path, mount: &mut Command, image: Option<PathBuf>) -> Result<Self, Error> {
-        let before = at.with_extension("before");
-        let failed = |e: std::io::Error| Error::new(format!("{}: {e}", at.display()));
-        std::fs::create_dir_all(at).and_then(|()| std::fs::rename(at, &before)).map_err(failed)?;
-        std::fs::create_dir(at).map_err(failed)?;
-        run(mount.arg(at))?;
-        let keeper = Command::new("sh")
-            .args(["-c", KEEP, "keeper"])
-            .arg(at)
+    fn mount_at(path: &Path, mount: &mut Command, image: Option<PathBuf>) -> Result<Self, Error> {
+        let before = path.with_extension("before");
+        let failed = |e: std::io::Error| Error::new(format!("{}: {e}", path.display()));
+        std::fs::create_dir_all(path).and_then(|()| std::fs::rename(path, &before)).map_err(failed)?;
+        std::fs::create_dir(path).map_err(failed)?;
+        run(mount.arg(path))?;
+        let cleaner = Command::new("sh")
+            .args(["-c", CLEANUP_SCRIPT, "keeper"])
+            .arg(path)
             .arg(image.unwrap_or_default())
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
@@ -87,8 +87,8 @@ impl Volume {
             // Ctrl-C is for the others.
             .process_group(0)
             .spawn();
-        let volume = Self { at: at.to_owned(), keeper: keeper.map_err(failed)?, frozen: AtomicBool::new(false) };
-        run(Command::new("cp").arg("-a").arg(before.join(".")).arg(at))?;
+        let volume = Self { path: path.to_owned(), cleaner: cleaner.map_err(failed)?, frozen: AtomicBool::new(false) };
+        run(Command::new("cp").arg("-a").arg(before.join(".")).arg(path))?;
         std::fs::remove_dir_all(before).map_err(failed)?;
         Ok(volume)
     }
@@ -96,7 +96,7 @@ impl Volume {
     /// Where it is mounted.
     #[must_use]
     pub fn path(&self) -> &Path {
-        &self.at
+        &self.path
     }
 
     /// From now on every write to it hangs.
@@ -104,7 +104,7 @@ impl Volume {
     /// # Errors
     /// `fsfreeze` refuses.
     pub fn freeze(&self) -> Result<(), Error> {
-        run(Command::new("fsfreeze").arg("-f").arg(&self.at))?;
+        run(Command::new("fsfreeze").arg("-f").arg(&self.path))?;
         self.frozen.store(true, Ordering::SeqCst);
         Ok(())
     }
@@ -114,7 +114,7 @@ impl Volume {
     /// # Errors
     /// `mount` refuses.
     pub fn fail(&self) -> Result<(), Error> {
-        run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.at))
+        run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.path))
     }
 
     /// Takes all free space, until [`Self::free`].
@@ -122,7 +122,7 @@ impl Volume {
     /// # Errors
     /// The filler file cannot be created.
     pub fn fill(&self) -> Result<(), Error> {
-        let path = self.at.join(FILLER);
+        let path = self.path.join(FILLER);
         let file = std::fs::File::create(&path).map_err(|error| Error::file("create", &path, &error))?;
         let mut length = 0;
         for step in [64 << 20, 1 << 20, 4 << 10] {
@@ -138,7 +138,7 @@ impl Volume {
     /// # Errors
     /// The filler file cannot be deleted.
     pub fn free(&self) -> Result<(), Error> {
-        let path = self.at.join(FILLER);
+        let path = self.path.join(FILLER);
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::file("delete", &path, &error)),
             _ => Ok(()),
@@ -150,19 +150,19 @@ impl Volume {
     /// # Errors
     /// The volume was not made by [`Self::on_disk`].
     pub fn shut_down(&self) -> Result<(), Error> {
-        std::fs::write(self.at.join(UNFLUSHED), UNFLUSHED)
-            .and_then(|()| crate::cluster::ioctl::shut_down_ext4(&self.at))
-            .map_err(|error| Error::file("shut down", &self.at, &error))
+        std::fs::write(self.path.join(UNFLUSHED), UNFLUSHED)
+            .and_then(|()| crate::cluster::ioctl::shut_down_ext4(&self.path))
+            .map_err(|error| Error::file("shut down", &self.path, &error))
     }
 
     /// Mounts a volume anew after [`Self::shut_down`]. Returns whether unflushed data was indeed lost.
     ///
     /// # Errors
     /// A process still uses the volume, or `mount` refuses.
-    pub fn mount_again(&self) -> Result<bool, Error> {
-        run(Command::new("umount").arg(&self.at))?;
-        run(Command::new("mount").args(["-o", "loop"]).arg(self.at.with_extension("image")).arg(&self.at))?;
-        let marker = self.at.join(UNFLUSHED);
+    pub fn remount(&self) -> Result<bool, Error> {
+        run(Command::new("umount").arg(&self.path))?;
+        run(Command::new("mount").args(["-o", "loop"]).arg(self.path.with_extension("image")).arg(&self.path))?;
+        let marker = self.path.join(UNFLUSHED);
         let lost = std::fs::read(&marker).unwrap_or_default() != UNFLUSHED.as_bytes();
         let _ = std::fs::remove_file(marker);
         Ok(lost)
@@ -174,7 +174,7 @@ impl Volume {
     /// `fsfreeze` refuses.
     pub fn thaw(&self) -> Result<(), Error> {
         if self.frozen.swap(false, Ordering::SeqCst) {
-            run(Command::new("fsfreeze").arg("-u").arg(&self.at))?;
+            run(Command::new("fsfreeze").arg("-u").arg(&self.path))?;
         }
         Ok(())
     }
@@ -182,18 +182,18 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        drop(self.keeper.stdin.take());
-        let _ = self.keeper.wait();
+        drop(self.cleaner.stdin.take());
+        let _ = self.cleaner.wait();
     }
 }
 
 fn run(command: &mut Command) -> Result<(), Error> {
-    let shown = format!("{command:?}");
-    let output = command.stdin(Stdio::null()).output().map_err(|e| Error::new(format!("{shown}: {e}")))?;
+    let text = format!("{command:?}");
+    let output = command.stdin(Stdio::null()).output().map_err(|e| Error::new(format!("{text}: {e}")))?;
     if output.status.success() {
         return Ok(());
     }
-    Err(Error::new(format!("{shown}: {}", String::from_utf8_lossy(&output.stderr).trim())))
+    Err(Error::new(format!("{text}: {}", String::from_utf8_lossy(&output.stderr).trim())))
 }
 
 #[cfg(test)]
@@ -206,14 +206,14 @@ mod tests {
             return eprintln!("not tested here: {why}");
         }
         let dir = tempfile::tempdir().expect("a directory");
-        let at = dir.path().join("log");
-        let mut volume = Volume::on_disk(&at, 8).expect("mounted");
-        let mounted = || std::fs::read_to_string("/proc/mounts").expect("readable").contains(&*at.to_string_lossy());
+        let path = dir.path().join("log");
+        let mut volume = Volume::on_disk(&path, 8).expect("mounted");
+        let mounted = || std::fs::read_to_string("/proc/mounts").expect("readable").contains(&*path.to_string_lossy());
         assert!(mounted());
         volume.freeze().expect("frozen");
         // What the kernel does when this process is killed.
-        drop(volume.keeper.stdin.take());
-        volume.keeper.wait().expect("it ends");
-        assert!(!mounted() && !at.with_extension("image").exists());
+        drop(volume.cleaner.stdin.take());
+        volume.cleaner.wait().expect("it ends");
+        assert!(!mounted() && !path.with_extension("image").exists());
     }
 }

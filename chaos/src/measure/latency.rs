@@ -64,13 +64,13 @@ fn to_ms(micros: u64) -> f64 {
 
 /// A duration as milliseconds with two decimals.
 #[must_use]
-pub fn ms(span: Duration) -> f64 {
-    to_ms(u64::try_from(span.as_micros()).unwrap_or(u64::MAX))
+pub fn ms(duration: Duration) -> f64 {
+    to_ms(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
 }
 
 /// Percentiles of a few repeats, of times in milliseconds: the value itself, not an interpolation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Repeats {
+pub struct Percentiles {
     /// Median.
     pub p50: f64,
     /// 90 %.
@@ -83,7 +83,7 @@ pub struct Repeats {
     pub all: Vec<f64>,
 }
 
-impl Repeats {
+impl Percentiles {
     /// From the values of all repeats.
     #[must_use]
     pub fn new(all: Vec<f64>) -> Self {
@@ -104,10 +104,10 @@ mod tests {
 
     #[test]
     fn percentiles_of_repeats_are_values_that_occurred() {
-        let repeats = Repeats::new(vec![30.0, 10.0, 20.0, 40.0]);
+        let repeats = Percentiles::new(vec![30.0, 10.0, 20.0, 40.0]);
         assert_eq!((repeats.p50, repeats.p90, repeats.max), (20.0, 40.0, 40.0));
         assert_eq!(repeats.all[0], 30.0);
-        assert_eq!(Repeats::new(Vec::new()).max, 0.0);
+        assert_eq!(Percentiles::new(Vec::new()).max, 0.0);
     }
 
     #[test]

@@ -5,15 +5,15 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 /// A node that runs answers within milliseconds.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The page that it answers with, its HTTP header included.
 ///
 /// # Errors
 /// Nobody listens there, or no answer came within 5 s.
 pub fn scrape(address: SocketAddr) -> io::Result<String> {
-    let mut socket = TcpStream::connect_timeout(&address, ANSWER_LIMIT)?;
-    socket.set_read_timeout(Some(ANSWER_LIMIT))?;
+    let mut socket = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     socket.write_all(b"GET /metrics HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n")?;
     let mut page = String::new();
     socket.read_to_string(&mut page)?;

@@ -13,5 +13,5 @@ pub mod slo;
 mod timeline;
 pub mod usage;
 
-pub use latency::{ms, Latency, LatencyMs, Repeats};
-pub use timeline::{Gap, Gaps, Second, Timeline};
+pub use latency::{ms, Latency, LatencyMs, Percentiles};
+pub use timeline::{Gap, GapTracker, Second, Timeline};

@@ -15,7 +15,7 @@ use crate::Error;
 
 /// Limits of disk and loopback.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Machine {
+pub struct MachineLimits {
     /// Median of a 4 KiB append with `fdatasync`, microseconds.
     pub flush_us: f64,
     /// The same, 99th percentile.
@@ -38,9 +38,9 @@ const CALLS: usize = 500;
 ///
 /// # Errors
 /// `dir` cannot be written, or loopback does not work.
-pub async fn machine(dir: &Path) -> Result<Machine, Error> {
-    let place = dir.to_path_buf();
-    let mut found = tokio::task::spawn_blocking(move || disk(&place))
+pub async fn machine_limits(dir: &Path) -> Result<MachineLimits, Error> {
+    let path = dir.to_path_buf();
+    let mut found = tokio::task::spawn_blocking(move || probe_disk(&path))
         .await
         .map_err(|e| Error::new(format!("disk probe: {e}")))?
         .map_err(|e| Error::new(format!("cannot measure the disk at {}: {e}", dir.display())))?;
@@ -50,7 +50,7 @@ pub async fn machine(dir: &Path) -> Result<Machine, Error> {
 }
 
 #[allow(clippy::cast_precision_loss)]
-fn disk(dir: &Path) -> std::io::Result<Machine> {
+fn probe_disk(dir: &Path) -> std::io::Result<MachineLimits> {
     let mut file = tempfile::tempfile_in(dir)?;
     let flushes = append_and_flush(&mut file)?;
     let mut file = tempfile::tempfile_in(dir)?;
@@ -61,24 +61,24 @@ fn disk(dir: &Path) -> std::io::Result<Machine> {
     }
     file.sync_data()?;
     let write_mb_s = STREAM_BYTES as f64 / 1e6 / start.elapsed().as_secs_f64();
-    Ok(Machine {
+    Ok(MachineLimits {
         flush_us: quantile(&flushes, 50),
         flush_p99_us: quantile(&flushes, 99),
         write_mb_s: (write_mb_s * 10.0).round() / 10.0,
-        ..Machine::default()
+        ..MachineLimits::default()
     })
 }
 
 fn append_and_flush(file: &mut File) -> std::io::Result<Vec<f64>> {
     let block = [0x5A_u8; FLUSH_BYTES];
-    let mut took = Vec::with_capacity(FLUSHES);
+    let mut durations = Vec::with_capacity(FLUSHES);
     for _ in 0..FLUSHES {
         let start = Instant::now();
         file.write_all(&block)?;
         file.sync_data()?;
-        took.push(start.elapsed().as_secs_f64() * 1e6);
+        durations.push(start.elapsed().as_secs_f64() * 1e6);
     }
-    Ok(took)
+    Ok(durations)
 }
 
 /// Nearest-rank quantile with one decimal.
@@ -97,12 +97,12 @@ async fn grpc_rtt() -> Result<f64, Error> {
     // The standard health service answers at once: what is left is the cost of gRPC itself.
     let (_, health) = tonic_health::server::health_reporter();
     let server = tokio::spawn(tonic::transport::Server::builder().serve_with_incoming(health, incoming));
-    let measured = call_often(address).await;
+    let measured = median_call_time(address).await;
     server.abort();
     measured
 }
 
-async fn call_often(address: SocketAddr) -> Result<f64, Error> {
+async fn median_call_time(address: SocketAddr) -> Result<f64, Error> {
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{address}"))
         .map_err(|e| Error::new(format!("loopback gRPC: {e}")))?
         .tcp_nodelay(true)
@@ -110,13 +110,13 @@ async fn call_often(address: SocketAddr) -> Result<f64, Error> {
         .await
         .map_err(|e| Error::new(format!("loopback gRPC: {e}")))?;
     let mut client = HealthClient::new(channel);
-    let mut took = Vec::with_capacity(CALLS);
+    let mut durations = Vec::with_capacity(CALLS);
     for _ in 0..CALLS {
         let start = Instant::now();
         client.check(HealthCheckRequest::default()).await.map_err(|e| Error::new(format!("loopback gRPC: {e}")))?;
-        took.push(start.elapsed().as_secs_f64() * 1e6);
+        durations.push(start.elapsed().as_secs_f64() * 1e6);
     }
-    Ok(quantile(&took, 50))
+    Ok(quantile(&durations, 50))
 }
 
 #[cfg(test)]
@@ -126,7 +126,7 @@ mod tests {
     #[tokio::test]
     async fn every_limit_is_measured_and_no_file_stays() {
         let dir = tempfile::tempdir().expect("a directory");
-        let machine = machine(dir.path()).await.expect("measures");
+        let machine = machine_limits(dir.path()).await.expect("measures");
         assert!(machine.flush_us > 0.0 && machine.write_mb_s > 0.0 && machine.grpc_rtt_us > 0.0, "{machine:?}");
         assert!(machine.flush_p99_us >= machine.flush_us);
         assert_eq!(std::fs::read_dir(dir.path()).expect("readable").count(), 0);

@@ -15,17 +15,17 @@ use std::time::Duration;
 use quorate_proto::v1::{Failover, ListFailoversResponse};
 use serde::Serialize;
 
-use crate::measure::{ms, Repeats};
+use crate::measure::{ms, Percentiles};
 
 /// Cause of a planned handoff.
 pub const HANDOFF: &str = "handoff";
 /// A rate per day from less than this would be made up.
-const SHORTEST_WINDOW: Duration = Duration::from_secs(3_600);
+const MIN_RATE_WINDOW: Duration = Duration::from_secs(3_600);
 const DAY: f64 = 86_400.0;
 
 /// p50, p99 and the worst, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Spread {
+pub struct DurationStats {
     /// Median.
     pub p50: f64,
     /// 99 %, by nearest rank: the worst of fewer than 100.
@@ -34,29 +34,29 @@ pub struct Spread {
     pub max: f64,
 }
 
-impl Spread {
+impl DurationStats {
     fn of(all: Vec<f64>) -> Self {
-        let repeats = Repeats::new(all);
+        let repeats = Percentiles::new(all);
         Self { p50: repeats.p50, p99: repeats.p99, max: repeats.max }
     }
 }
 
 /// Failovers of one cause.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct ByCause {
+pub struct CauseSummary {
     /// As recorded: `exit_notice`, `silence` …
     pub cause: String,
     /// How many changed the leader.
     pub count: usize,
     /// Of the whole; `None` if none changed the leader.
-    pub total_ms: Option<Spread>,
+    pub total_ms: Option<DurationStats>,
     /// Of each phase, by name.
-    pub phases_ms: BTreeMap<String, Spread>,
+    pub phases_ms: BTreeMap<String, DurationStats>,
     /// Permits after which the old leader went on.
     pub withdrawn: usize,
     /// False ones, those that were withdrawn among them.
     #[serde(rename = "false")]
-    pub wrong: usize,
+    pub false_count: usize,
 }
 
 /// A period in which one partition acknowledged nothing. It may consist of several records.
@@ -106,11 +106,11 @@ pub struct Summary {
     /// Its length.
     pub window_s: f64,
     /// By cause, planned handoffs last.
-    pub causes: Vec<ByCause>,
+    pub causes: Vec<CauseSummary>,
     /// Unplanned changes of a leader.
     pub failovers: usize,
     /// Of all unplanned changes.
-    pub total_ms: Option<Spread>,
+    pub total_ms: Option<DurationStats>,
     /// Every period in which a partition acknowledged nothing, with or without a failover, oldest first.
     pub outages: Vec<Outage>,
     /// Those that ended only by an operator's word (break-glass permit).
@@ -140,7 +140,7 @@ pub fn summary(recorded: &ListFailoversResponse, within: Option<Duration>) -> Su
     let as_of = recorded.as_of_us;
     let oldest = recorded.failovers.first().map_or(as_of, |failover| failover.at_us);
     let known = if recorded.recorded_since_us > 0 { recorded.recorded_since_us } else { oldest };
-    let wanted = within.map(|span| as_of.saturating_sub(i64::try_from(span.as_micros()).unwrap_or(i64::MAX)));
+    let wanted = within.map(|duration| as_of.saturating_sub(i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)));
     let since = wanted.map_or(known, |wanted| wanted.max(known)).min(as_of);
     let window = Duration::from_micros(u64::try_from(as_of - since).unwrap_or_default());
     let mut by: BTreeMap<(bool, &str), Vec<&Failover>> = BTreeMap::new();
@@ -150,8 +150,8 @@ pub fn summary(recorded: &ListFailoversResponse, within: Option<Duration>) -> Su
     }
     let unplanned = by.iter().filter(|((planned, _), _)| !planned).flat_map(|(_, all)| all.iter().copied());
     let changed: Vec<f64> = unplanned.filter(|f| !f.withdrawn).map(|f| ms(total(f))).collect();
-    let causes: Vec<ByCause> = by.iter().map(|((_, cause), all)| by_cause(cause, all)).collect();
-    let false_failovers: usize = causes.iter().map(|cause| cause.wrong).sum();
+    let causes: Vec<CauseSummary> = by.iter().map(|((_, cause), all)| by_cause(cause, all)).collect();
+    let false_failovers: usize = causes.iter().map(|cause| cause.false_count).sum();
     #[allow(clippy::cast_precision_loss)]
     let rate = false_failovers as f64 * DAY / window.as_secs_f64();
     Summary {
@@ -162,26 +162,26 @@ pub fn summary(recorded: &ListFailoversResponse, within: Option<Duration>) -> Su
         outages: outages(in_window()),
         by_operator: recorded.failovers.iter().filter(|f| f.at_us >= since && f.by_operator).count(),
         failovers: changed.len(),
-        total_ms: (!changed.is_empty()).then(|| Spread::of(changed)),
+        total_ms: (!changed.is_empty()).then(|| DurationStats::of(changed)),
         false_failovers,
-        false_per_day: (window >= SHORTEST_WINDOW).then_some(rate),
+        false_per_day: (window >= MIN_RATE_WINDOW).then_some(rate),
     }
 }
 
-fn by_cause(cause: &str, all: &[&Failover]) -> ByCause {
+fn by_cause(cause: &str, all: &[&Failover]) -> CauseSummary {
     let changed: Vec<&&Failover> = all.iter().filter(|failover| !failover.withdrawn).collect();
     let mut phases: BTreeMap<String, Vec<f64>> = BTreeMap::new();
     for phase in changed.iter().flat_map(|failover| &failover.phases) {
         phases.entry(phase.name.clone()).or_default().push(ms(Duration::from_micros(phase.duration_us)));
     }
     let totals: Vec<f64> = changed.iter().map(|failover| ms(total(failover))).collect();
-    ByCause {
+    CauseSummary {
         cause: cause.to_owned(),
         count: changed.len(),
-        total_ms: (!totals.is_empty()).then(|| Spread::of(totals)),
-        phases_ms: phases.into_iter().map(|(name, all)| (name, Spread::of(all))).collect(),
+        total_ms: (!totals.is_empty()).then(|| DurationStats::of(totals)),
+        phases_ms: phases.into_iter().map(|(name, all)| (name, DurationStats::of(all))).collect(),
         withdrawn: all.len() - changed.len(),
-        wrong: all.iter().filter(|failover| is_false(failover)).count(),
+        false_count: all.iter().filter(|failover| is_false(failover)).count(),
     }
 }
 
@@ -193,12 +193,12 @@ mod tests {
 
     const SECOND: i64 = 1_000_000;
 
-    fn failover(at_s: i64, cause: &str, took_ms: u64, old_process: &str) -> Failover {
+    fn failover(at_s: i64, cause: &str, duration_ms: u64, old_process: &str) -> Failover {
         let phase = |name: &str, part: u64| Phase { name: name.to_owned(), duration_us: part * 1_000 };
         Failover {
             cause: cause.to_owned(),
             at_us: at_s * SECOND,
-            phases: vec![phase("suspected", took_ms / 2), phase("elected", took_ms - took_ms / 2)],
+            phases: vec![phase("suspected", duration_ms / 2), phase("elected", duration_ms - duration_ms / 2)],
             old_process: old_process.to_owned(),
             ..Failover::default()
         }
@@ -225,8 +225,11 @@ mod tests {
 
     #[test]
     fn a_stall_is_an_outage_but_no_failover_and_overlapping_records_are_one_outage() {
-        let stall =
-            |at_s, took_ms| Failover { stall: true, withdrawn: true, ..failover(at_s, "commit_stall", took_ms, "") };
+        let stall = |at_s, duration_ms| Failover {
+            stall: true,
+            withdrawn: true,
+            ..failover(at_s, "commit_stall", duration_ms, "")
+        };
         let all = vec![failover(13, "fence_lost", 1_500, "alive"), stall(10, 3_200), stall(60, 2_000)];
         let sum = summary(&recorded(all, 24), None);
         assert_eq!((sum.failovers, sum.false_failovers), (1, 0));
@@ -247,7 +250,7 @@ mod tests {
         let sum = summary(&recorded(all, 48), None);
         assert_eq!((sum.false_failovers, sum.false_per_day), (2, Some(1.0)));
         let unheard = sum.causes.iter().find(|c| c.cause == "unheard").expect("listed");
-        assert_eq!((unheard.count, unheard.withdrawn, unheard.wrong, unheard.total_ms), (0, 1, 1, None));
+        assert_eq!((unheard.count, unheard.withdrawn, unheard.false_count, unheard.total_ms), (0, 1, 1, None));
         assert_eq!(sum.failovers, 4, "nobody lost the lead by a permit that was withdrawn");
     }
 

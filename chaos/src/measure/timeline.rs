@@ -23,8 +23,8 @@ pub struct Second {
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     seconds: Vec<Second>,
-    all: Gaps,
-    partitions: BTreeMap<u32, Gaps>,
+    all: GapTracker,
+    partitions: BTreeMap<u32, GapTracker>,
 }
 
 /// A pause between two acknowledgements.
@@ -46,38 +46,38 @@ impl Gap {
 
 /// Acknowledgements of one partition, or of all together, as far as gaps need them.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Gaps {
+pub struct GapTracker {
     last_ack: Option<Duration>,
     longest: Gap,
-    leader: Term,
-    change: Gap,
+    term: Term,
+    leader_change: Gap,
     /// Pauses that begin until then belong to the change.
-    changing: Option<Duration>,
+    changing_until: Option<Duration>,
 }
 
 /// A client that moves to a new leader has done so by then.
-const MOVED: Duration = Duration::from_millis(50);
+const LEADER_CHANGE_WINDOW: Duration = Duration::from_millis(50);
 
-impl Gaps {
-    fn acknowledged(&mut self, at: Duration, leader: Term) {
+impl GapTracker {
+    fn acknowledged(&mut self, at: Duration, term: Term) {
         if let Some(last) = self.last_ack {
             let gap = Gap { from: last, to: at };
             if gap.length() > self.longest.length() {
                 self.longest = gap;
             }
-            if leader > self.leader {
-                self.changing = Some(at + MOVED);
+            if term > self.term {
+                self.changing_until = Some(at + LEADER_CHANGE_WINDOW);
             }
-            if self.changing.is_some_and(|until| last <= until) && gap.length() > self.change.length() {
-                self.change = gap;
+            if self.changing_until.is_some_and(|until| last <= until) && gap.length() > self.leader_change.length() {
+                self.leader_change = gap;
             }
         }
-        self.leader = self.leader.max(leader);
+        self.term = self.term.max(term);
         // Acknowledgements of several producers may be noted out of order by a hair.
         self.last_ack = Some(self.last_ack.map_or(at, |last| last.max(at)));
     }
 
-    /// Longest pause between two acknowledgements since the start, or since [`Timeline::forget_gap`].
+    /// Longest pause between two acknowledgements since the start, or since [`Timeline::reset_gaps`].
     #[must_use]
     pub fn longest(&self) -> Gap {
         self.longest
@@ -87,8 +87,8 @@ impl Gaps {
     /// began within 50 ms of that: it may answer what the old one passed on before a client has found it. Empty: nobody new has
     /// acknowledged anything. Of one partition only: each has a leader of its own.
     #[must_use]
-    pub fn change(&self) -> Gap {
-        self.change
+    pub fn leader_change(&self) -> Gap {
+        self.leader_change
     }
 
     /// When the last acknowledgement came.
@@ -105,10 +105,10 @@ impl Timeline {
     }
 
     /// A record of this partition was acknowledged; `leader`: the epoch in which it was committed.
-    pub fn acknowledged(&mut self, at: Duration, partition: u32, leader: Term) {
+    pub fn acknowledged(&mut self, at: Duration, partition: u32, term: Term) {
         self.second(at).acknowledged += 1;
-        self.all.acknowledged(at, leader);
-        self.partitions.entry(partition).or_default().acknowledged(at, leader);
+        self.all.acknowledged(at, term);
+        self.partitions.entry(partition).or_default().acknowledged(at, term);
     }
 
     /// A record was refused or given up.
@@ -125,7 +125,7 @@ impl Timeline {
         &mut self.seconds[number]
     }
 
-    /// Longest pause between two acknowledgements since the start, or since [`Self::forget_gap`].
+    /// Longest pause between two acknowledgements since the start, or since [`Self::reset_gaps`].
     #[must_use]
     pub fn longest_gap(&self) -> Gap {
         self.all.longest()
@@ -133,14 +133,14 @@ impl Timeline {
 
     /// The gaps of one partition alone.
     #[must_use]
-    pub fn partition(&self, partition: u32) -> Gaps {
+    pub fn partition(&self, partition: u32) -> GapTracker {
         self.partitions.get(&partition).copied().unwrap_or_default()
     }
 
     /// Starts a new search for the longest pause. The next gap may begin with the last acknowledgement before.
-    pub fn forget_gap(&mut self) {
+    pub fn reset_gaps(&mut self) {
         for gaps in self.partitions.values_mut().chain([&mut self.all]) {
-            (gaps.longest, gaps.change, gaps.changing) = (Gap::default(), Gap::default(), None);
+            (gaps.longest, gaps.leader_change, gaps.changing_until) = (Gap::default(), Gap::default(), None);
         }
     }
 
@@ -176,7 +176,7 @@ mod tests {
         let gap = timeline.longest_gap();
         assert_eq!(gap.length(), Duration::from_millis(380));
         assert_eq!(gap.from, Duration::from_millis(20));
-        timeline.forget_gap();
+        timeline.reset_gaps();
         timeline.acknowledged(Duration::from_millis(430), 0, Term(1));
         assert_eq!(timeline.longest_gap().length(), Duration::from_millis(20));
     }
@@ -188,7 +188,7 @@ mod tests {
             timeline.acknowledged(Duration::from_millis(at), 0, Term(1));
         }
         timeline.acknowledged(Duration::from_millis(15), 1, Term(1));
-        timeline.forget_gap();
+        timeline.reset_gaps();
         timeline.acknowledged(Duration::from_millis(65), 1, Term(1));
         assert_eq!(timeline.partition(1).longest().length(), Duration::from_millis(50));
         assert_eq!(timeline.partition(0).longest(), Gap::default(), "forgotten with the others");
@@ -198,18 +198,18 @@ mod tests {
     #[test]
     fn the_gap_of_a_new_leader_is_told_from_other_pauses() {
         let mut timeline = Timeline::default();
-        let mut answered = |at, leader| {
-            timeline.acknowledged(Duration::from_millis(at), 0, Term(leader));
-            timeline.partition(0).change().length().as_millis()
+        let mut answered = |at, term| {
+            timeline.acknowledged(Duration::from_millis(at), 0, Term(term));
+            timeline.partition(0).leader_change().length().as_millis()
         };
         assert_eq!([answered(10, 4), answered(20, 4), answered(32, 5)], [0, 0, 12]);
         // A late answer of the old one, then a pause while the client moves, then one that has another cause.
         assert_eq!([answered(33, 4), answered(60, 5), answered(90, 5), answered(400, 5)], [12, 27, 30, 30]);
         assert_eq!(answered(440, 6), 40, "it moved again");
-        timeline.forget_gap();
-        assert_eq!(timeline.partition(0).change(), Gap::default());
+        timeline.reset_gaps();
+        assert_eq!(timeline.partition(0).leader_change(), Gap::default());
         timeline.acknowledged(Duration::from_millis(450), 0, Term(6));
-        assert_eq!(timeline.partition(0).change(), Gap::default(), "it had led before");
+        assert_eq!(timeline.partition(0).leader_change(), Gap::default(), "it had led before");
     }
 
     #[test]

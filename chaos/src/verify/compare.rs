@@ -28,32 +28,32 @@ pub struct Difference {
 #[must_use]
 pub fn compare(from: u64, replicas: &[(&str, &Digests)]) -> Vec<Difference> {
     let offsets: BTreeSet<u64> = replicas.iter().flat_map(|(_, digests)| digests.keys().copied()).collect();
-    let mut equal: BTreeMap<&str, u64> = replicas.iter().map(|(node, _)| (*node, from)).collect();
-    let mut apart: BTreeSet<&str> = BTreeSet::new();
+    let mut last_equal: BTreeMap<&str, u64> = replicas.iter().map(|(node, _)| (*node, from)).collect();
+    let mut diverged: BTreeSet<&str> = BTreeSet::new();
     let mut found: Vec<Difference> = Vec::new();
     for offset in offsets {
-        let told: Vec<(&str, &Bytes)> =
+        let reported: Vec<(&str, &Bytes)> =
             replicas.iter().filter_map(|(node, digests)| Some((*node, digests.get(&offset)?))).collect();
-        if told.len() < 2 {
+        if reported.len() < 2 {
             continue;
         }
-        let count = |digest: &Bytes| told.iter().filter(|(_, other)| *other == digest).count();
-        let majority = told.iter().map(|(_, digest)| *digest).find(|digest| count(digest) * 2 > told.len());
+        let count = |digest: &Bytes| reported.iter().filter(|(_, other)| *other == digest).count();
+        let majority = reported.iter().map(|(_, digest)| *digest).find(|digest| count(digest) * 2 > reported.len());
         // Who was found apart before is no measure for the others.
-        let mut sound = told.iter().filter(|(node, _)| !apart.contains(node)).map(|(_, digest)| *digest);
-        let most = majority.or_else(|| sound.next().filter(|first| sound.all(|other| other == *first)));
-        let mut fresh: BTreeMap<u64, Vec<String>> = BTreeMap::new();
-        for (node, digest) in told {
-            if most == Some(digest) {
-                equal.insert(node, offset);
-                apart.remove(node);
-            } else if apart.insert(node) {
-                fresh.entry(equal[node]).or_default().push(node.to_owned());
+        let mut trusted = reported.iter().filter(|(node, _)| !diverged.contains(node)).map(|(_, digest)| *digest);
+        let agreed = majority.or_else(|| trusted.next().filter(|first| trusted.all(|other| other == *first)));
+        let mut newly_diverged: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+        for (node, digest) in reported {
+            if agreed == Some(digest) {
+                last_equal.insert(node, offset);
+                diverged.remove(node);
+            } else if diverged.insert(node) {
+                newly_diverged.entry(last_equal[node]).or_default().push(node.to_owned());
             }
         }
-        found.extend(fresh.into_iter().map(|(from, nodes)| {
+        found.extend(newly_diverged.into_iter().map(|(from, nodes)| {
             let what =
-                if most.is_some() { "its records are not those of the others" } else { "no majority holds the same" };
+                if agreed.is_some() { "its records are not those of the others" } else { "no majority holds the same" };
             Difference { from, to: offset, nodes, what: what.to_owned() }
         }));
     }

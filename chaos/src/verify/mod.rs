@@ -17,33 +17,33 @@ use quorate_client::{Client, PartitionNo, StartAt};
 use quorate_proto::v1::{self, PartitionDescription, VerifyRequest};
 
 pub use compare::{compare, last_common, Difference, Digests};
-pub use scan::Told;
+pub use scan::ReplicaScan;
 
 use crate::Error;
 
 /// Digests asked of each replica at first: a stretch between two is read again where they differ.
-const STRETCHES: u64 = 2_048;
+const INITIAL_RANGES: u64 = 2_048;
 /// Stretches that are looked at more closely.
-const CLOSER: usize = 8;
+const MAX_REFINED: usize = 8;
 /// A leader that does not answer within this is not waited for: what the observers heard of it last counts.
-const LEADER: Duration = Duration::from_secs(3);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Followers get this long to apply what the leader has.
-const BEHIND_MS: u32 = 10_000;
+const CATCH_UP_WAIT_MS: u32 = 10_000;
 
 /// One replica's part.
 #[derive(Debug)]
-pub struct Member {
+pub struct ReplicaResult {
     /// Name of its node.
     pub node: String,
     /// Its id.
     pub replica: u64,
     /// What it found, or why it did not answer.
-    pub told: Result<Told, String>,
+    pub scan: Result<ReplicaScan, String>,
 }
 
 /// What came of comparing the replicas of a partition.
 #[derive(Debug)]
-pub struct Verdict {
+pub struct Comparison {
     /// `[namespace/]name`.
     pub topic: String,
     /// Number of the partition.
@@ -55,39 +55,40 @@ pub struct Verdict {
     /// Offset after the last one that was to be compared.
     pub to: u64,
     /// Each replica.
-    pub members: Vec<Member>,
+    pub results: Vec<ReplicaResult>,
     /// Where somebody does not hold what it should.
     pub differences: Vec<Difference>,
 }
 
-impl Verdict {
+impl Comparison {
     /// Everybody answered, to the end.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        let whole = |member: &Member| member.told.as_ref().is_ok_and(|told| told.identity.end_offset >= self.to);
-        self.members.iter().all(whole)
+        let complete =
+            |result: &ReplicaResult| result.scan.as_ref().is_ok_and(|scan| scan.identity.end_offset >= self.to);
+        self.results.iter().all(complete)
     }
 
     /// Offset and digest up to which all that answered were compared.
     #[must_use]
     pub fn compared(&self) -> Option<(u64, Vec<u8>)> {
-        let all = digests(&self.members);
+        let all = digests(&self.results);
         last_common(&all).map(|(offset, digest)| (offset, digest.to_vec()))
     }
 }
 
-fn digests(members: &[Member]) -> Vec<(&str, &Digests)> {
-    members.iter().filter_map(|member| Some((member.node.as_str(), &member.told.as_ref().ok()?.digests))).collect()
+fn digests(results: &[ReplicaResult]) -> Vec<(&str, &Digests)> {
+    results.iter().filter_map(|result| Some((result.node.as_str(), &result.scan.as_ref().ok()?.digests))).collect()
 }
 
 /// Bytes read so far and altogether, over all replicas and partitions.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct ScanProgress {
     read: AtomicU64,
     total: AtomicU64,
 }
 
-impl Progress {
+impl ScanProgress {
     /// Read, and to be read as far as known.
     #[must_use]
     pub fn get(&self) -> (u64, u64) {
@@ -98,30 +99,31 @@ impl Progress {
 /// Has every replica of a partition read back what its disk holds, and compares them.
 ///
 /// # Errors
-/// The observers cannot be asked. A replica that does not answer is no error: see [`Verdict::is_complete`].
+/// The observers cannot be asked. A replica that does not answer is no error: see [`Comparison::is_complete`].
 pub async fn verify(
     client: &Client,
     partition: &PartitionDescription,
     bytes_per_second: u64,
-    progress: &Progress,
-) -> Result<Verdict, Error> {
+    progress: &ScanProgress,
+) -> Result<Comparison, Error> {
     let nodes = client.admin().list_nodes().await.map_err(|refusal| Error::new(refusal.to_string()))?.nodes;
     let (from, to) = range(client, partition).await;
-    let every = (to.saturating_sub(from) / STRETCHES).max(1);
+    let every = (to.saturating_sub(from) / INITIAL_RANGES).max(1);
     let request = VerifyRequest { every, bytes_per_second, ..request(partition, from, to) };
-    let members = ask_all(partition, &nodes, &request, progress).await;
-    let mut differences = compare(from, &digests(&members));
-    for difference in differences.iter_mut().filter(|difference| difference.to - difference.from > 1).take(CLOSER) {
-        let closer =
+    let results = scan_all(partition, &nodes, &request, progress).await;
+    let mut differences = compare(from, &digests(&results));
+    for difference in differences.iter_mut().filter(|difference| difference.to - difference.from > 1).take(MAX_REFINED)
+    {
+        let refined =
             VerifyRequest { from_offset: difference.from, to_offset: difference.to, every: 1, ..request.clone() };
-        let members = ask_all(partition, &nodes, &closer, progress).await;
+        let results = scan_all(partition, &nodes, &refined, progress).await;
         let first =
-            compare(difference.from, &digests(&members)).into_iter().find(|seen| seen.nodes == difference.nodes);
+            compare(difference.from, &digests(&results)).into_iter().find(|seen| seen.nodes == difference.nodes);
         *difference = first.unwrap_or_else(|| difference.clone());
     }
-    let differences = with_faults(&members, differences);
+    let differences = with_faults(&results, differences);
     let (topic, group) = (partition.topic.clone(), partition.group_id);
-    Ok(Verdict { topic, partition: partition.partition, group, from, to, members, differences })
+    Ok(Comparison { topic, partition: partition.partition, group, from, to, results, differences })
 }
 
 /// Compares the replicas' digests at offset `end`, which must be a committed end of the log. Returns the bytes read.
@@ -137,23 +139,23 @@ pub async fn compare_newest(client: &Client, partition: &PartitionDescription, e
         return Ok(0);
     }
     let nodes = client.admin().list_nodes().await?.nodes;
-    let members = ask_all(partition, &nodes, &request(partition, end - 1, end), &Progress::default()).await;
-    agreement(&members, end)
+    let results = scan_all(partition, &nodes, &request(partition, end - 1, end), &ScanProgress::default()).await;
+    agreement(&results, end)
 }
 
-fn agreement(members: &[Member], end: u64) -> Result<u64, Error> {
+fn agreement(results: &[ReplicaResult], end: u64) -> Result<u64, Error> {
     let mut bytes = 0;
-    for Member { node, told, .. } in members {
-        let told = told.as_ref().map_err(|error| Error::new(format!("{node}: {error}")))?;
-        if let Some(fault) = told.faults.first() {
+    for ReplicaResult { node, scan, .. } in results {
+        let scan = scan.as_ref().map_err(|error| Error::new(format!("{node}: {error}")))?;
+        if let Some(fault) = scan.faults.first() {
             return Err(Error::new(format!("{node}: {}", fault.what)));
         }
-        if !told.digests.contains_key(&end) {
+        if !scan.digests.contains_key(&end) {
             return Err(Error::new(format!("{node} has no digest at offset {end}")));
         }
-        bytes += told.read;
+        bytes += scan.read;
     }
-    match compare(0, &digests(members)).first() {
+    match compare(0, &digests(results)).first() {
         Some(difference) => Err(Error::new(format!("{}: {}", difference.nodes.join(", "), difference.what))),
         None => Ok(bytes),
     }
@@ -166,7 +168,7 @@ fn request(partition: &PartitionDescription, from: u64, to: u64) -> VerifyReques
         partition: Some(v1::Partition { topic, partition, group_id }),
         from_offset: from,
         to_offset: to,
-        max_wait_ms: BEHIND_MS,
+        max_wait_ms: CATCH_UP_WAIT_MS,
         ..VerifyRequest::default()
     }
 }
@@ -175,7 +177,7 @@ fn request(partition: &PartitionDescription, from: u64, to: u64) -> VerifyReques
 async fn range(client: &Client, partition: &PartitionDescription) -> (u64, u64) {
     let offset = |at| async move {
         let call = client.list_offset(&partition.topic, PartitionNo(partition.partition), at);
-        Some(tokio::time::timeout(LEADER, call).await.ok()?.ok()?.get())
+        Some(tokio::time::timeout(LEADER_TIMEOUT, call).await.ok()?.ok()?.get())
     };
     let to = offset(StartAt::Latest).await;
     let from = if to.is_some() { offset(StartAt::Earliest).await } else { None };
@@ -183,36 +185,36 @@ async fn range(client: &Client, partition: &PartitionDescription) -> (u64, u64) 
     (from.unwrap_or(partition.low_watermark).min(to), to)
 }
 
-async fn ask_all(
+async fn scan_all(
     partition: &PartitionDescription,
     nodes: &[v1::NodeDescription],
     request: &VerifyRequest,
-    progress: &Progress,
-) -> Vec<Member> {
+    progress: &ScanProgress,
+) -> Vec<ReplicaResult> {
     join_all(partition.replicas.iter().map(|replica| async move {
         let address =
             nodes.iter().find(|node| node.role == "server" && node.id == replica.node).map(|node| node.address.clone());
-        let told = match address {
-            Some(address) => scan::ask(&address, request.clone(), progress).await,
+        let scan = match address {
+            Some(address) => scan::scan_replica(&address, request.clone(), progress).await,
             None => Err("the observers do not know its node's address".to_owned()),
         };
-        Member { node: replica.node_name.clone(), replica: replica.replica, told }
+        ReplicaResult { node: replica.node_name.clone(), replica: replica.replica, scan }
     }))
     .await
 }
 
 /// What replicas found of themselves, each with the narrower range that the comparison gives, and what only that showed.
-fn with_faults(members: &[Member], mut compared: Vec<Difference>) -> Vec<Difference> {
+fn with_faults(results: &[ReplicaResult], mut compared: Vec<Difference>) -> Vec<Difference> {
     let mut all = Vec::new();
-    for member in members {
-        for fault in member.told.iter().flat_map(|told| &told.faults) {
+    for result in results {
+        for fault in result.scan.iter().flat_map(|scan| &scan.faults) {
             let (mut from, mut to) = (fault.from_offset, fault.to_offset);
-            let within = |d: &Difference| d.nodes == [member.node.clone()] && d.from >= from && d.to <= to;
+            let within = |d: &Difference| d.nodes == [result.node.clone()] && d.from >= from && d.to <= to;
             if let Some(at) = compared.iter().position(within) {
                 let narrower = compared.remove(at);
                 (from, to) = (narrower.from, narrower.to);
             }
-            all.push(Difference { from, to, nodes: vec![member.node.clone()], what: fault.what.clone() });
+            all.push(Difference { from, to, nodes: vec![result.node.clone()], what: fault.what.clone() });
         }
     }
     all.extend(compared);
@@ -226,14 +228,18 @@ mod tests {
 
     #[test]
     fn replicas_agree_only_if_all_have_the_same_digest_at_the_end() {
-        let member = |node: &str, offset, digest: &'static str| Member {
+        let result = |node: &str, offset, digest: &'static str| ReplicaResult {
             node: node.to_owned(),
             replica: 1,
-            told: Ok(Told { digests: Digests::from([(offset, digest.into())]), read: 5, ..Told::default() }),
+            scan: Ok(ReplicaScan {
+                digests: Digests::from([(offset, digest.into())]),
+                read: 5,
+                ..ReplicaScan::default()
+            }),
         };
-        let with = |third| agreement(&[member("a", 9, "x"), member("b", 9, "x"), third], 9).map_err(|e| e.to_string());
-        assert_eq!(with(member("c", 9, "x")), Ok(15));
-        assert_eq!(with(member("c", 9, "y")), Err("c: its records are not those of the others".to_owned()));
-        assert_eq!(with(member("c", 8, "x")), Err("c has no digest at offset 9".to_owned()));
+        let with = |third| agreement(&[result("a", 9, "x"), result("b", 9, "x"), third], 9).map_err(|e| e.to_string());
+        assert_eq!(with(result("c", 9, "x")), Ok(15));
+        assert_eq!(with(result("c", 9, "y")), Err("c: its records are not those of the others".to_owned()));
+        assert_eq!(with(result("c", 8, "x")), Err("c has no digest at offset 9".to_owned()));
     }
 }

@@ -10,18 +10,18 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use quorate_client::{Client, OnGap, Pending, Producer, Receipt, Record, SendError};
 use tokio::sync::mpsc;
 
-use super::shape::Shape;
-use super::source::{routes_of, Source};
-use crate::audit::{Fate, Ledger, ANYWHERE};
+use super::source::{routes_of, RecordSource};
+use super::spec::LoadSpec;
+use crate::audit::{Ledger, RecordState, UNKNOWN_OFFSET};
 use crate::measure::{Latency, Timeline};
 use crate::Error;
 
 /// The generator looks at the clock at least this often.
-const RESOLUTION: Duration = Duration::from_micros(200);
+const RETRY_INTERVAL: Duration = Duration::from_micros(200);
 
 /// What is known about a run, kept up to date while it goes on.
 #[derive(Debug)]
-pub struct Progress {
+pub struct LoadStats {
     /// Every record's fate.
     pub ledger: Ledger,
     /// Acknowledgement latency.
@@ -33,7 +33,7 @@ pub struct Progress {
     /// Records that an open-loop load sent again.
     pub resent: u64,
     /// Of them, those that had met a leader that had released before they were sent.
-    pub resent_late: u64,
+    pub resent_after_release: u64,
     /// Set this to `Some` to log every acknowledgement from then on, in the order of arrival.
     pub acks: Option<Vec<Ack>>,
 }
@@ -53,31 +53,31 @@ pub struct Ack {
 
 /// A run's shared record.
 #[derive(Clone, Debug)]
-pub struct Run {
+pub struct LoadTracker {
     start: Instant,
-    progress: Arc<Mutex<Progress>>,
+    stats: Arc<Mutex<LoadStats>>,
 }
 
-impl Run {
-    fn new(run: u64) -> Self {
-        let progress = Progress {
-            ledger: Ledger::new(run),
+impl LoadTracker {
+    fn new(run_id: u64) -> Self {
+        let stats = LoadStats {
+            ledger: Ledger::new(run_id),
             latency: Latency::default(),
             timeline: Timeline::default(),
             failures: Vec::new(),
             resent: 0,
-            resent_late: 0,
+            resent_after_release: 0,
             acks: None,
         };
-        Self { start: Instant::now(), progress: Arc::new(Mutex::new(progress)) }
+        Self { start: Instant::now(), stats: Arc::new(Mutex::new(stats)) }
     }
 
     /// Looks at, or changes, what is known.
     ///
     /// # Panics
     /// If a holder panicked: then the account is not to be trusted.
-    pub fn look(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().expect("no holder of the account panics")
+    pub fn stats(&self) -> MutexGuard<'_, LoadStats> {
+        self.stats.lock().expect("no holder of the account panics")
     }
 
     /// Time since the start.
@@ -88,31 +88,31 @@ impl Run {
 
     fn sent(&self, index: u64) {
         let now = self.now();
-        let mut progress = self.look();
-        progress.ledger.sent(index);
-        progress.timeline.sent(now);
+        let mut stats = self.stats();
+        stats.ledger.sent(index);
+        stats.timeline.sent(now);
     }
 
     fn settle(&self, index: u64, due: Duration, outcome: Result<Receipt, SendError>) {
         let now = self.now();
-        let mut progress = self.look();
+        let mut stats = self.stats();
         match outcome {
             Ok(receipt) => {
                 // A receipt without offset proves the commit, not the place: any place read back is right.
-                let offset = receipt.offset.map_or(ANYWHERE, |offset| offset.0);
-                progress.ledger.settle(index, Fate::Acknowledged { partition: receipt.partition.0, offset });
-                progress.latency.record(now.saturating_sub(due));
-                progress.timeline.acknowledged(now, receipt.partition.0, receipt.epoch);
-                if let Some(acks) = &mut progress.acks {
+                let offset = receipt.offset.map_or(UNKNOWN_OFFSET, |offset| offset.0);
+                stats.ledger.settle(index, RecordState::Acknowledged { partition: receipt.partition.0, offset });
+                stats.latency.record(now.saturating_sub(due));
+                stats.timeline.acknowledged(now, receipt.partition.0, receipt.epoch);
+                if let Some(acks) = &mut stats.acks {
                     acks.push(Ack { due, at: now, partition: receipt.partition.0, epoch: receipt.epoch.get() });
                 }
             }
             Err(error) => {
-                let fate = if error.decisive() { Fate::Refused } else { Fate::Unresolved };
-                progress.ledger.settle(index, fate);
-                progress.timeline.failed(now);
-                if progress.failures.len() < 20 {
-                    progress.failures.push(format!("record {index} at {now:.3?}: {error}"));
+                let state = if error.decisive() { RecordState::Refused } else { RecordState::Unresolved };
+                stats.ledger.settle(index, state);
+                stats.timeline.failed(now);
+                if stats.failures.len() < 20 {
+                    stats.failures.push(format!("record {index} at {now:.3?}: {error}"));
                 }
             }
         }
@@ -122,26 +122,26 @@ impl Run {
     ///
     /// # Errors
     /// A task still holds it.
-    pub fn finish(self) -> Result<Progress, Error> {
-        let progress = Arc::try_unwrap(self.progress).map_err(|_| Error::new("the load is still running"))?;
-        progress.into_inner().map_err(|_| Error::new("the load's account was broken off"))
+    pub fn finish(self) -> Result<LoadStats, Error> {
+        let stats = Arc::try_unwrap(self.stats).map_err(|_| Error::new("the load is still running"))?;
+        stats.into_inner().map_err(|_| Error::new("the load's account was broken off"))
     }
 }
 
-async fn producer(client: &Client, shape: &Shape) -> Result<Producer, Error> {
+async fn producer(client: &Client, spec: &LoadSpec) -> Result<Producer, Error> {
     client
-        .producer(shape.topic.as_str())
+        .producer(spec.topic.as_str())
         // A given-up record must not stop its key: the run goes on through outages, and order is judged by the reader.
         .on_gap(OnGap::Continue)
         .build()
         .await
-        .map_err(|refusal| Error::new(format!("cannot publish to {}: {refusal}", shape.topic)))
+        .map_err(|refusal| Error::new(format!("cannot publish to {}: {refusal}", spec.topic)))
 }
 
 /// An open-loop load in progress.
 pub struct OpenLoop {
     /// Its account.
-    pub run: Run,
+    pub tracker: LoadTracker,
     stop: Arc<AtomicBool>,
     generator: std::thread::JoinHandle<()>,
     collector: tokio::task::JoinHandle<()>,
@@ -153,38 +153,38 @@ impl OpenLoop {
     ///
     /// # Errors
     /// The topic cannot be published to.
-    pub async fn start(client: &Client, shape: Shape, rate: f64, limit: Option<u64>) -> Result<Self, Error> {
-        if shape.producers != 1 || rate <= 0.0 || shape.keys == 0 {
+    pub async fn start(client: &Client, spec: LoadSpec, rate: f64, limit: Option<u64>) -> Result<Self, Error> {
+        if spec.producers != 1 || rate <= 0.0 || spec.keys == 0 {
             return Err(Error::new("an open-loop load has one producer, keys and a rate above 0"));
         }
-        let producer = producer(client, &shape).await?;
-        let (run, topic) = (Run::new(shape.run), shape.topic.clone());
+        let producer = producer(client, &spec).await?;
+        let (tracker, topic) = (LoadTracker::new(spec.run_id), spec.topic.clone());
         let stop = Arc::new(AtomicBool::new(false));
         // Bounded by the producer's own limit of records in flight.
-        let (pendings, arrivals) = mpsc::unbounded_channel();
+        let (in_flight_tx, in_flight_rx) = mpsc::unbounded_channel();
         let limit = limit.unwrap_or(u64::MAX);
-        let pace = Pace { run: run.clone(), stop: stop.clone(), rate, limit };
-        let source = Source::new(shape, 0, routes_of(client, &topic).as_deref());
+        let pacer = Generator { tracker: tracker.clone(), stop: stop.clone(), rate, limit };
+        let source = RecordSource::new(spec, 0, routes_of(client, &topic).as_deref());
         let runtime = tokio::runtime::Handle::current();
         let generator = std::thread::Builder::new()
             .name("load".to_owned())
             .spawn(move || {
-                let _inside = runtime.enter();
-                pace.generate(source, &producer, &pendings);
+                let _runtime = runtime.enter();
+                pacer.generate(source, &producer, &in_flight_tx);
                 // Not before every outcome is known: closing would give the rest up.
-                runtime.block_on(async { producer.flush(OUTCOME_LIMIT).await });
-                let mut account = pace.run.look();
-                (account.resent, account.resent_late) = (producer.resent(), producer.resent_late());
+                runtime.block_on(async { producer.flush(OUTCOME_TIMEOUT).await });
+                let mut shared = pacer.tracker.stats();
+                (shared.resent, shared.resent_after_release) = (producer.resent(), producer.resent_late());
             })
             .map_err(|e| Error::new(format!("cannot start the generator: {e}")))?;
-        let (announce, done) = tokio::sync::watch::channel(false);
-        let account = run.clone();
+        let (done_tx, done) = tokio::sync::watch::channel(false);
+        let shared = tracker.clone();
         let collector = tokio::spawn(async move {
-            collect(account, arrivals).await;
+            collect(shared, in_flight_rx).await;
             // Nobody may be listening.
-            let _ = announce.send(true);
+            let _ = done_tx.send(true);
         });
-        Ok(Self { run, stop, generator, collector, done })
+        Ok(Self { tracker, stop, generator, collector, done })
     }
 
     /// Waits until the limit is published and every outcome is known; then [`Self::wait`] gives the account.
@@ -197,7 +197,7 @@ impl OpenLoop {
     ///
     /// # Errors
     /// The generator broke off.
-    pub async fn stop(self) -> Result<Progress, Error> {
+    pub async fn stop(self) -> Result<LoadStats, Error> {
         self.stop.store(true, Ordering::Relaxed);
         self.wait().await
     }
@@ -206,11 +206,11 @@ impl OpenLoop {
     ///
     /// # Errors
     /// The generator broke off.
-    pub async fn wait(self) -> Result<Progress, Error> {
-        let Self { run, generator, collector, .. } = self;
+    pub async fn wait(self) -> Result<LoadStats, Error> {
+        let Self { tracker, generator, collector, .. } = self;
         collector.await.map_err(|e| Error::new(format!("the collector broke off: {e}")))?;
         join(generator).await?;
-        run.finish()
+        tracker.finish()
     }
 }
 
@@ -222,7 +222,7 @@ async fn join(generator: std::thread::JoinHandle<()>) -> Result<(), Error> {
 }
 
 /// Longer than a producer's deadline: every record has its outcome by then.
-const OUTCOME_LIMIT: Duration = Duration::from_secs(60);
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct InFlight {
     index: u64,
@@ -230,35 +230,35 @@ struct InFlight {
     pending: Pending,
 }
 
-struct Pace {
-    run: Run,
+struct Generator {
+    tracker: LoadTracker,
     stop: Arc<AtomicBool>,
     rate: f64,
     limit: u64,
 }
 
-impl Pace {
+impl Generator {
     fn due(&self, number: u64) -> Duration {
         #[allow(clippy::cast_precision_loss)]
         Duration::from_secs_f64(number as f64 / self.rate)
     }
 
-    fn generate(&self, mut source: Source, producer: &Producer, pendings: &mpsc::UnboundedSender<InFlight>) {
+    fn generate(&self, mut source: RecordSource, producer: &Producer, in_flight_tx: &mpsc::UnboundedSender<InFlight>) {
         for number in 0..self.limit {
             // A generator that is behind never waits, so it must look for a stop request here too.
             if self.stop.load(Ordering::Relaxed) {
                 return;
             }
             let due = self.due(number);
-            while let Some(ahead) = due.checked_sub(self.run.now()).filter(|ahead| !ahead.is_zero()) {
+            while let Some(ahead) = due.checked_sub(self.tracker.now()).filter(|ahead| !ahead.is_zero()) {
                 if self.stop.load(Ordering::Relaxed) {
                     return;
                 }
                 std::thread::sleep(ahead.min(Duration::from_millis(5)));
             }
-            let (index, record) = source.make(due);
-            self.run.sent(index);
-            if !self.admit(index, due, record, producer, pendings) {
+            let (index, record) = source.next_record(due);
+            self.tracker.sent(index);
+            if !self.admit(index, due, record, producer, in_flight_tx) {
                 return;
             }
         }
@@ -271,22 +271,22 @@ impl Pace {
         due: Duration,
         mut record: Record,
         producer: &Producer,
-        pendings: &mpsc::UnboundedSender<InFlight>,
+        in_flight_tx: &mpsc::UnboundedSender<InFlight>,
     ) -> bool {
         loop {
             match producer.try_send(record) {
-                Ok(pending) => return pendings.send(InFlight { index, due, pending }).is_ok(),
+                Ok(pending) => return in_flight_tx.send(InFlight { index, due, pending }).is_ok(),
                 Err(rejected) if rejected.refusal.reason == quorate_client::Reason::Busy => {
                     // Only a full producer makes a record wait; told to stop meanwhile, it was never admitted.
                     if self.stop.load(Ordering::Relaxed) {
-                        self.run.settle(index, due, Err(SendError::refused(rejected.refusal)));
+                        self.tracker.settle(index, due, Err(SendError::refused(rejected.refusal)));
                         return false;
                     }
                     record = rejected.record;
-                    std::thread::sleep(RESOLUTION);
+                    std::thread::sleep(RETRY_INTERVAL);
                 }
                 Err(rejected) => {
-                    self.run.settle(index, due, Err(SendError::refused(rejected.refusal)));
+                    self.tracker.settle(index, due, Err(SendError::refused(rejected.refusal)));
                     return true;
                 }
             }
@@ -295,14 +295,14 @@ impl Pace {
 }
 
 /// Notes outcomes as they come, until the generator is done and nothing is in flight.
-async fn collect(run: Run, mut arrivals: mpsc::UnboundedReceiver<InFlight>) {
+async fn collect(tracker: LoadTracker, mut in_flight_rx: mpsc::UnboundedReceiver<InFlight>) {
     let mut waiting = FuturesUnordered::new();
     let mut open = true;
     while open || !waiting.is_empty() {
         tokio::select! {
             biased;
-            Some((index, due, outcome)) = waiting.next(), if !waiting.is_empty() => run.settle(index, due, outcome),
-            arrival = arrivals.recv(), if open => match arrival {
+            Some((index, due, outcome)) = waiting.next(), if !waiting.is_empty() => tracker.settle(index, due, outcome),
+            arrival = in_flight_rx.recv(), if open => match arrival {
                 Some(InFlight { index, due, pending }) => waiting.push(async move { (index, due, pending.await) }),
                 None => open = false,
             },
@@ -315,49 +315,60 @@ async fn collect(run: Run, mut arrivals: mpsc::UnboundedReceiver<InFlight>) {
 ///
 /// # Errors
 /// The topic cannot be published to.
-pub async fn closed_loop(clients: &[Client], shape: Shape, in_flight: usize, time: Duration) -> Result<Closed, Error> {
+pub async fn closed_loop(
+    clients: &[Client],
+    spec: LoadSpec,
+    in_flight: usize,
+    duration: Duration,
+) -> Result<ClosedLoopResult, Error> {
     let mut producers = Vec::new();
-    for client in clients.iter().cycle().take(shape.producers as usize) {
-        producers.push(producer(client, &shape).await?);
+    for client in clients.iter().cycle().take(spec.producers as usize) {
+        producers.push(producer(client, &spec).await?);
     }
-    let routes = clients.first().and_then(|client| routes_of(client, &shape.topic));
-    let (run, topic) = (Run::new(shape.run), routes);
+    let routes = clients.first().and_then(|client| routes_of(client, &spec.topic));
+    let (tracker, topic) = (LoadTracker::new(spec.run_id), routes);
     let mut tasks = Vec::new();
     for (number, producer) in (0..).zip(producers) {
-        let source = Source::new(shape.clone(), number, topic.as_deref());
-        tasks.push(tokio::spawn(keep_in_flight(run.clone(), source, producer, in_flight, time)));
+        let source = RecordSource::new(spec.clone(), number, topic.as_deref());
+        tasks.push(tokio::spawn(keep_in_flight(tracker.clone(), source, producer, in_flight, duration)));
     }
     for task in tasks {
         task.await.map_err(|e| Error::new(format!("a producer broke off: {e}")))?;
     }
-    Ok(Closed { took: run.now(), progress: run.finish()? })
+    Ok(ClosedLoopResult { elapsed: tracker.now(), stats: tracker.finish()? })
 }
 
 /// A finished closed-loop run.
 #[derive(Debug)]
-pub struct Closed {
+pub struct ClosedLoopResult {
     /// Its account.
-    pub progress: Progress,
+    pub stats: LoadStats,
     /// Time from the first send to the last outcome.
-    pub took: Duration,
+    pub elapsed: Duration,
 }
 
-async fn keep_in_flight(run: Run, mut source: Source, producer: Producer, in_flight: usize, time: Duration) {
+async fn keep_in_flight(
+    tracker: LoadTracker,
+    mut source: RecordSource,
+    producer: Producer,
+    in_flight: usize,
+    duration: Duration,
+) {
     let mut waiting = FuturesUnordered::new();
     loop {
-        while waiting.len() < in_flight && run.now() < time {
-            let due = run.now();
-            let (index, record) = source.make(due);
-            run.sent(index);
+        while waiting.len() < in_flight && tracker.now() < duration {
+            let due = tracker.now();
+            let (index, record) = source.next_record(due);
+            tracker.sent(index);
             match producer.send(record).await {
                 Ok(pending) => waiting.push(async move { (index, due, pending.await) }),
-                Err(error) => run.settle(index, due, Err(error)),
+                Err(error) => tracker.settle(index, due, Err(error)),
             }
         }
         match waiting.next().await {
-            Some((index, due, outcome)) => run.settle(index, due, outcome),
+            Some((index, due, outcome)) => tracker.settle(index, due, outcome),
             None => break,
         }
     }
-    producer.close(OUTCOME_LIMIT).await;
+    producer.close(OUTCOME_TIMEOUT).await;
 }

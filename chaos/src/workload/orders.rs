@@ -14,7 +14,7 @@ pub const ROWS: usize = 999;
 pub const SEED: u64 = 20_120_621;
 
 /// An order that is still in the book.
-struct Open {
+struct OpenOrder {
     id: u64,
     size: u32,
     price: u32,
@@ -25,7 +25,7 @@ struct Open {
 #[must_use]
 pub fn rows(seed: u64, rows: usize) -> String {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let mut open: Vec<Open> = Vec::new();
+    let mut open: Vec<OpenOrder> = Vec::new();
     let mut text = String::with_capacity(rows * 41);
     // Nanoseconds after midnight: trading opens at 09:30.
     let mut now: u64 = 34_200_004_241_176;
@@ -46,15 +46,15 @@ pub fn rows(seed: u64, rows: usize) -> String {
 }
 
 /// Draws the next event: 1 submission, 2 partial cancel, 3 deletion, 4 execution.
-fn next_event(rng: &mut SmallRng, open: &mut Vec<Open>, next_id: &mut u64) -> (u8, Open) {
+fn next_event(rng: &mut SmallRng, open: &mut Vec<OpenOrder>, next_id: &mut u64) -> (u8, OpenOrder) {
     let draw = rng.random_range(0..100);
     if open.is_empty() || draw < 47 {
         *next_id += rng.random_range(3..9_000);
         let direction: i8 = if rng.random_bool(0.5) { 1 } else { -1 };
         let size = [18, 18, 18, 100, 100, 320, 8, 12, 50][rng.random_range(0..9)];
         let price = 5_855_000 + rng.random_range(0..190_u32) * 100;
-        let order = Open { id: *next_id, size, price, direction };
-        open.push(Open { ..order });
+        let order = OpenOrder { id: *next_id, size, price, direction };
+        open.push(OpenOrder { ..order });
         return (1, order);
     }
     let at = rng.random_range(0..open.len());
@@ -62,12 +62,12 @@ fn next_event(rng: &mut SmallRng, open: &mut Vec<Open>, next_id: &mut u64) -> (u
     if draw < 52 && order.size > 1 {
         let cut = rng.random_range(1..order.size);
         order.size -= cut;
-        return (2, Open { id: order.id, size: cut, price: order.price, direction: order.direction });
+        return (2, OpenOrder { id: order.id, size: cut, price: order.price, direction: order.direction });
     }
     if draw < 62 && order.size > 1 {
         let done = rng.random_range(1..order.size);
         order.size -= done;
-        return (4, Open { id: order.id, size: done, price: order.price, direction: order.direction });
+        return (4, OpenOrder { id: order.id, size: done, price: order.price, direction: order.direction });
     }
     let order = open.swap_remove(at);
     (if draw < 90 { 3 } else { 4 }, order)

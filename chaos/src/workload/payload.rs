@@ -10,7 +10,7 @@ const MAGIC: u32 = 0x514C_4431; // "QLD1"
 
 /// The readable part of a load record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp {
+pub struct PayloadHeader {
     /// Tells runs on one topic apart.
     pub run: u64,
     /// Number of the record in the run, from 0.
@@ -25,7 +25,7 @@ pub struct Stamp {
     pub due_ns: u64,
 }
 
-impl Stamp {
+impl PayloadHeader {
     /// A record of `size` bytes (at least [`MIN_SIZE`]).
     #[must_use]
     pub fn encode(&self, size: usize) -> Bytes {
@@ -55,7 +55,7 @@ impl Stamp {
         if value.len() < MIN_SIZE || be32(value, 0) != MAGIC {
             return None;
         }
-        let stamp = Self {
+        let header = Self {
             producer: be32(value, 4),
             run: be64(value, 8),
             index: be64(value, 16),
@@ -63,7 +63,7 @@ impl Stamp {
             due_ns: be64(value, 32),
             key: be32(value, 40),
         };
-        (stamp.encode(value.len()) == value).then_some(stamp)
+        (header.encode(value.len()) == value).then_some(header)
     }
 }
 
@@ -87,26 +87,26 @@ fn be64(bytes: &[u8], at: usize) -> u64 {
 mod tests {
     use super::*;
 
-    fn stamp() -> Stamp {
-        Stamp { run: 9, index: 77, key: 3, producer: 2, key_sequence: 12, due_ns: 5_000 }
+    fn header() -> PayloadHeader {
+        PayloadHeader { run: 9, index: 77, key: 3, producer: 2, key_sequence: 12, due_ns: 5_000 }
     }
 
     #[test]
     fn a_stamp_reads_back_at_every_size() {
         for size in [MIN_SIZE, 49, 200, 1024] {
-            let value = stamp().encode(size);
+            let value = header().encode(size);
             assert_eq!(value.len(), size);
-            assert_eq!(Stamp::decode(&value), Some(stamp()));
+            assert_eq!(PayloadHeader::decode(&value), Some(header()));
         }
     }
 
     #[test]
     fn a_changed_byte_anywhere_is_noticed() {
-        let value = stamp().encode(200);
+        let value = header().encode(200);
         for at in 0..value.len() {
             let mut changed = value.to_vec();
             changed[at] ^= 1;
-            assert_ne!(Stamp::decode(&changed), Some(stamp()), "byte {at}");
+            assert_ne!(PayloadHeader::decode(&changed), Some(header()), "byte {at}");
         }
     }
 }

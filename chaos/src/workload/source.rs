@@ -8,44 +8,44 @@ use bytes::{BufMut, Bytes, BytesMut};
 use quorate_client::core::TopicRoutes;
 use quorate_client::{Client, PartitionNo, Record};
 
-use super::shape::Shape;
-use crate::workload::payload::Stamp;
+use super::spec::LoadSpec;
+use crate::workload::payload::PayloadHeader;
 
 /// Makes the records of one producer.
-pub(super) struct Source {
-    shape: Shape,
+pub(super) struct RecordSource {
+    spec: LoadSpec,
     producer: u32,
     keys: Vec<Bytes>,
     next: u64,
 }
 
-impl Source {
-    pub(super) fn new(shape: Shape, producer: u32, topic: Option<&TopicRoutes>) -> Self {
-        let keys = spread(producer, shape.keys, topic);
-        Self { shape, producer, keys, next: 0 }
+impl RecordSource {
+    pub(super) fn new(spec: LoadSpec, producer: u32, topic: Option<&TopicRoutes>) -> Self {
+        let keys = spread_keys(producer, spec.keys, topic);
+        Self { spec, producer, keys, next: 0 }
     }
 
     /// Record number in the run: producers take turns.
     fn index(&self) -> u64 {
-        self.next * u64::from(self.shape.producers) + u64::from(self.producer)
+        self.next * u64::from(self.spec.producers) + u64::from(self.producer)
     }
 
-    pub(super) fn make(&mut self, due: Duration) -> (u64, Record) {
+    pub(super) fn next_record(&mut self, due: Duration) -> (u64, Record) {
         let index = self.index();
-        let slot = usize::try_from(self.next % u64::from(self.shape.keys)).expect("few keys");
-        let stamp = Stamp {
-            run: self.shape.run,
+        let slot = usize::try_from(self.next % u64::from(self.spec.keys)).expect("few keys");
+        let header = PayloadHeader {
+            run: self.spec.run_id,
             index,
-            key: self.producer * self.shape.keys + u32::try_from(slot).expect("few keys"),
+            key: self.producer * self.spec.keys + u32::try_from(slot).expect("few keys"),
             producer: self.producer,
-            key_sequence: self.next / u64::from(self.shape.keys),
+            key_sequence: self.next / u64::from(self.spec.keys),
             due_ns: u64::try_from(due.as_nanos()).unwrap_or(u64::MAX),
         };
         self.next += 1;
-        let mut record = Record::new(stamp.encode(self.shape.size)).key(self.keys[slot].clone());
-        if self.shape.idempotency_keys {
+        let mut record = Record::new(header.encode(self.spec.size)).key(self.keys[slot].clone());
+        if self.spec.idempotency_keys {
             let mut key = BytesMut::with_capacity(16);
-            key.put_u64(self.shape.run);
+            key.put_u64(self.spec.run_id);
             key.put_u64(index);
             record = record.idempotency_key(key.freeze());
         }
@@ -60,7 +60,7 @@ pub(super) fn routes_of(client: &Client, topic: &str) -> Option<Arc<TopicRoutes>
 
 /// Names of a producer's keys, so that one record after the other goes to the next partition: no partition is without a
 /// record for longer than another, and a gap of one is not a pause of the load.
-fn spread(producer: u32, keys: u32, topic: Option<&TopicRoutes>) -> Vec<Bytes> {
+fn spread_keys(producer: u32, keys: u32, topic: Option<&TopicRoutes>) -> Vec<Bytes> {
     let mut names = (0_u64..).map(|n| Bytes::from(format!("key-{producer}-{n}")));
     let Some(topic) = topic.filter(|topic| topic.partitions.len() > 1) else {
         return names.take(keys as usize).collect();
@@ -68,21 +68,21 @@ fn spread(producer: u32, keys: u32, topic: Option<&TopicRoutes>) -> Vec<Bytes> {
     let mut unused: BTreeMap<PartitionNo, VecDeque<Bytes>> = BTreeMap::new();
     // Each producer begins where the one before ended: of more partitions than keys, none is left out by all.
     let first = producer as usize * keys as usize % topic.partitions.len();
-    let mut turns = topic.partitions.keys().cycle().skip(first);
-    let mut spread = Vec::new();
-    while let Some(partition) = turns.next().filter(|_| spread.len() < keys as usize) {
+    let mut round_robin = topic.partitions.keys().cycle().skip(first);
+    let mut spread_keys = Vec::new();
+    while let Some(partition) = round_robin.next().filter(|_| spread_keys.len() < keys as usize) {
         let name = loop {
             if let Some(name) = unused.get_mut(partition).and_then(VecDeque::pop_front) {
                 break name;
             }
             let name = names.next().expect("endless");
-            if let Some(of) = topic.partition_of(Some(&name), None) {
-                unused.entry(of).or_default().push_back(name);
+            if let Some(partition_of_key) = topic.partition_of(Some(&name), None) {
+                unused.entry(partition_of_key).or_default().push_back(name);
             }
         };
-        spread.push(name);
+        spread_keys.push(name);
     }
-    spread
+    spread_keys
 }
 
 #[cfg(test)]
@@ -97,14 +97,18 @@ mod tests {
         let route = PartitionRoute { group: GroupId(2), leader: None, epoch: Term::ZERO, handed_over: false };
         let partitions = (0..5).map(|no| (PartitionNo(no), route)).collect();
         let topic = TopicRoutes::even(TopicId(1), "default/bench", partitions);
-        let keys = spread(3, 64, Some(&topic));
-        let went: Vec<u32> = keys.iter().filter_map(|key| topic.partition_of(Some(key), None)).map(|no| no.0).collect();
-        let turns: Vec<u32> = (0..5).cycle().skip(3 * 64 % 5).take(64).collect();
-        assert_eq!(went, turns);
+        let keys = spread_keys(3, 64, Some(&topic));
+        let partitions_hit: Vec<u32> =
+            keys.iter().filter_map(|key| topic.partition_of(Some(key), None)).map(|no| no.0).collect();
+        let round_robin: Vec<u32> = (0..5).cycle().skip(3 * 64 % 5).take(64).collect();
+        assert_eq!(partitions_hit, round_robin);
         let different: std::collections::BTreeSet<&Bytes> = keys.iter().collect();
         assert_eq!(different.len(), 64);
-        assert_eq!(spread(3, 2, None), ["key-3-0", "key-3-1"]);
-        let of = |key: &Bytes| topic.partition_of(Some(key), None);
-        assert_eq!(spread(1, 3, Some(&topic)).iter().map(of).collect::<Vec<_>>(), [3, 4, 0].map(PartitionNo).map(Some));
+        assert_eq!(spread_keys(3, 2, None), ["key-3-0", "key-3-1"]);
+        let partition_of_key = |key: &Bytes| topic.partition_of(Some(key), None);
+        assert_eq!(
+            spread_keys(1, 3, Some(&topic)).iter().map(partition_of_key).collect::<Vec<_>>(),
+            [3, 4, 0].map(PartitionNo).map(Some)
+        );
     }
 }

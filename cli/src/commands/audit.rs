@@ -6,23 +6,23 @@ use clap::Subcommand;
 use quorate_proto::v1::AuditRecord;
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, within};
-use crate::support::error::{Exit, Fail};
-use crate::support::options::Global;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
-use crate::support::time::show_instant;
+use crate::support::time::format_timestamp;
 
 const MAX_RECORDS: u32 = 100;
 
 #[derive(Debug, Subcommand)]
-pub enum AuditVerb {
+pub enum AuditCommand {
     /// Show the newest 100 entries
     Show,
 }
 
-pub async fn show(global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn show(global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let admin = client(global).await?.admin();
-    let records = within(global, "audit show", async { Ok(admin.list_audit(MAX_RECORDS).await?) }).await?;
+    let records = with_timeout(global, "audit show", async { Ok(admin.list_audit(MAX_RECORDS).await?) }).await?;
     if output.json {
         let value = |r: &AuditRecord| {
             json!({
@@ -41,7 +41,7 @@ pub async fn show(global: &Global, output: &Output) -> Result<ExitCode, Fail> {
         output.line("No operator did anything dangerous.");
     } else {
         for r in &records {
-            let when = show_instant(r.at_us);
+            let when = format_timestamp(r.at_us);
             output.line(&format!("{} {when} {} {} {} ({})", r.id, r.principal, r.verb, r.subject, r.arguments));
             output.item(&r.effect);
         }

@@ -5,14 +5,14 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use serde_json::json;
 
-use crate::support::connect::{client, within};
-use crate::support::error::{Exit, Fail};
-use crate::support::options::Global;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
-use crate::support::time::show_instant;
+use crate::support::time::format_timestamp;
 
 #[derive(Debug, Subcommand)]
-pub enum ClusterVerb {
+pub enum ClusterCommand {
     /// Finish an upgrade by raising the feature level; this cannot be undone
     #[command(after_help = "\
 Until then, the cluster writes nothing that the older version cannot read, so you can downgrade
@@ -30,16 +30,16 @@ Without --plan, this only shows the time and a plan token. Follow docs/runbooks/
     },
 }
 
-pub async fn run(verb: ClusterVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
-    match verb {
-        ClusterVerb::Finalize => finalize(global, output).await,
-        ClusterVerb::AcceptTime { plan } => accept_time(plan.as_deref(), global, output).await,
+pub async fn run(command: ClusterCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    match command {
+        ClusterCommand::Finalize => finalize(global, output).await,
+        ClusterCommand::AcceptTime { plan } => accept_time(plan.as_deref(), global, output).await,
     }
 }
 
-async fn finalize(global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+async fn finalize(global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let admin = client(global).await?.admin();
-    let level = within(global, "cluster finalize", async { Ok(admin.finalize().await?) }).await?;
+    let level = with_timeout(global, "cluster finalize", async { Ok(admin.finalize().await?) }).await?;
     if output.json {
         output.json(&json!({ "schema": "quorate.cluster.v1", "feature_level": level }));
     } else {
@@ -48,10 +48,10 @@ async fn finalize(global: &Global, output: &Output) -> Result<ExitCode, Fail> {
     Ok(Exit::Ok.into())
 }
 
-async fn accept_time(plan: Option<&str>, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+async fn accept_time(plan: Option<&str>, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let admin = client(global).await?.admin();
-    let answer = within(global, "cluster accept-time", async { Ok(admin.accept_time(plan).await?) }).await?;
-    let time = show_instant(answer.cluster_time_us);
+    let answer = with_timeout(global, "cluster accept-time", async { Ok(admin.accept_time(plan).await?) }).await?;
+    let time = format_timestamp(answer.cluster_time_us);
     if output.json {
         output.json(&json!({
             "schema": "quorate.accept_time.v1",

@@ -6,12 +6,12 @@ use clap::{Args, Subcommand, ValueEnum};
 use quorate_host::config::Setting;
 use serde_json::{json, Value};
 
-use crate::support::error::{Exit, Fail};
+use crate::support::error::{CliError, Exit};
 use crate::support::output::Output;
-use crate::support::process_config::{flags, shown, ProcessArgs};
+use crate::support::process_config::{config_error, flags, ProcessArgs};
 
 #[derive(Debug, Subcommand)]
-pub enum ConfigVerb {
+pub enum ConfigCommand {
     /// Print every effective value and its source
     Show(ConfigArgs),
     /// Validate a configuration
@@ -33,17 +33,17 @@ enum ProcessKind {
     Observer,
 }
 
-pub fn run(verb: &ConfigVerb, output: &Output) -> Result<ExitCode, Fail> {
-    let (ConfigVerb::Show(args) | ConfigVerb::Lint(args)) = verb;
+pub fn run(command: &ConfigCommand, output: &Output) -> Result<ExitCode, CliError> {
+    let (ConfigCommand::Show(args) | ConfigCommand::Lint(args)) = command;
     let (settings, faults) = load(args)?;
-    match verb {
-        ConfigVerb::Show(_) => show(&settings, output),
-        ConfigVerb::Lint(_) => {}
+    match command {
+        ConfigCommand::Show(_) => show(&settings, output),
+        ConfigCommand::Lint(_) => {}
     }
     match faults {
-        Some(text) => Err(Fail::usage(text)),
+        Some(text) => Err(CliError::usage(text)),
         None => {
-            if matches!(verb, ConfigVerb::Lint(_)) && !output.quiet && !output.json {
+            if matches!(command, ConfigCommand::Lint(_)) && !output.quiet && !output.json {
                 output.line("no fault found");
             }
             Ok(Exit::Ok.into())
@@ -52,16 +52,16 @@ pub fn run(verb: &ConfigVerb, output: &Output) -> Result<ExitCode, Fail> {
 }
 
 /// Every key as it takes effect, and what the rules between keys say.
-fn load(args: &ConfigArgs) -> Result<(Vec<Setting>, Option<String>), Fail> {
+fn load(args: &ConfigArgs) -> Result<(Vec<Setting>, Option<String>), CliError> {
     let flags = flags(&args.process.set)?;
     let file = args.process.config.as_deref();
     match args.kind {
         ProcessKind::Server => {
-            let loaded = crate::commands::server::effective(file, &flags).map_err(shown)?;
+            let loaded = crate::commands::server::effective(file, &flags).map_err(config_error)?;
             Ok((loaded.settings, loaded.value.validate().err().map(|e| e.to_string())))
         }
         ProcessKind::Observer => {
-            let loaded = crate::commands::observer::effective(file, &flags).map_err(shown)?;
+            let loaded = crate::commands::observer::effective(file, &flags).map_err(config_error)?;
             Ok((loaded.settings, loaded.value.validate().err().map(|e| e.to_string())))
         }
     }

@@ -7,13 +7,13 @@ use clap::Subcommand;
 use quorate_client::PartitionNo;
 
 use crate::commands::partition;
-use crate::support::connect::{client, within};
-use crate::support::error::{Exit, Fail};
-use crate::support::options::Global;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 
 #[derive(Debug, Subcommand)]
-pub enum LeaderVerb {
+pub enum LeaderCommand {
     /// Move a partition's leadership to another replica, without failing any request
     #[command(after_help = "\
 The leader is pinned to that node, and returns there after a failover, until `quorate leader unpin`.
@@ -37,41 +37,42 @@ Example:
     },
 }
 
-pub async fn run(verb: LeaderVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn run(command: LeaderCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let admin = client(global).await?.admin();
-    match verb {
-        LeaderVerb::Handoff { partition, to, no_pin } => {
+    match command {
+        LeaderCommand::Handoff { partition, to, no_pin } => {
             let (topic, number) = partition::parse(&partition)?;
             let number = PartitionNo(number);
             let before = Box::pin(async { Ok(admin.describe_partition(&topic, number).await?) });
-            let before = within(global, "leader handoff", before).await?;
-            let begun = Instant::now();
+            let before = with_timeout(global, "leader handoff", before).await?;
+            let started = Instant::now();
             let call = async { Ok(admin.handoff(&topic, number, &to, !no_pin).await?) };
-            let after = within(global, "leader handoff", call).await?;
-            let took = begun.elapsed();
+            let after = with_timeout(global, "leader handoff", call).await?;
+            let elapsed = started.elapsed();
             if output.json {
-                let mut value = partition::value(&after);
+                let mut value = partition::to_json(&after);
                 value["schema"] = "quorate.handoff.v1".into();
                 value["from"] = before.leader.clone().into();
-                value["took_ms"] = (took.as_secs_f64() * 1000.0).into();
+                value["took_ms"] = (elapsed.as_secs_f64() * 1000.0).into();
                 output.json(&value);
             } else {
                 let (from, to) = (partition::leader(&before), partition::leader(&after));
-                let kept = if no_pin { "" } else { ", pinned there" };
+                let pinned = if no_pin { "" } else { ", pinned there" };
                 if from == to {
-                    output.line(&format!("{partition}: {to} leads it already{kept}"));
+                    output.line(&format!("{partition}: {to} leads it already{pinned}"));
                     return Ok(Exit::Ok.into());
                 }
-                output.line(&format!("{partition}: {from} -> {to} in {:.1} ms{kept}", took.as_secs_f64() * 1000.0));
+                output
+                    .line(&format!("{partition}: {from} -> {to} in {:.1} ms{pinned}", elapsed.as_secs_f64() * 1000.0));
                 output.line("`quorate slo` shows what the clients saw of it.");
             }
         }
-        LeaderVerb::Unpin { partition } => {
+        LeaderCommand::Unpin { partition } => {
             let (topic, number) = partition::parse(&partition)?;
             let call = async { Ok(admin.unpin_leader(&topic, PartitionNo(number)).await?) };
-            let after = within(global, "leader unpin", call).await?;
+            let after = with_timeout(global, "leader unpin", call).await?;
             if output.json {
-                let mut value = partition::value(&after);
+                let mut value = partition::to_json(&after);
                 value["schema"] = "quorate.partition.v1".into();
                 output.json(&value);
             } else {

@@ -33,8 +33,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 use quorate_proto::address::check_address;
 
 use crate::dev;
-use crate::support::error::Fail;
-use crate::support::options::Global;
+use crate::support::error::CliError;
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 use crate::support::process_config::ProcessArgs;
 
@@ -54,7 +54,7 @@ pub struct Cli {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
-    pub global: Global,
+    pub global: GlobalArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -67,25 +67,25 @@ enum Command {
     Observer(observer::ObserverArgs),
     /// Create, inspect, alter, delete and restore topics
     #[command(subcommand)]
-    Topic(topic::args::TopicVerb),
+    Topic(topic::args::TopicCommand),
     /// Inspect a partition, or force its recovery
     #[command(subcommand)]
-    Partition(partition::PartitionVerb),
+    Partition(partition::PartitionCommand),
     /// List data nodes and observers, and drain data nodes
     #[command(subcommand)]
-    Node(node::NodeVerb),
+    Node(node::NodeCommand),
     /// Move and pin partition leaders
     #[command(subcommand)]
-    Leader(leader::LeaderVerb),
+    Leader(leader::LeaderCommand),
     /// Replace and move replicas
     #[command(subcommand)]
-    Replica(replica::ReplicaVerb),
+    Replica(replica::ReplicaCommand),
     /// Inspect, wait for and cancel replica changes
     #[command(subcommand)]
-    Task(task::TaskVerb),
+    Task(task::TaskCommand),
     /// Show the audit log of dangerous operations
     #[command(subcommand)]
-    Audit(audit::AuditVerb),
+    Audit(audit::AuditCommand),
     /// Publish the rows of a file or of standard input
     Produce(produce::args::ProduceArgs),
     /// Print the records of a topic
@@ -98,7 +98,7 @@ enum Command {
     Resolve(outcome::KeyArgs),
     /// Manage the cluster
     #[command(subcommand)]
-    Cluster(cluster::ClusterVerb),
+    Cluster(cluster::ClusterCommand),
     /// Compare the replicas' data on disk, or check a stopped node's data directory
     Verify(verify::VerifyArgs),
     /// Explain why a partition is not served, and what to do
@@ -111,7 +111,7 @@ enum Command {
     Bench(bench::args::BenchArgs),
     /// Show and check the configuration of a data node or an observer
     #[command(subcommand)]
-    Config(config::ConfigVerb),
+    Config(config::ConfigCommand),
     /// Print a shell completion script
     #[command(alias = "completions", after_help = "Example:\n  source <(quorate completion bash)")]
     Completion {
@@ -121,26 +121,27 @@ enum Command {
 }
 
 /// Runs the command, and returns its exit code.
-pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Fail> {
+pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, CliError> {
     let global = &global;
     // Data nodes and observers take their log settings and their observers from their configuration.
-    let is_node = matches!(command, Command::Server(_) | Command::Observer(observer::ObserverArgs { verb: None, .. }));
+    let is_node =
+        matches!(command, Command::Server(_) | Command::Observer(observer::ObserverArgs { command: None, .. }));
     if let Some(filter) = global.client_log.as_ref().filter(|_| !is_node) {
         quorate_host::telemetry::init_logs(&quorate_host::telemetry::LogTarget::Stderr, filter)
-            .map_err(|error| Fail::usage(error.to_string()))?;
+            .map_err(|error| CliError::usage(error.to_string()))?;
     }
     if !is_node && !matches!(command, Command::Dev(_) | Command::Config(_) | Command::Completion { .. }) {
         for address in &global.observers {
             check_address(address)
-                .map_err(|fault| Fail::usage(format!("--observers or QUORATE_OBSERVERS: {fault}")))?;
+                .map_err(|fault| CliError::usage(format!("--observers or QUORATE_OBSERVERS: {fault}")))?;
         }
     }
     match command {
         Command::Dev(args) => block_on(dev::run(&args, output)),
         Command::Server(args) => server::run(&args),
-        Command::Observer(args) => match args.verb {
+        Command::Observer(args) => match args.command {
             None => observer::run(&args.process),
-            Some(observer::ObserverVerb::Rebuild { plan, .. }) => {
+            Some(observer::ObserverCommand::Rebuild { plan, .. }) => {
                 block_on(observer::rebuild(plan.as_deref(), global, output))
             }
         },
@@ -150,7 +151,7 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Fa
         Command::Leader(command) => block_on(leader::run(command, global, output)),
         Command::Replica(command) => block_on(replica::run(command, global, output)),
         Command::Task(command) => block_on(task::run(command, global, output)),
-        Command::Audit(audit::AuditVerb::Show) => block_on(audit::show(global, output)),
+        Command::Audit(audit::AuditCommand::Show) => block_on(audit::show(global, output)),
         Command::Produce(args) => block_on(produce::run(args, global, output)),
         Command::Consume(args) => block_on(consume::run(args, global, output)),
         Command::Outcome(args) => block_on(outcome::outcome(args, global, output)),
@@ -175,14 +176,14 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Fa
 }
 
 /// Runs an asynchronous command on a new runtime.
-fn block_on(command: impl Future<Output = Result<ExitCode, Fail>>) -> Result<ExitCode, Fail> {
+fn block_on(command: impl Future<Output = Result<ExitCode, CliError>>) -> Result<ExitCode, CliError> {
     /// A DNS lookup cannot be cancelled, and must not delay the exit for longer than this.
     const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()
-        .map_err(|e| Fail::error(format!("cannot start a runtime: {e}")))?;
+        .map_err(|e| CliError::error(format!("cannot start a runtime: {e}")))?;
     let result = runtime.block_on(command);
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     result
@@ -191,7 +192,7 @@ fn block_on(command: impl Future<Output = Result<ExitCode, Fail>>) -> Result<Exi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::support::options::OutputForm;
+    use crate::support::options::OutputFormat;
 
     #[test]
     fn the_arguments_are_consistent() {
@@ -202,7 +203,7 @@ mod tests {
     fn global_options_may_stand_behind_the_verb() {
         let cli = Cli::try_parse_from(["quorate", "node", "list", "--output", "json", "--observers", "a:1,b:2"]);
         let global = cli.expect("parses").global;
-        assert_eq!(global.output, OutputForm::Json);
+        assert_eq!(global.output, OutputFormat::Json);
         assert_eq!(global.observers, ["a:1", "b:2"]);
     }
 }

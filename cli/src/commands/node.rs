@@ -8,17 +8,17 @@ use quorate_client::Admin;
 use quorate_proto::v1::{ClientsOfVersion, NodeDescription};
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, within};
-use crate::support::error::{Exit, Fail};
-use crate::support::options::Global;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
-use crate::support::time::{parse_span, show_instant};
+use crate::support::time::{format_timestamp, parse_duration};
 
 /// Leaders left are counted this often.
 const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
-pub enum NodeVerb {
+pub enum NodeCommand {
     /// List data nodes and observers
     List,
     /// Hand off all leaders of a data node, and give it no new ones
@@ -27,7 +27,7 @@ pub enum NodeVerb {
         /// Name or ID of the data node
         node: String,
         /// Stop waiting after this time; the node stays drained
-        #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_span)]
+        #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
         within: Duration,
     },
     /// Let a drained node lead again
@@ -37,32 +37,32 @@ pub enum NodeVerb {
     },
 }
 
-pub async fn run(verb: NodeVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn run(command: NodeCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let admin = client(global).await?.admin();
-    match verb {
-        NodeVerb::List => {}
-        NodeVerb::Drain { node, within: limit } => return drain(&admin, &node, limit, global, output).await,
-        NodeVerb::Undrain { node } => {
+    match command {
+        NodeCommand::List => {}
+        NodeCommand::Drain { node, within: limit } => return drain(&admin, &node, limit, global, output).await,
+        NodeCommand::Undrain { node } => {
             let call = async { Ok(admin.drain_node(&node, false).await?) };
-            let after = within(global, "node undrain", call).await?;
+            let after = with_timeout(global, "node undrain", call).await?;
             if output.json {
-                output.json(&json!({ "schema": "quorate.node.v1", "node": value(&after) }));
+                output.json(&json!({ "schema": "quorate.node.v1", "node": to_json(&after) }));
             } else {
                 output.line(&format!("{} may lead again", after.name));
             }
             return Ok(Exit::Ok.into());
         }
     }
-    let list = within(global, "node list", async { Ok(admin.list_nodes().await?) }).await?;
+    let list = with_timeout(global, "node list", async { Ok(admin.list_nodes().await?) }).await?;
     if output.json {
-        let nodes: Vec<Value> = list.nodes.iter().map(value).collect();
+        let nodes: Vec<Value> = list.nodes.iter().map(to_json).collect();
         output.json(&json!({
             "schema": "quorate.nodes.v1",
             "nodes": nodes,
             "directory_version": list.directory_version,
             "authoritative": list.authoritative,
             "as_of_us": list.as_of_us,
-            "clients": list.clients.iter().map(clients).collect::<Vec<_>>(),
+            "clients": list.clients.iter().map(clients_json).collect::<Vec<_>>(),
         }));
         return Ok(Exit::Ok.into());
     }
@@ -90,12 +90,12 @@ pub async fn run(verb: NodeVerb, global: &Global, output: &Output) -> Result<Exi
         output.item(&format!("clients {version}, protocol {}, {} connected{names}", one.protocol_version, one.count));
     }
     let source = if list.authoritative { "from the observer leader" } else { "not authoritative" };
-    output.line(&format!("as of {}, {source}", show_instant(list.as_of_us)));
+    output.line(&format!("as of {}, {source}", format_timestamp(list.as_of_us)));
     Ok(Exit::Ok.into())
 }
 
 /// Why one of the leaders is still there, in the observers' words.
-async fn why_left(admin: &Admin, node: &str) -> Option<String> {
+async fn drain_blocker(admin: &Admin, node: &str) -> Option<String> {
     let all = admin.explain(None, None).await.ok()?;
     let left = all.explanations.iter().filter(|one| one.leader == node);
     left.into_iter().find_map(|one| {
@@ -105,43 +105,49 @@ async fn why_left(admin: &Admin, node: &str) -> Option<String> {
 }
 
 /// Records the drain, then waits until the node leads nothing.
-async fn drain(admin: &Admin, node: &str, limit: Duration, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+async fn drain(
+    admin: &Admin,
+    node: &str,
+    limit: Duration,
+    global: &GlobalArgs,
+    output: &Output,
+) -> Result<ExitCode, CliError> {
     let call = async { Ok(admin.drain_node(node, true).await?) };
-    let mut now = within(global, "node drain", call).await?;
-    let (begun, before) = (Instant::now(), now.leaders);
+    let mut now = with_timeout(global, "node drain", call).await?;
+    let (started, before) = (Instant::now(), now.leaders);
     let id = now.id;
     while now.leaders > 0 {
         output.progress(&format!("{}: {} of {before} leaders are left", now.name, now.leaders));
-        if begun.elapsed() >= limit || global.time_left().is_some_and(|left| left < 2 * POLL) {
+        if started.elapsed() >= limit || global.time_left().is_some_and(|left| left < 2 * POLL) {
             output.progress("");
             let (name, left) = (&now.name, now.leaders);
-            let why = within(global, "node drain", async { Ok(why_left(admin, name).await) }).await;
+            let why = with_timeout(global, "node drain", async { Ok(drain_blocker(admin, name).await) }).await;
             let why = why.ok().flatten().map(|why| format!(" ({why})")).unwrap_or_default();
-            let waited = begun.elapsed();
-            return Err(Fail::error(format!(
+            let waited = started.elapsed();
+            return Err(CliError::error(format!(
                 "{name} still leads {left} of {before} partitions after {waited:.1?}{why}; it stays drained and goes on \
                  handing over: see `quorate why`, or take it back with `quorate node undrain {name}`"
             )));
         }
         tokio::time::sleep(POLL).await;
         let list = async { Ok(admin.list_nodes().await?) };
-        let list = within(global, "node drain", list).await?;
+        let list = with_timeout(global, "node drain", list).await?;
         if let Some(found) = list.nodes.into_iter().find(|n| n.id == id && n.role == "server") {
             now = found;
         }
     }
     output.progress("");
     if output.json {
-        output.json(&json!({ "schema": "quorate.node.v1", "node": value(&now), "handed_over": before }));
+        output.json(&json!({ "schema": "quorate.node.v1", "node": to_json(&now), "handed_over": before }));
     } else {
-        let took = begun.elapsed().as_secs_f64();
-        output.line(&format!("{}: drained, {before} leaders handed over in {took:.1} s", now.name));
+        let elapsed = started.elapsed().as_secs_f64();
+        output.line(&format!("{}: drained, {before} leaders handed over in {elapsed:.1} s", now.name));
         output.line(&format!("It gets none until `quorate node undrain {}`.", now.name));
     }
     Ok(Exit::Ok.into())
 }
 
-fn clients(of: &ClientsOfVersion) -> Value {
+fn clients_json(of: &ClientsOfVersion) -> Value {
     json!({
         "version": of.version,
         "protocol_version": of.protocol_version,
@@ -150,7 +156,7 @@ fn clients(of: &ClientsOfVersion) -> Value {
     })
 }
 
-fn value(n: &NodeDescription) -> Value {
+fn to_json(n: &NodeDescription) -> Value {
     json!({
         "name": n.name,
         "id": n.id,

@@ -9,11 +9,11 @@ use quorate_observer::{run_observer, Ended, ObserverConfig};
 
 use serde_json::json;
 
-use crate::support::connect::{client, within};
-use crate::support::error::{complain, Exit, Fail};
-use crate::support::options::Global;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{print_stderr, CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
-use crate::support::process_config::{flags, layers, shown, ProcessArgs};
+use crate::support::process_config::{config_error, flags, layers, ProcessArgs};
 
 /// Keys that have no default.
 const OPTIONAL: &[&str] = &["metrics_listen", "log_file", "drill_wall_clock_file"];
@@ -22,13 +22,13 @@ const OPTIONAL: &[&str] = &["metrics_listen", "log_file", "drill_wall_clock_file
 #[command(args_conflicts_with_subcommands = true)]
 pub struct ObserverArgs {
     #[command(subcommand)]
-    pub verb: Option<ObserverVerb>,
+    pub command: Option<ObserverCommand>,
     #[command(flatten)]
     pub process: ProcessArgs,
 }
 
 #[derive(Debug, Subcommand)]
-pub enum ObserverVerb {
+pub enum ObserverCommand {
     /// Rebuild the directory from the data nodes after all observers have lost their disks
     #[command(after_help = "\
 Without --plan, this only previews the effect and prints a plan token.
@@ -43,23 +43,23 @@ Follow docs/runbooks/observers-rebuild.md.")]
     },
 }
 
-pub fn run(args: &ProcessArgs) -> Result<ExitCode, Fail> {
-    let config = effective(args.config.as_deref(), &flags(&args.set)?).map_err(shown)?.value;
+pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
+    let config = effective(args.config.as_deref(), &flags(&args.set)?).map_err(config_error)?.value;
     match run_observer(config) {
         Ok(Ended::Stopped) => Ok(ExitCode::SUCCESS),
-        Ok(Ended::Again) => Err(again()),
+        Ok(Ended::Again) => Err(restart_process()),
         Err(error) => {
             // One line for the operator.
-            complain(&format!("error: {error}"));
+            print_stderr(&format!("error: {error}"));
             Ok(u8::try_from(error.exit_code()).unwrap_or(1).into())
         }
     }
 }
 
 /// `quorate observer rebuild --from-nodes` (M5): the effect, or with a plan the deed.
-pub async fn rebuild(plan: Option<&str>, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn rebuild(plan: Option<&str>, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let admin = client(global).await?.admin();
-    let answer = within(global, "observer rebuild", async { Ok(admin.rebuild_directory(plan).await?) }).await?;
+    let answer = with_timeout(global, "observer rebuild", async { Ok(admin.rebuild_directory(plan).await?) }).await?;
     if output.json {
         output.json(&json!({
             "schema": "quorate.rebuild.v1",
@@ -83,10 +83,10 @@ pub async fn rebuild(plan: Option<&str>, global: &Global, output: &Output) -> Re
 
 /// This very program anew, in the same process: connections, threads and locks of the old life are gone. Comes back only if
 /// the system refuses.
-fn again() -> Fail {
+fn restart_process() -> CliError {
     use std::os::unix::process::CommandExt;
     let error = std::process::Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).exec();
-    Fail::error(format!("cannot start again: {error}; start this observer again"))
+    CliError::error(format!("cannot start again: {error}; start this observer again"))
 }
 
 /// The effective configuration from all layers.

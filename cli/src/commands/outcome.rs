@@ -9,16 +9,16 @@ use quorate_client::{Client, KeyLookup, KeyOutcome, LogTime};
 use quorate_proto::names::TopicName;
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, within};
-use crate::support::error::{Exit, Fail};
-use crate::support::options::Global;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
-use crate::support::time::{parse_ago, show_instant};
+use crate::support::time::{format_timestamp, parse_past_time};
 
 /// How long an answer is waited for without `--timeout`.
-const LIMIT: Duration = Duration::from_secs(15);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time limit for the partitions that the keys do not select.
-const ELSEWHERE: Duration = Duration::from_secs(3);
+const OTHER_PARTITIONS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub const OUTCOME_HELP: &str = "\
 Changes nothing. The answer is one of:
@@ -52,51 +52,51 @@ pub struct KeyArgs {
     key: Option<String>,
     /// A time before the record was first sent: 2026-01-31T09:30:00Z, or how long ago (3h). Needed only if the
     /// partition has already evicted keys
-    #[arg(long, value_name = "TIME", value_parser = parse_ago)]
+    #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
     created_at: Option<i64>,
 }
 
-pub async fn outcome(args: KeyArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
-    let asked = Asked::new(args, global).await?;
-    let found = asked.look_everywhere().await?;
-    Ok(asked.show(&found, output))
+pub async fn outcome(args: KeyArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    let query = KeyQuery::new(args, global).await?;
+    let found = query.look_up_all_partitions().await?;
+    Ok(query.show(&found, output))
 }
 
-pub async fn resolve(args: KeyArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
-    let asked = Asked::new(args, global).await?;
-    if asked.partitions > 1 {
+pub async fn resolve(args: KeyArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    let query = KeyQuery::new(args, global).await?;
+    if query.partitions > 1 {
         // Void nothing if some partition has the message or cannot rule it out.
-        let found = asked.look_everywhere().await?;
+        let found = query.look_up_all_partitions().await?;
         if !matches!(found, KeyOutcome::NotSeenYet { .. } | KeyOutcome::Voided { .. }) {
-            return Ok(asked.show(&found, output));
+            return Ok(query.show(&found, output));
         }
     }
-    let mut decided = asked.lookup(None).resolve().await?;
+    let mut decided = query.lookup(None).resolve().await?;
     if matches!(decided, KeyOutcome::Voided { .. }) {
         // The record key may be missing or mistyped, so a copy may be in flight to any partition.
-        decided = weigh(decided, asked.lookup(None).resolve_elsewhere().await?);
+        decided = merge_outcomes(decided, query.lookup(None).resolve_elsewhere().await?);
     }
-    Ok(asked.show(&decided, output))
+    Ok(query.show(&decided, output))
 }
 
-struct Asked<'a> {
+struct KeyQuery<'a> {
     args: KeyArgs,
-    global: &'a Global,
+    global: &'a GlobalArgs,
     client: Client,
     partitions: usize,
 }
 
-impl<'a> Asked<'a> {
-    async fn new(args: KeyArgs, global: &'a Global) -> Result<Self, Fail> {
+impl<'a> KeyQuery<'a> {
+    async fn new(args: KeyArgs, global: &'a GlobalArgs) -> Result<Self, CliError> {
         let client = client(global).await?;
         let find = async { Ok(client.list_partitions(&args.topic).await?) };
-        let partitions = within(global, "topic lookup", find).await?.len();
+        let partitions = with_timeout(global, "topic lookup", find).await?.len();
         Ok(Self { args, global, client, partitions })
     }
 
     /// A lookup that ends after `limit`, and with `--timeout` at the latest.
     fn lookup(&self, limit: Option<Duration>) -> KeyLookup {
-        let left = self.global.time_left().unwrap_or(LIMIT);
+        let left = self.global.time_left().unwrap_or(DEFAULT_TIMEOUT);
         let lookup = self.client.key(self.args.topic.as_str(), self.args.idempotency_key.clone());
         let mut lookup = lookup.within(limit.map_or(left, |limit| limit.min(left)));
         if let Some(key) = &self.args.key {
@@ -109,19 +109,19 @@ impl<'a> Asked<'a> {
     }
 
     /// The answer of the partition that the keys select, unless another one has the message or cannot rule it out.
-    async fn look_everywhere(&self) -> Result<KeyOutcome, Fail> {
-        let elsewhere = self.lookup(Some(ELSEWHERE));
+    async fn look_up_all_partitions(&self) -> Result<KeyOutcome, CliError> {
+        let elsewhere = self.lookup(Some(OTHER_PARTITIONS_TIMEOUT));
         let others = tokio::spawn(async move { elsewhere.elsewhere().await });
         let found = self.lookup(None).outcome().await?;
         if matches!(found, KeyOutcome::Committed { .. }) {
             return Ok(found);
         }
-        let mut others = others.await.map_err(|error| Fail::error(error.to_string()))??;
+        let mut others = others.await.map_err(|error| CliError::error(error.to_string()))??;
         if self.args.key.is_some() {
             // An SDK voids a key only in the partition of its record key.
             others.retain(|other| !matches!(other, KeyOutcome::NotSeenYet { .. }));
         }
-        Ok(weigh(found, others))
+        Ok(merge_outcomes(found, others))
     }
 
     /// The message is committed, but not in the partition that `--key` selects.
@@ -139,9 +139,9 @@ impl<'a> Asked<'a> {
             output.json(&self.json(outcome));
         } else {
             let place = format!("{}/{}", self.args.topic, outcome.partition().get());
-            let (answer, advice) = self.words(outcome, &place);
-            output.line(&format!("{}: {answer}", word(outcome)));
-            output.remark(&advice);
+            let (answer, advice) = self.describe(outcome, &place);
+            output.line(&format!("{}: {answer}", outcome_name(outcome)));
+            output.note(&advice);
         }
         exit(outcome).into()
     }
@@ -149,7 +149,7 @@ impl<'a> Asked<'a> {
     fn json(&self, outcome: &KeyOutcome) -> Value {
         let mut value = json!({
             "schema": "quorate.outcome.v1",
-            "outcome": word(outcome),
+            "outcome": outcome_name(outcome),
             "topic": self.args.topic,
             "partition": outcome.partition().get(),
             "offset": null,
@@ -176,12 +176,12 @@ impl<'a> Asked<'a> {
     }
 
     /// What is so, and what to do now.
-    fn words(&self, outcome: &KeyOutcome, place: &str) -> (String, String) {
+    fn describe(&self, outcome: &KeyOutcome, place: &str) -> (String, String) {
         let args = &self.args;
-        let (topic, key) = (&args.topic, in_shell(&args.idempotency_key));
+        let (topic, key) = (&args.topic, shell_quote(&args.idempotency_key));
         match outcome {
             KeyOutcome::Committed { offset, at, .. } => {
-                let when = at.map_or_else(String::new, |(_, time)| format!(", since {}", show_instant(time.0)));
+                let when = at.map_or_else(String::new, |(_, time)| format!(", since {}", format_timestamp(time.0)));
                 let advice = if self.has_other_record_key(outcome) {
                     "That copy has another record key than --key. Check --key before you send the message\nagain: \
                      duplicates are detected only within a partition."
@@ -191,12 +191,13 @@ impl<'a> Asked<'a> {
                 (format!("{place} has it at offset {}{when}", offset.get()), advice.to_owned())
             }
             KeyOutcome::NotSeenYet { as_of, .. } => {
-                let record_key = args.key.as_ref().map_or_else(String::new, |key| format!(" --key {}", in_shell(key)));
+                let record_key =
+                    args.key.as_ref().map_or_else(String::new, |key| format!(" --key {}", shell_quote(key)));
                 let advice = format!(
                     "It did not go in so far, but a copy may be on its way. To settle it for good:\n  \
                      quorate resolve {topic} {key}{record_key}"
                 );
-                (format!("{place} has not seen this key as of {}", show_instant(as_of.0)), advice)
+                (format!("{place} has not seen this key as of {}", format_timestamp(as_of.0)), advice)
             }
             KeyOutcome::Voided { .. } => {
                 let advice =
@@ -211,7 +212,7 @@ impl<'a> Asked<'a> {
                      '%T %i %v' --until end",
                     outcome.partition().get()
                 );
-                (format!("{place} remembers keys since {} only", show_instant(remembers_since.0)), advice)
+                (format!("{place} remembers keys since {} only", format_timestamp(remembers_since.0)), advice)
             }
             KeyOutcome::Indeterminate { why, .. } => {
                 let advice = format!(
@@ -227,13 +228,13 @@ impl<'a> Asked<'a> {
 }
 
 /// A word of a command that is to be copied into a shell.
-fn in_shell(word: &str) -> Cow<'_, str> {
+fn shell_quote(word: &str) -> Cow<'_, str> {
     // No argument of this command could hold the one byte that cannot be quoted.
     shlex::try_quote(word).unwrap_or(Cow::Borrowed(word))
 }
 
 /// The answer for a message that may lie in any of these partitions: where it is committed; else whoever cannot tell.
-fn weigh(found: KeyOutcome, others: Vec<KeyOutcome>) -> KeyOutcome {
+fn merge_outcomes(found: KeyOutcome, others: Vec<KeyOutcome>) -> KeyOutcome {
     let weight = |outcome: &KeyOutcome| match outcome {
         KeyOutcome::Committed { .. } => 4,
         KeyOutcome::Indeterminate { .. } => 3,
@@ -245,7 +246,7 @@ fn weigh(found: KeyOutcome, others: Vec<KeyOutcome>) -> KeyOutcome {
 }
 
 /// As in the JSON output.
-fn word(outcome: &KeyOutcome) -> &'static str {
+fn outcome_name(outcome: &KeyOutcome) -> &'static str {
     match outcome {
         KeyOutcome::Committed { .. } => "committed",
         KeyOutcome::NotSeenYet { .. } => "unknown",
@@ -258,7 +259,7 @@ fn word(outcome: &KeyOutcome) -> &'static str {
 fn exit(outcome: &KeyOutcome) -> Exit {
     match outcome {
         KeyOutcome::Committed { .. } | KeyOutcome::NotSeenYet { .. } | KeyOutcome::Voided { .. } => Exit::Ok,
-        KeyOutcome::OutsideWindow { .. } | KeyOutcome::Indeterminate { .. } => Exit::Undecided,
+        KeyOutcome::OutsideWindow { .. } | KeyOutcome::Indeterminate { .. } => Exit::OutcomeUnknown,
     }
 }
 
@@ -270,7 +271,7 @@ mod tests {
 
     #[test]
     fn a_key_can_be_copied_into_a_shell() {
-        assert_eq!([in_shell("pay-7"), in_shell("o'hara 7")], ["pay-7", "\"o'hara 7\""]);
+        assert_eq!([shell_quote("pay-7"), shell_quote("o'hara 7")], ["pay-7", "\"o'hara 7\""]);
     }
 
     #[test]
@@ -283,13 +284,16 @@ mod tests {
         };
         let committed = KeyOutcome::Committed { partition: partition(3), offset: Offset(7), at: None };
         let place = |found: &KeyOutcome| found.partition().get();
-        assert_eq!(place(&weigh(unseen(0), vec![unseen(1), silent.clone()])), 2);
-        assert_eq!(place(&weigh(unseen(0), vec![silent.clone(), committed])), 3);
+        assert_eq!(place(&merge_outcomes(unseen(0), vec![unseen(1), silent.clone()])), 2);
+        assert_eq!(place(&merge_outcomes(unseen(0), vec![silent.clone(), committed])), 3);
         assert_eq!(
-            place(&weigh(KeyOutcome::Voided { partition: partition(0) }, vec![unseen(1)])),
+            place(&merge_outcomes(KeyOutcome::Voided { partition: partition(0) }, vec![unseen(1)])),
             1,
             "it may come there"
         );
-        assert_eq!(exit(&weigh(KeyOutcome::Voided { partition: partition(0) }, vec![silent])), Exit::Undecided);
+        assert_eq!(
+            exit(&merge_outcomes(KeyOutcome::Voided { partition: partition(0) }, vec![silent])),
+            Exit::OutcomeUnknown
+        );
     }
 }

@@ -7,14 +7,14 @@ use quorate_client::PartitionNo;
 use quorate_proto::v1::PartitionDescription;
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, within};
-use crate::support::error::{Exit, Fail};
-use crate::support::options::Global;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
-use crate::support::time::show_instant;
+use crate::support::time::format_timestamp;
 
 #[derive(Debug, Subcommand)]
-pub enum PartitionVerb {
+pub enum PartitionCommand {
     /// Show a partition's leader and replicas
     #[command(
         after_help = "The exit code is 10 if it has no leader.\n\nExample:\n  quorate partition describe orders/0"
@@ -43,19 +43,19 @@ Examples:
     },
 }
 
-pub async fn run(verb: PartitionVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
-    let partition = match verb {
-        PartitionVerb::Describe { partition } => partition,
-        PartitionVerb::BreakGlass { partition, node, plan } => {
+pub async fn run(command: PartitionCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    let partition = match command {
+        PartitionCommand::Describe { partition } => partition,
+        PartitionCommand::BreakGlass { partition, node, plan } => {
             return break_glass(&partition, &node, plan.as_deref(), global, output).await;
         }
     };
     let (topic, number) = parse(&partition)?;
     let admin = client(global).await?.admin();
     let call = async { Ok(admin.describe_partition(&topic, PartitionNo(number)).await?) };
-    let found = within(global, "partition describe", call).await?;
+    let found = with_timeout(global, "partition describe", call).await?;
     if output.json {
-        let mut value = value(&found);
+        let mut value = to_json(&found);
         value["schema"] = "quorate.partition.v1".into();
         output.json(&value);
     } else {
@@ -70,13 +70,13 @@ async fn break_glass(
     partition: &str,
     node: &str,
     plan: Option<&str>,
-    global: &Global,
+    global: &GlobalArgs,
     output: &Output,
-) -> Result<ExitCode, Fail> {
+) -> Result<ExitCode, CliError> {
     let (topic, number) = parse(partition)?;
     let admin = client(global).await?.admin();
     let call = Box::pin(async { Ok(admin.break_glass(&topic, PartitionNo(number), node, plan).await?) });
-    let answer = within(global, "partition break-glass", call).await?;
+    let answer = with_timeout(global, "partition break-glass", call).await?;
     if output.json {
         output.json(&json!({
             "schema": "quorate.break_glass.v1",
@@ -99,20 +99,20 @@ async fn break_glass(
 }
 
 /// `T/P`; topics may hold a slash themselves (`namespace/name`).
-pub fn parse(text: &str) -> Result<(String, u32), Fail> {
+pub fn parse(text: &str) -> Result<(String, u32), CliError> {
     let parts = text.rsplit_once('/').and_then(|(topic, number)| Some((topic.to_owned(), number.parse().ok()?)));
-    parts.ok_or_else(|| Fail::usage(format!("`{text}` names no partition; write topic/number, as in orders/0")))
+    parts.ok_or_else(|| CliError::usage(format!("`{text}` names no partition; write topic/number, as in orders/0")))
 }
 
 /// An argument that names a topic or one partition. `orders/0` could also be topic `0` in namespace `orders`, so the
 /// existing topics decide. A final slash always marks a topic.
-pub fn topic_or_partition(text: &str, exists: impl Fn(&str) -> bool) -> Result<(String, Option<u32>), Fail> {
+pub fn topic_or_partition(text: &str, exists: impl Fn(&str) -> bool) -> Result<(String, Option<u32>), CliError> {
     if let Some(topic) = text.strip_suffix('/') {
         return Ok((topic.to_owned(), None));
     }
     let Ok((topic, number)) = parse(text) else { return Ok((text.to_owned(), None)) };
     match (exists(text), exists(&topic)) {
-        (true, true) => Err(Fail::usage(format!(
+        (true, true) => Err(CliError::usage(format!(
             "`{text}` is both a topic and a partition; write {text}/ for the topic or default/{text} for the partition"
         ))),
         (true, false) => Ok((text.to_owned(), None)),
@@ -130,7 +130,7 @@ pub fn leader(partition: &PartitionDescription) -> String {
 }
 
 /// One partition as JSON.
-pub fn value(p: &PartitionDescription) -> Value {
+pub fn to_json(p: &PartitionDescription) -> Value {
     let replicas: Vec<Value> = p
         .replicas
         .iter()
@@ -175,11 +175,11 @@ fn show(output: &Output, p: &PartitionDescription) {
     output.line(&format!("{}/{} (group {})", p.topic, p.partition, p.group_id));
     output.line(&format!("leader {}, epoch {}, lease {lease}, end {}", leader(p), p.epoch, p.high_watermark));
     if p.oldest_record_us != 0 {
-        output.line(&format!("earliest {}, appended {}", p.low_watermark, show_instant(p.oldest_record_us)));
+        output.line(&format!("earliest {}, appended {}", p.low_watermark, format_timestamp(p.oldest_record_us)));
     }
     if p.keys_since_us != 0 {
         let short = if p.keys_short { ": SHORTER than the 24 h promised (docs/runbooks/keys-short.md)" } else { "" };
-        output.line(&format!("idempotency keys remembered since {}{short}", show_instant(p.keys_since_us)));
+        output.line(&format!("idempotency keys remembered since {}{short}", format_timestamp(p.keys_since_us)));
     }
     if !p.refused.is_empty() {
         let refused = &p.refused;
@@ -206,7 +206,7 @@ fn show(output: &Output, p: &PartitionDescription) {
     } else {
         "not authoritative: its leader, or the observers' leader, was not heard lately"
     };
-    output.line(&format!("as of {}, {source}", show_instant(p.as_of_us)));
+    output.line(&format!("as of {}, {source}", format_timestamp(p.as_of_us)));
 }
 
 #[cfg(test)]

@@ -6,13 +6,13 @@ use clap::Subcommand;
 use quorate_client::PartitionNo;
 
 use super::{partition, task};
-use crate::support::connect::{client, within};
-use crate::support::error::{Exit, Fail};
-use crate::support::options::Global;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 
 #[derive(Debug, Subcommand)]
-pub enum ReplicaVerb {
+pub enum ReplicaCommand {
     /// Replace a replica, on the same node or on another one
     #[command(after_help = "\
 The new replica catches up as a learner and is promoted. Only then is the old one removed.
@@ -50,28 +50,28 @@ Example:
     },
 }
 
-pub async fn run(verb: ReplicaVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
-    let (name, partition, from, to, wait) = match verb {
-        ReplicaVerb::Replace { partition, on, to, wait } => {
+pub async fn run(command: ReplicaCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    let (name, partition, from, to, wait) = match command {
+        ReplicaCommand::Replace { partition, on, to, wait } => {
             let to = to.unwrap_or_else(|| on.clone());
             ("replica replace", partition, on, to, wait)
         }
-        ReplicaVerb::Move { from, to, .. } if from == to => {
+        ReplicaCommand::Move { from, to, .. } if from == to => {
             let what = format!("{from} is where the replica is: `quorate replica replace` makes it anew there");
-            return Err(Fail::usage(what));
+            return Err(CliError::usage(what));
         }
-        ReplicaVerb::Move { partition, from, to, wait } => ("replica move", partition, from, to, wait),
+        ReplicaCommand::Move { partition, from, to, wait } => ("replica move", partition, from, to, wait),
     };
     let (topic, number) = partition::parse(&partition)?;
     let admin = client(global).await?.admin();
     let call = Box::pin(async { Ok(admin.replace_replica(&topic, PartitionNo(number), &from, &to).await?) });
-    let begun = within(global, name, call).await?;
+    let started = with_timeout(global, name, call).await?;
     if wait {
-        return task::wait(&admin, begun.id, global, output).await;
+        return task::wait(&admin, started.id, global, output).await;
     }
-    task::show(&begun, output);
+    task::show(&started, output);
     if !output.json {
-        output.remark(&format!("`quorate task wait {0}` follows it, `quorate task cancel {0}` gives it up.", begun.id));
+        output.note(&format!("`quorate task wait {0}` follows it, `quorate task cancel {0}` gives it up.", started.id));
     }
     Ok(Exit::Ok.into())
 }

@@ -7,30 +7,30 @@ use std::process::ExitCode;
 use quorate_host::config::{load as load_layers, ConfigError, Effective};
 use quorate_server::{run_node, run_supervisor, ChildCommand, ServerConfig, ServerError};
 
-use crate::support::error::{complain, Fail};
-use crate::support::process_config::{flags, layers, shown, ProcessArgs};
+use crate::support::error::{print_stderr, CliError};
+use crate::support::process_config::{config_error, flags, layers, ProcessArgs};
 
 /// Keys that have no default.
 pub const OPTIONAL: &[&str] = &["wal_dir", "advertise", "peer_advertise", "metrics_listen", "log_file"];
 
-pub fn run(args: &ProcessArgs) -> Result<ExitCode, Fail> {
+pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
     let flags = flags(&args.set)?;
-    let config = effective(args.config.as_deref(), &flags).map_err(shown)?.value;
-    let ended = if args.node_process {
+    let config = effective(args.config.as_deref(), &flags).map_err(config_error)?.value;
+    let result = if args.node_process {
         run_node(config).map(|()| 0)
     } else {
-        let child = child(args).map_err(|e| Fail::error(format!("where is this binary? {e}")))?;
+        let child = child(args).map_err(|e| CliError::error(format!("where is this binary? {e}")))?;
         run_supervisor(&config, &child)
     };
-    match ended {
+    match result {
         Ok(status) => Ok(exit_code(status)),
-        Err(error) => Ok(stopped(&error)),
+        Err(error) => Ok(report_error(&error)),
     }
 }
 
 /// One line for the operator; the exit status tells the supervisor whether a restart can help.
-fn stopped(error: &ServerError) -> ExitCode {
-    complain(&format!("error: {error}"));
+fn report_error(error: &ServerError) -> ExitCode {
+    print_stderr(&format!("error: {error}"));
     exit_code(error.exit_code())
 }
 

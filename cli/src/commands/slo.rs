@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_chaos::measure::ms;
-use quorate_chaos::measure::slo::{is_false, summary, total, ByCause, Spread, Summary, HANDOFF};
+use quorate_chaos::measure::slo::{is_false, summary, total, CauseSummary, DurationStats, Summary, HANDOFF};
 use quorate_proto::time::spoken;
 use quorate_proto::v1::Failover;
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, within};
-use crate::support::error::{Exit, Fail};
-use crate::support::options::Global;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
-use crate::support::time::{parse_span, show_instant};
+use crate::support::time::{format_timestamp, parse_duration};
 
 /// All that the observers keep.
-const ALL: u32 = 1_000;
+const MAX_RECORDS: u32 = 1_000;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -32,32 +32,32 @@ pub struct SloArgs {
     #[arg(long, default_value_t = 10)]
     limit: u32,
     /// Count only this recent period, such as 10m, 24h or 7d [default: the newest 1000 failovers]
-    #[arg(long, value_name = "DURATION", value_parser = parse_span)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     since: Option<Duration>,
 }
 
-pub async fn run(args: SloArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn run(args: SloArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let client = client(global).await?;
     let admin = client.admin();
-    let recorded = within(global, "slo", async { Ok(admin.list_failovers(ALL).await?) }).await?;
+    let recorded = with_timeout(global, "slo", async { Ok(admin.list_failovers(MAX_RECORDS).await?) }).await?;
     let sum = summary(&recorded, args.since);
     let counted: Vec<&Failover> = recorded.failovers.iter().filter(|f| f.at_us >= sum.since_us).collect();
     // What is not over has no record yet.
-    let open = within(global, "slo", async { Ok(admin.explain(None, None).await?) }).await?;
+    let open = with_timeout(global, "slo", async { Ok(admin.explain(None, None).await?) }).await?;
     let open = open.partitions - open.serving;
     let newest = &counted[counted.len().saturating_sub(args.limit as usize)..];
     if output.json {
-        let all: Vec<Value> = newest.iter().map(|failover| value(failover)).collect();
+        let all: Vec<Value> = newest.iter().map(|failover| to_json(failover)).collect();
         output.json(&json!({ "schema": "quorate.slo.v1", "summary": sum, "not_served": open, "failovers": all }));
         return Ok(Exit::Ok.into());
     }
     show_summary(&sum, output);
     if let Some(longest) = sum.outages.iter().max_by(|a, b| a.duration_ms.total_cmp(&b.duration_ms)) {
-        let span = |ms: f64| spoken(Duration::from_secs_f64(ms / 1e3));
-        let total = span(sum.outages.iter().map(|outage| outage.duration_ms).sum());
+        let duration = |ms: f64| spoken(Duration::from_secs_f64(ms / 1e3));
+        let total = duration(sum.outages.iter().map(|outage| outage.duration_ms).sum());
         output.line(&format!("outages, with or without a failover: {}, {total} in all", sum.outages.len()));
         let (topic, partition, cause) = (&longest.topic, longest.partition, longest.cause.replace('_', " "));
-        output.line(&format!("longest outage: {} on {topic}/{partition} ({cause})", span(longest.duration_ms)));
+        output.line(&format!("longest outage: {} on {topic}/{partition} ({cause})", duration(longest.duration_ms)));
     }
     if open > 0 {
         output.line(&format!("not served now, and not counted above: {open} partitions, see `quorate why`"));
@@ -74,17 +74,18 @@ fn show_summary(sum: &Summary, output: &Output) {
         output.line(&format!("no failover is recorded in {window}"));
         return;
     }
-    let figures = |spread: Option<Spread>| {
+    let figures = |spread: Option<DurationStats>| {
         let parts = spread.map(|s| [s.p50, s.p99, s.max].map(|figure| format!("{figure:.1}")));
         parts.unwrap_or_else(|| ["-", "-", "-"].map(str::to_owned))
     };
-    let row = |name: &str, count: usize, spread: Option<Spread>, wrong: String| {
+    let row = |name: &str, count: usize, spread: Option<DurationStats>, false_count: String| {
         let [p50, p99, worst] = figures(spread);
-        vec![name.to_owned(), count.to_string(), p50, p99, worst, wrong]
+        vec![name.to_owned(), count.to_string(), p50, p99, worst, false_count]
     };
-    let wrong = |cause: &ByCause| if cause.cause == HANDOFF { "-".to_owned() } else { cause.wrong.to_string() };
+    let false_count =
+        |cause: &CauseSummary| if cause.cause == HANDOFF { "-".to_owned() } else { cause.false_count.to_string() };
     let mut rows: Vec<Vec<String>> =
-        sum.causes.iter().map(|c| row(&c.cause.replace('_', " "), c.count, c.total_ms, wrong(c))).collect();
+        sum.causes.iter().map(|c| row(&c.cause.replace('_', " "), c.count, c.total_ms, false_count(c))).collect();
     rows.push(row("all unplanned", sum.failovers, sum.total_ms, sum.false_failovers.to_string()));
     output.table(&["cause", "count", "p50 ms", "p99 ms", "worst ms", "false"], rows, &[1, 2, 3, 4, 5]);
     let rate =
@@ -99,7 +100,7 @@ fn phase_ms(micros: u64) -> f64 {
     ms(Duration::from_micros(micros))
 }
 
-fn value(f: &Failover) -> Value {
+fn to_json(f: &Failover) -> Value {
     let phases: Vec<Value> =
         f.phases.iter().map(|p| json!({ "name": p.name, "ms": phase_ms(p.duration_us) })).collect();
     json!({
@@ -136,7 +137,7 @@ fn show(output: &Output, f: &Failover) {
         "{}/{}  node {} -> node {}  {}{remark}",
         f.topic, f.partition, f.old_leader_node, f.new_leader_node, f.cause
     ));
-    output.line(&format!("    {}, {} ms", show_instant(f.at_us), ms(total(f))));
+    output.line(&format!("    {}, {} ms", format_timestamp(f.at_us), ms(total(f))));
     for phase in &f.phases {
         output.line(&format!("    {:<24}{:>10.2} ms", phase.name.replace('_', " "), phase_ms(phase.duration_us)));
     }

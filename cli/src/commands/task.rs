@@ -8,19 +8,19 @@ use quorate_client::Admin;
 use quorate_proto::v1::TaskDescription;
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, within};
-use crate::support::error::{Exit, Fail};
-use crate::support::options::Global;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
-use crate::support::time::show_instant;
+use crate::support::time::format_timestamp;
 
 /// A task that is waited for is looked at this often.
 const POLL: Duration = Duration::from_millis(300);
 /// Tasks listed.
-const LISTED: u32 = 50;
+const MAX_LISTED: u32 = 50;
 
 #[derive(Debug, Subcommand)]
-pub enum TaskVerb {
+pub enum TaskCommand {
     /// List the newest tasks
     List,
     /// Show a task
@@ -40,13 +40,13 @@ pub enum TaskVerb {
     },
 }
 
-pub async fn run(verb: TaskVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn run(command: TaskCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let admin = client(global).await?.admin();
-    match verb {
-        TaskVerb::List => {
-            let list = within(global, "task list", async { Ok(admin.list_tasks(LISTED).await?) }).await?;
+    match command {
+        TaskCommand::List => {
+            let list = with_timeout(global, "task list", async { Ok(admin.list_tasks(MAX_LISTED).await?) }).await?;
             if output.json {
-                let tasks: Vec<Value> = list.tasks.iter().map(value).collect();
+                let tasks: Vec<Value> = list.tasks.iter().map(to_json).collect();
                 output.json(
                     &json!({ "schema": "quorate.tasks.v1", "tasks": tasks, "authoritative": list.authoritative }),
                 );
@@ -54,30 +54,30 @@ pub async fn run(verb: TaskVerb, global: &Global, output: &Output) -> Result<Exi
                 output.line("No task runs or ran.");
             } else {
                 let row = |t: &TaskDescription| {
-                    vec![t.id.to_string(), t.subject.clone(), path(t), state(t), show_instant(t.begun_us)]
+                    vec![t.id.to_string(), t.subject.clone(), movement(t), state(t), format_timestamp(t.begun_us)]
                 };
                 let header = ["task", "partition", "replica", "state", "begun"];
                 output.table(&header, list.tasks.iter().map(row).collect(), &[0]);
             }
             Ok(Exit::Ok.into())
         }
-        TaskVerb::Show { task } => {
-            let found = within(global, "task show", async { Ok(admin.describe_task(task).await?) }).await?;
+        TaskCommand::Show { task } => {
+            let found = with_timeout(global, "task show", async { Ok(admin.describe_task(task).await?) }).await?;
             show(&found, output);
             Ok(Exit::Ok.into())
         }
-        TaskVerb::Wait { task } => wait(&admin, task, global, output).await,
-        TaskVerb::Cancel { task } => {
-            let found = within(global, "task cancel", async { Ok(admin.cancel_task(task).await?) }).await?;
+        TaskCommand::Wait { task } => wait(&admin, task, global, output).await,
+        TaskCommand::Cancel { task } => {
+            let found = with_timeout(global, "task cancel", async { Ok(admin.cancel_task(task).await?) }).await?;
             show(&found, output);
             Ok(Exit::Ok.into())
         }
     }
 }
 
-pub async fn wait(admin: &Admin, task: u64, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn wait(admin: &Admin, task: u64, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     loop {
-        let found = within(global, "task wait", async { Ok(admin.describe_task(task).await?) }).await?;
+        let found = with_timeout(global, "task wait", async { Ok(admin.describe_task(task).await?) }).await?;
         if found.ended_us != 0 {
             output.progress("");
             show(&found, output);
@@ -86,7 +86,7 @@ pub async fn wait(admin: &Admin, task: u64, global: &Global, output: &Output) ->
         if global.time_left().is_some_and(|left| left < 2 * POLL) {
             output.progress("");
             let waits = if found.waits_for.is_empty() { "its next step".to_owned() } else { found.waits_for };
-            return Err(Fail::error(format!(
+            return Err(CliError::error(format!(
                 "task {task} is still {} and waits for {waits}; it goes on, look again with `quorate task show {task}`",
                 found.state
             )));
@@ -96,7 +96,7 @@ pub async fn wait(admin: &Admin, task: u64, global: &Global, output: &Output) ->
     }
 }
 
-fn path(t: &TaskDescription) -> String {
+fn movement(t: &TaskDescription) -> String {
     if t.from_node == t.to_node {
         format!("{} anew", t.to_node)
     } else {
@@ -116,17 +116,17 @@ fn state(t: &TaskDescription) -> String {
 
 pub fn show(t: &TaskDescription, output: &Output) {
     if output.json {
-        let mut value = value(t);
+        let mut value = to_json(t);
         value["schema"] = "quorate.task.v1".into();
         output.json(&value);
         return;
     }
-    output.line(&format!("task {}: {}, {}, {}", t.id, t.subject, path(t), state(t)));
+    output.line(&format!("task {}: {}, {}, {}", t.id, t.subject, movement(t), state(t)));
     output.line(&format!("  why        {}", t.reason));
     output.line(&format!("  replicas   {} takes the place of {}", t.add_replica, t.remove_replica));
-    output.line(&format!("  begun      {}", show_instant(t.begun_us)));
+    output.line(&format!("  begun      {}", format_timestamp(t.begun_us)));
     if t.ended_us != 0 {
-        output.line(&format!("  ended      {}", show_instant(t.ended_us)));
+        output.line(&format!("  ended      {}", format_timestamp(t.ended_us)));
     }
     if !t.waits_for.is_empty() {
         output.line(&format!("  waits for  {}", t.waits_for));
@@ -136,7 +136,7 @@ pub fn show(t: &TaskDescription, output: &Output) {
     }
 }
 
-fn value(t: &TaskDescription) -> Value {
+fn to_json(t: &TaskDescription) -> Value {
     json!({
         "task": t.id,
         "kind": t.kind,

@@ -5,19 +5,19 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_chaos::verify::{verify, Difference, Member, Progress, Verdict};
+use quorate_chaos::verify::{verify, Comparison, Difference, ReplicaResult, ScanProgress};
 use quorate_proto::v1::PartitionDescription;
 use quorate_server::{check, CheckedDir, CheckedPartition};
 use serde_json::{json, Value};
 
 use crate::commands::partition::topic_or_partition;
-use crate::support::connect::{client, within};
-use crate::support::error::{Exit, Fail};
-use crate::support::options::Global;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 use crate::support::units::format_size;
 
-const SHOW_EVERY: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -47,41 +47,43 @@ pub struct VerifyArgs {
     pub wal_dir: Option<PathBuf>,
 }
 
-pub async fn online(args: VerifyArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn online(args: VerifyArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let client = client(global).await?;
-    let topics = within(global, "verify", async { Ok(client.admin().list_topics().await?.topics) }).await?;
+    let topics = with_timeout(global, "verify", async { Ok(client.admin().list_topics().await?.topics) }).await?;
     let all: Vec<PartitionDescription> = topics.into_iter().flat_map(|topic| topic.partition).collect();
-    let chosen = choose(all, &args.targets)?;
-    let progress = Progress::default();
+    let chosen = select_partitions(all, &args.targets)?;
+    let progress = ScanProgress::default();
     let work = async {
-        let mut verdicts = Vec::with_capacity(chosen.len());
+        let mut comparisons = Vec::with_capacity(chosen.len());
         for (n, partition) in chosen.iter().enumerate() {
-            let place = format!("{}/{} ({} of {})", partition.topic, partition.partition, n + 1, chosen.len());
+            let name = format!("{}/{} ({} of {})", partition.topic, partition.partition, n + 1, chosen.len());
             let one = verify(&client, partition, args.rate << 20, &progress);
-            verdicts.push(watched(one, &place, &progress, output).await?);
+            comparisons.push(with_progress(one, &name, &progress, output).await?);
         }
-        Ok::<_, Fail>(verdicts)
+        Ok::<_, CliError>(comparisons)
     };
-    let verdicts = match global.timeout {
+    let comparisons = match global.timeout {
         Some(limit) => tokio::time::timeout(global.time_left().unwrap_or(limit), work).await.unwrap_or_else(|_| {
-            Err(Fail::deadline(format!("verify: not done within {limit:?}; name fewer partitions, or give it longer")))
+            Err(CliError::deadline(format!(
+                "verify: not done within {limit:?}; name fewer partitions, or give it longer"
+            )))
         }),
         None => work.await,
     };
     output.progress("");
-    let verdicts = verdicts?;
+    let comparisons = comparisons?;
     if output.json {
         output.json(&json!({
             "schema": "quorate.verify.v1",
-            "identical": verdicts.iter().all(|v| v.differences.is_empty() && v.is_complete()),
-            "partitions": verdicts.iter().map(value).collect::<Vec<_>>(),
+            "identical": comparisons.iter().all(|v| v.differences.is_empty() && v.is_complete()),
+            "partitions": comparisons.iter().map(to_json).collect::<Vec<_>>(),
         }));
     } else {
-        show(&verdicts, progress.get().0, output);
+        show(&comparisons, progress.get().0, output);
     }
-    Ok(if verdicts.iter().any(|verdict| !verdict.differences.is_empty()) {
-        Exit::Verification.into()
-    } else if verdicts.iter().all(Verdict::is_complete) {
+    Ok(if comparisons.iter().any(|comparison| !comparison.differences.is_empty()) {
+        Exit::VerificationFailed.into()
+    } else if comparisons.iter().all(Comparison::is_complete) {
         Exit::Ok.into()
     } else {
         Exit::Unhealthy.into()
@@ -89,7 +91,7 @@ pub async fn online(args: VerifyArgs, global: &Global, output: &Output) -> Resul
 }
 
 /// The partitions that were named, in order; all if none was.
-fn choose(all: Vec<PartitionDescription>, named: &[String]) -> Result<Vec<PartitionDescription>, Fail> {
+fn select_partitions(all: Vec<PartitionDescription>, named: &[String]) -> Result<Vec<PartitionDescription>, CliError> {
     if named.is_empty() {
         return Ok(all);
     }
@@ -102,58 +104,58 @@ fn choose(all: Vec<PartitionDescription>, named: &[String]) -> Result<Vec<Partit
         let before = chosen.len();
         chosen.extend(all.iter().filter(is_named).cloned());
         if chosen.len() == before {
-            return Err(Fail::usage(format!("there is no topic or partition `{name}` (`quorate topic list`)")));
+            return Err(CliError::usage(format!("there is no topic or partition `{name}` (`quorate topic list`)")));
         }
     }
     Ok(chosen)
 }
 
 /// Shows how far it is while it runs.
-async fn watched(
-    work: impl std::future::Future<Output = Result<Verdict, quorate_chaos::Error>>,
-    place: &str,
-    progress: &Progress,
+async fn with_progress(
+    work: impl std::future::Future<Output = Result<Comparison, quorate_chaos::Error>>,
+    name: &str,
+    progress: &ScanProgress,
     output: &Output,
-) -> Result<Verdict, Fail> {
+) -> Result<Comparison, CliError> {
     tokio::pin!(work);
     loop {
         tokio::select! {
             done = &mut work => return Ok(done?),
-            () = tokio::time::sleep(SHOW_EVERY) => {
+            () = tokio::time::sleep(PROGRESS_INTERVAL) => {
                 let (read, total) = progress.get();
-                output.progress(&format!("{place}: {} of {} read", format_size(read), format_size(total)));
+                output.progress(&format!("{name}: {} of {} read", format_size(read), format_size(total)));
             }
         }
     }
 }
 
-fn value(verdict: &Verdict) -> Value {
-    let compared = verdict.compared();
+fn to_json(comparison: &Comparison) -> Value {
+    let compared = comparison.compared();
     json!({
-        "topic": verdict.topic,
-        "partition": verdict.partition,
-        "group_id": verdict.group,
-        "from_offset": verdict.from,
-        "to_offset": verdict.to,
+        "topic": comparison.topic,
+        "partition": comparison.partition,
+        "group_id": comparison.group,
+        "from_offset": comparison.from,
+        "to_offset": comparison.to,
         "compared_to": compared.as_ref().map(|(offset, _)| offset),
         "digest": compared.map(|(_, digest)| hex(&digest)),
-        "complete": verdict.is_complete(),
-        "replicas": verdict.members.iter().map(member).collect::<Vec<_>>(),
-        "differences": verdict.differences.iter().map(difference).collect::<Vec<_>>(),
+        "complete": comparison.is_complete(),
+        "replicas": comparison.results.iter().map(result).collect::<Vec<_>>(),
+        "differences": comparison.differences.iter().map(difference).collect::<Vec<_>>(),
     })
 }
 
-fn member(member: &Member) -> Value {
-    let told = member.told.as_ref().ok();
+fn result(result: &ReplicaResult) -> Value {
+    let scan = result.scan.as_ref().ok();
     json!({
-        "node": member.node,
-        "replica": member.replica,
-        "disk_id": told.map(|told| &told.identity.disk_id),
-        "end_offset": told.map(|told| told.identity.end_offset),
-        "digest": told.and_then(|told| told.digests.last_key_value()).map(|(_, digest)| hex(digest)),
-        "bytes_read": told.map(|told| told.read),
-        "read_at_us": told.map(|told| told.read_at_us),
-        "error": member.told.as_ref().err(),
+        "node": result.node,
+        "replica": result.replica,
+        "disk_id": scan.map(|scan| &scan.identity.disk_id),
+        "end_offset": scan.map(|scan| scan.identity.end_offset),
+        "digest": scan.and_then(|scan| scan.digests.last_key_value()).map(|(_, digest)| hex(digest)),
+        "bytes_read": scan.map(|scan| scan.read),
+        "read_at_us": scan.map(|scan| scan.read_at_us),
+        "error": result.scan.as_ref().err(),
     })
 }
 
@@ -166,60 +168,60 @@ fn difference(difference: &Difference) -> Value {
     })
 }
 
-fn show(verdicts: &[Verdict], read: u64, output: &Output) {
-    let rows = verdicts.iter().map(|verdict| {
-        let answered = verdict.members.iter().filter(|member| member.told.is_ok()).count();
-        let result = match (verdict.differences.is_empty(), verdict.is_complete()) {
+fn show(comparisons: &[Comparison], read: u64, output: &Output) {
+    let rows = comparisons.iter().map(|comparison| {
+        let answered = comparison.results.iter().filter(|result| result.scan.is_ok()).count();
+        let result = match (comparison.differences.is_empty(), comparison.is_complete()) {
             (false, _) => "DIFFERENT",
             (true, true) => "identical",
             (true, false) => "not all compared",
         };
         vec![
-            format!("{}/{}", verdict.topic, verdict.partition),
-            range(verdict.from, verdict.to),
-            format!("{answered} of {}", verdict.members.len()),
+            format!("{}/{}", comparison.topic, comparison.partition),
+            range(comparison.from, comparison.to),
+            format!("{answered} of {}", comparison.results.len()),
             result.to_owned(),
         ]
     });
     output.table(&["partition", "offsets", "replicas", "result"], rows.collect(), &[]);
-    for verdict in verdicts {
-        let place = format!("{}/{}", verdict.topic, verdict.partition);
-        for found in &verdict.differences {
-            output.line(&format!("{place}, offsets {}, {}:", range(found.from, found.to), found.nodes.join(" and ")));
+    for comparison in comparisons {
+        let name = format!("{}/{}", comparison.topic, comparison.partition);
+        for found in &comparison.differences {
+            output.line(&format!("{name}, offsets {}, {}:", range(found.from, found.to), found.nodes.join(" and ")));
             output.item(&found.what);
         }
-        for member in &verdict.members {
-            match &member.told {
-                Ok(told) if told.identity.end_offset < verdict.to => {
-                    output.line(&format!("{place}: {} has come to offset {}", member.node, told.identity.end_offset));
+        for result in &comparison.results {
+            match &result.scan {
+                Ok(scan) if scan.identity.end_offset < comparison.to => {
+                    output.line(&format!("{name}: {} has come to offset {}", result.node, scan.identity.end_offset));
                 }
                 Ok(_) => {}
-                Err(why) => output.line(&format!("{place}: {} did not answer: {why}", member.node)),
+                Err(why) => output.line(&format!("{name}: {} did not answer: {why}", result.node)),
             }
         }
     }
-    let differences: usize = verdicts.iter().map(|verdict| verdict.differences.len()).sum();
+    let differences: usize = comparisons.iter().map(|comparison| comparison.differences.len()).sum();
     output.line(&format!("{} read back from the disks, {differences} differences", format_size(read)));
 }
 
 /// `quorate verify --data-dir`.
-pub fn offline(dir: &Path, wal: Option<&Path>, output: &Output) -> Result<ExitCode, Fail> {
+pub fn offline(dir: &Path, wal: Option<&Path>, output: &Output) -> Result<ExitCode, CliError> {
     let wal = wal.map_or_else(|| dir.join("wal"), Path::to_owned);
     if dir.join("partitions").is_dir() && !wal.is_dir() {
-        return Err(Fail::usage(format!(
+        return Err(CliError::usage(format!(
             "there is no write-ahead log at {}; if the node's configuration sets wal_dir, name it with --wal-dir DIR",
             wal.display()
         )));
     }
-    let mut shown = Instant::now();
+    let mut last_update = Instant::now();
     let checked = check(dir, &wal, &mut |read, total| {
-        if shown.elapsed() >= SHOW_EVERY {
-            shown = Instant::now();
+        if last_update.elapsed() >= PROGRESS_INTERVAL {
+            last_update = Instant::now();
             output.progress(&format!("{} of {} read", format_size(read), format_size(total)));
         }
     });
     output.progress("");
-    let checked = checked.map_err(|error| Fail::error(error.to_string()))?;
+    let checked = checked.map_err(|error| CliError::error(error.to_string()))?;
     if output.json {
         output.json(&directory(&checked));
     } else {
@@ -227,9 +229,9 @@ pub fn offline(dir: &Path, wal: Option<&Path>, output: &Output) -> Result<ExitCo
     }
     if !checked.unchecked.is_empty() {
         let wal = wal.display();
-        output.remark(&format!("The log was read from {wal}. If the node's wal_dir is elsewhere, use --wal-dir DIR."));
+        output.note(&format!("The log was read from {wal}. If the node's wal_dir is elsewhere, use --wal-dir DIR."));
     }
-    Ok(if checked.is_sound() { Exit::Ok.into() } else { Exit::Verification.into() })
+    Ok(if checked.is_sound() { Exit::Ok.into() } else { Exit::VerificationFailed.into() })
 }
 
 fn directory(checked: &CheckedDir) -> Value {
@@ -316,7 +318,7 @@ mod tests {
         let chosen = |named: &[&str]| {
             let named: Vec<String> = named.iter().map(|name| (*name).to_owned()).collect();
             Some(
-                choose(all.clone(), &named)
+                select_partitions(all.clone(), &named)
                     .ok()?
                     .iter()
                     .map(|p| format!("{}/{}", p.topic, p.partition))

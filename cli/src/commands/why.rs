@@ -11,14 +11,14 @@ use quorate_proto::v1::{ExplainResponse, Explanation, Remark};
 use serde_json::{json, Value};
 
 use crate::commands::partition::topic_or_partition;
-use crate::support::connect::{client, within};
-use crate::support::error::{Exit, Fail};
-use crate::support::options::Global;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
-use crate::support::time::show_instant;
+use crate::support::time::format_timestamp;
 
 /// Partitions in one state of which so many different things are to be said are told with the words of one.
-const APART: usize = 4;
+const MAX_VARIANTS: usize = 4;
 /// The page for what no observer can say.
 const NO_OBSERVER: &str =
     "no observer answers: leaders stop serving when their leases end, within 8 s, and nobody is elected. \
@@ -37,19 +37,19 @@ pub struct WhyArgs {
     partition: Option<String>,
 }
 
-pub async fn run(args: WhyArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn run(args: WhyArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let client = match client(global).await {
         Ok(client) => client,
-        Err(failed) if failed.is(Reason::Unreachable) => return Err(failed.with(NO_OBSERVER)),
+        Err(failed) if failed.has_reason(Reason::Unreachable) => return Err(failed.with_hint(NO_OBSERVER)),
         Err(failed) => return Err(failed),
     };
     let exists = |topic: &str| client.partitions(topic).is_some();
     let (topic, number) = args.partition.map(|text| topic_or_partition(&text, exists)).transpose()?.unzip();
     let (admin, number) = (client.admin(), number.flatten());
     let call = async { Ok(admin.explain(topic.as_deref(), number.map(PartitionNo)).await?) };
-    let answer = within(global, "why", call).await?;
+    let answer = with_timeout(global, "why", call).await?;
     if output.json {
-        output.json(&value(&answer));
+        output.json(&to_json(&answer));
     } else {
         show(&answer, number.is_some(), output);
     }
@@ -57,11 +57,11 @@ pub async fn run(args: WhyArgs, global: &Global, output: &Output) -> Result<Exit
 }
 
 fn all_is_served(answer: &ExplainResponse) -> bool {
-    answer.serving == answer.partitions && !answer.directory_lost && !knows_nothing(answer)
+    answer.serving == answer.partitions && !answer.directory_lost && !is_uninformed(answer)
 }
 
 /// That there is no partition only the observers' leader can say: another one may just have started.
-fn knows_nothing(answer: &ExplainResponse) -> bool {
+fn is_uninformed(answer: &ExplainResponse) -> bool {
     answer.partitions == 0 && !answer.authoritative
 }
 
@@ -69,13 +69,13 @@ fn optional(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-fn remark(remark: &Remark) -> Value {
+fn remark_json(remark: &Remark) -> Value {
     json!({ "text": remark.text, "runbook": optional(&remark.runbook) })
 }
 
-fn value(answer: &ExplainResponse) -> Value {
+fn to_json(answer: &ExplainResponse) -> Value {
     let one = |e: &Explanation| {
-        let remarks: Vec<Value> = e.remarks.iter().map(remark).collect();
+        let remarks: Vec<Value> = e.remarks.iter().map(remark_json).collect();
         json!({
             "topic": e.topic,
             "partition": e.partition,
@@ -96,7 +96,7 @@ fn value(answer: &ExplainResponse) -> Value {
         "schema": "quorate.why.v1",
         "partitions": answer.partitions,
         "serving": answer.serving,
-        "remarks": answer.remarks.iter().map(remark).collect::<Vec<Value>>(),
+        "remarks": answer.remarks.iter().map(remark_json).collect::<Vec<Value>>(),
         "explanations": answer.explanations.iter().map(one).collect::<Vec<Value>>(),
         "observer": answer.observer,
         "authoritative": answer.authoritative,
@@ -113,7 +113,7 @@ fn show(answer: &ExplainResponse, one: bool, output: &Output) {
     } else {
         show_all(answer, output);
     }
-    answer.remarks.iter().for_each(|remark| also(remark, output));
+    answer.remarks.iter().for_each(|remark| print_remark(remark, output));
     let source = if answer.authoritative {
         format!("from {}, which leads the observers", answer.observer)
     } else if answer.observers_have_majority {
@@ -121,7 +121,7 @@ fn show(answer: &ExplainResponse, one: bool, output: &Output) {
     } else {
         format!("from {} alone (no majority)", answer.observer)
     };
-    output.line(&format!("as of {}, {source}", show_instant(answer.as_of_us)));
+    output.line(&format!("as of {}, {source}", format_timestamp(answer.as_of_us)));
 }
 
 /// Partitions in the same state together, with their words; of many different ones with the first.
@@ -132,7 +132,7 @@ fn show_all(answer: &ExplainResponse, output: &Output) {
     }
     let (all, serving) = (answer.partitions, answer.serving);
     output.line(&match (serving == all, answer.explanations.len()) {
-        _ if knows_nothing(answer) => "Nothing is known of any partition until an observer leads.".to_owned(),
+        _ if is_uninformed(answer) => "Nothing is known of any partition until an observer leads.".to_owned(),
         (true, 0) if !answer.remarks.is_empty() => format!("All {all} partitions serve, but see below."),
         (true, 0) => format!("All {all} partitions serve. Nothing to do."),
         (true, left) => format!("All {all} partitions serve; {left} of them not with everything in order."),
@@ -144,13 +144,14 @@ fn show_all(answer: &ExplainResponse, output: &Output) {
         groups.entry(key).or_default().push(explanation);
     }
     for group in groups.values() {
-        let mut alike: BTreeMap<(&str, &str, &str), Vec<&Explanation>> = BTreeMap::new();
+        let mut variants: BTreeMap<(&str, &str, &str), Vec<&Explanation>> = BTreeMap::new();
         for explanation in group {
-            let words = (explanation.what.as_str(), explanation.waits_for.as_str(), explanation.action.as_str());
-            alike.entry(words).or_default().push(explanation);
+            let texts = (explanation.what.as_str(), explanation.waits_for.as_str(), explanation.action.as_str());
+            variants.entry(texts).or_default().push(explanation);
         }
-        let alike = if alike.len() > APART { vec![group.clone()] } else { alike.into_values().collect() };
-        for group in alike {
+        let variants =
+            if variants.len() > MAX_VARIANTS { vec![group.clone()] } else { variants.into_values().collect() };
+        for group in variants {
             output.line("");
             group[1..].iter().for_each(|other| header(other, output));
             show_one(group[0], output);
@@ -161,7 +162,7 @@ fn show_all(answer: &ExplainResponse, output: &Output) {
     }
 }
 
-fn also(remark: &Remark, output: &Output) {
+fn print_remark(remark: &Remark, output: &Output) {
     let page = if remark.runbook.is_empty() { String::new() } else { format!(" ({})", remark.runbook) };
     output.paragraph("also", &format!("{}{page}", remark.text));
 }
@@ -182,7 +183,7 @@ fn show_one(e: &Explanation, output: &Output) {
     if !e.runbook.is_empty() {
         output.paragraph("runbook", &e.runbook);
     }
-    e.remarks.iter().for_each(|remark| also(remark, output));
+    e.remarks.iter().for_each(|remark| print_remark(remark, output));
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::support::time::parse_span;
+use crate::support::time::parse_duration;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -19,7 +19,7 @@ pub struct DevArgs {
     #[arg(long, default_value = "quorate-data")]
     pub data: PathBuf,
     /// First of the 60 ports that the cluster uses
-    #[arg(long, default_value_t = quorate_chaos::cluster::layout::DEFAULT_BASE)]
+    #[arg(long, default_value_t = quorate_chaos::cluster::layout::DEFAULT_BASE_PORT)]
     pub port_base: u16,
     /// Delay before an observer that has exited is restarted, or `never`
     #[arg(long, value_name = "DELAY", default_value = "20s", value_parser = parse_restart_delay)]
@@ -37,5 +37,5 @@ pub struct DevArgs {
 pub struct RestartDelay(pub Option<Duration>);
 
 fn parse_restart_delay(text: &str) -> Result<RestartDelay, String> {
-    (text != "never").then(|| parse_span(text)).transpose().map(RestartDelay)
+    (text != "never").then(|| parse_duration(text)).transpose().map(RestartDelay)
 }

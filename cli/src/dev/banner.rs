@@ -2,31 +2,31 @@
 
 use std::time::Duration;
 
-use quorate_chaos::cluster::layout::{Ports, NODES};
+use quorate_chaos::cluster::layout::{PortLayout, NODES};
 use serde_json::json;
 
-use super::ready::{Picture, PARTITIONS, TOPIC};
+use super::ready::{ClusterState, PARTITIONS, TOPIC};
 use super::setup::Setup;
 use crate::support::output::Output;
 
-pub fn show(setup: &Setup, picture: &Picture, took: Duration, output: &Output) {
+pub fn show(setup: &Setup, state: &ClusterState, elapsed: Duration, output: &Output) {
     if output.json {
         output.json(&json!({
             "schema": "quorate.dev.v1",
-            "data": setup.shown,
+            "data": setup.display_path,
             "observers": setup.ports.observers(),
             "topic": TOPIC,
-            "started_ms": u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+            "started_ms": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
         }));
     }
     if output.json || output.quiet {
         return;
     }
     let program = std::env::args().next().unwrap_or_else(|| "quorate".to_owned());
-    for line in drawing(setup, picture, took) {
+    for line in diagram(setup, state, elapsed) {
         output.line(&line);
     }
-    for line in commands(&program, setup, picture) {
+    for line in commands(&program, setup, state) {
         output.line(&line);
     }
 }
@@ -35,20 +35,20 @@ fn column(text: &str) -> String {
     format!("{text:<20}")
 }
 
-fn drawing(setup: &Setup, picture: &Picture, took: Duration) -> Vec<String> {
+fn diagram(setup: &Setup, state: &ClusterState, elapsed: Duration) -> Vec<String> {
     let ports = setup.ports;
     let row = |cell: &dyn Fn(u64) -> String| {
         let cells: Vec<String> = (1..=NODES).map(|id| column(&cell(id))).collect();
         format!("   {}", cells.concat().trim_end())
     };
     let observer_state = |id: u64| {
-        let found = picture.nodes.iter().find(|n| n.role == "observer" && n.id == id);
+        let found = state.nodes.iter().find(|n| n.role == "observer" && n.id == id);
         let leads = found.is_some_and(|n| n.state == "leader");
         format!("{}{}", ports.observer(id), if leads { " *" } else { "" })
     };
     let led = |id: u64| {
         let led: Vec<String> =
-            picture.topic.partition.iter().filter(|p| p.leader_node == id).map(|p| p.partition.to_string()).collect();
+            state.topic.partition.iter().filter(|p| p.leader_node == id).map(|p| p.partition.to_string()).collect();
         if led.is_empty() {
             "leads nothing".to_owned()
         } else {
@@ -58,7 +58,7 @@ fn drawing(setup: &Setup, picture: &Picture, took: Duration) -> Vec<String> {
     vec![
         format!(
             "Ready in {:.1} s: 3 observers, 3 data nodes, topic {TOPIC} with {PARTITIONS} partitions.",
-            took.as_secs_f64()
+            elapsed.as_secs_f64()
         ),
         String::new(),
         row(&|id| format!("observer-{id}")),
@@ -70,14 +70,14 @@ fn drawing(setup: &Setup, picture: &Picture, took: Duration) -> Vec<String> {
         row(&|id| ports.node(id).to_string()),
         row(&led),
         String::new(),
-        format!("   * leads the observers.   Data and logs: {}", setup.shown.display()),
+        format!("   * leads the observers.   Data and logs: {}", setup.display_path.display()),
         String::new(),
     ]
 }
 
-fn commands(program: &str, setup: &Setup, picture: &Picture) -> Vec<String> {
+fn commands(program: &str, setup: &Setup, state: &ClusterState) -> Vec<String> {
     let mut lines = vec!["Next, in another terminal:".to_owned(), String::new()];
-    if setup.ports != Ports::default() {
+    if setup.ports != PortLayout::default() {
         lines.push(format!("  export QUORATE_OBSERVERS={}", setup.ports.observers().join(",")));
         lines.push(String::new());
     }
@@ -87,7 +87,7 @@ fn commands(program: &str, setup: &Setup, picture: &Picture) -> Vec<String> {
     lines.push("      --key-field 3 --idempotency-field '{3}:{line}' --rate 200".to_owned());
     lines.push("  # read them back".to_owned());
     lines.push(format!("  {program} consume {TOPIC} --from earliest --count 999"));
-    if let Some((name, pid, partition)) = leader(picture) {
+    if let Some((name, pid, partition)) = leader(state) {
         lines.push(format!("  # kill the leader of {TOPIC}/{partition} ({name}) while you publish"));
         lines.push(format!("  kill -9 {pid}"));
     }
@@ -95,7 +95,7 @@ fn commands(program: &str, setup: &Setup, picture: &Picture) -> Vec<String> {
     lines.push(format!("  {program} slo"));
     lines.push(format!("  {program} node list"));
     lines.push("  # move a leader on purpose: no request fails".to_owned());
-    let leads = picture.topic.partition.iter().find(|p| p.partition == 0).map(|p| p.leader_node);
+    let leads = state.topic.partition.iter().find(|p| p.partition == 0).map(|p| p.leader_node);
     let other = (1..=NODES).rev().find(|id| Some(*id) != leads).unwrap_or(NODES);
     lines.push(format!("  {program} leader handoff {TOPIC}/0 --to node-{other}"));
     lines.push(String::new());
@@ -104,8 +104,8 @@ fn commands(program: &str, setup: &Setup, picture: &Picture) -> Vec<String> {
 }
 
 /// Name and process of a node that leads, and what it leads.
-fn leader(picture: &Picture) -> Option<(&str, u32, u32)> {
-    let partition = picture.topic.partition.iter().min_by_key(|p| p.partition)?;
-    let node = picture.nodes.iter().find(|n| n.role == "server" && n.id == partition.leader_node && n.pid != 0)?;
+fn leader(state: &ClusterState) -> Option<(&str, u32, u32)> {
+    let partition = state.topic.partition.iter().min_by_key(|p| p.partition)?;
+    let node = state.nodes.iter().find(|n| n.role == "server" && n.id == partition.leader_node && n.pid != 0)?;
     Some((&node.name, node.pid, partition.partition))
 }

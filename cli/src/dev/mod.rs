@@ -9,7 +9,7 @@ mod setup;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use crate::support::error::{Exit, Fail};
+use crate::support::error::{CliError, Exit};
 use crate::support::output::Output;
 use crate::support::signals::Signals;
 
@@ -18,9 +18,9 @@ use processes::Processes;
 use setup::Setup;
 
 /// A cold start takes about two seconds; a machine that is busy otherwise may need much longer.
-const START_LIMIT: Duration = Duration::from_secs(90);
+const START_TIMEOUT: Duration = Duration::from_secs(90);
 
-pub async fn run(args: &DevArgs, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn run(args: &DevArgs, output: &Output) -> Result<ExitCode, CliError> {
     let started = Instant::now();
     let setup = &Setup::prepare(args)?;
     let mut signals = Signals::install()?;
@@ -32,25 +32,25 @@ pub async fn run(args: &DevArgs, output: &Output) -> Result<ExitCode, Fail> {
             return Ok(Exit::Ok.into());
         }
         failed = processes.first_exit() => Err(failed),
-        ready = tokio::time::timeout(START_LIMIT, ready::wait(setup, output)) => match ready {
+        ready = tokio::time::timeout(START_TIMEOUT, ready::wait(setup, output)) => match ready {
             Ok(ready) => ready,
-            Err(_) => Err(Fail::error(format!("not ready after {START_LIMIT:?}; the logs are in {}", setup.logs()))),
+            Err(_) => Err(CliError::error(format!("not ready after {START_TIMEOUT:?}; the logs are in {}", setup.logs()))),
         },
     };
-    let picture = match ready {
-        Ok(picture) => picture,
+    let state = match ready {
+        Ok(state) => state,
         Err(failed) => {
             processes.stop(&mut signals).await;
             return Err(failed);
         }
     };
-    banner::show(setup, &picture, started.elapsed(), output);
+    banner::show(setup, &state, started.elapsed(), output);
     tokio::select! {
         biased;
         () = signals.recv() => {}
         () = processes.watch(output) => {}
     }
-    output.remark("stopping (once more to stop at once)");
+    output.note("stopping (once more to stop at once)");
     processes.stop(&mut signals).await;
     Ok(Exit::Ok.into())
 }

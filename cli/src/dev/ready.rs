@@ -8,8 +8,8 @@ use quorate_client::{Client, Reason, Refusal};
 use quorate_proto::v1::{NodeDescription, TopicDescription};
 
 use super::setup::Setup;
-use super::START_LIMIT;
-use crate::support::error::Fail;
+use super::START_TIMEOUT;
+use crate::support::error::CliError;
 use crate::support::output::Output;
 
 pub const TOPIC: &str = "orders";
@@ -17,38 +17,38 @@ pub const PARTITIONS: u32 = 3;
 const POLL: Duration = Duration::from_millis(50);
 
 /// What runs.
-pub struct Picture {
+pub struct ClusterState {
     pub nodes: Vec<NodeDescription>,
     pub topic: TopicDescription,
 }
 
 /// Comes back when every node is up and every partition of `orders` has a leader.
-pub async fn wait(setup: &Setup, output: &Output) -> Result<Picture, Fail> {
+pub async fn wait(setup: &Setup, output: &Output) -> Result<ClusterState, CliError> {
     let progress = Progress::new(output);
-    progress.tell("starting three observers");
+    progress.update("starting three observers");
     let builder = Client::builder().observers(setup.ports.observers()).client_id("quorate-dev");
-    let client = builder.connect_timeout(START_LIMIT).build().await?;
+    let client = builder.connect_timeout(START_TIMEOUT).build().await?;
     let admin = client.admin();
-    progress.tell("starting three data nodes");
+    progress.update("starting three data nodes");
     let nodes = loop {
         match admin.list_nodes().await {
             Ok(list) => {
                 let up = list.nodes.iter().filter(|node| node.role == "server" && node.health == "up").count() as u64;
-                progress.tell(&format!("{up} of {NODES} data nodes are up"));
+                progress.update(&format!("{up} of {NODES} data nodes are up"));
                 if up == NODES {
                     break list.nodes;
                 }
             }
-            Err(refusal) => starting(refusal)?,
+            Err(refusal) => ignore_transient(refusal)?,
         }
         tokio::time::sleep(POLL).await;
     };
-    progress.tell(&format!("topic {TOPIC}"));
+    progress.update(&format!("topic {TOPIC}"));
     loop {
         match admin.create_topic(TOPIC, PARTITIONS).await {
             Ok(_) => break,
             Err(refusal) if refusal.reason == Reason::AlreadyExists => break,
-            Err(refusal) => starting(refusal)?,
+            Err(refusal) => ignore_transient(refusal)?,
         }
         tokio::time::sleep(POLL).await;
     }
@@ -56,22 +56,22 @@ pub async fn wait(setup: &Setup, output: &Output) -> Result<Picture, Fail> {
         match admin.describe_topic(TOPIC).await {
             Ok(topic) => {
                 let led = topic.partition.iter().filter(|p| p.leader_node != 0).count();
-                progress.tell(&format!("{led} of {PARTITIONS} partitions have a leader"));
+                progress.update(&format!("{led} of {PARTITIONS} partitions have a leader"));
                 if led == PARTITIONS as usize {
                     break topic;
                 }
             }
-            Err(refusal) => starting(refusal)?,
+            Err(refusal) => ignore_transient(refusal)?,
         }
         tokio::time::sleep(POLL).await;
     };
     let nodes = admin.list_nodes().await.map(|list| list.nodes).unwrap_or(nodes);
     progress.done();
-    Ok(Picture { nodes, topic })
+    Ok(ClusterState { nodes, topic })
 }
 
 /// Refusals that a starting cluster gives are waited out; others end the start.
-fn starting(refusal: Refusal) -> Result<(), Fail> {
+fn ignore_transient(refusal: Refusal) -> Result<(), CliError> {
     match refusal.reason {
         Reason::NotLeader
         | Reason::NoLeader
@@ -95,7 +95,7 @@ struct Progress<'a> {
 
 impl<'a> Progress<'a> {
     fn new(output: &'a Output) -> Self {
-        let bar = output.watched().then(|| {
+        let bar = output.is_interactive().then(|| {
             let bar = ProgressBar::new_spinner();
             bar.enable_steady_tick(Duration::from_millis(100));
             bar
@@ -103,14 +103,14 @@ impl<'a> Progress<'a> {
         Self { output, bar, last: std::cell::RefCell::default() }
     }
 
-    fn tell(&self, text: &str) {
+    fn update(&self, text: &str) {
         if *self.last.borrow() == text {
             return;
         }
         text.clone_into(&mut self.last.borrow_mut());
         match &self.bar {
             Some(bar) => bar.set_message(text.to_owned()),
-            None => self.output.remark(text),
+            None => self.output.note(text),
         }
     }
 

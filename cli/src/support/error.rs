@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use quorate_client::{ConnectError, Reason, Refusal, SendError};
 use serde_json::json;
 
-use crate::support::output::{fitted, note_write, Output};
+use crate::support::output::{record_write_result, wrap_line, Output};
 
 /// Exit codes (`quorate --help`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,13 +19,13 @@ pub enum Exit {
     /// Wrong arguments.
     Usage = 2,
     /// Done, but the fate of some rows is unknown.
-    Undecided = 3,
+    OutcomeUnknown = 3,
     /// The cluster is not healthy.
     Unhealthy = 10,
     /// A figure missed its objective.
-    Objective = 11,
+    ObjectiveMissed = 11,
     /// The audit found a broken promise.
-    Verification = 12,
+    VerificationFailed = 12,
 }
 
 impl From<Exit> for ExitCode {
@@ -35,13 +35,13 @@ impl From<Exit> for ExitCode {
 }
 
 /// One line on standard error. Where nobody can read it, the exit code must tell all the same: `eprintln!` would panic.
-pub fn complain(text: &str) {
+pub fn print_stderr(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
 /// Why a command failed.
 #[derive(Debug)]
-pub struct Fail {
+pub struct CliError {
     exit: Exit,
     reason: &'static str,
     message: String,
@@ -50,7 +50,7 @@ pub struct Fail {
     leader: Option<String>,
 }
 
-impl Fail {
+impl CliError {
     /// Exit code 1, reason `ERROR`.
     pub fn error(message: impl Into<String>) -> Self {
         Self {
@@ -79,17 +79,17 @@ impl Fail {
     }
 
     /// The same, but it may have been done.
-    pub fn of_unknown_fate(self) -> Self {
+    pub fn with_unknown_outcome(self) -> Self {
         Self { maybe_applied: true, ..self }
     }
 
     /// It failed for this reason.
-    pub fn is(&self, reason: Reason) -> bool {
+    pub fn has_reason(&self, reason: Reason) -> bool {
         self.reason == reason.as_str_name()
     }
 
     /// With one more line for the reader.
-    pub fn with(mut self, line: &str) -> Self {
+    pub fn with_hint(mut self, line: &str) -> Self {
         self.message.push('\n');
         self.message.push_str(line);
         self
@@ -112,14 +112,14 @@ impl Fail {
         let mut text = format!("error: {}", self.message);
         // Programs and logs want an error on one line.
         if std::io::stderr().is_terminal() {
-            text = text.lines().map(fitted).collect::<Vec<_>>().join("\n");
+            text = text.lines().map(wrap_line).collect::<Vec<_>>().join("\n");
         }
-        complain(&text);
+        print_stderr(&text);
         self.exit.into()
     }
 }
 
-impl From<Refusal> for Fail {
+impl From<Refusal> for CliError {
     fn from(refusal: Refusal) -> Self {
         let send = SendError::refused(refusal.clone());
         let exit = if refusal.reason == Reason::InvalidArgument { Exit::Usage } else { Exit::Error };
@@ -134,14 +134,14 @@ impl From<Refusal> for Fail {
     }
 }
 
-impl From<ConnectError> for Fail {
+impl From<ConnectError> for CliError {
     fn from(error: ConnectError) -> Self {
         let help = "is the cluster running? start one with `quorate dev`, or name its observers with --observers";
         Self { reason: Reason::Unreachable.as_str_name(), retryable: true, ..Self::error(format!("{error}\n{help}")) }
     }
 }
 
-impl From<quorate_chaos::Error> for Fail {
+impl From<quorate_chaos::Error> for CliError {
     fn from(error: quorate_chaos::Error) -> Self {
         Self::error(error.to_string())
     }
@@ -151,7 +151,7 @@ impl From<quorate_chaos::Error> for Fail {
 pub fn report_clap_error(error: &clap::Error) -> ExitCode {
     let printed = error.print();
     if !error.use_stderr() {
-        note_write(printed);
+        record_write_result(printed);
         return Exit::Ok.into();
     }
     let args: Vec<_> = std::env::args_os().collect();

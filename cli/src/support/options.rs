@@ -4,19 +4,19 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 
-use super::time::parse_span;
+use super::time::parse_duration;
 
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Global options")]
-pub struct Global {
+pub struct GlobalArgs {
     /// Output format: `table` for people, or `json` with a `schema` field for programs
-    #[arg(long, global = true, value_enum, value_name = "FORMAT", default_value_t = OutputForm::Table)]
-    pub output: OutputForm,
+    #[arg(long, global = true, value_enum, value_name = "FORMAT", default_value_t = OutputFormat::Table)]
+    pub output: OutputFormat,
     /// Print only results and errors
     #[arg(long, short, global = true)]
     pub quiet: bool,
     /// Time limit for the whole command (500ms, 10s, 2m)
-    #[arg(long, global = true, value_parser = parse_span)]
+    #[arg(long, global = true, value_parser = parse_duration)]
     pub timeout: Option<Duration>,
     /// Comma-separated host:port of the observers [default: those of `quorate dev`]
     #[arg(long, global = true, env = "QUORATE_OBSERVERS", hide_env_values = true, value_delimiter = ',')]
@@ -28,7 +28,7 @@ pub struct Global {
     started: Instant,
 }
 
-impl Global {
+impl GlobalArgs {
     /// The remainder of `--timeout`, which counts from the start of the command.
     pub fn time_left(&self) -> Option<Duration> {
         self.timeout.map(|timeout| timeout.saturating_sub(self.started.elapsed()))
@@ -36,7 +36,7 @@ impl Global {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum OutputForm {
+pub enum OutputFormat {
     Table,
     Json,
 }

@@ -7,21 +7,21 @@ use std::sync::OnceLock;
 use comfy_table::{presets, CellAlignment, ColumnConstraint, ContentArrangement, Table};
 use serde::Serialize;
 
-use super::options::{Global, OutputForm};
+use super::options::{GlobalArgs, OutputFormat};
 
 /// Sentences are broken at this width, also on a wider terminal.
-const TEXT: usize = 80;
+const TEXT_WIDTH: usize = 80;
 /// Where the label of a paragraph ends.
-const LABELLED: usize = 11;
+const LABEL_WIDTH: usize = 11;
 
 /// What has more of them is a sentence.
-const WORDS: usize = 3;
+const MAX_UNWRAPPED_WORDS: usize = 3;
 
 /// The first failed write to standard output.
 static WRITE_ERROR: OnceLock<std::io::Error> = OnceLock::new();
 
 /// Records the result of a write to standard output. A closed pipe is no failure: its reader wanted no more.
-pub fn note_write(result: std::io::Result<()>) {
+pub fn record_write_result(result: std::io::Result<()>) {
     if let Some(error) = result.err().filter(|error| error.kind() != std::io::ErrorKind::BrokenPipe) {
         WRITE_ERROR.get_or_init(|| error);
     }
@@ -29,7 +29,7 @@ pub fn note_write(result: std::io::Result<()>) {
 
 /// Flushes standard output and returns the first error of any write to it.
 pub fn write_error() -> Option<&'static std::io::Error> {
-    note_write(std::io::stdout().flush());
+    record_write_result(std::io::stdout().flush());
     WRITE_ERROR.get()
 }
 
@@ -41,8 +41,8 @@ pub struct Output {
 }
 
 impl Output {
-    pub fn new(global: &Global) -> Self {
-        Self { json: global.output == OutputForm::Json, quiet: global.quiet }
+    pub fn new(global: &GlobalArgs) -> Self {
+        Self { json: global.output == OutputFormat::Json, quiet: global.quiet }
     }
 
     /// One JSON document, one line.
@@ -53,12 +53,12 @@ impl Output {
 
     /// A line of a result. A failed write does not stop the command, but it fails it in the end ([`write_error`]).
     pub fn line(&self, text: &str) {
-        note_write(writeln!(std::io::stdout(), "{text}"));
+        record_write_result(writeln!(std::io::stdout(), "{text}"));
     }
 
     /// A text under a label, broken between words.
     pub fn paragraph(&self, label: &str, text: &str) {
-        let lines = wrapped(text, TEXT - LABELLED);
+        let lines = wrap_words(text, TEXT_WIDTH - LABEL_WIDTH);
         let labels = std::iter::once(label).chain(std::iter::repeat(""));
         labels.zip(lines).for_each(|(label, line)| self.line(&format!("  {label:<9}{line}")));
     }
@@ -66,11 +66,11 @@ impl Output {
     /// One point of a list, broken between words.
     pub fn item(&self, text: &str) {
         let indents = std::iter::once("  ").chain(std::iter::repeat("    "));
-        indents.zip(wrapped(text, TEXT - 4)).for_each(|(indent, line)| self.line(&format!("{indent}{line}")));
+        indents.zip(wrap_words(text, TEXT_WIDTH - 4)).for_each(|(indent, line)| self.line(&format!("{indent}{line}")));
     }
 
     /// A remark for people beside the result.
-    pub fn remark(&self, text: &str) {
+    pub fn note(&self, text: &str) {
         if !self.quiet {
             let _ = writeln!(std::io::stderr(), "{text}");
         }
@@ -78,13 +78,13 @@ impl Output {
 
     /// The state of something long, on one line that the next one replaces; an empty text clears it.
     pub fn progress(&self, text: &str) {
-        if self.watched() {
+        if self.is_interactive() {
             let _ = write!(std::io::stderr(), "\r\x1b[K{text}");
         }
     }
 
     /// A person watches standard error.
-    pub fn watched(&self) -> bool {
+    pub fn is_interactive(&self) -> bool {
         !self.quiet && std::io::stderr().is_terminal()
     }
 
@@ -96,7 +96,7 @@ impl Output {
         table.set_header(header.iter().map(|name| name.to_uppercase()));
         let mut sentences = BTreeSet::new();
         for row in rows {
-            let broken = row.iter().enumerate().filter(|(_, cell)| cell.split(' ').count() > WORDS);
+            let broken = row.iter().enumerate().filter(|(_, cell)| cell.split(' ').count() > MAX_UNWRAPPED_WORDS);
             sentences.extend(broken.map(|(number, _)| number));
             table.add_row(row);
         }
@@ -117,7 +117,7 @@ impl Output {
 }
 
 /// A text broken between words into lines of so many characters.
-fn wrapped(text: &str, width: usize) -> Vec<String> {
+fn wrap_words(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split_whitespace() {
         let line = lines.last_mut().expect("never empty");
@@ -134,12 +134,12 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
 }
 
 /// A line of a message as a terminal gets it: one that is too long is broken, and goes on further to the right.
-pub fn fitted(line: &str) -> String {
-    if line.chars().count() <= TEXT {
+pub fn wrap_line(line: &str) -> String {
+    if line.chars().count() <= TEXT_WIDTH {
         return line.to_owned();
     }
     let indent = &line[..line.len() - line.trim_start().len()];
-    let lines = wrapped(line, (TEXT - 2).saturating_sub(indent.len()));
+    let lines = wrap_words(line, (TEXT_WIDTH - 2).saturating_sub(indent.len()));
     format!("{indent}{}", lines.join(&format!("\n{indent}  ")))
 }
 
@@ -154,17 +154,17 @@ mod tests {
     #[test]
     fn paragraphs_are_broken_between_words() {
         let text = "one two three four five";
-        assert_eq!(wrapped(text, 9), ["one two", "three", "four five"]);
-        assert_eq!(wrapped("alonglongword", 5), ["alonglongword"]);
+        assert_eq!(wrap_words(text, 9), ["one two", "three", "four five"]);
+        assert_eq!(wrap_words("alonglongword", 5), ["alonglongword"]);
     }
 
     #[test]
     fn a_long_line_of_a_message_goes_on_below_and_a_short_one_stays_as_it_is() {
         let short = "  127.0.0.1:7301:  refused";
-        assert_eq!(fitted(short), short);
+        assert_eq!(wrap_line(short), short);
         let long = format!("  {}", "word ".repeat(20));
         assert_eq!(
-            fitted(&long).lines().collect::<Vec<_>>(),
+            wrap_line(&long).lines().collect::<Vec<_>>(),
             [format!("  {}", ["word"; 15].join(" ")), format!("    {}", ["word"; 5].join(" ")),]
         );
     }

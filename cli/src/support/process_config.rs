@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quorate_host::config::{ConfigError, Layers};
 
-use crate::support::error::Fail;
+use crate::support::error::CliError;
 
 /// Variables with the prefix of configuration keys that the tools read.
 const OTHER_VARIABLES: &[&str] = &["QUORATE_OBSERVERS"];
@@ -27,10 +27,10 @@ pub struct ProcessArgs {
 }
 
 /// `--set KEY=VALUE`.
-pub fn flags(set: &[String]) -> Result<Vec<(String, String)>, Fail> {
+pub fn flags(set: &[String]) -> Result<Vec<(String, String)>, CliError> {
     let parse = |text: &String| {
         let pair = text.split_once('=').map(|(key, value)| (key.trim().to_owned(), value.to_owned()));
-        pair.ok_or_else(|| Fail::usage(format!("--set {text}: write KEY=VALUE")))
+        pair.ok_or_else(|| CliError::usage(format!("--set {text}: write KEY=VALUE")))
     };
     set.iter().map(parse).collect()
 }
@@ -41,6 +41,6 @@ pub fn layers<'a>(file: Option<&'a Path>, flags: &[(String, String)], optional_k
 }
 
 /// A configuration that cannot be loaded is a usage error.
-pub fn shown(error: ConfigError) -> Fail {
-    Fail::usage(error.to_string())
+pub fn config_error(error: ConfigError) -> CliError {
+    CliError::usage(error.to_string())
 }

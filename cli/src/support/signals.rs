@@ -6,7 +6,7 @@ use tokio::signal::unix::{signal, Signal, SignalKind};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::support::error::{complain, Exit, Fail};
+use crate::support::error::{print_stderr, CliError, Exit};
 
 /// Signals within this time count as one: `timeout` signals both the process and its group.
 const SAME_SIGNAL: Duration = Duration::from_millis(500);
@@ -19,8 +19,8 @@ pub struct Signals {
 
 impl Signals {
     /// Replaces the default handlers. Must be called inside a runtime.
-    pub fn install() -> Result<Self, Fail> {
-        let listen = |kind| signal(kind).map_err(|error| Fail::error(format!("cannot handle signals: {error}")));
+    pub fn install() -> Result<Self, CliError> {
+        let listen = |kind| signal(kind).map_err(|error| CliError::error(format!("cannot handle signals: {error}")));
         Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
     }
 
@@ -39,7 +39,7 @@ pub struct Interrupt(watch::Receiver<bool>);
 
 impl Interrupt {
     /// Installs the handlers. `if_forced` is printed if a second signal exits the process.
-    pub fn install(if_forced: &'static str) -> Result<Self, Fail> {
+    pub fn install(if_forced: &'static str) -> Result<Self, CliError> {
         let mut signals = Signals::install()?;
         let (sender, receiver) = watch::channel(false);
         tokio::spawn(async move {
@@ -68,6 +68,6 @@ impl Interrupt {
 
 /// Exits with an error, whatever the main thread is blocked on.
 pub fn exit_now(message: &str) -> ! {
-    complain(&format!("error: {message}"));
+    print_stderr(&format!("error: {message}"));
     std::process::exit(Exit::Error as i32)
 }

@@ -6,22 +6,23 @@ use jiff::{Span, SpanRelativeTo, Timestamp};
 use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::time::LogTime;
 
-use super::units::{Bound, FOREVER};
+use super::units::{Limit, FOREVER};
 
 /// `500ms`, `10s`, `2m`, `1h`, `7d`, `1w`; a bare number means seconds.
-pub fn parse_span(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let unit = if text.ends_with(|last: char| last.is_ascii_digit()) { "s" } else { "" };
     // Months and years have no fixed length, so the conversion rejects them.
-    let span = format!("{text}{unit}").parse::<Span>();
-    span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
+    let duration = format!("{text}{unit}").parse::<Span>();
+    duration
+        .and_then(|duration| duration.to_duration(SpanRelativeTo::days_are_24_hours()))
         .and_then(Duration::try_from)
         .map_err(|_| format!("`{text}` is not a valid duration; write 500ms, 10s, 2m, 1h, 7d or 1w"))
 }
 
-/// As [`parse_span`], with its unit, or `forever`: what is older is deleted, so a forgotten `d` must not mean seconds.
-pub fn parse_age(text: &str) -> Result<Bound<Duration>, String> {
+/// As [`parse_duration`], with its unit, or `forever`: what is older is deleted, so a forgotten `d` must not mean seconds.
+pub fn parse_age_limit(text: &str) -> Result<Limit<Duration>, String> {
     if text == FOREVER {
-        return Ok(Bound(None));
+        return Ok(Limit(None));
     }
     if text.ends_with(|c: char| c.is_ascii_digit()) {
         return Err(format!("`{text}` has no unit; write 90min, 12h, 7d or {FOREVER}"));
@@ -30,7 +31,7 @@ pub fn parse_age(text: &str) -> Result<Bound<Duration>, String> {
     if text.ends_with('m') {
         return Err(format!("`{text}`: minutes or months? Write 90min, or 180d"));
     }
-    parse_span(text).map(|age| Bound(Some(age)))
+    parse_duration(text).map(|age| Limit(Some(age)))
 }
 
 /// This host's wall clock, microseconds since the Unix epoch; 0 before it.
@@ -39,22 +40,22 @@ pub fn now_micros() -> i64 {
 }
 
 /// An RFC 3339 time with `Z` or a zone offset, in microseconds since the Unix epoch.
-fn parse_instant(text: &str) -> Option<i64> {
+fn parse_timestamp(text: &str) -> Option<i64> {
     text.parse().ok().map(Timestamp::as_microsecond)
 }
 
 /// An instant, or how long it is ago (`15m`), in microseconds since the Unix epoch. Not one in the future: that would let a copy pass for
 /// new after its key was forgotten.
-pub fn parse_ago(text: &str) -> Result<i64, String> {
+pub fn parse_past_time(text: &str) -> Result<i64, String> {
     let now = now_micros();
-    past(near(text, now, i64::checked_sub)?, now)
+    check_not_future(parse_time_relative(text, now, i64::checked_sub)?, now)
 }
 
-fn past(at: i64, now: i64) -> Result<i64, String> {
+fn check_not_future(at: i64, now: i64) -> Result<i64, String> {
     if LogTime(at) <= LogTime(now).after(TIME_LEAP) {
         return Ok(at);
     }
-    Err(format!("that is in the future: it is {} now. Is it a local time, and not UTC?", show_instant(now)))
+    Err(format!("that is in the future: it is {} now. Is it a local time, and not UTC?", format_timestamp(now)))
 }
 
 /// When a record expires.
@@ -79,23 +80,23 @@ impl Expiry {
 
 /// A time, or a duration with its unit (`30s`).
 pub fn parse_expiry(text: &str) -> Result<Expiry, String> {
-    match parse_instant(text) {
+    match parse_timestamp(text) {
         Some(at) => Ok(Expiry::At(at)),
-        None => near(text, 0, i64::checked_add).map(Expiry::After),
+        None => parse_time_relative(text, 0, i64::checked_add).map(Expiry::After),
     }
 }
 
 /// A span needs its unit: a bare number is something that was mistyped.
-pub fn near(text: &str, now: i64, shift: fn(i64, i64) -> Option<i64>) -> Result<i64, String> {
-    let span = || parse_span(text).ok().filter(|_| text.ends_with(|last: char| last.is_ascii_alphabetic()));
-    let shifted = || span().and_then(|span| shift(now, i64::try_from(span.as_micros()).ok()?));
-    parse_instant(text).or_else(shifted).ok_or_else(|| {
+pub fn parse_time_relative(text: &str, now: i64, shift: fn(i64, i64) -> Option<i64>) -> Result<i64, String> {
+    let duration = || parse_duration(text).ok().filter(|_| text.ends_with(|last: char| last.is_ascii_alphabetic()));
+    let shifted = || duration().and_then(|duration| shift(now, i64::try_from(duration.as_micros()).ok()?));
+    parse_timestamp(text).or_else(shifted).ok_or_else(|| {
         format!("`{text}` is no time; write 2026-01-31T09:30:00Z, 2026-01-31T10:30:00+01:00, or a duration (15m)")
     })
 }
 
 /// An instant as `2026-01-31 09:30:00.123Z`.
-pub fn show_instant(micros: i64) -> String {
+pub fn format_timestamp(micros: i64) -> String {
     match Timestamp::from_microsecond(micros) {
         Ok(at) => at.strftime("%Y-%m-%d %H:%M:%S%.3fZ").to_string(),
         Err(_) => format!("{micros} µs"),
@@ -108,43 +109,49 @@ mod tests {
 
     #[test]
     fn durations_have_units_and_bare_numbers_are_seconds() {
-        assert_eq!(parse_span("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(parse_span("1.5s"), Ok(Duration::from_millis(1_500)));
-        assert_eq!(parse_span("3"), Ok(Duration::from_secs(3)));
-        assert_eq!(parse_span("2m"), Ok(Duration::from_secs(120)));
-        assert_eq!(parse_span("7d"), Ok(Duration::from_secs(7 * 86_400)));
-        assert_eq!(parse_span("0.25"), Ok(Duration::from_millis(250)));
-        assert_eq!(parse_span("90min"), parse_span("1h30m"));
-        assert!(parse_span("1mo").is_err() && parse_age("6m").is_err() && parse_age("6M").is_err());
-        assert_eq!(parse_age("1w"), parse_age("7d"));
-        assert!(parse_span("2y").is_err() && parse_span("").is_err() && parse_span("-1s").is_err());
+        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(parse_duration("1.5s"), Ok(Duration::from_millis(1_500)));
+        assert_eq!(parse_duration("3"), Ok(Duration::from_secs(3)));
+        assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
+        assert_eq!(parse_duration("7d"), Ok(Duration::from_secs(7 * 86_400)));
+        assert_eq!(parse_duration("0.25"), Ok(Duration::from_millis(250)));
+        assert_eq!(parse_duration("90min"), parse_duration("1h30m"));
+        assert!(parse_duration("1mo").is_err() && parse_age_limit("6m").is_err() && parse_age_limit("6M").is_err());
+        assert_eq!(parse_age_limit("1w"), parse_age_limit("7d"));
+        assert!(parse_duration("2y").is_err() && parse_duration("").is_err() && parse_duration("-1s").is_err());
     }
 
     #[test]
     fn a_time_may_be_given_from_now_on_with_its_unit() {
-        assert_eq!(near("15m", 1_000_000_000, i64::checked_sub), Ok(100_000_000));
-        assert_eq!(near("2s", 1_000_000, i64::checked_add), Ok(3_000_000));
-        assert_eq!(near("1970-01-01T00:00:01Z", 7, i64::checked_sub), Ok(1_000_000));
-        assert!(near("15", 0, i64::checked_sub).is_err() && near("soon", 0, i64::checked_add).is_err());
+        assert_eq!(parse_time_relative("15m", 1_000_000_000, i64::checked_sub), Ok(100_000_000));
+        assert_eq!(parse_time_relative("2s", 1_000_000, i64::checked_add), Ok(3_000_000));
+        assert_eq!(parse_time_relative("1970-01-01T00:00:01Z", 7, i64::checked_sub), Ok(1_000_000));
+        assert!(
+            parse_time_relative("15", 0, i64::checked_sub).is_err()
+                && parse_time_relative("soon", 0, i64::checked_add).is_err()
+        );
     }
 
     #[test]
     fn what_has_happened_may_be_ahead_by_as_much_as_clocks_differ_but_not_by_a_time_zone() {
-        assert_eq!([0, 1_000_000, 61_000_000].map(|at| past(at, 1_000_000)), [Ok(0), Ok(1_000_000), Ok(61_000_000)]);
-        assert!(past(1_801_000_000, 1_000_000).is_err_and(|why| why.contains("UTC")));
+        assert_eq!(
+            [0, 1_000_000, 61_000_000].map(|at| check_not_future(at, 1_000_000)),
+            [Ok(0), Ok(1_000_000), Ok(61_000_000)]
+        );
+        assert!(check_not_future(1_801_000_000, 1_000_000).is_err_and(|why| why.contains("UTC")));
     }
 
     #[test]
     fn instants_go_both_ways() {
-        assert_eq!(parse_instant("1970-01-01T00:00:00Z"), Some(0));
-        let micros = parse_instant("2024-02-29T23:59:59.250Z").expect("parses");
+        assert_eq!(parse_timestamp("1970-01-01T00:00:00Z"), Some(0));
+        let micros = parse_timestamp("2024-02-29T23:59:59.250Z").expect("parses");
         assert_eq!(micros, 1_709_251_199_250_000);
-        assert_eq!(show_instant(micros), "2024-02-29 23:59:59.250Z");
-        assert_eq!(parse_instant("2024-13-01T00:00:00Z"), None);
-        assert_eq!(parse_instant("2024-03-01T05:29:59.250+05:30"), Some(micros));
-        assert_eq!(parse_instant(&show_instant(micros)), Some(micros));
+        assert_eq!(format_timestamp(micros), "2024-02-29 23:59:59.250Z");
+        assert_eq!(parse_timestamp("2024-13-01T00:00:00Z"), None);
+        assert_eq!(parse_timestamp("2024-03-01T05:29:59.250+05:30"), Some(micros));
+        assert_eq!(parse_timestamp(&format_timestamp(micros)), Some(micros));
         for wrong in ["yesterday", "2023-02-31T00:00:00Z", "2024-01-01T00:00:00"] {
-            assert_eq!(parse_instant(wrong), None, "{wrong}");
+            assert_eq!(parse_timestamp(wrong), None, "{wrong}");
         }
     }
 }

@@ -2,19 +2,19 @@
 
 /// A bound that may be taken away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bound<T>(pub Option<T>);
+pub struct Limit<T>(pub Option<T>);
 
 pub(super) const FOREVER: &str = "forever";
 
 /// As [`parse_size`], with its unit, or `forever`.
-pub fn parse_bound(text: &str) -> Result<Bound<u64>, String> {
+pub fn parse_size_limit(text: &str) -> Result<Limit<u64>, String> {
     if text == FOREVER {
-        return Ok(Bound(None));
+        return Ok(Limit(None));
     }
     if text.ends_with(|c: char| c.is_ascii_digit()) {
         return Err(format!("`{text}` has no unit; write 500MiB, 10GiB or {FOREVER}"));
     }
-    parse_size(text).map(|bytes| Bound(Some(bytes as u64)))
+    parse_size(text).map(|bytes| Limit(Some(bytes as u64)))
 }
 
 /// `200`, `64k`, `1.5GiB`, `10GB`: bytes. KB, MB, GB and TB are powers of 1000; the other units are powers of 1024.

@@ -10,14 +10,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use prost::Message;
-use quorate_chaos::cluster::{Cluster, View};
+use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_client::{Client, Offset, PartitionNo, Record, StartAt};
 use quorate_proto::batch;
 use quorate_proto::v1::directory_client::DirectoryClient;
 use quorate_proto::v1::log_client::LogClient;
 use quorate_proto::v1::publish_request::Payload;
 use quorate_proto::v1::publish_response::Result as Answer;
-use quorate_proto::v1::subscribe_request::Kind as Ask;
+use quorate_proto::v1::subscribe_request::Kind as Request;
 use quorate_proto::v1::{self, PublishRequest, Reason, SubscribeRequest};
 use tonic::transport::{Channel, Endpoint};
 
@@ -34,7 +34,7 @@ fn cluster() -> &'static Cluster {
 }
 
 /// The parties of a test: a well-behaved client, and where the leader and another node listen.
-struct Scene {
+struct Fixture {
     client: Client,
     leader: u64,
     leader_at: SocketAddr,
@@ -42,19 +42,19 @@ struct Scene {
     leader_pid: quorate_chaos::cluster::process::ProcessId,
 }
 
-async fn scene() -> Scene {
+async fn fixture() -> Fixture {
     let cluster = cluster();
     let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-    let view = View::new(&client);
-    let whole = view.healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}"));
-    let leader = whole.leader_node;
-    let follower = whole.replicas.iter().find(|r| r.node != leader).expect("three replicas").node;
+    let view = ClusterView::new(&client);
+    let partition = view.wait_healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}"));
+    let leader = partition.leader_node;
+    let follower = partition.replicas.iter().find(|r| r.node != leader).expect("three replicas").node;
     let leader_pid = view.pid("server", leader).await.unwrap_or_else(|e| panic!("{e}"));
     let ports = cluster.ports();
-    Scene { client, leader, leader_at: ports.node(leader), follower_at: ports.node(follower), leader_pid }
+    Fixture { client, leader, leader_at: ports.node(leader), follower_at: ports.node(follower), leader_pid }
 }
 
-impl Scene {
+impl Fixture {
     /// A well-behaved client is served, and everything that it got a receipt for can be read.
     async fn others_are_undisturbed(&self) {
         let producer = self.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
@@ -94,14 +94,14 @@ async fn refusal(address: SocketAddr, request: PublishRequest) -> v1::Error {
 }
 
 #[track_caller]
-fn has_four_parts(error: &v1::Error, reason: Reason) {
+fn assert_refusal(error: &v1::Error, reason: Reason) {
     assert_eq!(error.reason(), reason, "{error:?}");
     assert!(!error.what.is_empty() && !error.subject.is_empty() && !error.action.is_empty(), "{error:?}");
     assert!(!error.maybe_applied, "decisive: {error:?}");
 }
 
 /// The refusal in the details of a status.
-fn typed(status: &tonic::Status) -> v1::Error {
+fn error_details(status: &tonic::Status) -> v1::Error {
     #[derive(Message)]
     struct Any {
         #[prost(string, tag = "1")]
@@ -134,19 +134,19 @@ fn good_batch(value: &'static [u8]) -> Vec<u8> {
 #[test]
 fn a_malformed_batch_is_refused() {
     runtime().block_on(async {
-        let scene = scene().await;
+        let fixture = fixture().await;
         for bytes in [Bytes::new(), Bytes::from_static(b"this is no batch"), Bytes::from(vec![0; 4096])] {
-            has_four_parts(&refusal(scene.leader_at, request(Payload::Batch(bytes))).await, Reason::BadBatch);
+            assert_refusal(&refusal(fixture.leader_at, request(Payload::Batch(bytes))).await, Reason::BadBatch);
         }
-        scene.others_are_undisturbed().await;
+        fixture.others_are_undisturbed().await;
     });
 }
 
 #[test]
 fn a_record_with_an_idempotency_key_is_accepted_only_by_its_own_partition() {
     runtime().block_on(async {
-        let scene = scene().await;
-        let producer = scene.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
+        let fixture = fixture().await;
+        let producer = fixture.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
         let mut refused = 0;
         for number in 0..12 {
             // Every other record has a record key, which then selects the partition.
@@ -159,8 +159,8 @@ fn a_record_with_an_idempotency_key_is_accepted_only_by_its_own_partition() {
                 let mut builder = batch::BatchBuilder::new(batch::BatchOptions::default());
                 builder.push(&batch::Record { key, idempotency_key, ..batch::Record::default() }).expect("small");
                 let payload = Payload::Batch(builder.finish(batch::BatchIdentity::default()));
-                let error = refusal(scene.leader_at, request(payload)).await;
-                has_four_parts(&error, Reason::WrongPartition);
+                let error = refusal(fixture.leader_at, request(payload)).await;
+                assert_refusal(&error, Reason::WrongPartition);
                 assert_eq!(error.right_partition, Some(right.get()), "{error:?}");
                 refused += 1;
             }
@@ -172,44 +172,44 @@ fn a_record_with_an_idempotency_key_is_accepted_only_by_its_own_partition() {
 #[test]
 fn a_truncated_batch_is_refused() {
     runtime().block_on(async {
-        let scene = scene().await;
+        let fixture = fixture().await;
         let batch = good_batch(b"a payload of some length");
         for length in [1, 20, 100, batch.len() - 1] {
             let cut = Bytes::copy_from_slice(&batch[..length]);
-            has_four_parts(&refusal(scene.leader_at, request(Payload::Batch(cut))).await, Reason::BadBatch);
+            assert_refusal(&refusal(fixture.leader_at, request(Payload::Batch(cut))).await, Reason::BadBatch);
         }
-        scene.others_are_undisturbed().await;
+        fixture.others_are_undisturbed().await;
     });
 }
 
 #[test]
 fn a_batch_with_a_wrong_checksum_is_refused() {
     runtime().block_on(async {
-        let scene = scene().await;
+        let fixture = fixture().await;
         let mut batch = good_batch(b"a payload of some length");
         let last = batch.len() - 1;
         batch[last] ^= 0x40;
-        let error = refusal(scene.leader_at, request(Payload::Batch(batch.into()))).await;
-        has_four_parts(&error, Reason::BadBatch);
+        let error = refusal(fixture.leader_at, request(Payload::Batch(batch.into()))).await;
+        assert_refusal(&error, Reason::BadBatch);
         assert!(error.what.contains("checksum"), "{error:?}");
-        scene.others_are_undisturbed().await;
+        fixture.others_are_undisturbed().await;
     });
 }
 
 #[test]
 fn a_decompression_bomb_is_refused_by_its_header() {
     runtime().block_on(async {
-        let scene = scene().await;
+        let fixture = fixture().await;
         let mut bomb = good_batch(b"a payload of some length");
         // docs/reference/formats.md: codec at 22, uncompressed size at 64, CRC32C at 8 over everything from 12 on.
         bomb[22] = 1;
         bomb[64..68].copy_from_slice(&u32::MAX.to_le_bytes());
         let crc = crc32c(&bomb[12..]);
         bomb[8..12].copy_from_slice(&crc.to_le_bytes());
-        let error = refusal(scene.leader_at, request(Payload::Batch(bomb.into()))).await;
-        has_four_parts(&error, Reason::BadBatch);
+        let error = refusal(fixture.leader_at, request(Payload::Batch(bomb.into()))).await;
+        assert_refusal(&error, Reason::BadBatch);
         assert!(!error.what.contains("checksum"), "the bomb itself was seen: {error:?}");
-        scene.others_are_undisturbed().await;
+        fixture.others_are_undisturbed().await;
     });
 }
 
@@ -228,9 +228,9 @@ fn crc32c(bytes: &[u8]) -> u32 {
 #[test]
 fn a_record_over_the_limit_is_refused_by_client_and_server() {
     runtime().block_on(async {
-        let scene = scene().await;
+        let fixture = fixture().await;
         let large = vec![7_u8; (1 << 20) + 1];
-        let producer = scene.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
+        let producer = fixture.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
         let by_client = match producer.send(Record::new(large.clone())).await {
             Err(error) => error,
             Ok(pending) => pending.await.expect_err("too large"),
@@ -239,65 +239,65 @@ fn a_record_over_the_limit_is_refused_by_client_and_server() {
         assert!(by_client.decisive());
         let record = v1::Record { value: large.into(), ..v1::Record::default() };
         let records = v1::Records { records: vec![record], ..v1::Records::default() };
-        has_four_parts(&refusal(scene.leader_at, request(Payload::Records(records))).await, Reason::TooLarge);
-        scene.others_are_undisturbed().await;
+        assert_refusal(&refusal(fixture.leader_at, request(Payload::Records(records))).await, Reason::TooLarge);
+        fixture.others_are_undisturbed().await;
     });
 }
 
 #[test]
 fn an_unknown_topic_is_refused() {
     runtime().block_on(async {
-        let scene = scene().await;
+        let fixture = fixture().await;
         let mut wrong = request(Payload::Batch(good_batch(b"x").into()));
         wrong.partition = Some(v1::Partition { topic: "no-such-topic".to_owned(), ..v1::Partition::default() });
-        has_four_parts(&refusal(scene.leader_at, wrong).await, Reason::UnknownTopic);
-        let by_client = scene.client.producer("no-such-topic").build().await.expect_err("unknown");
+        assert_refusal(&refusal(fixture.leader_at, wrong).await, Reason::UnknownTopic);
+        let by_client = fixture.client.producer("no-such-topic").build().await.expect_err("unknown");
         assert_eq!(by_client.reason, Reason::UnknownTopic);
-        scene.others_are_undisturbed().await;
+        fixture.others_are_undisturbed().await;
     });
 }
 
 #[test]
 fn an_offset_out_of_range_is_a_typed_error_and_moves_nothing() {
     runtime().block_on(async {
-        let scene = scene().await;
-        let beyond = scene.client.consumer(TOPIC).from(StartAt::Offset(Offset(1 << 40))).partitions([PartitionNo(0)]);
+        let fixture = fixture().await;
+        let beyond = fixture.client.consumer(TOPIC).from(StartAt::Offset(Offset(1 << 40))).partitions([PartitionNo(0)]);
         let refused = match beyond.build().await {
             Err(refusal) => refusal,
             Ok(mut consumer) => consumer.next().await.expect("an answer").expect_err("out of range"),
         };
         assert_eq!(refused.reason, Reason::OffsetOutOfRange, "{refused}");
         let fetch = v1::FetchRequest { partition: partition_zero(), offset: 1 << 40, ..v1::FetchRequest::default() };
-        let status = LogClient::new(channel(scene.leader_at).await).fetch(fetch).await.expect_err("out of range");
-        has_four_parts(&typed(&status), Reason::OffsetOutOfRange);
-        scene.others_are_undisturbed().await;
+        let status = LogClient::new(channel(fixture.leader_at).await).fetch(fetch).await.expect_err("out of range");
+        assert_refusal(&error_details(&status), Reason::OffsetOutOfRange);
+        fixture.others_are_undisturbed().await;
     });
 }
 
 #[test]
 fn a_request_to_a_follower_is_answered_with_the_leader() {
     runtime().block_on(async {
-        let scene = scene().await;
+        let fixture = fixture().await;
         let publish = request(Payload::Batch(good_batch(b"to the wrong one").into()));
-        let error = refusal(scene.follower_at, publish).await;
-        has_four_parts(&error, Reason::NotLeader);
-        assert_eq!(error.leader_node, scene.leader, "{error:?}");
+        let error = refusal(fixture.follower_at, publish).await;
+        assert_refusal(&error, Reason::NotLeader);
+        assert_eq!(error.leader_node, fixture.leader, "{error:?}");
         let fetch = v1::FetchRequest { partition: partition_zero(), ..v1::FetchRequest::default() };
-        let status = LogClient::new(channel(scene.follower_at).await).fetch(fetch).await.expect_err("not the leader");
-        has_four_parts(&typed(&status), Reason::NotLeader);
-        scene.others_are_undisturbed().await;
+        let status = LogClient::new(channel(fixture.follower_at).await).fetch(fetch).await.expect_err("not the leader");
+        assert_refusal(&error_details(&status), Reason::NotLeader);
+        fixture.others_are_undisturbed().await;
     });
 }
 
 #[test]
 fn a_client_of_another_cluster_is_refused() {
     runtime().block_on(async {
-        let scene = scene().await;
+        let fixture = fixture().await;
         let mut foreign = request(Payload::Batch(good_batch(b"for somebody else").into()));
         foreign.cluster_id = "0123456789abcdef0123456789abcdef".to_owned();
-        let mut client = LogClient::new(channel(scene.leader_at).await);
+        let mut client = LogClient::new(channel(fixture.leader_at).await);
         let status = client.publish_once(foreign).await.expect_err("another cluster");
-        has_four_parts(&typed(&status), Reason::ClusterMismatch);
+        assert_refusal(&error_details(&status), Reason::ClusterMismatch);
         let stranger = Client::builder()
             .observers(cluster().observers())
             .cluster(quorate_client::ClusterId(77))
@@ -306,7 +306,7 @@ fn a_client_of_another_cluster_is_refused() {
             .await
             .expect_err("another cluster");
         assert!(stranger.to_string().contains("CLUSTER_MISMATCH"), "{stranger}");
-        scene.others_are_undisturbed().await;
+        fixture.others_are_undisturbed().await;
     });
 }
 
@@ -317,7 +317,7 @@ fn a_client_that_speaks_no_common_version_is_told_so_and_gets_no_routes() {
         let mut directory = DirectoryClient::new(channel(address).await);
         let old = v1::WatchRoutesRequest { protocol_version: 0, ..v1::WatchRoutesRequest::default() };
         let status = directory.watch_routes(old).await.expect_err("too old");
-        has_four_parts(&typed(&status), Reason::UnsupportedVersion);
+        assert_refusal(&error_details(&status), Reason::UnsupportedVersion);
     });
 }
 
@@ -331,7 +331,7 @@ fn listeners() -> Vec<SocketAddr> {
 fn garbage_on_any_port_closes_the_connection() {
     // One runtime for the whole test: the client's connections live on the one that opened them.
     let runtime = runtime();
-    let scene = runtime.block_on(scene());
+    let fixture = runtime.block_on(fixture());
     for address in listeners() {
         let mut socket = TcpStream::connect(address).expect("connects");
         socket.set_read_timeout(Some(Duration::from_secs(60))).expect("a time-out");
@@ -345,35 +345,35 @@ fn garbage_on_any_port_closes_the_connection() {
             Err(e) => assert_eq!(e.kind(), std::io::ErrorKind::ConnectionReset, "{address}: {e}"),
         }
     }
-    runtime.block_on(scene.others_are_undisturbed());
+    runtime.block_on(fixture.others_are_undisturbed());
 }
 
 #[test]
 fn half_open_connections_disturb_nobody() {
     // One runtime for the whole test: the client's connections live on the one that opened them.
     let runtime = runtime();
-    let scene = runtime.block_on(scene());
+    let fixture = runtime.block_on(fixture());
     let mut open = Vec::new();
     for address in listeners() {
         for number in 0..20 {
             let mut socket = TcpStream::connect(address).expect("connects");
             // Some say nothing at all, some stop in the middle of the HTTP/2 preface, some behind it.
-            let said: &[u8] = match number % 3 {
+            let output: &[u8] = match number % 3 {
                 0 => b"",
                 1 => b"PRI * HTTP/2.0\r\n",
                 _ => b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0",
             };
-            socket.write_all(said).expect("writes");
+            socket.write_all(output).expect("writes");
             open.push(socket);
         }
     }
-    runtime.block_on(scene.others_are_undisturbed());
+    runtime.block_on(fixture.others_are_undisturbed());
     drop(open);
-    runtime.block_on(scene.others_are_undisturbed());
+    runtime.block_on(fixture.others_are_undisturbed());
 }
 
 /// Resident memory of a process in bytes.
-fn resident(pid: quorate_chaos::cluster::process::ProcessId) -> u64 {
+fn resident_bytes(pid: quorate_chaos::cluster::process::ProcessId) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{}/status", pid.0)).expect("it runs");
     let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line");
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") << 10
@@ -382,10 +382,10 @@ fn resident(pid: quorate_chaos::cluster::process::ProcessId) -> u64 {
 #[test]
 fn clients_that_never_read_cost_bounded_memory_and_disturb_nobody() {
     runtime().block_on(async {
-        let scene = scene().await;
-        let producer = scene.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
+        let fixture = fixture().await;
+        let producer = fixture.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
         // 24 MiB to be sent to each of those that will not read it; one key, so that one partition holds it.
-        let leading = leading_key(&scene).await;
+        let leading = key_in_partition_zero(&fixture).await;
         let value = Bytes::from(vec![0x42; 64 << 10]);
         let mut last = None;
         for _ in 0..384 {
@@ -393,22 +393,22 @@ fn clients_that_never_read_cost_bounded_memory_and_disturb_nobody() {
             last = Some(producer.send(record).await.unwrap_or_else(|e| panic!("{e}")));
         }
         last.expect("sent").await.unwrap_or_else(|e| panic!("{e}"));
-        let before = resident(scene.leader_pid);
+        let before = resident_bytes(fixture.leader_pid);
         let mut unread = Vec::new();
         for _ in 0..20 {
             let fetch = v1::FetchRequest { partition: partition_zero(), ..v1::FetchRequest::default() };
-            let asks = [
-                SubscribeRequest { kind: Some(Ask::Start(fetch)) },
-                SubscribeRequest { kind: Some(Ask::CreditBytes(1 << 30)) },
+            let requests = [
+                SubscribeRequest { kind: Some(Request::Start(fetch)) },
+                SubscribeRequest { kind: Some(Request::CreditBytes(1 << 30)) },
             ];
-            let mut client = LogClient::new(channel(scene.leader_at).await);
-            let stream = client.subscribe(stream::iter(asks).chain(stream::pending())).await;
+            let mut client = LogClient::new(channel(fixture.leader_at).await);
+            let stream = client.subscribe(stream::iter(requests).chain(stream::pending())).await;
             unread.push(stream.unwrap_or_else(|e| panic!("{e}")));
         }
         for _ in 0..20 {
-            scene.others_are_undisturbed().await;
+            fixture.others_are_undisturbed().await;
         }
-        let grown = resident(scene.leader_pid).saturating_sub(before);
+        let grown = resident_bytes(fixture.leader_pid).saturating_sub(before);
         // 20 × 24 MiB would be 480 MiB.
         assert!(grown < 128 << 20, "{grown} bytes for 20 clients that read nothing");
         drop(unread);
@@ -419,8 +419,8 @@ fn clients_that_never_read_cost_bounded_memory_and_disturb_nobody() {
 #[test]
 fn a_client_whose_consumers_stand_still_gets_its_receipts() {
     runtime().block_on(async {
-        let scene = scene().await;
-        let producer = scene.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
+        let fixture = fixture().await;
+        let producer = fixture.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
         let value = Bytes::from(vec![0x42; 64 << 10]);
         let mut unread = Vec::new();
         for round in 0..3 {
@@ -433,17 +433,18 @@ fn a_client_whose_consumers_stand_still_gets_its_receipts() {
             for pending in sent {
                 pending.await.unwrap_or_else(|e| panic!("{e}"));
             }
-            let mut consumer = scene.client.consumer(TOPIC).from(StartAt::Earliest).build().await.expect("a consumer");
+            let mut consumer =
+                fixture.client.consumer(TOPIC).from(StartAt::Earliest).build().await.expect("a consumer");
             consumer.next().await.expect("a record").unwrap_or_else(|e| panic!("{e}"));
             unread.push(consumer);
         }
-        scene.others_are_undisturbed().await;
+        fixture.others_are_undisturbed().await;
     });
 }
 
 /// A key whose slot lies in partition 0.
-async fn leading_key(scene: &Scene) -> String {
-    let producer = scene.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
+async fn key_in_partition_zero(fixture: &Fixture) -> String {
+    let producer = fixture.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
     for number in 0..100 {
         let key = format!("probe-{number}");
         let pending = producer.send(Record::new("probe").key(key.clone())).await.unwrap_or_else(|e| panic!("{e}"));

@@ -6,32 +6,32 @@ use std::process::Command;
 use quorate_chaos::cluster::layout::ReservedPorts;
 use quorate_chaos::cluster::process::ProcessId;
 
-use crate::common::{alone, binary, cluster, pipe, quorate, Done};
+use crate::common::{binary, cluster, pipe, quorate, quorate_offline, CommandOutput};
 
 /// Waits until none of the processes lives.
 fn wait_gone(pids: &[ProcessId]) {
-    while pids.iter().any(|pid| pid.alive()) {
+    while pids.iter().any(|pid| pid.is_alive()) {
         std::thread::yield_now();
     }
 }
 
-fn dev(data: &std::path::Path, base: u16) -> Done {
+fn dev(data: &std::path::Path, base: u16) -> CommandOutput {
     let mut command = Command::new(binary());
     command.arg("dev").arg("--data").arg(data).arg("--port-base").arg(base.to_string());
-    Done::from(command.output().expect("the binary runs"))
+    CommandOutput::from(command.output().expect("the binary runs"))
 }
 
 #[test]
 fn dev_serves_says_what_to_type_next_and_finds_its_data_again() {
     let mut cluster = cluster();
-    let said = cluster.said();
+    let output = cluster.dev_output();
     let mut at = 0;
     for what in ["produce orders", "consume orders", "kill -9", "slo", "Ctrl-C"] {
-        let found = said[at..].find(what);
-        at += found.unwrap_or_else(|| panic!("`{what}` is missing, or not in order:\n{said}"));
+        let found = output[at..].find(what);
+        at += found.unwrap_or_else(|| panic!("`{what}` is missing, or not in order:\n{output}"));
     }
     // As it looks where the binary is on the path.
-    let shown = said.replace(&binary().display().to_string(), "quorate");
+    let shown = output.replace(&binary().display().to_string(), "quorate");
     assert!(shown.lines().all(|line| line.chars().count() <= 80), "{shown}");
     let topic = quorate(&cluster, &["topic", "describe", "orders", "--output", "json"]).ok().json();
     assert_eq!(topic["partitions"], 3);
@@ -46,7 +46,7 @@ fn dev_serves_says_what_to_type_next_and_finds_its_data_again() {
     assert!(status.success(), "SIGINT is an orderly end: {status}");
     wait_gone(&pids);
 
-    cluster.start_again().unwrap_or_else(|e| panic!("{e}"));
+    cluster.restart().unwrap_or_else(|e| panic!("{e}"));
     let read = quorate(&cluster, &["consume", "orders", "--count", "1", "--timeout", "20s"]).ok();
     assert_eq!(read.stdout, b"kept over a restart\n");
     let again = quorate(&cluster, &["topic", "describe", "orders", "--output", "json"]).ok().json();
@@ -108,7 +108,7 @@ fn a_node_refuses_the_data_of_another_cluster() {
     let config = cluster.files().config("node-1");
     let foreign = "cluster_id=0123456789abcdef0123456789abcdef";
     let config = config.to_str().expect("a path");
-    let refused = alone(&["server", "--config", config, "--set", foreign, "--set", "log_file=/dev/null"]);
+    let refused = quorate_offline(&["server", "--config", config, "--set", foreign, "--set", "log_file=/dev/null"]);
     assert_ne!(refused.code(), 0);
     assert!(refused.stderr.contains("cluster"), "{}", refused.stderr);
 }
@@ -118,7 +118,7 @@ fn nothing_runs_here_is_said_with_advice_and_as_json() {
     let ports = ReservedPorts::find().expect("ports");
     let observers = ports.ports.observers().join(",");
     let args = ["node", "list", "--observers", &observers, "--timeout", "1s", "--output", "json"];
-    let refused = alone(&args);
+    let refused = quorate_offline(&args);
     assert_eq!(refused.code(), 1);
     let error = &refused.json()["error"];
     assert_eq!(error["reason"], "UNREACHABLE");

@@ -2,13 +2,13 @@
 
 use std::net::TcpStream;
 
-use quorate_chaos::cluster::layout::Ports;
+use quorate_chaos::cluster::layout::PortLayout;
 use quorate_chaos::cluster::process::Signal;
-use quorate_chaos::cluster::{Cluster, View};
+use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::measure::metrics::sample;
 use rustix::process::{getrlimit, prlimit, setrlimit, Pid, Resource, Rlimit};
 
-use crate::common::{cluster, pipe, quorate, runtime, scrape, take_away, until};
+use crate::common::{cluster, kill_nodes, pipe, quorate, runtime, scrape, until};
 
 /// Waits until `why` has a remark with these words. Returns the remark.
 fn remark(cluster: &Cluster, words: &str) -> String {
@@ -25,7 +25,7 @@ fn produce(cluster: &Cluster, topic: &str) {
 }
 
 fn pid(cluster: &Cluster, node: u64) -> u32 {
-    let find = async { View::new(&cluster.client().await?).pid("server", node).await };
+    let find = async { ClusterView::new(&cluster.client().await?).pid("server", node).await };
     runtime().block_on(find).unwrap_or_else(|e| panic!("{e}")).0
 }
 
@@ -58,7 +58,7 @@ fn a_second_process_with_a_node_id_displaces_nothing_and_is_reported() {
     for id in [4, 5] {
         let name = format!("node-{id}");
         let mut config = original.replace("/node-2", &format!("/{name}"));
-        for address in [Ports::node, Ports::node_peer, Ports::node_metrics] {
+        for address in [PortLayout::node, PortLayout::node_peer, PortLayout::node_metrics] {
             config = config.replace(&address(ports, 2).to_string(), &address(ports, id).to_string());
         }
         std::fs::write(cluster.files().config(&name), config).expect("writable");
@@ -66,10 +66,10 @@ fn a_second_process_with_a_node_id_displaces_nothing_and_is_reported() {
             let paths = ["node-2", &name].map(|name| cluster.files().data(name));
             assert!(std::process::Command::new("cp").arg("-r").args(paths).status().expect("cp runs").success());
         }
-        cluster.start_alone("server", id).unwrap_or_else(|e| panic!("{e}"));
-        let said = remark(&cluster, &ports.node_peer(id).to_string());
-        assert!(said.starts_with("two processes claim node 2"), "{said}");
-        assert!(said.contains(&format!("the one at {} runs", ports.node_peer(2))), "{said}");
+        cluster.start_process("server", id).unwrap_or_else(|e| panic!("{e}"));
+        let output = remark(&cluster, &ports.node_peer(id).to_string());
+        assert!(output.starts_with("two processes claim node 2"), "{output}");
+        assert!(output.contains(&format!("the one at {} runs", ports.node_peer(2))), "{output}");
         produce(&cluster, "orders");
         assert!(!quorate(&cluster, &["why"]).text().contains("empty disk"));
         assert_eq!(pid(&cluster, 2), before);
@@ -79,7 +79,7 @@ fn a_second_process_with_a_node_id_displaces_nothing_and_is_reported() {
 #[test]
 fn a_topic_is_created_while_a_node_is_down_and_its_metrics_go_when_it_is_deleted() {
     let cluster = cluster();
-    take_away(&cluster, &[3]);
+    kill_nodes(&cluster, &[3]);
     until("node-3 is missed", || quorate(&cluster, &["why"]).text().contains("node-3").then_some(()));
     quorate(&cluster, &["topic", "create", "payments", "--partitions", "3"]).ok();
     produce(&cluster, "payments");

@@ -1,8 +1,8 @@
 //! All observers' disks lost (M5): the directory is rebuilt from what the data nodes know, and the same client goes on.
 
-use quorate_chaos::audit::{ends, read_back};
-use quorate_chaos::cluster::View;
-use quorate_chaos::workload::{OpenLoop, Shape};
+use quorate_chaos::audit::{end_offsets, read_back};
+use quorate_chaos::cluster::ClusterView;
+use quorate_chaos::workload::{LoadSpec, OpenLoop};
 use serde_json::Value;
 
 use crate::common::{self, cluster, quorate, runtime, until};
@@ -25,13 +25,13 @@ fn a_directory_whose_disks_are_all_gone_is_rebuilt_from_the_data_nodes() {
     let (load, from) = runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         client.admin().create_topic("load", 1).await.unwrap_or_else(|e| panic!("{e}"));
-        View::new(&client).healthy("load", 0).await.unwrap_or_else(|e| panic!("{e}"));
-        let from = ends(&client, "load").await.unwrap_or_else(|e| panic!("{e}"));
-        let shape = Shape::one_producer("load", 1, 200);
+        ClusterView::new(&client).wait_healthy("load", 0).await.unwrap_or_else(|e| panic!("{e}"));
+        let from = end_offsets(&client, "load").await.unwrap_or_else(|e| panic!("{e}"));
+        let shape = LoadSpec::one_producer("load", 1, 200);
         let load = OpenLoop::start(&client, shape, 200.0, None).await.unwrap_or_else(|e| panic!("{e}"));
         (load, from)
     });
-    let acknowledged = || load.run.look().ledger.acknowledged();
+    let acknowledged = || load.tracker.stats().ledger.acknowledged();
     until("a steady load", || (acknowledged() > 300).then_some(()));
     let refused = rebuild(&cluster, &[]);
     assert_eq!(refused.json()["error"]["reason"], "REFUSED_UNSAFE", "the observers have a directory");
@@ -49,11 +49,11 @@ fn a_directory_whose_disks_are_all_gone_is_rebuilt_from_the_data_nodes() {
         let pid = u32::try_from(node["pid"].as_u64().unwrap_or_default()).unwrap_or_default();
         let pid = quorate_chaos::cluster::process::ProcessId(pid);
         pid.kill().expect("an observer");
-        until("its end", || (!pid.alive()).then_some(()));
+        until("its end", || (!pid.is_alive()).then_some(()));
     }
     for id in 1..=3 {
         std::fs::remove_dir_all(cluster.files().data(&format!("observer-{id}"))).expect("removable");
-        cluster.start_alone("observer", id).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
     }
 
     // They begin an empty directory, in which nothing can be made while nodes know another one.
@@ -101,9 +101,9 @@ fn a_directory_whose_disks_are_all_gone_is_rebuilt_from_the_data_nodes() {
         let progress = load.stop().await.unwrap_or_else(|e| panic!("{e}"));
         let reader = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let mut ledger = progress.ledger;
-        let to_end = read_back(&reader, "load", &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"));
-        let (audit, complaints) = ledger.close(to_end);
+        let reached_end = read_back(&reader, "load", &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"));
+        let (audit, findings) = ledger.close(reached_end);
         println!("{audit:?}");
-        assert!(audit.clean() && to_end, "{audit:?}\n{complaints:?}");
+        assert!(audit.is_clean() && reached_end, "{audit:?}\n{findings:?}");
     });
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_chaos::cluster::layout::{Files, NODES};
+use quorate_chaos::cluster::layout::{FileLayout, NODES};
 use quorate_chaos::cluster::volume::Volume;
 use quorate_chaos::cluster::Cluster;
 use quorate_chaos::measure::metrics::sample;
@@ -19,10 +19,10 @@ const LIMIT: Duration = Duration::from_secs(90);
 const DATA: u64 = 320;
 
 fn on_small_disks() -> Cluster {
-    let mount = |files: &Files| {
+    let mount = |files: &FileLayout| {
         (1..=NODES).map(|id| Volume::in_memory(&files.data(&format!("node-{id}")), DATA, 4_000).map(Arc::new)).collect()
     };
-    Cluster::start_on(common::binary(), "never", mount).unwrap_or_else(|e| panic!("{e}"))
+    Cluster::start_on_volumes(common::binary(), "never", mount).unwrap_or_else(|e| panic!("{e}"))
 }
 
 fn nodes(cluster: &Cluster) -> Value {
@@ -55,7 +55,7 @@ fn rows(from: usize, to: usize) -> String {
     (from..to).map(|n| format!("account-{},row {n}\n", n % 7)).collect()
 }
 
-fn try_publish(cluster: &Cluster, from: usize, to: usize, timeout: &str) -> common::Done {
+fn try_publish(cluster: &Cluster, from: usize, to: usize, timeout: &str) -> common::CommandOutput {
     let args = ["produce", "safe", "--format", "csv", "--key-field", "1", "--idempotency-field", "2"];
     let mut command = cluster.command();
     pipe(command.args(args).args(["--output", "json", "--timeout", timeout]), rows(from, to).as_bytes())
@@ -143,8 +143,8 @@ fn one_full_disk_is_passed_by_all_full_disks_refuse_and_room_lets_it_go_on() {
     cluster.kill_all();
     let fillers: Vec<PathBuf> = cluster.volumes().iter().map(|volume| fill(volume)).collect();
     for id in 1..=NODES {
-        cluster.start_alone("observer", id).unwrap_or_else(|e| panic!("{e}"));
-        cluster.start_alone("server", id).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("server", id).unwrap_or_else(|e| panic!("{e}"));
     }
     until("a leader on full disks", || {
         let now = leader(&cluster);
@@ -167,20 +167,20 @@ fn observers_with_full_disks_pass_their_office_on_add_no_topics_and_still_elect(
     if !can_mount() {
         return;
     }
-    let mount = |files: &Files| {
+    let mount = |files: &FileLayout| {
         let place = |id| files.data(&format!("observer-{id}"));
         (1..=NODES).map(|id| Volume::in_memory(&place(id), DATA, 4_000).map(Arc::new)).collect()
     };
-    let mut cluster = Cluster::start_on(common::binary(), "never", mount).unwrap_or_else(|e| panic!("{e}"));
+    let mut cluster = Cluster::start_on_volumes(common::binary(), "never", mount).unwrap_or_else(|e| panic!("{e}"));
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     publish(&cluster, 0, 50);
     let ballasts: Vec<PathBuf> = cluster.volumes().iter().map(|volume| volume.path().join("ballast/bytes")).collect();
     until("the ballasts", || ballasts.iter().all(|path| path.exists()));
     let leads = |node: &&Value| node["role"] == "observer" && node["state"] == "leader";
-    let in_office = || nodes(&cluster)["nodes"].as_array()?.iter().find(leads)?["id"].as_u64();
-    let first = common::until("an observer leader", in_office);
+    let observer_leader = || nodes(&cluster)["nodes"].as_array()?.iter().find(leads)?["id"].as_u64();
+    let first = common::until("an observer leader", observer_leader);
     fill(&cluster.volumes()[first as usize - 1]);
-    until("another observer leader", || in_office().is_some_and(|now| now != first));
+    until("another observer leader", || observer_leader().is_some_and(|now| now != first));
     until("its ballast is released", || !ballasts[first as usize - 1].exists());
     std::fs::remove_file(cluster.volumes()[first as usize - 1].path().join("filler")).expect("removable");
     until("its ballast again", || ballasts.iter().all(|path| path.exists()));
@@ -188,7 +188,7 @@ fn observers_with_full_disks_pass_their_office_on_add_no_topics_and_still_elect(
     cluster.kill_all();
     let fillers: Vec<PathBuf> = cluster.volumes().iter().map(|volume| fill(volume)).collect();
     for (id, kind) in (1..=NODES).flat_map(|id| [(id, "observer"), (id, "server")]) {
-        cluster.start_alone(kind, id).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process(kind, id).unwrap_or_else(|e| panic!("{e}"));
     }
     publish(&cluster, 50, 100);
     let another = || quorate(&cluster, &["topic", "create", "another", "--output", "json"]);
@@ -200,12 +200,12 @@ fn observers_with_full_disks_pass_their_office_on_add_no_topics_and_still_elect(
 
 /// A cluster whose nodes have this folder, `wal` or `partitions`, on a file system of its own, its leader, and that one's number; 50
 /// records are published.
-fn led_on_volumes(folder: &str) -> (Cluster, String, usize) {
-    let volumes = |files: &Files| {
+fn cluster_on_volumes(folder: &str) -> (Cluster, String, usize) {
+    let volumes = |files: &FileLayout| {
         let place = |id| files.data(&format!("node-{id}")).join(folder);
         (1..=NODES).map(|id| Volume::on_disk(&place(id), 512).map(Arc::new)).collect()
     };
-    let cluster = Cluster::start_on(common::binary(), "never", volumes).unwrap_or_else(|e| panic!("{e}"));
+    let cluster = Cluster::start_on_volumes(common::binary(), "never", volumes).unwrap_or_else(|e| panic!("{e}"));
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     publish(&cluster, 0, 50);
     let first = leader(&cluster)["leader"].as_str().expect("it is led").to_owned();
@@ -213,7 +213,7 @@ fn led_on_volumes(folder: &str) -> (Cluster, String, usize) {
     (cluster, first, number)
 }
 
-fn told(cluster: &Cluster) -> String {
+fn why_json(cluster: &Cluster) -> String {
     quorate(cluster, &["why", "safe/0", "--output", "json"]).text()
 }
 
@@ -224,12 +224,12 @@ fn a_disk_that_hangs_for_long_ends_its_node_with_its_own_status() {
     if !can_mount() {
         return;
     }
-    let (cluster, first, number) = led_on_volumes("wal");
+    let (cluster, first, number) = cluster_on_volumes("wal");
     let volume = &cluster.volumes()[number - 1];
     volume.freeze().unwrap_or_else(|e| panic!("{e}"));
     publish(&cluster, 50, 100);
     until("another leader", || leader(&cluster)["leader"].as_str().is_some_and(|now| now != first));
-    until("the alarm", || told(&cluster).contains("wal-stalled"));
+    until("the alarm", || why_json(&cluster).contains("wal-stalled"));
     until("the node's last words", || cluster.logs().contains("leaving with status 75"));
     volume.thaw().unwrap_or_else(|e| panic!("{e}"));
     until("its supervisor to see it", || cluster.logs().contains("Some(75)"));
@@ -244,7 +244,7 @@ fn a_hanging_disk_of_records_costs_its_node_the_leaders() {
     if !can_mount() {
         return;
     }
-    let (cluster, first, number) = led_on_volumes("partitions");
+    let (cluster, first, number) = cluster_on_volumes("partitions");
     let volume = &cluster.volumes()[number - 1];
     volume.freeze().unwrap_or_else(|e| panic!("{e}"));
     publish(&cluster, 50, 100);
@@ -262,7 +262,7 @@ fn slow_flushes_show_as_degraded_mode_which_ends_by_itself() {
     if !can_mount() {
         return;
     }
-    let (cluster, ..) = led_on_volumes("wal");
+    let (cluster, ..) = cluster_on_volumes("wal");
     let metric = |node| sample(&common::scrape(cluster.ports().node_metrics(node)), "quorate_degraded") > Some(0.0);
     let (mut published, mut described, mut measured) = (50, false, false);
     until("degraded mode in `partition describe`, the metric and the log", || {
@@ -294,11 +294,11 @@ fn a_disk_that_fails_acknowledges_nothing_more_and_its_node_leaves_with_its_own_
     if !can_mount() {
         return;
     }
-    let (cluster, first, number) = led_on_volumes("wal");
+    let (cluster, first, number) = cluster_on_volumes("wal");
     cluster.volumes()[number - 1].fail().unwrap_or_else(|e| panic!("{e}"));
     publish(&cluster, 50, 100);
     until("another leader", || leader(&cluster)["leader"].as_str().is_some_and(|now| now != first));
-    until("the alarm", || told(&cluster).contains("left with status 74"));
+    until("the alarm", || why_json(&cluster).contains("left with status 74"));
     read_all(&cluster, 100);
 }
 
@@ -356,7 +356,7 @@ fn state_of(cluster: &Cluster, node: u64) -> String {
 #[ignore = "long: waits for a repair"]
 fn a_bit_flipped_in_a_segment_of_a_running_node_is_found_never_leads_and_is_repaired() {
     use std::os::unix::fs::FileExt;
-    let cluster = common::configured("scrub_every_s = 1");
+    let cluster = common::cluster_with_config("scrub_every_s = 1");
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     publish(&cluster, 0, 200);
     until("a leader", || leader(&cluster)["authoritative"] == true && !leader(&cluster)["leader"].is_null());
@@ -378,11 +378,11 @@ fn a_bit_flipped_in_a_segment_of_a_running_node_is_found_never_leads_and_is_repa
     assert!(log.contains("damaged at byte"), "the operator is told which file and where: {log}");
 
     // From the two others, by itself (M2).
-    let well = |state: &str| state == "leader" || state == "follower";
+    let is_healthy = |state: &str| state == "leader" || state == "follower";
     until("the replica is repaired", || {
         let now = leader(&cluster);
         let replicas = now["replicas"].as_array().cloned().unwrap_or_default();
-        replicas.len() == 3 && replicas.iter().all(|r| r["state"].as_str().is_some_and(well))
+        replicas.len() == 3 && replicas.iter().all(|r| r["state"].as_str().is_some_and(is_healthy))
     });
     publish(&cluster, 300, 310);
     read_all(&cluster, 310);

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use quorate_chaos::cluster::{Cluster, View};
+use quorate_chaos::cluster::{Cluster, ClusterView};
 
-use crate::common::{cluster, order_file, order_rows, quorate, runtime, split_rows, Done};
+use crate::common::{cluster, order_file, order_rows, quorate, runtime, split_rows, CommandOutput};
 
 const PRODUCE: [&str; 6] = ["--format", "csv", "--key-field", "3", "--idempotency-field", "{3}:{line}"];
 
@@ -69,7 +69,7 @@ fn all_rows_arrive_once_in_order_although_the_leader_is_killed_and_a_second_run_
     let child = command.args(&args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
     let killed = runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let view = View::new(&client);
+        let view = ClusterView::new(&client);
         loop {
             let topic = client.admin().describe_topic("orders").await.unwrap_or_else(|e| panic!("{e}"));
             let published: u64 = topic.partition.iter().map(|p| p.high_watermark).sum();
@@ -83,7 +83,7 @@ fn all_rows_arrive_once_in_order_although_the_leader_is_killed_and_a_second_run_
         pid.kill().expect("the leader's process");
         leader
     });
-    let done = Done::from(child.wait_with_output().expect("ends")).ok();
+    let done = CommandOutput::from(child.wait_with_output().expect("ends")).ok();
     let verdict = done.json();
     assert_eq!(verdict["schema"], "quorate.produce.v1");
     assert_eq!(verdict["rows"], rows, "{}", done.stderr);
@@ -111,7 +111,7 @@ fn all_rows_arrive_once_in_order_although_the_leader_is_killed_and_a_second_run_
     // Linearizable ends; what `topic describe` shows may be half a second old.
     let ends: u64 = runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let ends = quorate_chaos::audit::ends(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
+        let ends = quorate_chaos::audit::end_offsets(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
         ends.iter().map(|(_, end)| end.0).sum()
     });
     assert_eq!(ends, rows as u64, "nothing was added");
@@ -160,7 +160,7 @@ fn times(cluster: &Cluster, from: &str, count: usize) -> Vec<(u64, String)> {
 fn a_time_is_where_reading_begins(cluster: &Cluster, rows: usize) {
     let end = runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let ends = quorate_chaos::audit::ends(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
+        let ends = quorate_chaos::audit::end_offsets(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
         ends.into_iter().find(|(partition, _)| partition.0 == 0).map_or(0, |(_, end)| end.0)
     });
     let all = times(cluster, "earliest", usize::try_from(end).expect("few"));
@@ -197,8 +197,8 @@ fn duplicates_name_their_originals(cluster: &Cluster, first: &[(u32, u64, Vec<u8
 fn a_restarted_node_is_a_follower_again(cluster: &Cluster, node: u64) {
     runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let view = View::new(&client);
-        let whole = view.healthy("orders", 0).await.unwrap_or_else(|e| panic!("{e}"));
+        let view = ClusterView::new(&client);
+        let whole = view.wait_healthy("orders", 0).await.unwrap_or_else(|e| panic!("{e}"));
         let replica = whole.replicas.iter().find(|r| r.node == node).expect("it still hosts its replica");
         assert_eq!(replica.state, "follower", "its supervisor started it again: {whole:?}");
     });

@@ -6,28 +6,30 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_chaos::audit::ends;
+use quorate_chaos::audit::end_offsets;
 use quorate_chaos::cluster::process::{signal_all, ProcessId, Signal};
-use quorate_chaos::cluster::{Cluster, View};
+use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::measure::metrics::sample;
 use quorate_client::{Client, KeyOutcome, Offset, OnGap, PartitionNo, Reason, Record, SendError, Unresolved};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::runtime::Runtime;
 
-use crate::common::{configured, pipe, quorate, runtime, scrape, split_rows, take_away, until, Done};
+use crate::common::{
+    cluster_with_config, kill_nodes, pipe, quorate, runtime, scrape, split_rows, until, CommandOutput,
+};
 
 /// Asks about a key in JSON, with its record key if it has one.
-fn ask(cluster: &Cluster, verb: &str, key: &str, record_key: Option<&str>) -> (Done, String) {
+fn query(cluster: &Cluster, verb: &str, key: &str, record_key: Option<&str>) -> (CommandOutput, String) {
     let mut args = vec![verb, "orders", key, "--output", "json"];
     args.extend(record_key.into_iter().flat_map(|key| ["--key", key]));
     let done = quorate(cluster, &args);
-    let word = done.json()["outcome"].as_str().map(str::to_owned);
-    let word = word.unwrap_or_else(|| panic!("{verb} {key}: {}\n{}", done.text(), done.stderr));
-    (done, word)
+    let answer = done.json()["outcome"].as_str().map(str::to_owned);
+    let answer = answer.unwrap_or_else(|| panic!("{verb} {key}: {}\n{}", done.text(), done.stderr));
+    (done, answer)
 }
 
-fn publish(cluster: &Cluster, key: &str, more: &[&str]) -> Done {
+fn publish(cluster: &Cluster, key: &str, more: &[&str]) -> CommandOutput {
     let args = ["produce", "orders", "--key", "account-7", "--idempotency-key", key, "--output", "json"];
     pipe(cluster.command().args(args).args(more), b"10 to account 8")
 }
@@ -35,7 +37,7 @@ fn publish(cluster: &Cluster, key: &str, more: &[&str]) -> Done {
 #[test]
 fn whoever_wants_to_know_whether_a_payment_went_in_gets_an_answer_that_stays_true() {
     // Nearly every copy meets a key that is no longer in memory.
-    let mut cluster = configured("keys_in_memory = 4");
+    let mut cluster = cluster_with_config("keys_in_memory = 4");
     keys_are_asked_for_and_decided(&cluster);
     keys_that_are_too_old_and_late_messages_are_refused_by_name(&cluster);
     let undecided = a_publisher_dies_and_every_row_is_settled(&cluster);
@@ -52,19 +54,19 @@ fn whoever_wants_to_know_whether_a_payment_went_in_gets_an_answer_that_stays_tru
     questions_go_on_while_leaders_die(&cluster);
     records_without_keys_are_decided(&cluster);
     let application = runtime();
-    let given_up = a_key_whose_record_was_given_up_waits_until_it_is_settled(&cluster, &application);
-    a_namesake_decides_nothing_of_a_record(&cluster, &application, given_up);
+    let abandoned = a_key_whose_record_was_given_up_waits_until_it_is_settled(&cluster, &application);
+    a_recreated_topic_does_not_resolve_old_records(&cluster, &application, abandoned);
     drop(application);
     reading_begins_at_a_time(&cluster);
 
     // Everything dies at once: what was decided is decided.
     cluster.kill_all();
     damage_the_key_indexes(&cluster);
-    cluster.start_again().unwrap_or_else(|e| panic!("{e}"));
-    assert_eq!(ask(&cluster, "outcome", "lost", Some("account-7")).1, "void");
-    assert_eq!(ask(&cluster, "outcome", "paid", Some("account-7")).1, "committed");
+    cluster.restart().unwrap_or_else(|e| panic!("{e}"));
+    assert_eq!(query(&cluster, "outcome", "lost", Some("account-7")).1, "void");
+    assert_eq!(query(&cluster, "outcome", "paid", Some("account-7")).1, "committed");
     for key in undecided.iter().take(3) {
-        assert_eq!(ask(&cluster, "outcome", key, Some("account-9")).1, "void", "{key}");
+        assert_eq!(query(&cluster, "outcome", key, Some("account-9")).1, "void", "{key}");
     }
     without_a_majority_nothing_is_known(&cluster);
 }
@@ -81,28 +83,31 @@ fn damage_the_key_indexes(cluster: &Cluster) {
 
 fn keys_are_asked_for_and_decided(cluster: &Cluster) {
     publish(cluster, "paid", &[]).ok();
-    let (done, word) = ask(cluster, "outcome", "paid", Some("account-7"));
-    let told = done.ok().json();
-    assert_eq!((word.as_str(), &told["schema"]), ("committed", &"quorate.outcome.v1".into()));
-    assert!(told["offset"].is_u64() && told["epoch"].as_u64() > Some(0) && told["partition"].is_u64(), "{told}");
-    assert!(told["committed_at_us"].as_i64() > Some(0), "{told}");
+    let (done, answer) = query(cluster, "outcome", "paid", Some("account-7"));
+    let reported = done.ok().json();
+    assert_eq!((answer.as_str(), &reported["schema"]), ("committed", &"quorate.outcome.v1".into()));
+    assert!(
+        reported["offset"].is_u64() && reported["epoch"].as_u64() > Some(0) && reported["partition"].is_u64(),
+        "{reported}"
+    );
+    assert!(reported["committed_at_us"].as_i64() > Some(0), "{reported}");
     // Who forgets the record key is told where the message is all the same, and nothing is declared void.
     for verb in ["outcome", "resolve"] {
-        let (done, word) = ask(cluster, verb, "paid", None);
-        assert_eq!((word.as_str(), &done.json()["partition"]), ("committed", &told["partition"]), "{verb}");
+        let (done, answer) = query(cluster, verb, "paid", None);
+        assert_eq!((answer.as_str(), &done.json()["partition"]), ("committed", &reported["partition"]), "{verb}");
     }
-    assert_eq!(ask(cluster, "outcome", "lost", Some("account-7")).1, "unknown");
+    assert_eq!(query(cluster, "outcome", "lost", Some("account-7")).1, "unknown");
     let text = quorate(cluster, &["outcome", "orders", "lost", "--key", "account-7"]).ok();
     assert!(text.text().starts_with("unknown: orders/"), "{}", text.text());
     assert!(text.stderr.contains("quorate resolve orders lost --key account-7"), "{}", text.stderr);
-    assert_eq!(ask(cluster, "resolve", "lost", Some("account-7")).1, "void");
-    assert_eq!(ask(cluster, "resolve", "lost", Some("account-7")).1, "void", "a repeated call");
+    assert_eq!(query(cluster, "resolve", "lost", Some("account-7")).1, "void");
+    assert_eq!(query(cluster, "resolve", "lost", Some("account-7")).1, "void", "a repeated call");
     let late = publish(cluster, "lost", &[]);
     assert_eq!((late.code(), &late.json()["failed"]), (1, &1.into()));
     assert!(late.stderr.contains("KEY_VOID"), "{}", late.stderr);
-    assert_eq!(ask(cluster, "outcome", "lost", Some("account-7")).1, "void");
+    assert_eq!(query(cluster, "outcome", "lost", Some("account-7")).1, "void");
     // The record key might have been mistyped, so the verdict holds in every partition.
-    assert_eq!(ask(cluster, "outcome", "lost", Some("account-8")).1, "void");
+    assert_eq!(query(cluster, "outcome", "lost", Some("account-8")).1, "void");
 }
 
 fn keys_that_are_too_old_and_late_messages_are_refused_by_name(cluster: &Cluster) {
@@ -112,7 +117,7 @@ fn keys_that_are_too_old_and_late_messages_are_refused_by_name(cluster: &Cluster
         let refused = publish(cluster, reason, &more);
         assert_eq!(refused.code(), 1, "{reason}: {}", refused.stderr);
         assert!(refused.stderr.contains(reason) && refused.stderr.contains("not applied"), "{}", refused.stderr);
-        assert_eq!(ask(cluster, "outcome", reason, Some("account-7")).1, "unknown");
+        assert_eq!(query(cluster, "outcome", reason, Some("account-7")).1, "unknown");
     }
     publish(cluster, "in time", &["--key-created-at", "23h", "--not-after", "1h"]).ok();
 }
@@ -129,13 +134,15 @@ fn a_publisher_dies_and_every_row_is_settled(cluster: &Cluster) -> Vec<String> {
     let mut command = cluster.command();
     let mut publisher =
         command.args(args).args(["--rate", "50"]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("runs");
-    until("a third of the rows", || (ask(cluster, "outcome", "p20", Some("account-9")).1 == "committed").then_some(()));
+    until("a third of the rows", || {
+        (query(cluster, "outcome", "p20", Some("account-9")).1 == "committed").then_some(())
+    });
     publisher.kill().expect("our child");
     publisher.wait().expect("our child");
 
     let keys: Vec<String> = (0..ROWS).map(|n| format!("p{n}")).collect();
     let (committed, void): (Vec<String>, Vec<String>) =
-        keys.into_iter().partition(|key| match ask(cluster, "resolve", key, Some("account-9")).1.as_str() {
+        keys.into_iter().partition(|key| match query(cluster, "resolve", key, Some("account-9")).1.as_str() {
             "committed" => true,
             "void" => false,
             other => panic!("{key}: {other}"),
@@ -148,8 +155,8 @@ fn a_publisher_dies_and_every_row_is_settled(cluster: &Cluster) -> Vec<String> {
         (1, &committed.len().into(), &void.len().into())
     );
     let failures = verdict["failures"].as_array().expect("a list");
-    let told = |failure: &&serde_json::Value| failure["what"].as_str().is_some_and(|what| what.contains("orders/"));
-    assert_eq!(failures.iter().filter(told).count(), void.len(), "each names its partition: {verdict}");
+    let reported = |failure: &&serde_json::Value| failure["what"].as_str().is_some_and(|what| what.contains("orders/"));
+    assert_eq!(failures.iter().filter(reported).count(), void.len(), "each names its partition: {verdict}");
     let args = ["consume", "orders", "--from", "earliest", "--until", "end", "--format", "%v"];
     let read = quorate(cluster, &args).ok();
     let mut found: Vec<String> = split_rows(&read.stdout)
@@ -208,7 +215,7 @@ fn wait_for_more(cluster: &Cluster, more: u64) {
     runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let published = || async {
-            let ends = quorate_chaos::audit::ends(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
+            let ends = quorate_chaos::audit::end_offsets(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
             ends.iter().map(|(_, end)| end.0).sum::<u64>()
         };
         let (before, begun) = (published().await, Instant::now());
@@ -224,19 +231,19 @@ fn a_named_publisher_goes_on_wherever_it_was_killed(cluster: &Cluster) {
     let file = gateway_file(cluster, "gw-3", GATEWAY_ROWS);
     let seed = rand::random();
     println!("killed by seed {seed}");
-    let mut chance = StdRng::seed_from_u64(seed);
+    let mut random = StdRng::seed_from_u64(seed);
     let mut published = 0;
-    let leaders = chance.random_range(0..4);
+    let leaders = random.random_range(0..4);
     for kill in 0..12 {
         // Far fewer than there are, also on a slow machine, which publishes more before the blow falls.
-        let more = chance.random_range(1..=60);
+        let more = random.random_range(1..=60);
         published += more;
         let mut publisher = gateway(cluster, "gw-3", &file, &["--rate", "300"]).spawn().expect("runs");
         wait_for_more(cluster, more);
         if kill % 4 == leaders {
             runtime().block_on(async {
                 let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-                let view = View::new(&client);
+                let view = ClusterView::new(&client);
                 let leader = view.leader("orders", 0).await.unwrap_or_else(|e| panic!("{e}"));
                 view.pid("server", leader)
                     .await
@@ -248,7 +255,7 @@ fn a_named_publisher_goes_on_wherever_it_was_killed(cluster: &Cluster) {
         publisher.kill().expect("our child");
         publisher.wait().expect("our child");
     }
-    let done = Done::from(gateway(cluster, "gw-3", &file, &[]).output().expect("runs")).ok();
+    let done = CommandOutput::from(gateway(cluster, "gw-3", &file, &[]).output().expect("runs")).ok();
     let verdict = done.json();
     let earlier = verdict["earlier"].as_u64().expect("a number");
     let new = verdict["committed"].as_u64().expect("a number");
@@ -256,7 +263,7 @@ fn a_named_publisher_goes_on_wherever_it_was_killed(cluster: &Cluster) {
     assert!((published..GATEWAY_ROWS as u64).contains(&earlier), "{earlier} rows were there");
     // Another input under that name is noticed, and nothing of it is passed over in silence.
     let other = gateway_file(cluster, "gw-5", 20);
-    let refused = Done::from(gateway(cluster, "gw-3", &other, &[]).output().expect("runs"));
+    let refused = CommandOutput::from(gateway(cluster, "gw-3", &other, &[]).output().expect("runs"));
     assert!(refused.code() == 1 && refused.stderr.contains("another input"), "{}", refused.stderr);
 }
 
@@ -266,14 +273,14 @@ fn a_named_publisher_passes_no_gap(cluster: &Cluster) {
     let whole = std::fs::read_to_string(&file).expect("readable");
     std::fs::write(&file, whole.replace("gw-6,account-2,2", "gw-6")).expect("writable");
     for (committed, earlier) in [(2, 0), (0, 2)] {
-        let stopped = Done::from(gateway(cluster, "gw-6", &file, &[]).output().expect("runs"));
+        let stopped = CommandOutput::from(gateway(cluster, "gw-6", &file, &[]).output().expect("runs"));
         let verdict = stopped.json();
         assert!(stopped.code() == 1 && stopped.stderr.contains("row 3 cannot be published"), "{}", stopped.stderr);
         assert_eq!((&verdict["committed"], &verdict["earlier"]), (&committed.into(), &earlier.into()), "{verdict}");
     }
     std::fs::write(&file, whole).expect("writable");
-    let mended = Done::from(gateway(cluster, "gw-6", &file, &[]).output().expect("runs")).ok().json();
-    assert_eq!((&mended["committed"], &mended["earlier"]), (&3.into(), &2.into()), "{mended}");
+    let repaired = CommandOutput::from(gateway(cluster, "gw-6", &file, &[]).output().expect("runs")).ok().json();
+    assert_eq!((&repaired["committed"], &repaired["earlier"]), (&3.into(), &2.into()), "{repaired}");
 }
 
 /// Two processes run under one name: the later one goes on, and the other one is told so and ends.
@@ -282,10 +289,10 @@ fn the_later_of_two_publishers_with_one_name_goes_on(cluster: &Cluster) {
     let file = gateway_file(cluster, "gw-4", ROWS);
     let older = gateway(cluster, "gw-4", &file, &["--rate", "50"]).spawn().expect("runs");
     wait_for_more(cluster, 10);
-    let newer = Done::from(gateway(cluster, "gw-4", &file, &[]).output().expect("runs")).ok();
+    let newer = CommandOutput::from(gateway(cluster, "gw-4", &file, &[]).output().expect("runs")).ok();
     let settled = ["committed", "earlier"].map(|field| newer.json()[field].as_u64().expect("a number"));
     assert_eq!(settled.iter().sum::<u64>(), ROWS as u64, "{}", newer.stderr);
-    let older = Done::from(older.wait_with_output().expect("ends"));
+    let older = CommandOutput::from(older.wait_with_output().expect("ends"));
     assert!(older.code() == 1 && older.stderr.contains("PRODUCER_FENCED"), "{}: {}", older.code(), older.stderr);
     let expected: BTreeMap<_, _> = all_once("gw-3", GATEWAY_ROWS).chain(all_once("gw-4", ROWS)).collect();
     assert_eq!(read_gateways(cluster), expected, "each row once, in the order of its account");
@@ -323,10 +330,10 @@ fn questions_go_on_while_leaders_die(cluster: &Cluster) {
     const KILLS: usize = 3;
     let mut waits: Vec<Duration> = runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let view = View::new(&client);
+        let view = ClusterView::new(&client);
         let mut waits = Vec::new();
         for kill in 0..KILLS {
-            view.healthy("orders", 0).await.unwrap_or_else(|e| panic!("{e}"));
+            view.wait_healthy("orders", 0).await.unwrap_or_else(|e| panic!("{e}"));
             let leader = view.leader("orders", 0).await.unwrap_or_else(|e| panic!("{e}"));
             let pid = view.pid("server", leader).await.unwrap_or_else(|e| panic!("{e}"));
             waits.push(longest_lookup(&client, &format!("kill-{kill}"), pid).await);
@@ -345,33 +352,37 @@ fn records_without_keys_are_decided(cluster: &Cluster) {
     until("three nodes for a new topic", || (create().code() == 0).then_some(()));
     runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let view = View::new(&client);
+        let view = ClusterView::new(&client);
         // On a machine that is slower than the leader's fence all of them may be refused, and nothing is open.
-        let mut fates = BTreeMap::new();
+        let mut outcomes = BTreeMap::new();
         for attempt in 0..5 {
-            fates.extend(publish_without_a_majority(&client, &view, attempt).await);
-            if !fates.is_empty() {
+            outcomes.extend(publish_without_a_majority(&client, &view, attempt).await);
+            if !outcomes.is_empty() {
                 break;
             }
         }
-        assert!(!fates.is_empty(), "every record was refused");
-        let end = ends(&client, "keyless").await.unwrap_or_else(|e| panic!("{e}"))[0].1;
+        assert!(!outcomes.is_empty(), "every record was refused");
+        let end = end_offsets(&client, "keyless").await.unwrap_or_else(|e| panic!("{e}"))[0].1;
         let mut consumer = client.consumer("keyless").build().await.expect("it can be read");
         let mut found = BTreeMap::new();
         while found.len() < end.get() as usize {
             let record = consumer.next().await.expect("goes on").expect("is read");
             assert_eq!(found.insert(record.value, record.offset), None, "one copy each");
         }
-        println!("{} open, {} of them committed", fates.len(), fates.values().flatten().count());
-        for (value, offset) in fates {
+        println!("{} open, {} of them committed", outcomes.len(), outcomes.values().flatten().count());
+        for (value, offset) in outcomes {
             assert_eq!(found.get(&value).copied(), offset, "{value:?}");
         }
     });
 }
 
 /// Where each record that got no answer stands in the log; `None`: nowhere.
-async fn publish_without_a_majority(client: &Client, view: &View, attempt: u32) -> BTreeMap<Bytes, Option<Offset>> {
-    view.healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}"));
+async fn publish_without_a_majority(
+    client: &Client,
+    view: &ClusterView,
+    attempt: u32,
+) -> BTreeMap<Bytes, Option<Offset>> {
+    view.wait_healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}"));
     let limit = Duration::from_secs(3);
     let producer = client.producer("keyless").deadline(limit).on_gap(OnGap::Continue).build().await.expect("known");
     let publish = |n: u32| producer.send(Record::new(format!("{attempt}/{n}")));
@@ -394,16 +405,16 @@ async fn publish_without_a_majority(client: &Client, view: &View, attempt: u32) 
     }
     signal_all(&others, Signal::CONT).unwrap_or_else(|e| panic!("{e}"));
     connected.expect("there was a majority");
-    let mut fates = BTreeMap::new();
+    let mut outcomes = BTreeMap::new();
     for (n, record) in open {
         let place = match record.resolve(Duration::from_secs(30)).await {
             Ok(KeyOutcome::Committed { offset, .. }) => Some(offset),
             Ok(KeyOutcome::Voided { .. }) => None,
             other => panic!("{n}: {other:?}"),
         };
-        fates.insert(Bytes::from(format!("{attempt}/{n}")), place);
+        outcomes.insert(Bytes::from(format!("{attempt}/{n}")), place);
     }
-    fates
+    outcomes
 }
 
 /// `halt_key`, the default: nothing overtakes a record that may be missing.
@@ -413,8 +424,8 @@ fn a_key_whose_record_was_given_up_waits_until_it_is_settled(
 ) -> (Client, Arc<Unresolved>) {
     runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let view = View::new(&client);
-        let leader = view.healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}")).leader_node;
+        let view = ClusterView::new(&client);
+        let leader = view.wait_healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}")).leader_node;
         let producer = client.producer("keyless").deadline(Duration::from_secs(5)).build().await.expect("known");
         let publish = async |key: &'static str, value: &'static str| {
             producer.send(Record::new(value).key(key).idempotency_key(value)).await?.await
@@ -430,22 +441,22 @@ fn a_key_whose_record_was_given_up_waits_until_it_is_settled(
         let Err(SendError::Unresolved(open)) = lost else { panic!("node-{leader} stood still: {lost:?}") };
         let early = publish("account-1", "closed").await.expect_err("halted");
         assert!(early.decisive() && early.reason() == Reason::RefusedUnsafe, "{early}");
-        let fate = open.resolve(Duration::from_secs(60)).await.unwrap_or_else(|e| panic!("{e}"));
-        view.healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}"));
+        let outcome = open.resolve(Duration::from_secs(60)).await.unwrap_or_else(|e| panic!("{e}"));
+        view.wait_healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}"));
         publish("account-2", "another").await.expect("other keys go on");
         producer.release(&"account-1".into());
         let closed = publish("account-1", "closed").await.expect("released");
         assert_eq!(closed.duplicate, None);
-        match fate {
+        match outcome {
             KeyOutcome::Committed { offset, .. } => assert!(Some(offset) < closed.offset),
-            fate => assert!(matches!(fate, KeyOutcome::Voided { .. }), "{fate:?}"),
+            outcome => assert!(matches!(outcome, KeyOutcome::Voided { .. }), "{outcome:?}"),
         }
         (client, open)
     })
 }
 
 /// Case 18: it may stand in the topic that was deleted, which can be restored.
-fn a_namesake_decides_nothing_of_a_record(
+fn a_recreated_topic_does_not_resolve_old_records(
     cluster: &Cluster,
     runtime: &Runtime,
     (client, open): (Client, Arc<Unresolved>),
@@ -474,7 +485,7 @@ fn reading_begins_at_a_time(cluster: &Cluster) {
 }
 
 fn without_a_majority_nothing_is_known(cluster: &Cluster) {
-    take_away(cluster, &[1, 2]);
+    kill_nodes(cluster, &[1, 2]);
     let args = ["resolve", "orders", "paid", "--key", "account-7", "--timeout", "1s", "--output", "json"];
     // A leader that lost its followers answers for a moment longer.
     let done = until("no answer", || Some(quorate(cluster, &args)).filter(|done| done.code() != 0));
@@ -483,7 +494,7 @@ fn without_a_majority_nothing_is_known(cluster: &Cluster) {
 
 #[test]
 fn a_node_remembers_no_more_keys_than_it_may_and_says_so() {
-    let cluster = configured("node_keys_max = 64000");
+    let cluster = cluster_with_config("node_keys_max = 64000");
     quorate(&cluster, &["topic", "alter", "orders", "--keys", "10000"]).ok();
     let refused = quorate(&cluster, &["topic", "create", "more", "--keys", "40000"]);
     assert!(refused.stderr.contains("node_keys_max"), "{}", refused.stderr);

@@ -6,9 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use quorate_chaos::audit::{ends, read_back};
-use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::workload::{OpenLoop, Shape};
+use quorate_chaos::audit::{end_offsets, read_back};
+use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_chaos::workload::{LoadSpec, OpenLoop};
 use serde_json::Value;
 
 use crate::common::{cluster, quorate, runtime, until};
@@ -40,7 +40,7 @@ fn kill(cluster: &Cluster, id: u64) {
     let pid = until("its process", || observers(cluster).into_iter().find(|(o, ..)| *o == id).map(|(_, pid, _)| pid));
     let pid = quorate_chaos::cluster::process::ProcessId(pid);
     pid.kill().expect("an observer");
-    until("its end", || (!pid.alive()).then_some(()));
+    until("its end", || (!pid.is_alive()).then_some(()));
     // Its threads let go of the listeners a moment later.
     let ports = cluster.ports();
     for port in [ports.observer(id), ports.observer_peer(id)] {
@@ -48,7 +48,7 @@ fn kill(cluster: &Cluster, id: u64) {
     }
 }
 
-fn all_vote(cluster: &Cluster) {
+fn wait_for_three_voters(cluster: &Cluster) {
     until("three observers that vote", || {
         let all = observers(cluster);
         let votes = |state: &str| state == "leader" || state == "follower";
@@ -57,22 +57,22 @@ fn all_vote(cluster: &Cluster) {
     });
 }
 
-fn home(cluster: &Cluster, id: u64) -> PathBuf {
+fn data_dir(cluster: &Cluster, id: u64) -> PathBuf {
     cluster.files().data(&format!("observer-{id}"))
 }
 
-fn said(cluster: &Cluster, id: u64) -> String {
+fn dev_output(cluster: &Cluster, id: u64) -> String {
     std::fs::read_to_string(cluster.files().log(&format!("observer-{id}"))).unwrap_or_default()
 }
 
 fn newest_log(cluster: &Cluster, id: u64) -> PathBuf {
-    let files = std::fs::read_dir(home(cluster, id).join("wal")).expect("its log");
+    let files = std::fs::read_dir(data_dir(cluster, id).join("wal")).expect("its log");
     let paths = files.map(|file| file.expect("a file").path());
     paths.filter(|path| path.extension().is_some_and(|ext| ext == "raftlog")).max().expect("a log file")
 }
 
 /// Length without the zeros that are preallocated behind the records.
-fn used(log: &PathBuf) -> u64 {
+fn used_bytes(log: &PathBuf) -> u64 {
     let bytes = std::fs::read(log).unwrap_or_else(|e| panic!("{}: {e}", log.display()));
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1)
 }
@@ -95,78 +95,78 @@ fn damaged(damage: Damage, words: &str) {
     let (load, from) = runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         client.admin().create_topic("load", 1).await.unwrap_or_else(|e| panic!("{e}"));
-        View::new(&client).healthy("load", 0).await.unwrap_or_else(|e| panic!("{e}"));
-        let from = ends(&client, "load").await.unwrap_or_else(|e| panic!("{e}"));
-        let shape = Shape::one_producer("load", 1, 200);
+        ClusterView::new(&client).wait_healthy("load", 0).await.unwrap_or_else(|e| panic!("{e}"));
+        let from = end_offsets(&client, "load").await.unwrap_or_else(|e| panic!("{e}"));
+        let shape = LoadSpec::one_producer("load", 1, 200);
         let load = OpenLoop::start(&client, shape, 200.0, None).await.unwrap_or_else(|e| panic!("{e}"));
         (load, from)
     });
-    let acknowledged = || load.run.look().ledger.acknowledged();
-    let goes_on = |more: u64| {
+    let acknowledged = || load.tracker.stats().ledger.acknowledged();
+    let wait_for_acks = |more: u64| {
         let before = acknowledged();
         until("publishing goes on", || (acknowledged() >= before + more).then_some(()));
     };
-    goes_on(200);
+    wait_for_acks(200);
 
     // It comes back by itself, and then carries the group together with one other.
     let first = until("a leader", || leader(&cluster));
     let (victim, third) = (first % 3 + 1, (first + 1) % 3 + 1);
-    let before = used(&newest_log(&cluster, victim));
+    let before = used_bytes(&newest_log(&cluster, victim));
     create(&cluster, "early");
     kill(&cluster, victim);
     damage(&cluster, victim, before);
-    let lines = said(&cluster, victim).lines().count();
-    cluster.start_alone("observer", victim).unwrap_or_else(|e| panic!("{e}"));
+    let lines = dev_output(&cluster, victim).lines().count();
+    cluster.start_process("observer", victim).unwrap_or_else(|e| panic!("{e}"));
     for what in [words, "is sound again: it votes"] {
-        until(what, || said(&cluster, victim).lines().skip(lines).any(|line| line.contains(what)).then_some(()));
+        until(what, || dev_output(&cluster, victim).lines().skip(lines).any(|line| line.contains(what)).then_some(()));
     }
-    all_vote(&cluster);
-    until("no marker", || (!home(&cluster, victim).join("SUSPECT").exists()).then_some(()));
+    wait_for_three_voters(&cluster);
+    until("no marker", || (!data_dir(&cluster, victim).join("SUSPECT").exists()).then_some(()));
     kill(&cluster, third);
-    goes_on(400);
-    let worst = load.run.look().timeline.longest_gap();
+    wait_for_acks(400);
+    let worst = load.tracker.stats().timeline.longest_gap();
     println!("{words}: longest gap while it was replaced: {worst:?}");
 
     // Only the leader and the victim know the next change; then the leader dies, and the victim is damaged.
-    let before = used(&newest_log(&cluster, victim));
+    let before = used_bytes(&newest_log(&cluster, victim));
     create(&cluster, "precious");
     let leads = until("a leader", || leader(&cluster));
     let other = if leads == victim { first } else { leads };
     kill(&cluster, other);
     kill(&cluster, victim);
     damage(&cluster, victim, before);
-    let lines = said(&cluster, victim).lines().count();
-    cluster.start_alone("observer", victim).unwrap_or_else(|e| panic!("{e}"));
-    cluster.start_alone("observer", third).unwrap_or_else(|e| panic!("{e}"));
+    let lines = dev_output(&cluster, victim).lines().count();
+    cluster.start_process("observer", victim).unwrap_or_else(|e| panic!("{e}"));
+    cluster.start_process("observer", third).unwrap_or_else(|e| panic!("{e}"));
     let waits = format!("observer {other} has not answered");
     until("it waits for the one that knows", || {
-        said(&cluster, victim).lines().skip(lines).any(|line| line.contains(&waits)).then_some(())
+        dev_output(&cluster, victim).lines().skip(lines).any(|line| line.contains(&waits)).then_some(())
     });
     let quiet = Instant::now();
     while quiet.elapsed() < Duration::from_secs(4) {
         assert_eq!(leader(&cluster), None, "a majority that lacks a committed change must not elect");
         std::thread::sleep(POLL);
     }
-    cluster.start_alone("observer", other).unwrap_or_else(|e| panic!("{e}"));
-    all_vote(&cluster);
+    cluster.start_process("observer", other).unwrap_or_else(|e| panic!("{e}"));
+    wait_for_three_voters(&cluster);
     let topics = quorate(&cluster, &["topic", "list"]).ok().text();
     assert!(topics.contains("precious") && topics.contains("early"), "{topics}");
-    goes_on(400);
+    wait_for_acks(400);
     runtime.block_on(async {
         let progress = load.stop().await.unwrap_or_else(|e| panic!("{e}"));
         let reader = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let mut ledger = progress.ledger;
-        let to_end = read_back(&reader, "load", &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"));
-        let (audit, complaints) = ledger.close(to_end);
+        let reached_end = read_back(&reader, "load", &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"));
+        let (audit, findings) = ledger.close(reached_end);
         println!("{words}: {audit:?}");
-        assert!(audit.clean() && to_end, "{audit:?}\n{complaints:?}");
+        assert!(audit.is_clean() && reached_end, "{audit:?}\n{findings:?}");
     });
 }
 
 #[test]
 fn an_empty_disk() {
     damaged(
-        |cluster, id, _| std::fs::remove_dir_all(home(cluster, id)).expect("removable"),
+        |cluster, id, _| std::fs::remove_dir_all(data_dir(cluster, id)).expect("removable"),
         "this observer remembers nothing",
     );
 }
@@ -175,7 +175,7 @@ fn an_empty_disk() {
 #[ignore = "long: another kind of damage"]
 fn a_deleted_log() {
     damaged(
-        |cluster, id, _| std::fs::remove_dir_all(home(cluster, id).join("wal")).expect("removable"),
+        |cluster, id, _| std::fs::remove_dir_all(data_dir(cluster, id).join("wal")).expect("removable"),
         "its log is gone",
     );
 }
@@ -185,7 +185,7 @@ fn a_deleted_log() {
 fn a_log_that_was_cut_back() {
     let cut: Damage = |cluster, id, before| {
         let log = newest_log(cluster, id);
-        assert!(used(&log) > before, "the log went on in the same file");
+        assert!(used_bytes(&log) > before, "the log went on in the same file");
         OpenOptions::new().write(true).open(log).and_then(|file| file.set_len(before)).expect("the log file");
     };
     damaged(cut, "flushes are missing");
@@ -209,15 +209,15 @@ fn all_logs_suspect_and_all_of_them_there() {
     create(&cluster, "precious");
     cluster.kill_all();
     for id in 1..=3 {
-        std::fs::write(home(&cluster, id).join("SUSPECT"), "suspect: a test's disk error").expect("writable");
-        cluster.start_alone("server", id).unwrap_or_else(|e| panic!("{e}"));
+        std::fs::write(data_dir(&cluster, id).join("SUSPECT"), "suspect: a test's disk error").expect("writable");
+        cluster.start_process("server", id).unwrap_or_else(|e| panic!("{e}"));
     }
     for id in [1, 2] {
-        cluster.start_alone("observer", id).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
     }
-    until("it waits", || said(&cluster, 1).contains("observer 3 has not answered").then_some(()));
+    until("it waits", || dev_output(&cluster, 1).contains("observer 3 has not answered").then_some(()));
     assert_eq!(leader(&cluster), None, "two of three suspect logs prove nothing");
-    cluster.start_alone("observer", 3).unwrap_or_else(|e| panic!("{e}"));
-    all_vote(&cluster);
+    cluster.start_process("observer", 3).unwrap_or_else(|e| panic!("{e}"));
+    wait_for_three_voters(&cluster);
     assert!(quorate(&cluster, &["topic", "list"]).ok().text().contains("precious"));
 }

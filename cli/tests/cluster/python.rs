@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::{cluster, Done};
+use crate::common::{cluster, CommandOutput};
 
 #[test]
 fn python_publishes_repeats_fetches_in_the_clear_and_finds_every_service_by_reflection() {
@@ -14,13 +14,13 @@ fn python_publishes_repeats_fetches_in_the_clear_and_finds_every_service_by_refl
     let environment = Path::new(env!("CARGO_TARGET_TMPDIR")).join("python");
     let mut command = Command::new("python3");
     command.arg(script).arg("--venv").arg(environment).args(cluster.observers());
-    let done = Done::from(command.output().expect("python3 is installed"));
-    let said = done.text();
-    print!("{said}");
+    let done = CommandOutput::from(command.output().expect("python3 is installed"));
+    let output = done.text();
+    print!("{output}");
     assert_ne!(done.code(), 3, "needs python3 with venv, and PyPI: {}", done.stderr);
     done.ok();
     for kind in ["data node", "observer"] {
-        let asked = said.lines().filter(|line| line.starts_with(kind) && line.contains("reflection"));
-        assert_eq!(asked.count(), 3, "{said}");
+        let asked = output.lines().filter(|line| line.starts_with(kind) && line.contains("reflection"));
+        assert_eq!(asked.count(), 3, "{output}");
     }
 }

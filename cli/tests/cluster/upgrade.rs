@@ -6,7 +6,7 @@ use quorate_chaos::cluster::Cluster;
 use quorate_chaos::measure::metrics::sample;
 use quorate_proto::file_header::{FileHeader, FileKind};
 
-use crate::common::{cluster, order_file, order_rows, quorate, scrape, split_rows, take_away, until};
+use crate::common::{cluster, kill_nodes, order_file, order_rows, quorate, scrape, split_rows, until};
 
 #[test]
 fn finalize_reports_feature_level_one_and_can_be_repeated() {
@@ -42,14 +42,14 @@ fn what_a_newer_build_wrote_is_refused_by_its_version_and_is_neither_damage_nor_
     until("every record on node-1", || (metric("quorate_high_watermark") == Some(rows.len() as f64)).then_some(()));
     until("data after the last checkpoint", || (metric("quorate_uncheckpointed_bytes") > Some(0.0)).then_some(()));
     until("a checkpoint", || (metric("quorate_uncheckpointed_bytes") == Some(0.0)).then_some(()));
-    take_away(&cluster, &[1]);
+    kill_nodes(&cluster, &[1]);
 
     let path = segment(&cluster, 1);
     let mut bytes = std::fs::read(&path).expect("readable");
     let newer = FileHeader { version: 2, ..FileHeader::current(FileKind::Segment) }.encode();
     bytes[..newer.len()].copy_from_slice(&newer);
     std::fs::write(&path, &bytes).expect("writable");
-    cluster.start_alone("server", 1).unwrap_or_else(|e| panic!("{e}"));
+    cluster.start_process("server", 1).unwrap_or_else(|e| panic!("{e}"));
     until("the refusal", || {
         let logs = cluster.logs();
         (logs.contains("has format version 2") && logs.contains("use a newer version")).then_some(())

@@ -15,11 +15,11 @@ const LIMIT: Duration = Duration::from_secs(90);
 fn start(cluster: &mut Cluster, observers: bool, nodes: &[u64]) {
     if observers {
         for id in 1..=3 {
-            cluster.start_alone("observer", id).unwrap_or_else(|e| panic!("{e}"));
+            cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
         }
     }
     for id in nodes {
-        cluster.start_alone("server", *id).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("server", *id).unwrap_or_else(|e| panic!("{e}"));
     }
 }
 
@@ -42,7 +42,7 @@ fn until(cluster: &Cluster, what: &str, reached: impl Fn(&Value) -> bool) {
 
 /// The partition is led from node 1. A leader that never comes back stays on record until something proves its end, so tests
 /// that look for none must not leave that to chance.
-fn led_by_the_first(cluster: &Cluster) {
+fn move_leader_to_node_1(cluster: &Cluster) {
     until(cluster, "led by node-1", |p| {
         let led = p["leader"] == "node-1";
         if !led && !p["leader"].is_null() {
@@ -69,7 +69,7 @@ fn newest_log(cluster: &Cluster) -> PathBuf {
 }
 
 /// Length without the zeros that are preallocated behind the records.
-fn used(log: &PathBuf) -> u64 {
+fn used_bytes(log: &PathBuf) -> u64 {
     let bytes = std::fs::read(log).unwrap_or_else(|e| panic!("{}: {e}", log.display()));
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1)
 }
@@ -82,7 +82,7 @@ fn what_was_acknowledged_survives(damage: impl Fn(&Cluster, &PathBuf, u64)) {
     publish(&cluster, 0, 50);
     cluster.kill_all();
     let log = newest_log(&cluster);
-    let before = used(&log);
+    let before = used_bytes(&log);
 
     start(&mut cluster, true, &[1, 2]);
     until(&cluster, "nodes 1 and 2 lead it", |p| !p["leader"].is_null() && p["authoritative"] == true);
@@ -90,7 +90,7 @@ fn what_was_acknowledged_survives(damage: impl Fn(&Cluster, &PathBuf, u64)) {
     let led = describe(&cluster);
     let (epoch, term) = (led["permit_epoch"].as_u64().expect("it is led"), led["term"].as_u64().expect("in a term"));
     cluster.kill_all();
-    assert!(used(&log) > before, "the log went on in the same file");
+    assert!(used_bytes(&log) > before, "the log went on in the same file");
     damage(&cluster, &log, before);
 
     start(&mut cluster, true, &[1, 3]);
@@ -99,8 +99,8 @@ fn what_was_acknowledged_survives(damage: impl Fn(&Cluster, &PathBuf, u64)) {
     // Whoever led before may still be named, in its old term: it is down, and nobody saw its lease end.
     let elected = !now["leader"].is_null() && now["term"].as_u64() != Some(term);
     assert!(!elected, "a majority that lacks acknowledged records must not elect: {now}");
-    let said = std::fs::read_to_string(cluster.files().root.join("logs").join("node-1.log")).unwrap_or_default();
-    assert!(said.contains("lost flushed entries"), "the operator is told: {said}");
+    let output = std::fs::read_to_string(cluster.files().root.join("logs").join("node-1.log")).unwrap_or_default();
+    assert!(output.contains("lost flushed entries"), "the operator is told: {output}");
 
     start(&mut cluster, false, &[2]);
     until(&cluster, "a leader that has everything", |p| !p["leader"].is_null() && p["authoritative"] == true);
@@ -144,7 +144,7 @@ fn all_logs_suspect_and_all_of_them_there() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     publish(&cluster, 0, 100);
-    led_by_the_first(&cluster);
+    move_leader_to_node_1(&cluster);
     cluster.kill_all();
     for id in 1..=3 {
         let marker = cluster.files().root.join(format!("node-{id}")).join("SUSPECT");
@@ -169,12 +169,12 @@ fn an_operator_breaks_the_glass_by_a_plan_and_leaves_a_record() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     publish(&cluster, 0, 100);
-    led_by_the_first(&cluster);
-    let glass = |cluster: &Cluster, more: &[&str]| {
+    move_leader_to_node_1(&cluster);
+    let break_glass = |cluster: &Cluster, more: &[&str]| {
         let args = ["partition", "break-glass", "safe/0", "--node", "node-2", "--output", "json"];
         quorate(cluster, &[&args[..], more].concat())
     };
-    let refused = glass(&cluster, &[]);
+    let refused = break_glass(&cluster, &[]);
     assert_eq!(refused.json()["error"]["reason"], "REFUSED_UNSAFE", "a leader serves");
     cluster.kill_all();
     for id in 1..=2 {
@@ -184,7 +184,7 @@ fn an_operator_breaks_the_glass_by_a_plan_and_leaves_a_record() {
     start(&mut cluster, true, &[1, 2]);
     let started = Instant::now();
     let plan = loop {
-        let shown = glass(&cluster, &[]);
+        let shown = break_glass(&cluster, &[]);
         if shown.code() == 0 {
             break shown.json();
         }
@@ -195,10 +195,10 @@ fn an_operator_breaks_the_glass_by_a_plan_and_leaves_a_record() {
     let effect = plan["effect"].to_string();
     assert!(effect.contains("node-2: log up to") && effect.contains("node-3: its log is not known"), "{effect}");
     assert!(describe(&cluster)["leader"].is_null(), "showing a plan does nothing");
-    let stale = glass(&cluster, &["--plan", "0000-00"]);
+    let stale = break_glass(&cluster, &["--plan", "0000-00"]);
     assert_eq!(stale.json()["error"]["reason"], "PLAN_STALE");
     let token = plan["plan"].as_str().expect("a token").to_owned();
-    let done = glass(&cluster, &["--plan", &token]).ok().json();
+    let done = break_glass(&cluster, &["--plan", &token]).ok().json();
     assert_eq!(done["done"], true, "{done}");
     until(&cluster, "the named node leads", |p| p["leader"] == "node-2" && p["authoritative"] == true);
     publish(&cluster, 100, 110);
@@ -234,8 +234,8 @@ fn a_log_damaged_in_its_middle_is_set_aside_and_its_replicas_catch_up_from_the_o
         p["replicas"].as_array().is_some_and(|all| all.len() == 3 && all.iter().all(well))
     });
     let root = cluster.files().root.clone();
-    let said = std::fs::read_to_string(root.join("logs").join("node-1.log")).unwrap_or_default();
-    assert!(said.contains("damaged and set aside"), "the operator is told: {said}");
+    let output = std::fs::read_to_string(root.join("logs").join("node-1.log")).unwrap_or_default();
+    assert!(output.contains("damaged and set aside"), "the operator is told: {output}");
     let wal = root.join("node-1").join("wal");
     let kept =
         std::fs::read_dir(&wal).expect("readable").flatten().map(|entry| entry.path()).find(|path| path.is_dir());

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate_chaos::cluster::process::Signal;
-use quorate_chaos::cluster::{Cluster, View};
+use quorate_chaos::cluster::{Cluster, ClusterView};
 use serde_json::Value;
 
-use crate::common::{cluster, quorate, runtime, take_away};
+use crate::common::{cluster, kill_nodes, quorate, runtime};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -22,10 +22,10 @@ fn until(cluster: &Cluster, state: &str) -> (Value, i32) {
     let started = Instant::now();
     loop {
         let (answer, code) = why(cluster);
-        let said = &answer["explanations"][0];
-        if said["state"] == state {
-            let remarks = said["remarks"].as_array().cloned().unwrap_or_default();
-            for page in remarks.iter().chain([said]).filter_map(|part| part["runbook"].as_str()) {
+        let output = &answer["explanations"][0];
+        if output["state"] == state {
+            let remarks = output["remarks"].as_array().cloned().unwrap_or_default();
+            for page in remarks.iter().chain([output]).filter_map(|part| part["runbook"].as_str()) {
                 let path = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").join(page);
                 assert!(path.is_file(), "{page} is named and not there");
             }
@@ -62,24 +62,24 @@ fn it_says_what_is_missing_and_who_must_do_what() {
     let mut cluster = cluster();
     all_serve(&cluster);
     let (answer, code) = until(&cluster, "serving");
-    let said = &answer["explanations"][0];
-    assert_eq!((code, &said["serving"], &answer["authoritative"]), (0, &Value::from(true), &Value::from(true)));
-    let leader = said["leader"].as_str().expect("led").to_owned();
-    assert!(said["what"].as_str().is_some_and(|what| what.contains(&leader)), "{said}");
+    let output = &answer["explanations"][0];
+    assert_eq!((code, &output["serving"], &answer["authoritative"]), (0, &Value::from(true), &Value::from(true)));
+    let leader = output["leader"].as_str().expect("led").to_owned();
+    assert!(output["what"].as_str().is_some_and(|what| what.contains(&leader)), "{output}");
     let text = fits_on_80_columns(&cluster, &["why"]);
     assert!(text.starts_with("All 3 partitions serve. Nothing to do."), "{text}");
     assert_eq!(quorate(&cluster, &["why", "nowhere/0"]).code(), 1);
 
     let leading = leader.trim_start_matches("node-").parse::<u64>().expect("a number");
     let follower = leading % 3 + 1;
-    take_away(&cluster, &[follower]);
+    kill_nodes(&cluster, &[follower]);
     let (answer, code) = until(&cluster, "serving_degraded");
     assert_eq!(code, 0, "one of three may be missing: {answer}");
     let missing = format!("node-{follower}");
     let named = answer["explanations"][0]["remarks"][0]["text"].as_str().unwrap_or_default().to_owned();
     assert!(named.starts_with(&missing), "{named}");
 
-    take_away(&cluster, &[follower % 3 + 1]);
+    kill_nodes(&cluster, &[follower % 3 + 1]);
     let (answer, code) = until(&cluster, "no_majority");
     assert_eq!(code, 10, "{answer}");
     let text = fits_on_80_columns(&cluster, &["why", "orders/0"]);
@@ -90,7 +90,7 @@ fn it_says_what_is_missing_and_who_must_do_what() {
     // Without a majority any observer answers, and says that it is alone.
     runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let view = View::new(&client);
+        let view = ClusterView::new(&client);
         for id in [1, 2] {
             view.pid("observer", id).await.unwrap_or_else(|e| panic!("{e}")).kill().expect("it runs");
         }
@@ -115,7 +115,7 @@ fn it_says_what_is_missing_and_who_must_do_what() {
     }
 
     for id in [1, 2] {
-        cluster.start_alone("observer", id).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
     }
     cluster.dev_pid().expect("runs").signal(Signal::CONT).expect("our child");
     until(&cluster, "serving");

@@ -8,17 +8,17 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use quorate_chaos::cluster::process::{ProcessId, Signal};
-use quorate_chaos::cluster::{Cluster, View};
+use quorate_chaos::cluster::{Cluster, ClusterView};
 use serde_json::Value;
 
 /// Longest wait for what a cluster does by itself, on a loaded machine.
 const LIMIT: Duration = Duration::from_secs(120);
 
 /// Looks again and again until something is there.
-pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         assert!(started.elapsed() < LIMIT, "{what}: never seen");
@@ -38,15 +38,15 @@ pub fn cluster() -> Cluster {
 
 /// A cluster whose data nodes have this line in their configuration: each process is started by itself, as an operator
 /// would.
-pub fn configured(line: &str) -> Cluster {
+pub fn cluster_with_config(line: &str) -> Cluster {
     let mut cluster = cluster();
     cluster.kill_all();
     for id in 1..=quorate_chaos::cluster::layout::NODES {
         let path = cluster.files().config(&format!("node-{id}"));
         let text = std::fs::read_to_string(&path).expect("a configuration");
         std::fs::write(&path, format!("{line}\n{text}")).expect("writable");
-        cluster.start_alone("observer", id).unwrap_or_else(|e| panic!("{e}"));
-        cluster.start_alone("server", id).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("server", id).unwrap_or_else(|e| panic!("{e}"));
     }
     let started = std::time::Instant::now();
     let led = |partition: u32| {
@@ -63,13 +63,13 @@ pub fn configured(line: &str) -> Cluster {
 
 /// What a command did.
 #[derive(Debug)]
-pub struct Done {
+pub struct CommandOutput {
     pub status: ExitStatus,
     pub stdout: Vec<u8>,
     pub stderr: String,
 }
 
-impl Done {
+impl CommandOutput {
     pub fn code(&self) -> i32 {
         self.status.code().unwrap_or(-1)
     }
@@ -93,7 +93,7 @@ impl Done {
     }
 }
 
-impl From<Output> for Done {
+impl From<Output> for CommandOutput {
     fn from(output: Output) -> Self {
         Self {
             status: output.status,
@@ -104,12 +104,12 @@ impl From<Output> for Done {
 }
 
 /// Runs `quorate …` against a cluster.
-pub fn quorate(cluster: &Cluster, args: &[&str]) -> Done {
+pub fn quorate(cluster: &Cluster, args: &[&str]) -> CommandOutput {
     cluster.command().args(args).output().expect("the binary runs").into()
 }
 
 /// Runs `quorate …` against no cluster.
-pub fn alone(args: &[&str]) -> Done {
+pub fn quorate_offline(args: &[&str]) -> CommandOutput {
     let mut command = Command::new(binary());
     command.args(args).env_remove("QUORATE_OBSERVERS").stdin(Stdio::null());
     command.output().expect("the binary runs").into()
@@ -160,7 +160,7 @@ pub fn runtime() -> tokio::runtime::Runtime {
 }
 
 /// Runs a command on this input.
-pub fn pipe(command: &mut Command, input: &[u8]) -> Done {
+pub fn pipe(command: &mut Command, input: &[u8]) -> CommandOutput {
     use std::io::Write;
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
@@ -175,10 +175,10 @@ pub fn scrape(address: std::net::SocketAddr) -> String {
 
 /// Kills both processes of each of these data nodes; `quorate dev`, which would start them again, is stopped until it
 /// gets SIGCONT.
-pub fn take_away(cluster: &Cluster, nodes: &[u64]) {
+pub fn kill_nodes(cluster: &Cluster, nodes: &[u64]) {
     let victims = runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let view = View::new(&client);
+        let view = ClusterView::new(&client);
         let mut victims = Vec::new();
         for id in nodes {
             // The supervisor first: it must not see its child die, and start another one.

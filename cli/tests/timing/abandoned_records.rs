@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
-use quorate_chaos::audit::{ends, read_back};
-use quorate_chaos::audit::{Fate, Ledger, ANYWHERE};
+use quorate_chaos::audit::{end_offsets, read_back};
+use quorate_chaos::audit::{Ledger, RecordState, UNKNOWN_OFFSET};
 use quorate_chaos::cluster::process::{signal_all, Signal};
-use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::workload::payload::Stamp;
+use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_chaos::workload::payload::PayloadHeader;
 use quorate_client::{KeyOutcome, Pending, Producer, Receipt, Record, SendError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -28,11 +28,11 @@ const TOPIC: &str = "accounts";
 const RUN: u64 = 4;
 const ACCOUNTS: u32 = 64;
 /// Records of each account in flight.
-const EACH: usize = 64;
+const IN_FLIGHT_PER_ACCOUNT: usize = 64;
 /// Less than a host that stands still costs. A killed leader is usually replaced within it.
 const DEADLINE: Duration = Duration::from_millis(400);
 /// For anything that must come.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How many failovers: `make failovers` asks for a hundred.
 fn failovers() -> u32 {
@@ -41,7 +41,7 @@ fn failovers() -> u32 {
 
 /// What became of the records that were given up.
 #[derive(Debug, Default)]
-struct GivenUp {
+struct Abandoned {
     /// Refused at once: not sent, or behind a gap.
     not_sent: AtomicU64,
     /// Their handles said that they are in the log, …
@@ -53,7 +53,7 @@ struct GivenUp {
 struct Application {
     producer: Producer,
     ledger: Mutex<Ledger>,
-    given_up: GivenUp,
+    abandoned: Abandoned,
     in_flight: AtomicU64,
     /// Accounts make new records.
     open: AtomicBool,
@@ -65,7 +65,7 @@ struct Account {
     /// All before it are in the log.
     committed: u64,
     /// So many were ever made.
-    made: u64,
+    created: u64,
     /// How often it had to go back: a key that is void is used up.
     attempt: u64,
 }
@@ -82,8 +82,8 @@ impl Account {
     /// Every other account has idempotency keys: handles ask for these, and look into the log for the others.
     fn record(&self, key_sequence: u64) -> Record {
         let index = self.index(key_sequence);
-        let stamp = Stamp { run: RUN, index, key: self.number, producer: 0, key_sequence, due_ns: 0 };
-        let record = Record::new(stamp.encode(64)).key(self.key());
+        let header = PayloadHeader { run: RUN, index, key: self.number, producer: 0, key_sequence, due_ns: 0 };
+        let record = Record::new(header.encode(64)).key(self.key());
         match self.number % 2 {
             0 => record.idempotency_key(format!("{index}/{}", self.attempt)),
             _ => record,
@@ -92,51 +92,56 @@ impl Account {
 
     /// Publishes while the application is open, and until all that it made is in the log.
     async fn run(&mut self, app: &Application) {
-        let mut flying: VecDeque<Pending> = VecDeque::new();
+        let mut pending_records: VecDeque<Pending> = VecDeque::new();
         loop {
-            let mut next = self.committed + flying.len() as u64;
-            while flying.len() < EACH && (next < self.made || app.open.load(Relaxed)) {
-                if next == self.made {
+            let mut next = self.committed + pending_records.len() as u64;
+            while pending_records.len() < IN_FLIGHT_PER_ACCOUNT && (next < self.created || app.open.load(Relaxed)) {
+                if next == self.created {
                     app.ledger.lock().expect("nobody panicked").sent(self.index(next));
-                    self.made += 1;
+                    self.created += 1;
                 }
-                flying.push_back(app.producer.send(self.record(next)).await.expect("admitted"));
+                pending_records.push_back(app.producer.send(self.record(next)).await.expect("admitted"));
                 app.in_flight.fetch_add(1, Relaxed);
                 next += 1;
             }
-            let Some(first) = flying.pop_front() else { return };
+            let Some(first) = pending_records.pop_front() else { return };
             match app.outcome(first).await {
-                Ok(receipt) => self.is_in(app, offset_of(&receipt)),
-                Err(error) => self.mend(app, error, std::mem::take(&mut flying)).await,
+                Ok(receipt) => self.mark_committed(app, offset_of(&receipt)),
+                Err(error) => self.recover(app, error, std::mem::take(&mut pending_records)).await,
             }
         }
     }
 
-    fn is_in(&mut self, app: &Application, offset: u64) {
+    fn mark_committed(&mut self, app: &Application, offset: u64) {
         app.ledger
             .lock()
             .expect("nobody panicked")
-            .settle(self.index(self.committed), Fate::Acknowledged { partition: 0, offset });
+            .settle(self.index(self.committed), RecordState::Acknowledged { partition: 0, offset });
         self.committed += 1;
     }
 
     /// A record was given up. Decides its fate and those of all `behind` it; only then may the key go on.
-    async fn mend(&mut self, app: &Application, error: SendError, behind: VecDeque<Pending>) {
+    async fn recover(&mut self, app: &Application, error: SendError, behind: VecDeque<Pending>) {
         let mut outcomes = vec![Err(error)];
         for pending in behind {
             outcomes.push(app.outcome(pending).await);
         }
-        let places = join_all(outcomes.into_iter().map(|outcome| app.place_of(outcome))).await;
-        let there = places.iter().map_while(|place| *place).collect::<Vec<_>>();
-        assert_eq!(there.len(), places.iter().flatten().count(), "{:?}: one has passed a gap: {places:?}", self.key());
-        there.into_iter().for_each(|offset| self.is_in(app, offset));
+        let offsets = join_all(outcomes.into_iter().map(|outcome| app.resolve_offset(outcome))).await;
+        let there = offsets.iter().map_while(|offset_found| *offset_found).collect::<Vec<_>>();
+        assert_eq!(
+            there.len(),
+            offsets.iter().flatten().count(),
+            "{:?}: one has passed a gap: {offsets:?}",
+            self.key()
+        );
+        there.into_iter().for_each(|offset| self.mark_committed(app, offset));
         self.attempt += 1;
         app.producer.release(&self.key());
     }
 }
 
 fn offset_of(receipt: &Receipt) -> u64 {
-    receipt.offset.map_or(ANYWHERE, |offset| offset.0)
+    receipt.offset.map_or(UNKNOWN_OFFSET, |offset| offset.0)
 }
 
 impl Application {
@@ -147,21 +152,21 @@ impl Application {
     }
 
     /// Where a record stands in the log; `None`: nowhere, for good.
-    async fn place_of(&self, outcome: Result<Receipt, SendError>) -> Option<u64> {
-        let (count, place) = match outcome {
+    async fn resolve_offset(&self, outcome: Result<Receipt, SendError>) -> Option<u64> {
+        let (count, offset_found) = match outcome {
             Ok(receipt) => return Some(offset_of(&receipt)),
-            Err(SendError::Unresolved(handle)) => match handle.resolve(PATIENCE).await {
-                Ok(KeyOutcome::Committed { offset, .. }) => (&self.given_up.committed, Some(offset.0)),
-                Ok(KeyOutcome::Voided { .. }) => (&self.given_up.void, None),
+            Err(SendError::Unresolved(handle)) => match handle.resolve(TIMEOUT).await {
+                Ok(KeyOutcome::Committed { offset, .. }) => (&self.abandoned.committed, Some(offset.0)),
+                Ok(KeyOutcome::Voided { .. }) => (&self.abandoned.void, None),
                 other => panic!("{handle:?} is not decided: {other:?}"),
             },
             Err(error) => {
                 assert!(error.decisive(), "{error}");
-                (&self.given_up.not_sent, None)
+                (&self.abandoned.not_sent, None)
             }
         };
         count.fetch_add(1, Relaxed);
-        place
+        offset_found
     }
 
     fn acknowledged(&self) -> u64 {
@@ -172,14 +177,14 @@ impl Application {
 async fn wait_for(what: &str, holds: impl AsyncFn() -> bool) {
     let began = Instant::now();
     while !holds().await {
-        assert!(began.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
+        assert!(began.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
 /// Kills the leader, or has its host stand `still` until another one leads, after so many more records. Then the application closes.
-async fn fail_over(app: &Application, view: &View, still: bool, after: u64) {
-    let before = view.healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}"));
+async fn fail_over(app: &Application, view: &ClusterView, pause: bool, after: u64) {
+    let before = view.wait_healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}"));
     let leader = before.leader_node;
     // The supervisor first: it would tell that the other one stands still.
     let mut host = [
@@ -189,49 +194,49 @@ async fn fail_over(app: &Application, view: &View, still: bool, after: u64) {
     // Accounts keep their windows full, except while they resolve records. A slow machine is never without one that does.
     let due = app.acknowledged() + after;
     wait_for("records in flight", async || app.acknowledged() >= due && app.in_flight.load(Relaxed) > 0).await;
-    if still { signal_all(&host, Signal::STOP) } else { signal_all(&host[1..], Signal::KILL) }
+    if pause { signal_all(&host, Signal::STOP) } else { signal_all(&host[1..], Signal::KILL) }
         .unwrap_or_else(|e| panic!("{e}"));
     let moved = async || view.partition(TOPIC, 0).await.is_ok_and(|now| now.term > before.term && now.leader_node > 0);
     wait_for("another leader", moved).await;
-    if still {
+    if pause {
         host.reverse();
         signal_all(&host, Signal::CONT).unwrap_or_else(|e| panic!("{e}"));
     }
     app.open.store(false, Relaxed);
 }
 
-async fn live_through(cluster: &Cluster, count: u32, seed: u64) {
+async fn run_failovers(cluster: &Cluster, count: u32, seed: u64) {
     let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-    let (view, from) = (View::new(&client), ends(&client, TOPIC).await.unwrap_or_else(|e| panic!("{e}")));
+    let (view, from) = (ClusterView::new(&client), end_offsets(&client, TOPIC).await.unwrap_or_else(|e| panic!("{e}")));
     let app = Application {
         producer: client.producer(TOPIC).deadline(DEADLINE).build().await.unwrap_or_else(|e| panic!("{e}")),
         ledger: Mutex::new(Ledger::new(RUN)),
-        given_up: GivenUp::default(),
+        abandoned: Abandoned::default(),
         in_flight: AtomicU64::new(0),
         open: AtomicBool::new(false),
     };
     let mut accounts: Vec<_> =
-        (0..ACCOUNTS).map(|number| Account { number, committed: 0, made: 0, attempt: 0 }).collect();
-    let mut chance = StdRng::seed_from_u64(seed);
+        (0..ACCOUNTS).map(|number| Account { number, committed: 0, created: 0, attempt: 0 }).collect();
+    let mut random = StdRng::seed_from_u64(seed);
     for number in 1..=count {
-        view.healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}"));
+        view.wait_healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}"));
         // The first outlasts the deadline for sure.
-        let (still, after) = (number == 1 || chance.random(), chance.random_range(1..5_000));
+        let (pause, after) = (number == 1 || random.random(), random.random_range(1..5_000));
         app.open.store(true, Relaxed);
         let publishing = join_all(accounts.iter_mut().map(|account| account.run(&app)));
-        let round = tokio::time::timeout(3 * PATIENCE, join(publishing, fail_over(&app, &view, still, after)));
+        let round = tokio::time::timeout(3 * TIMEOUT, join(publishing, fail_over(&app, &view, pause, after)));
         round.await.expect("all records get into the log");
-        let fault = if still { "stood still" } else { "killed" };
-        println!("{number}/{count}: {fault}; {} in the log, {:?}", app.acknowledged(), app.given_up);
+        let fault = if pause { "stood still" } else { "killed" };
+        println!("{number}/{count}: {fault}; {} in the log, {:?}", app.acknowledged(), app.abandoned);
     }
-    let Application { ledger, given_up, .. } = app;
+    let Application { ledger, abandoned, .. } = app;
     let mut ledger = ledger.into_inner().expect("nobody panicked");
-    let whole = read_back(&client, TOPIC, &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"));
-    let (audit, complaints) = ledger.close(whole);
+    let reached_end = read_back(&client, TOPIC, &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"));
+    let (audit, findings) = ledger.close(reached_end);
     println!("{audit:?}");
-    assert!(whole && audit.clean(), "{complaints:#?}");
+    assert!(reached_end && audit.is_clean(), "{findings:#?}");
     assert_eq!((audit.acknowledged, audit.read), (audit.sent, audit.sent));
-    assert!(given_up.committed.into_inner() + given_up.void.into_inner() > 0, "no handle was resolved");
+    assert!(abandoned.committed.into_inner() + abandoned.void.into_inner() > 0, "no handle was resolved");
 }
 
 #[test]
@@ -240,5 +245,5 @@ fn records_that_are_given_up_in_failovers_are_decided_and_none_passes_a_gap() {
     let (cluster, seed) = (cluster(), rand::random());
     println!("seed {seed}");
     quorate(&cluster, &["topic", "create", TOPIC, "--partitions", "1"]).ok();
-    runtime().block_on(live_through(&cluster, failovers(), seed));
+    runtime().block_on(run_failovers(&cluster, failovers(), seed));
 }

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use quorate_chaos::cluster::layout::NODES;
 use quorate_chaos::cluster::process::{signal_all, ProcessId, Signal};
-use quorate_chaos::cluster::{Cluster, View};
+use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_proto::v1::log_client::LogClient;
 use quorate_proto::v1::publish_request::Payload;
 use quorate_proto::v1::publish_response::Result as Answer;
@@ -18,7 +18,7 @@ use quorate_proto::v1::{self, Priority, Reason};
 use tonic::transport::{Channel, Endpoint};
 use tonic::Streaming;
 
-use crate::common::{configured, peak_memory_mib, pipe, quorate, runtime, until};
+use crate::common::{cluster_with_config, peak_memory_mib, pipe, quorate, runtime, until};
 
 const TOPIC: &str = "orders";
 
@@ -28,16 +28,16 @@ async fn connect(node: SocketAddr) -> LogClient<Channel> {
 }
 
 /// The first partition, whole.
-struct Scene {
+struct Fixture {
     leader: SocketAddr,
     leader_pid: ProcessId,
     followers: Vec<ProcessId>,
 }
 
-impl Scene {
+impl Fixture {
     async fn of(cluster: &Cluster) -> Self {
-        let view = View::new(&cluster.client().await.unwrap_or_else(|e| panic!("{e}")));
-        let leader = view.healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}")).leader_node;
+        let view = ClusterView::new(&cluster.client().await.unwrap_or_else(|e| panic!("{e}")));
+        let leader = view.wait_healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}")).leader_node;
         let mut followers = Vec::new();
         for id in (1..=NODES).filter(|id| *id != leader) {
             followers.push(view.pid("server", id).await.unwrap_or_else(|e| panic!("{e}")));
@@ -60,7 +60,7 @@ impl Scene {
         let mut log = connect(self.leader).await;
         let (requests, sent) = mpsc::unbounded();
         let answers = log.publish(sent).await.unwrap_or_else(|e| panic!("{e}")).into_inner();
-        Publisher { requests, answers, sent: 0, told: BTreeMap::new() }
+        Publisher { requests, answers, sent: 0, reported: BTreeMap::new() }
     }
 }
 
@@ -69,7 +69,7 @@ struct Publisher {
     answers: Streaming<v1::PublishResponse>,
     sent: u64,
     /// By number; `None`: committed.
-    told: BTreeMap<u64, Option<v1::Error>>,
+    reported: BTreeMap<u64, Option<v1::Error>>,
 }
 
 impl Publisher {
@@ -86,59 +86,59 @@ impl Publisher {
     }
 
     /// The next answer, if it is a refusal.
-    async fn hear(&mut self) -> Option<v1::Error> {
+    async fn next_answer(&mut self) -> Option<v1::Error> {
         let answer = self.answers.message().await.unwrap_or_else(|e| panic!("{e}")).expect("an answer");
         let refusal = match answer.result {
             Some(Answer::Receipt(_)) => None,
             Some(Answer::Error(error)) => Some(error),
             other => panic!("{other:?}"),
         };
-        self.told.insert(answer.tag, refusal.clone());
+        self.reported.insert(answer.tag, refusal.clone());
         refusal
     }
 
     /// What became of everything, in the order sent.
-    async fn fates(mut self) -> Vec<Option<v1::Error>> {
-        while (self.told.len() as u64) < self.sent {
-            self.hear().await;
+    async fn outcomes(mut self) -> Vec<Option<v1::Error>> {
+        while (self.reported.len() as u64) < self.sent {
+            self.next_answer().await;
         }
-        self.told.into_values().collect()
+        self.reported.into_values().collect()
     }
 }
 
 /// Refused by this name; then it was not applied, and says when to come back.
-fn is(reason: Reason, fate: &Option<v1::Error>) -> bool {
-    let refusal = fate.as_ref().filter(|error| error.reason() == reason);
+fn is_refused_with(reason: Reason, outcome: &Option<v1::Error>) -> bool {
+    let refusal = outcome.as_ref().filter(|error| error.reason() == reason);
     refusal.inspect(|error| assert!(!error.maybe_applied && error.retry_after_ms > 0, "{error:?}")).is_some()
 }
 
 #[test]
 fn while_followers_stand_still_low_priority_is_refused_first_and_core_last_and_that_ends_by_itself() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     const ORDER: [Priority; 3] = [Priority::Low, Priority::Normal, Priority::Core];
-    let cluster = configured("degraded_after_ms = 150");
+    let cluster = cluster_with_config("degraded_after_ms = 150");
     let mut steps = BTreeSet::new();
     // A machine that is slow just then passes a step between two looks.
     until("each step of degraded mode", || {
-        let fates = runtime().block_on(async {
-            let scene = Scene::of(&cluster).await;
-            let mut publisher = scene.publisher().await;
-            scene.followers(Signal::STOP);
+        let outcomes = runtime().block_on(async {
+            let fixture = Fixture::of(&cluster).await;
+            let mut publisher = fixture.publisher().await;
+            fixture.followers(Signal::STOP);
             // The last of each three has core priority.
-            while !publisher.told.keys().any(|number| number % 3 == 2) {
+            while !publisher.reported.keys().any(|number| number % 3 == 2) {
                 ORDER.into_iter().for_each(|priority| publisher.send(priority, 10));
                 let listening = async {
                     loop {
-                        publisher.hear().await;
+                        publisher.next_answer().await;
                     }
                 };
                 let _ = tokio::time::timeout(Duration::from_millis(20), listening).await;
             }
-            scene.followers(Signal::CONT);
-            publisher.fates().await
+            fixture.followers(Signal::CONT);
+            publisher.outcomes().await
         });
-        for three in fates.chunks(3).filter(|three| three.iter().flatten().all(|e| e.reason() == Reason::Degraded)) {
-            steps.insert(three.iter().map(|fate| is(Reason::Degraded, fate)).collect::<Vec<_>>());
+        for three in outcomes.chunks(3).filter(|three| three.iter().flatten().all(|e| e.reason() == Reason::Degraded)) {
+            steps.insert(three.iter().map(|outcome| is_refused_with(Reason::Degraded, outcome)).collect::<Vec<_>>());
         }
         let wanted = [[false; 3], [true, false, false], [true, true, false], [true; 3]];
         wanted.iter().all(|step| steps.contains(&step[..])).then_some(())
@@ -149,23 +149,24 @@ fn while_followers_stand_still_low_priority_is_refused_first_and_core_last_and_t
 
 #[test]
 fn a_partition_whose_queue_is_full_is_busy_and_takes_everything_again_when_it_has_drained() {
-    let _machine = crate::exclusive();
-    let cluster = configured("degraded_after_ms = 60000");
+    let _exclusive = crate::exclusive();
+    let cluster = cluster_with_config("degraded_after_ms = 60000");
     until("BUSY", || {
         runtime().block_on(async {
-            let scene = Scene::of(&cluster).await;
+            let fixture = Fixture::of(&cluster).await;
             let mut publishers = Vec::new();
             for _ in 0..4 {
-                publishers.push(scene.publisher().await);
+                publishers.push(fixture.publisher().await);
             }
-            scene.followers(Signal::STOP);
+            fixture.followers(Signal::STOP);
             // 40 MB, where a partition has room for 32 MiB, and low priority for less.
             for publisher in &mut publishers {
                 (0..10).for_each(|_| publisher.send(Priority::Low, 1_000_000));
             }
-            let first = futures::future::select_all(publishers.iter_mut().map(|one| Box::pin(one.hear()))).await.0;
-            scene.followers(Signal::CONT);
-            is(Reason::Busy, &first).then_some(())
+            let first =
+                futures::future::select_all(publishers.iter_mut().map(|one| Box::pin(one.next_answer()))).await.0;
+            fixture.followers(Signal::CONT);
+            is_refused_with(Reason::Busy, &first).then_some(())
         })
     });
     pipe(cluster.command().args(["produce", TOPIC, "--priority", "low"]), "room again\n".repeat(30).as_bytes()).ok();
@@ -173,16 +174,20 @@ fn a_partition_whose_queue_is_full_is_busy_and_takes_everything_again_when_it_ha
 
 #[test]
 fn a_principal_and_a_consumer_get_their_rates_and_no_more() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     const RATE: usize = 200_000;
     const ROWS: usize = 800;
-    let cluster = configured(&format!("principal_bytes_per_second = {RATE}\nconsumer_bytes_per_second = {RATE}"));
-    let fates = runtime().block_on(async {
-        let mut publisher = Scene::of(&cluster).await.publisher().await;
+    let cluster =
+        cluster_with_config(&format!("principal_bytes_per_second = {RATE}\nconsumer_bytes_per_second = {RATE}"));
+    let outcomes = runtime().block_on(async {
+        let mut publisher = Fixture::of(&cluster).await.publisher().await;
         (0..20).for_each(|_| publisher.send(Priority::Core, RATE));
-        publisher.fates().await
+        publisher.outcomes().await
     });
-    assert!(fates[0].is_none() && fates.iter().any(|fate| is(Reason::Quota, fate)), "{fates:?}");
+    assert!(
+        outcomes[0].is_none() && outcomes.iter().any(|outcome| is_refused_with(Reason::Quota, outcome)),
+        "{outcomes:?}"
+    );
 
     // The SDK waits as it is told to. Only the last batch, and the last answer, can come before their time.
     quorate(&cluster, &["topic", "create", "paced"]).ok();
@@ -191,7 +196,7 @@ fn a_principal_and_a_consumer_get_their_rates_and_no_more() {
     pipe(cluster.command().args(["produce", "paced"]), rows.as_bytes()).ok();
     assert!(began.elapsed() > Duration::from_secs(2), "four seconds' worth in {:?}", began.elapsed());
     let leader = runtime().block_on(async {
-        let view = View::new(&cluster.client().await.unwrap_or_else(|e| panic!("{e}")));
+        let view = ClusterView::new(&cluster.client().await.unwrap_or_else(|e| panic!("{e}")));
         cluster.ports().node(view.leader("paced", 0).await.unwrap_or_else(|e| panic!("{e}")))
     });
     let began = Instant::now();
@@ -211,20 +216,20 @@ fn a_principal_and_a_consumer_get_their_rates_and_no_more() {
 /// 600 MB that nobody reads, and 600 MB that come at once.
 #[test]
 fn long_batches_take_no_more_memory_than_the_budgets_have_and_stuck_consumers_stop_nobody() {
-    let _machine = crate::exclusive();
-    let cluster = configured("");
+    let _exclusive = crate::exclusive();
+    let cluster = cluster_with_config("");
     runtime().block_on(async {
-        let scene = Scene::of(&cluster).await;
+        let fixture = Fixture::of(&cluster).await;
         let partition = Some(v1::Partition { topic: TOPIC.to_owned(), partition: 0, group_id: 0 });
         let records = vec![v1::Record { value: vec![b'x'; 1_000_000].into(), ..v1::Record::default() }; 3];
         let payload = Some(Payload::Records(v1::Records { records, ..v1::Records::default() }));
         let long = v1::PublishRequest { tag: 7, partition: partition.clone(), payload, ..Default::default() };
-        let mut log = connect(scene.leader).await;
+        let mut log = connect(fixture.leader).await;
         log.publish_once(long.clone()).await.unwrap_or_else(|e| panic!("{e}"));
 
         let fetch = v1::FetchRequest { partition, ..v1::FetchRequest::default() };
         let stuck = join_all((0..200).map(|_| async {
-            let endpoint = Endpoint::from_shared(format!("http://{}", scene.leader)).expect("an address");
+            let endpoint = Endpoint::from_shared(format!("http://{}", fixture.leader)).expect("an address");
             let channel = endpoint.initial_stream_window_size(1 << 16).connect().await.expect("it listens");
             let asks = [Kind::Start(fetch.clone()), Kind::CreditBytes(1 << 30)];
             let asks = stream::iter(asks.map(|kind| v1::SubscribeRequest { kind: Some(kind) }));
@@ -234,17 +239,17 @@ fn long_batches_take_no_more_memory_than_the_budgets_have_and_stuck_consumers_st
         // It stands behind all of them.
         let read = log.fetch(fetch).await.unwrap_or_else(|e| panic!("{e}")).into_inner();
         assert_eq!(read.next_offset, 3);
-        assert!(scene.memory() < 300, "{} MiB with stuck consumers", scene.memory());
+        assert!(fixture.memory() < 300, "{} MiB with stuck consumers", fixture.memory());
         drop(stuck);
 
-        let publishers = join_all((0..200).map(|_| scene.publisher())).await;
-        let fates = join_all(publishers.into_iter().map(|mut publisher| {
+        let publishers = join_all((0..200).map(|_| fixture.publisher())).await;
+        let outcomes = join_all(publishers.into_iter().map(|mut publisher| {
             publisher.requests.unbounded_send(long.clone()).expect("the stream is open");
-            async move { (publisher.hear().await, publisher.told) }
+            async move { (publisher.next_answer().await, publisher.reported) }
         }))
         .await;
-        assert!(fates.iter().all(|(_, told)| told.contains_key(&7)), "each is answered by its tag");
-        assert!(fates.iter().any(|(fate, _)| fate.is_none()), "{fates:?}");
-        assert!(scene.memory() < 512, "{} MiB with publishers", scene.memory());
+        assert!(outcomes.iter().all(|(_, reported)| reported.contains_key(&7)), "each is answered by its tag");
+        assert!(outcomes.iter().any(|(outcome, _)| outcome.is_none()), "{outcomes:?}");
+        assert!(fixture.memory() < 512, "{} MiB with publishers", fixture.memory());
     });
 }

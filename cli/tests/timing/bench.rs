@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
-use crate::common::alone;
+use crate::common::quorate_offline;
 use crate::load::MAX_GAP;
 
 /// Runs a benchmark on a private cluster. Exit code 0 means that the audit is clean.
 fn bench(args: &str) -> Value {
     let args: Vec<&str> = ["bench", "--private", "--output", "json"].into_iter().chain(args.split(' ')).collect();
-    let report = alone(&args).ok().json();
+    let report = quorate_offline(&args).ok().json();
     assert!(report["audit"]["acknowledged"].as_u64() > Some(0), "{report}");
     report
 }
@@ -25,7 +25,7 @@ fn failover(args: &str) -> Value {
 #[test]
 #[ignore = "long: another benchmark"]
 fn publish_and_steady_report_throughput_and_latency() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     for args in ["publish --in-flight 16 --seconds 1", "steady --rate 200 --seconds 1"] {
         let report = bench(args);
         assert!(
@@ -38,35 +38,35 @@ fn publish_and_steady_report_throughput_and_latency() {
 #[test]
 #[ignore = "long: another benchmark"]
 fn the_observer_leader_killed_with_a_leader() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     assert!(failover("--fault kill-with-observer-leader")["phases_ms"]["elected"].is_number());
 }
 
 #[test]
 fn a_paused_leader_host() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     assert!(failover("--fault pause")["phases_ms"]["elected"].is_number());
 }
 
 #[test]
 #[ignore = "long: another benchmark"]
 fn five_partitions_handed_over_at_once() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     assert_eq!(failover("--fault handoff --partitions 5")["failed"], 0);
 }
 
 #[test]
 #[ignore = "long: another benchmark"]
 fn all_partitions_fail_over_when_the_node_that_leads_them_is_killed() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     assert_eq!(failover("--fault kill --partitions 10")["failed"], 0);
 }
 
 #[test]
 fn the_size_of_the_log_is_for_a_private_cluster_on_either_side_of_the_verb() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     for args in [["bench", "--wal-size=production", "steady"], ["bench", "steady", "--wal-size=production"]] {
-        let done = alone(&args);
+        let done = quorate_offline(&args);
         assert!(done.code() == 2 && done.stderr.contains("add --private"), "{}", done.stderr);
     }
 }

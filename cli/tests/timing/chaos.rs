@@ -5,13 +5,13 @@ use std::process::Command;
 use jiff::{tz::TimeZone, Timestamp, ToSpan};
 use serde_json::Value;
 
-use crate::common::{self, cluster, Done};
+use crate::common::{self, cluster, CommandOutput};
 
-fn chaos(mut quorate: Command, config: &str, args: &[&str]) -> (Done, Vec<Value>) {
+fn chaos(mut quorate: Command, config: &str, args: &[&str]) -> (CommandOutput, Vec<Value>) {
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::write(dir.path().join("chaos.toml"), config).expect("writable");
     let output = quorate.current_dir(&dir).arg("chaos").args(args).args(["--output", "json"]).output();
-    let done = Done::from(output.expect("the binary runs"));
+    let done = CommandOutput::from(output.expect("the binary runs"));
     let drills = done.json()["drills"].as_array().cloned().unwrap_or_else(|| panic!("{done:?}"));
     for drill in &drills {
         assert!(dir.path().join(drill["report"].as_str().expect("a path")).is_file(), "{drill}");
@@ -21,7 +21,7 @@ fn chaos(mut quorate: Command, config: &str, args: &[&str]) -> (Done, Vec<Value>
 
 #[test]
 fn the_weekly_job_waits_for_its_window_and_passes_on_a_dev_cluster() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let cluster = cluster();
     let opens = Timestamp::now() + 4.seconds();
     let [from, to] = [opens, opens + 2.seconds()].map(|at| at.to_zoned(TimeZone::UTC).time());
@@ -35,7 +35,7 @@ fn the_weekly_job_waits_for_its_window_and_passes_on_a_dev_cluster() {
 
 #[test]
 fn two_short_plans_pass() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let (done, drills) =
         chaos(Command::new(common::binary()), "", &["run", "leader-paused", "handoff-storm", "--short"]);
     done.ok();
@@ -45,7 +45,7 @@ fn two_short_plans_pass() {
 #[test]
 #[ignore = "long: twenty drills, half of which need root"]
 fn every_built_in_plan_passes_or_is_a_known_failure() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let (_, drills) = chaos(Command::new(common::binary()), "", &["run", "all", "--short"]);
     assert_eq!(drills.len(), quorate_chaos::drill::plan::builtin().count());
     let privileged =

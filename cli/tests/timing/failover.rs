@@ -8,26 +8,26 @@ use std::time::Duration;
 
 use quorate_chaos::bench::{failover, FailoverSettings, Fault, Report, Target};
 use quorate_chaos::cluster::layout::NODES;
-use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::workload::Progress;
+use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_chaos::workload::LoadStats;
 
-use crate::common::{self, cluster, configured, quorate, runtime};
+use crate::common::{self, cluster, cluster_with_config, quorate, runtime};
 use crate::load::{audit, start_load, until};
 
 fn inject(cluster: &Cluster, fault: Fault) -> Report {
     let settings = FailoverSettings::new(fault, 3);
     let target = Target::Running(cluster.observers());
-    let told = |text: &str| println!("{text}");
-    let report = runtime().block_on(failover(target, &settings, &told)).unwrap_or_else(|e| panic!("{e}"));
+    let reported = |text: &str| println!("{text}");
+    let report = runtime().block_on(failover(target, &settings, &reported)).unwrap_or_else(|e| panic!("{e}"));
     println!("{}", report.summary());
-    assert!(report.audit.clean(), "{:?}\n{:?}", report.audit, report.findings);
+    assert!(report.audit.is_clean(), "{:?}\n{:?}", report.audit, report.findings);
     assert_eq!(report.audit.unconfirmed, 0, "{:?}", report.audit);
     report
 }
 
 #[test]
 fn a_killed_leader_process_costs_half_a_second_and_its_phases_add_up_to_the_gap() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let cluster = cluster();
     let report = inject(&cluster, Fault::Kill);
     let figures = report.failover.expect("figures");
@@ -54,7 +54,7 @@ fn a_killed_leader_process_costs_half_a_second_and_its_phases_add_up_to_the_gap(
 #[test]
 #[ignore = "long: repeated faults"]
 fn with_the_supervisor_killed_too_it_costs_two_seconds() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let cluster = cluster();
     let figures = inject(&cluster, Fault::KillWithSupervisor).failover.expect("figures");
     assert!(figures.gap_ms.p50 <= 2_000.0, "{figures:?}");
@@ -63,7 +63,7 @@ fn with_the_supervisor_killed_too_it_costs_two_seconds() {
 #[test]
 #[ignore = "long: repeated faults"]
 fn a_killed_observer_is_not_felt_whether_it_leads_or_follows() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let cluster = Cluster::start_with(common::binary(), "2s").unwrap_or_else(|e| panic!("{e}"));
     for fault in [Fault::Observer, Fault::ObserverLeader] {
         let figures = inject(&cluster, fault).failover.expect("figures");
@@ -74,28 +74,28 @@ fn a_killed_observer_is_not_felt_whether_it_leads_or_follows() {
 
 #[test]
 fn without_an_observer_majority_publishing_stops_with_the_leases_and_goes_on_when_one_comes_back() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let mut cluster = cluster();
     let runtime = runtime();
     let (load, from) = runtime.block_on(start_load(&cluster, "leases", 1, 200.0));
-    let seen = |progress: &Progress| progress.ledger.acknowledged();
+    let seen = |progress: &LoadStats| progress.ledger.acknowledged();
     runtime.block_on(until(&load, "a steady load", Duration::from_secs(30), |p| seen(p) > 200));
     runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let view = View::new(&client);
+        let view = ClusterView::new(&client);
         for id in [1, 2] {
             let pid = view.pid("observer", id).await.unwrap_or_else(|e| panic!("{e}"));
             pid.kill().expect("an observer");
         }
     });
-    let dead_at = load.run.now();
+    let dead_at = load.tracker.now();
     // The leases end: nothing is acknowledged any more. A pause of two seconds is no hiccup.
     let still = Duration::from_secs(2);
     runtime.block_on(until(&load, "the end of the leases", Duration::from_secs(30), |p| {
         let last = p.timeline.last_ack().unwrap_or_default();
-        load.run.now().saturating_sub(last) > still
+        load.tracker.now().saturating_sub(last) > still
     }));
-    let stopped_at = load.run.look().timeline.last_ack().unwrap_or_default();
+    let stopped_at = load.tracker.stats().timeline.last_ack().unwrap_or_default();
     let served = stopped_at.saturating_sub(dead_at);
     println!("served for {served:?} after two observers died");
     assert!(served <= Duration::from_secs(8), "leases of 8 s end: {served:?}");
@@ -106,11 +106,11 @@ fn without_an_observer_majority_publishing_stops_with_the_leases_and_goes_on_whe
     let typed = ["NO_LEADER", "FENCED", "NOT_LEADER", "DEADLINE", "UNREACHABLE"];
     assert!(typed.iter().any(|reason| refused.stderr.contains(reason)), "{}", refused.stderr);
 
-    cluster.start_alone("observer", 1).unwrap_or_else(|e| panic!("{e}"));
-    let back_at = load.run.now();
-    let before = seen(&load.run.look());
+    cluster.start_process("observer", 1).unwrap_or_else(|e| panic!("{e}"));
+    let back_at = load.tracker.now();
+    let before = seen(&load.tracker.stats());
     runtime.block_on(until(&load, "the same client going on", Duration::from_secs(30), |p| seen(p) > before));
-    let took = load.run.now().saturating_sub(back_at);
+    let took = load.tracker.now().saturating_sub(back_at);
     println!("went on {took:?} after one observer was started");
     assert!(took <= Duration::from_secs(3), "{took:?}");
     runtime.block_on(until(&load, "a steady load again", Duration::from_secs(30), |p| seen(p) > before + 200));
@@ -121,15 +121,15 @@ fn without_an_observer_majority_publishing_stops_with_the_leases_and_goes_on_whe
 #[test]
 #[ignore = "long: repeated faults"]
 fn with_read_index_leaders_go_on_without_observers_and_no_new_one_arises() {
-    let _machine = crate::exclusive();
-    let mut cluster = configured("observer_loss = \"read_index\"");
+    let _exclusive = crate::exclusive();
+    let mut cluster = cluster_with_config("observer_loss = \"read_index\"");
     let runtime = runtime();
     let (load, from) = runtime.block_on(start_load(&cluster, "unleased", 1, 200.0));
-    let seen = |progress: &Progress| progress.ledger.acknowledged();
+    let seen = |progress: &LoadStats| progress.ledger.acknowledged();
     runtime.block_on(until(&load, "a steady load", Duration::from_secs(60), |p| seen(p) > 200));
     let (first, observers) = runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let view = View::new(&client);
+        let view = ClusterView::new(&client);
         let leader = view.partition("unleased", 0).await.unwrap_or_else(|e| panic!("{e}")).leader_node;
         let mut observers = Vec::new();
         for id in 1..=NODES {
@@ -140,28 +140,28 @@ fn with_read_index_leaders_go_on_without_observers_and_no_new_one_arises() {
     for observer in observers {
         observer.kill().expect("an observer");
     }
-    let dead_at = load.run.now();
+    let dead_at = load.tracker.now();
     // Beyond the last moment of any lease (8 s), and then some.
     let beyond = dead_at + Duration::from_secs(12);
     runtime.block_on(until(&load, "acknowledgements without leases", Duration::from_secs(60), |p| {
         p.timeline.last_ack().is_some_and(|at| at > beyond)
     }));
-    assert!(load.run.look().failures.is_empty(), "{:?}", load.run.look().failures);
+    assert!(load.tracker.stats().failures.is_empty(), "{:?}", load.tracker.stats().failures);
 
     // A leader that dies now has no successor: nobody consents to one. Its process is back at once and must wait too.
     first.1.kill().expect("the leader");
-    let killed_at = load.run.now();
-    let last = load.run.look().timeline.last_ack().unwrap_or_default();
+    let killed_at = load.tracker.now();
+    let last = load.tracker.stats().timeline.last_ack().unwrap_or_default();
     runtime.block_on(until(&load, "three seconds", Duration::from_secs(60), |_| {
-        load.run.now() > killed_at + Duration::from_secs(3)
+        load.tracker.now() > killed_at + Duration::from_secs(3)
     }));
-    let after = load.run.look().timeline.last_ack().unwrap_or_default();
+    let after = load.tracker.stats().timeline.last_ack().unwrap_or_default();
     assert!(after < last + Duration::from_secs(1), "acknowledged {after:?} although {last:?} was its leader's end");
 
     for id in [1, 2] {
-        cluster.start_alone("observer", id).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
     }
-    let before = seen(&load.run.look());
+    let before = seen(&load.tracker.stats());
     runtime.block_on(until(&load, "going on under a new leader", Duration::from_secs(60), |p| seen(p) > before + 200));
     let progress = runtime.block_on(load.stop()).unwrap_or_else(|e| panic!("{e}"));
     runtime.block_on(audit(&cluster, "unleased", &from, progress));
@@ -170,7 +170,7 @@ fn with_read_index_leaders_go_on_without_observers_and_no_new_one_arises() {
 #[test]
 #[ignore = "long: repeated faults"]
 fn everything_killed_under_load_ten_times_comes_back_whole_and_no_slower() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let mut cluster = cluster();
     let runtime = runtime();
     let mut starts = Vec::new();
@@ -179,7 +179,7 @@ fn everything_killed_under_load_ten_times_comes_back_whole_and_no_slower() {
         runtime.block_on(until(&load, "a steady load", Duration::from_secs(60), |p| p.ledger.acknowledged() > 300));
         cluster.kill_all();
         let begun = std::time::Instant::now();
-        cluster.start_again().unwrap_or_else(|e| panic!("round {round}: {e}"));
+        cluster.restart().unwrap_or_else(|e| panic!("round {round}: {e}"));
         starts.push(begun.elapsed());
         let progress = runtime.block_on(load.stop()).unwrap_or_else(|e| panic!("{e}"));
         runtime.block_on(audit(&cluster, "kills", &from, progress));

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use quorate_chaos::audit::{ends, read_back};
+use quorate_chaos::audit::{end_offsets, read_back};
 use quorate_chaos::bench::{failover, FailoverSettings, Fault, Target};
 use quorate_chaos::cluster::fault::Injection;
 use quorate_chaos::cluster::process::ProcessId;
-use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::workload::{OpenLoop, Shape};
+use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_chaos::workload::{LoadSpec, OpenLoop};
 use quorate_client::PartitionNo;
 use quorate_proto::v1;
 use quorate_proto::v1::log_client::LogClient;
@@ -21,14 +21,14 @@ use crate::load::{audit, client, processes_of, start_load, wait_for_acks, MAX_GA
 
 #[test]
 fn handoffs_under_load_fail_no_request_and_send_none_again() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let cluster = cluster();
     let settings = FailoverSettings::new(Fault::Handoff, 5);
-    let told = |text: &str| println!("{text}");
-    let run = failover(Target::Running(cluster.observers()), &settings, &told);
+    let reported = |text: &str| println!("{text}");
+    let run = failover(Target::Running(cluster.observers()), &settings, &reported);
     let report = runtime().block_on(run).unwrap_or_else(|e| panic!("{e}"));
     println!("{}", report.summary());
-    assert!(report.audit.clean(), "{:?}\n{:?}", report.audit, report.findings);
+    assert!(report.audit.is_clean(), "{:?}\n{:?}", report.audit, report.findings);
     let figures = report.failover.expect("figures");
     // H1: what is sent after the release is told who leads now, and goes there.
     assert_eq!((figures.failed, figures.resent - figures.resent_after_release), (0, 0), "{figures:?}");
@@ -41,7 +41,7 @@ fn handoffs_under_load_fail_no_request_and_send_none_again() {
 #[test]
 #[ignore = "long: repeated faults"]
 fn a_handoff_whose_target_dies_or_stops() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     for (kill, delay_ms) in [(true, 5), (true, 12), (false, 5), (false, 12)] {
         // A new cluster each time: a node is no valid target for 30 s after a fault.
         let cluster = cluster();
@@ -49,7 +49,7 @@ fn a_handoff_whose_target_dies_or_stops() {
             let (load, from) = start_load(&cluster, "moved", 1, 500.0).await;
             wait_for_acks(&load).await;
             let client = client(&cluster).await;
-            let (admin, view) = (client.admin(), View::new(&client));
+            let (admin, view) = (client.admin(), ClusterView::new(&client));
             let target = view.leader("moved", 0).await.expect("a leader") % 3 + 1;
             let (name, host) = (format!("node-{target}"), processes_of(&view, [target]).await);
             let fault = if kill { Injection::Kill(host[1..].to_vec()) } else { Injection::Pause(host) };
@@ -77,19 +77,19 @@ fn leaders(cluster: &Cluster, node: &str) -> u64 {
 
 #[test]
 fn a_drained_node_and_one_that_is_told_to_end_hand_their_leaders_over_under_load() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let cluster = cluster();
     let runtime = runtime();
     let (load, from, view) = runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         client.admin().create_topic("drained", 6).await.unwrap_or_else(|e| panic!("{e}"));
-        let view = View::new(&client);
+        let view = ClusterView::new(&client);
         for partition in 0..6 {
-            view.healthy("drained", partition).await.unwrap_or_else(|e| panic!("{e}"));
+            view.wait_healthy("drained", partition).await.unwrap_or_else(|e| panic!("{e}"));
         }
-        let from = ends(&client, "drained").await.unwrap_or_else(|e| panic!("{e}"));
+        let from = end_offsets(&client, "drained").await.unwrap_or_else(|e| panic!("{e}"));
         let topic = "drained".to_owned();
-        let shape = Shape::one_producer(topic, 9, 200);
+        let shape = LoadSpec::one_producer(topic, 9, 200);
         let load = OpenLoop::start(&client, shape, 400.0, None).await.unwrap_or_else(|e| panic!("{e}"));
         (load, from, view)
     });
@@ -126,17 +126,17 @@ fn a_drained_node_and_one_that_is_told_to_end_hand_their_leaders_over_under_load
     });
     assert!(progress.failures.is_empty(), "no request fails: {:?}", progress.failures);
     let mut ledger = progress.ledger;
-    let to_end = runtime.block_on(async {
+    let reached_end = runtime.block_on(async {
         let reader = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         read_back(&reader, "drained", &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"))
     });
-    let (audit, complaints) = ledger.close(to_end);
+    let (audit, findings) = ledger.close(reached_end);
     println!("{audit:?}");
-    assert!(audit.clean() && to_end && audit.acknowledged > 0, "{audit:?}\n{complaints:?}");
+    assert!(audit.is_clean() && reached_end && audit.acknowledged > 0, "{audit:?}\n{findings:?}");
 }
 
 /// An open subscription to the end of a partition that this node leads.
-async fn subscribed(cluster: &Cluster, view: &View, node: u64) -> tonic::Streaming<v1::SubscribeResponse> {
+async fn subscribed(cluster: &Cluster, view: &ClusterView, node: u64) -> tonic::Streaming<v1::SubscribeResponse> {
     let mut led = None;
     for partition in 0..6 {
         let found = view.partition("drained", partition).await.unwrap_or_else(|e| panic!("{e}"));
@@ -153,7 +153,7 @@ async fn subscribed(cluster: &Cluster, view: &View, node: u64) -> tonic::Streami
     answers.unwrap_or_else(|e| panic!("{e}")).into_inner()
 }
 
-fn wait_for_another(runtime: &tokio::runtime::Runtime, view: &View, old: ProcessId) {
+fn wait_for_another(runtime: &tokio::runtime::Runtime, view: &ClusterView, old: ProcessId) {
     let started = std::time::Instant::now();
     loop {
         if runtime.block_on(view.pid("server", 2)).is_ok_and(|pid| pid != old) {
@@ -166,7 +166,7 @@ fn wait_for_another(runtime: &tokio::runtime::Runtime, view: &View, old: Process
 
 #[test]
 fn a_pinned_leader_is_shown_and_unpinned_and_goes_to_no_sick_node() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let cluster = cluster();
     let before = quorate(&cluster, &["partition", "describe", "orders/0", "--output", "json"]).ok().json();
     let to = if before["leader"] == "node-2" { "node-3" } else { "node-2" };
@@ -188,7 +188,7 @@ fn a_pinned_leader_is_shown_and_unpinned_and_goes_to_no_sick_node() {
         assert_ne!(refused.code(), 0, "{}", refused.text());
         refused.stderr
     };
-    common::take_away(&cluster, &[1]);
+    common::kill_nodes(&cluster, &[1]);
     common::until("node 1 is missed", || {
         let list = quorate(&cluster, &["node", "list", "--output", "json"]).json();
         list["nodes"].as_array()?.iter().any(|node| node["name"] == "node-1" && node["health"] != "up").then_some(())

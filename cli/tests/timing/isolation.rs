@@ -6,9 +6,9 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use quorate_chaos::cluster::fault::Injection;
 use quorate_chaos::cluster::layout::NODES;
-use quorate_chaos::cluster::{Cluster, View};
+use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::measure::metrics::sample;
-use quorate_chaos::workload::{closed_loop, OpenLoop, Shape};
+use quorate_chaos::workload::{closed_loop, LoadSpec, OpenLoop};
 use quorate_client::{Client, Offset, PartitionNo, StartAt};
 use quorate_proto::v1::log_client::LogClient;
 use quorate_proto::v1::{self, subscribe_request::Kind};
@@ -22,7 +22,7 @@ fn total(cluster: &Cluster, metric: &str) -> Option<f64> {
     (1..=NODES).filter_map(|id| sample(&scrape(cluster.ports().node_metrics(id)), metric)).reduce(|a, b| a + b)
 }
 
-async fn pause(view: &View, nodes: impl IntoIterator<Item = u64>, duration: Duration) {
+async fn pause(view: &ClusterView, nodes: impl IntoIterator<Item = u64>, duration: Duration) {
     let fault = Injection::Pause(processes_of(view, nodes).await);
     fault.inject(None).expect("our processes");
     sleep(duration).await;
@@ -52,21 +52,21 @@ async fn read(client: &Client, topic: &str, offsets: std::ops::Range<u64>, delay
 #[ignore = "long: saturates the machine"]
 fn producers_back_off_while_there_is_no_majority_and_resume_afterwards() {
     const PRODUCERS: u32 = 50;
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let cluster = cluster();
     runtime().block_on(async {
         let clients = join_all((0..PRODUCERS).map(|_| client(&cluster))).await;
         let from = prepare_topic(&clients[0], "outage").await;
-        let view = View::new(&clients[0]);
+        let view = ClusterView::new(&clients[0]);
         let leader = view.leader("outage", 0).await.expect("a leader");
-        let shape = Shape { producers: PRODUCERS, ..Shape::one_producer("outage", 1, 200) };
+        let shape = LoadSpec { producers: PRODUCERS, ..LoadSpec::one_producer("outage", 1, 200) };
         let outage = async {
             let published = async || view.partition("outage", 0).await.is_ok_and(|now| now.high_watermark > 0);
             wait_for("the first records", published).await;
             pause(&view, (1..=NODES).filter(|id| *id != leader), Duration::from_millis(2_500)).await;
         };
         let (load, ()) = tokio::join!(closed_loop(&clients, shape, 4, Duration::from_secs(6)), outage);
-        let stats = load.expect("the producers start").progress;
+        let stats = load.expect("the producers start").stats;
         // 200 records are in flight. If all producers retried every 100 ms, there would be at least 1 250 refusals.
         let refused = total(&cluster, "quorate_publish_refused_total").unwrap_or(0.0);
         assert!(refused <= 400.0, "{refused} refusals");
@@ -80,13 +80,13 @@ fn producers_back_off_while_there_is_no_majority_and_resume_afterwards() {
 fn a_flooded_partition_with_stuck_and_lagging_readers_leaves_others_served_in_bounded_memory() {
     /// The memory budget of 512 MiB, plus a fifth.
     const MAX_MEMORY_MIB: u64 = 614;
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let cluster = cluster();
     runtime().block_on(async {
         let (quiet, quiet_from) = start_load(&cluster, "quiet", 1, 200.0).await;
         let (flooder, reader) = (client(&cluster).await, client(&cluster).await);
         let from = prepare_topic(&flooder, "flooded").await;
-        let view = View::new(&reader);
+        let view = ClusterView::new(&reader);
         let leader = cluster.ports().node(view.leader("flooded", 0).await.expect("a leader"));
         let partition = Some(v1::Partition { topic: "flooded".to_owned(), partition: 0, group_id: 0 });
         let mut stuck = Vec::new();
@@ -97,7 +97,7 @@ fn a_flooded_partition_with_stuck_and_lagging_readers_leaves_others_served_in_bo
             let mut log = LogClient::new(endpoint.connect().await.expect("it listens"));
             stuck.push(log.subscribe(stream::iter(requests).chain(stream::pending())).await.expect("subscribed"));
         }
-        let shape = Shape { producers: 2, ..Shape::one_producer("flooded", 2, 1_024) };
+        let shape = LoadSpec { producers: 2, ..LoadSpec::one_producer("flooded", 2, 1_024) };
         let meanwhile = async {
             wait_for_acks(&quiet).await;
             let end = reader.list_offset("flooded", PartitionNo(0), StartAt::Latest).await.expect("a leader").0;
@@ -116,7 +116,7 @@ fn a_flooded_partition_with_stuck_and_lagging_readers_leaves_others_served_in_bo
             "the flood starved the quiet partition"
         );
         audit(&cluster, "quiet", &quiet_from, quiet).await;
-        audit(&cluster, "flooded", &from, flood.expect("the producers start").progress).await;
+        audit(&cluster, "flooded", &from, flood.expect("the producers start").stats).await;
     });
 }
 
@@ -125,14 +125,14 @@ fn a_flooded_partition_with_stuck_and_lagging_readers_leaves_others_served_in_bo
 #[ignore = "long: moves replicas"]
 fn a_partition_is_served_while_another_one_of_its_node_is_stuck() {
     const ADDED: [u64; 2] = [NODES + 1, NODES + 2];
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let (mut cluster, runtime) = (cluster(), runtime());
     let client = runtime.block_on(client(&cluster));
     // Create the topics first, so that their replicas are on the first three nodes.
     let [_, stuck_from] = ["quiet", "stuck"].map(|topic| runtime.block_on(prepare_topic(&client, topic)));
     ADDED.into_iter().try_for_each(|id| cluster.add_node(id)).expect("two more nodes");
     runtime.block_on(async {
-        let (admin, view) = (client.admin(), View::new(&client));
+        let (admin, view) = (client.admin(), ClusterView::new(&client));
         let leader = view.leader("stuck", 0).await.expect("a leader");
         for (old, new) in (1..=NODES).filter(|id| *id != leader).zip(ADDED) {
             let (from, to) = (format!("node-{old}"), format!("node-{new}"));
@@ -144,14 +144,14 @@ fn a_partition_is_served_while_another_one_of_its_node_is_stuck() {
         }
         for topic in ["quiet", "stuck"] {
             wait_for("the shared leader", async || {
-                view.healthy(topic, 0).await.is_ok_and(|partition| partition.leader_node == leader)
+                view.wait_healthy(topic, 0).await.is_ok_and(|partition| partition.leader_node == leader)
                     || admin.handoff(topic, PartitionNo(0), &format!("node-{leader}"), true).await.is_ok()
             })
             .await;
         }
         let (quiet, quiet_from) = start_load(&cluster, "quiet", 1, 100.0).await;
         let stuck =
-            OpenLoop::start(&client, Shape::one_producer("stuck", 2, 4_096), 200.0, None).await.expect("a producer");
+            OpenLoop::start(&client, LoadSpec::one_producer("stuck", 2, 4_096), 200.0, None).await.expect("a producer");
         wait_for_acks(&stuck).await;
         pause(&view, ADDED, Duration::from_secs(6)).await;
         wait_for_acks(&stuck).await;
@@ -170,12 +170,12 @@ fn readers_at_different_speeds_do_not_evict_each_others_blocks() {
     const READERS: u32 = 32;
     /// Records of 1 KiB for each reader: 64 MiB in all.
     const EACH: u64 = 2_048;
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let cluster = cluster();
     runtime().block_on(async {
         let client = client(&cluster).await;
         let from = prepare_topic(&client, "backlog").await;
-        let shape = Shape { idempotency_keys: false, ..Shape::one_producer("backlog", 1, 1_024) };
+        let shape = LoadSpec { idempotency_keys: false, ..LoadSpec::one_producer("backlog", 1, 1_024) };
         let fill = OpenLoop::start(&client, shape, 1e6, Some(EACH * u64::from(READERS))).await.expect("a producer");
         let stats = fill.wait().await.expect("the backlog is written");
         assert!(stats.failures.is_empty(), "{:?}", stats.failures);

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_chaos::audit::{ends, read_back, Positions};
+use quorate_chaos::audit::{end_offsets, read_back, PartitionOffsets};
 use quorate_chaos::cluster::process::ProcessId;
-use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::workload::{OpenLoop, Progress, Shape};
+use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_chaos::workload::{LoadSpec, LoadStats, OpenLoop};
 use quorate_client::{Client, Reason};
 
 /// Upper bound of the gap of a single failover. It is far below the next slower mechanism, the replicas' own election
@@ -19,44 +19,48 @@ pub async fn client(cluster: &Cluster) -> Client {
 }
 
 /// Creates a topic with one partition unless it exists, and waits until it is healthy. Returns the end of its log.
-pub async fn prepare_topic(client: &Client, topic: &str) -> Positions {
+pub async fn prepare_topic(client: &Client, topic: &str) -> PartitionOffsets {
     if let Err(refusal) = client.admin().create_topic(topic, 1).await {
         assert_eq!(refusal.reason, Reason::AlreadyExists, "{refusal}");
     }
-    View::new(client).healthy(topic, 0).await.expect("a healthy partition");
-    ends(client, topic).await.expect("a leader answers")
+    ClusterView::new(client).wait_healthy(topic, 0).await.expect("a healthy partition");
+    end_offsets(client, topic).await.expect("a leader answers")
 }
 
 /// Starts to publish `rate` records per second with a new client.
-pub async fn start_load(cluster: &Cluster, topic: &str, run: u64, rate: f64) -> (OpenLoop, Positions) {
+pub async fn start_load(cluster: &Cluster, topic: &str, run: u64, rate: f64) -> (OpenLoop, PartitionOffsets) {
     let client = client(cluster).await;
     let from = prepare_topic(&client, topic).await;
-    let load = OpenLoop::start(&client, Shape::one_producer(topic, run, 200), rate, None).await.expect("a producer");
+    let load = OpenLoop::start(&client, LoadSpec::one_producer(topic, run, 200), rate, None).await.expect("a producer");
     (load, from)
 }
 
 /// Reads the topic back, and fails unless the audit is clean.
-pub async fn audit(cluster: &Cluster, topic: &str, from: &Positions, stats: Progress) {
+pub async fn audit(cluster: &Cluster, topic: &str, from: &PartitionOffsets, stats: LoadStats) {
     let mut ledger = stats.ledger;
     let reached_end = read_back(&client(cluster).await, topic, from, &mut ledger).await.expect("readable");
     let (audit, findings) = ledger.close(reached_end);
     println!("{audit:?}");
-    assert!(audit.clean() && reached_end, "{audit:?}\n{findings:?}");
+    assert!(audit.is_clean() && reached_end, "{audit:?}\n{findings:?}");
     assert!(audit.acknowledged > 0);
 }
 
 /// Waits until `reached` holds for the load.
-pub async fn until(load: &OpenLoop, what: &str, limit: Duration, reached: impl Fn(&Progress) -> bool) {
+pub async fn until(load: &OpenLoop, what: &str, limit: Duration, reached: impl Fn(&LoadStats) -> bool) {
     let started = Instant::now();
-    while !reached(&load.run.look()) {
-        assert!(started.elapsed() < limit, "{what} was not reached within {limit:?}: {:?}", load.run.look().failures);
+    while !reached(&load.tracker.stats()) {
+        assert!(
+            started.elapsed() < limit,
+            "{what} was not reached within {limit:?}: {:?}",
+            load.tracker.stats().failures
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// Waits until the load has had 200 more acknowledgements.
 pub async fn wait_for_acks(load: &OpenLoop) {
-    let target = load.run.look().ledger.acknowledged() + 200;
+    let target = load.tracker.stats().ledger.acknowledged() + 200;
     until(load, "200 more acknowledgements", TIMEOUT, |stats| stats.ledger.acknowledged() >= target).await;
 }
 
@@ -70,7 +74,7 @@ pub async fn wait_for(what: &str, reached: impl AsyncFn() -> bool) {
 }
 
 /// The supervisor and then the node process of each of these data nodes.
-pub async fn processes_of(view: &View, nodes: impl IntoIterator<Item = u64>) -> Vec<ProcessId> {
+pub async fn processes_of(view: &ClusterView, nodes: impl IntoIterator<Item = u64>) -> Vec<ProcessId> {
     let mut processes = Vec::new();
     for id in nodes {
         processes.push(view.supervisor(id).await.expect("a supervisor"));

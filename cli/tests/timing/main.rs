@@ -19,7 +19,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Blocks until no other test of this binary is running. Hold the guard for the whole test.
 fn exclusive() -> MutexGuard<'static, ()> {
-    static MACHINE: Mutex<()> = Mutex::new(());
+    static LOCK: Mutex<()> = Mutex::new(());
     // A failed test must not fail the others.
-    MACHINE.lock().unwrap_or_else(PoisonError::into_inner)
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,7 +2,7 @@
 
 use quorate_chaos::cluster::fault::Injection;
 use quorate_chaos::cluster::network::{self, Cut};
-use quorate_chaos::cluster::{Cluster, View};
+use quorate_chaos::cluster::{Cluster, ClusterView};
 
 use crate::common::{binary, runtime, skipped};
 use crate::load::{audit, client, start_load, wait_for, wait_for_acks, MAX_GAP};
@@ -21,7 +21,7 @@ fn another_leader_takes_over_after(cut: Cut) {
             let (load, from) = start_load(&cluster, TOPIC, 1, 500.0).await;
             wait_for_acks(&load).await;
             let client = client(&cluster).await;
-            let before = View::new(&client).healthy(TOPIC, 0).await.expect("a healthy partition");
+            let before = ClusterView::new(&client).wait_healthy(TOPIC, 0).await.expect("a healthy partition");
             let fault = Injection::Cut(before.leader_node, cut);
             fault.inject(Some(&cluster)).expect("the cut");
             wait_for("the record of a failover", async || {
@@ -32,7 +32,7 @@ fn another_leader_takes_over_after(cut: Cut) {
             })
             .await;
             wait_for_acks(&load).await;
-            let gap = load.run.look().timeline.longest_gap().length();
+            let gap = load.tracker.stats().timeline.longest_gap().length();
             fault.undo(Some(&cluster)).expect("the link returns");
             assert!(gap < MAX_GAP, "{gap:?}");
             audit(&cluster, TOPIC, &from, load.stop().await.expect("the load stops")).await;
@@ -44,13 +44,13 @@ fn another_leader_takes_over_after(cut: Cut) {
 #[test]
 #[ignore = "long: needs root"]
 fn a_leader_whose_outgoing_packets_are_dropped_is_replaced() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     another_leader_takes_over_after(Cut::Outgoing);
 }
 
 #[test]
 #[ignore = "long: needs root"]
 fn a_leader_that_is_cut_off_from_the_observers_is_replaced() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     another_leader_takes_over_after(Cut::Observers);
 }

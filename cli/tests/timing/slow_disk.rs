@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_chaos::cluster::layout::{Files, NODES};
+use quorate_chaos::cluster::layout::{FileLayout, NODES};
 use quorate_chaos::cluster::volume::Volume;
-use quorate_chaos::cluster::{Cluster, View};
+use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_client::Client;
 
 use crate::common::{binary, can_mount, runtime};
@@ -29,10 +29,10 @@ fn freeze_repeatedly(volume: &Volume) -> Duration {
 
 /// The leader and the term of every partition, and the ID of every process.
 async fn leaders_and_processes(client: &Client) -> (Vec<(u64, u64)>, Vec<u32>) {
-    let view = View::new(client);
+    let view = ClusterView::new(client);
     let mut leaders = Vec::new();
     for (topic, number) in [(TOPIC, 0), ("orders", 0), ("orders", 1), ("orders", 2)] {
-        let partition = view.healthy(topic, number).await.expect("a healthy partition");
+        let partition = view.wait_healthy(topic, number).await.expect("a healthy partition");
         leaders.push((partition.leader_node, partition.term));
     }
     (leaders, view.nodes().await.expect("the observers answer").iter().map(|node| node.pid).collect())
@@ -41,15 +41,15 @@ async fn leaders_and_processes(client: &Client) -> (Vec<(u64, u64)>, Vec<u32>) {
 #[test]
 #[ignore = "long: needs root"]
 fn flushes_of_200_ms_cost_nobody_the_lead() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     if !can_mount() {
         return;
     }
-    let mount = |files: &Files| {
+    let mount = |files: &FileLayout| {
         let names = (1..=NODES).flat_map(|id| [format!("node-{id}"), format!("observer-{id}")]);
         names.map(|name| Volume::on_disk(&files.data(&name).join("wal"), 1_024).map(Arc::new)).collect()
     };
-    let cluster = Cluster::start_on(binary(), "never", mount).unwrap_or_else(|e| panic!("{e}"));
+    let cluster = Cluster::start_on_volumes(binary(), "never", mount).unwrap_or_else(|e| panic!("{e}"));
     runtime().block_on(async {
         let (load, from) = start_load(&cluster, TOPIC, 1, 100.0).await;
         let client = client(&cluster).await;

@@ -17,9 +17,9 @@ use trial::{Sample, Trial};
 
 use super::harness::{Harness, ProgressFn, Target};
 use super::report::{FailoverFigures, Report};
-use crate::audit::ends;
-use crate::measure::{ms, Repeats};
-use crate::workload::{OpenLoop, Run, Shape};
+use crate::audit::end_offsets;
+use crate::measure::{ms, Percentiles};
+use crate::workload::{LoadSpec, LoadTracker, OpenLoop};
 use crate::Error;
 
 /// Measures the gaps, then reads every record back. An attempt is discarded and repeated if a leader moved before it.
@@ -28,11 +28,11 @@ use crate::Error;
 /// The cluster cannot be started or reached, or it does not recover from a fault.
 pub async fn failover(target: Target, settings: &FailoverSettings, progress: ProgressFn<'_>) -> Result<Report, Error> {
     let bench = Harness::prepare(target, settings.partitions, progress).await?;
-    let from = ends(&bench.client, &bench.topic).await?;
-    let shape = Shape::one_producer(&bench.topic, bench.run_id, settings.size);
-    let load = OpenLoop::start(&bench.client, shape, settings.rate, None).await?;
-    let figures = run_trials(&bench, settings, &load.run, progress).await;
-    let elapsed = load.run.now();
+    let from = end_offsets(&bench.client, &bench.topic).await?;
+    let spec = LoadSpec::one_producer(&bench.topic, bench.run_id, settings.size);
+    let load = OpenLoop::start(&bench.client, spec, settings.rate, None).await?;
+    let figures = run_trials(&bench, settings, &load.tracker, progress).await;
+    let elapsed = load.tracker.now();
     // Stop the load even if a trial failed.
     let stats = load.stop().await;
     let (figures, stats) = (figures?, stats?);
@@ -44,7 +44,7 @@ pub async fn failover(target: Target, settings: &FailoverSettings, progress: Pro
     report.set("rate", settings.rate);
     report.set("size", settings.size);
     report.set_rates(stats.ledger.acknowledged(), settings.size, elapsed, None);
-    let (resent, resent_after_release) = (stats.resent, stats.resent_late);
+    let (resent, resent_after_release) = (stats.resent, stats.resent_after_release);
     progress("reading everything back");
     bench.audit(&from, stats, &mut report).await?;
     let failed = report.audit.refused + report.audit.unresolved;
@@ -55,7 +55,7 @@ pub async fn failover(target: Target, settings: &FailoverSettings, progress: Pro
 async fn run_trials(
     bench: &Harness,
     settings: &FailoverSettings,
-    load: &Run,
+    load: &LoadTracker,
     progress: ProgressFn<'_>,
 ) -> Result<FailoverFigures, Error> {
     let mut readiness = Readiness::new(bench, settings, load, progress);
@@ -89,9 +89,9 @@ fn summarise(samples: &[Sample]) -> FailoverFigures {
         phases.entry(phase.name.clone()).or_default().push(ms(Duration::from_micros(phase.duration_us)));
     }
     FailoverFigures {
-        gap_ms: Repeats::new(samples.iter().map(|sample| ms(sample.gap)).collect()),
-        longest_pause_ms: Repeats::new(samples.iter().map(|sample| ms(sample.longest_pause)).collect()),
-        phases_ms: phases.into_iter().map(|(name, all)| (name, Repeats::new(all).p50)).collect(),
+        gap_ms: Percentiles::new(samples.iter().map(|sample| ms(sample.gap)).collect()),
+        longest_pause_ms: Percentiles::new(samples.iter().map(|sample| ms(sample.longest_pause)).collect()),
+        phases_ms: phases.into_iter().map(|(name, all)| (name, Percentiles::new(all).p50)).collect(),
         phases_sum_ms: samples
             .iter()
             .map(|sample| sample.record.as_ref().map(crate::measure::slo::total).map(ms))

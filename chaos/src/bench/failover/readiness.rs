@@ -10,7 +10,7 @@ use quorate_proto::v1::{NodeDescription, PartitionDescription};
 use super::settings::{FailoverSettings, Fault};
 use crate::bench::harness::{Harness, ProgressFn};
 use crate::cluster::process::ProcessId;
-use crate::workload::Run;
+use crate::workload::LoadTracker;
 use crate::Error;
 
 /// Acknowledgements are steady if no partition pauses for `MAX_PAUSE` within this time.
@@ -43,7 +43,7 @@ impl Baseline {
 pub(super) struct Readiness<'a> {
     bench: &'a Harness,
     settings: &'a FailoverSettings,
-    load: &'a Run,
+    load: &'a LoadTracker,
     progress: ProgressFn<'a>,
     /// When each data node recovered from its last fault.
     recovered_at: BTreeMap<u64, Instant>,
@@ -55,7 +55,7 @@ impl<'a> Readiness<'a> {
     pub(super) fn new(
         bench: &'a Harness,
         settings: &'a FailoverSettings,
-        load: &'a Run,
+        load: &'a LoadTracker,
         progress: ProgressFn<'a>,
     ) -> Self {
         Self { bench, settings, load, progress, recovered_at: BTreeMap::new(), recovering: None }
@@ -89,12 +89,12 @@ impl<'a> Readiness<'a> {
             let observer_leaders =
                 nodes.iter().filter(|node| node.role == "observer" && node.state == "leader").count();
             // The observers may still list a process that was just killed.
-            let stale = fault.kills() && nodes.iter().any(|node| node.pid != 0 && !ProcessId(node.pid).alive());
+            let stale = fault.kills() && nodes.iter().any(|node| node.pid != 0 && !ProcessId(node.pid).is_alive());
             if observer_leaders == 1 && !stale && self.acks_are_steady().await {
                 return Ok(Baseline { partitions, nodes, handoff_target });
             }
             if started.elapsed() > TIMEOUT {
-                let failures = self.load.look().failures.join("\n");
+                let failures = self.load.stats().failures.join("\n");
                 return Err(Error::new(format!("the cluster is not stable after {TIMEOUT:?}: {nodes:?}\n{failures}")));
             }
             tokio::time::sleep(POLL).await;
@@ -104,16 +104,16 @@ impl<'a> Readiness<'a> {
     async fn wait_until_healthy(&self) -> Result<Vec<PartitionDescription>, Error> {
         let mut partitions = Vec::new();
         for number in 0..self.settings.partitions {
-            partitions.push(self.bench.view.healthy(&self.bench.topic, number).await?);
+            partitions.push(self.bench.view.wait_healthy(&self.bench.topic, number).await?);
         }
         Ok(partitions)
     }
 
     async fn acks_are_steady(&self) -> bool {
-        self.load.look().timeline.forget_gap();
+        self.load.stats().timeline.reset_gaps();
         tokio::time::sleep(STEADY_WINDOW).await;
         let now = self.load.now();
-        let stats = self.load.look();
+        let stats = self.load.stats();
         (0..self.settings.partitions).map(|number| stats.timeline.partition(number)).all(|gaps| {
             gaps.longest().length() < MAX_PAUSE
                 && gaps.last_ack().is_some_and(|last| now.saturating_sub(last) < MAX_PAUSE)
@@ -152,7 +152,7 @@ impl<'a> Readiness<'a> {
     async fn handoff_target(&self) -> Result<u64, Error> {
         let mut announced = false;
         loop {
-            let partition = self.bench.view.healthy(&self.bench.topic, 0).await?;
+            let partition = self.bench.view.wait_healthy(&self.bench.topic, 0).await?;
             let mut nodes: Vec<u64> = partition.replicas.iter().map(|replica| replica.node).collect();
             if nodes.len() < 2 {
                 return Err(Error::new("the partition has no follower to hand off to"));

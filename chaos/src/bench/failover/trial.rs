@@ -11,8 +11,8 @@ use super::settings::{FailoverSettings, Fault};
 use crate::bench::harness::{Harness, ProgressFn};
 use crate::cluster::fault::Injection;
 use crate::cluster::process::ProcessId;
-use crate::measure::{Gap, Gaps};
-use crate::workload::Run;
+use crate::measure::{Gap, GapTracker};
+use crate::workload::LoadTracker;
 use crate::Error;
 
 /// A trial ends once acknowledgements have arrived for this long after the fault and after the longest pause.
@@ -43,7 +43,7 @@ pub(super) struct Sample {
 pub(super) struct Trial<'a> {
     pub(super) bench: &'a Harness,
     pub(super) settings: &'a FailoverSettings,
-    pub(super) load: &'a Run,
+    pub(super) load: &'a LoadTracker,
     pub(super) baseline: &'a Baseline,
     pub(super) progress: ProgressFn<'a>,
 }
@@ -78,7 +78,7 @@ impl Trial<'_> {
         }
         let last_id = self.records().await?.iter().map(|record| record.id).max().unwrap_or_default();
         (self.progress)(&format!("{} (leader: node {})", fault.name(), self.baseline.leader()));
-        self.load.look().timeline.forget_gap();
+        self.load.stats().timeline.reset_gaps();
         let injected_at = self.load.now();
         injection.0.inject(None)?;
         let cancelled = match self.baseline.handoff_target {
@@ -119,7 +119,7 @@ impl Trial<'_> {
     fn observer(&self, state: &str) -> Result<ProcessId, Error> {
         let observers = self.baseline.nodes.iter().filter(|node| node.role == "observer" && node.state == state);
         let pid = observers.map(|node| ProcessId(node.pid)).find(|pid| pid.0 != 0);
-        pid.filter(|pid| pid.runs("observer"))
+        pid.filter(|pid| pid.runs_subcommand("observer"))
             .ok_or_else(|| Error::new(format!("no observer {state} runs on this host")))
     }
 
@@ -164,16 +164,16 @@ impl Trial<'_> {
         loop {
             self.sleep_or_time_out(injected_at, "no acknowledgement").await?;
             let now = self.load.now();
-            let stats = self.load.look();
+            let stats = self.load.stats();
             let partitions = || (0..self.settings.partitions).map(|number| (number, stats.timeline.partition(number)));
-            let settled = |gaps: Gaps| {
+            let settled = |gaps: GapTracker| {
                 let last = gaps.last_ack().unwrap_or_default();
                 let resumed = last > injected_at && now.saturating_sub(last) < RECENT_ACK;
-                let moved = !handoff || gaps.change() != Gap::default();
+                let moved = !handoff || gaps.leader_change() != Gap::default();
                 resumed && moved && now > injected_at.max(gaps.longest().to) + SETTLE_TIME
             };
             if partitions().all(|(_, gaps)| settled(gaps)) {
-                let gap = |gaps: Gaps| if handoff { gaps.change() } else { gaps.longest() }.length();
+                let gap = |gaps: GapTracker| if handoff { gaps.leader_change() } else { gaps.longest() }.length();
                 let (gap, partition) = partitions().map(|(number, gaps)| (gap(gaps), number)).max().unwrap_or_default();
                 let longest_pause = partitions().map(|(_, gaps)| gaps.longest().length()).max().unwrap_or_default();
                 return Ok((partition, gap, longest_pause));
@@ -183,7 +183,7 @@ impl Trial<'_> {
 
     async fn sleep_or_time_out(&self, injected_at: Duration, problem: &str) -> Result<(), Error> {
         if self.load.now() > injected_at + TIMEOUT {
-            let failures = self.load.look().failures.join("\n");
+            let failures = self.load.stats().failures.join("\n");
             return Err(Error::new(format!("{problem} within {TIMEOUT:?} of the fault\n{failures}")));
         }
         tokio::time::sleep(POLL).await;

@@ -25,12 +25,12 @@ use rustix::thread::{move_into_link_name_space, LinkNameSpaceType};
 use crate::cluster::layout::{host_number, NODES};
 use crate::Error;
 
-pub use crate::cluster::layout::{data_address, OBSERVERS};
+pub use crate::cluster::layout::{data_address, OBSERVER_ADDRESS};
 pub use relay::Impairment;
 use relay::Relay;
 
 /// The network namespace in which this process started. [`Networks`] must never change it.
-static ORIGINAL: OnceLock<PathBuf> = OnceLock::new();
+static ORIGINAL_NAMESPACE: OnceLock<PathBuf> = OnceLock::new();
 
 /// What is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub fn unavailable() -> Option<String> {
         return Some(format!("a host cannot be cut off here: the tool {tool} is missing; install {package}"));
     }
     // A container's root may not, and a kernel may lack a part: try it, in a namespace that ends with the attempt.
-    let tried = Command::new("unshare").args(["--net", "--", "sh", "-c", ATTEMPT]).stdin(Stdio::null()).output();
+    let tried = Command::new("unshare").args(["--net", "--", "sh", "-c", PROBE_SCRIPT]).stdin(Stdio::null()).output();
     let why = match tried {
         Ok(done) if done.status.success() => return None,
         Ok(done) => String::from_utf8_lossy(&done.stderr).lines().next().unwrap_or("no reason given").to_owned(),
@@ -72,7 +72,7 @@ pub fn unavailable() -> Option<String> {
 }
 
 /// Everything that [`Networks`] needs of the kernel.
-const ATTEMPT: &str =
+const PROBE_SCRIPT: &str =
     "ip link add qb type bridge && ip link add qv type veth peer name qw && ip link set qv master qb && \
     ip link set qv up && tc qdisc add dev qv root blackhole && ip tuntap add qt mode tap && unshare --net true";
 
@@ -85,7 +85,7 @@ pub fn enter() -> Result<(), Error> {
     if let Some(why) = unavailable() {
         return Err(Error::new(why));
     }
-    let _ = ORIGINAL.set(namespace()?);
+    let _ = ORIGINAL_NAMESPACE.set(namespace()?);
     let host = Host::new()?;
     let join = || {
         let file = std::fs::File::open(format!("/proc/{}/ns/net", host.holder.id()))?;
@@ -95,7 +95,7 @@ pub fn enter() -> Result<(), Error> {
 }
 
 fn entered() -> bool {
-    ORIGINAL.get().is_some_and(|original| namespace().is_ok_and(|here| here != *original))
+    ORIGINAL_NAMESPACE.get().is_some_and(|original| namespace().is_ok_and(|here| here != *original))
 }
 
 /// Identifies the calling thread's network namespace.
@@ -129,24 +129,24 @@ impl Networks {
             return Err(Error::new("network faults need a separate network namespace; call `network::enter` first"));
         }
         let mut hub = String::from("link set lo up\n");
-        for (lane, number) in LANES {
-            hub += &format!("link add {lane} address {} type bridge\n", mac(number, 1));
-            hub += &format!("addr add 10.77.{number}.1/24 dev {lane}\nlink set {lane} up\n");
+        for (subnet, number) in SUBNETS {
+            hub += &format!("link add {subnet} address {} type bridge\n", mac(number, 1));
+            hub += &format!("addr add 10.77.{number}.1/24 dev {subnet}\nlink set {subnet} up\n");
         }
         let mut networks = Self { hosts: Vec::new(), relays: Mutex::default() };
         for node in 1..=NODES {
             let host = Host::new()?;
-            for (lane, number) in LANES {
+            for (subnet, number) in SUBNETS {
                 let (mac, holder) = (mac(number, host_number(node)), host.holder.id());
-                hub += &format!("link add {lane}{node} type veth peer name {lane} address {mac} netns {holder}\n");
-                hub += &format!("link set {lane}{node} master {lane} up\n");
-                hub += &neighbour(lane, number, host_number(node));
+                hub += &format!("link add {subnet}{node} type veth peer name {subnet} address {mac} netns {holder}\n");
+                hub += &format!("link set {subnet}{node} master {subnet} up\n");
+                hub += &neighbour(subnet, number, host_number(node));
             }
             networks.hosts.push(host);
         }
         batch(Command::new("ip"), &hub)?;
         for node in 1..=NODES {
-            batch(networks.command(node, "ip")?, &inside(node))?;
+            batch(networks.command(node, "ip")?, &host_setup(node))?;
         }
         Ok(networks)
     }
@@ -165,7 +165,7 @@ impl Networks {
     pub fn command(&self, node: u64, program: impl AsRef<OsStr>) -> Result<Command, Error> {
         let host = usize::try_from(node).ok().and_then(|node| self.hosts.get(node.checked_sub(1)?));
         let host = host.ok_or_else(|| Error::new(format!("node {node} has no host of its own")))?;
-        Ok(on_host_of(host.holder.id(), program))
+        Ok(command_in_namespace(host.holder.id(), program))
     }
 
     /// From now on nothing passes in these directions.
@@ -173,10 +173,10 @@ impl Networks {
     /// # Errors
     /// A tool refuses.
     pub fn cut(&self, node: u64, cut: Cut) -> Result<(), Error> {
-        let lanes: &[&str] = if cut == Cut::Observers { &["obs"] } else { &["data", "obs"] };
+        let subnets: &[&str] = if cut == Cut::Observers { &["obs"] } else { &["data", "obs"] };
         let drop = |device: String| format!("qdisc add dev {device} root blackhole\n");
-        let incoming: String = lanes.iter().map(|lane| drop(format!("{lane}{node}"))).collect();
-        let outgoing: String = lanes.iter().map(|lane| drop((*lane).to_owned())).collect();
+        let incoming: String = subnets.iter().map(|subnet| drop(format!("{subnet}{node}"))).collect();
+        let outgoing: String = subnets.iter().map(|subnet| drop((*subnet).to_owned())).collect();
         let mut sides = Vec::new();
         if cut != Cut::Outgoing {
             sides.push((Batch::start(Command::new("tc"))?, incoming));
@@ -186,7 +186,7 @@ impl Networks {
         }
         // Both tools run already: what follows is one instant.
         for (side, lines) in &mut sides {
-            side.say(lines)?;
+            side.send(lines)?;
         }
         sides.into_iter().try_for_each(|(side, _)| side.finish())
     }
@@ -198,13 +198,13 @@ impl Networks {
     pub fn impair(&self, node: u64, impairment: Impairment) -> Result<(), Error> {
         let failed = |error: std::io::Error| Error::new(format!("cannot create a TAP device: {error}"));
         let (mut taps, mut prepare, mut switch) = (Vec::new(), String::new(), String::new());
-        for (lane, _) in LANES {
+        for (subnet, _) in SUBNETS {
             // host ═ port ─ bridge `<port>b` ─ TAP `<port>h` ─ relay ─ TAP `<port>n` ─ bridge `<lane>`
-            let port = format!("{lane}{node}");
+            let port = format!("{subnet}{node}");
             let [host, network] = ["h", "n"].map(|end| crate::cluster::ioctl::create_tap(&format!("{port}{end}")));
             taps.push([host.map_err(failed)?, network.map_err(failed)?]);
             prepare += &format!("link add {port}b up type bridge\nlink set {port}h master {port}b up\n");
-            prepare += &format!("link set {port}n master {lane} up\n");
+            prepare += &format!("link set {port}n master {subnet} up\n");
             switch += &format!("link set {port} master {port}b\n");
         }
         self.relays().insert(node, Relay::start(taps, impairment).map_err(failed)?);
@@ -218,11 +218,11 @@ impl Networks {
     pub fn affected_packets(&self, node: u64) -> Result<u64, Error> {
         let mut total = self.relays().get(&node).map_or(0, Relay::affected);
         for (inside, suffix) in [(true, String::new()), (false, node.to_string())] {
-            for (lane, _) in LANES {
+            for (subnet, _) in SUBNETS {
                 let mut tc = if inside { self.command(node, "tc")? } else { Command::new("tc") };
-                let shown = tc.args(["-s", "-json", "qdisc", "show", "dev", &format!("{lane}{suffix}")]).output();
-                let shown = shown.map_err(|error| Error::new(format!("tc qdisc show: {error}")))?;
-                let queues: Vec<serde_json::Value> = serde_json::from_slice(&shown.stdout).unwrap_or_default();
+                let text = tc.args(["-s", "-json", "qdisc", "show", "dev", &format!("{subnet}{suffix}")]).output();
+                let text = text.map_err(|error| Error::new(format!("tc qdisc show: {error}")))?;
+                let queues: Vec<serde_json::Value> = serde_json::from_slice(&text.stdout).unwrap_or_default();
                 let cuts = queues.iter().filter(|queue| queue["kind"] == "blackhole");
                 total += cuts.filter_map(|queue| queue["drops"].as_u64()).sum::<u64>();
             }
@@ -241,16 +241,16 @@ impl Networks {
     pub fn heal(&self, node: u64) -> Result<(), Error> {
         // The relay keeps forwarding until the ports are back on their bridges.
         if let Some(_relay) = self.relays().remove(&node) {
-            let restore =
-                LANES.map(|(lane, _)| format!("link set {lane}{node} master {lane}\nlink del {lane}{node}b\n"));
+            let restore = SUBNETS
+                .map(|(subnet, _)| format!("link set {subnet}{node} master {subnet}\nlink del {subnet}{node}b\n"));
             batch(Command::new("ip"), &restore.concat())?;
         }
         for (mut tc, suffix) in [(self.command(node, "tc")?, String::new()), (Command::new("tc"), node.to_string())] {
-            let shown = tc.args(["qdisc", "show"]).output().map_err(|e| Error::new(format!("tc qdisc show: {e}")))?;
-            let shown = String::from_utf8_lossy(&shown.stdout).into_owned();
+            let text = tc.args(["qdisc", "show"]).output().map_err(|e| Error::new(format!("tc qdisc show: {e}")))?;
+            let text = String::from_utf8_lossy(&text.stdout).into_owned();
             let cut =
-                |device: &str| shown.lines().any(|l| l.contains("blackhole") && l.contains(&format!(" dev {device} ")));
-            let devices = LANES.iter().map(|(lane, _)| format!("{lane}{suffix}")).filter(|device| cut(device));
+                |device: &str| text.lines().any(|l| l.contains("blackhole") && l.contains(&format!(" dev {device} ")));
+            let devices = SUBNETS.iter().map(|(subnet, _)| format!("{subnet}{suffix}")).filter(|device| cut(device));
             let lines: String = devices.map(|device| format!("qdisc del dev {device} root\n")).collect();
             let tc = if suffix.is_empty() { self.command(node, "tc")? } else { Command::new("tc") };
             batch(tc, &lines)?;
@@ -261,7 +261,7 @@ impl Networks {
 
 /// A program in the network namespace of process `holder`.
 #[must_use]
-pub fn on_host_of(holder: u32, program: impl AsRef<OsStr>) -> Command {
+pub fn command_in_namespace(holder: u32, program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("nsenter");
     command.arg(format!("--net={}", Path::new("/proc").join(holder.to_string()).join("ns/net").display()));
     command.arg("--").arg(program);
@@ -269,24 +269,24 @@ pub fn on_host_of(holder: u32, program: impl AsRef<OsStr>) -> Command {
 }
 
 /// Networks by name and third number of their addresses.
-const LANES: [(&str, u8); 2] = [("data", 0), ("obs", 1)];
+const SUBNETS: [(&str, u8); 2] = [("data", 0), ("obs", 1)];
 
-fn mac(lane: u8, host: u8) -> String {
-    format!("02:77:00:00:{lane:02x}:{host:02x}")
+fn mac(subnet: u8, host: u8) -> String {
+    format!("02:77:00:00:{subnet:02x}:{host:02x}")
 }
 
-fn neighbour(device: &str, lane: u8, host: u8) -> String {
-    format!("neigh add 10.77.{lane}.{host} lladdr {} dev {device} nud permanent\n", mac(lane, host))
+fn neighbour(device: &str, subnet: u8, host: u8) -> String {
+    format!("neigh add 10.77.{subnet}.{host} lladdr {} dev {device} nud permanent\n", mac(subnet, host))
 }
 
 /// What is set up on the host of a node itself.
-fn inside(node: u64) -> String {
+fn host_setup(node: u64) -> String {
     let mut lines = String::from("link set lo up\n");
-    for (lane, number) in LANES {
-        lines += &format!("addr add 10.77.{number}.{}/24 dev {lane}\nlink set {lane} up\n", host_number(node));
-        lines += &neighbour(lane, number, 1);
+    for (subnet, number) in SUBNETS {
+        lines += &format!("addr add 10.77.{number}.{}/24 dev {subnet}\nlink set {subnet} up\n", host_number(node));
+        lines += &neighbour(subnet, number, 1);
         for other in (1..=NODES).filter(|other| *other != node) {
-            lines += &neighbour(lane, number, host_number(other));
+            lines += &neighbour(subnet, number, host_number(other));
         }
     }
     lines
@@ -316,35 +316,35 @@ impl Drop for Host {
 
 /// `ip` or `tc` that takes its commands from standard input.
 struct Batch {
-    shown: String,
+    text: String,
     child: Child,
 }
 
 impl Batch {
     fn start(mut command: Command) -> Result<Self, Error> {
         command.args(["-batch", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let shown = format!("{command:?}");
-        let child = command.spawn().map_err(|e| Error::new(format!("{shown}: {e}")))?;
-        Ok(Self { shown, child })
+        let text = format!("{command:?}");
+        let child = command.spawn().map_err(|e| Error::new(format!("{text}: {e}")))?;
+        Ok(Self { text, child })
     }
 
-    fn say(&mut self, lines: &str) -> Result<(), Error> {
+    fn send(&mut self, lines: &str) -> Result<(), Error> {
         let input = self.child.stdin.take().ok_or_else(|| Error::new("said already"));
-        input?.write_all(lines.as_bytes()).map_err(|e| Error::new(format!("{}: {e}", self.shown)))
+        input?.write_all(lines.as_bytes()).map_err(|e| Error::new(format!("{}: {e}", self.text)))
     }
 
     fn finish(self) -> Result<(), Error> {
-        let output = self.child.wait_with_output().map_err(|e| Error::new(format!("{}: {e}", self.shown)))?;
+        let output = self.child.wait_with_output().map_err(|e| Error::new(format!("{}: {e}", self.text)))?;
         if output.status.success() {
             return Ok(());
         }
-        Err(Error::new(format!("{}: {}", self.shown, String::from_utf8_lossy(&output.stderr).trim())))
+        Err(Error::new(format!("{}: {}", self.text, String::from_utf8_lossy(&output.stderr).trim())))
     }
 }
 
 fn batch(command: Command, lines: &str) -> Result<(), Error> {
     let mut batch = Batch::start(command)?;
-    batch.say(lines)?;
+    batch.send(lines)?;
     batch.finish()
 }
 
@@ -360,7 +360,7 @@ mod tests {
 
     #[test]
     fn each_host_knows_all_others_but_itself() {
-        let lines = inside(2);
+        let lines = host_setup(2);
         let known: Vec<&str> = lines.lines().filter(|line| line.starts_with("neigh")).collect();
         assert_eq!(known.len(), 6, "{lines}");
         assert!(known.iter().all(|line| !line.contains(&mac(0, host_number(2)))));

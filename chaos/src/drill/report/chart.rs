@@ -74,9 +74,9 @@ fn axis_ms(ms: f64) -> String {
 pub(super) fn timeline(report: &Report) -> Markup {
     let seconds = report.timeline.len().max(1) as f64;
     let x = |second: f64| round(LEFT + (RIGHT - LEFT) * second.min(seconds) / seconds);
-    let most = report.timeline.iter().map(|second| second.acknowledged.max(second.failed)).max().unwrap_or(0);
+    let max_count = report.timeline.iter().map(|second| second.acknowledged.max(second.failed)).max().unwrap_or(0);
     let slowest = report.timeline.iter().map(|second| second.max_latency_ms).fold(0.0, f64::max);
-    let (acks, latency) = (Panel::new(44.0, 164.0, most as f64), Panel::new(204.0, 294.0, slowest));
+    let (acks, latency) = (Panel::new(44.0, 164.0, max_count as f64), Panel::new(204.0, 294.0, slowest));
     let labelled = report.faults.len() <= MAX_LABELLED_FAULTS;
     html! {
         svg viewBox=(format!("0 0 {WIDTH} 320")) role="img" aria-label="Acknowledgements and latency per second" {
@@ -89,14 +89,14 @@ pub(super) fn timeline(report: &Report) -> Markup {
             (acks.grid("Records acknowledged per second", |value| value.to_string()))
             (latency.grid("Worst latency of the records sent in each second", axis_ms))
             @for (number, second) in report.timeline.iter().enumerate() {
-                @let span = (x(number as f64), x(number as f64 + 1.0));
+                @let x_range = (x(number as f64), x(number as f64 + 1.0));
                 @let tooltip = format!(
                     "Second {number}: {} sent, {} acknowledged, {} failed, worst latency {}",
                     second.sent, second.acknowledged, second.failed, format_ms(second.max_latency_ms),
                 );
-                (acks.bar("bar", span, second.acknowledged as f64, &tooltip))
-                @if second.failed > 0 { (acks.bar("bar bad", span, second.failed as f64, &tooltip)) }
-                (latency.bar("bar muted", span, second.max_latency_ms, &tooltip))
+                (acks.bar("bar", x_range, second.acknowledged as f64, &tooltip))
+                @if second.failed > 0 { (acks.bar("bar bad", x_range, second.failed as f64, &tooltip)) }
+                (latency.bar("bar muted", x_range, second.max_latency_ms, &tooltip))
             }
             @for fault in &report.faults {
                 @let marks = [("fault", "end", Some(fault.injected_at_ms)), ("recovery", "start", fault.recovered_at_ms)];
@@ -139,10 +139,10 @@ pub(super) fn trend(points: &[TrendPoint]) -> Markup {
         svg viewBox=(format!("0 0 {WIDTH} 182")) role="img" aria-label="Longest gap of each run" {
             (panel.grid("Longest acknowledgement gap", axis_ms))
             @for (slot, point) in points.iter().enumerate() {
-                @let (span, middle) = ((x(slot as f64), x(slot as f64 + 1.0)), x(slot as f64 + 0.5));
+                @let (x_range, middle) = ((x(slot as f64), x(slot as f64 + 1.0)), x(slot as f64 + 0.5));
                 @if let Some(gap) = point.gap_ms {
                     @let tooltip = format!("{}: {}", point.label, format_ms(gap));
-                    (panel.bar(if point.passed { "bar" } else { "bar bad" }, span, gap, &tooltip))
+                    (panel.bar(if point.passed { "bar" } else { "bar bad" }, x_range, gap, &tooltip))
                 } @else {
                     text.fault x=(middle) y=(panel.bottom - 6.0) text-anchor="middle" { "✕" }
                 }

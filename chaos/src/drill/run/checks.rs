@@ -7,7 +7,7 @@ use quorate_proto::v1::PartitionDescription;
 use super::topology::{summarise, Topology};
 use super::{canary, cluster_lock, Runner};
 use crate::audit::Ledger;
-use crate::audit::{read_back, Positions};
+use crate::audit::{read_back, PartitionOffsets};
 use crate::drill::report::{Check, Failover, Phase};
 use crate::verify::compare_newest;
 use crate::Error;
@@ -21,7 +21,7 @@ pub(super) const MAX_FAILOVERS: u32 = 1_000;
 pub(super) async fn read_canary(
     reader: &Client,
     topic: &str,
-    from: &Positions,
+    from: &PartitionOffsets,
     ledger: &mut Ledger,
 ) -> Result<bool, Error> {
     let mut starts = from.clone();

@@ -29,14 +29,16 @@ const RECORD_POLL: Duration = Duration::from_millis(250);
 pub(super) struct WhySample {
     call: Range<Duration>,
     /// The partitions that it showed as not served, or as slow.
-    troubled: BTreeSet<u32>,
+    unhealthy: BTreeSet<u32>,
 }
 
 impl WhySample {
     /// `None` if the observer did not know the topic's partitions.
     pub(super) fn new(call: Range<Duration>, answer: &ExplainResponse) -> Option<Self> {
-        let troubled = answer.explanations.iter().filter(|said| !said.serving || said.state == "slow");
-        (answer.partitions > 0).then(|| Self { call, troubled: troubled.map(|said| said.partition).collect() })
+        let unhealthy =
+            answer.explanations.iter().filter(|explanation| !explanation.serving || explanation.state == "slow");
+        (answer.partitions > 0)
+            .then(|| Self { call, unhealthy: unhealthy.map(|explanation| explanation.partition).collect() })
     }
 }
 
@@ -55,7 +57,7 @@ pub(super) fn compare_why(log: &AckLog<'_>, samples: &[WhySample], majority_lost
                 samples.iter().filter(|s| s.call.start >= gap.start + WHY_DELAY && s.call.end + grace <= gap.end)
             {
                 during += 1;
-                if !sample.troubled.contains(&partition) {
+                if !sample.unhealthy.contains(&partition) {
                     let waited = format_ms(ms(sample.call.start - gap.start));
                     contradictions.push(format!("partition {partition} was called served after a wait of {waited}"));
                 }
@@ -118,8 +120,8 @@ mod tests {
 
     #[test]
     fn why_must_show_a_partition_that_has_stalled() {
-        let passes = |at: u64, troubled: &[u32]| {
-            let sample = WhySample { call: MS(at)..MS(at + 5), troubled: troubled.iter().copied().collect() };
+        let passes = |at: u64, unhealthy: &[u32]| {
+            let sample = WhySample { call: MS(at)..MS(at + 5), unhealthy: unhealthy.iter().copied().collect() };
             with_log(|log| compare_why(log, &[sample], false).passed)
         };
         assert_eq!([passes(1_500, &[]), passes(4_000, &[0]), passes(4_000, &[])], [true, true, false]);

@@ -91,7 +91,7 @@ impl<'a> Injector<'a> {
         injections.into_iter().try_for_each(|injection| self.apply(injection))?;
         if fault.kind == FaultKind::DiskWipe {
             // A killed process exits as soon as its last write to the disk returns.
-            while hosts.iter().any(|process| process.alive()) {
+            while hosts.iter().any(|process| process.is_alive()) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             victims.iter().try_for_each(|node| self.apply(Injection::WipeDisk(node.id)))?;
@@ -120,7 +120,7 @@ impl<'a> Injector<'a> {
             self.active.drain(..).rev().map(|active| active.undo(self.cluster.as_deref())).collect();
         results.push(self.journal.undo(self.config).await.map(drop));
         if let (true, Some(cluster)) = (std::mem::take(&mut self.powered_off), self.cluster.as_deref_mut()) {
-            results.push(cluster.start_again());
+            results.push(cluster.restart());
         }
         results.into_iter().collect()
     }
@@ -147,7 +147,7 @@ fn cut_of(direction: Option<Direction>) -> Cut {
 /// The processes of a node on this machine: a data node's supervisor, then the node itself.
 fn local_processes(node: &NodeDescription) -> Result<Vec<ProcessId>, Error> {
     let process = ProcessId(node.pid);
-    if !process.runs(&node.role) {
+    if !process.runs_subcommand(&node.role) {
         return Err(Error::new(format!("{} does not run on this machine", node.name)));
     }
     if is_observer(node) {
@@ -165,7 +165,8 @@ pub(super) fn check_local_victim(node: &NodeDescription, kind: FaultKind) -> Res
         return Err(Error::new(format!("{} is at {}, not on this machine's loopback", node.name, node.address)));
     }
     local_processes(node)?;
-    let restarts = |parent: ProcessId| parent.runs("dev") && !parent.arguments().iter().any(|a| a.ends_with("never"));
+    let restarts =
+        |parent: ProcessId| parent.runs_subcommand("dev") && !parent.arguments().iter().any(|a| a.ends_with("never"));
     if is_observer(node) && kind == FaultKind::Kill && !ProcessId(node.pid).stat().is_ok_and(|s| restarts(s.parent)) {
         return Err(Error::new(format!("nothing would restart {}", node.name)));
     }

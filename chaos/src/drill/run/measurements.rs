@@ -57,7 +57,7 @@ impl AckLog<'_> {
         let settled = episodes.iter().map(|Episode { active, .. }| {
             Some(self.latency(&(active.end - (active.end - active.start) / 3..active.end))?.p99)
         });
-        let whole = self.latency(&(Duration::ZERO..Duration::MAX));
+        let overall = self.latency(&(Duration::ZERO..Duration::MAX));
         // The last second is incomplete: its records may be acknowledged in the next one.
         let whole_seconds = timeline.iter().take(self.stopped.as_secs() as usize);
         Measurements {
@@ -68,8 +68,8 @@ impl AckLog<'_> {
             leader_move_ms: worst(moved.map(|time| time.map(ms))),
             leader_changes: partitions().map(terms).max().unwrap_or(0).saturating_sub(1),
             settled_p99_ms: worst(settled),
-            p50_ms: whole.map(|latency| latency.p50),
-            p99_ms: whole.map(|latency| latency.p99),
+            p50_ms: overall.map(|latency| latency.p50),
+            p99_ms: overall.map(|latency| latency.p99),
         }
     }
 

@@ -37,12 +37,12 @@ use topology::Topology;
 use super::config::Config;
 use super::plan::{ClusterKind, Plan, Requirement, WEEKLY};
 use super::report::{Check, Report, Skip, SkipCause};
-use crate::audit::ends;
-use crate::cluster::layout::{Files, NODES};
+use crate::audit::end_offsets;
+use crate::cluster::layout::{FileLayout, NODES};
 use crate::cluster::volume::Volume;
 use crate::cluster::{connect, network, Cluster};
 use crate::measure::ms;
-use crate::workload::{OpenLoop, Shape, KEYS};
+use crate::workload::{LoadSpec, OpenLoop, DEFAULT_KEYS};
 use crate::Error;
 
 /// Size of each file system of a private cluster with disk faults, in MiB. The images are sparse files.
@@ -68,28 +68,28 @@ pub struct Runner<'a> {
 
 /// Why a drill injected no fault.
 #[derive(Debug)]
-pub enum Refusal {
+pub enum NotStarted {
     /// The plan or the configuration does not fit the cluster. The error names the key.
     Invalid(Error),
     /// A guard stopped the drill.
     Skipped(Skip),
 }
 
-impl From<Skip> for Refusal {
+impl From<Skip> for NotStarted {
     fn from(skip: Skip) -> Self {
         Self::Skipped(skip)
     }
 }
 
-fn unhealthy(error: Error) -> Refusal {
+fn unhealthy(error: Error) -> NotStarted {
     SkipCause::Unhealthy.because(error).into()
 }
 
-fn unsupported(error: Error) -> Refusal {
+fn unsupported(error: Error) -> NotStarted {
     SkipCause::Unsupported.because(error).into()
 }
 
-fn busy(holder: &str) -> Refusal {
+fn busy(holder: &str) -> NotStarted {
     SkipCause::Busy.because(format!("another drill is running ({holder})")).into()
 }
 
@@ -105,8 +105,8 @@ impl Runner<'_> {
         let isolated = plan.requires(Requirement::Networks) && check_machine(plan).is_ok();
         let result = block_on(isolated, || self.guard_and_run(&mut report)).unwrap_or_else(|e| Err(unsupported(e)));
         match result {
-            Err(Refusal::Invalid(error)) => return Err(error),
-            Err(Refusal::Skipped(skip)) => report.skipped = Some(skip),
+            Err(NotStarted::Invalid(error)) => return Err(error),
+            Err(NotStarted::Skipped(skip)) => report.skipped = Some(skip),
             Ok(()) => {}
         }
         report.duration_ms = ms(started.elapsed());
@@ -129,7 +129,7 @@ impl Runner<'_> {
     ///
     /// # Errors
     /// The drill would not start now. Blackouts count only if `starts_now`.
-    pub fn dry_run(&self, plan: &Plan, seed: u64, starts_now: bool) -> Result<Vec<String>, Refusal> {
+    pub fn dry_run(&self, plan: &Plan, seed: u64, starts_now: bool) -> Result<Vec<String>, NotStarted> {
         let mut plan = plan.clone();
         if starts_now {
             guards::check_blackout(&self.config.schedule, &plan)?;
@@ -187,14 +187,14 @@ impl Runner<'_> {
         }
     }
 
-    fn check_private(&self, plan: &Plan, seed: u64) -> Result<Vec<String>, Refusal> {
+    fn check_private(&self, plan: &Plan, seed: u64) -> Result<Vec<String>, NotStarted> {
         let preview = guards::preview(plan, seed, &Topology::of_private_cluster(), self.config);
-        let steps = preview.map_err(Refusal::Invalid)?.steps;
+        let steps = preview.map_err(NotStarted::Invalid)?.steps;
         check_machine(plan)?;
         Ok(steps)
     }
 
-    async fn check_installed(&self, plan: &mut Plan, seed: u64) -> Result<Vec<String>, Refusal> {
+    async fn check_installed(&self, plan: &mut Plan, seed: u64) -> Result<Vec<String>, NotStarted> {
         let client = connect(self.observers).await.map_err(unhealthy)?;
         let mut topology = guards::wait_until_healthy(&client).await.map_err(unhealthy)?;
         if plan.name == WEEKLY {
@@ -204,14 +204,14 @@ impl Runner<'_> {
         if topology.data_nodes().count() as u64 == NODES {
             topology.add_partition_on_every_node();
         }
-        let preview = guards::preview(plan, seed, &topology, self.config).map_err(Refusal::Invalid)?;
+        let preview = guards::preview(plan, seed, &topology, self.config).map_err(NotStarted::Invalid)?;
         match preview.unreachable {
             Some(error) => Err(unsupported(Error::new(format!("{error}; set [commands] in chaos.toml")))),
             None => Ok(preview.steps),
         }
     }
 
-    async fn guard_and_run(&self, report: &mut Report) -> Result<(), Refusal> {
+    async fn guard_and_run(&self, report: &mut Report) -> Result<(), NotStarted> {
         let journal = self.open_journal().await.map_err(unhealthy)?;
         let mut journal = journal.ok_or_else(|| busy("it uses the same library"))?;
         guards::check_blackout(&self.config.schedule, &report.plan)?;
@@ -245,7 +245,7 @@ impl Runner<'_> {
             Cluster::start_with(self.binary, RESTART_OBSERVERS)?
         };
         if plan.requires(Requirement::Volumes) {
-            cluster.move_to_volumes(|files: &Files| {
+            cluster.move_to_volumes(|files: &FileLayout| {
                 let names = (1..=NODES).flat_map(|id| [format!("node-{id}"), format!("observer-{id}")]);
                 names.map(|name| Volume::on_disk(&files.data(&name), VOLUME_MIB).map(Arc::new)).collect()
             })?;
@@ -268,16 +268,17 @@ impl Runner<'_> {
         let partitions = plan.load.partitions.unwrap_or(u32::try_from(data_nodes).unwrap_or(u32::MAX));
         let topic = canary::prepare(self, client, partitions).await?;
         let baseline = guards::wait_until_healthy(client).await?;
-        let (from, known_failover) = (ends(client, &topic).await?, checks::newest_failover(client).await?);
+        let (from, known_failover) = (end_offsets(client, &topic).await?, checks::newest_failover(client).await?);
         // The run ID is not derived from the seed: a repeated seed must not repeat idempotency keys.
-        let shape = Shape::one_producer(&topic, rand::random(), plan.load.size);
-        let shape = Shape { keys: KEYS.next_multiple_of(partitions), ..shape };
-        let load = OpenLoop::start(client, shape, plan.load.rate.into(), None).await?;
-        load.run.look().acks = Some(Vec::new());
+        let spec = LoadSpec::one_producer(&topic, rand::random(), plan.load.size);
+        let spec = LoadSpec { keys: DEFAULT_KEYS.next_multiple_of(partitions), ..spec };
+        let load = OpenLoop::start(client, spec, plan.load.rate.into(), None).await?;
+        load.tracker.stats().acks = Some(Vec::new());
         (self.progress)(&format!("canary load: {} records/s to {topic}", plan.load.rate));
 
-        let (monitor, mut outcome) = (Monitor::start(client, &topic, &baseline, load.run.clone()), Outcome::default());
-        let run = load.run.clone();
+        let (monitor, mut outcome) =
+            (Monitor::start(client, &topic, &baseline, load.tracker.clone()), Outcome::default());
+        let run = load.tracker.clone();
         let scenario =
             Scenario { runner: self, plan: &plan, seed, client, topic: &topic, partitions, load: run, monitor, lock };
         report.aborted = scenario.run(&mut injector, &mut outcome).await.err().map(|error| error.to_string());
@@ -288,29 +289,29 @@ impl Runner<'_> {
             |error: Error| Check { name: "Faults undone".to_owned(), passed: false, detail: error.to_string() };
         report.checks.extend(outcome.undo_error.map(undone));
 
-        let stopped = load.run.now();
-        let progress = match load.stop().await {
-            Ok(progress) => progress,
+        let stopped = load.tracker.now();
+        let stats = match load.stop().await {
+            Ok(stats) => stats,
             Err(error) => {
                 report.aborted.get_or_insert(error.to_string());
                 return Ok(());
             }
         };
-        let log = AckLog { acks: progress.acks.as_deref().unwrap_or_default(), partitions, stopped };
-        report.timeline = log.timeline(progress.timeline.seconds());
+        let log = AckLog { acks: stats.acks.as_deref().unwrap_or_default(), partitions, stopped };
+        report.timeline = log.timeline(stats.timeline.seconds());
         report.measured = log.measure(&outcome.episodes, &report.timeline);
-        report.findings = progress.failures;
+        report.findings = stats.failures;
 
         (self.progress)("reading the canary back and comparing replicas");
-        let mut ledger = progress.ledger;
+        let mut ledger = stats.ledger;
         let read = async {
             self.check_interrupt()?;
             checks::read_canary(&connect(observers).await?, &topic, &from, &mut ledger).await
         };
         let read = read.await.inspect_err(|error| report.findings.push(format!("read-back: {error}")));
-        let (audit, complaints) = ledger.close(read.unwrap_or(false));
+        let (audit, findings) = ledger.close(read.unwrap_or(false));
         report.audit = audit;
-        report.findings.extend(complaints);
+        report.findings.extend(findings);
         if report.aborted.is_none() {
             report.checks.push(diagnostics::compare_why(&log, &why_samples, plan.allow_majority));
             report.checks.push(diagnostics::compare_slo(client, &topic, known_failover, &log).await);

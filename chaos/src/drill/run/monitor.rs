@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::diagnostics::WhySample;
 use super::topology::Topology;
-use crate::workload::Run;
+use crate::workload::LoadTracker;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ struct State {
 }
 
 impl Monitor {
-    pub(super) fn start(client: &Client, topic: &str, baseline: &Topology, load: Run) -> Self {
+    pub(super) fn start(client: &Client, topic: &str, baseline: &Topology, load: LoadTracker) -> Self {
         let mut state = State::default();
         state.observe_nodes(baseline.nodes.clone());
         baseline.partitions_of(topic).for_each(|partition| state.observe_partition(partition));

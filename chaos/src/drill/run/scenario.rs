@@ -23,8 +23,8 @@ use super::{guards, Runner};
 use crate::drill::plan::{Fault, FaultKind, Plan};
 use crate::drill::report::{format_ms, FaultRecord};
 use crate::measure::ms;
-use crate::verify::{verify, Progress};
-use crate::workload::Run;
+use crate::verify::{verify, ScanProgress};
+use crate::workload::LoadTracker;
 use crate::Error;
 
 /// Interval at which the abort conditions are checked.
@@ -42,7 +42,7 @@ pub(super) struct Scenario<'a> {
     pub(super) client: &'a Client,
     pub(super) topic: &'a str,
     pub(super) partitions: u32,
-    pub(super) load: Run,
+    pub(super) load: LoadTracker,
     pub(super) monitor: Monitor,
     pub(super) lock: Option<&'a ClusterLock>,
 }
@@ -171,8 +171,10 @@ impl Scenario<'_> {
     async fn find_damage(&self, victims: &[NodeDescription]) -> Result<Option<String>, Error> {
         let mut found = Vec::new();
         for partition in self.client.admin().describe_topic(self.topic).await?.partition {
-            let verdict = verify(self.client, &partition, 0, &Progress::default()).await?;
-            for difference in verdict.differences.iter().filter(|d| victims.iter().any(|v| d.nodes.contains(&v.name))) {
+            let comparison = verify(self.client, &partition, 0, &ScanProgress::default()).await?;
+            for difference in
+                comparison.differences.iter().filter(|d| victims.iter().any(|v| d.nodes.contains(&v.name)))
+            {
                 let (nodes, number) = (difference.nodes.join(", "), partition.partition);
                 found.push(format!(
                     "verify found damage on {nodes} in partition {number} at offset {}",
@@ -243,7 +245,7 @@ impl Scenario<'_> {
         if self.lock.is_some_and(ClusterLock::is_lost) {
             return Err(Error::new("another drill took over the cluster's lock"));
         }
-        let last_ack = |partition| self.load.look().timeline.partition(partition).last_ack().unwrap_or_default();
+        let last_ack = |partition| self.load.stats().timeline.partition(partition).last_ack().unwrap_or_default();
         let stalled = |partition: &u32| self.load.now().saturating_sub(last_ack(*partition)) > abort.gap;
         if let Some(partition) = (0..self.partitions).find(stalled) {
             let limit = format_ms(ms(abort.gap));

@@ -21,11 +21,11 @@ pub struct BenchArgs {
     #[arg(long, global = true, value_parser = ["dev", "production"])]
     pub wal_size: Option<String>,
     #[command(subcommand)]
-    pub verb: BenchVerb,
+    pub command: BenchCommand,
 }
 
 #[derive(Debug, Subcommand)]
-pub enum BenchVerb {
+pub enum BenchCommand {
     /// Measure throughput with a fixed number of records in flight
     #[command(after_help = "\
 Examples:

@@ -10,41 +10,45 @@ use quorate_chaos::bench::{
     catch_up, failover, publish, steady, CatchUpSettings, FailoverSettings, ProgressFn, PublishSettings, Report,
     SteadySettings, Target,
 };
-use quorate_chaos::cluster::{Launch, SMALL_LOG};
+use quorate_chaos::cluster::{LaunchOptions, DEV_WAL_SIZE};
 use quorate_client::{Client, RetentionChange};
 use quorate_host::space::allow_open_files;
 use quorate_proto::limits::KEYS_FEWEST;
 
-use self::args::{BenchArgs, BenchVerb};
-use crate::support::connect::{named_by_hand, observers};
-use crate::support::error::{Exit, Fail};
-use crate::support::options::Global;
+use self::args::{BenchArgs, BenchCommand};
+use crate::support::connect::{observers, observers_flag_given};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 use crate::support::signals::Signals;
 
-pub async fn run(args: BenchArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn run(args: BenchArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     // The processes of a private cluster inherit the limit.
     allow_open_files();
-    let BenchArgs { private, wal_size, verb } = args;
+    let BenchArgs { private, wal_size, command } = args;
     // clap's `requires` would need both flags on the same side of the subcommand.
     if wal_size.is_some() && !private {
-        return Err(Fail::usage("--wal-size applies only to a private cluster: add --private"));
+        return Err(CliError::usage("--wal-size applies only to a private cluster: add --private"));
     }
-    let wal_size = wal_size.as_deref().unwrap_or(SMALL_LOG);
-    if matches!(verb, BenchVerb::Failover { .. }) && !private && !global.observers.is_empty() && !named_by_hand() {
-        return Err(Fail::usage(
+    let wal_size = wal_size.as_deref().unwrap_or(DEV_WAL_SIZE);
+    if matches!(command, BenchCommand::Failover { .. })
+        && !private
+        && !global.observers.is_empty()
+        && !observers_flag_given()
+    {
+        return Err(CliError::usage(
             "this would inject faults into the cluster in QUORATE_OBSERVERS: add --private, or confirm it with --observers",
         ));
     }
     let target = target(private, wal_size, global, output).await?;
-    let bar = if output.watched() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
+    let bar = if output.is_interactive() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
     bar.enable_steady_tick(Duration::from_millis(200));
-    let progress = |text: &str| if bar.is_hidden() { output.remark(text) } else { bar.set_message(text.to_owned()) };
+    let progress = |text: &str| if bar.is_hidden() { output.note(text) } else { bar.set_message(text.to_owned()) };
     let mut signals = Signals::install()?;
     // Dropping the benchmark resumes paused processes, and stops and deletes a private cluster.
     let mut report = tokio::select! {
-        report = measure(verb, target.clone(), &progress) => report?,
-        () = signals.recv() => return Err(Fail::error("interrupted: nothing was measured")),
+        report = measure(command, target.clone(), &progress) => report?,
+        () = signals.recv() => return Err(CliError::error("interrupted: nothing was measured")),
     };
     bar.finish_and_clear();
     match target {
@@ -56,11 +60,11 @@ pub async fn run(args: BenchArgs, global: &Global, output: &Output) -> Result<Ex
     }
     print_report(&report, output);
     if report.audit.sent > 0 && report.audit.acknowledged == 0 {
-        return Err(Fail::error("no record was acknowledged: nothing was measured"));
+        return Err(CliError::error("no record was acknowledged: nothing was measured"));
     }
-    if !report.audit.clean() {
+    if !report.audit.is_clean() {
         // The topic stays for investigation.
-        return Ok(Exit::Verification.into());
+        return Ok(Exit::VerificationFailed.into());
     }
     if let Target::Running(observers) = target {
         delete_topic(observers, &report, output).await;
@@ -69,23 +73,27 @@ pub async fn run(args: BenchArgs, global: &Global, output: &Output) -> Result<Ex
 }
 
 /// Unless `private` is set, prefers the configured cluster, and then a running `quorate dev`.
-async fn target(private: bool, wal_size: &str, global: &Global, output: &Output) -> Result<Target, Fail> {
+async fn target(private: bool, wal_size: &str, global: &GlobalArgs, output: &Output) -> Result<Target, CliError> {
     if !private && !global.observers.is_empty() {
         return Ok(Target::Running(global.observers.clone()));
     }
     let local = observers(global);
     let probe = Client::builder().observers(local.clone()).connect_timeout(Duration::from_millis(500));
     if !private && probe.build().await.is_ok() {
-        output.remark(&format!("using the running cluster at {}", local.join(",")));
+        output.note(&format!("using the running cluster at {}", local.join(",")));
         return Ok(Target::Running(local));
     }
-    let binary = std::env::current_exe().map_err(|e| Fail::error(format!("cannot locate this binary: {e}")))?;
-    Ok(Target::Private(Launch { binary, wal_size: wal_size.to_owned() }))
+    let binary = std::env::current_exe().map_err(|e| CliError::error(format!("cannot locate this binary: {e}")))?;
+    Ok(Target::Private(LaunchOptions { binary, wal_size: wal_size.to_owned() }))
 }
 
-async fn measure(verb: BenchVerb, target: Target, progress: ProgressFn<'_>) -> Result<Report, quorate_chaos::Error> {
-    match verb {
-        BenchVerb::Publish { producers, in_flight, load } => {
+async fn measure(
+    command: BenchCommand,
+    target: Target,
+    progress: ProgressFn<'_>,
+) -> Result<Report, quorate_chaos::Error> {
+    match command {
+        BenchCommand::Publish { producers, in_flight, load } => {
             let settings = PublishSettings {
                 producers,
                 in_flight: in_flight as usize,
@@ -96,7 +104,7 @@ async fn measure(verb: BenchVerb, target: Target, progress: ProgressFn<'_>) -> R
             };
             publish(target, &settings, progress).await
         }
-        BenchVerb::Steady { rate, load } => {
+        BenchCommand::Steady { rate, load } => {
             let settings = SteadySettings {
                 rate,
                 size: load.size,
@@ -106,10 +114,10 @@ async fn measure(verb: BenchVerb, target: Target, progress: ProgressFn<'_>) -> R
             };
             steady(target, &settings, progress).await
         }
-        BenchVerb::Failover { fault, repeat, partitions, rate, size } => {
+        BenchCommand::Failover { fault, repeat, partitions, rate, size } => {
             failover(target, &FailoverSettings { fault: fault.into(), repeat, partitions, rate, size }, progress).await
         }
-        BenchVerb::CatchUp { backlog, rate, readers, size, seconds } => {
+        BenchCommand::CatchUp { backlog, rate, readers, size, seconds } => {
             let settings = CatchUpSettings { backlog: backlog as u64, rate, readers, size, baseline: seconds };
             catch_up(target, &settings, progress).await
         }
@@ -128,13 +136,13 @@ async fn delete_topic(observers: Vec<String>, report: &Report, output: &Output) 
         admin.delete_topic(topic, Some(&plan)).await.map_err(|e| e.to_string())
     };
     match delete.await {
-        Ok(_) => output.remark(&format!("deleted {topic}; its records are purged in 72 h")),
-        Err(error) => output.remark(&format!("cannot delete {topic}: {error}")),
+        Ok(_) => output.note(&format!("deleted {topic}; its records are purged in 72 h")),
+        Err(error) => output.note(&format!("cannot delete {topic}: {error}")),
     }
 }
 
 fn print_report(report: &Report, output: &Output) {
-    report.findings.iter().for_each(|finding| output.remark(finding));
+    report.findings.iter().for_each(|finding| output.note(finding));
     if output.json {
         return output.json(report);
     }

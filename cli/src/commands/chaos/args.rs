@@ -22,11 +22,11 @@ pub struct ChaosArgs {
     #[arg(long, global = true, value_name = "DIR")]
     pub library: Option<PathBuf>,
     #[command(subcommand)]
-    pub verb: ChaosVerb,
+    pub command: ChaosCommand,
 }
 
 #[derive(Debug, Subcommand)]
-pub enum ChaosVerb {
+pub enum ChaosCommand {
     /// Kill a random replica of a running cluster and audit the result
     Weekly {
         /// Start now, not at a random moment in the configured window

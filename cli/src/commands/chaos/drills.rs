@@ -12,15 +12,15 @@ use quorate_chaos::drill::library::Library;
 use quorate_chaos::drill::notify::{post_webhook, write_metrics};
 use quorate_chaos::drill::plan::{builtin, ClusterKind, Plan, Requirement};
 use quorate_chaos::drill::report::{Report, Skip, SkipCause, Verdict};
-use quorate_chaos::drill::run::{reserved_time, Refusal, Runner};
+use quorate_chaos::drill::run::{reserved_time, NotStarted, Runner};
 use serde_json::json;
 
 use super::args::RunOptions;
 use super::{invalid, reports};
-use crate::support::connect::{named_by_hand, observers};
-use crate::support::error::{complain, Exit, Fail};
-use crate::support::options::Global;
-use crate::support::output::{fitted, Output};
+use crate::support::connect::{observers, observers_flag_given};
+use crate::support::error::{print_stderr, CliError, Exit};
+use crate::support::options::GlobalArgs;
+use crate::support::output::{wrap_line, Output};
 use crate::support::signals::Signals;
 
 /// Everything that running drills needs.
@@ -36,8 +36,13 @@ pub struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub fn new(config: &'a Config, library: &'a Library, global: &Global, output: &'a Output) -> Result<Self, Fail> {
-        let failed = |error: std::io::Error| Fail::error(format!("cannot start: {error}"));
+    pub fn new(
+        config: &'a Config,
+        library: &'a Library,
+        global: &GlobalArgs,
+        output: &'a Output,
+    ) -> Result<Self, CliError> {
+        let failed = |error: std::io::Error| CliError::error(format!("cannot start: {error}"));
         let signals =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(failed)?;
         let (mut listener, interrupt) = (signals.block_on(async { Signals::install() })?, Arc::<AtomicBool>::default());
@@ -45,16 +50,16 @@ impl<'a> Session<'a> {
         signals.spawn(async move {
             listener.recv().await;
             flag.store(true, Ordering::Relaxed);
-            for_task.remark("interrupted: undoing any active fault");
+            for_task.note("interrupted: undoing any active fault");
         });
         // The file's observers belong with its commands, so they take precedence over the environment.
-        let from_file = !config.observers.is_empty() && !named_by_hand();
+        let from_file = !config.observers.is_empty() && !observers_flag_given();
         let observers = if from_file { config.observers.clone() } else { observers(global) };
         let binary = std::env::current_exe().map_err(failed)?;
         Ok(Self { config, library, output, observers, binary, interrupt, _signals: signals })
     }
 
-    pub fn weekly(&self, now: bool, private: bool, options: &RunOptions) -> Result<ExitCode, Fail> {
+    pub fn weekly(&self, now: bool, private: bool, options: &RunOptions) -> Result<ExitCode, CliError> {
         let seed = options.seed.unwrap_or_else(fresh_seed);
         let cluster = if private { ClusterKind::Private } else { ClusterKind::Installed };
         let plan = self.config.weekly_plan(seed, cluster).map_err(invalid)?;
@@ -73,12 +78,12 @@ impl<'a> Session<'a> {
         if let (Some(start), Some(at)) = (start, wait) {
             // The window may be hours away, and a fault must not stay active until then. The drill tries again.
             if let Err(error) = self.with_runner(|runner| runner.undo_leftovers()) {
-                complain(&fitted(&format!("warning: {error}")));
+                print_stderr(&wrap_line(&format!("warning: {error}")));
             }
-            self.output.remark(&format!("waiting until {at}"));
+            self.output.note(&format!("waiting until {at}"));
             while Timestamp::now() < start {
                 if self.interrupt.load(Ordering::Relaxed) {
-                    return Err(Fail::error("interrupted while waiting for the window; no fault was injected"));
+                    return Err(CliError::error("interrupted while waiting for the window; no fault was injected"));
                 }
                 std::thread::sleep(Duration::from_millis(100));
             }
@@ -86,7 +91,7 @@ impl<'a> Session<'a> {
         self.execute(&[(plan, seed)], start.is_none().then_some(&blacked_out))
     }
 
-    pub fn run(&self, names: &[String], short: bool, options: &RunOptions) -> Result<ExitCode, Fail> {
+    pub fn run(&self, names: &[String], short: bool, options: &RunOptions) -> Result<ExitCode, CliError> {
         let mut drills = Vec::new();
         for name in names {
             for plan in resolve(name)? {
@@ -110,18 +115,18 @@ impl<'a> Session<'a> {
             library: self.library.dir(),
             binary: &self.binary,
             interrupt: &self.interrupt,
-            progress: &|line| output.remark(&fitted(&format!("  {line}"))),
+            progress: &|line| output.note(&wrap_line(&format!("  {line}"))),
         })
     }
 
-    fn dry_run(&self, drills: &[(Plan, u64)], wait: Option<String>, skip: Option<Skip>) -> Result<ExitCode, Fail> {
+    fn dry_run(&self, drills: &[(Plan, u64)], wait: Option<String>, skip: Option<Skip>) -> Result<ExitCode, CliError> {
         let (mut exit, mut documents) = (Exit::Ok, Vec::new());
         for (plan, seed) in drills {
             let check = || self.with_runner(|runner| runner.dry_run(plan, *seed, wait.is_none()));
             let (steps, skipped) = match skip.clone().map_or_else(check, |skip| Err(skip.into())) {
                 Ok(steps) => (wait.iter().cloned().chain(steps).collect(), None),
-                Err(Refusal::Skipped(skip)) => (Vec::new(), Some(skip)),
-                Err(Refusal::Invalid(error)) => return Err(invalid(error)),
+                Err(NotStarted::Skipped(skip)) => (Vec::new(), Some(skip)),
+                Err(NotStarted::Invalid(error)) => return Err(invalid(error)),
             };
             exit = worse(exit, skipped.as_ref().map_or(Exit::Ok, exit_of_skip));
             if !self.output.json {
@@ -145,22 +150,23 @@ impl<'a> Session<'a> {
     }
 
     /// Runs the drills in order. With `skip`, it records them as skipped instead.
-    fn execute(&self, drills: &[(Plan, u64)], skip: Option<&Skip>) -> Result<ExitCode, Fail> {
+    fn execute(&self, drills: &[(Plan, u64)], skip: Option<&Skip>) -> Result<ExitCode, CliError> {
         let (mut exit, mut finished) = (Exit::Ok, Vec::new());
         for (plan, seed) in drills {
             if self.interrupt.load(Ordering::Relaxed) {
-                exit = worse(exit, Exit::Undecided);
+                exit = worse(exit, Exit::OutcomeUnknown);
                 break;
             }
-            self.output.remark(&format!("{}: seed {seed}, on {}", plan.name, self.place(plan)));
+            self.output.note(&format!("{}: seed {seed}, on {}", plan.name, self.place(plan)));
             let mut report = match skip {
                 Some(skip) => Report::skipped(plan, *seed, &self.config.schedule.zone(), skip.clone()),
                 None => self.with_runner(|runner| runner.run(plan, *seed)).map_err(invalid)?,
             };
             let verdict = report.judgement.verdict;
             let stored = self.library.add(&mut report);
-            stored
-                .map_err(|error| Fail::from(error).with(&format!("The report was not stored. Verdict: {verdict}.")))?;
+            stored.map_err(|error| {
+                CliError::from(error).with_hint(&format!("The report was not stored. Verdict: {verdict}."))
+            })?;
             exit = worse(worse(exit, exit_of(&report)), self.notify(&report));
             if !self.output.json {
                 reports::summary(&report, self.library, self.output);
@@ -189,7 +195,7 @@ impl<'a> Session<'a> {
             Err(error) => vec![Err(error)],
         };
         results.into_iter().filter_map(Result::err).fold(Exit::Ok, |_, error| {
-            complain(&format!("error: {error}"));
+            print_stderr(&format!("error: {error}"));
             Exit::Error
         })
     }
@@ -200,7 +206,7 @@ fn fresh_seed() -> u64 {
     rand::random::<u32>().into()
 }
 
-fn resolve(name: &str) -> Result<Vec<Plan>, Fail> {
+fn resolve(name: &str) -> Result<Vec<Plan>, CliError> {
     let plans: Vec<Plan> = builtin().map(|(plan, _)| plan).filter(|plan| name == "all" || plan.name == name).collect();
     if !plans.is_empty() {
         return Ok(plans);
@@ -211,17 +217,17 @@ fn resolve(name: &str) -> Result<Vec<Plan>, Fail> {
     Ok(vec![Plan::read(Path::new(name)).map_err(invalid)?])
 }
 
-fn unknown_plan(name: &str) -> Fail {
-    Fail::usage(format!("there is no plan `{name}`; `quorate chaos plans` lists the built-in ones"))
+fn unknown_plan(name: &str) -> CliError {
+    CliError::usage(format!("there is no plan `{name}`; `quorate chaos plans` lists the built-in ones"))
 }
 
 fn exit_of(report: &Report) -> Exit {
     match report.judgement.verdict {
         Verdict::Pass => Exit::Ok,
-        Verdict::Fail if report.broken_guarantees().is_empty() => Exit::Objective,
-        Verdict::Fail => Exit::Verification,
+        Verdict::Fail if report.broken_guarantees().is_empty() => Exit::ObjectiveMissed,
+        Verdict::Fail => Exit::VerificationFailed,
         Verdict::NotExercised | Verdict::Aborted | Verdict::Skipped => {
-            report.skipped.as_ref().map_or(Exit::Undecided, exit_of_skip)
+            report.skipped.as_ref().map_or(Exit::OutcomeUnknown, exit_of_skip)
         }
     }
 }
@@ -230,7 +236,7 @@ fn exit_of_skip(skip: &Skip) -> Exit {
     if skip.cause == SkipCause::Unhealthy {
         Exit::Unhealthy
     } else {
-        Exit::Undecided
+        Exit::OutcomeUnknown
     }
 }
 
@@ -239,7 +245,7 @@ fn worse(a: Exit, b: Exit) -> Exit {
     std::cmp::max_by_key(a, b, |exit| *exit as u8)
 }
 
-pub fn list_plans(name: Option<&str>, output: &Output) -> Result<ExitCode, Fail> {
+pub fn list_plans(name: Option<&str>, output: &Output) -> Result<ExitCode, CliError> {
     let needs_root = |plan: &Plan| plan.requires(Requirement::Networks) || plan.requires(Requirement::Volumes);
     let plans: Vec<(Plan, &str)> = builtin().filter(|(plan, _)| name.is_none_or(|name| plan.name == name)).collect();
     if plans.is_empty() {

@@ -10,36 +10,36 @@ use std::process::ExitCode;
 use quorate_chaos::drill::config::Config;
 use quorate_chaos::drill::library::Library;
 
-use crate::support::error::Fail;
-use crate::support::options::Global;
+use crate::support::error::CliError;
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 
-use args::{ChaosArgs, ChaosVerb};
+use args::{ChaosArgs, ChaosCommand};
 use drills::Session;
 
 const DEFAULT_CONFIG: &str = "chaos.toml";
 const DEFAULT_LIBRARY: &str = "drills";
 
-pub fn run(args: ChaosArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub fn run(args: ChaosArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let file = args.config.or_else(|| Path::new(DEFAULT_CONFIG).exists().then(|| DEFAULT_CONFIG.into()));
     let config = file.as_deref().map(Config::read).transpose().map_err(invalid)?.unwrap_or_default();
     let dir = args.library.or_else(|| config.library.clone()).unwrap_or_else(|| PathBuf::from(DEFAULT_LIBRARY));
     let library = Library::new(dir, config.signing_key.clone(), config.schedule.zone());
     let session = || Session::new(&config, &library, global, output);
-    match args.verb {
-        ChaosVerb::Weekly { now, private, options } => session()?.weekly(now, private, &options),
-        ChaosVerb::Run { plans, short, options } => session()?.run(&plans, short, &options),
-        ChaosVerb::Plans { name } => drills::list_plans(name.as_deref(), output),
-        ChaosVerb::List => reports::list(&library, output),
-        ChaosVerb::Show { report } => reports::show(&library, report, output),
-        ChaosVerb::Note { report, handling, actions, author } => {
+    match args.command {
+        ChaosCommand::Weekly { now, private, options } => session()?.weekly(now, private, &options),
+        ChaosCommand::Run { plans, short, options } => session()?.run(&plans, short, &options),
+        ChaosCommand::Plans { name } => drills::list_plans(name.as_deref(), output),
+        ChaosCommand::List => reports::list(&library, output),
+        ChaosCommand::Show { report } => reports::show(&library, report, output),
+        ChaosCommand::Note { report, handling, actions, author } => {
             reports::note(&library, report, handling, actions, author, output)
         }
-        ChaosVerb::Verify { public_key, head } => reports::verify(&library, public_key, head, output),
+        ChaosCommand::Verify { public_key, head } => reports::verify(&library, public_key, head, output),
     }
 }
 
 /// An invalid plan or configuration exits like a usage error.
-fn invalid(error: quorate_chaos::Error) -> Fail {
-    Fail::usage(error.to_string())
+fn invalid(error: quorate_chaos::Error) -> CliError {
+    CliError::usage(error.to_string())
 }

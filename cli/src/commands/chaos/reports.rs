@@ -7,10 +7,10 @@ use quorate_chaos::drill::library::{Contents, Library, Note};
 use quorate_chaos::drill::report::{format_ms, format_optional_ms, Report, Verdict};
 use serde_json::{json, Value};
 
-use crate::support::error::{complain, Exit, Fail};
-use crate::support::output::{fitted, Output};
+use crate::support::error::{print_stderr, CliError, Exit};
+use crate::support::output::{wrap_line, Output};
 
-pub fn list(library: &Library, output: &Output) -> Result<ExitCode, Fail> {
+pub fn list(library: &Library, output: &Output) -> Result<ExitCode, CliError> {
     let contents = read(library)?;
     if output.json {
         output.json(&json!({
@@ -23,19 +23,19 @@ pub fn list(library: &Library, output: &Output) -> Result<ExitCode, Fail> {
         table(&contents.reports, library, output);
         let missed: Vec<String> = contents.missed_weeks.iter().map(ToString::to_string).collect();
         let missed = if missed.is_empty() { "none".to_owned() } else { missed.join(", ") };
-        output.line(&fitted(&format!("missed weeks: {missed}")));
+        output.line(&wrap_line(&format!("missed weeks: {missed}")));
     }
     Ok(warn_of(&contents.problems))
 }
 
-pub fn show(library: &Library, number: Option<u64>, output: &Output) -> Result<ExitCode, Fail> {
+pub fn show(library: &Library, number: Option<u64>, output: &Output) -> Result<ExitCode, CliError> {
     let contents = read(library)?;
     let Some(report) = contents.reports.iter().rfind(|report| number.is_none_or(|number| report.number == number))
     else {
         if !contents.problems.is_empty() {
             return Ok(warn_of(&contents.problems));
         }
-        return Err(Fail::error("there is no such report; `quorate chaos list` shows the numbers"));
+        return Err(CliError::error("there is no such report; `quorate chaos list` shows the numbers"));
     };
     let notes: Vec<&Note> = contents.notes_of(report.number).collect();
     if output.json {
@@ -72,7 +72,7 @@ pub fn note(
     actions: Vec<String>,
     author: Option<String>,
     output: &Output,
-) -> Result<ExitCode, Fail> {
+) -> Result<ExitCode, CliError> {
     read(library)?;
     let author = author.or_else(|| std::env::var("USER").ok()).unwrap_or_else(|| "unknown".to_owned());
     let note = Note { report, at: Timestamp::now(), author, handling, actions };
@@ -90,7 +90,7 @@ pub fn verify(
     public_key: Option<String>,
     head: Option<String>,
     output: &Output,
-) -> Result<ExitCode, Fail> {
+) -> Result<ExitCode, CliError> {
     let mut contents = library.read()?;
     if contents.hashes.is_empty() && contents.problems.is_empty() {
         contents.problems.push(format!("{} holds no reports", library.dir().display()));
@@ -117,24 +117,24 @@ pub fn verify(
         output.line(&format!("public key  {}", contents.public_key));
         output.line(&format!("head        {}", hashes.last().map_or("", String::as_str)));
         if public_key.is_none() {
-            output.remark("The key was taken from the library. Pass --public-key to require a known key.");
+            output.note("The key was taken from the library. Pass --public-key to require a known key.");
         }
     }
     Ok(warn_of(problems))
 }
 
-fn read(library: &Library) -> Result<Contents, Fail> {
+fn read(library: &Library) -> Result<Contents, CliError> {
     if !library.dir().is_dir() {
         let dir = library.dir().display();
-        return Err(Fail::error(format!("there is no library in {dir}; run a drill first, or pass --library")));
+        return Err(CliError::error(format!("there is no library in {dir}; run a drill first, or pass --library")));
     }
     Ok(library.read()?)
 }
 
 /// Prints what is wrong with the library, and returns the exit code that goes with it.
 fn warn_of(problems: &[String]) -> ExitCode {
-    problems.iter().for_each(|problem| complain(&fitted(&format!("error: {problem}"))));
-    if problems.is_empty() { Exit::Ok } else { Exit::Verification }.into()
+    problems.iter().for_each(|problem| print_stderr(&wrap_line(&format!("error: {problem}"))));
+    if problems.is_empty() { Exit::Ok } else { Exit::VerificationFailed }.into()
 }
 
 /// One element of the `drills` array in JSON output.

@@ -15,14 +15,14 @@ use rustix::event::{poll, PollFd, PollFlags, Timespec};
 use tokio::time::Instant;
 
 use crate::support::connect::client;
-use crate::support::error::{complain, Exit, Fail};
-use crate::support::options::Global;
+use crate::support::error::{print_stderr, CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 use crate::support::signals::{exit_now, Interrupt};
 
 use args::ConsumeArgs;
 use print::Printer;
-use range::{Offsets, Range};
+use range::{OffsetLookup, Range};
 
 /// Check for outages and for a closed pipe this often.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -31,35 +31,35 @@ const FLUSH_AFTER: Duration = Duration::from_millis(2);
 /// Report an outage once it has lasted this long. A planned handoff is shorter.
 const REPORT_AFTER: Duration = Duration::from_millis(200);
 /// With `--until` or `--count` but no `--timeout`, fail once an outage has lasted this long.
-const OUTAGE_LIMIT: Duration = Duration::from_secs(30);
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a signal, exit within this time even if standard output is blocked.
-const EXIT_LIMIT: Duration = Duration::from_secs(2);
-const CUT_SHORT: &str = "interrupted; the output ends too early";
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+const TRUNCATED: &str = "interrupted; the output ends too early";
 
-pub async fn run(args: ConsumeArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn run(args: ConsumeArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let printer = Printer::new(&args, output)?;
     let client = client(global).await?;
-    let offsets = Offsets::new(&client, &args.topic, global);
+    let offsets = OffsetLookup::new(&client, &args.topic, global);
     let (consumer, range) = range::open(&args, &offsets).await?;
-    let interrupt = Interrupt::install(CUT_SHORT)?;
+    let interrupt = Interrupt::install(TRUNCATED)?;
     let watchdog = interrupt.clone();
     tokio::spawn(async move {
         watchdog.received().await;
-        tokio::time::sleep(EXIT_LIMIT).await;
-        exit_now(CUT_SHORT);
+        tokio::time::sleep(EXIT_TIMEOUT).await;
+        exit_now(TRUNCATED);
     });
     let mut reader = Reader { args: &args, global, consumer, range, printer, printed: 0, reported: BTreeSet::new() };
     let ended = reader.read(&offsets, &interrupt).await;
     // Also after an error: everything before it was read.
     if reader.printer.flush()? {
-        reader.verdict(ended?)?;
+        reader.check_complete(ended?)?;
     }
     Ok(Exit::Ok.into())
 }
 
 /// Why reading stopped.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Ended {
+enum StopReason {
     /// `--until` or `--count` was reached, or the reader of the output has closed the pipe.
     Complete,
     TimedOut,
@@ -68,7 +68,7 @@ enum Ended {
 
 struct Reader<'a> {
     args: &'a ConsumeArgs,
-    global: &'a Global,
+    global: &'a GlobalArgs,
     consumer: Consumer,
     range: Range,
     printer: Printer,
@@ -78,23 +78,23 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    async fn read(&mut self, offsets: &Offsets<'_>, interrupt: &Interrupt) -> Result<Ended, Fail> {
+    async fn read(&mut self, offsets: &OffsetLookup<'_>, interrupt: &Interrupt) -> Result<StopReason, CliError> {
         let mut next_check = Instant::now();
         loop {
             if self.range.is_complete() || self.args.count == Some(self.printed) {
-                return Ok(Ended::Complete);
+                return Ok(StopReason::Complete);
             }
             if interrupt.is_received() {
-                return Ok(Ended::Interrupted);
+                return Ok(StopReason::Interrupted);
             }
             let time_left = self.global.time_left().unwrap_or(Duration::MAX);
             if time_left.is_zero() {
-                return Ok(Ended::TimedOut);
+                return Ok(StopReason::TimedOut);
             }
             if Instant::now() >= next_check {
                 next_check = Instant::now() + CHECK_EVERY;
                 if !self.printer.flush()? || pipe_is_closed() {
-                    return Ok(Ended::Complete);
+                    return Ok(StopReason::Complete);
                 }
                 self.report_outages()?;
                 self.range.fix_ends_when_due(offsets, &mut self.consumer).await?;
@@ -114,29 +114,29 @@ impl Reader<'_> {
                     self.printed += 1;
                     self.printer.print(&record)?
                 }
-                Ok(None) => return Err(Fail::error("every partition has ended with an error")),
+                Ok(None) => return Err(CliError::error("every partition has ended with an error")),
                 Err(_) => self.printer.flush()?,
             };
             if !pipe_is_open {
-                return Ok(Ended::Complete);
+                return Ok(StopReason::Complete);
             }
         }
     }
 
-    fn report_outages(&mut self) -> Result<(), Fail> {
+    fn report_outages(&mut self) -> Result<(), CliError> {
         let outages = self.consumer.outages();
         let failing: BTreeSet<_> = outages.iter().map(|outage| outage.partition).collect();
         for partition in self.reported.difference(&failing) {
-            complain(&format!("{}/{} can be read again", self.args.topic, partition.get()));
+            print_stderr(&format!("{}/{} can be read again", self.args.topic, partition.get()));
         }
         self.reported.retain(|partition| failing.contains(partition));
         let bounded = self.args.until.is_some() || self.args.count.is_some();
         for outage in outages.iter().filter(|outage| outage.since.elapsed() >= REPORT_AFTER) {
             if self.reported.insert(outage.partition) {
                 let Refusal { reason, what, .. } = self.describe(outage);
-                complain(&format!("warning: {what} ({}); retrying", reason.as_str_name()));
+                print_stderr(&format!("warning: {what} ({}); retrying", reason.as_str_name()));
             }
-            if bounded && self.global.timeout.is_none() && outage.since.elapsed() >= OUTAGE_LIMIT {
+            if bounded && self.global.timeout.is_none() && outage.since.elapsed() >= OUTAGE_TIMEOUT {
                 return Err(self.describe(outage).into());
             }
         }
@@ -151,11 +151,11 @@ impl Reader<'_> {
     }
 
     /// Fails if the output may lack records that were asked for.
-    fn verdict(&self, ended: Ended) -> Result<(), Fail> {
-        let (why, fail): (_, fn(String) -> Fail) = match ended {
-            Ended::Complete => return Ok(()),
-            Ended::TimedOut => ("within the time given", Fail::deadline),
-            Ended::Interrupted => ("before the interruption", Fail::error),
+    fn check_complete(&self, ended: StopReason) -> Result<(), CliError> {
+        let (why, fail): (_, fn(String) -> CliError) = match ended {
+            StopReason::Complete => return Ok(()),
+            StopReason::TimedOut => ("within the time given", CliError::deadline),
+            StopReason::Interrupted => ("before the interruption", CliError::error),
         };
         if let Some(outage) = self.consumer.outages().first() {
             return Err(self.describe(outage).into());
@@ -165,7 +165,7 @@ impl Reader<'_> {
             Err(fail(format!("{printed} of {count} messages came {why}")))
         } else if self.args.until.is_some() {
             Err(fail(format!("--until was not reached {why}; {printed} messages were printed")))
-        } else if ended == Ended::TimedOut && unread > 0 {
+        } else if ended == StopReason::TimedOut && unread > 0 {
             Err(fail(format!("{unread} existing messages were not read {why}; use --until end to read them all")))
         } else {
             Ok(())

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use quorate_client::{LogTime, Offset};
 
-use crate::support::time::{near, now_micros};
+use crate::support::time::{now_micros, parse_time_relative};
 
 /// A place in a partition, as given on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,10 +29,12 @@ impl FromStr for Position {
         match text {
             "earliest" => Ok(Self::Earliest),
             "latest" | "end" => Ok(Self::BeforeEnd(0)),
-            _ => near(text, now_micros(), i64::checked_sub).map(|at| Self::Time(LogTime(at))).map_err(|_| {
-                "write earliest, end, an offset, -10 for the last 10 records, a time with its zone \
+            _ => parse_time_relative(text, now_micros(), i64::checked_sub).map(|at| Self::Time(LogTime(at))).map_err(
+                |_| {
+                    "write earliest, end, an offset, -10 for the last 10 records, a time with its zone \
                  (2026-01-31T09:30:00Z, 2026-01-31T10:30:00+01:00), or 15m for 15 minutes ago"
-            }),
+                },
+            ),
         }
     }
 }

@@ -6,9 +6,9 @@ use quorate_client::ConsumedRecord;
 use serde_json::{json, Value};
 
 use super::args::ConsumeArgs;
-use crate::support::error::Fail;
+use crate::support::error::CliError;
 use crate::support::output::Output;
-use crate::support::time::show_instant;
+use crate::support::time::format_timestamp;
 
 /// Write once this many bytes are buffered.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -30,7 +30,7 @@ enum Part {
 }
 
 impl Template {
-    fn parse(text: &str) -> Result<Self, Fail> {
+    fn parse(text: &str) -> Result<Self, CliError> {
         let mut parts = Vec::new();
         let mut literal = String::new();
         let mut chars = text.chars();
@@ -62,7 +62,7 @@ impl Template {
                 Some('T') => Part::Time,
                 other => {
                     let shown = other.map(String::from).unwrap_or_default();
-                    return Err(Fail::usage(format!(
+                    return Err(CliError::usage(format!(
                         "--format: %{shown} is unknown; known are %v %k %i %o %p %h %T %%"
                     )));
                 }
@@ -87,7 +87,7 @@ impl Template {
                 Part::IdempotencyKey => into.extend_from_slice(record.idempotency_key.as_deref().unwrap_or_default()),
                 Part::Offset => into.extend_from_slice(record.offset.0.to_string().as_bytes()),
                 Part::Partition => into.extend_from_slice(record.partition.0.to_string().as_bytes()),
-                Part::Time => into.extend_from_slice(show_instant(record.log_time.0).as_bytes()),
+                Part::Time => into.extend_from_slice(format_timestamp(record.log_time.0).as_bytes()),
                 Part::Headers => {
                     for (number, (name, value)) in record.headers.iter().enumerate() {
                         if number > 0 {
@@ -117,10 +117,10 @@ pub struct Printer {
 }
 
 impl Printer {
-    pub fn new(args: &ConsumeArgs, output: &Output) -> Result<Self, Fail> {
+    pub fn new(args: &ConsumeArgs, output: &Output) -> Result<Self, CliError> {
         let template = Template::parse(&args.format)?;
         let style = match (output.json, args.raw) {
-            (true, true) => return Err(Fail::usage("--raw cannot be used with --output json")),
+            (true, true) => return Err(CliError::usage("--raw cannot be used with --output json")),
             (true, false) => Style::Json { topic: args.topic.clone() },
             (false, true) => Style::Raw,
             (false, false) => Style::Template(template),
@@ -129,7 +129,7 @@ impl Printer {
     }
 
     /// Returns false if the reader has closed the pipe.
-    pub fn print(&mut self, record: &ConsumedRecord) -> Result<bool, Fail> {
+    pub fn print(&mut self, record: &ConsumedRecord) -> Result<bool, CliError> {
         match &self.style {
             Style::Template(template) => template.render(record, &mut self.buffer),
             Style::Raw => self.buffer.extend_from_slice(&record.value),
@@ -149,14 +149,16 @@ impl Printer {
     }
 
     /// Returns false if the reader has closed the pipe. Any other error ends the command, so the output has no gap.
-    pub fn flush(&mut self) -> Result<bool, Fail> {
+    pub fn flush(&mut self) -> Result<bool, CliError> {
         let mut out = std::io::stdout().lock();
         let written = out.write_all(&self.buffer).and_then(|()| out.flush());
         self.buffer.clear();
         match written {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
-            Err(error) => Err(Fail::error(format!("cannot write the messages: {error}; the output ends too early"))),
+            Err(error) => {
+                Err(CliError::error(format!("cannot write the messages: {error}; the output ends too early")))
+            }
         }
     }
 }

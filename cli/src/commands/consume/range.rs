@@ -9,35 +9,35 @@ use quorate_client::{Client, ConsumedRecord, Consumer, LogTime, Offset, Partitio
 
 use super::args::ConsumeArgs;
 use super::position::Position;
-use crate::support::connect::{within, WARN_AFTER};
-use crate::support::error::{complain, Fail};
-use crate::support::options::Global;
+use crate::support::connect::{with_timeout, WARN_AFTER};
+use crate::support::error::{print_stderr, CliError};
+use crate::support::options::GlobalArgs;
 use crate::support::time::now_micros;
 
 /// Time limit for one offset lookup without `--timeout`.
-const LOOKUP_LIMIT: Duration = Duration::from_secs(15);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Looks offsets up within `--timeout`, and warns once if a partition does not answer promptly.
-pub struct Offsets<'a> {
+pub struct OffsetLookup<'a> {
     client: &'a Client,
     topic: &'a str,
-    global: &'a Global,
+    global: &'a GlobalArgs,
     warning: Once,
 }
 
-impl<'a> Offsets<'a> {
-    pub fn new(client: &'a Client, topic: &'a str, global: &'a Global) -> Self {
+impl<'a> OffsetLookup<'a> {
+    pub fn new(client: &'a Client, topic: &'a str, global: &'a GlobalArgs) -> Self {
         Self { client, topic, global, warning: Once::new() }
     }
 
-    async fn get(&self, partition: PartitionNo, at: StartAt) -> Result<Offset, Fail> {
-        let limit = || self.global.time_left().unwrap_or(LOOKUP_LIMIT);
+    async fn get(&self, partition: PartitionNo, at: StartAt) -> Result<Offset, CliError> {
+        let limit = || self.global.time_left().unwrap_or(LOOKUP_TIMEOUT);
         let ask = |limit| self.client.list_offset_within(self.topic, partition, at, limit);
         let answer = match ask(limit().min(WARN_AFTER)).await {
             Err(refusal) if is_transient(&refusal) && limit() > WARN_AFTER / 10 => {
                 let Refusal { reason, what, subject, .. } = refusal;
                 let reason = reason.as_str_name();
-                self.warning.call_once(|| complain(&format!("warning: {subject}: {what} ({reason}); retrying")));
+                self.warning.call_once(|| print_stderr(&format!("warning: {subject}: {what} ({reason}); retrying")));
                 ask(limit()).await
             }
             answer => answer,
@@ -46,7 +46,7 @@ impl<'a> Offsets<'a> {
     }
 
     /// The offset of a position in a partition whose end is `end`.
-    async fn of(&self, partition: PartitionNo, position: Position, end: Offset) -> Result<Offset, Fail> {
+    async fn of(&self, partition: PartitionNo, position: Position, end: Offset) -> Result<Offset, CliError> {
         match position {
             Position::Offset(offset) => Ok(offset),
             Position::Earliest => self.get(partition, StartAt::Earliest).await,
@@ -89,9 +89,9 @@ pub struct Range {
 }
 
 /// Finds the start and the end in every partition, and starts to fetch.
-pub async fn open(args: &ConsumeArgs, offsets: &Offsets<'_>) -> Result<(Consumer, Range), Fail> {
-    let Offsets { client, topic, global, .. } = *offsets;
-    let all = within(global, "topic lookup", async { Ok(client.list_partitions(topic).await?) }).await?;
+pub async fn open(args: &ConsumeArgs, offsets: &OffsetLookup<'_>) -> Result<(Consumer, Range), CliError> {
+    let OffsetLookup { client, topic, global, .. } = *offsets;
+    let all = with_timeout(global, "topic lookup", async { Ok(client.list_partitions(topic).await?) }).await?;
     let partitions = args.partition.map_or(all, |partition| vec![PartitionNo(partition)]);
     let time_of = |position| if let Position::Time(time) = position { Some(time) } else { None };
     let until_time = args.until.and_then(time_of).filter(|time| time.0 > now_micros());
@@ -107,7 +107,7 @@ pub async fn open(args: &ConsumeArgs, offsets: &Offsets<'_>) -> Result<(Consumer
             Some(until) => Some(offsets.of(partition, until, initial_end).await?),
             None => None,
         };
-        Ok::<_, Fail>((partition, Cursor { next, initial_end, until }))
+        Ok::<_, CliError>((partition, Cursor { next, initial_end, until }))
     };
     let cursors = try_join_all(partitions.into_iter().map(find)).await?;
     let mut open: BTreeMap<_, _> = cursors.into_iter().filter(|(_, cursor)| !cursor.is_done()).collect();
@@ -118,7 +118,7 @@ pub async fn open(args: &ConsumeArgs, offsets: &Offsets<'_>) -> Result<(Consumer
             builder = builder.from_in(*partition, StartAt::Offset(cursor.next));
         }
     }
-    let mut consumer = within(global, "offset lookup", async { Ok(builder.build().await?) }).await?;
+    let mut consumer = with_timeout(global, "offset lookup", async { Ok(builder.build().await?) }).await?;
     open.iter_mut().for_each(|(partition, cursor)| cursor.next = consumer.start_offsets()[partition]);
     let mut range = Range { open, from_time: time_of(args.from), until_time };
     range.stop_finished(&mut consumer);
@@ -149,7 +149,11 @@ impl Range {
     }
 
     /// Once the time of `--until` has come, looks up its offsets: an idle partition sends no record that would end it.
-    pub async fn fix_ends_when_due(&mut self, offsets: &Offsets<'_>, consumer: &mut Consumer) -> Result<(), Fail> {
+    pub async fn fix_ends_when_due(
+        &mut self,
+        offsets: &OffsetLookup<'_>,
+        consumer: &mut Consumer,
+    ) -> Result<(), CliError> {
         let Some(time) = self.until_time.take_if(|time| time.0 <= now_micros()) else { return Ok(()) };
         let ends = try_join_all(self.open.keys().map(|partition| offsets.get(*partition, StartAt::Time(time)))).await?;
         self.open.values_mut().zip(ends).for_each(|(cursor, end)| cursor.until = Some(end));

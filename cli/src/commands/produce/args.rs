@@ -7,7 +7,7 @@ use quorate_client::Priority;
 
 use super::fields::Selector;
 use super::format::Format;
-use crate::support::time::{parse_ago, parse_expiry, Expiry};
+use crate::support::time::{parse_expiry, parse_past_time, Expiry};
 
 const DETAILS: &str = "\
 A message is its row, byte for byte, without the line end and without a UTF-8 byte order mark.
@@ -90,7 +90,7 @@ pub struct ProduceArgs {
     pub rate: Option<f64>,
     /// When the idempotency keys were created: 2026-01-31T09:30:00Z, or how long ago (3h). Input that is sent again
     /// after the key window (24 h) is then refused (KEY_TOO_OLD) instead of being published twice
-    #[arg(long, value_name = "TIME", value_parser = parse_ago)]
+    #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
     pub key_created_at: Option<i64>,
     /// Refuse records that arrive after this time (EXPIRED): a timestamp, or a duration (30s) from when each row is sent
     #[arg(long, value_name = "TIME", value_parser = parse_expiry)]

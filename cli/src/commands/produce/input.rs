@@ -15,7 +15,7 @@ use super::dialect;
 use super::fields::{FieldError, Fields, Selector};
 use super::format::Format;
 use super::rows::{Row, Rows};
-use crate::support::error::Fail;
+use crate::support::error::CliError;
 
 /// Rows that are read before they can be sent.
 const READ_AHEAD: usize = 128;
@@ -48,7 +48,7 @@ enum Message {
     /// Reading failed after the input had been accepted.
     Failed(String),
     /// The input was refused as a whole. Only ever the first message.
-    Refused(Fail),
+    Refused(CliError),
 }
 
 /// The receiving end of the reader thread.
@@ -59,13 +59,13 @@ pub struct Input {
 }
 
 impl Input {
-    pub fn open(args: &ProduceArgs) -> Result<Self, Fail> {
+    pub fn open(args: &ProduceArgs) -> Result<Self, CliError> {
         check_flags(args)?;
         let path = args.file.as_ref().filter(|path| path.as_os_str() != "-");
         let name = path.map_or_else(|| "standard input".to_owned(), |path| path.display().to_string());
         let file = path.map_or_else(|| io::stdin().as_fd().try_clone_to_owned().map(File::from), File::open);
         let opened = file.and_then(|file| Ok((file.metadata()?, file)));
-        let (metadata, file) = opened.map_err(|error| Fail::usage(format!("cannot read {name}: {error}")))?;
+        let (metadata, file) = opened.map_err(|error| CliError::usage(format!("cannot read {name}: {error}")))?;
         let length = metadata.is_file().then_some(metadata.len());
         let (sender, messages) = mpsc::channel(READ_AHEAD);
         let args = args.clone();
@@ -74,7 +74,7 @@ impl Input {
             let checked =
                 if length.is_some() { check_file(&args, &mut reader) } else { check_pipe(&args, &mut reader) };
             let mut parser = Parser::new(&args, reader);
-            let refused = |error| Message::Refused(Fail::usage(format!("{name}: {error}; nothing was published")));
+            let refused = |error| Message::Refused(CliError::usage(format!("{name}: {error}; nothing was published")));
             let mut message = checked.and_then(|()| parser.next()).map_or_else(refused, Message::from);
             while matches!(message, Message::Item(_)) {
                 if sender.blocking_send(message).is_err() {
@@ -85,7 +85,7 @@ impl Input {
             let _ = sender.blocking_send(message);
         };
         let started = std::thread::Builder::new().name("input".to_owned()).spawn(read);
-        started.map_err(|error| Fail::error(format!("cannot start a thread for the input: {error}")))?;
+        started.map_err(|error| CliError::error(format!("cannot start a thread for the input: {error}")))?;
         Ok(Self { messages, peeked: None, length })
     }
 
@@ -95,7 +95,7 @@ impl Input {
     }
 
     /// Completes only if the input is refused as a whole. Cancellation: safe.
-    pub async fn refused(&mut self) -> Fail {
+    pub async fn refused(&mut self) -> CliError {
         if self.peeked.is_none() {
             self.peeked = self.messages.recv().await;
         }
@@ -106,7 +106,7 @@ impl Input {
     }
 
     /// The refusal, if [`Self::next`] failed because the input was refused as a whole.
-    pub fn take_refusal(&mut self) -> Option<Fail> {
+    pub fn take_refusal(&mut self) -> Option<CliError> {
         match self.peeked.take_if(|message| matches!(message, Message::Refused(_))) {
             Some(Message::Refused(refused)) => Some(refused),
             _ => None,
@@ -144,23 +144,23 @@ fn format_of(args: &ProduceArgs) -> Format {
     }
 }
 
-fn check_flags(args: &ProduceArgs) -> Result<(), Fail> {
+fn check_flags(args: &ProduceArgs) -> Result<(), CliError> {
     if args.idempotency_key.as_deref() == Some("") {
-        return Err(Fail::usage("--idempotency-key is empty: without a key a repeat is a second message"));
+        return Err(CliError::usage("--idempotency-key is empty: without a key a repeat is a second message"));
     }
     if args.key.as_deref() == Some("") {
-        return Err(Fail::usage(
+        return Err(CliError::usage(
             "--key is empty: the record key selects the partition in which duplicates are detected",
         ));
     }
     if args.delimiter.is_some() && args.format != Format::Csv {
-        return Err(Fail::usage("--delimiter separates the columns of --format csv"));
+        return Err(CliError::usage("--delimiter separates the columns of --format csv"));
     }
     if args.skip_header && args.format == Format::Raw {
-        return Err(Fail::usage("--skip-header needs rows; --format raw has none"));
+        return Err(CliError::usage("--skip-header needs rows; --format raw has none"));
     }
     let mut selectors = [&args.key_field, &args.idempotency_field].into_iter().flatten();
-    selectors.try_for_each(|selector| selector.check(args.format)).map_err(|error| Fail::usage(error.to_string()))
+    selectors.try_for_each(|selector| selector.check(args.format)).map_err(|error| CliError::usage(error.to_string()))
 }
 
 fn check_file(args: &ProduceArgs, reader: &mut BufReader<File>) -> io::Result<()> {

@@ -17,16 +17,16 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::{OnGap, Producer, Resumed};
 
 use crate::support::connect::client;
-use crate::support::error::{Exit, Fail};
-use crate::support::options::Global;
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 use crate::support::signals::Interrupt;
 
 use args::ProduceArgs;
 use input::Input;
-use resolve::settle;
+use resolve::resolve_unanswered;
 use sender::Sender;
-use summary::Tally;
+use summary::Summary;
 
 /// Bounds of a record's deadline, whatever `--timeout` is.
 const RECORD_LIMITS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(300));
@@ -34,20 +34,20 @@ const RECORD_LIMITS: (Duration, Duration) = (Duration::from_millis(10), Duration
 const GRACE: Duration = Duration::from_millis(100);
 const INTERRUPTED: &str = "interrupted by a signal";
 
-pub async fn run(args: ProduceArgs, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn run(args: ProduceArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let mut input = Input::open(&args)?;
     let interrupt = Interrupt::install("interrupted twice; the outcome of the rows in flight is unknown")?;
-    let mut tally = Tally::new(progress(output, input.length()));
-    let (producer, before) = tokio::select! {
+    let mut summary = Summary::new(progress(output, input.length()));
+    let (producer, resumed) = tokio::select! {
         biased;
         refused = input.refused() => return Err(refused),
         () = interrupt.received() => {
-            tally.show(Some(INTERRUPTED), output);
+            summary.show(Some(INTERRUPTED), output);
             return Ok(Exit::Error.into());
         }
         connected = connect(&args, global) => connected?,
     };
-    let mut sender = Sender::new(&args, before, tally);
+    let mut sender = Sender::new(&args, resumed, summary);
     let stop = async {
         tokio::select! {
             () = interrupt.received() => INTERRUPTED.to_owned(),
@@ -59,14 +59,14 @@ pub async fn run(args: ProduceArgs, global: &Global, output: &Output) -> Result<
         return Err(refused);
     }
     let limit = global.time_left().map_or(RECORD_LIMITS.1, |left| left + GRACE);
-    (tally, _) = tokio::join!(sender.finish(), producer.close(limit));
-    settle(&mut tally, global.time_left().map(|left| Instant::now() + left), output).await;
-    tally.show(stopped.as_deref(), output);
-    Ok(if stopped.is_some() { Exit::Error } else { tally.exit() }.into())
+    (summary, _) = tokio::join!(sender.finish(), producer.close(limit));
+    resolve_unanswered(&mut summary, global.time_left().map(|left| Instant::now() + left), output).await;
+    summary.show(stopped.as_deref(), output);
+    Ok(if stopped.is_some() { Exit::Error } else { summary.exit() }.into())
 }
 
 /// Builds the producer. For a named one, also finds out what its earlier runs committed.
-async fn connect(args: &ProduceArgs, global: &Global) -> Result<(Producer, Option<Resumed>), Fail> {
+async fn connect(args: &ProduceArgs, global: &GlobalArgs) -> Result<(Producer, Option<Resumed>), CliError> {
     let on_gap = if args.keep_going { OnGap::HaltKey } else { OnGap::HaltProducer };
     let mut builder = client(global).await?.producer(args.topic.as_str()).on_gap(on_gap);
     if let Some(left) = global.time_left() {
@@ -77,20 +77,20 @@ async fn connect(args: &ProduceArgs, global: &Global) -> Result<(Producer, Optio
     }
     let start = async {
         let producer = builder.build().await?;
-        let before = match args.producer {
+        let resumed = match args.producer {
             Some(_) if args.first_run => Some(producer.resume().await?.first_run()),
             Some(_) => Some(producer.resume().await?),
             None => None,
         };
-        Ok((producer, before))
+        Ok((producer, resumed))
     };
     let limit = global.time_left().map_or(Duration::MAX, |left| left + GRACE);
-    let late = |_| Err(Fail::deadline("the producer did not start within --timeout; nothing was published"));
+    let late = |_| Err(CliError::deadline("the producer did not start within --timeout; nothing was published"));
     tokio::time::timeout(limit, start).await.unwrap_or_else(late)
 }
 
 /// Completes shortly before `--timeout`, which leaves time for the outcomes of the last rows.
-async fn reading_time_over(global: &Global) -> Option<Duration> {
+async fn reading_time_over(global: &GlobalArgs) -> Option<Duration> {
     let limit = global.timeout?;
     let reserve = (limit / 10).min(Duration::from_secs(1));
     tokio::time::sleep(global.time_left()?.saturating_sub(reserve)).await;
@@ -98,7 +98,7 @@ async fn reading_time_over(global: &Global) -> Option<Duration> {
 }
 
 fn progress(output: &Output, bytes: Option<u64>) -> ProgressBar {
-    if !output.watched() {
+    if !output.is_interactive() {
         return ProgressBar::hidden();
     }
     let (bar, template) = match bytes {

@@ -80,10 +80,10 @@ impl<R: BufRead> Rows<R> {
             let checked = dialect::check_delimiter(bytes, delimiter, self.delimiter.is_some());
             self.delimiter_confirmed = checked.map_err(|why| misread(line, why))?;
         }
-        let (mut place, mut scanned) = (Place::Begins, 0);
+        let (mut state, mut scanned) = (CsvState::FieldStart, 0);
         loop {
-            place = place.after(&bytes[scanned..], delimiter).map_err(|why| misread(line, why))?;
-            if place != Place::Quoted {
+            state = state.after(&bytes[scanned..], delimiter).map_err(|why| misread(line, why))?;
+            if state != CsvState::Quoted {
                 return Ok(());
             }
             scanned = bytes.len();
@@ -116,9 +116,9 @@ impl<R: BufRead> Rows<R> {
     /// Appends one line with its line end; false at the end of the input.
     fn read_line(&mut self, into: &mut Vec<u8>) -> io::Result<bool> {
         let before = into.len();
-        let room = (MAX_ROW + 1).saturating_sub(before) as u64;
-        let mut limited = self.reader.by_ref().take(room);
-        if limited.read_until(b'\n', into)? == 0 && room > 0 {
+        let remaining = (MAX_ROW + 1).saturating_sub(before) as u64;
+        let mut limited = self.reader.by_ref().take(remaining);
+        if limited.read_until(b'\n', into)? == 0 && remaining > 0 {
             return Ok(false);
         }
         if into.len() > MAX_ROW {
@@ -141,9 +141,9 @@ fn strip_line_end(bytes: &mut Vec<u8>) {
 
 /// Where a reader of CSV stands in a row (RFC 4180). Within a field that does not begin with one, a quote is a character like any other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum CsvState {
     /// Before a field's first byte.
-    Begins,
+    FieldStart,
     Plain,
     Quoted,
     /// Behind a quote within a quoted field: its end, unless another one follows.
@@ -152,16 +152,16 @@ enum Place {
     CarriageReturn,
 }
 
-impl Place {
+impl CsvState {
     /// The place after these bytes, or why they are not RFC 4180.
     fn after(self, bytes: &[u8], delimiter: u8) -> Result<Self, &'static str> {
-        bytes.iter().try_fold(self, |place, &byte| match (place, byte) {
+        bytes.iter().try_fold(self, |state, &byte| match (state, byte) {
             (Self::Quoted, b'"') => Ok(Self::QuoteInQuoted),
-            (Self::Quoted, _) | (Self::Begins | Self::QuoteInQuoted, b'"') => Ok(Self::Quoted),
-            (_, b'\n') => Ok(Self::Begins),
+            (Self::Quoted, _) | (Self::FieldStart | Self::QuoteInQuoted, b'"') => Ok(Self::Quoted),
+            (_, b'\n') => Ok(Self::FieldStart),
             (Self::CarriageReturn, _) => Err(dialect::BARE_CARRIAGE_RETURN),
             (_, b'\r') => Ok(Self::CarriageReturn),
-            _ if byte == delimiter => Ok(Self::Begins),
+            _ if byte == delimiter => Ok(Self::FieldStart),
             (Self::QuoteInQuoted, _) => Err("has text after a closing quote; write a quote inside a field as \"\""),
             _ => Ok(Self::Plain),
         })

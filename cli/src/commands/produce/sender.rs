@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::args::ProduceArgs;
 use super::input::{Input, Item, Malformed, RowKey};
-use super::summary::Tally;
+use super::summary::Summary;
 use crate::support::time::Expiry;
 
 /// Rows whose outcome is awaited, at most. The producer also bounds their bytes.
@@ -42,7 +42,7 @@ struct Answer {
 
 pub struct Sender {
     /// What earlier runs under the producer's name have committed.
-    before: Option<Resumed>,
+    resumed: Option<Resumed>,
     keep_going: bool,
     /// The log may refuse single rows, so each record key has at most one row in flight.
     one_per_key: bool,
@@ -56,14 +56,14 @@ pub struct Sender {
     /// The line of the first failed row of each record key.
     failed_keys: HashMap<Bytes, u64>,
     started: Instant,
-    tally: Tally,
+    summary: Summary,
 }
 
 impl Sender {
-    pub fn new(args: &ProduceArgs, before: Option<Resumed>, tally: Tally) -> Self {
+    pub fn new(args: &ProduceArgs, resumed: Option<Resumed>, summary: Summary) -> Self {
         let refusable = args.idempotency_field.is_some() || args.not_after.is_some();
         Self {
-            before,
+            resumed,
             keep_going: args.keep_going,
             one_per_key: refusable && !args.keep_going,
             expiry: args.not_after,
@@ -73,7 +73,7 @@ impl Sender {
             keys_in_flight: HashSet::new(),
             failed_keys: HashMap::new(),
             started: Instant::now(),
-            tally,
+            summary,
         }
     }
 
@@ -107,12 +107,12 @@ impl Sender {
     }
 
     /// Waits for the remaining answers. The producer may be closed meanwhile.
-    pub async fn finish(mut self) -> Tally {
+    pub async fn finish(mut self) -> Summary {
         while let Some(answer) = self.in_flight.next().await {
             self.answered(answer);
         }
-        self.tally.ended(self.started.elapsed());
-        self.tally
+        self.summary.ended(self.started.elapsed());
+        self.summary
     }
 
     /// Returns the row unless it is malformed or an earlier run settled it.
@@ -120,14 +120,14 @@ impl Sender {
         let mut record = match record {
             Ok(record) => record,
             Err(Malformed { why, key }) => {
-                self.tally.not_sent(line, None, &why);
+                self.summary.not_sent(line, None, &why);
                 return self.failed_unsent(line, key).map(|()| None);
             }
         };
-        if let Some(before) = &self.before {
+        if let Some(resumed) = &self.resumed {
             record = record.position(line);
-            if before.has(&record).map_err(|refusal| refusal.to_string())? {
-                self.tally.earlier(line);
+            if resumed.has(&record).map_err(|refusal| refusal.to_string())? {
+                self.summary.already_published(line);
                 return Ok(None);
             }
         }
@@ -138,7 +138,7 @@ impl Sender {
     fn follows_failure(&mut self, row: &Queued) -> bool {
         let Some(earlier) = row.record.record_key().and_then(|key| self.failed_keys.get(key)) else { return false };
         let why = format!("line {earlier} has the same record key and failed (--keep-going lets later rows pass)");
-        self.tally.not_sent(row.line, Some(Reason::RefusedUnsafe), &why);
+        self.summary.not_sent(row.line, Some(Reason::RefusedUnsafe), &why);
         true
     }
 
@@ -152,13 +152,13 @@ impl Sender {
         let pending = match sent {
             Ok(pending) => pending,
             Err(error) => {
-                self.tally.not_sent(line, Some(error.reason()), &error.to_string());
+                self.summary.not_sent(line, Some(error.reason()), &error.to_string());
                 return self.failed_unsent(line, key.map_or(RowKey::Absent, RowKey::Known));
             }
         };
         self.due = self.due.max(now - RATE_SLACK) + self.interval;
         self.keys_in_flight.extend(key.clone().filter(|_| self.one_per_key));
-        self.tally.sent(line, row.record.value().len());
+        self.summary.sent(line, row.record.value().len());
         self.in_flight.push(pending.map(move |outcome| Answer { line, key, latency: now.elapsed(), outcome }).boxed());
         Ok(())
     }
@@ -170,13 +170,13 @@ impl Sender {
                 self.block_key(line, key);
             }
         }
-        self.tally.outcome(line, latency, outcome);
+        self.summary.outcome(line, latency, outcome);
     }
 
     /// A row failed before it was sent. Returns an error if no later row may be sent at all.
     fn failed_unsent(&mut self, line: u64, key: RowKey) -> Result<(), String> {
         // A named producer resumes behind its last committed row, so its next run would skip this one.
-        if self.before.is_some() {
+        if self.resumed.is_some() {
             return Err(format!("row {line} cannot be published; correct it, and run this again"));
         }
         match key {
@@ -199,11 +199,11 @@ impl Sender {
         if self.failed_keys.len() > FAILED_KEYS_MAX {
             return Err(format!("rows of more than {FAILED_KEYS_MAX} record keys failed"));
         }
-        if self.keep_going || !self.tally.halted() {
+        if self.keep_going || !self.summary.halted() {
             return Ok(());
         }
-        Err(match self.before {
-            Some(_) if self.tally.taken_over() => {
+        Err(match self.resumed {
+            Some(_) if self.summary.taken_over() => {
                 "another process now publishes under this producer's name, and continues where this one stopped"
             }
             Some(_) => "the producer was halted; run it again to continue behind the last committed row",
@@ -214,8 +214,8 @@ impl Sender {
 
     /// An input that ends before the last row of an earlier run is not the same input.
     fn check_input_is_complete(&self) -> Result<(), String> {
-        let last = self.tally.last_line();
-        match self.before.as_ref().and_then(Resumed::position).filter(|position| *position > last) {
+        let last = self.summary.last_line();
+        match self.resumed.as_ref().and_then(Resumed::position).filter(|position| *position > last) {
             Some(position) => Err(format!(
                 "row {position} was published under this producer's name, and this input ends at {last}: publish \
                  another input under another name"

@@ -10,18 +10,18 @@ use quorate_client::{KeyOutcome, Reason, Receipt, SendError, Unresolved};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::support::error::{complain, Exit};
+use crate::support::error::{print_stderr, Exit};
 use crate::support::output::Output;
 
 /// Print at most this many failures within [`BURST_TIME`].
 const BURST_MAX: usize = 10;
 const BURST_TIME: Duration = Duration::from_secs(1);
 /// Failures listed in the JSON summary, at most. The counts are complete.
-const LISTED: usize = 10_000;
+const MAX_LISTED: usize = 10_000;
 /// Ranges of first copies told; JSON holds all.
-const PLACES: usize = 6;
+const MAX_RANGES_SHOWN: usize = 6;
 /// Rows whose fate is asked for in the end; those beyond stay unresolved.
-const OPEN_MAX: usize = 16_384;
+const MAX_UNANSWERED: usize = 16_384;
 
 /// A row that was not committed.
 #[derive(Debug, Serialize)]
@@ -34,7 +34,7 @@ struct Failure {
 
 /// Counts of rows.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct Summary {
     rows: u64,
     committed: u64,
     duplicates: u64,
@@ -43,15 +43,15 @@ pub struct Tally {
     failed: u64,
     unresolved: u64,
     /// Some of them, to be asked for.
-    open: Vec<(u64, Arc<Unresolved>)>,
+    unanswered: Vec<(u64, Arc<Unresolved>)>,
     /// The producer sends nothing more, …
     halted: bool,
     /// … because another process has its name.
     taken_over: bool,
     latency: Latency,
-    took: Duration,
+    elapsed: Duration,
     /// Rows that were not committed.
-    told: Vec<Failure>,
+    failures: Vec<Failure>,
     /// Offsets of the first copies of what was a duplicate, by partition, as ranges from first to last.
     originals: BTreeMap<u32, BTreeMap<u64, u64>>,
     last_line: u64,
@@ -62,7 +62,7 @@ pub struct Tally {
     bar: Option<ProgressBar>,
 }
 
-impl Tally {
+impl Summary {
     pub fn new(bar: ProgressBar) -> Self {
         Self { bar: Some(bar), ..Self::default() }
     }
@@ -80,11 +80,11 @@ impl Tally {
     pub fn not_sent(&mut self, line: u64, reason: Option<Reason>, why: &str) {
         self.take(line);
         self.failed += 1;
-        self.tell(line, reason, format!("not published: {why}"));
+        self.record_failure(line, reason, format!("not published: {why}"));
     }
 
     /// A row that an earlier run settled.
-    pub fn earlier(&mut self, line: u64) {
+    pub fn already_published(&mut self, line: u64) {
         self.take(line);
         self.earlier += 1;
     }
@@ -110,15 +110,15 @@ impl Tally {
     }
 
     /// The outcome of a published row.
-    pub fn outcome(&mut self, line: u64, took: Duration, outcome: Result<Receipt, SendError>) {
+    pub fn outcome(&mut self, line: u64, elapsed: Duration, outcome: Result<Receipt, SendError>) {
         match outcome {
             Ok(receipt) => {
                 self.committed += 1;
                 if let Some(original) = receipt.duplicate {
                     self.duplicates += 1;
-                    self.original(receipt.partition.0, original.0);
+                    self.record_original(receipt.partition.0, original.0);
                 }
-                self.latency.record(took);
+                self.latency.record(elapsed);
             }
             Err(error) => {
                 self.taken_over |= error.reason() == Reason::ProducerFenced;
@@ -134,28 +134,30 @@ impl Tally {
                 }
                 match error {
                     // A row with an idempotency key can safely be published again, so it is not resolved here.
-                    SendError::Unresolved(record) if record.key().is_none() && self.open.len() < OPEN_MAX => {
+                    SendError::Unresolved(record)
+                        if record.key().is_none() && self.unanswered.len() < MAX_UNANSWERED =>
+                    {
                         self.print(line, &format!("no answer; its outcome is looked up at the end: {record}"));
-                        self.open.push((line, record));
+                        self.unanswered.push((line, record));
                     }
                     error if error.reason() == Reason::RefusedUnsafe => {
                         let what = "not published: an earlier row was not acknowledged".to_owned();
-                        self.tell(line, Some(error.reason()), what);
+                        self.record_failure(line, Some(error.reason()), what);
                     }
-                    error => self.tell(line, Some(error.reason()), error.to_string()),
+                    error => self.record_failure(line, Some(error.reason()), error.to_string()),
                 }
             }
         }
     }
 
-    /// Rows that got no answer, each with the way to find out what became of it; to be told by [`Self::settled`].
-    pub fn open(&mut self) -> Vec<(u64, Arc<Unresolved>)> {
-        std::mem::take(&mut self.open)
+    /// Rows that got no answer, each with the way to find out what became of it; to be told by [`Self::resolved`].
+    pub fn take_unanswered(&mut self) -> Vec<(u64, Arc<Unresolved>)> {
+        std::mem::take(&mut self.unanswered)
     }
 
     /// What became of a row that got no answer, as far as anybody can tell.
-    pub fn settled(&mut self, line: u64, record: &Unresolved, fate: Option<KeyOutcome>) {
-        match fate {
+    pub fn resolved(&mut self, line: u64, record: &Unresolved, outcome: Option<KeyOutcome>) {
+        match outcome {
             Some(KeyOutcome::Committed { .. }) => {
                 self.unresolved -= 1;
                 self.committed += 1;
@@ -164,13 +166,13 @@ impl Tally {
                 self.unresolved -= 1;
                 self.failed += 1;
                 let what = format!("it is not in the log, and never will be; it had got no answer: {record}");
-                self.tell(line, Some(record.refusal.reason), what);
+                self.record_failure(line, Some(record.refusal.reason), what);
             }
-            _ => self.tell(line, Some(record.refusal.reason), record.to_string()),
+            _ => self.record_failure(line, Some(record.refusal.reason), record.to_string()),
         }
     }
 
-    fn original(&mut self, partition: u32, offset: u64) {
+    fn record_original(&mut self, partition: u32, offset: u64) {
         let ranges = self.originals.entry(partition).or_default();
         let last = ranges.remove(&(offset + 1)).unwrap_or(offset);
         match ranges.range_mut(..=offset).next_back() {
@@ -180,7 +182,7 @@ impl Tally {
     }
 
     /// Where the first copies of the duplicates stand: `1/0-41, 2/7`.
-    fn places(&self) -> Vec<String> {
+    fn original_ranges(&self) -> Vec<String> {
         let place = |(partition, (first, last)): (u32, (&u64, &u64))| {
             if first == last {
                 format!("{partition}/{first}")
@@ -200,22 +202,22 @@ impl Tally {
         if count >= BURST_MAX {
             return false;
         }
-        let print = || complain(&format!("line {line}: {what}"));
+        let print = || print_stderr(&format!("line {line}: {what}"));
         self.bar.as_ref().map_or_else(print, |bar| bar.suspend(print));
         true
     }
 
     /// Prints a failure at once, and keeps it for the JSON summary.
-    fn tell(&mut self, line: u64, reason: Option<Reason>, what: String) {
+    fn record_failure(&mut self, line: u64, reason: Option<Reason>, what: String) {
         self.printed += u64::from(self.print(line, &what));
-        if self.told.len() < LISTED {
-            self.told.push(Failure { line, reason: reason.map(|reason| reason.as_str_name()), what });
+        if self.failures.len() < MAX_LISTED {
+            self.failures.push(Failure { line, reason: reason.map(|reason| reason.as_str_name()), what });
         }
     }
 
     /// The run is over.
-    pub fn ended(&mut self, took: Duration) {
-        self.took = took;
+    pub fn ended(&mut self, elapsed: Duration) {
+        self.elapsed = elapsed;
         self.bar.take().inspect(ProgressBar::finish_and_clear);
     }
 
@@ -223,22 +225,22 @@ impl Tally {
     pub fn exit(&self) -> Exit {
         match (self.failed, self.unresolved) {
             (0, 0) => Exit::Ok,
-            (0, _) => Exit::Undecided,
+            (0, _) => Exit::OutcomeUnknown,
             _ => Exit::Error,
         }
     }
 
     #[allow(clippy::cast_precision_loss)]
     fn msgs_per_s(&self) -> f64 {
-        (self.committed as f64 / self.took.as_secs_f64().max(1e-6) * 10.0).round() / 10.0
+        (self.committed as f64 / self.elapsed.as_secs_f64().max(1e-6) * 10.0).round() / 10.0
     }
 
     /// Failures on standard error, the verdict on standard output. `stopped`: why not all of the input was read.
     pub fn show(&mut self, stopped: Option<&str>, output: &Output) {
-        self.told.sort_by_key(|failure| failure.line);
+        self.failures.sort_by_key(|failure| failure.line);
         let more = (self.failed + self.unresolved).saturating_sub(self.printed);
         if more > 0 {
-            complain(&format!("… and {more} more"));
+            print_stderr(&format!("… and {more} more"));
         }
         let latency = self.latency.summary();
         if output.json {
@@ -248,27 +250,27 @@ impl Tally {
                 "committed": self.committed,
                 "duplicates": self.duplicates,
                 "earlier": self.earlier,
-                "originals": self.places(),
+                "originals": self.original_ranges(),
                 "failed": self.failed,
                 "unresolved": self.unresolved,
-                "failures": self.told,
+                "failures": self.failures,
                 "stopped": stopped,
                 "last_line": self.last_line,
                 "msgs_per_s": self.msgs_per_s(),
                 "latency_ms": {"p50": latency.p50, "p99": latency.p99, "p999": latency.p999, "max": latency.max},
             }));
         } else if !output.quiet {
-            let mut places = self.places();
-            if !places.is_empty() {
-                let more = places.len().saturating_sub(PLACES);
-                places.truncate(PLACES);
+            let mut original_ranges = self.original_ranges();
+            if !original_ranges.is_empty() {
+                let more = original_ranges.len().saturating_sub(MAX_RANGES_SHOWN);
+                original_ranges.truncate(MAX_RANGES_SHOWN);
                 let more = if more > 0 { format!(" and {more} more ranges") } else { String::new() };
-                output.remark(&format!("first copies stand at {}{more}", places.join(", ")));
+                output.note(&format!("first copies stand at {}{more}", original_ranges.join(", ")));
             }
             output.line(&self.line(latency.p99));
         }
         if let Some(why) = stopped {
-            complain(&format!("error: reading stopped: {why}; last line taken: {}", self.last_line));
+            print_stderr(&format!("error: reading stopped: {why}; last line taken: {}", self.last_line));
         }
     }
 
@@ -320,42 +322,42 @@ mod tests {
 
     #[test]
     fn only_a_run_with_every_row_committed_is_a_success() {
-        let mut tally = Tally::default();
-        assert_eq!(tally.exit(), Exit::Ok);
+        let mut summary = Summary::default();
+        assert_eq!(summary.exit(), Exit::Ok);
         for line in 1..=3 {
-            tally.outcome(line, Duration::ZERO, Err(refused(true)));
+            summary.outcome(line, Duration::ZERO, Err(refused(true)));
         }
-        assert_eq!(tally.exit(), Exit::Undecided);
+        assert_eq!(summary.exit(), Exit::OutcomeUnknown);
         let partition = quorate_client::PartitionNo(0);
         let offset = quorate_client::Offset(7);
-        let open = tally.open();
-        tally.settled(1, &open[0].1, Some(KeyOutcome::Committed { partition, offset, at: None }));
-        tally.settled(2, &open[1].1, None);
-        assert_eq!((tally.exit(), tally.committed, tally.unresolved), (Exit::Undecided, 1, 2));
-        tally.settled(3, &open[2].1, Some(KeyOutcome::Voided { partition }));
-        assert_eq!((tally.exit(), tally.failed, tally.told.len()), (Exit::Error, 1, 2));
-        tally.outcome(2, Duration::ZERO, Err(refused(false)));
-        assert_eq!(tally.exit(), Exit::Error);
+        let open = summary.take_unanswered();
+        summary.resolved(1, &open[0].1, Some(KeyOutcome::Committed { partition, offset, at: None }));
+        summary.resolved(2, &open[1].1, None);
+        assert_eq!((summary.exit(), summary.committed, summary.unresolved), (Exit::OutcomeUnknown, 1, 2));
+        summary.resolved(3, &open[2].1, Some(KeyOutcome::Voided { partition }));
+        assert_eq!((summary.exit(), summary.failed, summary.failures.len()), (Exit::Error, 1, 2));
+        summary.outcome(2, Duration::ZERO, Err(refused(false)));
+        assert_eq!(summary.exit(), Exit::Error);
     }
 
     #[test]
     fn a_malformed_row_is_a_failed_row() {
-        let mut tally = Tally::default();
-        tally.not_sent(7, None, "no column 3");
-        assert_eq!((tally.rows, tally.failed, tally.exit()), (1, 1, Exit::Error));
-        assert!(tally.line(0.0).starts_with("1 rows, 0 committed (0 new, 0 duplicates), 1 failed"));
+        let mut summary = Summary::default();
+        summary.not_sent(7, None, "no column 3");
+        assert_eq!((summary.rows, summary.failed, summary.exit()), (1, 1, Exit::Error));
+        assert!(summary.line(0.0).starts_with("1 rows, 0 committed (0 new, 0 duplicates), 1 failed"));
     }
 
     #[test]
     fn duplicates_are_shown_as_part_of_the_committed_rows() {
-        let tally = Tally { rows: 5, committed: 5, duplicates: 3, ..Tally::default() };
-        assert!(tally.line(0.0).starts_with("5 rows, 5 committed (2 new, 3 duplicates), "));
+        let summary = Summary { rows: 5, committed: 5, duplicates: 3, ..Summary::default() };
+        assert!(summary.line(0.0).starts_with("5 rows, 5 committed (2 new, 3 duplicates), "));
     }
 
     #[test]
     fn first_copies_form_ranges_in_whatever_order_they_are_answered() {
-        let mut tally = Tally::default();
-        [2, 0, 7, 1, 1, 3].into_iter().for_each(|offset| tally.original(0, offset));
-        assert_eq!(tally.places(), ["0/0-3", "0/7"]);
+        let mut summary = Summary::default();
+        [2, 0, 7, 1, 1, 3].into_iter().for_each(|offset| summary.record_original(0, offset));
+        assert_eq!(summary.original_ranges(), ["0/0-3", "0/7"]);
     }
 }

@@ -11,15 +11,15 @@ use quorate_proto::limits::KEY_WINDOW;
 use quorate_proto::v1::{PartitionDescription, TopicDescription};
 use serde_json::json;
 
-use crate::support::error::{complain, Fail};
-use crate::support::options::Global;
+use crate::support::error::{print_stderr, CliError};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 
 /// A token is valid for this many minutes. Records that expire within that time count as deleted by the change.
 const PLAN_MINUTES: i64 = 10;
 const MINUTE_MICROS: i64 = 60_000_000;
 /// After this time without an answer from a leader, assume the worst for its partition.
-const COUNT_LIMIT: Duration = Duration::from_secs(5);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A requested change of one topic's retention.
 pub struct Change<'a> {
@@ -46,17 +46,17 @@ pub struct Loss {
 
 impl<'a> Change<'a> {
     pub fn new(topic: &'a TopicDescription, requested: RetentionChange) -> Self {
-        let before = super::kept(topic);
+        let before = super::retention_of(topic);
         let now = topic.partition.iter().map(|partition| partition.as_of_us).max().unwrap_or_default();
         Self { topic, requested, before, after: requested.of(before), now }
     }
 
     /// `None` if the change deletes nothing, or if it is invalid and the observers will refuse it.
-    pub async fn loss(&self, client: &Client, global: &Global) -> Option<Loss> {
+    pub async fn loss(&self, client: &Client, global: &GlobalArgs) -> Option<Loss> {
         if self.after.validate().is_err() || (self.new_starts().is_empty() && !self.keeps_fewer_keys()) {
             return None;
         }
-        let limit = global.time_left().map_or(COUNT_LIMIT, |left| left.min(COUNT_LIMIT));
+        let limit = global.time_left().map_or(COUNT_TIMEOUT, |left| left.min(COUNT_TIMEOUT));
         let count = |partition| async move {
             let counted = tokio::time::timeout(limit, self.count(client, partition)).await;
             counted.ok().flatten().unwrap_or_else(|| self.worst_case(partition))
@@ -125,11 +125,11 @@ impl<'a> Change<'a> {
     }
 
     /// Accepts only a token that a recent preview of the same change of the same topic printed.
-    pub fn check_token(&self, token: &str) -> Result<(), Fail> {
+    pub fn check_token(&self, token: &str) -> Result<(), CliError> {
         if (0..=PLAN_MINUTES).any(|minutes_ago| self.token(minutes_ago).eq_ignore_ascii_case(token)) {
             return Ok(());
         }
-        Err(Fail::plan_stale(format!(
+        Err(CliError::plan_stale(format!(
             "PLAN_STALE: plan {token} is for another change or older than {PLAN_MINUTES} min; {} was not changed; run \
              the command without --plan for a new preview",
             self.topic.name
@@ -154,7 +154,7 @@ impl<'a> Change<'a> {
             output.line(&format!("plan {token}, valid {PLAN_MINUTES} min. To execute it:"));
             output.line(&format!("  quorate topic alter {name}{} --plan {token}", self.flags()));
         }
-        complain(&format!("error: {name} was not changed: this change deletes data and needs --plan"));
+        print_stderr(&format!("error: {name} was not changed: this change deletes data and needs --plan"));
     }
 
     fn effect(&self, loss: &Loss) -> Vec<String> {
@@ -189,9 +189,9 @@ impl<'a> Change<'a> {
     }
 }
 
-fn time_before(micros: i64, span: Duration) -> StartAt {
-    let span = i64::try_from(span.as_micros()).unwrap_or(i64::MAX);
-    StartAt::Time(LogTime(micros.saturating_sub(span).max(0)))
+fn time_before(micros: i64, duration: Duration) -> StartAt {
+    let duration = i64::try_from(duration.as_micros()).unwrap_or(i64::MAX);
+    StartAt::Time(LogTime(micros.saturating_sub(duration).max(0)))
 }
 
 #[cfg(test)]

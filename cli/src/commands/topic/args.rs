@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use crate::support::time::parse_age;
-use crate::support::units::{parse_bound, Bound};
+use crate::support::time::parse_age_limit;
+use crate::support::units::{parse_size_limit, Limit};
 
 #[derive(Debug, Subcommand)]
-pub enum TopicVerb {
+pub enum TopicCommand {
     /// Create a topic
     #[command(
         after_help = "Records are kept for ever unless a bound is given. Only whole segments are deleted, so up to a\nquarter more than the bound is kept.\n\nIdempotency keys are remembered for 24 h, but at least as many as --keys says and at most ten\ntimes as many. A topic whose keys do not fit on its nodes is refused.\n\nExamples:\n  quorate topic create payments --partitions 3\n  quorate topic create ticks --retention-age 7d --retention-bytes 10GiB\n  quorate topic create instruments --partitions 1000 --keys 100000"
@@ -74,11 +74,11 @@ pub enum TopicVerb {
 #[derive(Clone, Copy, Debug, Args)]
 pub struct RetentionArgs {
     /// Delete records older than this: 90min, 12h, 7d, 1w; `forever` = none for its age
-    #[arg(long, value_name = "AGE", value_parser = parse_age)]
-    pub retention_age: Option<Bound<Duration>>,
+    #[arg(long, value_name = "AGE", value_parser = parse_age_limit)]
+    pub retention_age: Option<Limit<Duration>>,
     /// Delete the oldest records of a partition that holds more: 500MiB, 10GiB, 10GB; `forever` = none for its size
-    #[arg(long, value_name = "SIZE", value_parser = parse_bound)]
-    pub retention_bytes: Option<Bound<u64>>,
+    #[arg(long, value_name = "SIZE", value_parser = parse_size_limit)]
+    pub retention_bytes: Option<Limit<u64>>,
     /// Idempotency keys that each partition remembers at least, whatever their age; 1000000 unless given
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     pub keys: Option<u32>,

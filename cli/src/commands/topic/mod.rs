@@ -11,83 +11,97 @@ use quorate_proto::control::KeysKept;
 use quorate_proto::v1::{DeleteTopicResponse, ListTopicsResponse, TopicDescription};
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, within};
-use crate::support::error::{Exit, Fail};
-use crate::support::options::Global;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
-use crate::support::time::show_instant;
+use crate::support::time::format_timestamp;
 use crate::support::units::format_size;
 
 use alter::Change;
-use args::{RetentionArgs, TopicVerb};
+use args::{RetentionArgs, TopicCommand};
 
-pub async fn run(verb: TopicVerb, global: &Global, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let client = client(global).await?;
     let admin = client.admin();
-    match verb {
-        TopicVerb::Create { topic, partitions, if_not_exists, retention } => {
-            let keep = changed(retention).of(Retention::default());
+    match command {
+        TopicCommand::Create { topic, partitions, if_not_exists, retention } => {
+            let keep = retention_change(retention).of(Retention::default());
             let call = async { Ok(admin.create_topic_keeping(&topic, partitions, keep).await?) };
-            match within(global, "topic create", call).await {
-                Err(failed) if if_not_exists && failed.is(Reason::AlreadyExists) => {
+            match with_timeout(global, "topic create", call).await {
+                Err(failed) if if_not_exists && failed.has_reason(Reason::AlreadyExists) => {
                     let found =
-                        within(global, "topic create", async { Ok(admin.describe_topic(&topic).await?) }).await?;
-                    if found.partitions != partitions || changed(retention).of(kept(&found)) != kept(&found) {
-                        output.remark("warning: the topic has other settings than those given; it was not changed");
+                        with_timeout(global, "topic create", async { Ok(admin.describe_topic(&topic).await?) }).await?;
+                    if found.partitions != partitions
+                        || retention_change(retention).of(retention_of(&found)) != retention_of(&found)
+                    {
+                        output.note("warning: the topic has other settings than those given; it was not changed");
                     }
-                    done(output, &found, &format!("{} exists, with {} partitions", found.name, found.partitions));
+                    print_result(
+                        output,
+                        &found,
+                        &format!("{} exists, with {} partitions", found.name, found.partitions),
+                    );
                 }
-                made => {
-                    let made = made?;
-                    done(output, &made, &format!("created {} with {} partitions", made.name, made.partitions));
-                    tell_keys(output, &made);
+                topic_after => {
+                    let topic_after = topic_after?;
+                    print_result(
+                        output,
+                        &topic_after,
+                        &format!("created {} with {} partitions", topic_after.name, topic_after.partitions),
+                    );
+                    print_key_window(output, &topic_after);
                 }
             }
         }
-        TopicVerb::Alter { topic, retention, plan } => {
-            let before = within(global, "topic alter", async { Ok(admin.describe_topic(&topic).await?) }).await?;
-            let change = Change::new(&before, changed(retention));
+        TopicCommand::Alter { topic, retention, plan } => {
+            let before = with_timeout(global, "topic alter", async { Ok(admin.describe_topic(&topic).await?) }).await?;
+            let change = Change::new(&before, retention_change(retention));
             if let Some(token) = plan {
                 change.check_token(&token)?;
             } else if let Some(loss) = change.loss(&client, global).await {
                 change.preview(&loss, output);
                 return Ok(Exit::Error.into());
             }
-            let call = async { Ok(admin.alter_topic(&topic, changed(retention)).await?) };
-            let made = within(global, "topic alter", call).await?;
-            done(output, &made, &format!("{}: records are kept {}", made.name, kept(&made)));
-            tell_keys(output, &made);
+            let call = async { Ok(admin.alter_topic(&topic, retention_change(retention)).await?) };
+            let topic_after = with_timeout(global, "topic alter", call).await?;
+            print_result(
+                output,
+                &topic_after,
+                &format!("{}: records are kept {}", topic_after.name, retention_of(&topic_after)),
+            );
+            print_key_window(output, &topic_after);
         }
-        TopicVerb::List { deleted } => list(&admin, deleted, global, output).await?,
-        TopicVerb::Describe { topic } => {
+        TopicCommand::List { deleted } => list(&admin, deleted, global, output).await?,
+        TopicCommand::Describe { topic } => {
             let call = async { Ok(admin.describe_topic(&topic).await?) };
-            let found = within(global, "topic describe", call).await?;
+            let found = with_timeout(global, "topic describe", call).await?;
             if output.json {
-                output.json(&described("quorate.topic.v1", &found));
+                output.json(&to_json("quorate.topic.v1", &found));
             } else {
                 show(output, &found);
             }
         }
-        TopicVerb::Delete { topic, plan } => {
+        TopicCommand::Delete { topic, plan } => {
             let call = async { Ok(admin.delete_topic(&topic, plan.as_deref()).await?) };
-            let answer = within(global, "topic delete", call).await?;
+            let answer = with_timeout(global, "topic delete", call).await?;
             deleted(output, &topic, &answer);
         }
-        TopicVerb::Restore { topic, id } => {
+        TopicCommand::Restore { topic, id } => {
             let id = id.map(|text| {
-                let unreadable = || Fail::usage(format!("`{text}` is no topic id: see `topic list --deleted`"));
+                let unreadable = || CliError::usage(format!("`{text}` is no topic id: see `topic list --deleted`"));
                 TopicId::from_hex(&text).ok_or_else(unreadable)
             });
             let id = id.transpose()?;
             let call = async { Ok(admin.restore_topic(&topic, id).await?) };
-            let back = within(global, "topic restore", call).await?;
-            done(output, &back, &format!("{} is there again, with {} partitions", back.name, back.partitions));
+            let back = with_timeout(global, "topic restore", call).await?;
+            print_result(output, &back, &format!("{} is there again, with {} partitions", back.name, back.partitions));
         }
     }
     Ok(Exit::Ok.into())
 }
 
-fn changed(args: RetentionArgs) -> RetentionChange {
+fn retention_change(args: RetentionArgs) -> RetentionChange {
     RetentionChange {
         age: args.retention_age.map(|bound| bound.0),
         bytes: args.retention_bytes.map(|bound| bound.0),
@@ -96,12 +110,12 @@ fn changed(args: RetentionArgs) -> RetentionChange {
 }
 
 /// What the fewest and the most keys of a topic take of the node that holds most of its partitions, in bytes.
-struct KeysCost {
+struct KeyWindowCost {
     disk: [u64; 2],
     memory: [u64; 2],
 }
 
-impl KeysCost {
+impl KeyWindowCost {
     fn of(topic: &TopicDescription) -> Self {
         let KeysKept { least, most } = KeysKept::at_least(topic.keys_min);
         let mut held = BTreeMap::<&str, u64>::new();
@@ -115,20 +129,20 @@ impl KeysCost {
 }
 
 /// How many keys are remembered, and what that costs.
-fn tell_keys(output: &Output, topic: &TopicDescription) {
+fn print_key_window(output: &Output, topic: &TopicDescription) {
     if output.json || output.quiet || topic.keys_min == 0 {
         return;
     }
-    let (KeysKept { least, most }, cost) = (KeysKept::at_least(topic.keys_min), KeysCost::of(topic));
+    let (KeysKept { least, most }, cost) = (KeysKept::at_least(topic.keys_min), KeyWindowCost::of(topic));
     let [disk, memory] = [cost.disk, cost.memory].map(|bytes| bytes.map(format_size).join(" to "));
     output.line(&format!("idempotency keys: those of 24 h, {least} to {most} of each partition;"));
     output.line(&format!("  {disk} of disk and {memory} of memory on a node,"));
     output.line("  within its `node_keys_max`");
 }
 
-fn done(output: &Output, topic: &TopicDescription, line: &str) {
+fn print_result(output: &Output, topic: &TopicDescription, line: &str) {
     if output.json {
-        output.json(&described("quorate.topic.v1", topic));
+        output.json(&to_json("quorate.topic.v1", topic));
     } else if !output.quiet {
         output.line(line);
     }
@@ -154,12 +168,12 @@ fn deleted(output: &Output, topic: &str, answer: &DeleteTopicResponse) {
     }
 }
 
-async fn list(admin: &Admin, deleted: bool, global: &Global, output: &Output) -> Result<(), Fail> {
+async fn list(admin: &Admin, deleted: bool, global: &GlobalArgs, output: &Output) -> Result<(), CliError> {
     let call = async {
         let list = if deleted { admin.list_deleted_topics().await } else { admin.list_topics().await };
         Ok(list?)
     };
-    let ListTopicsResponse { directory_version, topics } = within(global, "topic list", call).await?;
+    let ListTopicsResponse { directory_version, topics } = with_timeout(global, "topic list", call).await?;
     if output.json {
         let topics: Vec<Value> = topics.iter().map(summary).collect();
         let schema = "quorate.topics.v1";
@@ -167,12 +181,12 @@ async fn list(admin: &Admin, deleted: bool, global: &Global, output: &Output) ->
     } else if deleted {
         let row = |t: &TopicDescription| {
             let hours = t.restorable_ms.div_ceil(3_600_000);
-            vec![t.name.clone(), id(t).to_string(), show_instant(t.deleted_at_us), format!("{hours} h")]
+            vec![t.name.clone(), id(t).to_string(), format_timestamp(t.deleted_at_us), format!("{hours} h")]
         };
         output.table(&["topic", "id", "deleted", "left"], topics.iter().map(row).collect(), &[3]);
     } else {
         let row = |t: &TopicDescription| {
-            vec![t.name.clone(), t.partitions.to_string(), led(t), show_instant(t.created_at_us)]
+            vec![t.name.clone(), t.partitions.to_string(), led(t), format_timestamp(t.created_at_us)]
         };
         output.table(&["topic", "partitions", "led", "created"], topics.iter().map(row).collect(), &[1, 2]);
     }
@@ -188,7 +202,7 @@ fn id(topic: &TopicDescription) -> TopicId {
     TopicId::from_slice(&topic.topic_id).unwrap_or_default()
 }
 
-fn kept(topic: &TopicDescription) -> Retention {
+fn retention_of(topic: &TopicDescription) -> Retention {
     Retention::from_numbers(topic.retention_age_ms, topic.retention_bytes, topic.keys_min)
 }
 
@@ -209,27 +223,27 @@ fn summary(topic: &TopicDescription) -> Value {
     value
 }
 
-fn described(schema: &str, topic: &TopicDescription) -> Value {
+fn to_json(schema: &str, topic: &TopicDescription) -> Value {
     let mut value = summary(topic);
     value["schema"] = schema.into();
     value["directory_version"] = topic.directory_version.into();
-    let cost = KeysCost::of(topic);
+    let cost = KeyWindowCost::of(topic);
     value["keys_max"] = KeysKept::at_least(topic.keys_min).most.into();
     for (name, [least, most]) in [("keys_disk_bytes", cost.disk), ("keys_memory_bytes", cost.memory)] {
         value[name] = json!({ "least": least, "most": most });
     }
-    value["partition"] = topic.partition.iter().map(crate::commands::partition::value).collect();
+    value["partition"] = topic.partition.iter().map(crate::commands::partition::to_json).collect();
     value
 }
 
 fn show(output: &Output, topic: &TopicDescription) {
     let (name, count) = (&topic.name, topic.partitions);
-    output.line(&format!("{name}: {count} partitions, created {}", show_instant(topic.created_at_us)));
-    output.line(&format!("records are kept {}", kept(topic)));
-    tell_keys(output, topic);
+    output.line(&format!("{name}: {count} partitions, created {}", format_timestamp(topic.created_at_us)));
+    output.line(&format!("records are kept {}", retention_of(topic)));
+    print_key_window(output, topic);
     let oldest = topic.partition.iter().filter(|p| p.oldest_record_us != 0).min_by_key(|p| p.oldest_record_us);
     if let Some(p) = oldest {
-        let (when, offset) = (show_instant(p.oldest_record_us), p.low_watermark);
+        let (when, offset) = (format_timestamp(p.oldest_record_us), p.low_watermark);
         output.line(&format!("oldest record {when}, at offset {offset} of partition {}", p.partition));
     }
     let rows = topic.partition.iter().map(|p| {

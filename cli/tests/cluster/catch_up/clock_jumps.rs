@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_chaos::cluster::{Cluster, View};
+use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_client::Record;
 use quorate_proto::time::LogTime;
 use serde_json::Value;
@@ -17,35 +17,37 @@ const BUSY: &str = "busy";
 const ROWS: usize = 40;
 const HOUR: i64 = 3_600;
 /// What lies on the disks is looked at every 10 s: whatever were deleted would be gone after this.
-const LOOKED_AT: Duration = Duration::from_secs(12);
+const RETENTION_CHECK_TIME: Duration = Duration::from_secs(12);
 
 /// All wall clocks are off by so many seconds from now on.
 fn set_clocks(cluster: &Cluster, seconds: i64) {
-    let (file, beside) = (cluster.files().root.join("wall-clock"), cluster.files().root.join("wall-clock.new"));
+    let (file, temporary) = (cluster.files().root.join("wall-clock"), cluster.files().root.join("wall-clock.new"));
     // Never half written: that would be another time.
-    std::fs::write(&beside, seconds.to_string()).and_then(|()| std::fs::rename(&beside, &file)).expect("writable");
+    std::fs::write(&temporary, seconds.to_string())
+        .and_then(|()| std::fs::rename(&temporary, &file))
+        .expect("writable");
 }
 
-fn clocks_off(cluster: &Cluster) -> i64 {
+fn clock_offset(cluster: &Cluster) -> i64 {
     std::fs::read_to_string(cluster.files().root.join("wall-clock")).expect("set").parse().expect("seconds")
 }
 
 /// One observer after the other starts with a clock that this test sets, and keeps deleted topics for a few seconds.
-pub fn mislead_the_observers(cluster: &mut Cluster) {
+pub fn restart_observers_with_fake_clocks(cluster: &mut Cluster) {
     set_clocks(cluster, 0);
     let file = cluster.files().root.join("wall-clock");
     for id in 1..=3 {
         let old = runtime().block_on(async {
             let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-            View::new(&client).pid("observer", id).await.unwrap_or_else(|e| panic!("{e}"))
+            ClusterView::new(&client).pid("observer", id).await.unwrap_or_else(|e| panic!("{e}"))
         });
         old.kill().expect("an observer");
-        until("its end", || (!old.alive()).then_some(()));
+        until("its end", || (!old.is_alive()).then_some(()));
         let path = cluster.files().config(&format!("observer-{id}"));
         let text = std::fs::read_to_string(&path).expect("a configuration");
         let more = format!("drill_wall_clock_file = \"{}\"\ndeleted_topics_kept_s = 3\n", file.display());
         std::fs::write(&path, more + &text).expect("writable");
-        cluster.start_alone("observer", id).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
         until("the observer to be back", || {
             let nodes = quorate(cluster, &["node", "list", "--output", "json"]).json();
             let back = |n: &Value| n["role"] == "observer" && n["health"] == "up" && n["pid"] != old.0;
@@ -56,10 +58,10 @@ pub fn mislead_the_observers(cluster: &mut Cluster) {
 }
 
 fn start(cluster: &mut Cluster, kind: &str) {
-    (1..=3).for_each(|id| cluster.start_alone(kind, id).unwrap_or_else(|e| panic!("{e}")));
+    (1..=3).for_each(|id| cluster.start_process(kind, id).unwrap_or_else(|e| panic!("{e}")));
 }
 
-fn all_are_back(cluster: &Cluster) {
+fn wait_for_all_nodes(cluster: &Cluster) {
     until("every node to be back", || {
         let listed = quorate(cluster, &["node", "list", "--output", "json"]);
         let nodes: Value = serde_json::from_str(&listed.text()).ok()?;
@@ -71,10 +73,10 @@ fn all_are_back(cluster: &Cluster) {
 /// Waits until the observers show the time of their clocks, and accepts it.
 fn accept_time(cluster: &Cluster) {
     let plan = until("the observers to show the time that was set", || {
-        let said = quorate(cluster, &["cluster", "accept-time", "--output", "json"]);
-        let shown: Value = serde_json::from_str(&said.text()).ok()?;
-        let ahead = shown["cluster_time_us"].as_i64()? / 1_000_000 - since_1970().cast_signed();
-        shown["plan"].as_str().filter(|_| (ahead - clocks_off(cluster)).abs() < 60).map(str::to_owned)
+        let output = quorate(cluster, &["cluster", "accept-time", "--output", "json"]);
+        let shown: Value = serde_json::from_str(&output.text()).ok()?;
+        let ahead = shown["cluster_time_us"].as_i64()? / 1_000_000 - unix_seconds().cast_signed();
+        shown["plan"].as_str().filter(|_| (ahead - clock_offset(cluster)).abs() < 60).map(str::to_owned)
     });
     assert_eq!(json(cluster, &["cluster", "accept-time", "--plan", &plan])["done"], true);
 }
@@ -92,12 +94,12 @@ fn publish(cluster: &Cluster, topic: &str, from: usize, to: usize) -> (Value, Va
     (done["committed"].clone(), done["duplicates"].clone())
 }
 
-fn since_1970() -> u64 {
+fn unix_seconds() -> u64 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_secs()
 }
 
 /// The alarm of `docs/runbooks/time-leap.md`.
-fn alarmed(cluster: &Cluster) -> [bool; 3] {
+fn expiry_paused(cluster: &Cluster) -> [bool; 3] {
     [1, 2, 3].map(|id| sample(&scrape(cluster.ports().node_metrics(id)), "quorate_ageing_stopped") > Some(0.0))
 }
 
@@ -113,7 +115,7 @@ pub fn steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(cl
     quorate(cluster, &["topic", "create", BUSY]).ok();
     assert_eq!(publish(cluster, TOPIC, 0, ROWS), (ROWS.into(), 0.into()));
     assert_eq!(publish(cluster, BUSY, 0, ROWS), (ROWS.into(), 0.into()));
-    assert_eq!(alarmed(cluster), [false; 3]);
+    assert_eq!(expiry_paused(cluster), [false; 3]);
     let runtime = runtime();
     let producer = runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
@@ -125,13 +127,13 @@ pub fn steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(cl
     };
     // Valid for an hour, by a clock that is right.
     let send_soon = || {
-        let made = since_1970();
+        let made = unix_seconds();
         let at = |seconds: u64| LogTime(i64::try_from(made + seconds).expect("fits") * 1_000_000);
         let record = Record::new("soon").key("k").idempotency_key(made.to_string()).key_created_at(at(0));
         let sent = async { producer.send(record.not_after(at(3_600))).await?.await };
         let receipt = runtime.block_on(sent).unwrap_or_else(|e| panic!("{e}"));
-        let apart = receipt.log_time.0 / 1_000_000 - i64::try_from(made).expect("fits");
-        assert!(apart.abs() < 60, "log time is {apart} s off");
+        let skew = receipt.log_time.0 / 1_000_000 - i64::try_from(made).expect("fits");
+        assert!(skew.abs() < 60, "log time is {skew} s off");
     };
     let first = send();
     send_soon();
@@ -139,33 +141,33 @@ pub fn steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(cl
     for step in [25 * HOUR, -26 * HOUR, 8 * 24 * HOUR] {
         off += step;
         set_clocks(cluster, off);
-        until("the alarm on every node", || (alarmed(cluster) == [true; 3]).then_some(()));
+        until("the alarm on every node", || (expiry_paused(cluster) == [true; 3]).then_some(()));
         assert_eq!(publish(cluster, BUSY, 0, ROWS), (ROWS.into(), ROWS.into()), "{step} s: keys stay");
         send_soon();
     }
     let stepped = Instant::now();
-    while stepped.elapsed() < LOOKED_AT {
+    while stepped.elapsed() < RETENTION_CHECK_TIME {
         publish(cluster, BUSY, 0, ROWS);
     }
-    assert_eq!((low(cluster, TOPIC), alarmed(cluster)), (Some(0), [true; 3]), "no record went");
+    assert_eq!((low(cluster, TOPIC), expiry_paused(cluster)), (Some(0), [true; 3]), "no record went");
 
     let shown = json(cluster, &["cluster", "accept-time"]);
-    let now = since_1970();
+    let now = unix_seconds();
     let ahead = shown["cluster_time_us"].as_i64().expect("a time") / 1_000_000 - now.cast_signed();
     assert!((ahead - off).abs() < 60, "{ahead} s ahead, set by {off} s: {shown}");
-    assert_eq!((&shown["done"], alarmed(cluster)), (&false.into(), [true; 3]), "showing it does nothing");
+    assert_eq!((&shown["done"], expiry_paused(cluster)), (&false.into(), [true; 3]), "showing it does nothing");
     let plan = shown["plan"].as_str().expect("a token");
     assert_eq!(json(cluster, &["cluster", "accept-time", "--plan", plan])["done"], true);
-    until("the end of the alarm", || (alarmed(cluster) == [false; 3]).then_some(()));
+    until("the end of the alarm", || (expiry_paused(cluster) == [false; 3]).then_some(()));
     // Case 7: the same producer goes on, whether it was forgotten meanwhile or not.
     assert!(send().offset > first.offset);
 }
 
 /// Less than a leap: time goes on, only faster.
 pub fn records_go_by_age(cluster: &Cluster) {
-    set_clocks(cluster, clocks_off(cluster) + 240);
+    set_clocks(cluster, clock_offset(cluster) + 240);
     until("records older than a minute to go", || (low(cluster, TOPIC) == Some(ROWS as u64)).then_some(()));
-    assert_eq!(alarmed(cluster), [false; 3]);
+    assert_eq!(expiry_paused(cluster), [false; 3]);
     assert_eq!(publish(cluster, TOPIC, 0, ROWS), (ROWS.into(), ROWS.into()), "their keys are remembered (case 9)");
 }
 
@@ -185,14 +187,14 @@ pub fn the_data_of_a_deleted_topic_go_after_their_time(cluster: &Cluster) {
 /// No data node sees this step, and no observer: they compare with what they kept.
 pub fn a_step_while_every_process_is_down_raises_the_alarm_too(cluster: &mut Cluster) {
     const NEW: &str = "made-since";
-    let off = clocks_off(cluster);
+    let off = clock_offset(cluster);
     cluster.kill_all();
     set_clocks(cluster, off + 8 * 24 * HOUR);
     start(cluster, "observer");
     start(cluster, "server");
-    all_are_back(cluster);
+    wait_for_all_nodes(cluster);
     assert_eq!(publish(cluster, BUSY, 0, ROWS), (ROWS.into(), ROWS.into()), "keys stay");
-    until("the alarm on every node", || (alarmed(cluster) == [true; 3]).then_some(()));
+    until("the alarm on every node", || (expiry_paused(cluster) == [true; 3]).then_some(()));
     quorate(cluster, &["topic", "create", NEW]).ok();
     for topic in [BUSY, NEW] {
         let sent = runtime().block_on(async {
@@ -201,8 +203,8 @@ pub fn a_step_while_every_process_is_down_raises_the_alarm_too(cluster: &mut Clu
             producer.send(Record::new("when").key("k")).await?.await
         });
         let stamped = sent.unwrap_or_else(|e| panic!("{e}")).log_time.0 / 1_000_000;
-        let apart = stamped - since_1970().cast_signed() - off;
-        assert!(apart.abs() < 60, "log time of {topic} is {apart} s off");
+        let skew = stamped - unix_seconds().cast_signed() - off;
+        assert!(skew.abs() < 60, "log time of {topic} is {skew} s off");
     }
 }
 
@@ -212,18 +214,18 @@ pub fn a_step_that_is_accepted_while_the_data_nodes_are_down_deletes_nothing(clu
     quorate(cluster, &["topic", "create", DAY, "--retention-age", "24h", "--retention-bytes", "1GiB"]).ok();
     publish(cluster, DAY, 0, ROWS);
     accept_time(cluster);
-    until("the end of the alarm", || (alarmed(cluster) == [false; 3]).then_some(()));
+    until("the end of the alarm", || (expiry_paused(cluster) == [false; 3]).then_some(()));
     cluster.kill_all();
-    set_clocks(cluster, clocks_off(cluster) + 8 * 24 * HOUR);
+    set_clocks(cluster, clock_offset(cluster) + 8 * 24 * HOUR);
     start(cluster, "observer");
     accept_time(cluster);
     start(cluster, "server");
-    all_are_back(cluster);
+    wait_for_all_nodes(cluster);
     let back = Instant::now();
-    while back.elapsed() < LOOKED_AT {
+    while back.elapsed() < RETENTION_CHECK_TIME {
         publish(cluster, BUSY, 0, ROWS);
     }
     assert_eq!(publish(cluster, DAY, 0, ROWS), (ROWS.into(), ROWS.into()), "keys stay");
     assert_eq!(low(cluster, DAY), Some(0), "no record went");
-    until("the end of the alarm", || (alarmed(cluster) == [false; 3]).then_some(()));
+    until("the end of the alarm", || (expiry_paused(cluster) == [false; 3]).then_some(()));
 }

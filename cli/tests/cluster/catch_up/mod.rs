@@ -11,14 +11,14 @@ use quorate_chaos::cluster::Cluster;
 use quorate_chaos::measure::metrics::sample;
 use serde_json::Value;
 
-use crate::common::{cluster, pipe, quorate, scrape, take_away};
+use crate::common::{cluster, kill_nodes, pipe, quorate, scrape};
 
 const LIMIT: Duration = Duration::from_secs(120);
 const TOPIC: &str = "away";
 /// More than a partition's checkpoint bound (8 MiB) and what is kept for followers (4 MiB) together.
 const MISSED: usize = 16_000;
 /// So long after its last word a follower may need all of the log (`served_from`).
-const KEPT_FOR: Duration = Duration::from_secs(60);
+const LOG_RETAINED_FOR: Duration = Duration::from_secs(60);
 const BEFORE: usize = 50;
 
 fn row(n: usize) -> String {
@@ -56,7 +56,7 @@ fn replica(partition: &Value, id: u64) -> &Value {
 }
 
 /// A target is refused for 30 s after its last fault (H1): the refusal says so, and passes.
-fn hand_over(cluster: &Cluster, to: &str) {
+fn hand_off(cluster: &Cluster, to: &str) {
     let started = Instant::now();
     loop {
         let args = ["leader", "handoff", &format!("{TOPIC}/0"), "--to", to, "--no-pin", "--output", "json"];
@@ -79,9 +79,9 @@ fn a_node_that_missed_more_than_the_log_holds_catches_up_by_snapshot_and_leads_w
     let led = until(&cluster, "a leader", |p| !p["leader"].is_null() && p["authoritative"] == true);
     let away = (1..=3).find(|id| replica(&led, *id)["state"] == "follower").expect("two follow");
     let name = format!("node-{away}");
-    take_away(&cluster, &[away]);
+    kill_nodes(&cluster, &[away]);
     // For a minute the log is kept for one that was just heard.
-    std::thread::sleep(KEPT_FOR);
+    std::thread::sleep(LOG_RETAINED_FOR);
     publish(&cluster, BEFORE, BEFORE + MISSED);
     let behind = until(&cluster, "the node is missed", |p| replica(p, away)["state"] == "down");
     assert!(!behind["leader"].is_null(), "two replicas go on: {behind}");
@@ -97,10 +97,10 @@ fn a_node_that_missed_more_than_the_log_holds_catches_up_by_snapshot_and_leads_w
     });
     let page = scrape(cluster.ports().node_metrics(away));
     assert_eq!(sample(&page, "quorate_snapshots_installed_total"), Some(1.0), "not from the log: {page}");
-    let said = std::fs::read_to_string(cluster.files().log(&name)).unwrap_or_default();
-    assert!(said.contains("snapshot installed"), "the operator is told: {said}");
+    let output = std::fs::read_to_string(cluster.files().log(&name)).unwrap_or_default();
+    assert!(output.contains("snapshot installed"), "the operator is told: {output}");
 
-    hand_over(&cluster, &name);
+    hand_off(&cluster, &name);
     let now = until(&cluster, "it leads", |p| p["leader"] == name.as_str());
     assert_eq!(replica(&now, away)["state"], "leader", "{now}");
     let count = (BEFORE + MISSED).to_string();
@@ -111,11 +111,11 @@ fn a_node_that_missed_more_than_the_log_holds_catches_up_by_snapshot_and_leads_w
     assert!(rows == wanted, "{} rows read, {} wanted, each once and byte for byte", rows.len(), wanted.len());
     // The same cluster, and its 16 MB, serve what follows.
     retention::old_records_go_and_their_keys_stay(&cluster);
-    retention::a_deleted_topic_never_meets_its_namesake_and_comes_back(&cluster);
+    retention::a_deleted_topic_is_separate_from_its_recreation_and_can_be_restored(&cluster);
     retention::a_topic_remembers_as_many_keys_as_it_says(&cluster);
     a_backlog_is_read_while_publishing_goes_on(&cluster);
     all_replicas_hold_the_same(&cluster);
-    clock_jumps::mislead_the_observers(&mut cluster);
+    clock_jumps::restart_observers_with_fake_clocks(&mut cluster);
     clock_jumps::steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(&cluster);
     clock_jumps::records_go_by_age(&cluster);
     clock_jumps::the_data_of_a_deleted_topic_go_after_their_time(&cluster);

@@ -127,7 +127,7 @@ fn delete(cluster: &Cluster) {
 }
 
 /// Case 18.
-pub fn a_deleted_topic_never_meets_its_namesake_and_comes_back(cluster: &Cluster) {
+pub fn a_deleted_topic_is_separate_from_its_recreation_and_can_be_restored(cluster: &Cluster) {
     let before = first(cluster, 3);
     delete(cluster);
     let read = ["consume", TOPIC, "--from", "earliest", "--count", "1", "--timeout", "20s"];

@@ -9,7 +9,7 @@ use quorate_chaos::cluster::Cluster;
 use serde_json::Value;
 
 use super::{chaos, expect, read, run, write};
-use crate::common::{self, configured, order_file, quorate, until, Done};
+use crate::common::{self, cluster_with_config, order_file, quorate, until, CommandOutput};
 
 /// Other tests share the machine, so these drills get generous objectives.
 const WEEKLY: &str = "[weekly]\ndown_for = \"2s\"\nload = { rate = 50, warmup = \"1s\", cooldown = \"1s\" }\n\
@@ -36,7 +36,8 @@ struct Site {
 
 impl Site {
     fn new() -> Self {
-        let site = Self { cluster: configured(""), dir: tempfile::tempdir().expect("a directory"), sshd: None };
+        let site =
+            Self { cluster: cluster_with_config(""), dir: tempfile::tempdir().expect("a directory"), sshd: None };
         let (data, binary) = (site.cluster.files().root.display(), common::binary().display());
         write(site.dir(), "unit.sh", &format!("DATA='{data}' QUORATE='{binary}'\n{UNIT}"));
         site.configure("", None);
@@ -85,7 +86,7 @@ impl Site {
         login.status.success().then_some(ssh)
     }
 
-    fn run(&self, args: &[&str]) -> Done {
+    fn run(&self, args: &[&str]) -> CommandOutput {
         run(chaos(self.cluster.command(), self.dir(), args))
     }
 

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::common::{self, alone, cluster, take_away, Done};
+use crate::common::{self, cluster, kill_nodes, quorate_offline, CommandOutput};
 
 /// `quorate chaos …` in `dir`, where it finds `chaos.toml` and keeps `drills`, with JSON output.
 fn chaos(mut quorate: Command, dir: &Path, args: &[&str]) -> Command {
@@ -15,17 +15,17 @@ fn chaos(mut quorate: Command, dir: &Path, args: &[&str]) -> Command {
     quorate
 }
 
-fn run(mut command: Command) -> Done {
+fn run(mut command: Command) -> CommandOutput {
     command.output().expect("the binary runs").into()
 }
 
-fn offline(dir: &Path, args: &[&str]) -> Done {
+fn offline(dir: &Path, args: &[&str]) -> CommandOutput {
     run(chaos(Command::new(common::binary()), dir, args))
 }
 
 /// Asserts the exit code and the verdict of a single drill, and returns its summary.
 #[track_caller]
-fn expect(done: &Done, code: i32, verdict: &str) -> Value {
+fn expect(done: &CommandOutput, code: i32, verdict: &str) -> Value {
     let drill = done.json()["drills"][0].clone();
     assert!(done.code() == code && drill["verdict"] == verdict, "exit {}: {drill}\n{}", done.code(), done.stderr);
     drill
@@ -58,7 +58,7 @@ fn a_missed_objective_fails_and_the_library_shows_it_and_detects_tampering() {
     assert_eq!(offline(dir, &["list"]).ok().json()["drills"][0]["verdict"], "fail");
     let library = dir.join("drills").display().to_string();
     for verb in ["list", "show", "verify", "plans"] {
-        let text = alone(&["chaos", verb, "--library", &library]).ok().text();
+        let text = quorate_offline(&["chaos", verb, "--library", &library]).ok().text();
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
     }
 
@@ -121,7 +121,7 @@ fn an_unhealthy_cluster_is_left_alone_and_the_missed_run_reaches_the_webhook() {
     let config =
         format!("webhook = \"http://{address}/hook\"\n[commands]\nkill = \"touch killed\"\nstart = \"true\"\n");
     write(dir.path(), "chaos.toml", &config);
-    take_away(&cluster, &[2]);
+    kill_nodes(&cluster, &[2]);
     common::until("the node to be missed", || {
         let nodes = common::quorate(&cluster, &["node", "list", "--output", "json"]).json();
         nodes["nodes"].as_array()?.iter().any(|node| node["health"] != "up").then_some(())
@@ -146,7 +146,7 @@ fn systemd_accepts_the_service_and_the_timer() {
     }
     let mut verify = Command::new("systemd-analyze");
     match verify.args(["verify", "--man=no"]).args(units.map(|unit| dir.path().join(unit))).output() {
-        Ok(output) => assert!(!Done::from(output).ok().stderr.contains("quorate-chaos")),
+        Ok(output) => assert!(!CommandOutput::from(output).ok().stderr.contains("quorate-chaos")),
         Err(_) => common::skipped("the tool systemd-analyze is missing"),
     }
 }

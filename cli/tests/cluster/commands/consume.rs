@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use quorate_chaos::cluster::process::Signal;
 
 use super::{assert_fails, command, create, feed, numbers, read, run, Running};
-use crate::common::{until, Done};
+use crate::common::{until, CommandOutput};
 
 #[test]
 fn reading_starts_and_stops_at_an_offset_a_count_or_a_time() {
@@ -60,7 +60,7 @@ fn until_end_reads_every_partition_and_a_timeout_that_leaves_records_unread_fail
     let mut child = consume.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("runs");
     let _ = child.stdout.as_mut().expect("piped").read(&mut [0]).expect("readable");
     std::thread::sleep(Duration::from_secs(1));
-    assert_eq!(Done::from(child.wait_with_output().expect("ends")).code(), 1);
+    assert_eq!(CommandOutput::from(child.wait_with_output().expect("ends")).code(), 1);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use std::time::Duration;
 use quorate_chaos::cluster::process::{ProcessId, Signal};
 use quorate_chaos::cluster::Cluster;
 
-use crate::common::{binary, pipe, until, Done};
+use crate::common::{binary, pipe, until, CommandOutput};
 
 /// Longest wait for a line of output, on a loaded machine.
 const LINE_LIMIT: Duration = Duration::from_secs(60);
@@ -40,11 +40,11 @@ fn command(line: &str) -> Command {
     command_on(shared(), line)
 }
 
-fn run(line: &str) -> Done {
+fn run(line: &str) -> CommandOutput {
     command(line).output().expect("the binary runs").into()
 }
 
-fn feed(line: &str, input: impl AsRef<[u8]>) -> Done {
+fn feed(line: &str, input: impl AsRef<[u8]>) -> CommandOutput {
     pipe(&mut command(line), input.as_ref())
 }
 
@@ -64,7 +64,7 @@ fn numbers(range: std::ops::Range<u32>) -> String {
 }
 
 #[track_caller]
-fn assert_fails(done: &Done, code: i32, message: &str) {
+fn assert_fails(done: &CommandOutput, code: i32, message: &str) {
     assert!(done.code() == code && done.stderr.contains(message), "{}: {}\n{}", done.code(), done.text(), done.stderr);
 }
 
@@ -113,10 +113,10 @@ impl Running {
     }
 
     /// Waits for the exit, and returns the output that was not read yet.
-    fn finish(mut self) -> Done {
+    fn finish(mut self) -> CommandOutput {
         let status = until("the command to exit", || self.child.try_wait().expect("our child"));
         let rest = |lines: &Receiver<String>| lines.iter().map(|line| line + "\n").collect::<String>();
-        Done { status, stdout: rest(&self.stdout).into_bytes(), stderr: rest(&self.stderr) }
+        CommandOutput { status, stdout: rest(&self.stdout).into_bytes(), stderr: rest(&self.stderr) }
     }
 }
 

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::Command;
 
 use super::assert_fails;
-use crate::common::{alone, binary, Done};
+use crate::common::{binary, quorate_offline, CommandOutput};
 
 const SERVER: &str = r#"
 cluster_id = "0123456789abcdef0123456789abcdef"
@@ -14,7 +14,7 @@ data_dir = "/tmp/n1"
 observers = [{ id = 1, address = "o1.test:7101" }]
 "#;
 
-fn lint(environment: &[(&str, &str)]) -> Done {
+fn lint(environment: &[(&str, &str)]) -> CommandOutput {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     file.write_all(SERVER.as_bytes()).expect("writable");
     let mut command = Command::new(binary());
@@ -37,7 +37,7 @@ fn an_invalid_address_is_refused_with_the_expected_form() {
     for address in ["0.0.0.0:7301", "n1.test", "n1.test:99999", "http://n1.test:7301"] {
         assert_fails(&lint(&[("QUORATE_ADVERTISE", address)]), 2, "expected host:port");
         assert_fails(&lint(&[("QUORATE_PEER_ADVERTISE", address)]), 2, "expected host:port");
-        assert_fails(&alone(&["topic", "list", "--observers", address]), 2, "expected host:port");
+        assert_fails(&quorate_offline(&["topic", "list", "--observers", address]), 2, "expected host:port");
     }
     assert_fails(&lint(&[("QUORATE_LISTEN", "n1.test")]), 2, "expected ip:port");
 }
@@ -45,6 +45,6 @@ fn an_invalid_address_is_refused_with_the_expected_form() {
 #[test]
 fn completion_scripts_know_the_flags() {
     for shell in ["bash", "zsh", "fish"] {
-        assert!(alone(&["completion", shell]).ok().text().contains("if-not-exists"), "{shell}");
+        assert!(quorate_offline(&["completion", shell]).ok().text().contains("if-not-exists"), "{shell}");
     }
 }

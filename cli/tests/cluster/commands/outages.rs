@@ -8,7 +8,7 @@ use quorate_chaos::cluster::process::Signal;
 use quorate_chaos::cluster::Cluster;
 
 use super::{assert_fails, command_on, Running};
-use crate::common::{binary, cluster, quorate, skipped, take_away, until, Done};
+use crate::common::{binary, cluster, kill_nodes, quorate, skipped, until, CommandOutput};
 
 #[test]
 fn an_outage_is_reported_and_fails_the_command() {
@@ -19,7 +19,7 @@ fn an_outage_is_reported_and_fails_the_command() {
     producer.write("before\n");
     assert_eq!(consumer.next_line(), "before");
 
-    take_away(&cluster, &[1, 2, 3]);
+    kill_nodes(&cluster, &[1, 2, 3]);
     producer.write("during\n");
     let warning = consumer.error_line("cannot read orders/");
     assert!(warning.contains("from 127.0.0.1:"), "{warning}");
@@ -44,7 +44,7 @@ fn every_address_of_a_name_is_tried(cluster: &Cluster) {
     std::fs::write(&hosts, "::1 observers.test\n127.0.0.1 observers.test\n").expect("writable");
     let script = format!(r#"mount --bind "$0" /etc/hosts && exec "$1" topic list --observers observers.test:{port}"#);
     let listed = Command::new("unshare").args(["-rm", "sh", "-c", &script]).arg(hosts).arg(binary()).output();
-    assert!(Done::from(listed.expect("runs")).ok().text().contains("orders"));
+    assert!(CommandOutput::from(listed.expect("runs")).ok().text().contains("orders"));
 }
 
 fn the_timeout_bounds_the_whole_command(cluster: &Cluster) {
@@ -53,7 +53,8 @@ fn the_timeout_bounds_the_whole_command(cluster: &Cluster) {
     for line in ["consume orders", "resolve orders k", "produce orders --producer p --allow-empty"] {
         until(line, || {
             let started = Instant::now();
-            let done = Done::from(command_on(cluster, line).args(["--timeout", "500ms"]).output().expect("runs"));
+            let done =
+                CommandOutput::from(command_on(cluster, line).args(["--timeout", "500ms"]).output().expect("runs"));
             assert_ne!(done.code(), 0, "{line}");
             (started.elapsed() < DEFAULT_LIMIT).then_some(())
         });

@@ -4,13 +4,13 @@
 mod sole_survivor;
 mod verify;
 
-use quorate_chaos::audit::{ends, read_back};
+use quorate_chaos::audit::{end_offsets, read_back};
 use quorate_chaos::cluster::process::ProcessId;
-use quorate_chaos::cluster::{Cluster, HeldRestarts, View};
-use quorate_chaos::workload::{OpenLoop, Shape};
+use quorate_chaos::cluster::{Cluster, ClusterView, RestartGuard};
+use quorate_chaos::workload::{LoadSpec, OpenLoop};
 use serde_json::Value;
 
-use crate::common::{self, cluster, pipe, quorate, runtime, until, Done};
+use crate::common::{self, cluster, pipe, quorate, runtime, until, CommandOutput};
 
 fn describe(cluster: &Cluster) -> Value {
     let done = quorate(cluster, &["partition", "describe", "safe/0", "--output", "json"]);
@@ -18,7 +18,7 @@ fn describe(cluster: &Cluster) -> Value {
 }
 
 /// Replica id and state on a node.
-fn on(partition: &Value, node: &str) -> Option<(u64, String)> {
+fn replica_on(partition: &Value, node: &str) -> Option<(u64, String)> {
     let found = partition["replicas"].as_array()?.iter().find(|r| r["node"] == node)?.clone();
     Some((found["replica"].as_u64()?, found["state"].as_str()?.to_owned()))
 }
@@ -27,28 +27,28 @@ fn on(partition: &Value, node: &str) -> Option<(u64, String)> {
 fn healthy(cluster: &Cluster) -> Option<Value> {
     let now = describe(cluster);
     let replicas = now["replicas"].as_array()?;
-    let well = |r: &Value| (r["state"] == "leader" || r["state"] == "follower") && r["lag"].as_u64() < Some(100);
-    (replicas.len() == 3 && !now["leader"].is_null() && replicas.iter().all(well)).then_some(now)
+    let is_healthy = |r: &Value| (r["state"] == "leader" || r["state"] == "follower") && r["lag"].as_u64() < Some(100);
+    (replicas.len() == 3 && !now["leader"].is_null() && replicas.iter().all(is_healthy)).then_some(now)
 }
 
 /// A node process and its supervisor are gone, as with their host, and stay so while what this returns is held.
-fn kill_host(cluster: &Cluster, id: u64) -> HeldRestarts {
-    let held = cluster.hold_restarts();
+fn kill_host(cluster: &Cluster, id: u64) -> RestartGuard {
+    let held = cluster.suspend_restarts();
     runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let view = View::new(&client);
+        let view = ClusterView::new(&client);
         let supervisor = view.supervisor(id).await.unwrap_or_else(|e| panic!("{e}"));
         let node = view.pid("server", id).await.unwrap_or_else(|e| panic!("{e}"));
-        end_rivals(cluster, id, [supervisor, node]);
+        kill_starting_supervisors(cluster, id, [supervisor, node]);
         supervisor.kill().and_then(|()| node.kill()).unwrap_or_else(|e| panic!("{e}"));
-        until("the processes to be gone", || (!supervisor.alive() && !node.alive()).then_some(()));
+        until("the processes to be gone", || (!supervisor.is_alive() && !node.is_alive()).then_some(()));
     });
     held
 }
 
 /// Where a test started a node itself, `quorate dev` tries another supervisor every second. One that is just starting would find the
 /// directory free once the `running` ones are killed. Restarts must be held.
-fn end_rivals(cluster: &Cluster, id: u64, running: [ProcessId; 2]) {
+fn kill_starting_supervisors(cluster: &Cluster, id: u64, running: [ProcessId; 2]) {
     let read =
         |pid: ProcessId, file| std::fs::read_to_string(format!("/proc/{pid}/{file}", pid = pid.0)).unwrap_or_default();
     let (dev, config) = (cluster.dev_pid(), cluster.files().config(&format!("node-{id}")).display().to_string());
@@ -56,15 +56,15 @@ fn end_rivals(cluster: &Cluster, id: u64, running: [ProcessId; 2]) {
         dev.is_none_or(|dev| read(dev, "status").contains("(stopped)")).then_some(())
     });
     until("no other supervisor to be starting", || {
-        let mut rivals = cluster.pids();
-        rivals.retain(|pid| Some(*pid) != dev && !running.contains(pid));
+        let mut others = cluster.pids();
+        others.retain(|pid| Some(*pid) != dev && !running.contains(pid));
         // Between fork and exec it still looks like its parent.
-        rivals.retain(|pid| pid.runs("dev") || read(*pid, "cmdline").contains(&config));
-        for rival in &rivals {
+        others.retain(|pid| pid.runs_subcommand("dev") || read(*pid, "cmdline").contains(&config));
+        for other in &others {
             // It may have ended by itself.
-            let _ = rival.kill();
+            let _ = other.kill();
         }
-        rivals.is_empty().then_some(())
+        others.is_empty().then_some(())
     });
 }
 
@@ -73,26 +73,26 @@ fn under_load(cluster: &mut Cluster, run: u64, act: impl FnOnce(&mut Cluster)) {
     let runtime = runtime();
     let (client, load, from) = runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let from = ends(&client, "safe").await.unwrap_or_else(|e| panic!("{e}"));
+        let from = end_offsets(&client, "safe").await.unwrap_or_else(|e| panic!("{e}"));
         let topic = "safe".to_owned();
-        let shape = Shape::one_producer(topic, run, 300);
+        let shape = LoadSpec::one_producer(topic, run, 300);
         let load = OpenLoop::start(&client, shape, 300.0, None).await.unwrap_or_else(|e| panic!("{e}"));
         (client, load, from)
     });
     act(cluster);
-    let (audit, complaints) = runtime.block_on(async {
+    let (audit, findings) = runtime.block_on(async {
         let progress = load.stop().await.unwrap_or_else(|e| panic!("{e}"));
         assert!(progress.failures.is_empty(), "no request fails: {:?}", progress.failures);
         let mut ledger = progress.ledger;
-        let to_end = read_back(&client, "safe", &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"));
-        assert!(to_end, "not everything could be read back");
-        ledger.close(to_end)
+        let reached_end = read_back(&client, "safe", &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"));
+        assert!(reached_end, "not everything could be read back");
+        ledger.close(reached_end)
     });
     println!("{audit:?}");
-    assert!(audit.clean() && audit.acknowledged > 0, "{audit:?}\n{complaints:?}");
+    assert!(audit.is_clean() && audit.acknowledged > 0, "{audit:?}\n{findings:?}");
 }
 
-fn pay(cluster: &Cluster, key: &str, payment: &[u8]) -> Done {
+fn pay(cluster: &Cluster, key: &str, payment: &[u8]) -> CommandOutput {
     pipe(cluster.command().args(["produce", "safe", "--idempotency-key", key, "--output", "json"]), payment)
 }
 
@@ -118,7 +118,7 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
     let leader = before["leader"].as_str().expect("led").to_owned();
     let victim = (1..=3).find(|id| format!("node-{id}") != leader).expect("a follower");
     let name = format!("node-{victim}");
-    let (old, _) = on(&before, &name).expect("hosted");
+    let (old, _) = replica_on(&before, &name).expect("hosted");
     pay(&cluster, "paid", b"10\n").ok();
     quorate(&cluster, &["resolve", "safe", "lost"]).ok();
 
@@ -126,7 +126,7 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
     under_load(&mut cluster, 1, |cluster| {
         let _down = kill_host(cluster, victim);
         std::fs::remove_dir_all(cluster.files().data(&name)).expect("removable");
-        cluster.start_alone("server", victim).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("server", victim).unwrap_or_else(|e| panic!("{e}"));
         let task = until("a task that repairs it", || {
             let list = quorate(cluster, &["task", "list", "--output", "json"]);
             let list: Value = serde_json::from_str(list.text().lines().last().unwrap_or_default()).ok()?;
@@ -138,7 +138,7 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
         assert_eq!(done.json()["reason"], "its disk was replaced");
     });
     let after = until("a healthy partition", || healthy(&cluster));
-    let (new, _) = on(&after, &name).expect("hosted again");
+    let (new, _) = replica_on(&after, &name).expect("hosted again");
     assert!(new > old, "never again under its old id: {after}");
 
     // The new replica makes majorities: with another host gone, everything goes on.
@@ -149,7 +149,7 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
         until("acknowledgements with the new replica", || {
             (describe(cluster)["high_watermark"].as_u64()? > reached + 300).then_some(())
         });
-        cluster.start_alone("server", other).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("server", other).unwrap_or_else(|e| panic!("{e}"));
         until("a healthy partition", || healthy(cluster));
     });
 
@@ -166,8 +166,8 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
         let moved = quorate(cluster, &args).ok().text();
         assert!(moved.contains("done"), "{moved}");
         let now = until("a healthy partition", || healthy(cluster));
-        assert_eq!(on(&now, &leader), None, "{now}");
-        assert!(on(&now, "node-4").is_some(), "{now}");
+        assert_eq!(replica_on(&now, &leader), None, "{now}");
+        assert!(replica_on(&now, "node-4").is_some(), "{now}");
         // What the moved replica had is deleted there.
         let partitions = cluster.files().data(&leader).join("partitions");
         let group = now["group_id"].to_string();
@@ -194,8 +194,8 @@ fn the_replica_of_a_host_that_is_gone_is_made_anew_on_a_fourth_node_after_30_s()
     under_load(&mut cluster, 1, |cluster| {
         let lost = std::time::Instant::now();
         let _down = kill_host(cluster, 2);
-        let now = until("a replica on node 4", || healthy(cluster).filter(|now| on(now, "node-4").is_some()));
-        assert_eq!(on(&now, "node-2"), None, "{now}");
+        let now = until("a replica on node 4", || healthy(cluster).filter(|now| replica_on(now, "node-4").is_some()));
+        assert_eq!(replica_on(&now, "node-2"), None, "{now}");
         // Counted from its last heartbeat.
         assert!(lost.elapsed().as_secs() >= 28, "a host that only restarts keeps its replicas: {:?}", lost.elapsed());
     });
@@ -216,8 +216,8 @@ fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm(
         let text = std::fs::read_to_string(&file).expect("its configuration");
         std::fs::write(&file, format!("snapshot_bytes_per_second = {PACE}\n{text}")).expect("writable");
         cluster
-            .start_alone("observer", id)
-            .and_then(|()| cluster.start_alone("server", id))
+            .start_process("observer", id)
+            .and_then(|()| cluster.start_process("server", id))
             .unwrap_or_else(|e| panic!("{e}"));
     }
     let before = until("a healthy partition", || healthy(&cluster));
@@ -241,7 +241,7 @@ fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm(
     let leader = before["leader"].as_str().expect("led").to_owned();
     let victim = (1..=3).find(|id| format!("node-{id}") != leader).expect("a follower");
     let name = format!("node-{victim}");
-    let (old, _) = on(&before, &name).expect("hosted");
+    let (old, _) = replica_on(&before, &name).expect("hosted");
     quorate(&cluster, &["replica", "replace", "safe/0", "--on", &name]).ok();
     let partitions = cluster.files().data(&name).join("partitions");
     let staged = || {
@@ -252,11 +252,11 @@ fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm(
     until("a snapshot half there", || staged().filter(|bytes| *bytes > 600));
     runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let node = View::new(&client).pid("server", victim).await.unwrap_or_else(|e| panic!("{e}"));
+        let node = ClusterView::new(&client).pid("server", victim).await.unwrap_or_else(|e| panic!("{e}"));
         node.kill().unwrap_or_else(|e| panic!("{e}"));
     });
     let after = until("a healthy partition with a new replica", || {
-        healthy(&cluster).filter(|now| on(now, &name).is_some_and(|(replica, _)| replica > old))
+        healthy(&cluster).filter(|now| replica_on(now, &name).is_some_and(|(replica, _)| replica > old))
     });
     let sender = (1..=3).find(|id| format!("node-{id}") == leader).expect("one of them");
     let kept = quorate_chaos::measure::metrics::sample(
@@ -267,7 +267,7 @@ fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm(
     assert!(kept.unwrap_or_default() >= 1_000_000.0, "{kept:?} {after}");
 
     // A cancelled replacement does no harm: the replica that was there is a member again, with its data.
-    let (kept, _) = on(&after, &name).expect("hosted");
+    let (kept, _) = replica_on(&after, &name).expect("hosted");
     let begun = quorate(&cluster, &["replica", "replace", "safe/0", "--on", &name, "--output", "json"]).ok().json();
     until("its successor to learn", || staged().filter(|bytes| *bytes > 100));
     until("the task's progress", || {
@@ -277,13 +277,13 @@ fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm(
     let pid = |cluster: &Cluster| {
         runtime().block_on(async {
             let client = cluster.client().await.ok()?;
-            View::new(&client).pid("server", victim).await.ok()
+            ClusterView::new(&client).pid("server", victim).await.ok()
         })
     };
     let before = pid(&cluster).expect("it runs");
     quorate(&cluster, &["task", "cancel", &begun["task"].to_string()]).ok();
     let back = until("the old replica to be well", || {
-        healthy(&cluster).filter(|now| on(now, &name).is_some_and(|(replica, _)| replica == kept))
+        healthy(&cluster).filter(|now| replica_on(now, &name).is_some_and(|(replica, _)| replica == kept))
     });
     let now = pid(&cluster).expect("it runs");
     assert_ne!(now, before, "a start opened its data: {back}");

@@ -27,32 +27,32 @@ fn an_operator_goes_on_from_the_only_disk_that_is_left() {
         std::fs::remove_dir_all(cluster.files().data(&format!("node-{id}"))).expect("removable");
     }
     for id in &lost {
-        cluster.start_alone("server", *id).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("server", *id).unwrap_or_else(|e| panic!("{e}"));
     }
 
-    let glass = |cluster: &Cluster, node: &str, more: &[&str]| {
+    let break_glass = |cluster: &Cluster, node: &str, more: &[&str]| {
         let args = ["partition", "break-glass", "safe/0", "--node", node, "--output", "json"];
         quorate(cluster, &[&args[..], more].concat())
     };
     let plan: Value = until("a plan", || {
-        let shown = glass(&cluster, &left, &[]);
+        let shown = break_glass(&cluster, &left, &[]);
         (shown.code() == 0).then(|| shown.json())
     });
     let why = quorate(&cluster, &["why", "safe/0"]).text();
     assert!(why.contains("needs operator"), "{why}");
     let effect = plan["effect"].to_string();
     assert!(effect.contains("It goes on alone") && effect.contains("are given up"), "{effect}");
-    let other = glass(&cluster, &format!("node-{}", lost[0]), &[]);
+    let other = break_glass(&cluster, &format!("node-{}", lost[0]), &[]);
     assert_eq!(other.json()["error"]["reason"], "REFUSED_UNSAFE", "nothing is left there");
-    glass(&cluster, &left, &["--plan", plan["plan"].as_str().expect("a token")]).ok();
+    break_glass(&cluster, &left, &["--plan", plan["plan"].as_str().expect("a token")]).ok();
     // Of the others the lost disks may still be needed: the empty ones are taken in once somebody has decided.
     let orders = quorate(&cluster, &["topic", "delete", "orders", "--output", "json"]).ok().json();
     quorate(&cluster, &["topic", "delete", "orders", "--plan", orders["plan"].as_str().expect("a token")]).ok();
 
     until("it leads alone", || (describe(&cluster)["leader"] == left.as_str()).then_some(()));
     publish(&cluster, 200..210);
-    let whole = until("new replicas on the empty disks", || healthy(&cluster));
-    assert!(whole["replicas"].as_array().is_some_and(|all| all.iter().all(|r| r["state"] != "lost")), "{whole}");
+    let repaired = until("new replicas on the empty disks", || healthy(&cluster));
+    assert!(repaired["replicas"].as_array().is_some_and(|all| all.iter().all(|r| r["state"] != "lost")), "{repaired}");
     let read = quorate(&cluster, &["consume", "safe", "--from", "earliest", "--count", "210", "--timeout", "30s"]).ok();
     let rows: Vec<String> = read.text().lines().map(str::to_owned).collect();
     assert_eq!(rows, (0..210).map(|n| format!("payment {n}")).collect::<Vec<_>>(), "nothing is lost, in order");

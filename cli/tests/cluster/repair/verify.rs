@@ -7,7 +7,7 @@ use quorate_chaos::cluster::Cluster;
 use serde_json::Value;
 
 use super::{describe, healthy, kill_host};
-use crate::common::{alone, quorate, scrape, until, Done};
+use crate::common::{quorate, quorate_offline, scrape, until, CommandOutput};
 use quorate_chaos::measure::metrics::sample;
 
 /// Files below a directory, with their lengths and the time of their last change.
@@ -63,7 +63,9 @@ pub fn a_flipped_bit_is_named_by_partition_offsets_and_node(cluster: &mut Cluste
     let victim = victim.expect("a follower");
     let name = format!("node-{victim}");
     let dir = cluster.files().data(&name);
-    let offline = || -> Done { alone(&["verify", "--data-dir", &dir.display().to_string(), "--output", "json"]) };
+    let offline = || -> CommandOutput {
+        quorate_offline(&["verify", "--data-dir", &dir.display().to_string(), "--output", "json"])
+    };
     let of_safe = |found: &Value| -> Value {
         let partitions = found["partitions"].as_array().into_iter().flatten();
         partitions.into_iter().find(|p| p["topic"] == "default/safe").unwrap_or_else(|| panic!("{found}")).clone()
@@ -95,12 +97,12 @@ pub fn a_flipped_bit_is_named_by_partition_offsets_and_node(cluster: &mut Cluste
     assert_eq!(names(&untouched), names(&now), "nothing is made, cut or removed");
     let changed = untouched.iter().zip(&now).filter(|(before, after)| before.2 != after.2).count();
     assert_eq!(changed, 1, "nothing is written but by this test");
-    cluster.start_alone("server", victim).unwrap_or_else(|e| panic!("{e}"));
+    cluster.start_process("server", victim).unwrap_or_else(|e| panic!("{e}"));
     until("a healthy partition", || healthy(cluster));
 
     let online = || quorate(cluster, &["verify", "safe/0", "--output", "json"]);
     // The observers may not have noticed yet that the node was gone: only its answer says that it is back.
-    let all = |done: &Done| of_safe(&done.json())["complete"] == true;
+    let all = |done: &CommandOutput| of_safe(&done.json())["complete"] == true;
     let found = until("every replica to be read", || Some(online()).filter(all)).ok().json();
     assert_eq!(found["identical"], true, "{found}");
     let partition = of_safe(&found);

@@ -1,15 +1,15 @@
 //! What a load publishes: topic, producers, keys and payload size.
 
 /// Keys per producer of drills and benchmarks.
-pub const KEYS: u32 = 64;
+pub const DEFAULT_KEYS: u32 = 64;
 
 /// What to publish.
 #[derive(Clone, Debug)]
-pub struct Shape {
+pub struct LoadSpec {
     /// Topic.
     pub topic: String,
     /// Names the run within the topic.
-    pub run: u64,
+    pub run_id: u64,
     /// Producer objects.
     pub producers: u32,
     /// Keys of each.
@@ -20,10 +20,10 @@ pub struct Shape {
     pub idempotency_keys: bool,
 }
 
-impl Shape {
-    /// One producer with [`KEYS`] keys, and an idempotency key for each record.
+impl LoadSpec {
+    /// One producer with [`DEFAULT_KEYS`] keys, and an idempotency key for each record.
     #[must_use]
-    pub fn one_producer(topic: impl Into<String>, run: u64, size: usize) -> Self {
-        Self { topic: topic.into(), run, producers: 1, keys: KEYS, size, idempotency_keys: true }
+    pub fn one_producer(topic: impl Into<String>, run_id: u64, size: usize) -> Self {
+        Self { topic: topic.into(), run_id, producers: 1, keys: DEFAULT_KEYS, size, idempotency_keys: true }
     }
 }
