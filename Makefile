@@ -1,11 +1,11 @@
 # Needs: Rust (rustup reads rust-toolchain.toml) and a C compiler. The Python test needs python3 with venv.
 
 CARGO ?= cargo
-# The simulator's seed for `make sim SEED=…`: one run with its whole trace.
+# `make sim SEED=…` runs this one seed and prints its trace.
 SEED ?=
-# Its mode: generic, amnesia, blackout, deaf, pause, observers, winner, tail, put-back, copied, handoff, repair, joint, forget, full, read-index, damage, move, rebuild, operator, survivor, drift, resume, failovers, namesake, leap, sleep, slow-links; all in turn if left out.
+# The fault mode of the simulator, such as `amnesia` or `handoff`; all modes in turn by default.
 MODE ?=
-# How many seeds `make sim` plays, and how long `make sim-long` goes on with fresh ones.
+# The number of seeds for `make sim`, and the duration of `make sim-long`.
 SEEDS ?= 10000
 HOURS ?= 1
 
@@ -14,11 +14,11 @@ HOURS ?= 1
 help:            ## this list
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
 
-run:             ## build, and start a cluster on this machine; Ctrl-C ends it
+run:             ## build, and start a cluster on this machine; Ctrl-C stops it
 	@$(CARGO) build --bin quorate
 	@exec $${CARGO_TARGET_DIR:-target}/debug/quorate dev
 
-test:            ## what must hold before a change goes in; prints minutes per part
+test:            ## the checks and tests that every change must pass
 	@.ci/parts format lint docs build tests leftovers
 
 test-long:       ## all other tests: thousands of seeds, mutants, faults that need root; ONLY=name filters
@@ -38,7 +38,7 @@ fix:             ## format and apply what clippy can fix by itself
 bench:           ## measure this machine: throughput, latency, failover gaps, catch-up reads
 	@.ci/bench
 
-failovers:       ## one producer gives records up and decides them: 1 000 failovers simulated, 100 with real processes
+failovers:       ## abandon and resolve records through 1 000 simulated and 100 real failovers
 	@$(CARGO) run --quiet -p quorate-sim -- --failovers 1000 --impatient --seed $(or $(SEED),$$(date +%s))
 	@FAILOVERS=100 $(CARGO) test --quiet --workspace --test timing abandoned_records -- --nocapture
 
@@ -46,13 +46,13 @@ sim:             ## simulate a cluster: many seeds, or one with its trace: make 
 	@$(CARGO) run --quiet $(if $(SEED),,--release) -p quorate-sim -- \
 		$(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(MODE),--mode $(MODE))
 
-sim-mutants:     ## leave out one rule after the other: each must be caught, by the checker that ought to
+sim-mutants:     ## disable each protocol rule in turn; the expected checker must catch it
 	@$(CARGO) run --quiet --release -p quorate-sim -- --mutants
 
 sim-long:        ## simulate fresh seeds for HOURS=1
 	@$(CARGO) run --quiet --release -p quorate-sim -- --hours $(HOURS) $(if $(MODE),--mode $(MODE))
 
-sim-quiet:       ## simulate quiet hours: HOURS=4 without a fault, and nobody may be suspected
+sim-quiet:       ## simulate HOURS=4 without faults; no failover may happen
 	@$(CARGO) run --quiet --release -p quorate-sim -- --quiet $(HOURS)
 
 docs:            ## build the API documentation

@@ -1,12 +1,12 @@
-//! What can go wrong in a drill or benchmark.
+//! The error type of this crate.
 
-/// A readable failure of the tool itself (not of the cluster's promises: those are verdicts).
+/// A failure of the tool itself. A guarantee that the cluster breaks is reported in an audit or a verdict instead.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(String);
 
 impl Error {
-    /// From one sentence.
+    /// An error with this message.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }

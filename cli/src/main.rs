@@ -41,8 +41,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// The allocator asks for 2 MiB pages, and the kernel zeroes a whole page when its first byte is touched. That took half
-/// of a loaded node's CPU time. Child processes inherit the setting.
+/// The allocator asks for 2 MiB pages, and the kernel zeroes a whole page when its first byte is touched. That took
+/// half of a loaded node's CPU time. Child processes inherit the setting.
 fn disable_huge_pages() {
     // Older kernels lack this switch, which only costs speed.
     let _ = rustix::thread::disable_transparent_huge_pages(true);

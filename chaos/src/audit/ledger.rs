@@ -1,10 +1,6 @@
-//! The client's own ledger of a run and the exact audit against what an independent reader found.
+//! The outcome of every record of a load, and its comparison with what an independent reader finds in the log.
 //!
-//! One slot per record: nothing is sampled, nothing is estimated. Terms are those of the reports:
-//! *lost* = acknowledged, never read back · *phantom* = reported as decisively refused, yet there ·
-//! *duplicate* = there more than once · *reordered* = behind a later record of its key ·
-//! *unresolved* = the client gave up without knowing the fate · *unconfirmed* = acknowledged, but the reader
-//! had not come as far as its offset when it stopped (a tail, not a loss).
+//! The ledger has one slot per record, so nothing is sampled or estimated. [`Audit`] defines the terms of the reports.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,26 +9,26 @@ use crate::workload::payload::PayloadHeader;
 /// What the client knows about one record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RecordState {
-    /// Never handed to the SDK, or still pending.
+    /// Not sent yet, or in flight.
     #[default]
     Pending,
-    /// Committed at this place.
+    /// Committed.
     Acknowledged {
-        /// Partition.
+        /// The partition in the receipt.
         partition: u32,
-        /// Offset in it; [`UNKNOWN_OFFSET`] if the receipt did not say.
+        /// The offset in the receipt, or [`UNKNOWN_OFFSET`].
         offset: u64,
     },
-    /// Decisively refused: never applied, never will be.
+    /// Refused with the guarantee that it was not applied and never will be.
     Refused,
-    /// The SDK gave up; it may or may not be there.
+    /// Abandoned by the SDK. It may or may not be in the log.
     Unresolved,
 }
 
-/// Offset of a record whose receipt proves the commit but not the place.
+/// Stands for the offset of a record whose receipt proves the commit but has no offset.
 pub const UNKNOWN_OFFSET: u64 = u64::MAX;
 
-/// One run's records, by number.
+/// The state of every record of one load, by record number.
 #[derive(Debug)]
 pub struct Ledger {
     run: u64,
@@ -44,42 +40,41 @@ pub struct Ledger {
     findings: Vec<String>,
 }
 
-/// The account of a run. All counts are records.
+/// The result of an audit. All counts are records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Audit {
     /// Handed to the SDK.
     pub sent: u64,
     /// Acknowledged as committed.
     pub acknowledged: u64,
-    /// Decisively refused.
+    /// Refused with the guarantee that they were not applied.
     pub refused: u64,
-    /// Of unknown fate at the client.
+    /// Abandoned by the client with an unknown outcome.
     pub unresolved: u64,
-    /// Read back, repeats included.
+    /// Read back, including duplicates.
     pub read: u64,
     /// Acknowledged, never read back.
     pub lost: u64,
-    /// Read back again, or acknowledged at one place and found at another.
+    /// Read back more than once, or found at another offset than the acknowledged one.
     pub duplicate: u64,
-    /// Read behind a later record of the same key.
+    /// Read back after a later record with the same key.
     pub reordered: u64,
-    /// Refused decisively, yet there.
+    /// Refused, but in the log nevertheless.
     pub phantom: u64,
-    /// Acknowledged beyond the place where the reader stopped.
+    /// Acknowledged at an offset that the reader did not reach. They are not known to be lost.
     pub unconfirmed: u64,
-    /// Read back with bytes that this run did not write.
+    /// Read back with a payload that no load wrote.
     pub corrupt: u64,
 }
 
 impl Audit {
-    /// No message was lost, doubled, reordered, changed, or there against the client's word; and all that were acknowledged could be
-    /// looked for.
+    /// Whether every acknowledged record was read back, and none is a duplicate, reordered, corrupt or a phantom.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         [self.lost, self.duplicate, self.reordered, self.phantom, self.corrupt, self.unconfirmed] == [0; 6]
     }
 
-    /// Adds another run's counts.
+    /// Adds the counts of another load.
     pub fn add(&mut self, other: &Self) {
         self.sent += other.sent;
         self.acknowledged += other.acknowledged;
@@ -96,7 +91,7 @@ impl Audit {
 }
 
 impl Ledger {
-    /// An empty ledger.
+    /// An empty ledger for the load with this run ID.
     #[must_use]
     pub fn new(run: u64) -> Self {
         Self {
@@ -119,7 +114,7 @@ impl Ledger {
         self.audit.sent += 1;
     }
 
-    /// Its fate became known.
+    /// Records the outcome of record `index`. Panics if the record was not sent, or already has an outcome.
     pub fn settle(&mut self, index: u64, state: RecordState) {
         let at = usize::try_from(index).expect("record numbers fit in memory");
         let slot = self.states.get_mut(at).expect("sent before it is settled");
@@ -139,7 +134,7 @@ impl Ledger {
         self.audit.acknowledged
     }
 
-    /// The reader found this value. Values of other runs are passed over.
+    /// Checks a record that was read from the log. Records of other loads are ignored.
     pub fn read(&mut self, partition: u32, offset: u64, value: &[u8]) {
         let part = partition as usize;
         if self.read_to.len() <= part {
@@ -148,7 +143,7 @@ impl Ledger {
         self.read_to[part] = self.read_to[part].max(offset + 1);
         let Some(header) = PayloadHeader::decode(value) else {
             self.audit.corrupt += 1;
-            self.add_finding(format!("{partition}/{offset}: not a record of any run"));
+            self.add_finding(format!("{partition}/{offset}: not a record of any load"));
             return;
         };
         if header.run != self.run {
@@ -157,7 +152,7 @@ impl Ledger {
         self.audit.read += 1;
         if !self.seen.insert(header.index) {
             self.audit.duplicate += 1;
-            self.add_finding(format!("{partition}/{offset}: record {} is there again", header.index));
+            self.add_finding(format!("{partition}/{offset}: record {} is a duplicate", header.index));
             return;
         }
         let at = usize::try_from(header.index).unwrap_or(usize::MAX);
@@ -170,7 +165,10 @@ impl Ledger {
             }
             Some(RecordState::Refused) | None => {
                 self.audit.phantom += 1;
-                self.add_finding(format!("{partition}/{offset}: record {} was refused, yet is there", header.index));
+                self.add_finding(format!(
+                    "{partition}/{offset}: record {} was refused, but is in the log",
+                    header.index
+                ));
             }
             _ => {}
         }
@@ -186,13 +184,14 @@ impl Ledger {
             Some(last) if header.key_sequence < last => {
                 self.audit.reordered += 1;
                 let (number, key) = (header.key_sequence, header.key);
-                self.add_finding(format!("{partition}/{offset}: record {number} of key {key} stands behind {last}"));
+                self.add_finding(format!("{partition}/{offset}: record {number} of key {key} comes after {last}"));
             }
             _ => self.keys[key] = Some(header.key_sequence),
         }
     }
 
-    /// Closes the account. `read_to_end`: the reader came as far as the partitions' ends.
+    /// Returns the audit and the first findings. `read_to_end` says whether the reader reached the end of every
+    /// partition.
     #[must_use]
     pub fn close(mut self, read_to_end: bool) -> (Audit, Vec<String>) {
         for index in 0..self.states.len() {
@@ -203,7 +202,7 @@ impl Ledger {
             let passed = self.read_to.get(partition as usize).is_some_and(|&to| offset < to);
             if read_to_end || passed {
                 self.audit.lost += 1;
-                self.add_finding(format!("record {index}, acknowledged at {partition}/{offset}, is not there"));
+                self.add_finding(format!("record {index}, acknowledged at {partition}/{offset}, is missing"));
             } else {
                 self.audit.unconfirmed += 1;
             }
@@ -212,7 +211,7 @@ impl Ledger {
     }
 
     fn add_finding(&mut self, text: String) {
-        // Enough to find the fault; the counts are complete.
+        // Limits only the messages. The counts are complete.
         const MAX_FINDINGS: usize = 20;
         if self.findings.len() < MAX_FINDINGS {
             self.findings.push(text);
@@ -225,7 +224,7 @@ impl Ledger {
 struct Bitmap(Vec<u64>);
 
 impl Bitmap {
-    /// False if it was there already.
+    /// Returns false if the number was already present.
     fn insert(&mut self, index: u64) -> bool {
         let word = usize::try_from(index / 64).expect("record numbers fit in memory");
         if self.0.len() <= word {

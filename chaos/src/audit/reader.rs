@@ -1,4 +1,4 @@
-//! The independent reader: finds out what is really in the log.
+//! Reads a topic back into a ledger, independently of the producer.
 
 use std::time::Duration;
 
@@ -7,16 +7,16 @@ use quorate_client::{Client, Offset, PartitionNo, StartAt};
 use super::ledger::Ledger;
 use crate::Error;
 
-/// Where each partition of a topic ends: start a run here, so that only its own records are read back.
+/// One offset for each partition of a topic.
 pub type PartitionOffsets = Vec<(PartitionNo, Offset)>;
 
-/// Without a record for this long the reader gives up short of the end.
+/// The reader stops before the end if no record arrives for this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The ends of all partitions (linearizable).
+/// The end offset of every partition, by a linearizable read.
 ///
 /// # Errors
-/// Unknown topic, or no leader answers.
+/// The topic does not exist, or no leader answers.
 pub async fn end_offsets(client: &Client, topic: &str) -> Result<PartitionOffsets, Error> {
     let description = client
         .admin()
@@ -29,13 +29,13 @@ pub async fn end_offsets(client: &Client, topic: &str) -> Result<PartitionOffset
         let end = client
             .list_offset(topic, partition, StartAt::Latest)
             .await
-            .map_err(|refusal| Error::new(format!("where does {topic}/{number} end? {refusal}")))?;
+            .map_err(|refusal| Error::new(format!("cannot get the end of {topic}/{number}: {refusal}")))?;
         ends.push((partition, end));
     }
     Ok(ends)
 }
 
-/// Reads every record from `from` to the partitions' ends into `ledger`. True if it came to every end.
+/// Reads every record from `from` to the end of each partition into `ledger`. Returns whether it reached every end.
 ///
 /// # Errors
 /// The topic cannot be read.
@@ -81,9 +81,9 @@ async fn read_partition(
             Ok(None) | Err(_) => return Ok(false),
         };
         if record.offset != next {
-            // A reader never skips or goes back: what follows would be no audit.
+            // The audit is meaningless if the consumer skips or repeats an offset.
             return Err(Error::new(format!(
-                "{topic}/{}: offset {} came where {} was due",
+                "{topic}/{}: got offset {}, expected {}",
                 partition.0, record.offset.0, next.0
             )));
         }

@@ -1,4 +1,4 @@
-//! A handle on a real cluster of real processes: starts `quorate dev`, kills its processes, starts them again.
+//! Starts `quorate dev`, kills its processes, and starts them again.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -19,21 +19,21 @@ use crate::cluster::process::{descendants, ProcessId};
 use crate::cluster::volume::Volume;
 use crate::Error;
 
-/// A cold start on a loaded machine with two cores; a healthy one takes two seconds.
+/// Allows for a heavily loaded machine. A normal cold start takes about 2 s.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The line with which `quorate dev` says that everything is ready.
+/// `quorate dev` prints a line with this prefix when the cluster serves.
 const READY: &str = "Ready";
 
-/// The size of the data nodes' write-ahead logs unless another is asked for: three of production take 9 GB.
+/// The default write-ahead log size. Three logs of production size take 9 GB.
 pub const DEV_WAL_SIZE: &str = "dev";
 
-/// What a cluster is started from.
+/// How to start a cluster.
 #[derive(Clone, Debug)]
 pub struct LaunchOptions {
-    /// `quorate`.
+    /// Path of the `quorate` binary.
     pub binary: PathBuf,
-    /// As `quorate dev --wal-size` takes it.
+    /// The value of `quorate dev --wal-size`.
     pub wal_size: String,
 }
 
@@ -43,7 +43,8 @@ impl From<&Path> for LaunchOptions {
     }
 }
 
-/// One `quorate dev` and all below it. Dropping it kills every process and deletes a temporary data directory.
+/// A `quorate dev` process and its descendants. Dropping it kills them, and deletes the data directory if it is
+/// temporary.
 #[derive(Debug)]
 pub struct Cluster {
     binary: PathBuf,
@@ -61,28 +62,28 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster in a temporary directory on ports of its own and waits until it serves.
+    /// Starts a cluster in a temporary directory on free ports, and waits until it serves.
     ///
     /// # Errors
-    /// It did not come up; the text holds what it said.
+    /// The cluster did not start. The message includes its output.
     pub fn start(binary: &Path) -> Result<Self, Error> {
         Self::start_with(binary, "never")
     }
 
-    /// The same; observers that die are started again after `restart_observers` (`2s`, `never`).
+    /// As [`Self::start`]. An observer that exits is restarted after `restart_observers` (`2s`, `never`).
     ///
     /// # Errors
-    /// It did not come up.
+    /// The cluster did not start.
     pub fn start_with(launch: impl Into<LaunchOptions>, restart_observers: &'static str) -> Result<Self, Error> {
         let mut cluster = Self::temporary(launch.into(), restart_observers)?;
         cluster.restart()?;
         Ok(cluster)
     }
 
-    /// The same, then stopped and started again on the file systems that `mount` makes meanwhile.
+    /// As [`Self::start_with`], followed by [`Self::move_to_volumes`].
     ///
     /// # Errors
-    /// It did not come up.
+    /// Mounting failed, or the cluster did not start.
     pub fn start_on_volumes(
         launch: impl Into<LaunchOptions>,
         restart_observers: &'static str,
@@ -123,10 +124,10 @@ impl Cluster {
         Ok(!lost.is_empty() && !lost.contains(&false))
     }
 
-    /// The same with each data node and its supervisor on a network host of its own, which can be cut off.
+    /// As [`Self::start_with`], with each data node and its supervisor in a separate network namespace.
     ///
     /// # Errors
-    /// This process is not in a network of its own ([`crate::cluster::network::enter`]), or the cluster did not come up.
+    /// The thread has not called [`crate::cluster::network::enter`], or the cluster did not start.
     pub fn start_on_networks(launch: impl Into<LaunchOptions>, restart_observers: &'static str) -> Result<Self, Error> {
         let mut cluster = Self::temporary(launch.into(), restart_observers)?;
         cluster.networks = Some(Networks::new()?);
@@ -135,7 +136,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Not started yet, in a temporary directory.
+    /// Prepares a cluster in a temporary directory without starting it.
     fn temporary(launch: LaunchOptions, restart_observers: &'static str) -> Result<Self, Error> {
         let temporary = tempfile::Builder::new()
             .prefix("quorate-")
@@ -168,11 +169,11 @@ impl Cluster {
         })
     }
 
-    /// Starts a cluster in this directory, whose old contents are deleted first and which stays afterwards. Its
-    /// processes end with this one in any case, so it may be shared by tests through a `static`.
+    /// Starts a cluster in `directory`, which is emptied first and kept afterwards. The cluster exits with this process
+    /// even if it is never dropped, so tests may share it through a `static`.
     ///
     /// # Errors
-    /// It did not come up.
+    /// The cluster did not start.
     pub fn start_in(binary: &Path, directory: &Path) -> Result<Self, Error> {
         let failed = |e: std::io::Error| Error::new(format!("{}: {e}", directory.display()));
         match std::fs::remove_dir_all(directory) {
@@ -185,10 +186,10 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts `quorate dev` on the data that is there and waits until it serves.
+    /// Starts `quorate dev` on the existing data, and waits until it serves.
     ///
     /// # Errors
-    /// It did not come up.
+    /// The cluster did not start.
     pub fn restart(&mut self) -> Result<(), Error> {
         let parent_pipe = ParentPipe::new().map_err(|e| Error::new(format!("no pipe: {e}")))?;
         let (variable, value) = parent_pipe.environment();
@@ -209,7 +210,7 @@ impl Cluster {
         ];
         for stream in streams.into_iter().flatten() {
             let output = self.output.clone();
-            // Ends with the process's output.
+            // The thread ends when the process closes its output.
             std::thread::spawn(move || {
                 for line in BufReader::new(stream).lines().map_while(Result::ok) {
                     if let Ok(mut output) = output.lock() {
@@ -252,7 +253,7 @@ impl Cluster {
         }
     }
 
-    /// `quorate dev` with this cluster's data and ports.
+    /// A `quorate dev` command with this cluster's data directory and ports.
     #[must_use]
     pub fn dev_command(&self) -> Command {
         let mut command = Command::new(&self.binary);
@@ -266,7 +267,7 @@ impl Cluster {
         command
     }
 
-    /// `quorate` talking to this cluster.
+    /// A `quorate` command that connects to this cluster.
     #[must_use]
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.binary);
@@ -299,31 +300,31 @@ impl Cluster {
         all
     }
 
-    /// Its observers.
+    /// The observers' addresses.
     #[must_use]
     pub fn observers(&self) -> Vec<String> {
         self.ports.ports.observers()
     }
 
-    /// Its ports.
+    /// The cluster's ports.
     #[must_use]
     pub fn ports(&self) -> PortLayout {
         self.ports.ports
     }
 
-    /// Its files.
+    /// The cluster's files.
     #[must_use]
     pub fn files(&self) -> &FileLayout {
         &self.files
     }
 
-    /// The file systems made for it, in the order in which they were.
+    /// The file systems that `mount` returned, in the same order.
     #[must_use]
     pub fn volumes(&self) -> &[Arc<Volume>] {
         &self.volumes
     }
 
-    /// Its data nodes' networks.
+    /// The data nodes' network namespaces, if they have any.
     #[must_use]
     pub fn networks(&self) -> Option<&Networks> {
         self.networks.as_ref()
@@ -343,7 +344,7 @@ impl Cluster {
         self.dev.as_ref().map(|child| ProcessId(child.id()))
     }
 
-    /// Nothing that is killed is started again by `quorate dev`, as long as this is held.
+    /// Pauses `quorate dev` until the guard is dropped, so that it restarts nothing.
     #[must_use]
     pub fn suspend_restarts(&self) -> RestartGuard {
         let dev = self.dev_pid().filter(|dev| dev.signal(Signal::STOP).is_ok());
@@ -366,10 +367,10 @@ impl Cluster {
         all
     }
 
-    /// Starts one more data node, like the third and in a fault domain of its own; `id` is 4 to 9.
+    /// Starts another data node, configured like node 3 but in its own fault domain. `id` is 4 to 9.
     ///
     /// # Errors
-    /// Its configuration cannot be written, or it cannot be started.
+    /// The configuration cannot be written, or the process cannot be started.
     pub fn add_node(&mut self, id: u64) -> Result<(), Error> {
         let (ports, name) = (self.ports(), format!("node-{id}"));
         let failed = |e: std::io::Error| Error::new(format!("no configuration for {name}: {e}"));
@@ -382,11 +383,10 @@ impl Cluster {
         self.start_process("server", id)
     }
 
-    /// Starts one process by itself, from its configuration file, as an operator would: `kind` is `observer` or
-    /// `server`, `id` its number.
+    /// Starts one process from its configuration file, without `quorate dev`. `kind` is `observer` or `server`.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// The process cannot be started.
     pub fn start_process(&mut self, kind: &str, id: u64) -> Result<(), Error> {
         let name = if kind == "observer" { format!("observer-{id}") } else { format!("node-{id}") };
         let failed = |e: std::io::Error| Error::new(format!("cannot start {name}: {e}"));
@@ -411,10 +411,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// `kill -9` for every process at once, `quorate dev` included.
+    /// Kills every process, including `quorate dev`, and waits until they have exited.
     pub fn kill_all(&mut self) {
         let all = self.pids();
-        // Stopped first, so that no supervisor starts anything in between.
+        // Pause them first, so that no supervisor restarts a node in between.
         for pid in &all {
             let _ = pid.signal(Signal::STOP);
         }
@@ -434,10 +434,10 @@ impl Cluster {
         }
     }
 
-    /// SIGINT to `quorate dev`; waits for its end.
+    /// Sends SIGINT to `quorate dev`, and waits for it to exit.
     ///
     /// # Errors
-    /// It was not running, or did not end in time.
+    /// It was not running, or it did not exit in time.
     pub fn interrupt(&mut self) -> Result<std::process::ExitStatus, Error> {
         let mut dev = self.dev.take().ok_or_else(|| Error::new("quorate dev does not run"))?;
         ProcessId(dev.id()).signal(Signal::INT).map_err(|e| Error::new(format!("SIGINT: {e}")))?;
@@ -462,7 +462,7 @@ pub struct RestartGuard(Option<ProcessId>);
 impl Drop for RestartGuard {
     fn drop(&mut self) {
         if let Some(dev) = self.0 {
-            // It may be gone, with the whole cluster.
+            // The cluster may have been stopped already.
             let _ = dev.signal(Signal::CONT);
         }
     }
@@ -474,11 +474,11 @@ impl Drop for Cluster {
             eprintln!("quorate dev said:\n{}\n{}", self.dev_output(), self.logs());
         }
         for volume in &self.volumes {
-            // A process that waits for a frozen disk does not even die.
+            // A process that is blocked on a frozen file system cannot be killed.
             let _ = volume.thaw();
         }
         self.kill_all();
-        // Before the directory that they are mounted in.
+        // Unmount before the temporary directory is deleted.
         self.volumes.clear();
     }
 }

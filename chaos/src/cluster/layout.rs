@@ -1,4 +1,4 @@
-//! Where a `quorate dev` cluster's processes listen and where their files lie.
+//! The ports and files of a `quorate dev` cluster.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{flock, FlockOperation};
 
-/// Data nodes, and observers, of a development cluster.
+/// The number of data nodes, and of observers, in a development cluster.
 pub const NODES: u64 = 3;
 
-/// First port of a development cluster if nothing else is said.
+/// The default of `quorate dev --port-base`.
 pub const DEFAULT_BASE_PORT: u16 = 7300;
 
-/// Ports that a cluster takes from its base on.
+/// The number of consecutive ports that a cluster reserves.
 pub const PORT_COUNT: u16 = 60;
 
 /// Where the processes of one cluster listen.
@@ -22,14 +22,14 @@ pub enum Hosts {
     /// All on the loopback address.
     #[default]
     Loopback,
-    /// Each data node on a network host of its own ([`crate::cluster::network`]), everything else on another.
+    /// Each data node in its own network namespace ([`crate::cluster::network`]), and all other processes in one more.
     Namespaces,
 }
 
-/// Where observers, and everything that is no data node, listen for data nodes, with [`Hosts::Namespaces`].
+/// The observers' IP address with [`Hosts::Namespaces`].
 pub const OBSERVER_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 1, 1);
 
-/// Where a data node listens, with [`Hosts::Namespaces`].
+/// A data node's IP address with [`Hosts::Namespaces`].
 #[must_use]
 pub fn data_address(node: u64) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, host_number(node))
@@ -44,7 +44,7 @@ pub(crate) fn host_number(node: u64) -> u8 {
 pub struct PortLayout {
     /// First of [`PORT_COUNT`] ports.
     pub base: u16,
-    /// On which addresses.
+    /// Selects the IP addresses.
     pub hosts: Hosts,
 }
 
@@ -65,43 +65,43 @@ impl PortLayout {
         SocketAddr::from((address, self.base + 10 * kind + node))
     }
 
-    /// Data node, for clients.
+    /// A data node's client address.
     #[must_use]
     pub fn node(self, id: u64) -> SocketAddr {
         self.at(3, id)
     }
 
-    /// Data node, for other data nodes.
+    /// A data node's peer address.
     #[must_use]
     pub fn node_peer(self, id: u64) -> SocketAddr {
         self.at(4, id)
     }
 
-    /// Data node, for Prometheus.
+    /// A data node's metrics address.
     #[must_use]
     pub fn node_metrics(self, id: u64) -> SocketAddr {
         self.at(5, id)
     }
 
-    /// Observer, for clients and data nodes.
+    /// An observer's address for clients and data nodes.
     #[must_use]
     pub fn observer(self, id: u64) -> SocketAddr {
         self.at(0, id)
     }
 
-    /// Observer, for other observers.
+    /// An observer's peer address.
     #[must_use]
     pub fn observer_peer(self, id: u64) -> SocketAddr {
         self.at(1, id)
     }
 
-    /// Observer, for Prometheus.
+    /// An observer's metrics address.
     #[must_use]
     pub fn observer_metrics(self, id: u64) -> SocketAddr {
         self.at(2, id)
     }
 
-    /// All ports, with what they are for.
+    /// Every address with a description.
     #[must_use]
     pub fn all(self) -> Vec<(SocketAddr, String)> {
         let mut all = Vec::new();
@@ -122,14 +122,14 @@ impl PortLayout {
         (1..=NODES).map(|id| self.observer(id).to_string()).collect()
     }
 
-    /// Ports of this cluster that something listens on.
+    /// The addresses that cannot be bound, because a process listens on them.
     #[must_use]
     pub fn in_use(self) -> Vec<(SocketAddr, String)> {
         self.all().into_iter().filter(|(address, _)| TcpListener::bind(address).is_err()).collect()
     }
 }
 
-/// Ports that no other user of this type on this host holds, for as long as it lives.
+/// A block of ports that is locked against other instances of this type on the same host, until it is dropped.
 #[derive(Debug)]
 pub struct ReservedPorts {
     /// The ports.
@@ -138,16 +138,16 @@ pub struct ReservedPorts {
 }
 
 impl ReservedPorts {
-    /// Finds a free block. Blocks lie below the ports that the kernel gives to outgoing connections.
+    /// Finds a free block below the kernel's range of ephemeral ports.
     ///
     /// # Errors
-    /// None is free.
+    /// No block is free.
     pub fn find() -> io::Result<Self> {
         let dir = std::env::temp_dir().join("quorate-ports");
         std::fs::create_dir_all(&dir)?;
         const FIRST: u16 = 10_000;
         const BLOCKS: u16 = 300;
-        // Start at different places, so that parallel tests seldom meet.
+        // Start at different blocks, so that parallel tests rarely collide.
         let seed = u16::try_from(std::process::id() % u32::from(BLOCKS)).expect("below 300");
         for step in 0..BLOCKS {
             let base = FIRST + (seed + step * 7) % BLOCKS * PORT_COUNT;
@@ -172,25 +172,25 @@ pub struct FileLayout {
 }
 
 impl FileLayout {
-    /// Below `root`.
+    /// The layout under `root`.
     #[must_use]
     pub fn new(root: impl AsRef<Path>) -> Self {
         Self { root: root.as_ref().to_path_buf() }
     }
 
-    /// Marks the directory as a development cluster's, and holds its identity.
+    /// The file that marks the directory as a development cluster's, and holds the cluster ID.
     #[must_use]
     pub fn marker(&self) -> PathBuf {
         self.root.join("cluster.toml")
     }
 
-    /// Held by the one running instance.
+    /// The lock file of the running `quorate dev`.
     #[must_use]
     pub fn lock(&self) -> PathBuf {
         self.root.join("lock")
     }
 
-    /// A process's configuration; `name` is `node-1`, `observer-2` …
+    /// A process's configuration file. `name` is `node-1` or `observer-2`, for example.
     #[must_use]
     pub fn config(&self, name: &str) -> PathBuf {
         self.root.join(format!("{name}.toml"))
@@ -208,7 +208,7 @@ impl FileLayout {
         self.root.join("logs").join(format!("{name}.log"))
     }
 
-    /// What a process wrote to its standard output and error.
+    /// The file that receives a process's standard output and standard error.
     #[must_use]
     pub fn output(&self, name: &str) -> PathBuf {
         self.root.join("logs").join(format!("{name}.out"))

@@ -1,9 +1,10 @@
-//! Processes of `quorate dev` end with it, whatever ends it; so does `quorate dev` with a test that started it.
+//! Makes processes exit with their ancestor: the nodes with `quorate dev`, and `quorate dev` with the test that started
+//! it.
 //!
-//! The starter holds the only writing end of a pipe; every process below it, grandchildren included, inherits the
-//! reading end and its number. The kernel closes the writing end when the starter is gone, also by `kill -9`, and
-//! each reader sees the end. (`PR_SET_PDEATHSIG` would bind a node to its supervisor instead, whose death it must
-//! survive: protocol S2.)
+//! The ancestor holds the only write end of a pipe. All descendants inherit the read end, and find its descriptor
+//! number in the environment. When the ancestor exits, even by SIGKILL, the kernel closes the write end and every
+//! reader sees end of file. `PR_SET_PDEATHSIG` would tie a node to its supervisor instead, which the node must outlive
+//! (protocol S2).
 
 use std::fs::File;
 use std::io::{PipeWriter, Read};
@@ -11,13 +12,13 @@ use std::os::fd::{AsRawFd, OwnedFd};
 
 use rustix::io::{fcntl_setfd, FdFlags};
 
-/// Names the inherited pipe.
+/// Holds the descriptor number of the inherited pipe.
 const VARIABLE: &str = "QUORATED_PARENT_PIPE";
 
-/// Exit status of a process whose starter is gone: that of SIGKILL, which it replaces.
+/// The exit status after the ancestor has exited. It is the same as after SIGKILL.
 const EXIT: i32 = 137;
 
-/// The end that the starter holds.
+/// The ancestor's ends of the pipe.
 #[derive(Debug)]
 pub struct ParentPipe {
     reader: OwnedFd,
@@ -25,10 +26,10 @@ pub struct ParentPipe {
 }
 
 impl ParentPipe {
-    /// A pipe whose reading end children inherit.
+    /// Creates a pipe whose read end child processes inherit.
     ///
     /// # Errors
-    /// No more file descriptors.
+    /// The process is out of file descriptors.
     pub fn new() -> std::io::Result<Self> {
         let (reader, writer) = std::io::pipe()?;
         let reader = OwnedFd::from(reader);
@@ -36,18 +37,18 @@ impl ParentPipe {
         Ok(Self { reader, _writer: writer })
     }
 
-    /// What a child must find in its environment.
+    /// The environment variable to set for a child process.
     #[must_use]
     pub fn environment(&self) -> (&'static str, String) {
         (VARIABLE, self.reader.as_raw_fd().to_string())
     }
 }
 
-/// In a process that was started with a lifeline: ends it as soon as the starter is gone.
+/// If this process has inherited a parent pipe, starts a thread that exits the process when the pipe is closed.
 pub fn watch() {
     let Ok(number) = std::env::var(VARIABLE) else { return };
     let Ok(number) = number.parse::<u32>() else { return };
-    // Opened anew by its number: no ownership of a foreign descriptor is claimed.
+    // Reopening by path avoids `unsafe` code that would take ownership of the descriptor.
     let Ok(mut pipe) = File::open(format!("/proc/self/fd/{number}")) else { return };
     let watcher = std::thread::Builder::new().name("parent-pipe".to_owned()).spawn(move || {
         let mut nothing = [0_u8; 1];

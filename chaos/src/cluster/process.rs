@@ -9,7 +9,7 @@ use rustix::process::{kill_process, test_kill_process, Pid};
 
 use crate::Error;
 
-/// Process id.
+/// A process ID on this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProcessId(pub u32);
 
@@ -22,16 +22,16 @@ impl std::fmt::Display for ProcessId {
 /// `USER_HZ`: the unit of `/proc/<pid>/stat`, 100 on every Linux ABI.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// What `/proc/<pid>/stat` says.
+/// Fields of `/proc/<pid>/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stat {
     /// `R`, `S`, `D`, `T`, `Z` …
     pub state: char,
-    /// Its parent.
+    /// The parent process.
     pub parent: ProcessId,
     /// CPU time used by all its threads, user and kernel, in steps of 10 ms.
     pub cpu: Duration,
-    /// Start time in ticks after boot: with the pid, names the process for good.
+    /// Start time in clock ticks after boot. Together with the process ID it identifies the process uniquely.
     pub start: u64,
 }
 
@@ -52,12 +52,12 @@ impl ProcessId {
     /// Sends `signal`.
     ///
     /// # Errors
-    /// No such process, or not ours.
+    /// The process does not exist, or belongs to another user.
     pub fn signal(self, signal: Signal) -> io::Result<()> {
         kill_process(self.pid()?, signal).map_err(Into::into)
     }
 
-    /// `kill -9`.
+    /// Sends SIGKILL.
     ///
     /// # Errors
     /// As [`Self::signal`].
@@ -65,8 +65,8 @@ impl ProcessId {
         self.signal(Signal::KILL)
     }
 
-    /// It runs, or its files and ports are still in use: of a process that was killed one thread may be a zombie already while another
-    /// one waits for a flush. A whole zombie is not alive.
+    /// Whether the process may still hold its files and ports. After SIGKILL, the main thread can be a zombie while
+    /// another thread still waits for a flush. That counts as alive; a zombie without other threads does not.
     #[must_use]
     pub fn is_alive(self) -> bool {
         match self.stat() {
@@ -78,7 +78,8 @@ impl ProcessId {
         }
     }
 
-    /// It runs `quorate` with this verb, or `quorate dev` does: a process of the same number on another host is somebody else.
+    /// Whether the process's first argument is `verb`. Guards against mistaking a process ID from another host for a
+    /// local one.
     #[must_use]
     pub fn runs_subcommand(self, verb: &str) -> bool {
         self.arguments().get(1).is_some_and(|argument| argument == verb)
@@ -114,10 +115,10 @@ fn parse_stat(text: &str) -> Option<Stat> {
     })
 }
 
-/// Sends `signal` to each, in order.
+/// Sends `signal` to each process, in order.
 ///
 /// # Errors
-/// The first that cannot be reached; those behind it get nothing.
+/// A process cannot be signalled. The ones after it are skipped.
 pub fn signal_all(processes: &[ProcessId], signal: Signal) -> Result<(), Error> {
     for process in processes {
         process.signal(signal).map_err(|e| Error::new(format!("signal {signal:?} to {process}: {e}")))?;
@@ -146,13 +147,13 @@ pub fn descendants(root: ProcessId) -> Vec<ProcessId> {
     found
 }
 
-/// CPU time of several processes together; those that are gone count as zero.
+/// Total CPU time of these processes. A process that has exited counts as zero.
 #[must_use]
 pub fn cpu_of(pids: &[ProcessId]) -> Duration {
     pids.iter().filter_map(|pid| pid.stat().ok()).map(|stat| stat.cpu).sum()
 }
 
-/// CPU time of each thread of a process by its name; threads of the same name together. Empty if it is gone.
+/// CPU time of a process by thread name. Threads with the same name are summed. Empty if the process has exited.
 #[must_use]
 pub fn cpu_by_thread(pid: ProcessId) -> BTreeMap<String, Duration> {
     let mut threads = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! What the observers say of a cluster.
+//! Queries the observers about a cluster's nodes and partitions.
 
 use std::time::Instant;
 
@@ -22,14 +22,14 @@ pub async fn connect(observers: &[String]) -> Result<Client, Error> {
         .map_err(|e| Error::new(e.to_string()))
 }
 
-/// Questions about a running cluster, wherever it came from.
+/// The observers' view of a running cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterView {
     client: Client,
 }
 
 impl ClusterView {
-    /// Through this client.
+    /// Uses this client for all queries.
     #[must_use]
     pub fn new(client: &Client) -> Self {
         Self { client: client.clone() }
@@ -44,10 +44,10 @@ impl ClusterView {
         Ok(list.nodes)
     }
 
-    /// The process of a node, on this host, waiting until the observers know it: they tell each other after a start.
+    /// A node's process on this host. Waits until the observers know its ID, which takes a moment after a start.
     ///
     /// # Errors
-    /// Unknown node, or no process known within a minute.
+    /// The node is unknown, runs on another host, or has no known process within 60 s.
     pub async fn pid(&self, role: &str, id: u64) -> Result<ProcessId, Error> {
         let started = Instant::now();
         loop {
@@ -58,7 +58,7 @@ impl ClusterView {
                     let process = ProcessId(pid);
                     if process.is_alive() && !process.runs_subcommand(role) {
                         return Err(Error::new(format!(
-                            "{process} is no {role} here: {role} {id} runs on another host"
+                            "{process} is not a local {role}: {role} {id} runs on another host"
                         )));
                     }
                     return Ok(process);
@@ -101,7 +101,7 @@ impl ClusterView {
         Ok(all)
     }
 
-    /// One partition.
+    /// Describes one partition.
     ///
     /// # Errors
     /// The observers do not answer.
@@ -113,19 +113,19 @@ impl ClusterView {
             .map_err(|r| Error::new(format!("partition describe {topic}/{partition}: {r}")))
     }
 
-    /// The node that leads a partition, waiting for one.
+    /// Waits until a partition has a leader, and returns its node ID.
     ///
     /// # Errors
-    /// None leads within a minute.
+    /// There is no leader within 60 s.
     pub async fn leader(&self, topic: &str, partition: u32) -> Result<u64, Error> {
         let found = self.wait(topic, partition, "a leader", |d| d.leader_node != 0).await?;
         Ok(found.leader_node)
     }
 
-    /// Waits until all replicas of a partition have what its leader had, and every node is up.
+    /// Waits until every replica of a partition has caught up with its leader, and every node is up.
     ///
     /// # Errors
-    /// One of these did not come true within a minute.
+    /// One of these conditions was not met within 60 s.
     pub async fn wait_healthy(&self, topic: &str, partition: u32) -> Result<PartitionDescription, Error> {
         let healthy = |d: &PartitionDescription| {
             let has_leader = d.replicas.iter().filter(|r| r.state == "leader").count() == 1;
@@ -134,7 +134,7 @@ impl ClusterView {
             has_leader && all_replicating && d.authoritative && d.replicas.iter().all(|r| r.lag < 5_000)
         };
         let started = Instant::now();
-        // One that came back lately may be close behind and not yet have heard of this leader.
+        // A replica that has just returned may have little lag, and still not have heard from this leader.
         let (mut term, mut leader_index) = (0, u64::MAX);
         let found = loop {
             let found = self.wait(topic, partition, "three healthy replicas", healthy).await?;
@@ -145,7 +145,7 @@ impl ClusterView {
                 break found;
             }
             if started.elapsed() > WAIT_TIMEOUT {
-                return Err(Error::new(format!("a replica of {topic}/{partition} does not follow: {found:?}")));
+                return Err(Error::new(format!("a replica of {topic}/{partition} does not catch up: {found:?}")));
             }
             tokio::time::sleep(POLL).await;
         };
@@ -175,7 +175,7 @@ impl ClusterView {
             match last {
                 Ok(description) if reached(&description) => return Ok(description),
                 _ if started.elapsed() > WAIT_TIMEOUT => {
-                    return Err(Error::new(format!("{topic}/{partition} has not {what}: {last:?}")));
+                    return Err(Error::new(format!("{topic}/{partition} does not have {what}: {last:?}")));
                 }
                 _ => tokio::time::sleep(POLL).await,
             }
@@ -183,7 +183,7 @@ impl ClusterView {
     }
 }
 
-/// The parent of a node's process, if it runs the same program: an orphan's parent is none of ours.
+/// The parent of a node's process, if it runs the same executable. An orphaned node has no supervisor.
 pub(crate) fn supervisor_of(node: ProcessId) -> Option<ProcessId> {
     let program = |pid: ProcessId| std::fs::read_link(format!("/proc/{}/exe", pid.0)).ok();
     let parent = node.stat().ok()?.parent;

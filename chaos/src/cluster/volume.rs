@@ -1,5 +1,5 @@
-//! A file system of its own for one directory of a cluster, so that a disk can hang or be full without the others. Needs
-//! root and the usual tools (`mkfs.ext4`, `mount`, `fsfreeze`).
+//! A separate file system for one directory, so that one node's disk can hang or fill up. Needs root, `mkfs.ext4`,
+//! `mount` and `fsfreeze`.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -10,8 +10,8 @@ use rustix::fs::{fallocate, FallocateFlags};
 
 use crate::Error;
 
-/// What a keeper does: waits until its standard input ends, which it does with the process that mounted, however that ends. A
-/// file system that somebody still uses is unmounted lazily: it is gone with its last user.
+/// Waits for its standard input to close, which also happens if this process is killed, and then removes the volume. A
+/// file system that is still in use is unmounted lazily.
 const CLEANUP_SCRIPT: &str = r#"trap '' HUP INT TERM
 cat >/dev/null
 fsfreeze -u "$1" 2>/dev/null
@@ -31,7 +31,7 @@ pub struct Volume {
     frozen: AtomicBool,
 }
 
-/// Why this process cannot mount anything; `None` if it may.
+/// Why this process cannot mount file systems. `None` if it can.
 #[must_use]
 pub fn unavailable() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
@@ -45,10 +45,10 @@ pub fn unavailable() -> Option<String> {
 }
 
 impl Volume {
-    /// For a directory that no process uses: ext4 in a sparse image of `mib` MiB beside the directory, by a loop device. It can be frozen.
+    /// Moves an unused directory onto ext4, in a sparse image of `mib` MiB on a loop device. This volume can be frozen.
     ///
     /// # Errors
-    /// A tool refuses; the text holds what it said.
+    /// A tool failed. The message includes its output.
     pub fn on_disk(path: &Path, mib: u64) -> Result<Self, Error> {
         let image = path.with_extension("image");
         let failed = |e: std::io::Error| Error::new(format!("{}: {e}", image.display()));
@@ -59,10 +59,10 @@ impl Volume {
         Self::mount_at(path, &mut mount, Some(image))
     }
 
-    /// For a directory that no process uses: a tmpfs of `mib` MiB and so many inodes: it can be filled at memory's speed.
+    /// Moves an unused directory onto a tmpfs of `mib` MiB with this many inodes. This volume is quick to fill.
     ///
     /// # Errors
-    /// `mount` refuses.
+    /// `mount` failed.
     pub fn in_memory(path: &Path, mib: u64, inodes: u64) -> Result<Self, Error> {
         let options = format!("size={mib}m,nr_inodes={inodes},mode=755");
         let mut mount = Command::new("mount");
@@ -70,7 +70,7 @@ impl Volume {
         Self::mount_at(path, &mut mount, None)
     }
 
-    /// Mounts at `at`; what is in the directory moves along.
+    /// Mounts at `path`, and moves the directory's contents into the new file system.
     fn mount_at(path: &Path, mount: &mut Command, image: Option<PathBuf>) -> Result<Self, Error> {
         let before = path.with_extension("before");
         let failed = |e: std::io::Error| Error::new(format!("{}: {e}", path.display()));
@@ -84,7 +84,7 @@ impl Volume {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // Ctrl-C is for the others.
+            // Ctrl-C must not reach the cleaner.
             .process_group(0)
             .spawn();
         let volume = Self { path: path.to_owned(), cleaner: cleaner.map_err(failed)?, frozen: AtomicBool::new(false) };
@@ -93,26 +93,26 @@ impl Volume {
         Ok(volume)
     }
 
-    /// Where it is mounted.
+    /// The mount point.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// From now on every write to it hangs.
+    /// Blocks every write, until [`Self::thaw`].
     ///
     /// # Errors
-    /// `fsfreeze` refuses.
+    /// `fsfreeze` failed.
     pub fn freeze(&self) -> Result<(), Error> {
         run(Command::new("fsfreeze").arg("-f").arg(&self.path))?;
         self.frozen.store(true, Ordering::SeqCst);
         Ok(())
     }
 
-    /// From now on every write to it and every flush fails: the kernel takes its journal for broken. Only of one on a disk.
+    /// Aborts the ext4 journal, so that every later write and flush fails. Only for [`Self::on_disk`].
     ///
     /// # Errors
-    /// `mount` refuses.
+    /// `mount` failed.
     pub fn fail(&self) -> Result<(), Error> {
         run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.path))
     }
@@ -155,10 +155,10 @@ impl Volume {
             .map_err(|error| Error::file("shut down", &self.path, &error))
     }
 
-    /// Mounts a volume anew after [`Self::shut_down`]. Returns whether unflushed data was indeed lost.
+    /// Mounts a volume again after [`Self::shut_down`]. Returns whether unflushed data was indeed lost.
     ///
     /// # Errors
-    /// A process still uses the volume, or `mount` refuses.
+    /// A process still uses the volume, or `mount` failed.
     pub fn remount(&self) -> Result<bool, Error> {
         run(Command::new("umount").arg(&self.path))?;
         run(Command::new("mount").args(["-o", "loop"]).arg(self.path.with_extension("image")).arg(&self.path))?;
@@ -168,10 +168,10 @@ impl Volume {
         Ok(lost)
     }
 
-    /// What hangs goes on.
+    /// Ends a freeze, if there is one.
     ///
     /// # Errors
-    /// `fsfreeze` refuses.
+    /// `fsfreeze` failed.
     pub fn thaw(&self) -> Result<(), Error> {
         if self.frozen.swap(false, Ordering::SeqCst) {
             run(Command::new("fsfreeze").arg("-u").arg(&self.path))?;

@@ -1,4 +1,5 @@
-//! Chaos drills: inject faults under an audited load, and keep a signed report of each run (`docs/operations/chaos.md`).
+//! Chaos drills: inject faults under an audited load, and keep a signed report of each run
+//! (`docs/operations/chaos.md`).
 //!
 //! ```text
 //!   plan ──► run ──► report ──► library ──► notify

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// Latencies in microseconds, three significant digits, 1 µs … 10 min.
+/// A histogram of latencies from 1 µs to 10 min, with three significant digits.
 #[derive(Clone, Debug)]
 pub struct Latency(Histogram<u64>);
 
@@ -14,15 +14,15 @@ pub struct Latency(Histogram<u64>);
 pub struct LatencyMs {
     /// Median.
     pub p50: f64,
-    /// 90 %.
+    /// 90th percentile.
     pub p90: f64,
-    /// 99 %.
+    /// 99th percentile.
     pub p99: f64,
-    /// 99.9 %.
+    /// 99.9th percentile.
     pub p999: f64,
-    /// 99.99 %.
+    /// 99.99th percentile.
     pub p9999: f64,
-    /// Slowest.
+    /// Maximum.
     pub max: f64,
 }
 
@@ -33,7 +33,7 @@ impl Default for Latency {
 }
 
 impl Latency {
-    /// Adds one.
+    /// Adds one measurement.
     pub fn record(&mut self, latency: Duration) {
         self.0.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1));
     }
@@ -68,23 +68,23 @@ pub fn ms(duration: Duration) -> f64 {
     to_ms(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// Percentiles of a few repeats, of times in milliseconds: the value itself, not an interpolation.
+/// Nearest-rank percentiles of a few measurements, in milliseconds. Nothing is interpolated.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Percentiles {
     /// Median.
     pub p50: f64,
-    /// 90 %.
+    /// 90th percentile.
     pub p90: f64,
-    /// 99 %.
+    /// 99th percentile.
     pub p99: f64,
-    /// Longest.
+    /// Maximum.
     pub max: f64,
-    /// All, in order of the runs.
+    /// Every measurement, in the original order.
     pub all: Vec<f64>,
 }
 
 impl Percentiles {
-    /// From the values of all repeats.
+    /// Computes the percentiles of these measurements.
     #[must_use]
     pub fn new(all: Vec<f64>) -> Self {
         let mut sorted = all.clone();

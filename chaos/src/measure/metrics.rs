@@ -1,16 +1,16 @@
-//! What a node's Prometheus listener says.
+//! Reads a node's Prometheus endpoint.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// A node that runs answers within milliseconds.
+/// A running node answers within milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The page that it answers with, its HTTP header included.
+/// Fetches `/metrics`. The result includes the HTTP header.
 ///
 /// # Errors
-/// Nobody listens there, or no answer came within 5 s.
+/// The connection failed, or there was no answer within 5 s.
 pub fn scrape(address: SocketAddr) -> io::Result<String> {
     let mut socket = TcpStream::connect_timeout(&address, TIMEOUT)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
@@ -39,7 +39,8 @@ mod tests {
 
     #[test]
     fn samples_of_one_name_are_added() {
-        let page = "# TYPE refused_total counter\nrefused_total{reason=\"BUSY\"} 3\nrefused_total{reason=\"FENCED\"} 4\nrefused 9\n";
+        let page = "# TYPE refused_total counter\nrefused_total{reason=\"BUSY\"} 3\n\
+                    refused_total{reason=\"FENCED\"} 4\nrefused 9\n";
         assert_eq!(sample(page, "refused_total"), Some(7.0));
         assert_eq!(sample(page, "total"), None);
     }

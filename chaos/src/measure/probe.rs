@@ -1,4 +1,4 @@
-//! The machine's own limits, measured in the same run as the figures that stand beside them.
+//! Measures the machine's own limits, to put a benchmark's figures in context.
 
 use std::fs::File;
 use std::io::Write;
@@ -34,10 +34,10 @@ const STREAM_BYTES: usize = 64 << 20;
 const STREAM_CHUNK: usize = 1 << 20;
 const CALLS: usize = 500;
 
-/// Measures all limits; files go to `dir`, which should lie on the disk that the nodes use, and are deleted.
+/// Measures all limits. Uses temporary files in `dir`, which should be on the nodes' disk.
 ///
 /// # Errors
-/// `dir` cannot be written, or loopback does not work.
+/// `dir` is not writable, or the loopback interface does not work.
 pub async fn machine_limits(dir: &Path) -> Result<MachineLimits, Error> {
     let path = dir.to_path_buf();
     let mut found = tokio::task::spawn_blocking(move || probe_disk(&path))
@@ -94,7 +94,7 @@ async fn grpc_rtt() -> Result<f64, Error> {
         .map_err(|e| Error::new(format!("cannot listen on loopback: {e}")))?
         .with_nodelay(Some(true));
     let address = incoming.local_addr().map_err(|e| Error::new(format!("loopback listener: {e}")))?;
-    // The standard health service answers at once: what is left is the cost of gRPC itself.
+    // The health service does no work, so this measures only gRPC itself.
     let (_, health) = tonic_health::server::health_reporter();
     let server = tokio::spawn(tonic::transport::Server::builder().serve_with_incoming(health, incoming));
     let measured = median_call_time(address).await;

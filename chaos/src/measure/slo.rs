@@ -1,13 +1,13 @@
-//! Recorded failovers summed up: how many of each cause, how long they took, how many were false.
+//! Summarises the recorded failovers: their number and duration by cause, and how many were false.
 //!
-//! A failover is *false* if the observers guessed wrong about the old leader. Of all causes only *silence* is a guess:
-//! the others are facts that the process, its supervisor, its replicas or its own release reported. Two things count:
+//! A failover is *false* if the observers wrongly suspected the old leader. Only the cause `silence` is a suspicion.
+//! All other causes are reported by the process, its supervisor or its replicas. Two cases count as false:
 //!
-//! - a permit was issued and the old leader went on in its term (`withdrawn`): clients noticed nothing;
-//! - the cause was silence and the very process was heard again before the failover was recorded.
+//! - A permit was issued, but the old leader continued in its term (`withdrawn`). Clients noticed nothing.
+//! - The cause was silence, and the same process was heard from before the failover was recorded.
 //!
-//! Both are upper bounds: a process that stood still for two seconds, or a cut that healed meanwhile, looks the same to
-//! the observers. Planned handoffs are no failovers and stand on a line of their own; one that was called off is no guess.
+//! Both are upper bounds, because a 2 s pause or a healed network cut looks the same to the observers. Planned handoffs
+//! are listed separately, and are never false.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,18 +19,18 @@ use crate::measure::{ms, Percentiles};
 
 /// Cause of a planned handoff.
 pub const HANDOFF: &str = "handoff";
-/// A rate per day from less than this would be made up.
+/// No rate per day is extrapolated from a shorter window.
 const MIN_RATE_WINDOW: Duration = Duration::from_secs(3_600);
 const DAY: f64 = 86_400.0;
 
-/// p50, p99 and the worst, in milliseconds.
+/// Percentiles of durations, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct DurationStats {
     /// Median.
     pub p50: f64,
-    /// 99 %, by nearest rank: the worst of fewer than 100.
+    /// 99th percentile by nearest rank, which is the maximum for fewer than 100 values.
     pub p99: f64,
-    /// Longest.
+    /// Maximum.
     pub max: f64,
 }
 
@@ -46,15 +46,15 @@ impl DurationStats {
 pub struct CauseSummary {
     /// As recorded: `exit_notice`, `silence` …
     pub cause: String,
-    /// How many changed the leader.
+    /// The number that changed the leader.
     pub count: usize,
-    /// Of the whole; `None` if none changed the leader.
+    /// Their total durations. `None` if none changed the leader.
     pub total_ms: Option<DurationStats>,
-    /// Of each phase, by name.
+    /// The durations of each phase, by name.
     pub phases_ms: BTreeMap<String, DurationStats>,
-    /// Permits after which the old leader went on.
+    /// Permits after which the old leader continued.
     pub withdrawn: usize,
-    /// False ones, those that were withdrawn among them.
+    /// False failovers, including withdrawn ones.
     #[serde(rename = "false")]
     pub false_count: usize,
 }
@@ -96,45 +96,45 @@ pub fn outages<'a>(records: impl IntoIterator<Item = &'a Failover>) -> Vec<Outag
     outages
 }
 
-/// All of a window.
+/// The failovers and outages of a time window.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Summary {
-    /// Begin of the window, microseconds since the Unix epoch on cluster time.
+    /// Start of the window, in microseconds since the Unix epoch on cluster time.
     pub since_us: i64,
-    /// Its end.
+    /// End of the window.
     pub as_of_us: i64,
-    /// Its length.
+    /// Length of the window.
     pub window_s: f64,
     /// By cause, planned handoffs last.
     pub causes: Vec<CauseSummary>,
-    /// Unplanned changes of a leader.
+    /// Unplanned leader changes.
     pub failovers: usize,
-    /// Of all unplanned changes.
+    /// Durations of all unplanned leader changes.
     pub total_ms: Option<DurationStats>,
     /// Every period in which a partition acknowledged nothing, with or without a failover, oldest first.
     pub outages: Vec<Outage>,
-    /// Those that ended only by an operator's word (break-glass permit).
+    /// Failovers that needed a break-glass permit.
     pub by_operator: usize,
-    /// False failovers in the window …
+    /// False failovers in the window.
     pub false_failovers: usize,
-    /// … and per day; `None` for a window of less than an hour.
+    /// False failovers per day. `None` for a window of less than an hour.
     pub false_per_day: Option<f64>,
 }
 
-/// Whether the observers guessed wrong.
+/// Whether the observers wrongly suspected the old leader.
 #[must_use]
 pub fn is_false(failover: &Failover) -> bool {
     let guessed = failover.cause == "silence" && failover.old_process == "alive";
     failover.cause != HANDOFF && !failover.stall && (failover.withdrawn || guessed)
 }
 
-/// From the last sign of the old leader to the last phase.
+/// The time from the last sign of life of the old leader to the end of the last phase.
 #[must_use]
 pub fn total(failover: &Failover) -> Duration {
     Duration::from_micros(failover.phases.iter().map(|phase| phase.duration_us).sum())
 }
 
-/// Sums up what was recorded, or the last `within` of it.
+/// Summarises all records, or only those of the last `within`.
 #[must_use]
 pub fn summary(recorded: &ListFailoversResponse, within: Option<Duration>) -> Summary {
     let as_of = recorded.as_of_us;

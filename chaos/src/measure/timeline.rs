@@ -15,11 +15,11 @@ pub struct Second {
     pub sent: u64,
     /// Acknowledged.
     pub acknowledged: u64,
-    /// Refused or given up.
+    /// Refused or abandoned.
     pub failed: u64,
 }
 
-/// What happened when.
+/// The counts for each second of a load, and its acknowledgement gaps.
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     seconds: Vec<Second>,
@@ -30,32 +30,32 @@ pub struct Timeline {
 /// A pause between two acknowledgements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gap {
-    /// Last acknowledgement before it, after the start of the run.
+    /// The last acknowledgement before the gap, counted from the start of the load.
     pub from: Duration,
-    /// First one after it.
+    /// The first acknowledgement after the gap.
     pub to: Duration,
 }
 
 impl Gap {
-    /// Its length.
+    /// The duration of the gap.
     #[must_use]
     pub fn length(&self) -> Duration {
         self.to.saturating_sub(self.from)
     }
 }
 
-/// Acknowledgements of one partition, or of all together, as far as gaps need them.
+/// Tracks the gaps between the acknowledgements of one partition, or of all together.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GapTracker {
     last_ack: Option<Duration>,
     longest: Gap,
     term: Term,
     leader_change: Gap,
-    /// Pauses that begin until then belong to the change.
+    /// Gaps that start before this time count as part of the leader change.
     changing_until: Option<Duration>,
 }
 
-/// A client that moves to a new leader has done so by then.
+/// A client finds a new leader within this time after its first acknowledgement.
 const LEADER_CHANGE_WINDOW: Duration = Duration::from_millis(50);
 
 impl GapTracker {
@@ -73,7 +73,7 @@ impl GapTracker {
             }
         }
         self.term = self.term.max(term);
-        // Acknowledgements of several producers may be noted out of order by a hair.
+        // Acknowledgements of several producers may be recorded slightly out of order.
         self.last_ack = Some(self.last_ack.map_or(at, |last| last.max(at)));
     }
 
@@ -83,9 +83,9 @@ impl GapTracker {
         self.longest
     }
 
-    /// The pause that ended with the first acknowledgement of a new leader, as far back as [`Self::longest`], or a longer one that
-    /// began within 50 ms of that: it may answer what the old one passed on before a client has found it. Empty: nobody new has
-    /// acknowledged anything. Of one partition only: each has a leader of its own.
+    /// The gap that ended with a new leader's first acknowledgement, or a longer one that started within 50 ms after
+    /// it: the new leader may answer forwarded requests before the client has found it. Empty if no new leader has
+    /// acknowledged since [`Timeline::reset_gaps`]. Meaningful only for a single partition.
     #[must_use]
     pub fn leader_change(&self) -> Gap {
         self.leader_change
@@ -99,19 +99,19 @@ impl GapTracker {
 }
 
 impl Timeline {
-    /// A record was handed over at `at` after the start.
+    /// Counts a record that was sent `at` this time after the start.
     pub fn sent(&mut self, at: Duration) {
         self.second(at).sent += 1;
     }
 
-    /// A record of this partition was acknowledged; `leader`: the epoch in which it was committed.
+    /// Counts an acknowledgement. `term` is the Raft term in which the record was committed.
     pub fn acknowledged(&mut self, at: Duration, partition: u32, term: Term) {
         self.second(at).acknowledged += 1;
         self.all.acknowledged(at, term);
         self.partitions.entry(partition).or_default().acknowledged(at, term);
     }
 
-    /// A record was refused or given up.
+    /// Counts a record that was refused or abandoned.
     pub fn failed(&mut self, at: Duration) {
         self.second(at).failed += 1;
     }
@@ -131,13 +131,13 @@ impl Timeline {
         self.all.longest()
     }
 
-    /// The gaps of one partition alone.
+    /// The gaps of one partition.
     #[must_use]
     pub fn partition(&self, partition: u32) -> GapTracker {
         self.partitions.get(&partition).copied().unwrap_or_default()
     }
 
-    /// Starts a new search for the longest pause. The next gap may begin with the last acknowledgement before.
+    /// Forgets all gaps so far. The next gap may still start at the last acknowledgement before this call.
     pub fn reset_gaps(&mut self) {
         for gaps in self.partitions.values_mut().chain([&mut self.all]) {
             (gaps.longest, gaps.leader_change, gaps.changing_until) = (Gap::default(), Gap::default(), None);
@@ -156,7 +156,7 @@ impl Timeline {
         self.seconds.iter().filter(|s| s.sent > 0 && s.acknowledged == 0).count() as u64
     }
 
-    /// All seconds.
+    /// The counts for each second.
     #[must_use]
     pub fn seconds(&self) -> &[Second] {
         &self.seconds
@@ -203,7 +203,7 @@ mod tests {
             timeline.partition(0).leader_change().length().as_millis()
         };
         assert_eq!([answered(10, 4), answered(20, 4), answered(32, 5)], [0, 0, 12]);
-        // A late answer of the old one, then a pause while the client moves, then one that has another cause.
+        // A late answer of the old leader, then a gap while the client moves, then an unrelated gap.
         assert_eq!([answered(33, 4), answered(60, 5), answered(90, 5), answered(400, 5)], [12, 27, 30, 30]);
         assert_eq!(answered(440, 6), 40, "it moved again");
         timeline.reset_gaps();

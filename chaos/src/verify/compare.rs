@@ -1,8 +1,8 @@
-//! Where replicas differ, by the digests that each computed from its own disk.
+//! Finds where replicas differ, from the digests that each one computed from its disk.
 //!
-//! A digest covers everything before it, so behind the first difference all later ones differ too, until the chain is known anew
-//! (at the next segment of that replica). Hence each stretch of differing digests counts once, from the last one that was equal to
-//! the first that was not.
+//! A digest covers all records before it. After the first difference, all later digests therefore differ too, until the
+//! chain restarts at the replica's next segment. Each run of differing digests is reported once, from the last equal
+//! digest to the first different one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,20 +11,20 @@ use bytes::Bytes;
 /// Digests by offset.
 pub type Digests = BTreeMap<u64, Bytes>;
 
-/// Somewhere in offsets `from..to` these nodes do not hold what they should.
+/// These nodes hold wrong data somewhere in the offsets `from..to`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// First offset that it may concern.
+    /// The first offset that may be affected.
     pub from: u64,
     /// Offset after the last one.
     pub to: u64,
-    /// Whose replica; all of them where no majority agrees.
+    /// The affected nodes. All of them if no majority agrees.
     pub nodes: Vec<String>,
-    /// How it shows.
+    /// A description of the difference.
     pub what: String,
 }
 
-/// Compares replicas from offset `from` on. Of three, the one that stands alone is named.
+/// Compares replicas from offset `from` on, and blames those that differ from the majority.
 #[must_use]
 pub fn compare(from: u64, replicas: &[(&str, &Digests)]) -> Vec<Difference> {
     let offsets: BTreeSet<u64> = replicas.iter().flat_map(|(_, digests)| digests.keys().copied()).collect();
@@ -39,7 +39,7 @@ pub fn compare(from: u64, replicas: &[(&str, &Digests)]) -> Vec<Difference> {
         }
         let count = |digest: &Bytes| reported.iter().filter(|(_, other)| *other == digest).count();
         let majority = reported.iter().map(|(_, digest)| *digest).find(|digest| count(digest) * 2 > reported.len());
-        // Who was found apart before is no measure for the others.
+        // Without a majority, ignore the replicas that have already diverged.
         let mut trusted = reported.iter().filter(|(node, _)| !diverged.contains(node)).map(|(_, digest)| *digest);
         let agreed = majority.or_else(|| trusted.next().filter(|first| trusted.all(|other| other == *first)));
         let mut newly_diverged: BTreeMap<u64, Vec<String>> = BTreeMap::new();
@@ -52,15 +52,18 @@ pub fn compare(from: u64, replicas: &[(&str, &Digests)]) -> Vec<Difference> {
             }
         }
         found.extend(newly_diverged.into_iter().map(|(from, nodes)| {
-            let what =
-                if agreed.is_some() { "its records are not those of the others" } else { "no majority holds the same" };
+            let what = if agreed.is_some() {
+                "its records differ from those of the other replicas"
+            } else {
+                "no majority of the replicas agrees"
+            };
             Difference { from, to: offset, nodes, what: what.to_owned() }
         }));
     }
     found
 }
 
-/// Offset of the last digest that all of them told, and that digest.
+/// The highest offset for which every replica reported a digest, and the first replica's digest there.
 #[must_use]
 pub fn last_common<'a>(replicas: &[(&str, &'a Digests)]) -> Option<(u64, &'a Bytes)> {
     let (_, first) = replicas.first()?;

@@ -1,10 +1,8 @@
-//! Do all replicas of a partition hold the same records, on their disks?
+//! Checks that all replicas of a partition hold the same records on disk.
 //!
-//! ```text
-//!   range     low watermark … end, as the leader says         every replica is asked for the same offsets
-//!   replicas  each reads its segments back and computes the digest chain    (server: storage/verify.rs)
-//!   compare   equal digests at equal offsets; else the stretch in which they part is asked for again, batch by batch
-//! ```
+//! 1. The leader supplies the range, from the low watermark to the end.
+//! 2. `scan`: each replica reads that range from its segments, and computes the digest chain.
+//! 3. `compare`: digests at equal offsets must be equal. Where they are not, that part is scanned again batch by batch.
 
 mod compare;
 mod scan;
@@ -21,47 +19,47 @@ pub use scan::ReplicaScan;
 
 use crate::Error;
 
-/// Digests asked of each replica at first: a stretch between two is read again where they differ.
+/// The first scan asks each replica for about this many digests.
 const INITIAL_RANGES: u64 = 2_048;
-/// Stretches that are looked at more closely.
+/// At most this many differences are narrowed down by a second scan.
 const MAX_REFINED: usize = 8;
-/// A leader that does not answer within this is not waited for: what the observers heard of it last counts.
+/// If the leader does not answer within this time, use its last report to the observers.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Followers get this long to apply what the leader has.
+/// How long a follower may take to apply the leader's records.
 const CATCH_UP_WAIT_MS: u32 = 10_000;
 
-/// One replica's part.
+/// The result of one replica.
 #[derive(Debug)]
 pub struct ReplicaResult {
     /// Name of its node.
     pub node: String,
-    /// Its id.
+    /// The replica ID.
     pub replica: u64,
-    /// What it found, or why it did not answer.
+    /// The scan, or why the replica did not answer.
     pub scan: Result<ReplicaScan, String>,
 }
 
-/// What came of comparing the replicas of a partition.
+/// The result of comparing a partition's replicas.
 #[derive(Debug)]
 pub struct Comparison {
     /// `[namespace/]name`.
     pub topic: String,
     /// Number of the partition.
     pub partition: u32,
-    /// Its group.
+    /// The Raft group ID.
     pub group: u64,
     /// First offset compared.
     pub from: u64,
     /// Offset after the last one that was to be compared.
     pub to: u64,
-    /// Each replica.
+    /// The result of each replica.
     pub results: Vec<ReplicaResult>,
-    /// Where somebody does not hold what it should.
+    /// Where replicas hold wrong data.
     pub differences: Vec<Difference>,
 }
 
 impl Comparison {
-    /// Everybody answered, to the end.
+    /// Whether every replica answered for the whole range.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         let complete =
@@ -69,7 +67,7 @@ impl Comparison {
         self.results.iter().all(complete)
     }
 
-    /// Offset and digest up to which all that answered were compared.
+    /// The offset up to which the replicas that answered were compared, and the digest there.
     #[must_use]
     pub fn compared(&self) -> Option<(u64, Vec<u8>)> {
         let all = digests(&self.results);
@@ -81,7 +79,7 @@ fn digests(results: &[ReplicaResult]) -> Vec<(&str, &Digests)> {
     results.iter().filter_map(|result| Some((result.node.as_str(), &result.scan.as_ref().ok()?.digests))).collect()
 }
 
-/// Bytes read so far and altogether, over all replicas and partitions.
+/// Counts the bytes of all scans, over all replicas and partitions.
 #[derive(Debug, Default)]
 pub struct ScanProgress {
     read: AtomicU64,
@@ -89,17 +87,17 @@ pub struct ScanProgress {
 }
 
 impl ScanProgress {
-    /// Read, and to be read as far as known.
+    /// The bytes read so far, and the known total.
     #[must_use]
     pub fn get(&self) -> (u64, u64) {
         (self.read.load(Ordering::Relaxed), self.total.load(Ordering::Relaxed))
     }
 }
 
-/// Has every replica of a partition read back what its disk holds, and compares them.
+/// Scans every replica of a partition, and compares the results.
 ///
 /// # Errors
-/// The observers cannot be asked. A replica that does not answer is no error: see [`Comparison::is_complete`].
+/// The observers do not answer. A replica that does not answer is not an error; see [`Comparison::is_complete`].
 pub async fn verify(
     client: &Client,
     partition: &PartitionDescription,
@@ -173,7 +171,7 @@ fn request(partition: &PartitionDescription, from: u64, to: u64) -> VerifyReques
     }
 }
 
-/// From the leader; while there is none, what the observers heard last.
+/// The low watermark and the end, from the leader or else from its last report to the observers.
 async fn range(client: &Client, partition: &PartitionDescription) -> (u64, u64) {
     let offset = |at| async move {
         let call = client.list_offset(&partition.topic, PartitionNo(partition.partition), at);
@@ -203,7 +201,7 @@ async fn scan_all(
     .await
 }
 
-/// What replicas found of themselves, each with the narrower range that the comparison gives, and what only that showed.
+/// Merges the damage that replicas found themselves with the comparison's differences, keeping the narrower range.
 fn with_faults(results: &[ReplicaResult], mut compared: Vec<Difference>) -> Vec<Difference> {
     let mut all = Vec::new();
     for result in results {
@@ -239,7 +237,7 @@ mod tests {
         };
         let with = |third| agreement(&[result("a", 9, "x"), result("b", 9, "x"), third], 9).map_err(|e| e.to_string());
         assert_eq!(with(result("c", 9, "x")), Ok(15));
-        assert_eq!(with(result("c", 9, "y")), Err("c: its records are not those of the others".to_owned()));
+        assert_eq!(with(result("c", 9, "y")), Err("c: its records differ from those of the other replicas".to_owned()));
         assert_eq!(with(result("c", 8, "x")), Err("c has no digest at offset 9".to_owned()));
     }
 }

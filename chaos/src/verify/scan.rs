@@ -1,4 +1,4 @@
-//! One replica's answer, put together from its messages.
+//! Asks one replica to scan its segments, and collects the streamed answer.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,25 +12,25 @@ use super::compare::Digests;
 use super::ScanProgress;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A connection that is silent for this long is probed, and given up when that is not answered within as long again.
+/// Ping a connection that is idle for this long, and close it if the ping is unanswered for as long again.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// What a replica found on its disk.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaScan {
-    /// Who it is.
+    /// Identifies the replica and its disk.
     pub identity: ReplicaIdentity,
-    /// Its digests.
+    /// The digests that it computed.
     pub digests: Digests,
-    /// What its disk does not have.
+    /// The damage that it found.
     pub faults: Vec<ReplicaFault>,
     /// Bytes read.
     pub read: u64,
-    /// When it was done, microseconds since the Unix epoch, by the clock of whoever asked.
+    /// When the scan finished, in microseconds since the Unix epoch by the local clock.
     pub read_at_us: i64,
 }
 
-/// Asks the data node at `address`; an error is a sentence for people.
+/// Scans the replica on the data node at `address`. An error is a message for the user.
 pub(super) async fn scan_replica(
     address: &str,
     request: VerifyRequest,
@@ -64,5 +64,5 @@ pub(super) async fn scan_replica(
             return Ok(scan);
         }
     }
-    Err("it broke off before the end".to_owned())
+    Err("the stream ended early".to_owned())
 }

@@ -1,6 +1,8 @@
-//! Load generators. *Open loop*: record i is due at `start + i / rate` and its latency counts from that instant,
-//! so a stall of the cluster cannot hide behind a generator that waits for it. *Closed loop*: so many records
-//! in flight per producer, for throughput.
+//! The load generators.
+//!
+//! - *Open loop*: record `i` is due at `start + i / rate`, and its latency counts from then. This avoids coordinated
+//!   omission: a generator that waits for the cluster would hide its stalls.
+//! - *Closed loop*: each producer keeps a fixed number of records in flight, to measure throughput.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,23 +18,23 @@ use crate::audit::{Ledger, RecordState, UNKNOWN_OFFSET};
 use crate::measure::{Latency, Timeline};
 use crate::Error;
 
-/// The generator looks at the clock at least this often.
+/// How often the generator retries while the producer's buffer is full.
 const RETRY_INTERVAL: Duration = Duration::from_micros(200);
 
-/// What is known about a run, kept up to date while it goes on.
+/// The statistics of a load. They are updated while it runs.
 #[derive(Debug)]
 pub struct LoadStats {
-    /// Every record's fate.
+    /// The outcome of every record.
     pub ledger: Ledger,
     /// Acknowledgement latency.
     pub latency: Latency,
-    /// Per second, and the longest pause.
+    /// Counts per second, and gaps.
     pub timeline: Timeline,
-    /// Texts of the first failures.
+    /// The first error messages.
     pub failures: Vec<String>,
     /// Records that an open-loop load sent again.
     pub resent: u64,
-    /// Of them, those that had met a leader that had released before they were sent.
+    /// Those of them that were first sent after the old leader had released its lease.
     pub resent_after_release: u64,
     /// Set this to `Some` to log every acknowledgement from then on, in the order of arrival.
     pub acks: Option<Vec<Ack>>,
@@ -51,7 +53,7 @@ pub struct Ack {
     pub epoch: u64,
 }
 
-/// A run's shared record.
+/// Shared access to the clock and the statistics of a running load.
 #[derive(Clone, Debug)]
 pub struct LoadTracker {
     start: Instant,
@@ -72,12 +74,12 @@ impl LoadTracker {
         Self { start: Instant::now(), stats: Arc::new(Mutex::new(stats)) }
     }
 
-    /// Looks at, or changes, what is known.
+    /// Locks the statistics.
     ///
     /// # Panics
-    /// If a holder panicked: then the account is not to be trusted.
+    /// A thread panicked while it held the lock.
     pub fn stats(&self) -> MutexGuard<'_, LoadStats> {
-        self.stats.lock().expect("no holder of the account panics")
+        self.stats.lock().expect("no thread panics while it holds the statistics")
     }
 
     /// Time since the start.
@@ -98,7 +100,7 @@ impl LoadTracker {
         let mut stats = self.stats();
         match outcome {
             Ok(receipt) => {
-                // A receipt without offset proves the commit, not the place: any place read back is right.
+                // A receipt without an offset proves only the commit, so the audit accepts any offset.
                 let offset = receipt.offset.map_or(UNKNOWN_OFFSET, |offset| offset.0);
                 stats.ledger.settle(index, RecordState::Acknowledged { partition: receipt.partition.0, offset });
                 stats.latency.record(now.saturating_sub(due));
@@ -118,20 +120,21 @@ impl LoadTracker {
         }
     }
 
-    /// The account, once every task of the run is done.
+    /// Returns the final statistics.
     ///
     /// # Errors
-    /// A task still holds it.
+    /// Another clone of the tracker still exists.
     pub fn finish(self) -> Result<LoadStats, Error> {
         let stats = Arc::try_unwrap(self.stats).map_err(|_| Error::new("the load is still running"))?;
-        stats.into_inner().map_err(|_| Error::new("the load's account was broken off"))
+        stats.into_inner().map_err(|_| Error::new("a thread of the load panicked"))
     }
 }
 
 async fn producer(client: &Client, spec: &LoadSpec) -> Result<Producer, Error> {
     client
         .producer(spec.topic.as_str())
-        // A given-up record must not stop its key: the run goes on through outages, and order is judged by the reader.
+        // An abandoned record must not halt its key: the load continues through outages, and the audit checks the
+        // order.
         .on_gap(OnGap::Continue)
         .build()
         .await
@@ -140,7 +143,7 @@ async fn producer(client: &Client, spec: &LoadSpec) -> Result<Producer, Error> {
 
 /// An open-loop load in progress.
 pub struct OpenLoop {
-    /// Its account.
+    /// Its clock and statistics.
     pub tracker: LoadTracker,
     stop: Arc<AtomicBool>,
     generator: std::thread::JoinHandle<()>,
@@ -149,10 +152,10 @@ pub struct OpenLoop {
 }
 
 impl OpenLoop {
-    /// Starts publishing `rate` records a second from one producer, until [`Self::stop`] or `limit` records.
+    /// Publishes `rate` records per second from one producer, until [`Self::stop`] or until `limit` records are sent.
     ///
     /// # Errors
-    /// The topic cannot be published to.
+    /// The producer cannot be created.
     pub async fn start(client: &Client, spec: LoadSpec, rate: f64, limit: Option<u64>) -> Result<Self, Error> {
         if spec.producers != 1 || rate <= 0.0 || spec.keys == 0 {
             return Err(Error::new("an open-loop load has one producer, keys and a rate above 0"));
@@ -171,7 +174,7 @@ impl OpenLoop {
             .spawn(move || {
                 let _runtime = runtime.enter();
                 pacer.generate(source, &producer, &in_flight_tx);
-                // Not before every outcome is known: closing would give the rest up.
+                // Wait for every outcome, because dropping the producer would abandon the records in flight.
                 runtime.block_on(async { producer.flush(OUTCOME_TIMEOUT).await });
                 let mut shared = pacer.tracker.stats();
                 (shared.resent, shared.resent_after_release) = (producer.resent(), producer.resent_late());
@@ -181,34 +184,34 @@ impl OpenLoop {
         let shared = tracker.clone();
         let collector = tokio::spawn(async move {
             collect(shared, in_flight_rx).await;
-            // Nobody may be listening.
+            // The receiver may have been dropped.
             let _ = done_tx.send(true);
         });
         Ok(Self { tracker, stop, generator, collector, done })
     }
 
-    /// Waits until the limit is published and every outcome is known; then [`Self::wait`] gives the account.
+    /// Waits until `limit` records are sent and have an outcome. [`Self::wait`] then returns the statistics.
     pub async fn settled(&mut self) {
-        // An error means that the collector is gone: `wait` tells why.
+        // An error means that the collector panicked, which `wait` reports.
         let _ = self.done.wait_for(|done| *done).await;
     }
 
-    /// Ends publishing and waits for every outcome.
+    /// Stops publishing, and waits for every outcome.
     ///
     /// # Errors
-    /// The generator broke off.
+    /// The generator panicked.
     pub async fn stop(self) -> Result<LoadStats, Error> {
         self.stop.store(true, Ordering::Relaxed);
         self.wait().await
     }
 
-    /// Waits until the limit is published and every outcome is known.
+    /// Waits until `limit` records are sent and have an outcome.
     ///
     /// # Errors
-    /// The generator broke off.
+    /// The generator panicked.
     pub async fn wait(self) -> Result<LoadStats, Error> {
         let Self { tracker, generator, collector, .. } = self;
-        collector.await.map_err(|e| Error::new(format!("the collector broke off: {e}")))?;
+        collector.await.map_err(|e| Error::new(format!("the collector panicked: {e}")))?;
         join(generator).await?;
         tracker.finish()
     }
@@ -217,11 +220,11 @@ impl OpenLoop {
 async fn join(generator: std::thread::JoinHandle<()>) -> Result<(), Error> {
     tokio::task::spawn_blocking(move || generator.join())
         .await
-        .map_err(|e| Error::new(format!("the generator broke off: {e}")))?
-        .map_err(|_| Error::new("the generator broke off"))
+        .map_err(|e| Error::new(format!("the generator panicked: {e}")))?
+        .map_err(|_| Error::new("the generator panicked"))
 }
 
-/// Longer than a producer's deadline: every record has its outcome by then.
+/// Exceeds a producer's deadline, so every record has an outcome by then.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct InFlight {
@@ -264,7 +267,8 @@ impl Generator {
         }
     }
 
-    /// Hands one record over, waiting for room; its latency goes on counting. False when told to stop.
+    /// Sends one record, and retries while the producer is full. Its latency keeps counting. Returns false if the load
+    /// was stopped.
     fn admit(
         &self,
         index: u64,
@@ -277,7 +281,7 @@ impl Generator {
             match producer.try_send(record) {
                 Ok(pending) => return in_flight_tx.send(InFlight { index, due, pending }).is_ok(),
                 Err(rejected) if rejected.refusal.reason == quorate_client::Reason::Busy => {
-                    // Only a full producer makes a record wait; told to stop meanwhile, it was never admitted.
+                    // The producer never accepted the record, so it counts as refused.
                     if self.stop.load(Ordering::Relaxed) {
                         self.tracker.settle(index, due, Err(SendError::refused(rejected.refusal)));
                         return false;
@@ -294,7 +298,7 @@ impl Generator {
     }
 }
 
-/// Notes outcomes as they come, until the generator is done and nothing is in flight.
+/// Records outcomes as they arrive, until the generator has finished and nothing is in flight.
 async fn collect(tracker: LoadTracker, mut in_flight_rx: mpsc::UnboundedReceiver<InFlight>) {
     let mut waiting = FuturesUnordered::new();
     let mut open = true;
@@ -310,11 +314,11 @@ async fn collect(tracker: LoadTracker, mut in_flight_rx: mpsc::UnboundedReceiver
     }
 }
 
-/// Closed loop: each producer keeps `in_flight` records in flight for `time`, then all outcomes are awaited.
-/// Latency counts from the hand-over. The producers are spread over the clients, each of which has connections of its own.
+/// Each producer keeps `in_flight` records in flight for `duration`, and then waits for their outcomes. Latency counts
+/// from the send. The producers are distributed over the clients.
 ///
 /// # Errors
-/// The topic cannot be published to.
+/// A producer cannot be created.
 pub async fn closed_loop(
     clients: &[Client],
     spec: LoadSpec,
@@ -333,7 +337,7 @@ pub async fn closed_loop(
         tasks.push(tokio::spawn(keep_in_flight(tracker.clone(), source, producer, in_flight, duration)));
     }
     for task in tasks {
-        task.await.map_err(|e| Error::new(format!("a producer broke off: {e}")))?;
+        task.await.map_err(|e| Error::new(format!("a producer panicked: {e}")))?;
     }
     Ok(ClosedLoopResult { elapsed: tracker.now(), stats: tracker.finish()? })
 }
@@ -341,7 +345,7 @@ pub async fn closed_loop(
 /// A finished closed-loop run.
 #[derive(Debug)]
 pub struct ClosedLoopResult {
-    /// Its account.
+    /// The statistics.
     pub stats: LoadStats,
     /// Time from the first send to the last outcome.
     pub elapsed: Duration,

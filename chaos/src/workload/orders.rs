@@ -1,13 +1,13 @@
-//! Seeded rows in the shape of NASDAQ order events, for machines that do not have the real file.
+//! Generates seeded CSV rows that resemble NASDAQ order events.
 //!
-//! No header; columns: seconds after midnight, event type, order id, size, price × 10 000, direction.
-//! Order ids repeat (an order is submitted, then partly executed, cancelled, deleted), so a row is
-//! named by `{order id}:{line}`, never by its order id alone. The last row has no line end.
+//! There is no header. The columns are: seconds after midnight, event type, order ID, size, price × 10 000, direction.
+//! An order ID repeats for each event of the order, so a row is identified by `{order id}:{line}`. The last row has no
+//! line end.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-/// Rows of the real sample; the generator's default.
+/// The default number of rows.
 pub const ROWS: usize = 999;
 
 /// Seed of the rows that the README and the tests use.
@@ -21,7 +21,7 @@ struct OpenOrder {
     direction: i8,
 }
 
-/// `rows` rows, one a line, the last without a line end. The same seed gives the same bytes.
+/// Generates `rows` lines, the last one without a line end. The same seed gives the same bytes.
 #[must_use]
 pub fn rows(seed: u64, rows: usize) -> String {
     let mut rng = SmallRng::seed_from_u64(seed);

@@ -1,17 +1,16 @@
-//! What a load record carries, so that an independent reader can judge it: run, record number, key and
-//! the number of the record within its key, and when it was due. The rest is filler that does not compress.
+//! The payload of a load's records: a header that lets the audit identify the record, and incompressible filler.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Smallest record that holds a stamp.
+/// The size of the header, and so the smallest payload.
 pub const MIN_SIZE: usize = 48;
 
 const MAGIC: u32 = 0x514C_4431; // "QLD1"
 
-/// The readable part of a load record.
+/// Identifies a record of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PayloadHeader {
-    /// Tells runs on one topic apart.
+    /// Distinguishes loads on the same topic.
     pub run: u64,
     /// Number of the record in the run, from 0.
     pub index: u64,
@@ -49,7 +48,7 @@ impl PayloadHeader {
         out.freeze()
     }
 
-    /// Reads a stamp and checks the filler too; `None` for anything that [`Self::encode`] did not write.
+    /// Reads the header and checks the filler. `None` for anything that [`Self::encode`] did not write.
     #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
         if value.len() < MIN_SIZE || be32(value, 0) != MAGIC {

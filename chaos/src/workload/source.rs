@@ -1,4 +1,4 @@
-//! What an open or closed loop publishes: the records of one producer, and keys that spread them over the partitions.
+//! Creates the records of one producer, with keys that spread them evenly over the partitions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use quorate_client::{Client, PartitionNo, Record};
 use super::spec::LoadSpec;
 use crate::workload::payload::PayloadHeader;
 
-/// Makes the records of one producer.
+/// Creates the records of one producer.
 pub(super) struct RecordSource {
     spec: LoadSpec,
     producer: u32,
@@ -25,7 +25,7 @@ impl RecordSource {
         Self { spec, producer, keys, next: 0 }
     }
 
-    /// Record number in the run: producers take turns.
+    /// The record number within the load. The numbers of the producers are interleaved.
     fn index(&self) -> u64 {
         self.next * u64::from(self.spec.producers) + u64::from(self.producer)
     }
@@ -58,15 +58,15 @@ pub(super) fn routes_of(client: &Client, topic: &str) -> Option<Arc<TopicRoutes>
     routes.topic(topic).or_else(|| routes.topic(&format!("default/{topic}"))).cloned()
 }
 
-/// Names of a producer's keys, so that one record after the other goes to the next partition: no partition is without a
-/// record for longer than another, and a gap of one is not a pause of the load.
+/// Chooses a producer's keys so that consecutive records go round-robin over the partitions. Otherwise a pause in one
+/// partition's load could be mistaken for a gap.
 fn spread_keys(producer: u32, keys: u32, topic: Option<&TopicRoutes>) -> Vec<Bytes> {
     let mut names = (0_u64..).map(|n| Bytes::from(format!("key-{producer}-{n}")));
     let Some(topic) = topic.filter(|topic| topic.partitions.len() > 1) else {
         return names.take(keys as usize).collect();
     };
     let mut unused: BTreeMap<PartitionNo, VecDeque<Bytes>> = BTreeMap::new();
-    // Each producer begins where the one before ended: of more partitions than keys, none is left out by all.
+    // Each producer starts where the previous one ended, so that together they cover more partitions than one has keys.
     let first = producer as usize * keys as usize % topic.partitions.len();
     let mut round_robin = topic.partitions.keys().cycle().skip(first);
     let mut spread_keys = Vec::new();

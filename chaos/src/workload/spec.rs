@@ -1,22 +1,22 @@
 //! What a load publishes: topic, producers, keys and payload size.
 
-/// Keys per producer of drills and benchmarks.
+/// The default number of record keys per producer.
 pub const DEFAULT_KEYS: u32 = 64;
 
-/// What to publish.
+/// The parameters of a load.
 #[derive(Clone, Debug)]
 pub struct LoadSpec {
-    /// Topic.
+    /// Topic name.
     pub topic: String,
-    /// Names the run within the topic.
+    /// Distinguishes this load from others on the same topic.
     pub run_id: u64,
-    /// Producer objects.
+    /// Number of producers.
     pub producers: u32,
-    /// Keys of each.
+    /// Record keys per producer.
     pub keys: u32,
-    /// Bytes of each payload.
+    /// Payload size in bytes.
     pub size: usize,
-    /// Give each record an idempotency key of its own.
+    /// Give each record a unique idempotency key.
     pub idempotency_keys: bool,
 }
 

@@ -38,7 +38,7 @@ pub async fn show(global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliE
         let records: Vec<Value> = records.iter().map(value).collect();
         output.json(&json!({ "schema": "quorate.audit.v1", "records": records }));
     } else if records.is_empty() {
-        output.line("No operator did anything dangerous.");
+        output.line("The audit log is empty.");
     } else {
         for r in &records {
             let when = format_timestamp(r.at_us);

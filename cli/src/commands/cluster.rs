@@ -1,4 +1,4 @@
-//! `quorate cluster`.
+//! `quorate cluster`: finalizes an upgrade, and accepts a clock jump.
 
 use std::process::ExitCode;
 
@@ -43,7 +43,7 @@ async fn finalize(global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliE
     if output.json {
         output.json(&json!({ "schema": "quorate.cluster.v1", "feature_level": level }));
     } else {
-        output.line(&format!("The cluster uses feature level {level}, which all its nodes and observers understand."));
+        output.line(&format!("The cluster uses feature level {level}."));
     }
     Ok(Exit::Ok.into())
 }
@@ -61,10 +61,10 @@ async fn accept_time(plan: Option<&str>, global: &GlobalArgs, output: &Output) -
             "effect": answer.effect,
         }));
     } else if answer.done {
-        output.line(&format!("{time} is accepted, and that is audited (`quorate audit show`)."));
-        output.line("Partitions whose ageing was stopped go on within a second.");
+        output.line(&format!("Accepted {time}; see `quorate audit show`."));
+        output.line("Retention resumes within a second.");
     } else {
-        output.line(&format!("The cluster's time is {time}. Nothing was done yet."));
+        output.line(&format!("Cluster time is {time}. Nothing was changed."));
         output.item(&format!("If that is right: {}", answer.effect));
         output.line("If it is not, set the observers' clocks first (docs/runbooks/time-leap.md).");
         output.line(&format!("plan {}, valid 10 min. To execute it:", answer.plan));

@@ -1,4 +1,4 @@
-//! `quorate config`.
+//! `quorate config`: shows and validates a configuration.
 
 use std::process::ExitCode;
 
@@ -44,14 +44,14 @@ pub fn run(command: &ConfigCommand, output: &Output) -> Result<ExitCode, CliErro
         Some(text) => Err(CliError::usage(text)),
         None => {
             if matches!(command, ConfigCommand::Lint(_)) && !output.quiet && !output.json {
-                output.line("no fault found");
+                output.line("the configuration is valid");
             }
             Ok(Exit::Ok.into())
         }
     }
 }
 
-/// Every key as it takes effect, and what the rules between keys say.
+/// Returns the effective settings, and the validation error if there is one.
 fn load(args: &ConfigArgs) -> Result<(Vec<Setting>, Option<String>), CliError> {
     let flags = flags(&args.process.set)?;
     let file = args.process.config.as_deref();
@@ -67,7 +67,7 @@ fn load(args: &ConfigArgs) -> Result<(Vec<Setting>, Option<String>), CliError> {
     }
 }
 
-/// Characters of a value in the table.
+/// The table truncates values to this many characters.
 const VALUE_MAX: usize = 20;
 
 fn show(settings: &[Setting], output: &Output) {
@@ -79,7 +79,7 @@ fn show(settings: &[Setting], output: &Output) {
         output.json(&json!({"schema": "quorate.config.v1", "settings": all}));
         return;
     }
-    // One long value would take all others their room. JSON has it whole.
+    // One long value would squeeze all other columns. The JSON output is not truncated.
     let short = |value: &String| match value.char_indices().nth(VALUE_MAX) {
         Some((end, _)) => format!("{}…", &value[..end]),
         None => value.clone(),
@@ -93,7 +93,7 @@ fn show(settings: &[Setting], output: &Output) {
 mod tests {
     use std::io::Write;
 
-    /// What people copy must work.
+    /// Users copy these examples.
     #[test]
     fn the_configurations_of_the_installation_page_are_valid() {
         let page = include_str!("../../../docs/guides/install.md");

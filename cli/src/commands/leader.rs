@@ -1,4 +1,4 @@
-//! `quorate leader`.
+//! `quorate leader`: planned handoffs and leader pinning.
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -76,7 +76,7 @@ pub async fn run(command: LeaderCommand, global: &GlobalArgs, output: &Output) -
                 value["schema"] = "quorate.partition.v1".into();
                 output.json(&value);
             } else {
-                output.line(&format!("{partition}: its leader may be anywhere ({} now)", partition::leader(&after)));
+                output.line(&format!("{partition}: unpinned; the leader is {}", partition::leader(&after)));
             }
         }
     }

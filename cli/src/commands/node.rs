@@ -1,4 +1,4 @@
-//! `quorate node`.
+//! `quorate node`: lists nodes, and drains data nodes.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 use crate::support::time::{format_timestamp, parse_duration};
 
-/// Leaders left are counted this often.
+/// How often `drain` counts the remaining leaders.
 const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
@@ -94,7 +94,7 @@ pub async fn run(command: NodeCommand, global: &GlobalArgs, output: &Output) -> 
     Ok(Exit::Ok.into())
 }
 
-/// Why one of the leaders is still there, in the observers' words.
+/// The observers' explanation of why a leader cannot leave the node.
 async fn drain_blocker(admin: &Admin, node: &str) -> Option<String> {
     let all = admin.explain(None, None).await.ok()?;
     let left = all.explanations.iter().filter(|one| one.leader == node);
@@ -125,8 +125,8 @@ async fn drain(
             let why = why.ok().flatten().map(|why| format!(" ({why})")).unwrap_or_default();
             let waited = started.elapsed();
             return Err(CliError::error(format!(
-                "{name} still leads {left} of {before} partitions after {waited:.1?}{why}; it stays drained and goes on \
-                 handing over: see `quorate why`, or take it back with `quorate node undrain {name}`"
+                "{name} still leads {left} of {before} partitions after {waited:.1?}{why}; it stays drained and keeps \
+                 handing off leaders: see `quorate why`, or undo it with `quorate node undrain {name}`"
             )));
         }
         tokio::time::sleep(POLL).await;
@@ -141,8 +141,8 @@ async fn drain(
         output.json(&json!({ "schema": "quorate.node.v1", "node": to_json(&now), "handed_over": before }));
     } else {
         let elapsed = started.elapsed().as_secs_f64();
-        output.line(&format!("{}: drained, {before} leaders handed over in {elapsed:.1} s", now.name));
-        output.line(&format!("It gets none until `quorate node undrain {}`.", now.name));
+        output.line(&format!("{}: drained, {before} leaders handed off in {elapsed:.1} s", now.name));
+        output.line(&format!("It leads no partition until `quorate node undrain {}`.", now.name));
     }
     Ok(Exit::Ok.into())
 }

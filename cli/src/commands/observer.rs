@@ -49,14 +49,13 @@ pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
         Ok(Ended::Stopped) => Ok(ExitCode::SUCCESS),
         Ok(Ended::Again) => Err(restart_process()),
         Err(error) => {
-            // One line for the operator.
             print_stderr(&format!("error: {error}"));
             Ok(u8::try_from(error.exit_code()).unwrap_or(1).into())
         }
     }
 }
 
-/// `quorate observer rebuild --from-nodes` (M5): the effect, or with a plan the deed.
+/// Previews the rebuild of the directory (protocol M5), or executes it if `plan` is given.
 pub async fn rebuild(plan: Option<&str>, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let admin = client(global).await?.admin();
     let answer = with_timeout(global, "observer rebuild", async { Ok(admin.rebuild_directory(plan).await?) }).await?;
@@ -68,10 +67,10 @@ pub async fn rebuild(plan: Option<&str>, global: &GlobalArgs, output: &Output) -
             "effect": answer.effect,
         }));
     } else if answer.done {
-        output.line("The directory is rebuilt, and audited (`quorate audit show`).");
+        output.line("Rebuilt the directory; see `quorate audit show`.");
         output.line("`quorate why` tells whether every partition serves.");
     } else {
-        output.line("Nothing was done yet. This is what would happen:");
+        output.line("Nothing was changed. The plan would do the following:");
         for line in &answer.effect {
             output.item(line);
         }
@@ -81,12 +80,12 @@ pub async fn rebuild(plan: Option<&str>, global: &GlobalArgs, output: &Output) -
     Ok(Exit::Ok.into())
 }
 
-/// This very program anew, in the same process: connections, threads and locks of the old life are gone. Comes back only if
-/// the system refuses.
+/// Replaces this process with a new instance, which discards all connections, threads and locks. Returns only if `exec`
+/// fails.
 fn restart_process() -> CliError {
     use std::os::unix::process::CommandExt;
     let error = std::process::Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).exec();
-    CliError::error(format!("cannot start again: {error}; start this observer again"))
+    CliError::error(format!("cannot restart the process: {error}; restart this observer manually"))
 }
 
 /// The effective configuration from all layers.
@@ -94,7 +93,7 @@ pub fn effective(file: Option<&Path>, flags: &[(String, String)]) -> Result<Effe
     load_layers(&layers(file, flags, OPTIONAL).with_process_env())
 }
 
-/// The same without the environment.
+/// Loads a file without the environment.
 #[cfg(test)]
 pub fn load(file: &Path) -> Result<Effective<ObserverConfig>, ConfigError> {
     load_layers(&layers(Some(file), &[], OPTIONAL))

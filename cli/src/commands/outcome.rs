@@ -1,4 +1,4 @@
-//! `quorate outcome` and `quorate resolve`: did this message go in?
+//! `quorate outcome` and `quorate resolve`: look up or decide a record's outcome by its idempotency key.
 
 use std::borrow::Cow;
 use std::process::ExitCode;
@@ -15,7 +15,7 @@ use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 use crate::support::time::{format_timestamp, parse_past_time};
 
-/// How long an answer is waited for without `--timeout`.
+/// Applies without `--timeout`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time limit for the partitions that the keys do not select.
 const OTHER_PARTITIONS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -65,7 +65,7 @@ pub async fn outcome(args: KeyArgs, global: &GlobalArgs, output: &Output) -> Res
 pub async fn resolve(args: KeyArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let query = KeyQuery::new(args, global).await?;
     if query.partitions > 1 {
-        // Void nothing if some partition has the message or cannot rule it out.
+        // Void nothing if some partition has the record or cannot rule it out.
         let found = query.look_up_all_partitions().await?;
         if !matches!(found, KeyOutcome::NotSeenYet { .. } | KeyOutcome::Voided { .. }) {
             return Ok(query.show(&found, output));
@@ -108,7 +108,7 @@ impl<'a> KeyQuery<'a> {
         lookup
     }
 
-    /// The answer of the partition that the keys select, unless another one has the message or cannot rule it out.
+    /// The answer of the partition that the keys select, unless another one has the record or cannot rule it out.
     async fn look_up_all_partitions(&self) -> Result<KeyOutcome, CliError> {
         let elsewhere = self.lookup(Some(OTHER_PARTITIONS_TIMEOUT));
         let others = tokio::spawn(async move { elsewhere.elsewhere().await });
@@ -124,7 +124,7 @@ impl<'a> KeyQuery<'a> {
         Ok(merge_outcomes(found, others))
     }
 
-    /// The message is committed, but not in the partition that `--key` selects.
+    /// Whether the record is committed in another partition than the one that `--key` selects.
     fn has_other_record_key(&self, outcome: &KeyOutcome) -> bool {
         let selected = || {
             let name: TopicName = self.args.topic.parse().ok()?;
@@ -175,7 +175,7 @@ impl<'a> KeyQuery<'a> {
         value
     }
 
-    /// What is so, and what to do now.
+    /// Returns the answer and the advice, in words.
     fn describe(&self, outcome: &KeyOutcome, place: &str) -> (String, String) {
         let args = &self.args;
         let (topic, key) = (&args.topic, shell_quote(&args.idempotency_key));
@@ -183,10 +183,10 @@ impl<'a> KeyQuery<'a> {
             KeyOutcome::Committed { offset, at, .. } => {
                 let when = at.map_or_else(String::new, |(_, time)| format!(", since {}", format_timestamp(time.0)));
                 let advice = if self.has_other_record_key(outcome) {
-                    "That copy has another record key than --key. Check --key before you send the message\nagain: \
+                    "That copy has another record key than --key. Check --key before you send the record\nagain: \
                      duplicates are detected only within a partition."
                 } else {
-                    "The message went in, once. Sending it again under this key adds nothing."
+                    "The record is committed once. Sending it again with this key adds nothing."
                 };
                 (format!("{place} has it at offset {}{when}", offset.get()), advice.to_owned())
             }
@@ -194,29 +194,28 @@ impl<'a> KeyQuery<'a> {
                 let record_key =
                     args.key.as_ref().map_or_else(String::new, |key| format!(" --key {}", shell_quote(key)));
                 let advice = format!(
-                    "It did not go in so far, but a copy may be on its way. To settle it for good:\n  \
+                    "It is not committed so far, but a copy may be in flight. To decide its outcome:\n  \
                      quorate resolve {topic} {key}{record_key}"
                 );
                 (format!("{place} has not seen this key as of {}", format_timestamp(as_of.0)), advice)
             }
             KeyOutcome::Voided { .. } => {
-                let advice =
-                    "Copies that are still on their way are refused (KEY_VOID). If the message is still\nwanted, \
+                let advice = "Copies that are still in flight are refused (KEY_VOID). If the record is still\nneeded, \
                               send it under a new idempotency key.";
                 (format!("{place} does not have it and never will"), advice.to_owned())
             }
             KeyOutcome::OutsideWindow { remembers_since, .. } => {
                 let advice = format!(
-                    "An older copy may be in the log. If you know a time before the message was first\nsent, add it: \
-                     --created-at 3h. Else look for the message:\n  quorate consume {topic} --partition {} --format \
+                    "An older copy may be in the log. If you know a time before the record was first\nsent, add it: \
+                     --created-at 3h. Otherwise search the log:\n  quorate consume {topic} --partition {} --format \
                      '%T %i %v' --until end",
                     outcome.partition().get()
                 );
-                (format!("{place} remembers keys since {} only", format_timestamp(remembers_since.0)), advice)
+                (format!("{place} keeps only the keys since {}", format_timestamp(remembers_since.0)), advice)
             }
             KeyOutcome::Indeterminate { why, .. } => {
                 let advice = format!(
-                    "{} ({})\nThe message may be in or not. `quorate why {place}` says what the partition waits for; \
+                    "{} ({})\nThe record may or may not be committed. `quorate why {place}` shows the cause; \
                      then ask again.",
                     why.what,
                     why.reason.as_str_name()
@@ -227,13 +226,13 @@ impl<'a> KeyQuery<'a> {
     }
 }
 
-/// A word of a command that is to be copied into a shell.
+/// Quotes an argument of a command that the user may copy into a shell.
 fn shell_quote(word: &str) -> Cow<'_, str> {
-    // No argument of this command could hold the one byte that cannot be quoted.
+    // Only NUL cannot be quoted, and no argument can contain it.
     shlex::try_quote(word).unwrap_or(Cow::Borrowed(word))
 }
 
-/// The answer for a message that may lie in any of these partitions: where it is committed; else whoever cannot tell.
+/// Combines the answers of several partitions. A commit takes precedence, and then the least certain answer.
 fn merge_outcomes(found: KeyOutcome, others: Vec<KeyOutcome>) -> KeyOutcome {
     let weight = |outcome: &KeyOutcome| match outcome {
         KeyOutcome::Committed { .. } => 4,
@@ -245,7 +244,7 @@ fn merge_outcomes(found: KeyOutcome, others: Vec<KeyOutcome>) -> KeyOutcome {
     others.into_iter().fold(found, |best, other| if weight(&other) > weight(&best) { other } else { best })
 }
 
-/// As in the JSON output.
+/// The outcome's name in text and JSON output.
 fn outcome_name(outcome: &KeyOutcome) -> &'static str {
     match outcome {
         KeyOutcome::Committed { .. } => "committed",

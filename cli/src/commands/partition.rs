@@ -1,4 +1,4 @@
-//! `quorate partition`.
+//! `quorate partition`, and the parsing and JSON form of partitions that other commands share.
 
 use std::process::ExitCode;
 
@@ -61,7 +61,7 @@ pub async fn run(command: PartitionCommand, global: &GlobalArgs, output: &Output
     } else {
         show(output, &found);
     }
-    // 10: a partition that nobody leads is what scripts ask about; without a majority of the observers nobody knows.
+    // Scripts use the exit code to check for a leader. Without an observer majority, that is unknown.
     let led = found.leader_node != 0 && found.authoritative;
     Ok(if led { Exit::Ok.into() } else { Exit::Unhealthy.into() })
 }
@@ -85,10 +85,10 @@ async fn break_glass(
             "effect": answer.effect,
         }));
     } else if answer.done {
-        output.line(&format!("{partition}: {node} is permitted, and audited (`quorate audit show`)."));
+        output.line(&format!("{partition}: {node} may now lead; see `quorate audit show`."));
         output.line(&format!("`quorate why {partition}` tells whether it leads."));
     } else {
-        output.line(&format!("{partition}: nothing was done yet. This is what would happen:"));
+        output.line(&format!("{partition}: nothing was changed. The plan would do the following:"));
         for line in &answer.effect {
             output.item(line);
         }
@@ -98,10 +98,10 @@ async fn break_glass(
     Ok(Exit::Ok.into())
 }
 
-/// `T/P`; topics may hold a slash themselves (`namespace/name`).
+/// Parses `topic/number`. The topic may itself contain a slash (`namespace/name`).
 pub fn parse(text: &str) -> Result<(String, u32), CliError> {
     let parts = text.rsplit_once('/').and_then(|(topic, number)| Some((topic.to_owned(), number.parse().ok()?)));
-    parts.ok_or_else(|| CliError::usage(format!("`{text}` names no partition; write topic/number, as in orders/0")))
+    parts.ok_or_else(|| CliError::usage(format!("`{text}` is not a partition; write topic/number, as in orders/0")))
 }
 
 /// An argument that names a topic or one partition. `orders/0` could also be topic `0` in namespace `orders`, so the
@@ -179,14 +179,14 @@ fn show(output: &Output, p: &PartitionDescription) {
     }
     if p.keys_since_us != 0 {
         let short = if p.keys_short { ": SHORTER than the 24 h promised (docs/runbooks/keys-short.md)" } else { "" };
-        output.line(&format!("idempotency keys remembered since {}{short}", format_timestamp(p.keys_since_us)));
+        output.line(&format!("idempotency keys kept since {}{short}", format_timestamp(p.keys_since_us)));
     }
     if !p.refused.is_empty() {
         let refused = &p.refused;
         output.line(&format!("DEGRADED: its log is behind, {refused} is refused (docs/runbooks/log-behind.md)"));
     }
     if !p.pinned_to.is_empty() {
-        output.line(&format!("pinned to {} (`quorate leader unpin` takes that back)", p.pinned_to));
+        output.line(&format!("pinned to {} (`quorate leader unpin` undoes that)", p.pinned_to));
     }
     if !p.digest.is_empty() {
         output.line(&format!("digest {}", p.digest));
@@ -204,7 +204,7 @@ fn show(output: &Output, p: &PartitionDescription) {
     let source = if p.authoritative {
         "from the observer leader"
     } else {
-        "not authoritative: its leader, or the observers' leader, was not heard lately"
+        "not authoritative: no recent report from its leader or the observer leader"
     };
     output.line(&format!("as of {}, {source}", format_timestamp(p.as_of_us)));
 }

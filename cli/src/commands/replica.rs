@@ -57,7 +57,7 @@ pub async fn run(command: ReplicaCommand, global: &GlobalArgs, output: &Output) 
             ("replica replace", partition, on, to, wait)
         }
         ReplicaCommand::Move { from, to, .. } if from == to => {
-            let what = format!("{from} is where the replica is: `quorate replica replace` makes it anew there");
+            let what = format!("the replica is already on {from}; use `quorate replica replace` to rebuild it there");
             return Err(CliError::usage(what));
         }
         ReplicaCommand::Move { partition, from, to, wait } => ("replica move", partition, from, to, wait),
@@ -71,7 +71,8 @@ pub async fn run(command: ReplicaCommand, global: &GlobalArgs, output: &Output) 
     }
     task::show(&started, output);
     if !output.json {
-        output.note(&format!("`quorate task wait {0}` follows it, `quorate task cancel {0}` gives it up.", started.id));
+        output
+            .note(&format!("`quorate task wait {0}` waits for it; `quorate task cancel {0}` cancels it.", started.id));
     }
     Ok(Exit::Ok.into())
 }

@@ -1,4 +1,4 @@
-//! `quorate server`: a supervisor, and the data node below it (protocol S2).
+//! `quorate server`: runs a supervisor, which runs the data node as its child (protocol S2).
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -19,7 +19,7 @@ pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
     let result = if args.node_process {
         run_node(config).map(|()| 0)
     } else {
-        let child = child(args).map_err(|e| CliError::error(format!("where is this binary? {e}")))?;
+        let child = child(args).map_err(|e| CliError::error(format!("cannot locate this binary: {e}")))?;
         run_supervisor(&config, &child)
     };
     match result {
@@ -28,7 +28,7 @@ pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
     }
 }
 
-/// One line for the operator; the exit status tells the supervisor whether a restart can help.
+/// Prints the error. The exit code tells the supervisor whether a restart can help.
 fn report_error(error: &ServerError) -> ExitCode {
     print_stderr(&format!("error: {error}"));
     exit_code(error.exit_code())
@@ -38,7 +38,7 @@ fn exit_code(status: i32) -> ExitCode {
     u8::try_from(status).unwrap_or(1).into()
 }
 
-/// The node process: this very binary with the same arguments.
+/// The command for the node process: this binary with the same arguments.
 fn child(args: &ProcessArgs) -> std::io::Result<ChildCommand> {
     let mut all: Vec<OsString> = vec!["server".into(), "--node-process".into()];
     if let Some(path) = &args.config {
@@ -55,7 +55,7 @@ pub fn effective(file: Option<&Path>, flags: &[(String, String)]) -> Result<Effe
     load_layers(&layers(file, flags, OPTIONAL).with_process_env())
 }
 
-/// The same without the environment.
+/// Loads a file without the environment.
 #[cfg(test)]
 pub fn load(file: &Path, flags: &[(String, String)]) -> Result<Effective<ServerConfig>, ConfigError> {
     load_layers(&layers(Some(file), flags, OPTIONAL))

@@ -1,4 +1,4 @@
-//! `quorate slo`: what the recorded failovers took, by cause and phase by phase, and how many were false.
+//! `quorate slo`: the durations of the recorded failovers, by cause and by phase.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 use crate::support::time::{format_timestamp, parse_duration};
 
-/// All that the observers keep.
+/// The observers keep this many failover records.
 const MAX_RECORDS: u32 = 1_000;
 
 #[derive(Debug, Args)]
@@ -42,7 +42,7 @@ pub async fn run(args: SloArgs, global: &GlobalArgs, output: &Output) -> Result<
     let recorded = with_timeout(global, "slo", async { Ok(admin.list_failovers(MAX_RECORDS).await?) }).await?;
     let sum = summary(&recorded, args.since);
     let counted: Vec<&Failover> = recorded.failovers.iter().filter(|f| f.at_us >= sum.since_us).collect();
-    // What is not over has no record yet.
+    // A failover that is still in progress has no record yet.
     let open = with_timeout(global, "slo", async { Ok(admin.explain(None, None).await?) }).await?;
     let open = open.partitions - open.serving;
     let newest = &counted[counted.len().saturating_sub(args.limit as usize)..];
@@ -92,7 +92,7 @@ fn show_summary(sum: &Summary, output: &Output) {
         sum.false_per_day.map_or_else(|| "too short for a rate per day".to_owned(), |rate| format!("{rate:.2} a day"));
     output.line(&format!("false failovers: {} in {window} ({rate})", sum.false_failovers));
     if sum.by_operator > 0 {
-        output.line(&format!("ended only by an operator's word: {}", sum.by_operator));
+        output.line(&format!("ended by break-glass: {}", sum.by_operator));
     }
 }
 
@@ -127,8 +127,8 @@ fn to_json(f: &Failover) -> Value {
 fn show(output: &Output, f: &Failover) {
     let remark = match (f.withdrawn, is_false(f)) {
         _ if f.stall => ", no failover",
-        (true, _) if f.cause == HANDOFF => ", called off: it went on",
-        (true, _) => ", withdrawn: it went on",
+        (true, _) if f.cause == HANDOFF => ", cancelled: the leader stayed",
+        (true, _) => ", withdrawn: the leader stayed",
         (false, true) => ", false: its process was heard again",
         _ => "",
     };

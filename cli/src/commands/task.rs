@@ -14,9 +14,8 @@ use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 use crate::support::time::format_timestamp;
 
-/// A task that is waited for is looked at this often.
+/// How often `wait` polls the task.
 const POLL: Duration = Duration::from_millis(300);
-/// Tasks listed.
 const MAX_LISTED: u32 = 50;
 
 #[derive(Debug, Subcommand)]
@@ -51,12 +50,12 @@ pub async fn run(command: TaskCommand, global: &GlobalArgs, output: &Output) -> 
                     &json!({ "schema": "quorate.tasks.v1", "tasks": tasks, "authoritative": list.authoritative }),
                 );
             } else if list.tasks.is_empty() {
-                output.line("No task runs or ran.");
+                output.line("There are no tasks.");
             } else {
                 let row = |t: &TaskDescription| {
                     vec![t.id.to_string(), t.subject.clone(), movement(t), state(t), format_timestamp(t.begun_us)]
                 };
-                let header = ["task", "partition", "replica", "state", "begun"];
+                let header = ["task", "partition", "replica", "state", "started"];
                 output.table(&header, list.tasks.iter().map(row).collect(), &[0]);
             }
             Ok(Exit::Ok.into())
@@ -87,7 +86,7 @@ pub async fn wait(admin: &Admin, task: u64, global: &GlobalArgs, output: &Output
             output.progress("");
             let waits = if found.waits_for.is_empty() { "its next step".to_owned() } else { found.waits_for };
             return Err(CliError::error(format!(
-                "task {task} is still {} and waits for {waits}; it goes on, look again with `quorate task show {task}`",
+                "task {task} is still {} and waits for {waits}; it continues, see `quorate task show {task}`",
                 found.state
             )));
         }
@@ -98,7 +97,7 @@ pub async fn wait(admin: &Admin, task: u64, global: &GlobalArgs, output: &Output
 
 fn movement(t: &TaskDescription) -> String {
     if t.from_node == t.to_node {
-        format!("{} anew", t.to_node)
+        format!("{} in place", t.to_node)
     } else {
         format!("{} -> {}", t.from_node, t.to_node)
     }
@@ -107,7 +106,7 @@ fn movement(t: &TaskDescription) -> String {
 fn state(t: &TaskDescription) -> String {
     match (t.state.as_str(), t.goal) {
         ("learning", _) if t.snapshot_bytes > 0 => {
-            format!("learning, {} MiB of a snapshot are there", t.snapshot_bytes.div_ceil(1 << 20))
+            format!("learning, {} MiB of snapshot received", t.snapshot_bytes.div_ceil(1 << 20))
         }
         ("learning", goal) if goal > 0 => format!("learning, {} of {goal}", t.progress),
         _ => t.state.clone(),
@@ -122,9 +121,9 @@ pub fn show(t: &TaskDescription, output: &Output) {
         return;
     }
     output.line(&format!("task {}: {}, {}, {}", t.id, t.subject, movement(t), state(t)));
-    output.line(&format!("  why        {}", t.reason));
-    output.line(&format!("  replicas   {} takes the place of {}", t.add_replica, t.remove_replica));
-    output.line(&format!("  begun      {}", format_timestamp(t.begun_us)));
+    output.line(&format!("  reason     {}", t.reason));
+    output.line(&format!("  replicas   {} replaces {}", t.add_replica, t.remove_replica));
+    output.line(&format!("  started    {}", format_timestamp(t.begun_us)));
     if t.ended_us != 0 {
         output.line(&format!("  ended      {}", format_timestamp(t.ended_us)));
     }
@@ -132,7 +131,7 @@ pub fn show(t: &TaskDescription, output: &Output) {
         output.line(&format!("  waits for  {}", t.waits_for));
     }
     if !t.cancelled.is_empty() {
-        output.line(&format!("  given up   {}", t.cancelled));
+        output.line(&format!("  cancelled  {}", t.cancelled));
     }
 }
 

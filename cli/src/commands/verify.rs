@@ -1,4 +1,4 @@
-//! `quorate verify`: do the replicas hold the same records, does a directory hold what was stored?
+//! `quorate verify`: compares the replicas of a running cluster, or checks a stopped node's data directory.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -65,7 +65,7 @@ pub async fn online(args: VerifyArgs, global: &GlobalArgs, output: &Output) -> R
     let comparisons = match global.timeout {
         Some(limit) => tokio::time::timeout(global.time_left().unwrap_or(limit), work).await.unwrap_or_else(|_| {
             Err(CliError::deadline(format!(
-                "verify: not done within {limit:?}; name fewer partitions, or give it longer"
+                "verify: not done within {limit:?}; name fewer partitions, or raise --timeout"
             )))
         }),
         None => work.await,
@@ -90,7 +90,7 @@ pub async fn online(args: VerifyArgs, global: &GlobalArgs, output: &Output) -> R
     })
 }
 
-/// The partitions that were named, in order; all if none was.
+/// The named partitions in order, or all partitions if none is named.
 fn select_partitions(all: Vec<PartitionDescription>, named: &[String]) -> Result<Vec<PartitionDescription>, CliError> {
     if named.is_empty() {
         return Ok(all);
@@ -110,7 +110,7 @@ fn select_partitions(all: Vec<PartitionDescription>, named: &[String]) -> Result
     Ok(chosen)
 }
 
-/// Shows how far it is while it runs.
+/// Runs `work`, and shows its progress meanwhile.
 async fn with_progress(
     work: impl std::future::Future<Output = Result<Comparison, quorate_chaos::Error>>,
     name: &str,
@@ -193,7 +193,8 @@ fn show(comparisons: &[Comparison], read: u64, output: &Output) {
         for result in &comparison.results {
             match &result.scan {
                 Ok(scan) if scan.identity.end_offset < comparison.to => {
-                    output.line(&format!("{name}: {} has come to offset {}", result.node, scan.identity.end_offset));
+                    output
+                        .line(&format!("{name}: {} has only reached offset {}", result.node, scan.identity.end_offset));
                 }
                 Ok(_) => {}
                 Err(why) => output.line(&format!("{name}: {} did not answer: {why}", result.node)),
@@ -236,7 +237,8 @@ pub fn offline(dir: &Path, wal: Option<&Path>, output: &Output) -> Result<ExitCo
 
 fn directory(checked: &CheckedDir) -> Value {
     let partition = |p: &CheckedPartition| {
-        let fault = |fault: &quorate_server::storage::Fault| json!({ "from_offset": fault.from.get(), "to_offset": fault.to.get(), "what": fault.what });
+        let faults = p.faults.iter();
+        let faults = faults.map(|f| json!({ "from_offset": f.from.get(), "to_offset": f.to.get(), "what": f.what }));
         json!({
             "topic": p.topic,
             "partition": p.partition,
@@ -246,12 +248,12 @@ fn directory(checked: &CheckedDir) -> Value {
             "to_offset": p.end.get(),
             "records_in_log": p.logged,
             "digest": p.digest,
-            "differences": p.faults.iter().map(fault).collect::<Vec<_>>(),
+            "differences": faults.collect::<Vec<_>>(),
         })
     };
     json!({
         "schema": "quorate.verify_directory.v1",
-        "sound": checked.is_sound(),
+        "intact": checked.is_sound(),
         "cluster_id": checked.identity.cluster.to_string(),
         "node": checked.identity.node.get(),
         "disk_id": checked.identity.disk.to_string(),
@@ -266,7 +268,7 @@ fn show_directory(checked: &CheckedDir, output: &Output) {
     let identity = &checked.identity;
     output.line(&format!("data directory of {} in cluster {}", identity.node, identity.cluster));
     let rows = checked.partitions.iter().map(|p| {
-        let result = if p.faults.is_empty() { "sound" } else { "DAMAGED" };
+        let result = if p.faults.is_empty() { "intact" } else { "DAMAGED" };
         let name = format!("{}/{}", p.topic, p.partition);
         let files = range(p.first.get(), p.end.get());
         vec![name, p.replica.get().to_string(), files, p.logged.to_string(), result.to_owned()]
@@ -277,8 +279,7 @@ fn show_directory(checked: &CheckedDir, output: &Output) {
         &[1, 3],
     );
     if checked.partitions.iter().any(|p| p.logged > 0) {
-        output
-            .line("In its log records count as they were sent, repeats too; the next start writes them to the files.");
+        output.line("Counts in the log include duplicates. The next start writes these records to the segments.");
     }
     for p in &checked.partitions {
         for fault in &p.faults {
@@ -288,12 +289,12 @@ fn show_directory(checked: &CheckedDir, output: &Output) {
     }
     checked.faults.iter().for_each(|fault| output.line(&format!("DAMAGED: {fault}")));
     for group in &checked.unchecked {
-        output.line(&format!("not checked: the files of {group}, of which the log says nothing"));
+        output.line(&format!("not checked: the files of {group}, which the write-ahead log does not mention"));
     }
     checked.remarks.iter().for_each(|remark| output.line(remark));
 }
 
-/// Offsets as people count them: both ends belong to it.
+/// Formats `from..to` as an inclusive range.
 fn range(from: u64, to: u64) -> String {
     match to.saturating_sub(from) {
         0 => "none".to_owned(),

@@ -1,4 +1,4 @@
-//! `quorate why`: what a partition is doing, in words.
+//! `quorate why`: explains the state of partitions, and what the operator should do.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -17,11 +17,11 @@ use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 use crate::support::time::format_timestamp;
 
-/// Partitions in one state of which so many different things are to be said are told with the words of one.
+/// If partitions in the same state have more different explanations than this, only the first one is printed.
 const MAX_VARIANTS: usize = 4;
-/// The page for what no observer can say.
+/// The explanation to print if no observer can give one.
 const NO_OBSERVER: &str =
-    "no observer answers: leaders stop serving when their leases end, within 8 s, and nobody is elected. \
+    "no observer answers: leaders stop serving when their leases end, within 8 s, and no new ones are elected. \
                            Start the observers, then ask again: docs/runbooks/observers-lost.md";
 
 #[derive(Debug, Args)]
@@ -60,7 +60,7 @@ fn all_is_served(answer: &ExplainResponse) -> bool {
     answer.serving == answer.partitions && !answer.directory_lost && !is_uninformed(answer)
 }
 
-/// That there is no partition only the observers' leader can say: another one may just have started.
+/// Only the observer leader can state that there are no partitions. Another observer may have just started.
 fn is_uninformed(answer: &ExplainResponse) -> bool {
     answer.partitions == 0 && !answer.authoritative
 }
@@ -124,7 +124,7 @@ fn show(answer: &ExplainResponse, one: bool, output: &Output) {
     output.line(&format!("as of {}, {source}", format_timestamp(answer.as_of_us)));
 }
 
-/// Partitions in the same state together, with their words; of many different ones with the first.
+/// Groups the partitions by state and explanation, and prints each explanation once.
 fn show_all(answer: &ExplainResponse, output: &Output) {
     if answer.directory_lost {
         output.line("Nothing is served: the observers lost their directory.");
@@ -135,7 +135,7 @@ fn show_all(answer: &ExplainResponse, output: &Output) {
         _ if is_uninformed(answer) => "Nothing is known of any partition until an observer leads.".to_owned(),
         (true, 0) if !answer.remarks.is_empty() => format!("All {all} partitions serve, but see below."),
         (true, 0) => format!("All {all} partitions serve. Nothing to do."),
-        (true, left) => format!("All {all} partitions serve; {left} of them not with everything in order."),
+        (true, left) => format!("All {all} partitions serve; {left} of them with warnings."),
         (false, _) => format!("{} of {all} partitions are not served.", all - serving),
     });
     let mut groups: BTreeMap<(bool, &str, &str), Vec<&Explanation>> = BTreeMap::new();

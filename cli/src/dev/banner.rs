@@ -1,4 +1,4 @@
-//! What a newcomer sees: a drawing of what runs, and what to type next.
+//! The banner of `quorate dev`: a diagram of the cluster, and commands to try.
 
 use std::time::Duration;
 
@@ -103,7 +103,7 @@ fn commands(program: &str, setup: &Setup, state: &ClusterState) -> Vec<String> {
     lines
 }
 
-/// Name and process of a node that leads, and what it leads.
+/// The node name, process ID and partition number of one leader.
 fn leader(state: &ClusterState) -> Option<(&str, u32, u32)> {
     let partition = state.topic.partition.iter().min_by_key(|p| p.partition)?;
     let node = state.nodes.iter().find(|n| n.role == "server" && n.id == partition.leader_node && n.pid != 0)?;

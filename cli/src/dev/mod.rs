@@ -1,4 +1,7 @@
-//! `quorate dev`: a whole cluster on this machine, as separate processes, gone with Ctrl-C.
+//! `quorate dev`: runs a whole cluster on this machine as separate processes, until Ctrl-C.
+//!
+//! `setup` prepares the directory, `processes` runs the nodes, `ready` waits until they serve, and `banner` prints the
+//! result.
 
 mod args;
 mod banner;
@@ -17,7 +20,7 @@ pub use args::DevArgs;
 use processes::Processes;
 use setup::Setup;
 
-/// A cold start takes about two seconds; a machine that is busy otherwise may need much longer.
+/// A cold start takes about 2 s, but much longer on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub async fn run(args: &DevArgs, output: &Output) -> Result<ExitCode, CliError> {
@@ -34,7 +37,7 @@ pub async fn run(args: &DevArgs, output: &Output) -> Result<ExitCode, CliError> 
         failed = processes.first_exit() => Err(failed),
         ready = tokio::time::timeout(START_TIMEOUT, ready::wait(setup, output)) => match ready {
             Ok(ready) => ready,
-            Err(_) => Err(CliError::error(format!("not ready after {START_TIMEOUT:?}; the logs are in {}", setup.logs()))),
+            Err(_) => Err(CliError::error(format!("not ready after {START_TIMEOUT:?}; see {}", setup.logs()))),
         },
     };
     let state = match ready {
@@ -50,7 +53,7 @@ pub async fn run(args: &DevArgs, output: &Output) -> Result<ExitCode, CliError> 
         () = signals.recv() => {}
         () = processes.watch(output) => {}
     }
-    output.note("stopping (once more to stop at once)");
+    output.note("stopping (press Ctrl-C again to kill)");
     processes.stop(&mut signals).await;
     Ok(Exit::Ok.into())
 }

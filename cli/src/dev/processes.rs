@@ -1,4 +1,4 @@
-//! The processes of a development cluster: started, watched, started again, ended.
+//! Starts, restarts and stops the processes of a development cluster.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,12 +19,12 @@ use crate::support::error::CliError;
 use crate::support::output::Output;
 use crate::support::signals::Signals;
 
-/// A supervisor that dies is started again at once; if it dies at once again, not too often.
+/// Limits the restart rate of a supervisor that keeps exiting.
 const SUPERVISOR_RESTART_DELAY: Duration = Duration::from_secs(1);
-/// Nodes close within 20 s by themselves (`close_ms`).
+/// A node shuts down within 20 s.
 const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(25);
 const OBSERVER_STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Lines of a log shown when a process fails at the start.
+/// Log lines to show if a process fails to start.
 const LOG_TAIL_LINES: usize = 12;
 
 /// One process: its command, and its name in files and logs.
@@ -34,7 +34,7 @@ struct ProcessSpec {
     name: String,
 }
 
-/// All of them.
+/// The observers and the data nodes' supervisors.
 pub struct Processes<'a> {
     setup: &'a Setup,
     restart_observers: Option<Duration>,
@@ -45,7 +45,7 @@ pub struct Processes<'a> {
 }
 
 impl<'a> Processes<'a> {
-    /// Observers first: data nodes look for them.
+    /// Starts the observers first, because the data nodes connect to them.
     pub fn start(setup: &'a Setup, restart_observers: Option<Duration>) -> Result<Self, CliError> {
         let (exit_tx, exits) = mpsc::unbounded_channel();
         let mut all =
@@ -73,7 +73,7 @@ impl<'a> Processes<'a> {
             .stdin(Stdio::null())
             .stdout(out.try_clone().map_err(failed)?)
             .stderr(out)
-            // Ctrl-C reaches `quorate dev` alone, which ends them in order.
+            // Ctrl-C must reach only `quorate dev`, which stops the processes in order.
             .process_group(0)
             .spawn()
             .map_err(failed)?;
@@ -83,14 +83,14 @@ impl<'a> Processes<'a> {
         let exit_tx = self.exit_tx.clone();
         tokio::spawn(async move {
             if let Ok(status) = child.wait().await {
-                // Nobody listens any more once everything stops.
+                // The receiver is gone during shutdown.
                 let _ = exit_tx.send((process, status));
             }
         });
         Ok(())
     }
 
-    /// This binary, where the member belongs: a data node may have a network of its own.
+    /// A command that runs this binary, in the data node's network namespace if it has one.
     fn command(&self, process: &ProcessSpec) -> Command {
         let number = process.name.strip_prefix("node-").and_then(|number| number.parse::<usize>().ok());
         let host = number.and_then(|number| self.setup.hosts.get(number.checked_sub(1)?));
@@ -106,7 +106,7 @@ impl<'a> Processes<'a> {
         exit
     }
 
-    /// While starting, any exit is a failure.
+    /// Completes when any process exits, which is an error during startup.
     pub async fn first_exit(&mut self) -> CliError {
         let (process, status) = self.next_exit().await;
         let files = &self.setup.files;
@@ -114,7 +114,7 @@ impl<'a> Processes<'a> {
         CliError::error(format!("{} did not start ({status}):\n{}", process.name, log_tail.trim_end()))
     }
 
-    /// Starts again what ends; never comes back.
+    /// Restarts processes that exit. Never returns.
     pub async fn watch(&mut self, output: &Output) {
         loop {
             let next = self.restart_at.values().min().copied();
@@ -128,7 +128,7 @@ impl<'a> Processes<'a> {
                 self.restart_at.iter().filter(|(_, at)| **at <= now).map(|(m, _)| m.clone()).collect();
             for process in restart_at {
                 self.restart_at.remove(&process);
-                output.note(&format!("{} is started again", process.name));
+                output.note(&format!("restarting {}", process.name));
                 if let Err(failed) = self.spawn(process.clone()) {
                     output.note(&format!("{failed:?}"));
                     self.restart_at.insert(process, now + SUPERVISOR_RESTART_DELAY);
@@ -145,17 +145,17 @@ impl<'a> Processes<'a> {
             Some(after) => {
                 let seconds = after.as_secs_f64();
                 output.note(&format!(
-                    "{} ended ({status}); started again in {seconds} s, or now by: {command}",
+                    "{} exited ({status}); it restarts in {seconds} s, or run: {command}",
                     process.name
                 ));
                 self.restart_at.insert(process, Instant::now() + after);
             }
-            None => output.note(&format!("{} ended ({status}); start it again by: {command}", process.name)),
+            None => output.note(&format!("{} exited ({status}); to restart it, run: {command}", process.name)),
         }
     }
 
-    /// Data nodes first, so that they can tell the observers; then the observers. A second signal ends all at once,
-    /// and so does the end of this process (the lifeline).
+    /// Stops the data nodes first, so that they can notify the observers, and then the observers. Another signal kills
+    /// all of them at once.
     pub async fn stop(&mut self, signals: &mut Signals) {
         for (command, limit) in [("server", NODE_STOP_TIMEOUT), ("observer", OBSERVER_STOP_TIMEOUT)] {
             self.signal(command, Signal::TERM);

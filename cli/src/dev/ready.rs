@@ -1,4 +1,4 @@
-//! Waits until the cluster serves, and makes the topic that a newcomer uses first.
+//! Waits until the cluster serves, and creates the example topic.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ pub const TOPIC: &str = "orders";
 pub const PARTITIONS: u32 = 3;
 const POLL: Duration = Duration::from_millis(50);
 
-/// What runs.
+/// The nodes and the example topic of a cluster that is ready.
 pub struct ClusterState {
     pub nodes: Vec<NodeDescription>,
     pub topic: TopicDescription,
 }
 
-/// Comes back when every node is up and every partition of `orders` has a leader.
+/// Waits until every node is up and every partition of `orders` has a leader.
 pub async fn wait(setup: &Setup, output: &Output) -> Result<ClusterState, CliError> {
     let progress = Progress::new(output);
     progress.update("starting three observers");
@@ -70,7 +70,7 @@ pub async fn wait(setup: &Setup, output: &Output) -> Result<ClusterState, CliErr
     Ok(ClusterState { nodes, topic })
 }
 
-/// Refusals that a starting cluster gives are waited out; others end the start.
+/// Ignores the refusals that are normal while a cluster starts.
 fn ignore_transient(refusal: Refusal) -> Result<(), CliError> {
     match refusal.reason {
         Reason::NotLeader
@@ -86,7 +86,7 @@ fn ignore_transient(refusal: Refusal) -> Result<(), CliError> {
     }
 }
 
-/// A spinner on a terminal, a line for each change elsewhere.
+/// Shows a spinner on a terminal. Otherwise prints a line for each change.
 struct Progress<'a> {
     output: &'a Output,
     bar: Option<ProgressBar>,

@@ -1,4 +1,4 @@
-//! Before the first process: directory, lock, identity, ports, configuration files.
+//! Prepares a development cluster: its directory, lock, cluster ID, ports and configuration files.
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, Write};
@@ -18,24 +18,24 @@ use crate::support::error::CliError;
 /// Version of the directory's layout.
 const FORMAT: u32 = 1;
 
-/// Processes of a `quorate dev` that was killed a moment ago are still ending.
+/// The processes of a `quorate dev` that was just killed may hold their ports for this long.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A prepared cluster.
 pub struct Setup {
     pub files: FileLayout,
-    /// As the user wrote it.
+    /// The data directory as the user wrote it.
     pub display_path: PathBuf,
     pub ports: PortLayout,
     pub parent_pipe: ParentPipe,
     pub binary: PathBuf,
-    /// A process in the network namespace of each data node; empty where all share one.
+    /// For each data node, a process in its network namespace. Empty without namespaces.
     pub hosts: Vec<u32>,
     _lock: File,
 }
 
 impl Setup {
-    /// Makes or checks the directory, takes its lock, checks the ports, writes the configuration files.
+    /// Creates or checks the directory, locks it, checks the ports, and writes the configuration files.
     pub fn prepare(args: &DevArgs) -> Result<Self, CliError> {
         let display_path = args.data.clone();
         let io = |what: &str, e: std::io::Error| CliError::error(format!("{what} {}: {e}", display_path.display()));
@@ -60,22 +60,22 @@ impl Setup {
                 .map_err(|e| io("cannot write to", e))?;
         }
         let parent_pipe = ParentPipe::new().map_err(|e| CliError::error(format!("cannot make a pipe: {e}")))?;
-        let binary = std::env::current_exe().map_err(|e| CliError::error(format!("where is this binary? {e}")))?;
+        let binary = std::env::current_exe().map_err(|e| CliError::error(format!("cannot locate this binary: {e}")))?;
         Ok(Self { files, display_path, ports, parent_pipe, binary, hosts: args.hosts.clone(), _lock: lock })
     }
 
-    /// Where the logs are, for people.
+    /// The log directory, for display.
     pub fn logs(&self) -> String {
         self.display_path.join("logs").display().to_string()
     }
 
-    /// The sample rows, for people.
+    /// The path of the sample rows, for display.
     pub fn orders(&self) -> String {
         self.display_path.join("orders.csv").display().to_string()
     }
 }
 
-/// The cluster id of an existing directory; `None` for an empty one. Anything else is foreign.
+/// The cluster ID of an existing directory, or `None` for an empty one. Any other directory is an error.
 fn read_marker(files: &FileLayout, display_path: &Path) -> Result<Option<ClusterId>, CliError> {
     let marker = files.marker();
     let text = match fs::read_to_string(&marker) {
@@ -88,7 +88,7 @@ fn read_marker(files: &FileLayout, display_path: &Path) -> Result<Option<Cluster
             if foreign {
                 let display_path = display_path.display();
                 return Err(CliError::error(format!(
-                    "{display_path} is not empty and was not made by `quorate dev`; choose another directory with --data"
+                    "{display_path} is not empty and was not made by `quorate dev`; choose another one with --data"
                 )));
             }
             return Ok(None);
@@ -145,7 +145,7 @@ fn check_ports(ports: PortLayout) -> Result<(), CliError> {
         return Err(CliError::usage(format!("--port-base must lie between 1024 and {}", u16::MAX - PORT_COUNT)));
     }
     if ports.hosts == Hosts::Namespaces {
-        // Networks of their own: nobody else is there, and from here they cannot be listened on.
+        // The namespaces are new, so their ports are free. They cannot be bound from here anyway.
         return Ok(());
     }
     let started = Instant::now();
@@ -160,7 +160,7 @@ fn check_ports(ports: PortLayout) -> Result<(), CliError> {
     }
 }
 
-/// Rows to publish, so that the first command to type needs nothing else.
+/// Writes the sample rows that the banner's first command publishes.
 fn write_orders(files: &FileLayout) -> std::io::Result<()> {
     let path = files.root.join("orders.csv");
     if path.exists() {
@@ -171,7 +171,7 @@ fn write_orders(files: &FileLayout) -> std::io::Result<()> {
 
 const HEADER: &str = "# Written by `quorate dev` at every start: changes made here are lost.\n";
 
-/// A laptop's disk: what counts as little room on a server is much here.
+/// Lower free-space thresholds than in production, to suit a laptop.
 const DISK_THRESHOLDS: &str =
     "disk_soft_bytes = 134217728\ndisk_hard_bytes = 67108864\ndisk_ballast_bytes = 16777216\n\
                      disk_soft_inodes = 2000\ndisk_hard_inodes = 500\n";
@@ -181,7 +181,7 @@ fn quoted(path: &Path) -> String {
     serde_json::to_string(&path.to_string_lossy()).expect("a string is JSON")
 }
 
-/// Networks that were made for one cluster may carry plain text.
+/// Private network namespaces may carry unencrypted traffic.
 fn plaintext(ports: PortLayout) -> &'static str {
     if ports.hosts == Hosts::Namespaces {
         "allow_plaintext = true\n"

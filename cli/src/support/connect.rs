@@ -1,4 +1,4 @@
-//! The client of a command.
+//! Connects a command to the cluster, and applies `--timeout`.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::support::options::GlobalArgs;
 /// Warn if the cluster has not answered after this time.
 pub const WARN_AFTER: Duration = Duration::from_millis(1_500);
 
-/// Observers by flag or environment, else those of `quorate dev` on its default ports.
+/// The observers from the flag or the environment, or else those of `quorate dev` on its default ports.
 pub fn observers(global: &GlobalArgs) -> Vec<String> {
     if global.observers.is_empty() {
         PortLayout::default().observers()
@@ -20,7 +20,7 @@ pub fn observers(global: &GlobalArgs) -> Vec<String> {
     }
 }
 
-/// The cluster is named on the command line, not only by the environment.
+/// Whether `--observers` is on the command line, as opposed to the environment.
 pub fn observers_flag_given() -> bool {
     std::env::args_os().any(|arg| arg.to_string_lossy().starts_with("--observers"))
 }
@@ -43,7 +43,8 @@ pub async fn client(global: &GlobalArgs) -> Result<Client, CliError> {
     Ok(connecting.await?)
 }
 
-/// Runs an administration call within what is left of `--timeout`, or 15 s without it. What was asked for may be done after that.
+/// Runs an admin call within the remainder of `--timeout`, or within 15 s without it. A call that times out may still
+/// take effect.
 pub async fn with_timeout<T>(
     global: &GlobalArgs,
     what: &str,
@@ -52,7 +53,7 @@ pub async fn with_timeout<T>(
     let limit = global.timeout.unwrap_or(Duration::from_secs(15));
     match tokio::time::timeout(global.time_left().unwrap_or(limit), call).await {
         Ok(result) => result,
-        Err(_) => Err(CliError::deadline(format!("{what}: no answer within {limit:?}; it may have been done"))
+        Err(_) => Err(CliError::deadline(format!("{what}: no answer within {limit:?}; it may have been applied"))
             .with_unknown_outcome()),
     }
 }

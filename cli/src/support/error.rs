@@ -12,19 +12,19 @@ use crate::support::output::{record_write_result, wrap_line, Output};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// All done.
+    /// Success.
     Ok = 0,
-    /// Not done.
+    /// The command failed.
     Error = 1,
-    /// Wrong arguments.
+    /// The arguments or the configuration are invalid.
     Usage = 2,
-    /// Done, but the fate of some rows is unknown.
+    /// The outcome of some record or drill is unknown.
     OutcomeUnknown = 3,
     /// The cluster is not healthy.
     Unhealthy = 10,
-    /// A figure missed its objective.
+    /// A drill missed an objective.
     ObjectiveMissed = 11,
-    /// The audit found a broken promise.
+    /// An audit or a verification found a broken guarantee.
     VerificationFailed = 12,
 }
 
@@ -34,7 +34,7 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// One line on standard error. Where nobody can read it, the exit code must tell all the same: `eprintln!` would panic.
+/// Prints a line on standard error. Unlike `eprintln!`, it does not panic if the stream is closed.
 pub fn print_stderr(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
@@ -68,7 +68,7 @@ impl CliError {
         Self { exit: Exit::Usage, reason: Reason::InvalidArgument.as_str_name(), ..Self::error(message) }
     }
 
-    /// Not done in the time given.
+    /// The command timed out.
     pub fn deadline(message: impl Into<String>) -> Self {
         Self { reason: Reason::Deadline.as_str_name(), retryable: true, ..Self::error(message) }
     }
@@ -78,24 +78,24 @@ impl CliError {
         Self { reason: Reason::PlanStale.as_str_name(), ..Self::error(message) }
     }
 
-    /// The same, but it may have been done.
+    /// Marks the operation as possibly applied.
     pub fn with_unknown_outcome(self) -> Self {
         Self { maybe_applied: true, ..self }
     }
 
-    /// It failed for this reason.
+    /// Whether the error has this reason.
     pub fn has_reason(&self, reason: Reason) -> bool {
         self.reason == reason.as_str_name()
     }
 
-    /// With one more line for the reader.
+    /// Appends a line to the message.
     pub fn with_hint(mut self, line: &str) -> Self {
         self.message.push('\n');
         self.message.push_str(line);
         self
     }
 
-    /// Prints it and gives the exit code.
+    /// Prints the error, and returns its exit code.
     pub fn report(self, output: &Output) -> ExitCode {
         if output.json {
             output.json(&json!({
@@ -147,7 +147,7 @@ impl From<quorate_chaos::Error> for CliError {
     }
 }
 
-/// Wrong arguments, and requests for help, as clap words them; JSON too if it was asked for.
+/// Prints clap's usage error or help text. A usage error is also printed as JSON if that was requested.
 pub fn report_clap_error(error: &clap::Error) -> ExitCode {
     let printed = error.print();
     if !error.use_stderr() {

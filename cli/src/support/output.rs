@@ -9,12 +9,12 @@ use serde::Serialize;
 
 use super::options::{GlobalArgs, OutputFormat};
 
-/// Sentences are broken at this width, also on a wider terminal.
+/// Text is wrapped at this width, even on a wider terminal.
 const TEXT_WIDTH: usize = 80;
-/// Where the label of a paragraph ends.
+/// The indentation of a labelled paragraph.
 const LABEL_WIDTH: usize = 11;
 
-/// What has more of them is a sentence.
+/// A table column is wrapped only if one of its cells has more words than this.
 const MAX_UNWRAPPED_WORDS: usize = 3;
 
 /// The first failed write to standard output.
@@ -33,7 +33,7 @@ pub fn write_error() -> Option<&'static std::io::Error> {
     WRITE_ERROR.get()
 }
 
-/// How results are shown.
+/// Prints results in the format that the user chose.
 #[derive(Clone, Debug)]
 pub struct Output {
     pub json: bool,
@@ -45,50 +45,51 @@ impl Output {
         Self { json: global.output == OutputFormat::Json, quiet: global.quiet }
     }
 
-    /// One JSON document, one line.
+    /// Prints one JSON document on one line.
     pub fn json(&self, value: &impl Serialize) {
         let text = serde_json::to_string(value).expect("results have string keys only");
         self.line(&text);
     }
 
-    /// A line of a result. A failed write does not stop the command, but it fails it in the end ([`write_error`]).
+    /// Prints one line. A failed write does not stop the command, but makes its exit code non-zero ([`write_error`]).
     pub fn line(&self, text: &str) {
         record_write_result(writeln!(std::io::stdout(), "{text}"));
     }
 
-    /// A text under a label, broken between words.
+    /// Prints a wrapped paragraph with a label.
     pub fn paragraph(&self, label: &str, text: &str) {
         let lines = wrap_words(text, TEXT_WIDTH - LABEL_WIDTH);
         let labels = std::iter::once(label).chain(std::iter::repeat(""));
         labels.zip(lines).for_each(|(label, line)| self.line(&format!("  {label:<9}{line}")));
     }
 
-    /// One point of a list, broken between words.
+    /// Prints a wrapped list item.
     pub fn item(&self, text: &str) {
         let indents = std::iter::once("  ").chain(std::iter::repeat("    "));
         indents.zip(wrap_words(text, TEXT_WIDTH - 4)).for_each(|(indent, line)| self.line(&format!("{indent}{line}")));
     }
 
-    /// A remark for people beside the result.
+    /// Prints a line on standard error, unless `--quiet` is set.
     pub fn note(&self, text: &str) {
         if !self.quiet {
             let _ = writeln!(std::io::stderr(), "{text}");
         }
     }
 
-    /// The state of something long, on one line that the next one replaces; an empty text clears it.
+    /// Replaces the progress line on a terminal. An empty text clears it.
     pub fn progress(&self, text: &str) {
         if self.is_interactive() {
             let _ = write!(std::io::stderr(), "\r\x1b[K{text}");
         }
     }
 
-    /// A person watches standard error.
+    /// Whether standard error is a terminal and `--quiet` is not set.
     pub fn is_interactive(&self) -> bool {
         !self.quiet && std::io::stderr().is_terminal()
     }
 
-    /// A table without frames, at most 80 columns, or as many as the terminal has if that is more.
+    /// Prints a borderless table, as wide as the terminal but at least 80 columns. `right` lists the right-aligned
+    /// columns.
     pub fn table(&self, header: &[&str], rows: Vec<Vec<String>>, right: &[usize]) {
         let mut table = Table::new();
         table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
@@ -102,7 +103,7 @@ impl Output {
         }
         for (number, column) in table.column_iter_mut().enumerate() {
             column.set_padding((0, 2));
-            // Sentences are broken; names, numbers and instants are not.
+            // Wrap sentences, but not names, numbers or timestamps.
             if !sentences.contains(&number) {
                 column.set_constraint(ColumnConstraint::ContentWidth);
             }
@@ -116,7 +117,7 @@ impl Output {
     }
 }
 
-/// A text broken between words into lines of so many characters.
+/// Wraps text between words into lines of at most `width` characters.
 fn wrap_words(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split_whitespace() {
@@ -133,7 +134,7 @@ fn wrap_words(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// A line of a message as a terminal gets it: one that is too long is broken, and goes on further to the right.
+/// Wraps a long line for the terminal, and indents the continuation lines.
 pub fn wrap_line(line: &str) -> String {
     if line.chars().count() <= TEXT_WIDTH {
         return line.to_owned();

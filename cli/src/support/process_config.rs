@@ -1,4 +1,4 @@
-//! How the layers of a configuration are put together.
+//! The flags and the configuration layers that `quorate server`, `observer` and `config` share.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use quorate_host::config::{ConfigError, Layers};
 
 use crate::support::error::CliError;
 
-/// Variables with the prefix of configuration keys that the tools read.
+/// Environment variables that have the configuration prefix, but are meant for the client commands.
 const OTHER_VARIABLES: &[&str] = &["QUORATE_OBSERVERS"];
 
 #[derive(Debug, Args)]
@@ -26,7 +26,7 @@ pub struct ProcessArgs {
     pub node_process: bool,
 }
 
-/// `--set KEY=VALUE`.
+/// Parses the `--set KEY=VALUE` flags.
 pub fn flags(set: &[String]) -> Result<Vec<(String, String)>, CliError> {
     let parse = |text: &String| {
         let pair = text.split_once('=').map(|(key, value)| (key.trim().to_owned(), value.to_owned()));
@@ -35,7 +35,7 @@ pub fn flags(set: &[String]) -> Result<Vec<(String, String)>, CliError> {
     set.iter().map(parse).collect()
 }
 
-/// Flags over environment over file over defaults.
+/// The layers in order of precedence: flags, environment, file, defaults.
 pub fn layers<'a>(file: Option<&'a Path>, flags: &[(String, String)], optional_keys: &'a [&'a str]) -> Layers<'a> {
     Layers { file, other_env: OTHER_VARIABLES, flags: flags.to_vec(), optional_keys, ..Layers::default() }
 }

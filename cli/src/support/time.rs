@@ -1,4 +1,4 @@
-//! Durations and instants as people type them.
+//! Parses and formats durations and timestamps, with jiff.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         .map_err(|_| format!("`{text}` is not a valid duration; write 500ms, 10s, 2m, 1h, 7d or 1w"))
 }
 
-/// As [`parse_duration`], with its unit, or `forever`: what is older is deleted, so a forgotten `d` must not mean seconds.
+/// Parses a retention age or `forever`. The unit is required, because a forgotten `d` would delete records after
+/// seconds.
 pub fn parse_age_limit(text: &str) -> Result<Limit<Duration>, String> {
     if text == FOREVER {
         return Ok(Limit(None));
@@ -27,14 +28,14 @@ pub fn parse_age_limit(text: &str) -> Result<Limit<Duration>, String> {
     if text.ends_with(|c: char| c.is_ascii_digit()) {
         return Err(format!("`{text}` has no unit; write 90min, 12h, 7d or {FOREVER}"));
     }
-    // What is too old is deleted for good.
+    // `m` could be meant as months, and that mistake would delete records.
     if text.ends_with('m') {
         return Err(format!("`{text}`: minutes or months? Write 90min, or 180d"));
     }
     parse_duration(text).map(|age| Limit(Some(age)))
 }
 
-/// This host's wall clock, microseconds since the Unix epoch; 0 before it.
+/// This host's wall clock, in microseconds since the Unix epoch.
 pub fn now_micros() -> i64 {
     Timestamp::now().as_microsecond().max(0)
 }
@@ -44,8 +45,8 @@ fn parse_timestamp(text: &str) -> Option<i64> {
     text.parse().ok().map(Timestamp::as_microsecond)
 }
 
-/// An instant, or how long it is ago (`15m`), in microseconds since the Unix epoch. Not one in the future: that would let a copy pass for
-/// new after its key was forgotten.
+/// Parses a timestamp, or how long ago (`15m`), into microseconds since the Unix epoch. A future time is refused,
+/// because it would let a duplicate pass as new after its key has expired.
 pub fn parse_past_time(text: &str) -> Result<i64, String> {
     let now = now_micros();
     check_not_future(parse_time_relative(text, now, i64::checked_sub)?, now)
@@ -86,16 +87,18 @@ pub fn parse_expiry(text: &str) -> Result<Expiry, String> {
     }
 }
 
-/// A span needs its unit: a bare number is something that was mistyped.
+/// Parses a timestamp, or a duration that `shift` applies to `now`. The duration needs a unit.
 pub fn parse_time_relative(text: &str, now: i64, shift: fn(i64, i64) -> Option<i64>) -> Result<i64, String> {
     let duration = || parse_duration(text).ok().filter(|_| text.ends_with(|last: char| last.is_ascii_alphabetic()));
     let shifted = || duration().and_then(|duration| shift(now, i64::try_from(duration.as_micros()).ok()?));
     parse_timestamp(text).or_else(shifted).ok_or_else(|| {
-        format!("`{text}` is no time; write 2026-01-31T09:30:00Z, 2026-01-31T10:30:00+01:00, or a duration (15m)")
+        format!(
+            "`{text}` is not a valid time; write 2026-01-31T09:30:00Z, 2026-01-31T10:30:00+01:00, or a duration (15m)"
+        )
     })
 }
 
-/// An instant as `2026-01-31 09:30:00.123Z`.
+/// Formats microseconds since the Unix epoch as `2026-01-31 09:30:00.123Z`.
 pub fn format_timestamp(micros: i64) -> String {
     match Timestamp::from_microsecond(micros) {
         Ok(at) => at.strftime("%Y-%m-%d %H:%M:%S%.3fZ").to_string(),

@@ -1,12 +1,12 @@
 //! Parses and formats sizes in bytes, and limits that can be `forever`.
 
-/// A bound that may be taken away.
+/// A retention limit. `None` means `forever`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limit<T>(pub Option<T>);
 
 pub(super) const FOREVER: &str = "forever";
 
-/// As [`parse_size`], with its unit, or `forever`.
+/// Parses a retention size or `forever`. The unit is required.
 pub fn parse_size_limit(text: &str) -> Result<Limit<u64>, String> {
     if text == FOREVER {
         return Ok(Limit(None));
@@ -21,7 +21,7 @@ pub fn parse_size_limit(text: &str) -> Result<Limit<u64>, String> {
 pub fn parse_size(text: &str) -> Result<usize, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
-    let number: f64 = number.parse().map_err(|_| format!("`{text}` is no size; write 200, 1KiB or 2MiB"))?;
+    let number: f64 = number.parse().map_err(|_| format!("`{text}` is not a valid size; write 200, 1KiB or 2MiB"))?;
     let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {
         "" | "b" => 1,
         "k" | "ki" | "kib" => 1 << 10,
@@ -41,7 +41,7 @@ pub fn parse_size(text: &str) -> Result<usize, String> {
     Ok(bytes as usize)
 }
 
-/// Bytes as people read them.
+/// Formats bytes as KiB, MiB or GiB.
 pub fn format_size(count: u64) -> String {
     match count {
         0..=0xF_FFFF => format!("{} KiB", count.div_ceil(1 << 10)),

@@ -1,5 +1,5 @@
-//! Bad input of every kind: a typed error in four parts or a closed connection, nothing lost, memory bounded, others
-//! undisturbed. The tests share one cluster, which ends with this process.
+//! Bad input gets a typed error or a closed connection. Nothing is lost, memory stays bounded, and other clients are
+//! unaffected. The tests share one cluster, which exits with this process.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -33,7 +33,7 @@ fn cluster() -> &'static Cluster {
     })
 }
 
-/// The parties of a test: a well-behaved client, and where the leader and another node listen.
+/// A well-behaved client, and the addresses of the leader and a follower.
 struct Fixture {
     client: Client,
     leader: u64,
@@ -81,7 +81,7 @@ fn request(payload: Payload) -> PublishRequest {
     PublishRequest { tag: 9, partition: partition_zero(), payload: Some(payload), ..PublishRequest::default() }
 }
 
-/// Publishes one request on a stream that stays open, and gives the refusal.
+/// Publishes one request on a stream that stays open, and returns the refusal.
 async fn refusal(address: SocketAddr, request: PublishRequest) -> v1::Error {
     let mut client = LogClient::new(channel(address).await).max_encoding_message_size(16 << 20);
     let requests = stream::iter([request]).chain(stream::pending());
@@ -357,7 +357,7 @@ fn half_open_connections_disturb_nobody() {
     for address in listeners() {
         for number in 0..20 {
             let mut socket = TcpStream::connect(address).expect("connects");
-            // Some say nothing at all, some stop in the middle of the HTTP/2 preface, some behind it.
+            // Some send nothing, some stop in the middle of the HTTP/2 preface, and some stop after it.
             let output: &[u8] = match number % 3 {
                 0 => b"",
                 1 => b"PRI * HTTP/2.0\r\n",
@@ -384,7 +384,7 @@ fn clients_that_never_read_cost_bounded_memory_and_disturb_nobody() {
     runtime().block_on(async {
         let fixture = fixture().await;
         let producer = fixture.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
-        // 24 MiB to be sent to each of those that will not read it; one key, so that one partition holds it.
+        // 24 MiB for each client that will not read it. A single key puts all of it into one partition.
         let leading = key_in_partition_zero(&fixture).await;
         let value = Bytes::from(vec![0x42; 64 << 10]);
         let mut last = None;
@@ -415,7 +415,7 @@ fn clients_that_never_read_cost_bounded_memory_and_disturb_nobody() {
     });
 }
 
-/// Case 37: consumers and producers of one client.
+/// The consumers and the producer share one client.
 #[test]
 fn a_client_whose_consumers_stand_still_gets_its_receipts() {
     runtime().block_on(async {
@@ -425,7 +425,7 @@ fn a_client_whose_consumers_stand_still_gets_its_receipts() {
         let mut unread = Vec::new();
         for round in 0..3 {
             let mut sent = Vec::new();
-            // More than a consumer takes in advance.
+            // More than a consumer prefetches.
             for number in 0..300 {
                 let record = Record::new(value.clone()).key(format!("{round}-{number}"));
                 sent.push(producer.send(record).await.unwrap_or_else(|e| panic!("{e}")));

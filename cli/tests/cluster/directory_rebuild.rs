@@ -1,4 +1,5 @@
-//! All observers' disks lost (M5): the directory is rebuilt from what the data nodes know, and the same client goes on.
+//! All observers lose their disks (protocol M5). The directory is rebuilt from the data nodes, and the same client
+//! continues.
 
 use quorate_chaos::audit::{end_offsets, read_back};
 use quorate_chaos::cluster::ClusterView;
@@ -56,7 +57,7 @@ fn a_directory_whose_disks_are_all_gone_is_rebuilt_from_the_data_nodes() {
         cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
     }
 
-    // They begin an empty directory, in which nothing can be made while nodes know another one.
+    // They start with an empty directory, and refuse changes while the data nodes know another one.
     let why = until("the remark", || {
         let text = quorate(&cluster, &["why"]).text();
         text.contains("lost their directory").then_some(text)
@@ -77,7 +78,7 @@ fn a_directory_whose_disks_are_all_gone_is_rebuilt_from_the_data_nodes() {
     assert_eq!(stale.json()["error"]["reason"], "PLAN_STALE");
     let stopped = acknowledged();
     let done = until("the deed", || {
-        // A report may have moved what the plan rests on: look again.
+        // A new report may invalidate the plan, so fetch a fresh token each time.
         let token = rebuild(&cluster, &[]).json()["plan"].as_str().unwrap_or_default().to_owned();
         let done = rebuild(&cluster, &["--plan", &token]);
         (done.code() == 0).then(|| done.json())

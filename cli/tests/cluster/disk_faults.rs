@@ -1,5 +1,5 @@
-//! Disks that hang (B4) and disks that are full (B5), with real processes on file systems of their own. Needs root and
-//! `mount`; says so and does nothing otherwise.
+//! Hanging disks (protocol B4), full disks (protocol B5) and failing disks. Most tests need root and `mount`, and are
+//! skipped without them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::common::{self, can_mount, pipe, quorate};
 
 const LIMIT: Duration = Duration::from_secs(90);
 
-/// MiB of a node's data directory: the marks of `quorate dev` are 128 and 64, its ballast is 16.
+/// Size of a node's data directory in MiB. `quorate dev` uses thresholds of 128 and 64 MiB, and 16 MiB of ballast.
 const DATA: u64 = 320;
 
 fn on_small_disks() -> Cluster {
@@ -66,7 +66,7 @@ fn publish(cluster: &Cluster, from: usize, to: usize) {
     assert_eq!(done["committed"], to - from, "{done}");
 }
 
-/// Takes all the room there is; what it takes is given back by deleting it.
+/// Fills the volume with one file, and returns its path.
 fn fill(volume: &Volume) -> PathBuf {
     let path = volume.path().join("filler");
     let mut file = std::fs::File::create(&path).expect("a file");
@@ -139,7 +139,8 @@ fn one_full_disk_is_passed_by_all_full_disks_refuse_and_room_lets_it_go_on() {
     read_all(&cluster, 200);
     assert_eq!(node_pids(&cluster), pids, "nothing was restarted");
 
-    // Full to the last byte while nothing runs: it starts, elects, reads, refuses; and goes on with room.
+    // With completely full disks the cluster starts, elects, serves reads and refuses publishes. It resumes when space
+    // is freed.
     cluster.kill_all();
     let fillers: Vec<PathBuf> = cluster.volumes().iter().map(|volume| fill(volume)).collect();
     for id in 1..=NODES {
@@ -160,7 +161,8 @@ fn one_full_disk_is_passed_by_all_full_disks_refuse_and_room_lets_it_go_on() {
     read_all(&cluster, 250);
 }
 
-/// B5 on observers: elections need their log, so it must take permits and leases whatever else fills the disk.
+/// Protocol B5 on observers: their log must accept permits and leases even on a full disk, because elections depend on
+/// it.
 #[test]
 #[ignore = "long: needs root"]
 fn observers_with_full_disks_pass_their_office_on_add_no_topics_and_still_elect() {
@@ -198,8 +200,8 @@ fn observers_with_full_disks_pass_their_office_on_add_no_topics_and_still_elect(
     read_all(&cluster, 100);
 }
 
-/// A cluster whose nodes have this folder, `wal` or `partitions`, on a file system of its own, its leader, and that one's number; 50
-/// records are published.
+/// Starts a cluster with `folder` (`wal` or `partitions`) of each node on its own file system, and publishes 50
+/// records. Also returns the leader's name and node ID.
 fn cluster_on_volumes(folder: &str) -> (Cluster, String, usize) {
     let volumes = |files: &FileLayout| {
         let place = |id| files.data(&format!("node-{id}")).join(folder);
@@ -217,7 +219,7 @@ fn why_json(cluster: &Cluster) -> String {
     quorate(cluster, &["why", "safe/0", "--output", "json"]).text()
 }
 
-/// B4: a flush that hangs for 30 s ends the process. The kernel lets go of it with the disk.
+/// A flush that hangs for 30 s ends the process (protocol B4). The process can only exit once the disk responds.
 #[test]
 #[ignore = "long: needs root"]
 fn a_disk_that_hangs_for_long_ends_its_node_with_its_own_status() {
@@ -237,7 +239,8 @@ fn a_disk_that_hangs_for_long_ends_its_node_with_its_own_status() {
     read_all(&cluster, 100);
 }
 
-/// B4: records and keys have a disk of their own, and only that one hangs. The log takes what is published, but nobody could read it soon.
+/// Only the disk with segments and keys hangs (protocol B4). The write-ahead log still accepts records, but they could
+/// not be read.
 #[test]
 #[ignore = "long: needs root"]
 fn a_hanging_disk_of_records_costs_its_node_the_leaders() {
@@ -266,7 +269,7 @@ fn slow_flushes_show_as_degraded_mode_which_ends_by_itself() {
     let metric = |node| sample(&common::scrape(cluster.ports().node_metrics(node)), "quorate_degraded") > Some(0.0);
     let (mut published, mut described, mut measured) = (50, false, false);
     until("degraded mode in `partition describe`, the metric and the log", || {
-        // Gauges are set once a second: not in step with that.
+        // Gauges are updated once per second, so vary the phase.
         std::thread::sleep(Duration::from_millis(published as u64 % 4 * 110));
         cluster.volumes().iter().for_each(|volume| volume.freeze().unwrap_or_else(|e| panic!("{e}")));
         std::thread::scope(|scope| {
@@ -287,7 +290,6 @@ fn slow_flushes_show_as_degraded_mode_which_ends_by_itself() {
     read_all(&cluster, published);
 }
 
-/// Case 13.
 #[test]
 #[ignore = "long: needs root"]
 fn a_disk_that_fails_acknowledges_nothing_more_and_its_node_leaves_with_its_own_status() {
@@ -368,7 +370,7 @@ fn a_bit_flipped_in_a_segment_of_a_running_node_is_found_never_leads_and_is_repa
     file.read_exact_at(&mut byte, 300).expect("readable");
     file.write_all_at(&[byte[0] ^ 4], 300).expect("writable");
 
-    // Whoever reads meanwhile gets every record: from this replica before it is asked for the damaged one, then from another.
+    // A reader gets every record: from this replica up to the damage, and then from another one.
     read_all(&cluster, 250);
     until("the damage is found", || state_of(&cluster, number) == "quarantined");
     until("another leader", || leader(&cluster)["leader"].as_str().is_some_and(|now| now != first));
@@ -377,7 +379,7 @@ fn a_bit_flipped_in_a_segment_of_a_running_node_is_found_never_leads_and_is_repa
     let log = std::fs::read_to_string(cluster.files().log(&first)).expect("a log");
     assert!(log.contains("damaged at byte"), "the operator is told which file and where: {log}");
 
-    // From the two others, by itself (M2).
+    // The repair from the other two replicas is automatic (protocol M2).
     let is_healthy = |state: &str| state == "leader" || state == "follower";
     until("the replica is repaired", || {
         let now = leader(&cluster);

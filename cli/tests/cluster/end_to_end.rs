@@ -1,4 +1,5 @@
-//! The order file, published while the leader is killed: every row once, in order per key, and again without effect.
+//! Publishes the order file while the leader is killed. Every row arrives once and in order per key, and a second run
+//! adds nothing.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -116,7 +117,7 @@ fn all_rows_arrive_once_in_order_although_the_leader_is_killed_and_a_second_run_
     });
     assert_eq!(ends, rows as u64, "nothing was added");
 
-    // And the verdict for people, with the original offsets in the receipts.
+    // The text summary, and the original offsets in the receipts.
     let mut args = vec!["produce", "orders", "--file", file];
     args.extend(PRODUCE);
     let text = quorate(&cluster, &args).ok().text();
@@ -130,7 +131,7 @@ fn all_rows_arrive_once_in_order_although_the_leader_is_killed_and_a_second_run_
     a_restarted_node_is_a_follower_again(&cluster, killed);
 }
 
-/// As `consume … | head -1` does: no further record comes with which it could find out.
+/// Like `consume … | head -1`: the consumer must notice the closed pipe although no further record arrives.
 fn a_reader_ends_with_the_one_it_writes_to(cluster: &Cluster) {
     let mut command = cluster.command();
     let mut reader =
@@ -169,7 +170,7 @@ fn a_time_is_where_reading_begins(cluster: &Cluster, rows: usize) {
         let right = all.iter().find(|(_, other)| other >= time).expect("itself at the latest");
         assert_eq!(&times(cluster, time, 1)[0], right, "from {time}");
     }
-    // So long ago that it is before all, and a time to come: nothing is there yet.
+    // A time before all records, and a time in the future.
     assert_eq!(times(cluster, "2h", 1)[0], all[0]);
     let args = ["consume", "orders", "--from", "2999-01-01T00:00:00Z", "--until", "end"];
     assert_eq!(quorate(cluster, &args).ok().text(), "");
@@ -237,7 +238,7 @@ fn output_forms_are_as_documented(cluster: &Cluster) {
         }
         assert!(std::path::Path::new(&format!("/proc/{}", node["pid"])).exists(), "{node}");
     }
-    // Case 31: who follows the routes, and how old that software is. This very command is one of them.
+    // The observers list their clients and versions, which include this command.
     let own =
         |of: &serde_json::Value| of["client_ids"].as_array().is_some_and(|ids| ids.contains(&"quorate-cli".into()));
     let clients = nodes["clients"].as_array().expect("a list").iter().find(|of| own(of)).expect("this command");

@@ -1,4 +1,4 @@
-//! Did the payment go in? Keys asked for and decided, with real processes that die.
+//! Outcome lookups, resolves and named producers, while processes are killed.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
@@ -59,7 +59,7 @@ fn whoever_wants_to_know_whether_a_payment_went_in_gets_an_answer_that_stays_tru
     drop(application);
     reading_begins_at_a_time(&cluster);
 
-    // Everything dies at once: what was decided is decided.
+    // Decisions survive a kill of all processes.
     cluster.kill_all();
     damage_the_key_indexes(&cluster);
     cluster.restart().unwrap_or_else(|e| panic!("{e}"));
@@ -71,7 +71,7 @@ fn whoever_wants_to_know_whether_a_payment_went_in_gets_an_answer_that_stays_tru
     without_a_majority_nothing_is_known(&cluster);
 }
 
-/// Garbage on one node, cut off on the next, gone on the third: each is made anew from the log.
+/// Corrupts, truncates or deletes the key index of each node. All three are rebuilt from the log.
 fn damage_the_key_indexes(cluster: &Cluster) {
     let file = |id: u64| cluster.files().data(&format!("node-{id}")).join("index").join("db");
     let mut bytes = std::fs::read(file(1)).expect("keys were put there");
@@ -91,7 +91,7 @@ fn keys_are_asked_for_and_decided(cluster: &Cluster) {
         "{reported}"
     );
     assert!(reported["committed_at_us"].as_i64() > Some(0), "{reported}");
-    // Who forgets the record key is told where the message is all the same, and nothing is declared void.
+    // Without the record key the record is still found, and nothing is voided.
     for verb in ["outcome", "resolve"] {
         let (done, answer) = query(cluster, verb, "paid", None);
         assert_eq!((answer.as_str(), &done.json()["partition"]), ("committed", &reported["partition"]), "{verb}");
@@ -122,8 +122,8 @@ fn keys_that_are_too_old_and_late_messages_are_refused_by_name(cluster: &Cluster
     publish(cluster, "in time", &["--key-created-at", "23h", "--not-after", "1h"]).ok();
 }
 
-/// Kills a publisher midway, settles every row, publishes the file again: one copy of what was committed, and of the rest
-/// nothing. Returns the keys that were declared void.
+/// Kills a publisher midway, settles every row, publishes the file again: one copy of what was committed, and of the
+/// rest nothing. Returns the keys that were declared void.
 fn a_publisher_dies_and_every_row_is_settled(cluster: &Cluster) -> Vec<String> {
     const ROWS: usize = 60;
     let file = cluster.files().root.join("payments.csv");
@@ -226,7 +226,8 @@ fn wait_for_more(cluster: &Cluster, more: u64) {
     });
 }
 
-/// The application stores nothing, gives no keys, and is killed again and again at random, now and then together with the leader.
+/// The application stores nothing, gives no keys, and is killed again and again at random, now and then together with
+/// the leader.
 fn a_named_publisher_goes_on_wherever_it_was_killed(cluster: &Cluster) {
     let file = gateway_file(cluster, "gw-3", GATEWAY_ROWS);
     let seed = rand::random();
@@ -235,7 +236,7 @@ fn a_named_publisher_goes_on_wherever_it_was_killed(cluster: &Cluster) {
     let mut published = 0;
     let leaders = random.random_range(0..4);
     for kill in 0..12 {
-        // Far fewer than there are, also on a slow machine, which publishes more before the blow falls.
+        // Few enough that rows remain, even if a slow machine publishes more before the kill.
         let more = random.random_range(1..=60);
         published += more;
         let mut publisher = gateway(cluster, "gw-3", &file, &["--rate", "300"]).spawn().expect("runs");
@@ -261,7 +262,7 @@ fn a_named_publisher_goes_on_wherever_it_was_killed(cluster: &Cluster) {
     let new = verdict["committed"].as_u64().expect("a number");
     assert_eq!((&verdict["rows"], new + earlier), (&GATEWAY_ROWS.into(), GATEWAY_ROWS as u64), "{}", done.stderr);
     assert!((published..GATEWAY_ROWS as u64).contains(&earlier), "{earlier} rows were there");
-    // Another input under that name is noticed, and nothing of it is passed over in silence.
+    // A different input under the same name is detected, and not silently skipped.
     let other = gateway_file(cluster, "gw-5", 20);
     let refused = CommandOutput::from(gateway(cluster, "gw-3", &other, &[]).output().expect("runs"));
     assert!(refused.code() == 1 && refused.stderr.contains("another input"), "{}", refused.stderr);
@@ -283,7 +284,7 @@ fn a_named_publisher_passes_no_gap(cluster: &Cluster) {
     assert_eq!((&repaired["committed"], &repaired["earlier"]), (&3.into(), &2.into()), "{repaired}");
 }
 
-/// Two processes run under one name: the later one goes on, and the other one is told so and ends.
+/// Of two processes with the same producer name, the newer one continues and the older one is fenced.
 fn the_later_of_two_publishers_with_one_name_goes_on(cluster: &Cluster) {
     const ROWS: usize = 600;
     let file = gateway_file(cluster, "gw-4", ROWS);
@@ -298,8 +299,8 @@ fn the_later_of_two_publishers_with_one_name_goes_on(cluster: &Cluster) {
     assert_eq!(read_gateways(cluster), expected, "each row once, in the order of its account");
 }
 
-/// Resolves and looks up new keys of `orders/0` without a pause, and kills `leader` after the first ten. Ends when a new
-/// leader has answered for 500 ms. Returns the longest time for the two calls of one key.
+/// Resolves and looks up new keys of `orders/0` without a pause, and kills `leader` after the first ten. Ends when a
+/// new leader has answered for 500 ms. Returns the longest time for the two calls of one key.
 async fn longest_lookup(client: &Client, prefix: &str, leader: ProcessId) -> Duration {
     const BEFORE_KILL: u32 = 10;
     let epoch = || Some(client.routes().topic("default/orders")?.partitions.get(&PartitionNo(0))?.epoch);
@@ -325,7 +326,7 @@ async fn longest_lookup(client: &Client, prefix: &str, leader: ProcessId) -> Dur
     longest
 }
 
-/// Asks and decides without a pause while the leader is killed: every answer comes, and soon.
+/// Lookups and resolves continue, with bounded latency, while the leader is killed.
 fn questions_go_on_while_leaders_die(cluster: &Cluster) {
     const KILLS: usize = 3;
     let mut waits: Vec<Duration> = runtime().block_on(async {
@@ -345,7 +346,7 @@ fn questions_go_on_while_leaders_die(cluster: &Cluster) {
     assert!(waits[KILLS / 2] <= Duration::from_secs(2), "{waits:?}");
 }
 
-/// A majority stands still while records without keys are on their way. Each one's fate is told afterwards, and the log agrees.
+/// A majority is paused while records without keys are in flight. Their resolved outcomes match the log.
 fn records_without_keys_are_decided(cluster: &Cluster) {
     // One node may just have been killed.
     let create = || quorate(cluster, &["topic", "create", "keyless", "--partitions", "1"]);
@@ -353,7 +354,7 @@ fn records_without_keys_are_decided(cluster: &Cluster) {
     runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let view = ClusterView::new(&client);
-        // On a machine that is slower than the leader's fence all of them may be refused, and nothing is open.
+        // On a slow machine the leader may be fenced first and refuse all of them, which leaves nothing to resolve.
         let mut outcomes = BTreeMap::new();
         for attempt in 0..5 {
             outcomes.extend(publish_without_a_majority(&client, &view, attempt).await);
@@ -376,7 +377,7 @@ fn records_without_keys_are_decided(cluster: &Cluster) {
     });
 }
 
-/// Where each record that got no answer stands in the log; `None`: nowhere.
+/// Returns the offset of each unanswered record, or `None` if it is void.
 async fn publish_without_a_majority(
     client: &Client,
     view: &ClusterView,
@@ -455,7 +456,7 @@ fn a_key_whose_record_was_given_up_waits_until_it_is_settled(
     })
 }
 
-/// Case 18: it may stand in the topic that was deleted, which can be restored.
+/// The record may be in the deleted topic, which can still be restored.
 fn a_recreated_topic_does_not_resolve_old_records(
     cluster: &Cluster,
     runtime: &Runtime,

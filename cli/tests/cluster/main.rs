@@ -1,5 +1,5 @@
-//! Tests of behaviour against real processes. Each test starts its own cluster on its own ports, so they run side by
-//! side. A test that asserts how long something takes belongs in `timing`.
+//! Behaviour tests against real processes. Each cluster has its own ports, so the tests run in parallel. A test that
+//! asserts a duration belongs in `timing`.
 
 #[path = "../common/mod.rs"]
 mod common;

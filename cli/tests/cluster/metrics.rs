@@ -1,4 +1,4 @@
-//! What a running cluster tells Prometheus: every family that operators alarm on, described, with its unit.
+//! A running cluster exports every metric that operators alert on, with a description and a unit.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Observers that lose their memory, with real files under load (B2, M1): none of them helps to elect what lacks a committed
-//! change of the directory, and each becomes one of the three again by itself.
+//! Observers lose or corrupt their logs under load (protocol B2, M1). They never help to elect a leader that lacks a
+//! committed change, and they rejoin automatically.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -84,11 +84,11 @@ fn create(cluster: &Cluster, topic: &str) {
     });
 }
 
-/// What becomes of an observer's disk, which had `before` bytes of log at an earlier time.
+/// Damages an observer's disk. The last argument is an earlier length of its log.
 type Damage = fn(&Cluster, u64, u64);
 
-/// An observer is damaged twice under load: once while the others go on, and once where it and a third that missed a
-/// committed change are a majority, which must elect nobody.
+/// Damages an observer twice under load. The first time, the other two continue. The second time, it forms a majority
+/// with an observer that missed a committed change, and they must not elect a leader.
 fn damaged(damage: Damage, words: &str) {
     let mut cluster = cluster();
     let runtime = runtime();
@@ -108,7 +108,7 @@ fn damaged(damage: Damage, words: &str) {
     };
     wait_for_acks(200);
 
-    // It comes back by itself, and then carries the group together with one other.
+    // It rejoins automatically, and then forms a majority with one other observer.
     let first = until("a leader", || leader(&cluster));
     let (victim, third) = (first % 3 + 1, (first + 1) % 3 + 1);
     let before = used_bytes(&newest_log(&cluster, victim));

@@ -1,4 +1,4 @@
-//! B2 with real files: a log that lost flushed records must not help to elect a leader that lacks them.
+//! A write-ahead log that lost flushed records must not help to elect a leader that lacks them (protocol B2).
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -40,13 +40,13 @@ fn until(cluster: &Cluster, what: &str, reached: impl Fn(&Value) -> bool) {
     }
 }
 
-/// The partition is led from node 1. A leader that never comes back stays on record until something proves its end, so tests
-/// that look for none must not leave that to chance.
+/// A leader that never returns stays on record until its end is proven. Tests that expect no leader therefore need a
+/// known one.
 fn move_leader_to_node_1(cluster: &Cluster) {
     until(cluster, "led by node-1", |p| {
         let led = p["leader"] == "node-1";
         if !led && !p["leader"].is_null() {
-            // It may be refused for a moment; the next look tells.
+            // The handoff may be refused at first; the next iteration retries.
             let _ = quorate(cluster, &["leader", "handoff", "safe/0", "--to", "node-1"]);
         }
         led
@@ -74,8 +74,8 @@ fn used_bytes(log: &PathBuf) -> u64 {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1)
 }
 
-/// Two replicas acknowledge while the third is down; then the log of one of the two is damaged and the other is down.
-/// The stale replica and the damaged one are a majority, and must not elect: all waits for the sound one.
+/// Two replicas acknowledge records while the third is down. Then one of the two is damaged and the other is down. The
+/// stale replica and the damaged one form a majority, but must wait for the intact one.
 fn what_was_acknowledged_survives(damage: impl Fn(&Cluster, &PathBuf, u64)) {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
@@ -96,7 +96,7 @@ fn what_was_acknowledged_survives(damage: impl Fn(&Cluster, &PathBuf, u64)) {
     start(&mut cluster, true, &[1, 3]);
     until(&cluster, "two elections were tried", |p| p["permit_epoch"].as_u64() >= Some(epoch + 2));
     let now = describe(&cluster);
-    // Whoever led before may still be named, in its old term: it is down, and nobody saw its lease end.
+    // The previous leader may still be listed with its old term, because no observer saw its lease end.
     let elected = !now["leader"].is_null() && now["term"].as_u64() != Some(term);
     assert!(!elected, "a majority that lacks acknowledged records must not elect: {now}");
     let output = std::fs::read_to_string(cluster.files().root.join("logs").join("node-1.log")).unwrap_or_default();
@@ -136,8 +136,7 @@ fn a_log_that_is_gone() {
     });
 }
 
-/// Every node met a disk error: no log may vote, but all three are there, and the longest holds everything (full
-/// attendance).
+/// Every node had a disk error, so no replica may vote alone. With all three present, the longest log is complete.
 #[test]
 #[ignore = "long: another kind of damage"]
 fn all_logs_suspect_and_all_of_them_there() {
@@ -163,7 +162,7 @@ fn all_logs_suspect_and_all_of_them_there() {
     assert_eq!(read.text().lines().count(), 110);
 }
 
-/// Two logs are suspect and the third is gone: nobody may lead until an operator says whose log is the truth.
+/// Two logs are suspect and the third is gone. No replica may lead until an operator chooses one.
 #[test]
 fn an_operator_breaks_the_glass_by_a_plan_and_leaves_a_record() {
     let mut cluster = cluster();
@@ -246,7 +245,7 @@ fn a_log_damaged_in_its_middle_is_set_aside_and_its_replicas_catch_up_from_the_o
     assert_eq!(read.text().lines().count(), 70);
 }
 
-/// The disks of all logs are missing at a start: what the partitions hold waits for them, and nobody begins anew.
+/// The write-ahead log disks of all nodes are missing at startup. The partitions wait for them, and do not start empty.
 #[test]
 #[ignore = "long: another kind of damage"]
 fn logs_whose_disks_are_not_mounted_on_any_node() {

@@ -17,7 +17,7 @@ fn why(cluster: &Cluster) -> (Value, i32) {
     (serde_json::from_str(done.text().lines().last().unwrap_or_default()).unwrap_or(Value::Null), done.code())
 }
 
-/// Waits for a state. Its page must be there.
+/// Waits for a state, and checks that the runbooks that it names exist.
 fn until(cluster: &Cluster, state: &str) -> (Value, i32) {
     let started = Instant::now();
     loop {
@@ -87,7 +87,7 @@ fn it_says_what_is_missing_and_who_must_do_what() {
         assert!(text.contains(part), "{part}: {text}");
     }
 
-    // Without a majority any observer answers, and says that it is alone.
+    // Without a majority any observer answers, and says that it has no majority.
     runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let view = ClusterView::new(&client);

@@ -14,7 +14,7 @@ use serde_json::Value;
 /// Longest wait for what a cluster does by itself, on a loaded machine.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Looks again and again until something is there.
+/// Polls until `poll` returns a value. Panics after two minutes.
 pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
@@ -31,13 +31,12 @@ pub fn binary() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_quorate"))
 }
 
-/// A cluster whose dead observers stay dead.
+/// A cluster that does not restart its observers.
 pub fn cluster() -> Cluster {
     Cluster::start(binary()).unwrap_or_else(|e| panic!("{e}"))
 }
 
-/// A cluster whose data nodes have this line in their configuration: each process is started by itself, as an operator
-/// would.
+/// A cluster whose data nodes have `line` in their configuration. Its processes are started without `quorate dev`.
 pub fn cluster_with_config(line: &str) -> Cluster {
     let mut cluster = cluster();
     cluster.kill_all();
@@ -61,7 +60,7 @@ pub fn cluster_with_config(line: &str) -> Cluster {
     cluster
 }
 
-/// What a command did.
+/// The exit status and the output of a command.
 #[derive(Debug)]
 pub struct CommandOutput {
     pub status: ExitStatus,
@@ -168,20 +167,19 @@ pub fn pipe(command: &mut Command, input: &[u8]) -> CommandOutput {
     child.wait_with_output().expect("ends").into()
 }
 
-/// What a node's Prometheus listener answers.
+/// Fetches a node's metrics.
 pub fn scrape(address: std::net::SocketAddr) -> String {
     quorate_chaos::measure::metrics::scrape(address).unwrap_or_else(|e| panic!("{address}: {e}"))
 }
 
-/// Kills both processes of each of these data nodes; `quorate dev`, which would start them again, is stopped until it
-/// gets SIGCONT.
+/// Kills these data nodes and their supervisors. Pauses `quorate dev`, which restarts them once it gets SIGCONT.
 pub fn kill_nodes(cluster: &Cluster, nodes: &[u64]) {
     let victims = runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let view = ClusterView::new(&client);
         let mut victims = Vec::new();
         for id in nodes {
-            // The supervisor first: it must not see its child die, and start another one.
+            // Kill the supervisor first, or it restarts the node.
             victims.push(view.supervisor(*id).await.unwrap_or_else(|e| panic!("{e}")));
             victims.push(view.pid("server", *id).await.unwrap_or_else(|e| panic!("{e}")));
         }
@@ -209,7 +207,8 @@ pub fn can_mount() -> bool {
     reason.is_none()
 }
 
-/// Reports that the current test cannot run here. Writes to the real standard error, which the harness does not capture.
+/// Reports that the current test cannot run here. Writes to the real standard error, which the harness does not
+/// capture.
 pub fn skipped(reason: &str) {
     use std::io::Write;
     let thread = std::thread::current();

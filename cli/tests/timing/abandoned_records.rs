@@ -1,10 +1,8 @@
-//! One producer lives through failovers that outlast its deadline, with up to 4 096 records in flight at each (I4). The application does what
-//! the SDK's documentation says, and so every record is in the log once, in its account's order.
+//! One producer goes through failovers that outlast its deadline, with up to 4 096 records in flight (protocol I4).
 //!
-//! ```text
-//!   an account   send ─► 64 in flight ─► acknowledged
-//!                             └─► given up: its key is halted ─► each handle is resolved ─► release ─► on from the first that is not in
-//! ```
+//! When the SDK abandons a record, it halts that key. The application resolves every record in flight, releases the
+//! key, and resends from the first record that is not in the log. Each record must end up in the log once, in its
+//! account's order.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -29,9 +27,9 @@ const RUN: u64 = 4;
 const ACCOUNTS: u32 = 64;
 /// Records of each account in flight.
 const IN_FLIGHT_PER_ACCOUNT: usize = 64;
-/// Less than a host that stands still costs. A killed leader is usually replaced within it.
+/// Shorter than the failover after a paused host. A killed leader is usually replaced within it.
 const DEADLINE: Duration = Duration::from_millis(400);
-/// For anything that must come.
+/// Upper bound for every wait.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How many failovers: `make failovers` asks for a hundred.
@@ -39,14 +37,14 @@ fn failovers() -> u32 {
     std::env::var("FAILOVERS").map_or(4, |count| count.parse().expect("FAILOVERS is a number"))
 }
 
-/// What became of the records that were given up.
+/// The outcomes of the abandoned records.
 #[derive(Debug, Default)]
 struct Abandoned {
-    /// Refused at once: not sent, or behind a gap.
+    /// Refused without being applied.
     not_sent: AtomicU64,
-    /// Their handles said that they are in the log, …
+    /// Resolved as committed.
     committed: AtomicU64,
-    /// … or never will be.
+    /// Resolved as void.
     void: AtomicU64,
 }
 
@@ -55,18 +53,18 @@ struct Application {
     ledger: Mutex<Ledger>,
     abandoned: Abandoned,
     in_flight: AtomicU64,
-    /// Accounts make new records.
+    /// Whether the accounts create new records.
     open: AtomicBool,
 }
 
 /// Records in order, each of which must be in the log once.
 struct Account {
     number: u32,
-    /// All before it are in the log.
+    /// The number of records that are known to be in the log.
     committed: u64,
-    /// So many were ever made.
+    /// The number of records created so far.
     created: u64,
-    /// How often it had to go back: a key that is void is used up.
+    /// The number of recoveries. It is part of the idempotency key, because a void key cannot be reused.
     attempt: u64,
 }
 
@@ -79,7 +77,7 @@ impl Account {
         key_sequence * u64::from(ACCOUNTS) + u64::from(self.number)
     }
 
-    /// Every other account has idempotency keys: handles ask for these, and look into the log for the others.
+    /// Every second account uses idempotency keys, which covers both ways of resolving a record.
     fn record(&self, key_sequence: u64) -> Record {
         let index = self.index(key_sequence);
         let header = PayloadHeader { run: RUN, index, key: self.number, producer: 0, key_sequence, due_ns: 0 };
@@ -120,7 +118,7 @@ impl Account {
         self.committed += 1;
     }
 
-    /// A record was given up. Decides its fate and those of all `behind` it; only then may the key go on.
+    /// Resolves an abandoned record and all records `behind` it, and then releases the key.
     async fn recover(&mut self, app: &Application, error: SendError, behind: VecDeque<Pending>) {
         let mut outcomes = vec![Err(error)];
         for pending in behind {
@@ -151,7 +149,7 @@ impl Application {
         outcome
     }
 
-    /// Where a record stands in the log; `None`: nowhere, for good.
+    /// The record's offset, or `None` if it will never be in the log.
     async fn resolve_offset(&self, outcome: Result<Receipt, SendError>) -> Option<u64> {
         let (count, offset_found) = match outcome {
             Ok(receipt) => return Some(offset_of(&receipt)),
@@ -182,16 +180,18 @@ async fn wait_for(what: &str, holds: impl AsyncFn() -> bool) {
     }
 }
 
-/// Kills the leader, or has its host stand `still` until another one leads, after so many more records. Then the application closes.
+/// After `after` more acknowledgements, kills the leader, or pauses its host until another node leads. Then stops the
+/// creation of records.
 async fn fail_over(app: &Application, view: &ClusterView, pause: bool, after: u64) {
     let before = view.wait_healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}"));
     let leader = before.leader_node;
-    // The supervisor first: it would tell that the other one stands still.
+    // Pause the supervisor first, or it reports the paused node.
     let mut host = [
         view.supervisor(leader).await.unwrap_or_else(|e| panic!("{e}")),
         view.pid("server", leader).await.unwrap_or_else(|e| panic!("{e}")),
     ];
-    // Accounts keep their windows full, except while they resolve records. A slow machine is never without one that does.
+    // Accounts keep their windows full, except while they resolve records. A slow machine is never without one that
+    // does.
     let due = app.acknowledged() + after;
     wait_for("records in flight", async || app.acknowledged() >= due && app.in_flight.load(Relaxed) > 0).await;
     if pause { signal_all(&host, Signal::STOP) } else { signal_all(&host[1..], Signal::KILL) }

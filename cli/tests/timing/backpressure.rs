@@ -1,4 +1,4 @@
-//! Too much of it, with real processes: who is refused first, by which name, and when to come back.
+//! Backpressure and load shedding: which requests are refused first, with which reason, and with which retry delay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ async fn connect(node: SocketAddr) -> LogClient<Channel> {
     LogClient::new(endpoint.connect().await.unwrap_or_else(|e| panic!("{node}: {e}")))
 }
 
-/// The first partition, whole.
+/// The processes of the first partition, which is healthy.
 struct Fixture {
     leader: SocketAddr,
     leader_pid: ProcessId,
@@ -46,7 +46,7 @@ impl Fixture {
         Self { leader: cluster.ports().node(leader), leader_pid, followers }
     }
 
-    /// Most memory that the leader ever had, MiB.
+    /// The leader's peak memory, in MiB.
     fn memory(&self) -> u64 {
         peak_memory_mib(self.leader_pid)
     }
@@ -55,7 +55,7 @@ impl Fixture {
         signal_all(&self.followers, signal).unwrap_or_else(|e| panic!("{e}"));
     }
 
-    /// A connection of its own; unlike the SDK it sends nothing again.
+    /// Opens a raw publish stream. Unlike the SDK, it never retries.
     async fn publisher(&self) -> Publisher {
         let mut log = connect(self.leader).await;
         let (requests, sent) = mpsc::unbounded();
@@ -68,7 +68,7 @@ struct Publisher {
     requests: mpsc::UnboundedSender<v1::PublishRequest>,
     answers: Streaming<v1::PublishResponse>,
     sent: u64,
-    /// By number; `None`: committed.
+    /// The refusal for each request tag, or `None` if it was committed.
     reported: BTreeMap<u64, Option<v1::Error>>,
 }
 
@@ -85,7 +85,7 @@ impl Publisher {
         self.sent += 1;
     }
 
-    /// The next answer, if it is a refusal.
+    /// Waits for the next answer, and returns its refusal, if any.
     async fn next_answer(&mut self) -> Option<v1::Error> {
         let answer = self.answers.message().await.unwrap_or_else(|e| panic!("{e}")).expect("an answer");
         let refusal = match answer.result {
@@ -97,7 +97,7 @@ impl Publisher {
         refusal
     }
 
-    /// What became of everything, in the order sent.
+    /// Waits for all answers, and returns them in the order of the requests.
     async fn outcomes(mut self) -> Vec<Option<v1::Error>> {
         while (self.reported.len() as u64) < self.sent {
             self.next_answer().await;
@@ -106,7 +106,7 @@ impl Publisher {
     }
 }
 
-/// Refused by this name; then it was not applied, and says when to come back.
+/// Whether the request was refused with this reason. Such a refusal must be decisive and have a retry delay.
 fn is_refused_with(reason: Reason, outcome: &Option<v1::Error>) -> bool {
     let refusal = outcome.as_ref().filter(|error| error.reason() == reason);
     refusal.inspect(|error| assert!(!error.maybe_applied && error.retry_after_ms > 0, "{error:?}")).is_some()
@@ -118,7 +118,7 @@ fn while_followers_stand_still_low_priority_is_refused_first_and_core_last_and_t
     const ORDER: [Priority; 3] = [Priority::Low, Priority::Normal, Priority::Core];
     let cluster = cluster_with_config("degraded_after_ms = 150");
     let mut steps = BTreeSet::new();
-    // A machine that is slow just then passes a step between two looks.
+    // A slow machine may skip a step, so repeat until all have been seen.
     until("each step of degraded mode", || {
         let outcomes = runtime().block_on(async {
             let fixture = Fixture::of(&cluster).await;
@@ -159,7 +159,7 @@ fn a_partition_whose_queue_is_full_is_busy_and_takes_everything_again_when_it_ha
                 publishers.push(fixture.publisher().await);
             }
             fixture.followers(Signal::STOP);
-            // 40 MB, where a partition has room for 32 MiB, and low priority for less.
+            // 40 MB exceeds the partition's queue of 32 MiB, of which low priority gets only a part.
             for publisher in &mut publishers {
                 (0..10).for_each(|_| publisher.send(Priority::Low, 1_000_000));
             }
@@ -189,7 +189,7 @@ fn a_principal_and_a_consumer_get_their_rates_and_no_more() {
         "{outcomes:?}"
     );
 
-    // The SDK waits as it is told to. Only the last batch, and the last answer, can come before their time.
+    // The SDK honours the retry delays. Only the last batch and the last answer can exceed the rate.
     quorate(&cluster, &["topic", "create", "paced"]).ok();
     let rows: String = (0..ROWS).map(|n| format!("{n:0999}\n")).collect();
     let began = Instant::now();
@@ -236,7 +236,7 @@ fn long_batches_take_no_more_memory_than_the_budgets_have_and_stuck_consumers_st
             LogClient::new(channel).subscribe(asks.chain(stream::pending())).await
         }))
         .await;
-        // It stands behind all of them.
+        // This fetch is queued after all the stuck ones.
         let read = log.fetch(fetch).await.unwrap_or_else(|e| panic!("{e}")).into_inner();
         assert_eq!(read.next_offset, 3);
         assert!(fixture.memory() < 300, "{} MiB with stuck consumers", fixture.memory());

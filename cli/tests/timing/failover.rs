@@ -1,8 +1,7 @@
-//! Faults under an open-loop load, each with the exact audit: how long do clients wait, and is everything there?
+//! Failover gaps under an open-loop load, each with an exact audit.
 //!
-//! The gaps are objectives of the design, not speeds of this machine: each lies far below the next slower mechanism
-//! (a time-out instead of an exit notice, a lease instead of a fence), so a missed one means that the mechanism failed.
-//! The median of three counts, because two processors are shared with whatever else runs.
+//! Each limit is far below the next slower mechanism, such as a timeout instead of an exit notice. So a missed limit
+//! means that a mechanism failed, and not that the machine is slow. The tests use the median of three faults.
 
 use std::time::Duration;
 
@@ -89,7 +88,7 @@ fn without_an_observer_majority_publishing_stops_with_the_leases_and_goes_on_whe
         }
     });
     let dead_at = load.tracker.now();
-    // The leases end: nothing is acknowledged any more. A pause of two seconds is no hiccup.
+    // When the leases expire, acknowledgements stop. A 2 s gap proves that.
     let still = Duration::from_secs(2);
     runtime.block_on(until(&load, "the end of the leases", Duration::from_secs(30), |p| {
         let last = p.timeline.last_ack().unwrap_or_default();
@@ -141,14 +140,15 @@ fn with_read_index_leaders_go_on_without_observers_and_no_new_one_arises() {
         observer.kill().expect("an observer");
     }
     let dead_at = load.tracker.now();
-    // Beyond the last moment of any lease (8 s), and then some.
+    // Well after the last lease (8 s) has expired.
     let beyond = dead_at + Duration::from_secs(12);
     runtime.block_on(until(&load, "acknowledgements without leases", Duration::from_secs(60), |p| {
         p.timeline.last_ack().is_some_and(|at| at > beyond)
     }));
     assert!(load.tracker.stats().failures.is_empty(), "{:?}", load.tracker.stats().failures);
 
-    // A leader that dies now has no successor: nobody consents to one. Its process is back at once and must wait too.
+    // Without observers there are no permits, so a leader that dies has no successor. Its restarted process must wait
+    // too.
     first.1.kill().expect("the leader");
     let killed_at = load.tracker.now();
     let last = load.tracker.stats().timeline.last_ack().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Planned handoffs, drains and orderly ends under load (H1, H2): nothing fails, nothing is sent twice, nothing is lost.
+//! Planned handoffs, drains and graceful shutdowns under load (protocol H1, H2). No request fails, and no record is
+//! lost.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ fn handoffs_under_load_fail_no_request_and_send_none_again() {
     println!("{}", report.summary());
     assert!(report.audit.is_clean(), "{:?}\n{:?}", report.audit, report.findings);
     let figures = report.failover.expect("figures");
-    // H1: what is sent after the release is told who leads now, and goes there.
+    // Only requests that were sent after the release are redirected to the new leader (protocol H1).
     assert_eq!((figures.failed, figures.resent - figures.resent_after_release), (0, 0), "{figures:?}");
     assert_eq!(figures.phases_sum_ms.iter().flatten().count(), 5, "every handoff is on record: {figures:?}");
     let slo = quorate(&cluster, &["slo"]).ok().text();
@@ -104,13 +105,13 @@ fn a_drained_node_and_one_that_is_told_to_end_hand_their_leaders_over_under_load
     assert!(refused.to_string().contains("the target is being drained"), "{refused}");
     quorate(&cluster, &["node", "undrain", "node-1"]).ok();
 
-    // SIGTERM to the node's process: it hands over and ends in order, and its supervisor starts it again.
+    // On SIGTERM the node hands off its leaders and exits, and its supervisor restarts it.
     let pid = runtime.block_on(view.pid("server", 2)).unwrap_or_else(|e| panic!("{e}"));
     assert!(leaders(&cluster, "node-2") > 0);
     let mut unread = runtime.block_on(subscribed(&cluster, &view, 2));
     pid.signal(quorate_chaos::cluster::process::Signal::TERM).expect("the node runs");
     wait_for_another(&runtime, &view, pid);
-    // Case 38: nobody read from it, and the node did not wait for that.
+    // The node did not wait for the subscriber that reads nothing.
     let last = runtime.block_on(async {
         let mut last = None;
         while let Ok(Some(message)) = unread.message().await {
@@ -182,7 +183,7 @@ fn a_pinned_leader_is_shown_and_unpinned_and_goes_to_no_sick_node() {
     let stays = quorate(&cluster, &["leader", "handoff", "orders/0", "--to", to]).ok();
     assert!(stays.text().contains("leads it already, pinned there"), "{}", stays.text());
 
-    // Case 14: not to one that is dead, nor to one that was a moment ago.
+    // A node is refused as a target while it is down, and for a while afterwards.
     let refusal = || {
         let refused = quorate(&cluster, &["leader", "handoff", "orders/0", "--to", "node-1"]);
         assert_ne!(refused.code(), 0, "{}", refused.text());

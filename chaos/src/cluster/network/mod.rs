@@ -1,14 +1,15 @@
-//! Hosts that can be cut off: each data node of a cluster, with its supervisor, in a network namespace of its own.
+//! Network faults. Each data node runs with its supervisor in its own network namespace.
 //!
 //! ```text
 //!          this process, clients, observers                       data node n
 //!   data  10.77.0.1 ──── bridge `data` ──── port `data<n>` ═══ `data` 10.77.0.10+n   clients and data nodes
 //!   obs   10.77.1.1 ──── bridge `obs`  ──── port `obs<n>`  ═══ `obs`  10.77.1.10+n   observers
 //! ```
-//! The whole lies in a network namespace that the benchmark itself enters first ([`enter`]): nothing of it is seen
-//! outside, no name or address can collide, and the kernel takes all of it away with its last process, however that ends.
-//! A direction is cut by the queueing discipline `blackhole`, which drops without a word: no reset, no ICMP. All addresses
-//! of neighbours are fixed, or a host that hears nobody would soon no longer know where to send to.
+//! All of this is inside a namespace that the caller creates first with [`enter`]. So nothing is visible from outside,
+//! no name or address can collide, and the kernel removes everything when the last process exits.
+//!
+//! A direction is cut with the `blackhole` queueing discipline, which drops packets without a reset or an ICMP message.
+//! The neighbour tables are static. Otherwise ARP would turn a one-way cut into a full one.
 
 mod relay;
 
@@ -32,7 +33,7 @@ use relay::Relay;
 /// The network namespace in which this process started. [`Networks`] must never change it.
 static ORIGINAL_NAMESPACE: OnceLock<PathBuf> = OnceLock::new();
 
-/// What is dropped.
+/// Which packets are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {
     /// Everything from and to the host.
@@ -45,11 +46,11 @@ pub enum Cut {
     Observers,
 }
 
-/// Why hosts cannot be cut off here, and what to do; `None` if they can.
+/// Why network faults cannot be injected here, and what to do about it. `None` if they can.
 #[must_use]
 pub fn unavailable() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
-        return Some("a host cannot be cut off here: network namespaces need root; run it as root".to_owned());
+        return Some("cannot inject network faults: network namespaces need root; run it as root".to_owned());
     }
     let missing = |(tool, _): &(&str, &str)| {
         let quiet = || Stdio::null();
@@ -57,9 +58,9 @@ pub fn unavailable() -> Option<String> {
     };
     let tools = [("ip", "iproute2"), ("tc", "iproute2"), ("unshare", "util-linux"), ("nsenter", "util-linux")];
     if let Some((tool, package)) = tools.into_iter().find(missing) {
-        return Some(format!("a host cannot be cut off here: the tool {tool} is missing; install {package}"));
+        return Some(format!("cannot inject network faults: the tool {tool} is missing; install {package}"));
     }
-    // A container's root may not, and a kernel may lack a part: try it, in a namespace that ends with the attempt.
+    // Root in a container may lack capabilities, and the kernel may lack a module. Try it in a temporary namespace.
     let tried = Command::new("unshare").args(["--net", "--", "sh", "-c", PROBE_SCRIPT]).stdin(Stdio::null()).output();
     let why = match tried {
         Ok(done) if done.status.success() => return None,
@@ -67,20 +68,20 @@ pub fn unavailable() -> Option<String> {
         Err(error) => error.to_string(),
     };
     Some(format!(
-        "a host cannot be cut off here: {why}; run it on a host, or in a container with CAP_SYS_ADMIN and CAP_NET_ADMIN"
+        "cannot inject network faults: {why}; run it on a host, or in a container with CAP_SYS_ADMIN and CAP_NET_ADMIN"
     ))
 }
 
-/// Everything that [`Networks`] needs of the kernel.
+/// Uses every kernel feature that [`Networks`] needs.
 const PROBE_SCRIPT: &str =
     "ip link add qb type bridge && ip link add qv type veth peer name qw && ip link set qv master qb && \
     ip link set qv up && tc qdisc add dev qv root blackhole && ip tuntap add qt mode tap && unshare --net true";
 
-/// Moves the calling thread into a new network namespace, in which [`Networks`] can be made. Threads and processes
-/// that it starts afterwards inherit the namespace; other threads keep theirs.
+/// Moves the calling thread into a new network namespace, in which [`Networks`] can be created. Threads and processes
+/// that it starts afterwards inherit the namespace. Other threads keep theirs.
 ///
 /// # Errors
-/// It may not, or a tool is missing; the text says what to do.
+/// A permission or a tool is missing. The message says what to do.
 pub fn enter() -> Result<(), Error> {
     if let Some(why) = unavailable() {
         return Err(Error::new(why));
@@ -104,7 +105,7 @@ fn namespace() -> Result<PathBuf, Error> {
     std::fs::read_link(path).map_err(|error| Error::file("read", path, &error))
 }
 
-/// The networks of a cluster's data nodes; gone when dropped.
+/// The network namespaces of a cluster's data nodes. Dropping it removes them.
 #[derive(Debug)]
 pub struct Networks {
     hosts: Vec<Host>,
@@ -112,18 +113,17 @@ pub struct Networks {
     relays: Mutex<BTreeMap<u64, Relay>>,
 }
 
-/// One data node's namespace, held open by a process that does nothing and ends when its standard input does: with the
-/// holder of the other end, however that ends.
+/// One data node's namespace. An idle process keeps it alive, and exits when this process closes its standard input.
 #[derive(Debug)]
 struct Host {
     holder: Child,
 }
 
 impl Networks {
-    /// Makes one host for each data node, all connected.
+    /// Creates and connects one host for each data node.
     ///
     /// # Errors
-    /// This process is not in a network namespace of its own, or a tool refuses.
+    /// The thread has not called [`enter`], or `ip` failed.
     pub fn new() -> Result<Self, Error> {
         if !entered() {
             return Err(Error::new("network faults need a separate network namespace; call `network::enter` first"));
@@ -158,20 +158,20 @@ impl Networks {
         holders.join(",")
     }
 
-    /// A program on a data node's host.
+    /// A command that runs `program` in a data node's namespace.
     ///
     /// # Errors
-    /// No such node.
+    /// The node has no namespace.
     pub fn command(&self, node: u64, program: impl AsRef<OsStr>) -> Result<Command, Error> {
         let host = usize::try_from(node).ok().and_then(|node| self.hosts.get(node.checked_sub(1)?));
         let host = host.ok_or_else(|| Error::new(format!("node {node} has no host of its own")))?;
         Ok(command_in_namespace(host.holder.id(), program))
     }
 
-    /// From now on nothing passes in these directions.
+    /// Drops the node's packets in these directions, until [`Self::heal`].
     ///
     /// # Errors
-    /// A tool refuses.
+    /// `tc` failed.
     pub fn cut(&self, node: u64, cut: Cut) -> Result<(), Error> {
         let subnets: &[&str] = if cut == Cut::Observers { &["obs"] } else { &["data", "obs"] };
         let drop = |device: String| format!("qdisc add dev {device} root blackhole\n");
@@ -184,7 +184,7 @@ impl Networks {
         if cut != Cut::Incoming {
             sides.push((Batch::start(self.command(node, "tc")?)?, outgoing));
         }
-        // Both tools run already: what follows is one instant.
+        // Both `tc` processes are already running, so both directions are cut at almost the same time.
         for (side, lines) in &mut sides {
             side.send(lines)?;
         }
@@ -194,12 +194,12 @@ impl Networks {
     /// Routes all of a host's traffic through a relay that drops or delays frames, until [`Self::heal`].
     ///
     /// # Errors
-    /// The kernel has no TAP devices, or a tool refuses.
+    /// The kernel has no TAP devices, or `ip` failed.
     pub fn impair(&self, node: u64, impairment: Impairment) -> Result<(), Error> {
         let failed = |error: std::io::Error| Error::new(format!("cannot create a TAP device: {error}"));
         let (mut taps, mut prepare, mut switch) = (Vec::new(), String::new(), String::new());
         for (subnet, _) in SUBNETS {
-            // host ═ port ─ bridge `<port>b` ─ TAP `<port>h` ─ relay ─ TAP `<port>n` ─ bridge `<lane>`
+            // host ═ port ─ bridge `<port>b` ─ TAP `<port>h` ─ relay ─ TAP `<port>n` ─ bridge `<subnet>`
             let port = format!("{subnet}{node}");
             let [host, network] = ["h", "n"].map(|end| crate::cluster::ioctl::create_tap(&format!("{port}{end}")));
             taps.push([host.map_err(failed)?, network.map_err(failed)?]);
@@ -214,7 +214,7 @@ impl Networks {
     /// Packets of this host that the current cut or impairment has dropped or delayed.
     ///
     /// # Errors
-    /// A tool refuses.
+    /// `tc` failed.
     pub fn affected_packets(&self, node: u64) -> Result<u64, Error> {
         let mut total = self.relays().get(&node).map_or(0, Relay::affected);
         for (inside, suffix) in [(true, String::new()), (false, node.to_string())] {
@@ -234,10 +234,10 @@ impl Networks {
         self.relays.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Everything passes again.
+    /// Ends any cut or impairment of the node.
     ///
     /// # Errors
-    /// A tool refuses.
+    /// `ip` or `tc` failed.
     pub fn heal(&self, node: u64) -> Result<(), Error> {
         // The relay keeps forwarding until the ports are back on their bridges.
         if let Some(_relay) = self.relays().remove(&node) {
@@ -259,7 +259,7 @@ impl Networks {
     }
 }
 
-/// A program in the network namespace of process `holder`.
+/// A command that runs `program` in the network namespace of process `holder`.
 #[must_use]
 pub fn command_in_namespace(holder: u32, program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("nsenter");
@@ -268,7 +268,7 @@ pub fn command_in_namespace(holder: u32, program: impl AsRef<OsStr>) -> Command 
     command
 }
 
-/// Networks by name and third number of their addresses.
+/// The name of each subnet, and the third octet of its addresses.
 const SUBNETS: [(&str, u8); 2] = [("data", 0), ("obs", 1)];
 
 fn mac(subnet: u8, host: u8) -> String {
@@ -279,7 +279,7 @@ fn neighbour(device: &str, subnet: u8, host: u8) -> String {
     format!("neigh add 10.77.{subnet}.{host} lladdr {} dev {device} nud permanent\n", mac(subnet, host))
 }
 
-/// What is set up on the host of a node itself.
+/// The `ip` commands to run inside a node's namespace.
 fn host_setup(node: u64) -> String {
     let mut lines = String::from("link set lo up\n");
     for (subnet, number) in SUBNETS {
@@ -298,7 +298,7 @@ impl Host {
         let mut command = Command::new("unshare");
         command.args(["--net", "--", "cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut host = Self { holder: command.spawn().map_err(failed)? };
-        // `cat` answers only once the namespace is made.
+        // `cat` echoes the byte only after the namespace exists.
         let input = host.holder.stdin.as_mut().expect("piped");
         input.write_all(b"\n").and_then(|()| input.flush()).map_err(failed)?;
         let mut answer = [0_u8; 1];
@@ -329,7 +329,7 @@ impl Batch {
     }
 
     fn send(&mut self, lines: &str) -> Result<(), Error> {
-        let input = self.child.stdin.take().ok_or_else(|| Error::new("said already"));
+        let input = self.child.stdin.take().ok_or_else(|| Error::new("the commands were already sent"));
         input?.write_all(lines.as_bytes()).map_err(|e| Error::new(format!("{}: {e}", self.text)))
     }
 

@@ -37,7 +37,7 @@ pub async fn run(args: BenchArgs, global: &GlobalArgs, output: &Output) -> Resul
         && !observers_flag_given()
     {
         return Err(CliError::usage(
-            "this would inject faults into the cluster in QUORATE_OBSERVERS: add --private, or confirm it with --observers",
+            "this would disrupt the cluster in QUORATE_OBSERVERS: add --private, or confirm it with --observers",
         ));
     }
     let target = target(private, wal_size, global, output).await?;

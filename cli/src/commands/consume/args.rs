@@ -24,20 +24,21 @@ Examples:
 pub struct ConsumeArgs {
     /// Topic: [namespace/]name
     pub topic: String,
-    /// Where to begin: earliest, latest, an offset, -N for the last N records, a time (2026-01-31T09:30:00Z), or how
+    /// Start position: earliest, latest, an offset, -N for the last N records, a time (2026-01-31T09:30:00Z), or how
     /// long ago (15m)
     #[arg(long, default_value = "earliest", allow_negative_numbers = true)]
     pub from: Position,
     /// Stop before this position: end (as of the start of the command), an offset, a time, or how long ago
     #[arg(long, allow_negative_numbers = true)]
     pub until: Option<Position>,
-    /// Stop after so many messages
+    /// Stop after this many records
     #[arg(long, short = 'n')]
     pub count: Option<u64>,
-    /// This partition only
+    /// Read only this partition
     #[arg(long, short)]
     pub partition: Option<u32>,
-    /// %v value, %k key, %i idempotency key, %o offset, %p partition, %h headers, %T time, %% percent; a newline follows
+    /// %v value, %k key, %i idempotency key, %o offset, %p partition, %h headers, %T time, %% percent; a newline
+    /// follows
     #[arg(long, default_value = "%v")]
     pub format: String,
     /// Write the values only, with no separator

@@ -1,4 +1,4 @@
-//! `quorate consume`: prints messages, fit for a pipe. Joins no group and commits nothing.
+//! `quorate consume`: prints records to standard output. It joins no group and commits no offsets.
 
 pub mod args;
 mod position;
@@ -50,7 +50,7 @@ pub async fn run(args: ConsumeArgs, global: &GlobalArgs, output: &Output) -> Res
     });
     let mut reader = Reader { args: &args, global, consumer, range, printer, printed: 0, reported: BTreeSet::new() };
     let ended = reader.read(&offsets, &interrupt).await;
-    // Also after an error: everything before it was read.
+    // Flush after an error too: the records before it are valid.
     if reader.printer.flush()? {
         reader.check_complete(ended?)?;
     }
@@ -162,11 +162,11 @@ impl Reader<'_> {
         }
         let (printed, unread) = (self.printed, self.range.unread());
         if let Some(count) = self.args.count {
-            Err(fail(format!("{printed} of {count} messages came {why}")))
+            Err(fail(format!("{printed} of {count} records arrived {why}")))
         } else if self.args.until.is_some() {
-            Err(fail(format!("--until was not reached {why}; {printed} messages were printed")))
+            Err(fail(format!("--until was not reached {why}; {printed} records were printed")))
         } else if ended == StopReason::TimedOut && unread > 0 {
-            Err(fail(format!("{unread} existing messages were not read {why}; use --until end to read them all")))
+            Err(fail(format!("{unread} existing records were not read {why}; use --until end to read them all")))
         } else {
             Ok(())
         }

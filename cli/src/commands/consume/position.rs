@@ -6,7 +6,7 @@ use quorate_client::{LogTime, Offset};
 
 use crate::support::time::{now_micros, parse_time_relative};
 
-/// A place in a partition, as given on the command line.
+/// A position in a partition, as given on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Position {
     Earliest,

@@ -13,7 +13,7 @@ use crate::support::time::format_timestamp;
 /// Write once this many bytes are buffered.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// `--format`, taken apart.
+/// The parsed `--format`.
 #[derive(Debug, PartialEq, Eq)]
 struct Template(Vec<Part>);
 
@@ -156,9 +156,7 @@ impl Printer {
         match written {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
-            Err(error) => {
-                Err(CliError::error(format!("cannot write the messages: {error}; the output ends too early")))
-            }
+            Err(error) => Err(CliError::error(format!("cannot write the records: {error}; the output ends too early"))),
         }
     }
 }

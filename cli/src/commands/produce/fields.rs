@@ -1,7 +1,8 @@
-//! `--key-field` and `--idempotency-field`: a column by number (from 1) or name, or a template of them.
+//! Selects keys from a row, for `--key-field` and `--idempotency-field`.
 //!
-//! `3` · `order_id` · `payment.id` · `{3}:{line}` (`{line}` is the line on which the row begins; `{{` and `}}` are braces).
-//! The tool never makes keys unique by itself: what stands in the row is the key.
+//! A selector is a column number from 1 (`3`), a name (`order_id`), a path (`payment.id`) or a template (`{3}:{line}`).
+//! `{line}` is the line on which the row starts, and `{{` and `}}` are literal braces. Nothing is added to make a key
+//! unique.
 
 use std::borrow::Cow;
 use std::str::FromStr;
@@ -12,7 +13,7 @@ use serde_json::value::RawValue;
 use super::format::Format;
 use super::rows::Row;
 
-/// What makes a key, as the user wrote it.
+/// A parsed field selector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selector {
     pieces: Vec<Piece>,
@@ -137,7 +138,7 @@ fn parse_field(text: &str, template: bool) -> Result<Piece, FieldError> {
     match text.parse::<usize>() {
         Ok(0) => Err(FieldError::Invalid("columns count from 1".to_owned())),
         Ok(number) => Ok(Piece::Column(number - 1)),
-        Err(_) => Err(FieldError::Invalid(format!("`{text}` is no column number"))),
+        Err(_) => Err(FieldError::Invalid(format!("`{text}` is not a valid column number"))),
     }
 }
 
@@ -208,7 +209,7 @@ impl<'a> Members<'a> {
 
 /// The fields of one row.
 pub enum Fields<'a> {
-    /// Nothing was asked for.
+    /// The format has no fields.
     None,
     /// Unquoted columns.
     Csv(Vec<Cow<'a, [u8]>>),
@@ -217,7 +218,7 @@ pub enum Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// Takes a row apart.
+    /// Splits a row into its fields.
     pub fn of(format: Format, row: &'a Row, delimiter: u8) -> Result<Self, FieldError> {
         match format {
             Format::Lines | Format::Raw => Ok(Self::None),
@@ -244,10 +245,10 @@ impl<'a> Fields<'a> {
             Some(text) if text.starts_with('"') => {
                 serde_json::from_str(text).map_err(|e| FieldError::Invalid(format!("member `{name}`: {e}")))
             }
-            Some(text) if text.starts_with(['{', '[']) => {
-                Err(FieldError::Invalid(format!("member `{name}` is neither a text nor a number: it makes no key")))
-            }
-            // A number that is read and written anew may be another one: two payments would have one key.
+            Some(text) if text.starts_with(['{', '[']) => Err(FieldError::Invalid(format!(
+                "member `{name}` is neither a string nor a number, so it cannot be a key"
+            ))),
+            // Keep a number's text. Parsing could round two different IDs to the same key.
             Some(text) => Ok(text.to_owned()),
         }
     }
@@ -308,7 +309,7 @@ mod tests {
         let data = "{\"id\": 17, \"acc\": \"DE 1\", \"none\": null}";
         assert_eq!(value("id", Format::Json, None, data).as_deref(), Ok("17"));
         assert_eq!(value("{acc}/{id}", Format::Json, None, data).as_deref(), Ok("DE 1/17"));
-        // Beyond what a program's numbers hold, these two would be one.
+        // As floating-point numbers, the first two would be equal.
         for id in ["20261222093000000001", "20261222093000000002", "1.10"] {
             assert_eq!(value("id", Format::Json, None, &format!("{{\"id\": {id} }}")).as_deref(), Ok(id));
         }

@@ -146,7 +146,7 @@ fn format_of(args: &ProduceArgs) -> Format {
 
 fn check_flags(args: &ProduceArgs) -> Result<(), CliError> {
     if args.idempotency_key.as_deref() == Some("") {
-        return Err(CliError::usage("--idempotency-key is empty: without a key a repeat is a second message"));
+        return Err(CliError::usage("--idempotency-key is empty: without a key a retry would be a duplicate"));
     }
     if args.key.as_deref() == Some("") {
         return Err(CliError::usage(

@@ -1,4 +1,4 @@
-//! Rows that got no answer: what became of them is asked in the end.
+//! Resolves the rows that got no answer, at the end of `quorate produce`.
 
 use std::time::{Duration, Instant};
 
@@ -7,18 +7,18 @@ use futures::stream::{self, StreamExt};
 use super::summary::Summary;
 use crate::support::output::Output;
 
-/// So long for all of them together.
+/// Time limit for all rows together.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENCY: usize = 16;
 
-/// Decides each row without idempotency key; what is still open then stays unresolved, at `until` at the latest.
+/// Resolves each unanswered row that has no idempotency key. Rows that are undecided at `until` stay unresolved.
 pub async fn resolve_unanswered(summary: &mut Summary, until: Option<Instant>, output: &Output) {
     let unanswered = summary.take_unanswered();
     if unanswered.is_empty() {
         return;
     }
     let rows = if unanswered.len() == 1 { "row" } else { "rows" };
-    output.note(&format!("{} {rows} got no answer: asking what became of them", unanswered.len()));
+    output.note(&format!("{} {rows} got no answer: resolving their outcome", unanswered.len()));
     let limit = Instant::now() + TIMEOUT;
     let until = until.map_or(limit, |until| until.min(limit));
     let lookups = unanswered.into_iter().map(|(line, record)| async move {

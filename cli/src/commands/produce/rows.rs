@@ -1,4 +1,4 @@
-//! Cuts the input into rows. A message is its row, without the line end and without a UTF-8 byte order mark.
+//! Splits the input into rows. A row excludes its line end and a UTF-8 byte order mark.
 
 use std::io::{self, BufRead, Read};
 
@@ -9,7 +9,7 @@ use super::format::Format;
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// A row longer than this is an error, not a reason to fill the memory; records end at 1 MiB anyway.
+/// A longer row is an error, which bounds memory. Records are limited to 1 MiB anyway.
 const MAX_ROW: usize = 4 << 20;
 
 /// One row.
@@ -107,7 +107,7 @@ impl<R: BufRead> Rows<R> {
         if bytes.len() > MAX_ROW {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("the message is longer than {MAX_ROW} bytes"),
+                format!("the record is longer than {MAX_ROW} bytes"),
             ));
         }
         Ok(Some(Row { line: 1, bytes: bytes.into() }))
@@ -139,21 +139,21 @@ fn strip_line_end(bytes: &mut Vec<u8>) {
     }
 }
 
-/// Where a reader of CSV stands in a row (RFC 4180). Within a field that does not begin with one, a quote is a character like any other.
+/// The state of the CSV scanner within a row (RFC 4180). In an unquoted field, a quote is an ordinary character.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CsvState {
     /// Before a field's first byte.
     FieldStart,
     Plain,
     Quoted,
-    /// Behind a quote within a quoted field: its end, unless another one follows.
+    /// After a quote in a quoted field. The field ends here unless another quote follows.
     QuoteInQuoted,
-    /// Behind a carriage return outside quotes: a line feed must follow.
+    /// After a carriage return outside quotes. A line feed must follow.
     CarriageReturn,
 }
 
 impl CsvState {
-    /// The place after these bytes, or why they are not RFC 4180.
+    /// The state after these bytes, or why they violate RFC 4180.
     fn after(self, bytes: &[u8], delimiter: u8) -> Result<Self, &'static str> {
         bytes.iter().try_fold(self, |state, &byte| match (state, byte) {
             (Self::Quoted, b'"') => Ok(Self::QuoteInQuoted),

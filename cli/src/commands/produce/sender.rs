@@ -20,7 +20,7 @@ use super::input::{Input, Item, Malformed, RowKey};
 use super::summary::Summary;
 use crate::support::time::Expiry;
 
-/// Rows whose outcome is awaited, at most. The producer also bounds their bytes.
+/// Maximum number of rows in flight. The producer also limits their bytes.
 const IN_FLIGHT_MAX: usize = 8_192;
 /// Stop after failures of this many different record keys, to bound the memory that they take.
 const FAILED_KEYS_MAX: usize = 1 << 20;
@@ -206,7 +206,7 @@ impl Sender {
             Some(_) if self.summary.taken_over() => {
                 "another process now publishes under this producer's name, and continues where this one stopped"
             }
-            Some(_) => "the producer was halted; run it again to continue behind the last committed row",
+            Some(_) => "the producer was halted; run it again to continue after the last committed row",
             None => "a row was not acknowledged, and later rows must not pass it",
         }
         .to_owned())

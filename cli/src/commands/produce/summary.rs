@@ -1,4 +1,4 @@
-//! What became of the rows, and the verdict in one line.
+//! Counts the outcomes of the rows, and prints the summary.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,16 +18,16 @@ const BURST_MAX: usize = 10;
 const BURST_TIME: Duration = Duration::from_secs(1);
 /// Failures listed in the JSON summary, at most. The counts are complete.
 const MAX_LISTED: usize = 10_000;
-/// Ranges of first copies told; JSON holds all.
+/// The text output shows this many offset ranges of duplicates. The JSON output has all of them.
 const MAX_RANGES_SHOWN: usize = 6;
-/// Rows whose fate is asked for in the end; those beyond stay unresolved.
+/// At most this many rows are resolved at the end. Any others stay unresolved.
 const MAX_UNANSWERED: usize = 16_384;
 
 /// A row that was not committed.
 #[derive(Debug, Serialize)]
 struct Failure {
     line: u64,
-    /// None for a row that could not be made a message.
+    /// `None` for a malformed row.
     reason: Option<&'static str>,
     what: String,
 }
@@ -38,21 +38,21 @@ pub struct Summary {
     rows: u64,
     committed: u64,
     duplicates: u64,
-    /// Settled by earlier runs of a named producer: in the log, or refused for good.
+    /// Rows that earlier runs of a named producer committed, or had refused permanently.
     earlier: u64,
     failed: u64,
     unresolved: u64,
-    /// Some of them, to be asked for.
+    /// The unresolved rows that will be resolved at the end.
     unanswered: Vec<(u64, Arc<Unresolved>)>,
-    /// The producer sends nothing more, …
+    /// The producer sends no more rows.
     halted: bool,
-    /// … because another process has its name.
+    /// Another process has taken over the producer's name.
     taken_over: bool,
     latency: Latency,
     elapsed: Duration,
     /// Rows that were not committed.
     failures: Vec<Failure>,
-    /// Offsets of the first copies of what was a duplicate, by partition, as ranges from first to last.
+    /// For each partition, the inclusive offset ranges of the originals of duplicate rows.
     originals: BTreeMap<u32, BTreeMap<u64, u64>>,
     last_line: u64,
     /// Failures that were printed.
@@ -99,7 +99,7 @@ impl Summary {
         self.last_line
     }
 
-    /// A row was given up, or another process took the producer over: no later one is sent.
+    /// Whether the producer has halted, because it abandoned a row or was fenced.
     pub fn halted(&self) -> bool {
         self.halted
     }
@@ -122,7 +122,7 @@ impl Summary {
             }
             Err(error) => {
                 self.taken_over |= error.reason() == Reason::ProducerFenced;
-                // The SDK goes on only after the log's verdict on a single record.
+                // The SDK continues only after errors that concern a single record.
                 self.halted |= !matches!(
                     error.reason(),
                     Reason::KeyConflict | Reason::KeyVoid | Reason::KeyTooOld | Reason::Expired
@@ -150,12 +150,12 @@ impl Summary {
         }
     }
 
-    /// Rows that got no answer, each with the way to find out what became of it; to be told by [`Self::resolved`].
+    /// Takes the rows that got no answer. Report the result for each one with [`Self::resolved`].
     pub fn take_unanswered(&mut self) -> Vec<(u64, Arc<Unresolved>)> {
         std::mem::take(&mut self.unanswered)
     }
 
-    /// What became of a row that got no answer, as far as anybody can tell.
+    /// Records the resolved outcome of a row that got no answer.
     pub fn resolved(&mut self, line: u64, record: &Unresolved, outcome: Option<KeyOutcome>) {
         match outcome {
             Some(KeyOutcome::Committed { .. }) => {
@@ -165,7 +165,7 @@ impl Summary {
             Some(KeyOutcome::Voided { .. }) => {
                 self.unresolved -= 1;
                 self.failed += 1;
-                let what = format!("it is not in the log, and never will be; it had got no answer: {record}");
+                let what = format!("it is not in the log, and never will be; it got no answer: {record}");
                 self.record_failure(line, Some(record.refusal.reason), what);
             }
             _ => self.record_failure(line, Some(record.refusal.reason), record.to_string()),
@@ -181,7 +181,7 @@ impl Summary {
         }
     }
 
-    /// Where the first copies of the duplicates stand: `1/0-41, 2/7`.
+    /// The offsets of the originals of duplicate rows, such as `1/0-41` and `2/7`.
     fn original_ranges(&self) -> Vec<String> {
         let place = |(partition, (first, last)): (u32, (&u64, &u64))| {
             if first == last {
@@ -221,7 +221,7 @@ impl Summary {
         self.bar.take().inspect(ProgressBar::finish_and_clear);
     }
 
-    /// 0 only if every row is committed; 3 if nothing failed for certain but some fates are unknown.
+    /// The exit code: 0 if every row is committed, 3 if none failed but some outcomes are unknown, and otherwise 1.
     pub fn exit(&self) -> Exit {
         match (self.failed, self.unresolved) {
             (0, 0) => Exit::Ok,
@@ -235,7 +235,7 @@ impl Summary {
         (self.committed as f64 / self.elapsed.as_secs_f64().max(1e-6) * 10.0).round() / 10.0
     }
 
-    /// Failures on standard error, the verdict on standard output. `stopped`: why not all of the input was read.
+    /// Prints the summary. `stopped` is the reason why the input was not read to its end, if any.
     pub fn show(&mut self, stopped: Option<&str>, output: &Output) {
         self.failures.sort_by_key(|failure| failure.line);
         let more = (self.failed + self.unresolved).saturating_sub(self.printed);
@@ -265,7 +265,7 @@ impl Summary {
                 let more = original_ranges.len().saturating_sub(MAX_RANGES_SHOWN);
                 original_ranges.truncate(MAX_RANGES_SHOWN);
                 let more = if more > 0 { format!(" and {more} more ranges") } else { String::new() };
-                output.note(&format!("first copies stand at {}{more}", original_ranges.join(", ")));
+                output.note(&format!("the originals are at {}{more}", original_ranges.join(", ")));
             }
             output.line(&self.line(latency.p99));
         }

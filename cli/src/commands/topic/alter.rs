@@ -149,7 +149,7 @@ impl<'a> Change<'a> {
                 "keys_forgotten": loss.keys,
             }));
         } else {
-            output.line(&format!("{name}: nothing was done yet. This is what would happen:"));
+            output.line(&format!("{name}: nothing was changed. The plan would do the following:"));
             effect.iter().for_each(|line| output.item(line));
             output.line(&format!("plan {token}, valid {PLAN_MINUTES} min. To execute it:"));
             output.line(&format!("  quorate topic alter {name}{} --plan {token}", self.flags()));

@@ -10,9 +10,17 @@ use crate::support::units::{parse_size_limit, Limit};
 #[derive(Debug, Subcommand)]
 pub enum TopicCommand {
     /// Create a topic
-    #[command(
-        after_help = "Records are kept for ever unless a bound is given. Only whole segments are deleted, so up to a\nquarter more than the bound is kept.\n\nIdempotency keys are remembered for 24 h, but at least as many as --keys says and at most ten\ntimes as many. A topic whose keys do not fit on its nodes is refused.\n\nExamples:\n  quorate topic create payments --partitions 3\n  quorate topic create ticks --retention-age 7d --retention-bytes 10GiB\n  quorate topic create instruments --partitions 1000 --keys 100000"
-    )]
+    #[command(after_help = "\
+Records are kept forever unless a limit is given. Only whole segments are deleted, so up to a
+quarter more than the limit is kept.
+
+Idempotency keys are kept for 24 h, but no fewer than --keys and no more than ten times as many.
+The topic is refused if its keys would not fit on its nodes.
+
+Examples:
+  quorate topic create payments --partitions 3
+  quorate topic create ticks --retention-age 7d --retention-bytes 10GiB
+  quorate topic create instruments --partitions 1000 --keys 100000")]
     Create {
         /// Name: [namespace/]name
         topic: String,
@@ -27,14 +35,21 @@ pub enum TopicCommand {
     },
     /// List all topics
     List {
-        /// Those that were deleted and can be restored, instead
+        /// List the deleted topics that can still be restored instead
         #[arg(long)]
         deleted: bool,
     },
-    /// Change for how long a topic's records are kept, or how many keys it remembers; takes effect within seconds
-    #[command(
-        after_help = "Records that are beyond the new bounds are deleted for good. What is not given stays as it is.\nA change that deletes records or idempotency keys within 10 min is only previewed (exit code 1):\nrepeat it with the --plan token that the preview prints.\nFiles that were written before go as a whole: one that is larger than a new bound for the size\nstays until as much as the bound allows was published after it.\n\nExamples:\n  quorate topic alter ticks --retention-age 30d\n  quorate topic alter ticks --retention-bytes forever"
-    )]
+    /// Change a topic's retention or its idempotency key window; takes effect within seconds
+    #[command(after_help = "\
+Records beyond the new limits are deleted permanently. Settings that are not given stay unchanged.
+A change that would delete records or idempotency keys within 10 min is only previewed (exit code
+1). To apply it, repeat it with the --plan token that the preview prints.
+Segments are deleted whole. An existing segment that exceeds a new size limit stays until that
+much newer data has been published.
+
+Examples:
+  quorate topic alter ticks --retention-age 30d
+  quorate topic alter ticks --retention-bytes forever")]
     Alter {
         /// Name: [namespace/]name
         topic: String,
@@ -45,9 +60,12 @@ pub enum TopicCommand {
         plan: Option<String>,
     },
     /// Delete a topic; it can be restored for 72 h
-    #[command(
-        after_help = "Without --plan it only shows the exact effect and a plan token.\n\nExamples:\n  quorate topic delete payments\n  quorate topic delete payments --plan 7F3A-92"
-    )]
+    #[command(after_help = "\
+Without --plan, this only previews the effect and prints a plan token.
+
+Examples:
+  quorate topic delete payments
+  quorate topic delete payments --plan 7F3A-92")]
     Delete {
         /// Name: [namespace/]name
         topic: String,
@@ -55,12 +73,12 @@ pub enum TopicCommand {
         #[arg(long)]
         plan: Option<String>,
     },
-    /// Bring a deleted topic back, with everything in it
+    /// Restore a deleted topic with all its records
     #[command(after_help = "Example:\n  quorate topic restore payments")]
     Restore {
         /// Name: [namespace/]name
         topic: String,
-        /// Which one, where several had that name: see `topic list --deleted`
+        /// Topic ID from `topic list --deleted`, if several deleted topics had this name
         #[arg(long)]
         id: Option<String>,
     },
@@ -73,13 +91,13 @@ pub enum TopicCommand {
 
 #[derive(Clone, Copy, Debug, Args)]
 pub struct RetentionArgs {
-    /// Delete records older than this: 90min, 12h, 7d, 1w; `forever` = none for its age
+    /// Delete records older than this (90min, 12h, 7d, 1w), or `forever` for no age limit
     #[arg(long, value_name = "AGE", value_parser = parse_age_limit)]
     pub retention_age: Option<Limit<Duration>>,
-    /// Delete the oldest records of a partition that holds more: 500MiB, 10GiB, 10GB; `forever` = none for its size
+    /// Delete a partition's oldest records above this size (500MiB, 10GiB, 10GB), or `forever` for no size limit
     #[arg(long, value_name = "SIZE", value_parser = parse_size_limit)]
     pub retention_bytes: Option<Limit<u64>>,
-    /// Idempotency keys that each partition remembers at least, whatever their age; 1000000 unless given
+    /// Minimum number of idempotency keys that each partition keeps, regardless of their age [new topics: 1000000]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     pub keys: Option<u32>,
 }

@@ -1,4 +1,4 @@
-//! `quorate topic`.
+//! `quorate topic`: creates, lists, describes, alters, deletes and restores topics.
 
 mod alter;
 pub mod args;
@@ -89,13 +89,14 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
         }
         TopicCommand::Restore { topic, id } => {
             let id = id.map(|text| {
-                let unreadable = || CliError::usage(format!("`{text}` is no topic id: see `topic list --deleted`"));
+                let unreadable =
+                    || CliError::usage(format!("`{text}` is not a valid topic id: see `topic list --deleted`"));
                 TopicId::from_hex(&text).ok_or_else(unreadable)
             });
             let id = id.transpose()?;
             let call = async { Ok(admin.restore_topic(&topic, id).await?) };
             let back = with_timeout(global, "topic restore", call).await?;
-            print_result(output, &back, &format!("{} is there again, with {} partitions", back.name, back.partitions));
+            print_result(output, &back, &format!("restored {} with {} partitions", back.name, back.partitions));
         }
     }
     Ok(Exit::Ok.into())
@@ -109,7 +110,7 @@ fn retention_change(args: RetentionArgs) -> RetentionChange {
     }
 }
 
-/// What the fewest and the most keys of a topic take of the node that holds most of its partitions, in bytes.
+/// The minimum and maximum bytes that a topic's key windows use on the node with most of its replicas.
 struct KeyWindowCost {
     disk: [u64; 2],
     memory: [u64; 2],
@@ -128,7 +129,7 @@ impl KeyWindowCost {
     }
 }
 
-/// How many keys are remembered, and what that costs.
+/// Prints the size and the cost of the key window.
 fn print_key_window(output: &Output, topic: &TopicDescription) {
     if output.json || output.quiet || topic.keys_min == 0 {
         return;
@@ -157,11 +158,11 @@ fn deleted(output: &Output, topic: &str, answer: &DeleteTopicResponse) {
             "effect": answer.effect,
         }));
     } else if answer.done {
-        output.line(&format!("{topic} is deleted, and that is audited (`quorate audit show`)."));
-        output.line("Until its data go (`quorate topic list --deleted`) it can be restored:");
+        output.line(&format!("Deleted {topic}; see `quorate audit show`."));
+        output.line("It can be restored until it is purged (`quorate topic list --deleted`):");
         output.line(&format!("  quorate topic restore {topic}"));
     } else {
-        output.line(&format!("{topic}: nothing was done yet. This is what would happen:"));
+        output.line(&format!("{topic}: nothing was changed. The plan would do the following:"));
         answer.effect.iter().for_each(|line| output.item(line));
         output.line(&format!("plan {}, valid 10 min. To execute it:", answer.plan));
         output.line(&format!("  quorate topic delete {topic} --plan {}", answer.plan));
@@ -193,7 +194,7 @@ async fn list(admin: &Admin, deleted: bool, global: &GlobalArgs, output: &Output
     Ok(())
 }
 
-/// Partitions with a leader.
+/// The number of partitions that have a leader.
 fn led(topic: &TopicDescription) -> String {
     topic.partition.iter().filter(|p| p.leader_node != 0).count().to_string()
 }
@@ -230,7 +231,7 @@ fn to_json(schema: &str, topic: &TopicDescription) -> Value {
     let cost = KeyWindowCost::of(topic);
     value["keys_max"] = KeysKept::at_least(topic.keys_min).most.into();
     for (name, [least, most]) in [("keys_disk_bytes", cost.disk), ("keys_memory_bytes", cost.memory)] {
-        value[name] = json!({ "least": least, "most": most });
+        value[name] = json!({ "min": least, "max": most });
     }
     value["partition"] = topic.partition.iter().map(crate::commands::partition::to_json).collect();
     value

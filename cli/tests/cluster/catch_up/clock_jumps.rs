@@ -1,5 +1,5 @@
-//! On the cluster of `catch_up.rs`: the observers' wall clocks are set (W5), records go by age, a deleted topic's data go for good.
-//! The host's own clock is not touched: observers can be told by how much theirs is wrong.
+//! Continues the catch-up test: the observers' wall clocks jump (protocol W5), records expire by age, and a deleted
+//! topic is purged. The host's clock is not changed; the observers read an offset from a file.
 
 use std::time::{Duration, Instant};
 
@@ -16,13 +16,13 @@ const TOPIC: &str = "clocks";
 const BUSY: &str = "busy";
 const ROWS: usize = 40;
 const HOUR: i64 = 3_600;
-/// What lies on the disks is looked at every 10 s: whatever were deleted would be gone after this.
+/// Retention is checked every 10 s, so any deletion would have happened within this time.
 const RETENTION_CHECK_TIME: Duration = Duration::from_secs(12);
 
-/// All wall clocks are off by so many seconds from now on.
+/// Offsets the wall clocks of all observers by `seconds`.
 fn set_clocks(cluster: &Cluster, seconds: i64) {
     let (file, temporary) = (cluster.files().root.join("wall-clock"), cluster.files().root.join("wall-clock.new"));
-    // Never half written: that would be another time.
+    // Write atomically, because a partial number would be a different offset.
     std::fs::write(&temporary, seconds.to_string())
         .and_then(|()| std::fs::rename(&temporary, &file))
         .expect("writable");
@@ -32,7 +32,7 @@ fn clock_offset(cluster: &Cluster) -> i64 {
     std::fs::read_to_string(cluster.files().root.join("wall-clock")).expect("set").parse().expect("seconds")
 }
 
-/// One observer after the other starts with a clock that this test sets, and keeps deleted topics for a few seconds.
+/// Restarts each observer with a clock that the test controls, and with a 3 s retention of deleted topics.
 pub fn restart_observers_with_fake_clocks(cluster: &mut Cluster) {
     set_clocks(cluster, 0);
     let file = cluster.files().root.join("wall-clock");
@@ -85,7 +85,7 @@ fn describe(cluster: &Cluster, topic: &str) -> Value {
     quorate(cluster, &["partition", "describe", &format!("{topic}/0"), "--output", "json"]).json()
 }
 
-/// Committed, and how many of them were there before.
+/// Returns the numbers of committed and of duplicate rows.
 fn publish(cluster: &Cluster, topic: &str, from: usize, to: usize) -> (Value, Value) {
     let rows: String = (from..to).map(|n| format!("{n},payment\n")).collect();
     let args =
@@ -103,12 +103,12 @@ fn expiry_paused(cluster: &Cluster) -> [bool; 3] {
     [1, 2, 3].map(|id| sample(&scrape(cluster.ports().node_metrics(id)), "quorate_ageing_stopped") > Some(0.0))
 }
 
-/// The low watermark, as the leader said last.
+/// The low watermark from the leader's last report.
 fn low(cluster: &Cluster, topic: &str) -> Option<u64> {
     describe(cluster, topic)["low_watermark"].as_u64()
 }
 
-/// Log time goes on as before, and nothing ages, until somebody says that the clocks are right.
+/// Log time continues as before, and nothing expires, until an operator accepts the new time.
 pub fn steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(cluster: &Cluster) {
     // Records that are too old after each step, and a topic that is used all the time.
     quorate(cluster, &["topic", "create", TOPIC, "--retention-age", "1min", "--retention-bytes", "1GiB"]).ok();
@@ -159,16 +159,16 @@ pub fn steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(cl
     let plan = shown["plan"].as_str().expect("a token");
     assert_eq!(json(cluster, &["cluster", "accept-time", "--plan", plan])["done"], true);
     until("the end of the alarm", || (expiry_paused(cluster) == [false; 3]).then_some(()));
-    // Case 7: the same producer goes on, whether it was forgotten meanwhile or not.
+    // The same producer continues, whether or not its state has expired.
     assert!(send().offset > first.offset);
 }
 
-/// Less than a leap: time goes on, only faster.
+/// A step below the clock-jump threshold is applied without an alarm.
 pub fn records_go_by_age(cluster: &Cluster) {
     set_clocks(cluster, clock_offset(cluster) + 240);
     until("records older than a minute to go", || (low(cluster, TOPIC) == Some(ROWS as u64)).then_some(()));
     assert_eq!(expiry_paused(cluster), [false; 3]);
-    assert_eq!(publish(cluster, TOPIC, 0, ROWS), (ROWS.into(), ROWS.into()), "their keys are remembered (case 9)");
+    assert_eq!(publish(cluster, TOPIC, 0, ROWS), (ROWS.into(), ROWS.into()), "their keys are remembered");
 }
 
 pub fn the_data_of_a_deleted_topic_go_after_their_time(cluster: &Cluster) {
@@ -184,7 +184,7 @@ pub fn the_data_of_a_deleted_topic_go_after_their_time(cluster: &Cluster) {
     assert!(describe(cluster, BUSY)["leader"].is_string(), "the others go on");
 }
 
-/// No data node sees this step, and no observer: they compare with what they kept.
+/// No running process sees this step. They detect it by comparing with their stored time.
 pub fn a_step_while_every_process_is_down_raises_the_alarm_too(cluster: &mut Cluster) {
     const NEW: &str = "made-since";
     let off = clock_offset(cluster);
@@ -208,7 +208,7 @@ pub fn a_step_while_every_process_is_down_raises_the_alarm_too(cluster: &mut Clu
     }
 }
 
-/// No log hears of this step: each must find out that it missed one.
+/// No partition log records this step, so each partition must detect that it missed one.
 pub fn a_step_that_is_accepted_while_the_data_nodes_are_down_deletes_nothing(cluster: &mut Cluster) {
     const DAY: &str = "kept-for-a-day";
     quorate(cluster, &["topic", "create", DAY, "--retention-age", "24h", "--retention-bytes", "1GiB"]).ok();

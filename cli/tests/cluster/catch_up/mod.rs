@@ -1,5 +1,5 @@
-//! Catching up: a node that was away for longer than the others' logs reach back, and readers behind the tail; then retention,
-//! and a deleted topic.
+//! A node catches up by snapshot, and readers catch up from segments. The same cluster then tests retention, topic
+//! deletion and clock jumps.
 
 mod clock_jumps;
 mod retention;
@@ -17,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(120);
 const TOPIC: &str = "away";
 /// More than a partition's checkpoint bound (8 MiB) and what is kept for followers (4 MiB) together.
 const MISSED: usize = 16_000;
-/// So long after its last word a follower may need all of the log (`served_from`).
+/// The leader keeps its whole log for a follower until this long after its last message.
 const LOG_RETAINED_FOR: Duration = Duration::from_secs(60);
 const BEFORE: usize = 50;
 
@@ -55,7 +55,7 @@ fn replica(partition: &Value, id: u64) -> &Value {
     replicas.iter().find(|r| r["node_id"] == id).unwrap_or(&Value::Null)
 }
 
-/// A target is refused for 30 s after its last fault (H1): the refusal says so, and passes.
+/// A target is refused for 30 s after its last fault (protocol H1), so this retries.
 fn hand_off(cluster: &Cluster, to: &str) {
     let started = Instant::now();
     loop {
@@ -80,7 +80,6 @@ fn a_node_that_missed_more_than_the_log_holds_catches_up_by_snapshot_and_leads_w
     let away = (1..=3).find(|id| replica(&led, *id)["state"] == "follower").expect("two follow");
     let name = format!("node-{away}");
     kill_nodes(&cluster, &[away]);
-    // For a minute the log is kept for one that was just heard.
     std::thread::sleep(LOG_RETAINED_FOR);
     publish(&cluster, BEFORE, BEFORE + MISSED);
     let behind = until(&cluster, "the node is missed", |p| replica(p, away)["state"] == "down");
@@ -109,7 +108,7 @@ fn a_node_that_missed_more_than_the_log_holds_catches_up_by_snapshot_and_leads_w
     rows.sort_unstable();
     let wanted: Vec<String> = (0..BEFORE + MISSED).map(row).collect();
     assert!(rows == wanted, "{} rows read, {} wanted, each once and byte for byte", rows.len(), wanted.len());
-    // The same cluster, and its 16 MB, serve what follows.
+    // The following checks reuse this cluster and its 16 MB of records.
     retention::old_records_go_and_their_keys_stay(&cluster);
     retention::a_deleted_topic_is_separate_from_its_recreation_and_can_be_restored(&cluster);
     retention::a_topic_remembers_as_many_keys_as_it_says(&cluster);
@@ -123,7 +122,7 @@ fn a_node_that_missed_more_than_the_log_holds_catches_up_by_snapshot_and_leads_w
     clock_jumps::a_step_that_is_accepted_while_the_data_nodes_are_down_deletes_nothing(&mut cluster);
 }
 
-/// One of them came by snapshot, old records are gone, and what is left is the same on all three disks.
+/// One replica was restored from a snapshot and old records were deleted. The rest is identical on all three disks.
 fn all_replicas_hold_the_same(cluster: &Cluster) {
     let found = quorate(cluster, &["verify", "--output", "json"]).ok().json();
     assert_eq!((&found["schema"], &found["identical"]), (&"quorate.verify.v1".into(), &true.into()), "{found}");

@@ -1,4 +1,5 @@
-//! On the cluster of `catch_up.rs`, whose topic holds 16 MB: old records are deleted, the topic is deleted and comes back.
+//! Continues the catch-up test, whose topic holds 16 MB: old records are deleted, and the topic is deleted and
+//! restored.
 
 use std::path::{Path, PathBuf};
 
@@ -8,9 +9,9 @@ use serde_json::Value;
 use super::{describe, publish, BEFORE, MISSED, TOPIC};
 use crate::common::{pipe, quorate, until};
 
-/// Rows behind which the old ones go: more than 4 MiB.
+/// More than the 4 MiB retention limit, so that the old rows are deleted.
 const MORE: usize = 6_000;
-/// All rows of `catch_up.rs` stand in one segment, longer than this.
+/// The earlier rows are all in one segment, which is larger than this.
 const OLD_BYTES: u64 = 16 << 20;
 
 pub fn json(cluster: &Cluster, args: &[&str]) -> Value {
@@ -63,12 +64,12 @@ pub fn old_records_go_and_their_keys_stay(cluster: &Cluster) {
     let altered = quorate(cluster, &[&alter[..], &["--plan", plan]].concat()).ok().json();
     assert_eq!((&altered["retention_bytes"], &altered["retention_age_ms"]), (&(4 << 20).into(), &Value::Null));
     let oldest = until("the oldest record is known", || describe(cluster)["oldest_record_us"].as_i64());
-    // The segment in use spans too much of the new bound: it is closed, which its index shows.
+    // The active segment is too large for the new limit, so it is sealed and gets an index file.
     until("the old segment is closed on every node", || {
         let closed = |(path, _): &(PathBuf, u64)| path.with_extension("index").exists();
         segments(cluster).iter().all(|node| node.iter().filter(old).all(closed)).then_some(())
     });
-    // Once enough stands behind it, it goes.
+    // It is deleted once enough newer data exists.
     publish(cluster, BEFORE + MISSED, BEFORE + MISSED + MORE);
     until("the old records are gone, and their files on every node", || {
         let now = describe(cluster);
@@ -83,7 +84,7 @@ pub fn old_records_go_and_their_keys_stay(cluster: &Cluster) {
     let gone = refused(cluster, &["consume", TOPIC, "--from", "0", "--count", "1", "--timeout", "60s"]);
     assert_eq!(gone["reason"], "OFFSET_OUT_OF_RANGE");
     assert!(gone["message"].as_str().is_some_and(|text| text.contains(&low.to_string())), "{gone}, earliest {low}");
-    // Case 9: the records are deleted, their keys are remembered.
+    // The records are deleted, but their keys still detect duplicates.
     let rows: String = (0..BEFORE).map(|n| super::row(n) + "\n").collect();
     let args = ["produce", TOPIC, "--format", "csv", "--key-field", "1", "--idempotency-field", "1"];
     let again = pipe(cluster.command().args(args).args(["--output", "json"]), rows.as_bytes()).ok().json();
@@ -97,14 +98,14 @@ fn publish_keyed(cluster: &Cluster, topic: &str, numbers: std::ops::Range<u32>) 
     pipe(cluster.command().args(args), rows.as_bytes()).ok().json()
 }
 
-/// I7, and what `topic create` refuses.
+/// The size of the key window (protocol I7), and the limit that `topic create` enforces.
 pub fn a_topic_remembers_as_many_keys_as_it_says(cluster: &Cluster) {
     let wide = refused(cluster, &["topic", "create", "wide", "--partitions", "300"]);
     assert!(wide["message"].as_str().is_some_and(|text| text.contains("--keys ")), "{wide}");
     let text = quorate(cluster, &["topic", "create", "few", "--keys", "10000"]).ok().text();
     assert!(text.contains("10000 to 100000 of each partition"), "{text}");
-    assert_eq!(json(cluster, &["topic", "describe", "few"])["keys_memory_bytes"]["most"], 100_000 * (9 + 36));
-    // The leader writes it into the log of its own accord, soon after its first heartbeats.
+    assert_eq!(json(cluster, &["topic", "describe", "few"])["keys_memory_bytes"]["max"], 100_000 * (9 + 36));
+    // The leader appends the window size to the log soon after its first heartbeats.
     publish_keyed(cluster, "few", 0..100_000);
     until("the oldest keys are forgotten", || {
         let described = json(cluster, &["partition", "describe", "few/0"]);
@@ -126,7 +127,6 @@ fn delete(cluster: &Cluster) {
     assert_eq!(json(cluster, &["topic", "delete", TOPIC, "--plan", plan])["done"], true);
 }
 
-/// Case 18.
 pub fn a_deleted_topic_is_separate_from_its_recreation_and_can_be_restored(cluster: &Cluster) {
     let before = first(cluster, 3);
     delete(cluster);
@@ -135,7 +135,7 @@ pub fn a_deleted_topic_is_separate_from_its_recreation_and_can_be_restored(clust
     let listed = json(cluster, &["topic", "list", "--deleted"]);
     let id = listed["topics"][0]["topic_id"].as_str().expect("it can be restored").to_owned();
     quorate(cluster, &["topic", "create", TOPIC]).ok();
-    // Keys that the old one remembers are new here, and so are the offsets.
+    // The re-created topic has its own keys and offsets.
     publish(cluster, 0, 3);
     assert_eq!(first(cluster, 3), (0..3).map(|n| (n as u64, super::row(n))).collect::<Vec<_>>());
     assert_eq!(refused(cluster, &["topic", "restore", TOPIC])["reason"], "ALREADY_EXISTS");

@@ -1,5 +1,5 @@
-//! Lost disks and moved replicas (M1, M2, M4) with real processes, under load: nothing acknowledged is lost, and the new
-//! replica counts like the old one did.
+//! Lost disks and moved replicas under load (protocol M1, M2, M4). No acknowledged record is lost, and the new replica
+//! votes like the old one.
 
 mod sole_survivor;
 mod verify;
@@ -23,7 +23,7 @@ fn replica_on(partition: &Value, node: &str) -> Option<(u64, String)> {
     Some((found["replica"].as_u64()?, found["state"].as_str()?.to_owned()))
 }
 
-/// All three members are well and hold everything.
+/// Returns the partition if all three replicas are healthy and caught up.
 fn healthy(cluster: &Cluster) -> Option<Value> {
     let now = describe(cluster);
     let replicas = now["replicas"].as_array()?;
@@ -31,7 +31,7 @@ fn healthy(cluster: &Cluster) -> Option<Value> {
     (replicas.len() == 3 && !now["leader"].is_null() && replicas.iter().all(is_healthy)).then_some(now)
 }
 
-/// A node process and its supervisor are gone, as with their host, and stay so while what this returns is held.
+/// Kills a node and its supervisor. They are not restarted while the returned guard is held.
 fn kill_host(cluster: &Cluster, id: u64) -> RestartGuard {
     let held = cluster.suspend_restarts();
     runtime().block_on(async {
@@ -46,8 +46,8 @@ fn kill_host(cluster: &Cluster, id: u64) -> RestartGuard {
     held
 }
 
-/// Where a test started a node itself, `quorate dev` tries another supervisor every second. One that is just starting would find the
-/// directory free once the `running` ones are killed. Restarts must be held.
+/// If a test started a node itself, `quorate dev` tries to start another supervisor every second. Such a supervisor
+/// would take over the directory once the `running` processes are killed. Restarts must be suspended.
 fn kill_starting_supervisors(cluster: &Cluster, id: u64, running: [ProcessId; 2]) {
     let read =
         |pid: ProcessId, file| std::fs::read_to_string(format!("/proc/{pid}/{file}", pid = pid.0)).unwrap_or_default();
@@ -96,7 +96,7 @@ fn pay(cluster: &Cluster, key: &str, payment: &[u8]) -> CommandOutput {
     pipe(cluster.command().args(["produce", "safe", "--idempotency-key", key, "--output", "json"]), payment)
 }
 
-/// Case 9: a replica that was made after these keys were decided answers as the old ones did.
+/// A replica that was created after these keys were decided gives the same answers as the old ones.
 fn keys_are_known_to(cluster: &Cluster, node: &str) {
     until("it to lead", || {
         (quorate(cluster, &["leader", "handoff", "safe/0", "--to", node]).code() == 0).then_some(())
@@ -122,7 +122,7 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
     pay(&cluster, "paid", b"10\n").ok();
     quorate(&cluster, &["resolve", "safe", "lost"]).ok();
 
-    // The host burns down and comes back with an empty disk.
+    // The host fails and returns with an empty disk.
     under_load(&mut cluster, 1, |cluster| {
         let _down = kill_host(cluster, victim);
         std::fs::remove_dir_all(cluster.files().data(&name)).expect("removable");
@@ -141,7 +141,7 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
     let (new, _) = replica_on(&after, &name).expect("hosted again");
     assert!(new > old, "never again under its old id: {after}");
 
-    // The new replica makes majorities: with another host gone, everything goes on.
+    // The new replica counts towards the majority: publishing continues without another host.
     let other = (1..=3).find(|id| *id != victim && format!("node-{id}") != leader).expect("the third");
     under_load(&mut cluster, 2, |cluster| {
         let _down = kill_host(cluster, other);
@@ -183,7 +183,7 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
     verify::a_flipped_bit_is_named_by_partition_offsets_and_node(&mut cluster);
 }
 
-/// M2.
+/// Protocol M2.
 #[test]
 #[ignore = "long: waits for a repair"]
 fn the_replica_of_a_host_that_is_gone_is_made_anew_on_a_fourth_node_after_30_s() {
@@ -201,8 +201,8 @@ fn the_replica_of_a_host_that_is_gone_is_made_anew_on_a_fourth_node_after_30_s()
     });
 }
 
-/// A receiver that dies in the middle of a snapshot gets the rest of it, not the whole again; and one that is not wanted any more
-/// in the middle of its snapshot gives its place back.
+/// A snapshot transfer resumes after its receiver is killed. If the replacement is cancelled during the transfer, the
+/// old replica returns.
 #[test]
 fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm() {
     const PACE: u64 = 3 << 20;
@@ -221,7 +221,7 @@ fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm(
             .unwrap_or_else(|e| panic!("{e}"));
     }
     let before = until("a healthy partition", || healthy(&cluster));
-    // Text that no codec makes small.
+    // Incompressible text.
     let mut state = 7_u64;
     let mut row = || {
         let mut digits = String::with_capacity(100_001);
@@ -272,7 +272,7 @@ fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm(
     until("its successor to learn", || staged().filter(|bytes| *bytes > 100));
     until("the task's progress", || {
         let shown = quorate(&cluster, &["task", "show", &begun["task"].to_string()]).ok().text();
-        shown.contains("MiB of a snapshot are there").then_some(())
+        shown.contains("MiB of snapshot received").then_some(())
     });
     let pid = |cluster: &Cluster| {
         runtime().block_on(async {

@@ -1,4 +1,4 @@
-//! Two of three disks are lost at once (B2): an operator goes on from the third, and everything is whole again.
+//! Two of three disks are lost at once (protocol B2). An operator recovers from the third, and full redundancy returns.
 
 use quorate_chaos::cluster::Cluster;
 use serde_json::Value;
@@ -45,7 +45,7 @@ fn an_operator_goes_on_from_the_only_disk_that_is_left() {
     let other = break_glass(&cluster, &format!("node-{}", lost[0]), &[]);
     assert_eq!(other.json()["error"]["reason"], "REFUSED_UNSAFE", "nothing is left there");
     break_glass(&cluster, &left, &["--plan", plan["plan"].as_str().expect("a token")]).ok();
-    // Of the others the lost disks may still be needed: the empty ones are taken in once somebody has decided.
+    // The other topic might still need the lost disks. The empty disks are accepted only after a decision about it too.
     let orders = quorate(&cluster, &["topic", "delete", "orders", "--output", "json"]).ok().json();
     quorate(&cluster, &["topic", "delete", "orders", "--plan", orders["plan"].as_str().expect("a token")]).ok();
 
@@ -57,7 +57,7 @@ fn an_operator_goes_on_from_the_only_disk_that_is_left() {
     let rows: Vec<String> = read.text().lines().map(str::to_owned).collect();
     assert_eq!(rows, (0..210).map(|n| format!("payment {n}")).collect::<Vec<_>>(), "nothing is lost, in order");
 
-    // It is a partition like any other again: it bears the loss of the one that was left alone.
+    // The partition is fully redundant again, and tolerates the loss of the sole survivor.
     let id = left.trim_start_matches("node-").parse().expect("a number");
     let _down = kill_host(&cluster, id);
     publish(&cluster, 210..220);

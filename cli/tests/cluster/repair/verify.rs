@@ -1,4 +1,4 @@
-//! On the cluster of `repair.rs`: `quorate verify` reads what is really on the disks, and names what is not what it should be.
+//! Continues the repair test: `quorate verify` reads the disks and locates a flipped bit.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -77,7 +77,7 @@ pub fn a_flipped_bit_is_named_by_partition_offsets_and_node(cluster: &mut Cluste
     // The last thread of a killed process may take a moment: only its lock says that it does nothing any more.
     let found = until("the lock to be free", || Some(offline()).filter(|done| done.code() == 0)).json();
     let untouched = files(&dir);
-    assert_eq!((&found["schema"], &found["sound"]), (&"quorate.verify_directory.v1".into(), &true.into()), "{found}");
+    assert_eq!((&found["schema"], &found["intact"]), (&"quorate.verify_directory.v1".into(), &true.into()), "{found}");
     assert!(of_safe(&found)["digest"].is_string(), "{found}");
     let counted = |name: &str| of_safe(&found)[name].as_u64().expect("a number");
     assert!(
@@ -115,7 +115,7 @@ pub fn a_flipped_bit_is_named_by_partition_offsets_and_node(cluster: &mut Cluste
     assert_eq!(damaged.code(), 12, "{}", damaged.text());
     let difference = only(&of_safe(&damaged.json())["differences"], end);
     assert_eq!(difference["nodes"], serde_json::json!([name]), "{difference}");
-    // It is read back once more, and set aside to be repaired.
+    // The node confirms the damage, and quarantines the replica for repair.
     until("the damaged replica to be set aside", || {
         let now = describe(cluster);
         let state = |r: &Value| r["node"] == name.as_str() && r["state"] == "quarantined";
