@@ -17,6 +17,8 @@ pub mod observer;
 mod outcome;
 mod partition;
 mod produce;
+#[cfg(test)]
+mod reference;
 mod replica;
 pub mod server;
 mod slo;
