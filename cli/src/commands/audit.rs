@@ -29,7 +29,7 @@ pub async fn show(global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliE
                 "id": r.id,
                 "at_us": r.at_us,
                 "principal": r.principal,
-                "verb": r.verb,
+                "operation": r.verb,
                 "subject": r.subject,
                 "arguments": r.arguments,
                 "effect": r.effect,

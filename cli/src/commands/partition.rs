@@ -162,7 +162,7 @@ pub fn to_json(p: &PartitionDescription) -> Value {
         "oldest_record_us": (p.oldest_record_us != 0).then_some(p.oldest_record_us),
         "keys_since_us": (p.keys_since_us != 0).then_some(p.keys_since_us),
         "keys_short": p.keys_short,
-        "refused": (!p.refused.is_empty()).then(|| p.refused.clone()),
+        "shed_priorities": (!p.refused.is_empty()).then(|| p.refused.clone()),
         "digest": (!p.digest.is_empty()).then(|| p.digest.clone()),
         "pinned_to": (!p.pinned_to.is_empty()).then(|| p.pinned_to.clone()),
         "authoritative": p.authoritative,

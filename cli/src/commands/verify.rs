@@ -164,7 +164,7 @@ fn difference(difference: &Difference) -> Value {
         "from_offset": difference.from,
         "to_offset": difference.to,
         "nodes": difference.nodes,
-        "what": difference.what,
+        "message": difference.what,
     })
 }
 
@@ -238,7 +238,7 @@ pub fn offline(dir: &Path, wal: Option<&Path>, output: &Output) -> Result<ExitCo
 fn directory(checked: &CheckedDir) -> Value {
     let partition = |p: &CheckedPartition| {
         let faults = p.faults.iter();
-        let faults = faults.map(|f| json!({ "from_offset": f.from.get(), "to_offset": f.to.get(), "what": f.what }));
+        let faults = faults.map(|f| json!({ "from_offset": f.from.get(), "to_offset": f.to.get(), "message": f.what }));
         json!({
             "topic": p.topic,
             "partition": p.partition,

@@ -84,7 +84,7 @@ fn to_json(answer: &ExplainResponse) -> Value {
             "serving": e.serving,
             "leader": optional(&e.leader),
             "since_ms": (e.since_ms >= 0).then_some(e.since_ms),
-            "what": e.what,
+            "summary": e.what,
             "waits_for": e.waits_for,
             "next": e.next,
             "action": e.action,

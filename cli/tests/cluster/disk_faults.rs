@@ -279,14 +279,14 @@ fn slow_flushes_show_as_degraded_mode_which_ends_by_itself() {
             });
             let publisher = scope.spawn(|| publish(&cluster, published, published + 1));
             while !publisher.is_finished() {
-                described |= leader(&cluster)["refused"] == "low priority";
+                described |= leader(&cluster)["shed_priorities"] == "low priority";
                 measured |= (1..=NODES).any(metric);
             }
         });
         published += 1;
         described && measured && cluster.logs().contains("degraded mode")
     });
-    until("its end", || leader(&cluster)["refused"].is_null() && !(1..=NODES).any(metric));
+    until("its end", || leader(&cluster)["shed_priorities"].is_null() && !(1..=NODES).any(metric));
     read_all(&cluster, published);
 }
 

@@ -155,7 +155,8 @@ fn a_publisher_dies_and_every_row_is_settled(cluster: &Cluster) -> Vec<String> {
         (1, &committed.len().into(), &void.len().into())
     );
     let failures = verdict["failures"].as_array().expect("a list");
-    let reported = |failure: &&serde_json::Value| failure["what"].as_str().is_some_and(|what| what.contains("orders/"));
+    let reported =
+        |failure: &&serde_json::Value| failure["message"].as_str().is_some_and(|what| what.contains("orders/"));
     assert_eq!(failures.iter().filter(reported).count(), void.len(), "each names its partition: {verdict}");
     let args = ["consume", "orders", "--from", "earliest", "--until", "end", "--format", "%v"];
     let read = quorate(cluster, &args).ok();
@@ -258,7 +259,7 @@ fn a_named_publisher_goes_on_wherever_it_was_killed(cluster: &Cluster) {
     }
     let done = CommandOutput::from(gateway(cluster, "gw-3", &file, &[]).output().expect("runs")).ok();
     let verdict = done.json();
-    let earlier = verdict["earlier"].as_u64().expect("a number");
+    let earlier = verdict["skipped"].as_u64().expect("a number");
     let new = verdict["committed"].as_u64().expect("a number");
     assert_eq!((&verdict["rows"], new + earlier), (&GATEWAY_ROWS.into(), GATEWAY_ROWS as u64), "{}", done.stderr);
     assert!((published..GATEWAY_ROWS as u64).contains(&earlier), "{earlier} rows were there");
@@ -277,11 +278,11 @@ fn a_named_publisher_passes_no_gap(cluster: &Cluster) {
         let stopped = CommandOutput::from(gateway(cluster, "gw-6", &file, &[]).output().expect("runs"));
         let verdict = stopped.json();
         assert!(stopped.code() == 1 && stopped.stderr.contains("row 3 cannot be published"), "{}", stopped.stderr);
-        assert_eq!((&verdict["committed"], &verdict["earlier"]), (&committed.into(), &earlier.into()), "{verdict}");
+        assert_eq!((&verdict["committed"], &verdict["skipped"]), (&committed.into(), &earlier.into()), "{verdict}");
     }
     std::fs::write(&file, whole).expect("writable");
     let repaired = CommandOutput::from(gateway(cluster, "gw-6", &file, &[]).output().expect("runs")).ok().json();
-    assert_eq!((&repaired["committed"], &repaired["earlier"]), (&3.into(), &2.into()), "{repaired}");
+    assert_eq!((&repaired["committed"], &repaired["skipped"]), (&3.into(), &2.into()), "{repaired}");
 }
 
 /// Of two processes with the same producer name, the newer one continues and the older one is fenced.
@@ -291,7 +292,7 @@ fn the_later_of_two_publishers_with_one_name_goes_on(cluster: &Cluster) {
     let older = gateway(cluster, "gw-4", &file, &["--rate", "50"]).spawn().expect("runs");
     wait_for_more(cluster, 10);
     let newer = CommandOutput::from(gateway(cluster, "gw-4", &file, &[]).output().expect("runs")).ok();
-    let settled = ["committed", "earlier"].map(|field| newer.json()[field].as_u64().expect("a number"));
+    let settled = ["committed", "skipped"].map(|field| newer.json()[field].as_u64().expect("a number"));
     assert_eq!(settled.iter().sum::<u64>(), ROWS as u64, "{}", newer.stderr);
     let older = CommandOutput::from(older.wait_with_output().expect("ends"));
     assert!(older.code() == 1 && older.stderr.contains("PRODUCER_FENCED"), "{}: {}", older.code(), older.stderr);

@@ -65,7 +65,7 @@ fn it_says_what_is_missing_and_who_must_do_what() {
     let output = &answer["explanations"][0];
     assert_eq!((code, &output["serving"], &answer["authoritative"]), (0, &Value::from(true), &Value::from(true)));
     let leader = output["leader"].as_str().expect("led").to_owned();
-    assert!(output["what"].as_str().is_some_and(|what| what.contains(&leader)), "{output}");
+    assert!(output["summary"].as_str().is_some_and(|what| what.contains(&leader)), "{output}");
     let text = fits_on_80_columns(&cluster, &["why"]);
     assert!(text.starts_with("All 3 partitions serve. Nothing to do."), "{text}");
     assert_eq!(quorate(&cluster, &["why", "nowhere/0"]).code(), 1);
@@ -101,7 +101,7 @@ fn it_says_what_is_missing_and_who_must_do_what() {
         (10, Some(false), Some("observer-3"))
     );
     let named = |answer: &Value| {
-        answer["explanations"][0]["what"].as_str().is_some_and(|what| what.contains("observer-1 and observer-2"))
+        answer["explanations"][0]["summary"].as_str().is_some_and(|what| what.contains("observer-1 and observer-2"))
     };
     let started = Instant::now();
     while !named(&why(&cluster).0) {

@@ -29,7 +29,7 @@ struct Failure {
     line: u64,
     /// `None` for a malformed row.
     reason: Option<&'static str>,
-    what: String,
+    message: String,
 }
 
 /// Counts of rows.
@@ -39,7 +39,7 @@ pub struct Summary {
     committed: u64,
     duplicates: u64,
     /// Rows that earlier runs of a named producer committed, or had refused permanently.
-    earlier: u64,
+    skipped: u64,
     failed: u64,
     unresolved: u64,
     /// The unresolved rows that will be resolved at the end.
@@ -86,7 +86,7 @@ impl Summary {
     /// A row that an earlier run settled.
     pub fn already_published(&mut self, line: u64) {
         self.take(line);
-        self.earlier += 1;
+        self.skipped += 1;
     }
 
     fn take(&mut self, line: u64) {
@@ -141,8 +141,8 @@ impl Summary {
                         self.unanswered.push((line, record));
                     }
                     error if error.reason() == Reason::RefusedUnsafe => {
-                        let what = "not published: an earlier row was not acknowledged".to_owned();
-                        self.record_failure(line, Some(error.reason()), what);
+                        let message = "not published: an earlier row was not acknowledged".to_owned();
+                        self.record_failure(line, Some(error.reason()), message);
                     }
                     error => self.record_failure(line, Some(error.reason()), error.to_string()),
                 }
@@ -165,8 +165,8 @@ impl Summary {
             Some(KeyOutcome::Voided { .. }) => {
                 self.unresolved -= 1;
                 self.failed += 1;
-                let what = format!("it is not in the log, and never will be; it got no answer: {record}");
-                self.record_failure(line, Some(record.refusal.reason), what);
+                let message = format!("it is not in the log, and never will be; it got no answer: {record}");
+                self.record_failure(line, Some(record.refusal.reason), message);
             }
             _ => self.record_failure(line, Some(record.refusal.reason), record.to_string()),
         }
@@ -195,23 +195,23 @@ impl Summary {
     }
 
     /// Prints a line about a row, unless many were printed just now. Returns whether it did.
-    fn print(&mut self, line: u64, what: &str) -> bool {
+    fn print(&mut self, line: u64, message: &str) -> bool {
         let burst = self.burst.take().filter(|(since, _)| since.elapsed() < BURST_TIME);
         let (since, count) = burst.unwrap_or((Instant::now(), 0));
         self.burst = Some((since, count + 1));
         if count >= BURST_MAX {
             return false;
         }
-        let print = || print_stderr(&format!("line {line}: {what}"));
+        let print = || print_stderr(&format!("line {line}: {message}"));
         self.bar.as_ref().map_or_else(print, |bar| bar.suspend(print));
         true
     }
 
     /// Prints a failure at once, and keeps it for the JSON summary.
-    fn record_failure(&mut self, line: u64, reason: Option<Reason>, what: String) {
-        self.printed += u64::from(self.print(line, &what));
+    fn record_failure(&mut self, line: u64, reason: Option<Reason>, message: String) {
+        self.printed += u64::from(self.print(line, &message));
         if self.failures.len() < MAX_LISTED {
-            self.failures.push(Failure { line, reason: reason.map(|reason| reason.as_str_name()), what });
+            self.failures.push(Failure { line, reason: reason.map(|reason| reason.as_str_name()), message });
         }
     }
 
@@ -249,8 +249,8 @@ impl Summary {
                 "rows": self.rows,
                 "committed": self.committed,
                 "duplicates": self.duplicates,
-                "earlier": self.earlier,
-                "originals": self.original_ranges(),
+                "skipped": self.skipped,
+                "original_offsets": self.original_ranges(),
                 "failed": self.failed,
                 "unresolved": self.unresolved,
                 "failures": self.failures,
@@ -278,8 +278,8 @@ impl Summary {
         let Self { rows, committed, duplicates, .. } = *self;
         let mut text =
             format!("{rows} rows, {committed} committed ({} new, {duplicates} duplicates)", committed - duplicates);
-        if self.earlier > 0 {
-            text.push_str(&format!(", {} settled by earlier runs", self.earlier));
+        if self.skipped > 0 {
+            text.push_str(&format!(", {} settled by earlier runs", self.skipped));
         }
         if self.failed > 0 {
             text.push_str(&format!(", {} failed", self.failed));

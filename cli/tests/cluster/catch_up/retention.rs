@@ -148,6 +148,6 @@ pub fn a_deleted_topic_is_separate_from_its_recreation_and_can_be_restored(clust
     publish(cluster, fresh, fresh + 1);
     let audit = json(cluster, &["audit", "show"]);
     let verbs: Vec<&str> =
-        audit["records"].as_array().expect("records").iter().filter_map(|r| r["verb"].as_str()).collect();
+        audit["records"].as_array().expect("records").iter().filter_map(|r| r["operation"].as_str()).collect();
     assert_eq!(verbs, ["topic alter", "topic delete", "topic delete", "topic restore"]);
 }

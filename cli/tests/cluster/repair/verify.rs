@@ -48,7 +48,7 @@ fn only(differences: &Value, end: u64) -> Value {
     assert_eq!(all.len(), 1, "{differences}");
     let (from, to) = (all[0]["from_offset"].as_u64().expect("from"), all[0]["to_offset"].as_u64().expect("to"));
     assert!(from < to && to <= end && to - from < end / 2, "{differences}, {end} records");
-    assert!(all[0]["what"].as_str().is_some_and(|what| what.contains("at byte")), "{differences}");
+    assert!(all[0]["message"].as_str().is_some_and(|what| what.contains("at byte")), "{differences}");
     all[0].clone()
 }
 
