@@ -3,7 +3,7 @@
 CARGO ?= cargo
 # `make sim SEED=…` runs this one seed and prints its trace.
 SEED ?=
-# The fault mode of the simulator, such as `amnesia` or `handoff`; all modes in turn by default.
+# Its mode: generic, amnesia, blackout, deaf, pause, observers, winner, tail, put-back, copied, handoff, repair, joint, forget, full, read-index, damage, move, rebuild, operator, survivor, drift, resume, failovers, namesake, leap, sleep, slow-links; all in turn if left out.
 MODE ?=
 # The number of seeds for `make sim`, and the duration of `make sim-long`.
 SEEDS ?= 10000
@@ -38,7 +38,7 @@ fix:             ## format and apply what clippy can fix by itself
 bench:           ## measure this machine: throughput, latency, failover gaps, catch-up reads
 	@.ci/bench
 
-failovers:       ## abandon and resolve records through 1 000 simulated and 100 real failovers
+failovers:       ## one producer gives records up and decides them: 1 000 failovers simulated, 100 with real processes
 	@$(CARGO) run --quiet -p quorate-sim -- --failovers 1000 --impatient --seed $(or $(SEED),$$(date +%s))
 	@FAILOVERS=100 $(CARGO) test --quiet --workspace --test timing abandoned_records -- --nocapture
 

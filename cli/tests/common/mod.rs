@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use quorate_chaos::cluster::process::{ProcessId, Signal};
 use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_chaos::workload::orders;
 use serde_json::Value;
 
 /// Longest wait for what a cluster does by itself, on a loaded machine.
@@ -114,27 +115,10 @@ pub fn quorate_offline(args: &[&str]) -> CommandOutput {
     command.output().expect("the binary runs").into()
 }
 
-/// Order rows: the real file where it lies beside the clone, else the generator's. Prints which.
+/// The sample order rows of `quorate dev`.
 pub fn order_rows() -> &'static [u8] {
-    static ROWS: OnceLock<Vec<u8>> = OnceLock::new();
-    ROWS.get_or_init(|| {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
-        let real = root.join("../shared/data/nasdaq-aapl-orders.csv");
-        match std::fs::read(&real) {
-            Ok(rows) => {
-                println!("order rows: the real NASDAQ file beside the clone");
-                rows
-            }
-            Err(_) => {
-                println!("order rows: the seeded generator (no NASDAQ file lies beside the clone)");
-                quorate_chaos::workload::orders::rows(
-                    quorate_chaos::workload::orders::SEED,
-                    quorate_chaos::workload::orders::ROWS,
-                )
-                .into_bytes()
-            }
-        }
-    })
+    static ROWS: OnceLock<String> = OnceLock::new();
+    ROWS.get_or_init(|| orders::rows(orders::SEED, orders::ROWS)).as_bytes()
 }
 
 /// The rows without their line ends.
