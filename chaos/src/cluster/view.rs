@@ -1,17 +1,13 @@
-//! What the observers say of a cluster.
+//! Queries the observers about a cluster's nodes and partitions.
 
 use std::time::Instant;
 
-use futures::stream::{self, StreamExt, TryStreamExt};
 use quorate_client::{Client, PartitionNo};
 use quorate_proto::v1::{NodeDescription, PartitionDescription};
 
-use super::{POLL, WAIT_LIMIT};
-use crate::proc::ProcessId;
+use super::{POLL, WAIT_TIMEOUT};
+use crate::cluster::process::ProcessId;
 use crate::Error;
-
-/// Clients that are built at a time.
-const AT_ONCE: usize = 16;
 
 /// A client of the cluster with these observers.
 ///
@@ -26,23 +22,14 @@ pub async fn connect(observers: &[String]) -> Result<Client, Error> {
         .map_err(|e| Error::new(e.to_string()))
 }
 
-/// So many of them, each with connections of its own, as so many applications have.
-///
-/// # Errors
-/// As [`connect`].
-pub async fn connect_all(observers: &[String], count: u32) -> Result<Vec<Client>, Error> {
-    let connecting = (0..count).map(|_| connect(observers));
-    stream::iter(connecting).buffered(AT_ONCE).try_collect().await
-}
-
-/// Questions about a running cluster, wherever it came from.
+/// The observers' view of a running cluster.
 #[derive(Clone, Debug)]
-pub struct View {
+pub struct ClusterView {
     client: Client,
 }
 
-impl View {
-    /// Through this client.
+impl ClusterView {
+    /// Uses this client for all queries.
     #[must_use]
     pub fn new(client: &Client) -> Self {
         Self { client: client.clone() }
@@ -57,10 +44,10 @@ impl View {
         Ok(list.nodes)
     }
 
-    /// The process of a node, on this host, waiting until the observers know it: they tell each other after a start.
+    /// A node's process on this host. Waits until the observers know its ID, which takes a moment after a start.
     ///
     /// # Errors
-    /// Unknown node, or no process known within a minute.
+    /// The node is unknown, runs on another host, or has no known process within 60 s.
     pub async fn pid(&self, role: &str, id: u64) -> Result<ProcessId, Error> {
         let started = Instant::now();
         loop {
@@ -69,15 +56,15 @@ impl View {
             match node.map(|node| node.pid) {
                 Some(pid) if pid != 0 => {
                     let process = ProcessId(pid);
-                    if process.alive() && !process.runs(role) {
+                    if process.is_alive() && !process.runs_subcommand(role) {
                         return Err(Error::new(format!(
-                            "{process} is no {role} here: {role} {id} runs on another host"
+                            "{process} is not a local {role}: {role} {id} runs on another host"
                         )));
                     }
                     return Ok(process);
                 }
                 None => return Err(Error::new(format!("there is no {role} {id}"))),
-                Some(_) if started.elapsed() > WAIT_LIMIT => {
+                Some(_) if started.elapsed() > WAIT_TIMEOUT => {
                     return Err(Error::new(format!("no process of {role} {id} is known: {node:?}")));
                 }
                 Some(_) => tokio::time::sleep(POLL).await,
@@ -102,7 +89,7 @@ impl View {
         let mut all = Vec::new();
         for node in self.nodes().await? {
             let pid = ProcessId(node.pid);
-            if !pid.alive() || !pid.runs(&node.role) {
+            if !pid.is_alive() || !pid.runs_subcommand(&node.role) {
                 continue;
             }
             let server = node.role == "server";
@@ -114,7 +101,7 @@ impl View {
         Ok(all)
     }
 
-    /// One partition.
+    /// Describes one partition.
     ///
     /// # Errors
     /// The observers do not answer.
@@ -126,39 +113,39 @@ impl View {
             .map_err(|r| Error::new(format!("partition describe {topic}/{partition}: {r}")))
     }
 
-    /// The node that leads a partition, waiting for one.
+    /// Waits until a partition has a leader, and returns its node ID.
     ///
     /// # Errors
-    /// None leads within a minute.
+    /// There is no leader within 60 s.
     pub async fn leader(&self, topic: &str, partition: u32) -> Result<u64, Error> {
         let found = self.wait(topic, partition, "a leader", |d| d.leader_node != 0).await?;
         Ok(found.leader_node)
     }
 
-    /// Waits until all replicas of a partition have what its leader had, and every node is up.
+    /// Waits until every replica of a partition has caught up with its leader, and every node is up.
     ///
     /// # Errors
-    /// One of these did not come true within a minute.
-    pub async fn healthy(&self, topic: &str, partition: u32) -> Result<PartitionDescription, Error> {
-        let whole = |d: &PartitionDescription| {
-            let leads = d.replicas.iter().filter(|r| r.state == "leader").count() == 1;
-            let follows = d.replicas.iter().all(|r| r.state == "leader" || r.state == "follower");
+    /// One of these conditions was not met within 60 s.
+    pub async fn wait_healthy(&self, topic: &str, partition: u32) -> Result<PartitionDescription, Error> {
+        let healthy = |d: &PartitionDescription| {
+            let has_leader = d.replicas.iter().filter(|r| r.state == "leader").count() == 1;
+            let all_replicating = d.replicas.iter().all(|r| r.state == "leader" || r.state == "follower");
             // Reports are up to one heartbeat old, so a busy partition's followers seem a little behind.
-            leads && follows && d.authoritative && d.replicas.iter().all(|r| r.lag < 5_000)
+            has_leader && all_replicating && d.authoritative && d.replicas.iter().all(|r| r.lag < 5_000)
         };
         let started = Instant::now();
-        // One that came back lately may be close behind and not yet have heard of this leader.
-        let (mut term, mut written) = (0, u64::MAX);
+        // A replica that has just returned may have little lag, and still not have heard from this leader.
+        let (mut term, mut leader_index) = (0, u64::MAX);
         let found = loop {
-            let found = self.wait(topic, partition, "three healthy replicas", whole).await?;
+            let found = self.wait(topic, partition, "three healthy replicas", healthy).await?;
             if found.term != term {
                 let leader = found.replicas.iter().find(|r| r.state == "leader");
-                (term, written) = (found.term, leader.map_or(0, |leader| leader.last_index));
-            } else if found.replicas.iter().all(|r| r.last_index >= written) {
+                (term, leader_index) = (found.term, leader.map_or(0, |leader| leader.last_index));
+            } else if found.replicas.iter().all(|r| r.last_index >= leader_index) {
                 break found;
             }
-            if started.elapsed() > WAIT_LIMIT {
-                return Err(Error::new(format!("a replica of {topic}/{partition} does not follow: {found:?}")));
+            if started.elapsed() > WAIT_TIMEOUT {
+                return Err(Error::new(format!("a replica of {topic}/{partition} does not catch up: {found:?}")));
             }
             tokio::time::sleep(POLL).await;
         };
@@ -168,7 +155,7 @@ impl View {
             if nodes.iter().all(|node| node.health == "up") {
                 return Ok(found);
             }
-            if started.elapsed() > WAIT_LIMIT {
+            if started.elapsed() > WAIT_TIMEOUT {
                 return Err(Error::new(format!("not every node is up: {nodes:?}")));
             }
             tokio::time::sleep(POLL).await;
@@ -187,8 +174,8 @@ impl View {
             let last = self.partition(topic, partition).await;
             match last {
                 Ok(description) if reached(&description) => return Ok(description),
-                _ if started.elapsed() > WAIT_LIMIT => {
-                    return Err(Error::new(format!("{topic}/{partition} has not {what}: {last:?}")));
+                _ if started.elapsed() > WAIT_TIMEOUT => {
+                    return Err(Error::new(format!("{topic}/{partition} does not have {what}: {last:?}")));
                 }
                 _ => tokio::time::sleep(POLL).await,
             }
@@ -196,7 +183,7 @@ impl View {
     }
 }
 
-/// The parent of a node's process, if it runs the same program: an orphan's parent is none of ours.
+/// The parent of a node's process, if it runs the same executable. An orphaned node has no supervisor.
 pub(crate) fn supervisor_of(node: ProcessId) -> Option<ProcessId> {
     let program = |pid: ProcessId| std::fs::read_link(format!("/proc/{}/exe", pid.0)).ok();
     let parent = node.stat().ok()?.parent;

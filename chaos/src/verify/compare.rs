@@ -1,8 +1,8 @@
-//! Where replicas differ, by the digests that each computed from its own disk.
+//! Finds where replicas differ, from the digests that each one computed from its disk.
 //!
-//! A digest covers everything before it, so behind the first difference all later ones differ too, until the chain is known anew
-//! (at the next segment of that replica). Hence each stretch of differing digests counts once, from the last one that was equal to
-//! the first that was not.
+//! A digest covers all records before it. After the first difference, all later digests therefore differ too, until the
+//! chain restarts at the replica's next segment. Each run of differing digests is reported once, from the last equal
+//! digest to the first different one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,56 +11,59 @@ use bytes::Bytes;
 /// Digests by offset.
 pub type Digests = BTreeMap<u64, Bytes>;
 
-/// Somewhere in offsets `from..to` these nodes do not hold what they should.
+/// These nodes hold wrong data somewhere in the offsets `from..to`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// First offset that it may concern.
+    /// The first offset that may be affected.
     pub from: u64,
     /// Offset after the last one.
     pub to: u64,
-    /// Whose replica; all of them where no majority agrees.
+    /// The affected nodes. All of them if no majority agrees.
     pub nodes: Vec<String>,
-    /// How it shows.
+    /// A description of the difference.
     pub what: String,
 }
 
-/// Compares replicas from offset `from` on. Of three, the one that stands alone is named.
+/// Compares replicas from offset `from` on, and blames those that differ from the majority.
 #[must_use]
 pub fn compare(from: u64, replicas: &[(&str, &Digests)]) -> Vec<Difference> {
     let offsets: BTreeSet<u64> = replicas.iter().flat_map(|(_, digests)| digests.keys().copied()).collect();
-    let mut equal: BTreeMap<&str, u64> = replicas.iter().map(|(node, _)| (*node, from)).collect();
-    let mut apart: BTreeSet<&str> = BTreeSet::new();
+    let mut last_equal: BTreeMap<&str, u64> = replicas.iter().map(|(node, _)| (*node, from)).collect();
+    let mut diverged: BTreeSet<&str> = BTreeSet::new();
     let mut found: Vec<Difference> = Vec::new();
     for offset in offsets {
-        let told: Vec<(&str, &Bytes)> =
+        let reported: Vec<(&str, &Bytes)> =
             replicas.iter().filter_map(|(node, digests)| Some((*node, digests.get(&offset)?))).collect();
-        if told.len() < 2 {
+        if reported.len() < 2 {
             continue;
         }
-        let count = |digest: &Bytes| told.iter().filter(|(_, other)| *other == digest).count();
-        let majority = told.iter().map(|(_, digest)| *digest).find(|digest| count(digest) * 2 > told.len());
-        // Who was found apart before is no measure for the others.
-        let mut sound = told.iter().filter(|(node, _)| !apart.contains(node)).map(|(_, digest)| *digest);
-        let most = majority.or_else(|| sound.next().filter(|first| sound.all(|other| other == *first)));
-        let mut fresh: BTreeMap<u64, Vec<String>> = BTreeMap::new();
-        for (node, digest) in told {
-            if most == Some(digest) {
-                equal.insert(node, offset);
-                apart.remove(node);
-            } else if apart.insert(node) {
-                fresh.entry(equal[node]).or_default().push(node.to_owned());
+        let count = |digest: &Bytes| reported.iter().filter(|(_, other)| *other == digest).count();
+        let majority = reported.iter().map(|(_, digest)| *digest).find(|digest| count(digest) * 2 > reported.len());
+        // Without a majority, ignore the replicas that have already diverged.
+        let mut trusted = reported.iter().filter(|(node, _)| !diverged.contains(node)).map(|(_, digest)| *digest);
+        let agreed = majority.or_else(|| trusted.next().filter(|first| trusted.all(|other| other == *first)));
+        let mut newly_diverged: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+        for (node, digest) in reported {
+            if agreed == Some(digest) {
+                last_equal.insert(node, offset);
+                diverged.remove(node);
+            } else if diverged.insert(node) {
+                newly_diverged.entry(last_equal[node]).or_default().push(node.to_owned());
             }
         }
-        found.extend(fresh.into_iter().map(|(from, nodes)| {
-            let what =
-                if most.is_some() { "its records are not those of the others" } else { "no majority holds the same" };
+        found.extend(newly_diverged.into_iter().map(|(from, nodes)| {
+            let what = if agreed.is_some() {
+                "its records differ from those of the other replicas"
+            } else {
+                "no majority of the replicas agrees"
+            };
             Difference { from, to: offset, nodes, what: what.to_owned() }
         }));
     }
     found
 }
 
-/// Offset of the last digest that all of them told, and that digest.
+/// The highest offset for which every replica reported a digest, and the first replica's digest there.
 #[must_use]
 pub fn last_common<'a>(replicas: &[(&str, &'a Digests)]) -> Option<(u64, &'a Bytes)> {
     let (_, first) = replicas.first()?;

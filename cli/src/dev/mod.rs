@@ -1,86 +1,59 @@
-//! `quorate dev`: a whole cluster on this machine, as separate processes, gone with Ctrl-C.
+//! `quorate dev`: runs a whole cluster on this machine as separate processes, until Ctrl-C.
+//!
+//! `setup` prepares the directory, `processes` runs the nodes, `ready` waits until they serve, and `banner` prints the
+//! result.
 
+mod args;
+mod banner;
 mod processes;
 mod ready;
-mod screen;
 mod setup;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use tokio::signal::unix::{signal, Signal, SignalKind};
+use crate::support::error::{CliError, Exit};
+use crate::support::output::Output;
+use crate::support::signals::Signals;
 
-use crate::args::DevArgs;
-use crate::fail::{Exit, Fail};
-use crate::output::Output;
-
+pub use args::DevArgs;
 use processes::Processes;
 use setup::Setup;
 
-/// A cold start takes about two seconds; a machine that is busy otherwise may need much longer.
-const START_LIMIT: Duration = Duration::from_secs(90);
+/// A cold start takes about 2 s, but much longer on a busy machine.
+const START_TIMEOUT: Duration = Duration::from_secs(90);
 
-pub fn run(args: &DevArgs, output: &Output) -> Result<ExitCode, Fail> {
+pub async fn run(args: &DevArgs, output: &Output) -> Result<ExitCode, CliError> {
     let started = Instant::now();
-    let setup = Setup::prepare(args)?;
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .map_err(|e| Fail::error(format!("cannot start: {e}")))?
-        .block_on(serve(args, &setup, output, started))
-}
-
-async fn serve(args: &DevArgs, setup: &Setup, output: &Output, started: Instant) -> Result<ExitCode, Fail> {
-    let mut stop = Stop::new()?;
+    let setup = &Setup::prepare(args)?;
+    let mut signals = Signals::install()?;
     let mut processes = Processes::start(setup, args.restart_observers.0)?;
     let ready = tokio::select! {
         biased;
-        () = stop.asked() => {
-            processes.stop(&mut stop).await;
+        () = signals.recv() => {
+            processes.stop(&mut signals).await;
             return Ok(Exit::Ok.into());
         }
         failed = processes.first_exit() => Err(failed),
-        ready = tokio::time::timeout(START_LIMIT, ready::wait(setup, output)) => match ready {
+        ready = tokio::time::timeout(START_TIMEOUT, ready::wait(setup, output)) => match ready {
             Ok(ready) => ready,
-            Err(_) => Err(Fail::error(format!("not ready after {START_LIMIT:?}; the logs are in {}", setup.logs()))),
+            Err(_) => Err(CliError::error(format!("not ready after {START_TIMEOUT:?}; see {}", setup.logs()))),
         },
     };
-    let picture = match ready {
-        Ok(picture) => picture,
+    let state = match ready {
+        Ok(state) => state,
         Err(failed) => {
-            processes.stop(&mut stop).await;
+            processes.stop(&mut signals).await;
             return Err(failed);
         }
     };
-    screen::show(setup, &picture, started.elapsed(), output);
+    banner::show(setup, &state, started.elapsed(), output);
     tokio::select! {
         biased;
-        () = stop.asked() => {}
+        () = signals.recv() => {}
         () = processes.watch(output) => {}
     }
-    output.remark("stopping (once more to stop at once)");
-    processes.stop(&mut stop).await;
+    output.note("stopping (press Ctrl-C again to kill)");
+    processes.stop(&mut signals).await;
     Ok(Exit::Ok.into())
-}
-
-/// SIGINT and SIGTERM.
-pub struct Stop {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl Stop {
-    fn new() -> Result<Self, Fail> {
-        let listen = |kind| signal(kind).map_err(|e| Fail::error(format!("cannot listen for signals: {e}")));
-        Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
-    }
-
-    /// Comes back when one arrives.
-    async fn asked(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
-    }
 }

@@ -1,5 +1,5 @@
-//! Tests of behaviour against real processes. Each test starts its own cluster on its own ports, so they run side by
-//! side. A test that asserts how long something takes belongs in `timing`.
+//! Behaviour tests against real processes. Each cluster has its own ports, so the tests run in parallel. A test that
+//! asserts a duration belongs in `timing`.
 
 #[path = "../common/mod.rs"]
 mod common;
@@ -7,17 +7,17 @@ mod common;
 mod bad_input;
 mod catch_up;
 mod chaos;
-mod development;
+mod commands;
+mod dev;
 mod diagnostics;
-mod disk;
-mod first_use;
+mod directory_rebuild;
+mod disk_faults;
+mod end_to_end;
+mod idempotency;
 mod metrics;
-mod observers;
-mod old_files;
-mod orders;
-mod outcome;
+mod observer_recovery;
 mod python;
-mod rebuild;
 mod repair;
-mod suspect;
+mod upgrade;
+mod wal_damage;
 mod why;

@@ -1,8 +1,8 @@
-//! What a running cluster tells Prometheus: every family that operators alarm on, described, with its unit.
+//! A running cluster exports every metric that operators alert on, with a description and a unit.
 
 use std::collections::BTreeMap;
 
-use quorate_chaos::metrics::sample;
+use quorate_chaos::measure::metrics::sample;
 
 use crate::common::{cluster, order_file, quorate, scrape};
 

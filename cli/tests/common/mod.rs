@@ -7,18 +7,19 @@ use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::proc::Signal;
+use quorate_chaos::cluster::process::{ProcessId, Signal};
+use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_chaos::workload::orders;
 use serde_json::Value;
 
 /// Longest wait for what a cluster does by itself, on a loaded machine.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Looks again and again until something is there.
-pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+/// Polls until `poll` returns a value. Panics after two minutes.
+pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         assert!(started.elapsed() < LIMIT, "{what}: never seen");
@@ -31,22 +32,21 @@ pub fn binary() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_quorate"))
 }
 
-/// A cluster whose dead observers stay dead.
+/// A cluster that does not restart its observers.
 pub fn cluster() -> Cluster {
     Cluster::start(binary()).unwrap_or_else(|e| panic!("{e}"))
 }
 
-/// A cluster whose data nodes have this line in their configuration: each process is started by itself, as an operator
-/// would.
-pub fn configured(line: &str) -> Cluster {
+/// A cluster whose data nodes have `line` in their configuration. Its processes are started without `quorate dev`.
+pub fn cluster_with_config(line: &str) -> Cluster {
     let mut cluster = cluster();
     cluster.kill_all();
-    for id in 1..=quorate_chaos::layout::NODES {
+    for id in 1..=quorate_chaos::cluster::layout::NODES {
         let path = cluster.files().config(&format!("node-{id}"));
         let text = std::fs::read_to_string(&path).expect("a configuration");
         std::fs::write(&path, format!("{line}\n{text}")).expect("writable");
-        cluster.start_alone("observer", id).unwrap_or_else(|e| panic!("{e}"));
-        cluster.start_alone("server", id).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
+        cluster.start_process("server", id).unwrap_or_else(|e| panic!("{e}"));
     }
     let started = std::time::Instant::now();
     let led = |partition: u32| {
@@ -61,15 +61,15 @@ pub fn configured(line: &str) -> Cluster {
     cluster
 }
 
-/// What a command did.
+/// The exit status and the output of a command.
 #[derive(Debug)]
-pub struct Done {
+pub struct CommandOutput {
     pub status: ExitStatus,
     pub stdout: Vec<u8>,
     pub stderr: String,
 }
 
-impl Done {
+impl CommandOutput {
     pub fn code(&self) -> i32 {
         self.status.code().unwrap_or(-1)
     }
@@ -93,7 +93,7 @@ impl Done {
     }
 }
 
-impl From<Output> for Done {
+impl From<Output> for CommandOutput {
     fn from(output: Output) -> Self {
         Self {
             status: output.status,
@@ -104,34 +104,21 @@ impl From<Output> for Done {
 }
 
 /// Runs `quorate …` against a cluster.
-pub fn quorate(cluster: &Cluster, args: &[&str]) -> Done {
+pub fn quorate(cluster: &Cluster, args: &[&str]) -> CommandOutput {
     cluster.command().args(args).output().expect("the binary runs").into()
 }
 
 /// Runs `quorate …` against no cluster.
-pub fn alone(args: &[&str]) -> Done {
+pub fn quorate_offline(args: &[&str]) -> CommandOutput {
     let mut command = Command::new(binary());
     command.args(args).env_remove("QUORATE_OBSERVERS").stdin(Stdio::null());
     command.output().expect("the binary runs").into()
 }
 
-/// Order rows: the real file where it lies beside the clone, else the generator's. Prints which.
+/// The sample order rows of `quorate dev`.
 pub fn order_rows() -> &'static [u8] {
-    static ROWS: OnceLock<Vec<u8>> = OnceLock::new();
-    ROWS.get_or_init(|| {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
-        let real = root.join("../shared/data/nasdaq-aapl-orders.csv");
-        match std::fs::read(&real) {
-            Ok(rows) => {
-                println!("order rows: the real NASDAQ file beside the clone");
-                rows
-            }
-            Err(_) => {
-                println!("order rows: the seeded generator (no NASDAQ file lies beside the clone)");
-                quorate_chaos::orders::rows(quorate_chaos::orders::SEED, quorate_chaos::orders::ROWS).into_bytes()
-            }
-        }
-    })
+    static ROWS: OnceLock<String> = OnceLock::new();
+    ROWS.get_or_init(|| orders::rows(orders::SEED, orders::ROWS)).as_bytes()
 }
 
 /// The rows without their line ends.
@@ -156,7 +143,7 @@ pub fn runtime() -> tokio::runtime::Runtime {
 }
 
 /// Runs a command on this input.
-pub fn pipe(command: &mut Command, input: &[u8]) -> Done {
+pub fn pipe(command: &mut Command, input: &[u8]) -> CommandOutput {
     use std::io::Write;
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
@@ -164,20 +151,19 @@ pub fn pipe(command: &mut Command, input: &[u8]) -> Done {
     child.wait_with_output().expect("ends").into()
 }
 
-/// What a node's Prometheus listener answers.
+/// Fetches a node's metrics.
 pub fn scrape(address: std::net::SocketAddr) -> String {
-    quorate_chaos::metrics::scrape(address).unwrap_or_else(|e| panic!("{address}: {e}"))
+    quorate_chaos::measure::metrics::scrape(address).unwrap_or_else(|e| panic!("{address}: {e}"))
 }
 
-/// Kills both processes of each of these data nodes; `quorate dev`, which would start them again, is stopped until it
-/// gets SIGCONT.
-pub fn take_away(cluster: &Cluster, nodes: &[u64]) {
+/// Kills these data nodes and their supervisors. Pauses `quorate dev`, which restarts them once it gets SIGCONT.
+pub fn kill_nodes(cluster: &Cluster, nodes: &[u64]) {
     let victims = runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let view = View::new(&client);
+        let view = ClusterView::new(&client);
         let mut victims = Vec::new();
         for id in nodes {
-            // The supervisor first: it must not see its child die, and start another one.
+            // Kill the supervisor first, or it restarts the node.
             victims.push(view.supervisor(*id).await.unwrap_or_else(|e| panic!("{e}")));
             victims.push(view.pid("server", *id).await.unwrap_or_else(|e| panic!("{e}")));
         }
@@ -189,16 +175,24 @@ pub fn take_away(cluster: &Cluster, nodes: &[u64]) {
     }
 }
 
+/// The peak resident memory of a process, in MiB.
+pub fn peak_memory_mib(pid: ProcessId) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", pid.0)).expect("it runs");
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("Linux reports it");
+    peak.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10
+}
+
 /// Whether this process can mount file systems. Prints `skipped` and the reason if it cannot.
 pub fn can_mount() -> bool {
-    let reason = quorate_chaos::volume::unavailable();
+    let reason = quorate_chaos::cluster::volume::unavailable();
     if let Some(reason) = &reason {
         skipped(reason);
     }
     reason.is_none()
 }
 
-/// Reports that the current test cannot run here. Writes to the real standard error, which the harness does not capture.
+/// Reports that the current test cannot run here. Writes to the real standard error, which the harness does not
+/// capture.
 pub fn skipped(reason: &str) {
     use std::io::Write;
     let thread = std::thread::current();

@@ -1,10 +1,8 @@
-//! One producer lives through failovers that outlast its deadline, with up to 4 096 records in flight at each (I4). The application does what
-//! the SDK's documentation says, and so every record is in the log once, in its account's order.
+//! One producer goes through failovers that outlast its deadline, with up to 4 096 records in flight (protocol I4).
 //!
-//! ```text
-//!   an account   send ─► 64 in flight ─► acknowledged
-//!                             └─► given up: its key is halted ─► each handle is resolved ─► release ─► on from the first that is not in
-//! ```
+//! When the SDK abandons a record, it halts that key. The application resolves every record in flight, releases the
+//! key, and resends from the first record that is not in the log. Each record must end up in the log once, in its
+//! account's order.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -13,11 +11,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
-use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::ledger::{Fate, Ledger, ANYWHERE};
-use quorate_chaos::payload::Stamp;
-use quorate_chaos::proc::{signal_all, Signal};
-use quorate_chaos::reader::{ends, read_back};
+use quorate_chaos::audit::{end_offsets, read_back};
+use quorate_chaos::audit::{Ledger, RecordState, UNKNOWN_OFFSET};
+use quorate_chaos::cluster::process::{signal_all, Signal};
+use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_chaos::workload::payload::PayloadHeader;
 use quorate_client::{KeyOutcome, Pending, Producer, Receipt, Record, SendError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -28,45 +26,45 @@ const TOPIC: &str = "accounts";
 const RUN: u64 = 4;
 const ACCOUNTS: u32 = 64;
 /// Records of each account in flight.
-const EACH: usize = 64;
-/// Less than a host that stands still costs. A killed leader is usually replaced within it.
+const IN_FLIGHT_PER_ACCOUNT: usize = 64;
+/// Shorter than the failover after a paused host. A killed leader is usually replaced within it.
 const DEADLINE: Duration = Duration::from_millis(400);
-/// For anything that must come.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Upper bound for every wait.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How many failovers: `make failovers` asks for a hundred.
 fn failovers() -> u32 {
     std::env::var("FAILOVERS").map_or(4, |count| count.parse().expect("FAILOVERS is a number"))
 }
 
-/// What became of the records that were given up.
+/// The outcomes of the abandoned records.
 #[derive(Debug, Default)]
-struct GivenUp {
-    /// Refused at once: not sent, or behind a gap.
+struct Abandoned {
+    /// Refused without being applied.
     not_sent: AtomicU64,
-    /// Their handles said that they are in the log, …
+    /// Resolved as committed.
     committed: AtomicU64,
-    /// … or never will be.
+    /// Resolved as void.
     void: AtomicU64,
 }
 
 struct Application {
     producer: Producer,
     ledger: Mutex<Ledger>,
-    given_up: GivenUp,
+    abandoned: Abandoned,
     in_flight: AtomicU64,
-    /// Accounts make new records.
+    /// Whether the accounts create new records.
     open: AtomicBool,
 }
 
 /// Records in order, each of which must be in the log once.
 struct Account {
     number: u32,
-    /// All before it are in the log.
+    /// The number of records that are known to be in the log.
     committed: u64,
-    /// So many were ever made.
-    made: u64,
-    /// How often it had to go back: a key that is void is used up.
+    /// The number of records created so far.
+    created: u64,
+    /// The number of recoveries. It is part of the idempotency key, because a void key cannot be reused.
     attempt: u64,
 }
 
@@ -79,11 +77,11 @@ impl Account {
         key_sequence * u64::from(ACCOUNTS) + u64::from(self.number)
     }
 
-    /// Every other account has idempotency keys: handles ask for these, and look into the log for the others.
+    /// Every second account uses idempotency keys, which covers both ways of resolving a record.
     fn record(&self, key_sequence: u64) -> Record {
         let index = self.index(key_sequence);
-        let stamp = Stamp { run: RUN, index, key: self.number, producer: 0, key_sequence, due_ns: 0 };
-        let record = Record::new(stamp.encode(64)).key(self.key());
+        let header = PayloadHeader { run: RUN, index, key: self.number, producer: 0, key_sequence, due_ns: 0 };
+        let record = Record::new(header.encode(64)).key(self.key());
         match self.number % 2 {
             0 => record.idempotency_key(format!("{index}/{}", self.attempt)),
             _ => record,
@@ -92,51 +90,56 @@ impl Account {
 
     /// Publishes while the application is open, and until all that it made is in the log.
     async fn run(&mut self, app: &Application) {
-        let mut flying: VecDeque<Pending> = VecDeque::new();
+        let mut pending_records: VecDeque<Pending> = VecDeque::new();
         loop {
-            let mut next = self.committed + flying.len() as u64;
-            while flying.len() < EACH && (next < self.made || app.open.load(Relaxed)) {
-                if next == self.made {
+            let mut next = self.committed + pending_records.len() as u64;
+            while pending_records.len() < IN_FLIGHT_PER_ACCOUNT && (next < self.created || app.open.load(Relaxed)) {
+                if next == self.created {
                     app.ledger.lock().expect("nobody panicked").sent(self.index(next));
-                    self.made += 1;
+                    self.created += 1;
                 }
-                flying.push_back(app.producer.send(self.record(next)).await.expect("admitted"));
+                pending_records.push_back(app.producer.send(self.record(next)).await.expect("admitted"));
                 app.in_flight.fetch_add(1, Relaxed);
                 next += 1;
             }
-            let Some(first) = flying.pop_front() else { return };
+            let Some(first) = pending_records.pop_front() else { return };
             match app.outcome(first).await {
-                Ok(receipt) => self.is_in(app, offset_of(&receipt)),
-                Err(error) => self.mend(app, error, std::mem::take(&mut flying)).await,
+                Ok(receipt) => self.mark_committed(app, offset_of(&receipt)),
+                Err(error) => self.recover(app, error, std::mem::take(&mut pending_records)).await,
             }
         }
     }
 
-    fn is_in(&mut self, app: &Application, offset: u64) {
+    fn mark_committed(&mut self, app: &Application, offset: u64) {
         app.ledger
             .lock()
             .expect("nobody panicked")
-            .settle(self.index(self.committed), Fate::Acknowledged { partition: 0, offset });
+            .settle(self.index(self.committed), RecordState::Acknowledged { partition: 0, offset });
         self.committed += 1;
     }
 
-    /// A record was given up. Decides its fate and those of all `behind` it; only then may the key go on.
-    async fn mend(&mut self, app: &Application, error: SendError, behind: VecDeque<Pending>) {
+    /// Resolves an abandoned record and all records `behind` it, and then releases the key.
+    async fn recover(&mut self, app: &Application, error: SendError, behind: VecDeque<Pending>) {
         let mut outcomes = vec![Err(error)];
         for pending in behind {
             outcomes.push(app.outcome(pending).await);
         }
-        let places = join_all(outcomes.into_iter().map(|outcome| app.place_of(outcome))).await;
-        let there = places.iter().map_while(|place| *place).collect::<Vec<_>>();
-        assert_eq!(there.len(), places.iter().flatten().count(), "{:?}: one has passed a gap: {places:?}", self.key());
-        there.into_iter().for_each(|offset| self.is_in(app, offset));
+        let offsets = join_all(outcomes.into_iter().map(|outcome| app.resolve_offset(outcome))).await;
+        let there = offsets.iter().map_while(|offset_found| *offset_found).collect::<Vec<_>>();
+        assert_eq!(
+            there.len(),
+            offsets.iter().flatten().count(),
+            "{:?}: one has passed a gap: {offsets:?}",
+            self.key()
+        );
+        there.into_iter().for_each(|offset| self.mark_committed(app, offset));
         self.attempt += 1;
         app.producer.release(&self.key());
     }
 }
 
 fn offset_of(receipt: &Receipt) -> u64 {
-    receipt.offset.map_or(ANYWHERE, |offset| offset.0)
+    receipt.offset.map_or(UNKNOWN_OFFSET, |offset| offset.0)
 }
 
 impl Application {
@@ -146,22 +149,22 @@ impl Application {
         outcome
     }
 
-    /// Where a record stands in the log; `None`: nowhere, for good.
-    async fn place_of(&self, outcome: Result<Receipt, SendError>) -> Option<u64> {
-        let (count, place) = match outcome {
+    /// The record's offset, or `None` if it will never be in the log.
+    async fn resolve_offset(&self, outcome: Result<Receipt, SendError>) -> Option<u64> {
+        let (count, offset_found) = match outcome {
             Ok(receipt) => return Some(offset_of(&receipt)),
-            Err(SendError::Unresolved(handle)) => match handle.resolve(PATIENCE).await {
-                Ok(KeyOutcome::Committed { offset, .. }) => (&self.given_up.committed, Some(offset.0)),
-                Ok(KeyOutcome::Voided { .. }) => (&self.given_up.void, None),
+            Err(SendError::Unresolved(handle)) => match handle.resolve(TIMEOUT).await {
+                Ok(KeyOutcome::Committed { offset, .. }) => (&self.abandoned.committed, Some(offset.0)),
+                Ok(KeyOutcome::Voided { .. }) => (&self.abandoned.void, None),
                 other => panic!("{handle:?} is not decided: {other:?}"),
             },
             Err(error) => {
                 assert!(error.decisive(), "{error}");
-                (&self.given_up.not_sent, None)
+                (&self.abandoned.not_sent, None)
             }
         };
         count.fetch_add(1, Relaxed);
-        place
+        offset_found
     }
 
     fn acknowledged(&self) -> u64 {
@@ -172,66 +175,68 @@ impl Application {
 async fn wait_for(what: &str, holds: impl AsyncFn() -> bool) {
     let began = Instant::now();
     while !holds().await {
-        assert!(began.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
+        assert!(began.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
-/// Kills the leader, or has its host stand `still` until another one leads, after so many more records. Then the application closes.
-async fn fail_over(app: &Application, view: &View, still: bool, after: u64) {
-    let before = view.healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}"));
+/// After `after` more acknowledgements, kills the leader, or pauses its host until another node leads. Then stops the
+/// creation of records.
+async fn fail_over(app: &Application, view: &ClusterView, pause: bool, after: u64) {
+    let before = view.wait_healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}"));
     let leader = before.leader_node;
-    // The supervisor first: it would tell that the other one stands still.
+    // Pause the supervisor first, or it reports the paused node.
     let mut host = [
         view.supervisor(leader).await.unwrap_or_else(|e| panic!("{e}")),
         view.pid("server", leader).await.unwrap_or_else(|e| panic!("{e}")),
     ];
-    // Accounts keep their windows full, except while they resolve records. A slow machine is never without one that does.
+    // Accounts keep their windows full, except while they resolve records. A slow machine is never without one that
+    // does.
     let due = app.acknowledged() + after;
     wait_for("records in flight", async || app.acknowledged() >= due && app.in_flight.load(Relaxed) > 0).await;
-    if still { signal_all(&host, Signal::STOP) } else { signal_all(&host[1..], Signal::KILL) }
+    if pause { signal_all(&host, Signal::STOP) } else { signal_all(&host[1..], Signal::KILL) }
         .unwrap_or_else(|e| panic!("{e}"));
     let moved = async || view.partition(TOPIC, 0).await.is_ok_and(|now| now.term > before.term && now.leader_node > 0);
     wait_for("another leader", moved).await;
-    if still {
+    if pause {
         host.reverse();
         signal_all(&host, Signal::CONT).unwrap_or_else(|e| panic!("{e}"));
     }
     app.open.store(false, Relaxed);
 }
 
-async fn live_through(cluster: &Cluster, count: u32, seed: u64) {
+async fn run_failovers(cluster: &Cluster, count: u32, seed: u64) {
     let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-    let (view, from) = (View::new(&client), ends(&client, TOPIC).await.unwrap_or_else(|e| panic!("{e}")));
+    let (view, from) = (ClusterView::new(&client), end_offsets(&client, TOPIC).await.unwrap_or_else(|e| panic!("{e}")));
     let app = Application {
         producer: client.producer(TOPIC).deadline(DEADLINE).build().await.unwrap_or_else(|e| panic!("{e}")),
         ledger: Mutex::new(Ledger::new(RUN)),
-        given_up: GivenUp::default(),
+        abandoned: Abandoned::default(),
         in_flight: AtomicU64::new(0),
         open: AtomicBool::new(false),
     };
     let mut accounts: Vec<_> =
-        (0..ACCOUNTS).map(|number| Account { number, committed: 0, made: 0, attempt: 0 }).collect();
-    let mut chance = StdRng::seed_from_u64(seed);
+        (0..ACCOUNTS).map(|number| Account { number, committed: 0, created: 0, attempt: 0 }).collect();
+    let mut random = StdRng::seed_from_u64(seed);
     for number in 1..=count {
-        view.healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}"));
+        view.wait_healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}"));
         // The first outlasts the deadline for sure.
-        let (still, after) = (number == 1 || chance.random(), chance.random_range(1..5_000));
+        let (pause, after) = (number == 1 || random.random(), random.random_range(1..5_000));
         app.open.store(true, Relaxed);
         let publishing = join_all(accounts.iter_mut().map(|account| account.run(&app)));
-        let round = tokio::time::timeout(3 * PATIENCE, join(publishing, fail_over(&app, &view, still, after)));
+        let round = tokio::time::timeout(3 * TIMEOUT, join(publishing, fail_over(&app, &view, pause, after)));
         round.await.expect("all records get into the log");
-        let fault = if still { "stood still" } else { "killed" };
-        println!("{number}/{count}: {fault}; {} in the log, {:?}", app.acknowledged(), app.given_up);
+        let fault = if pause { "stood still" } else { "killed" };
+        println!("{number}/{count}: {fault}; {} in the log, {:?}", app.acknowledged(), app.abandoned);
     }
-    let Application { ledger, given_up, .. } = app;
+    let Application { ledger, abandoned, .. } = app;
     let mut ledger = ledger.into_inner().expect("nobody panicked");
-    let whole = read_back(&client, TOPIC, &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"));
-    let (audit, complaints) = ledger.close(whole);
+    let reached_end = read_back(&client, TOPIC, &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"));
+    let (audit, findings) = ledger.close(reached_end);
     println!("{audit:?}");
-    assert!(whole && audit.clean(), "{complaints:#?}");
+    assert!(reached_end && audit.is_clean(), "{findings:#?}");
     assert_eq!((audit.acknowledged, audit.read), (audit.sent, audit.sent));
-    assert!(given_up.committed.into_inner() + given_up.void.into_inner() > 0, "no handle was resolved");
+    assert!(abandoned.committed.into_inner() + abandoned.void.into_inner() > 0, "no handle was resolved");
 }
 
 #[test]
@@ -240,5 +245,5 @@ fn records_that_are_given_up_in_failovers_are_decided_and_none_passes_a_gap() {
     let (cluster, seed) = (cluster(), rand::random());
     println!("seed {seed}");
     quorate(&cluster, &["topic", "create", TOPIC, "--partitions", "1"]).ok();
-    runtime().block_on(live_through(&cluster, failovers(), seed));
+    runtime().block_on(run_failovers(&cluster, failovers(), seed));
 }

@@ -1,13 +1,16 @@
-//! Planned handoffs, drains and orderly ends under load (H1, H2): nothing fails, nothing is sent twice, nothing is lost.
+//! Planned handoffs, drains and graceful shutdowns under load (protocol H1, H2). No request fails, and no record is
+//! lost.
 
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use quorate_chaos::audit::{end_offsets, read_back};
 use quorate_chaos::bench::{failover, FailoverSettings, Fault, Target};
-use quorate_chaos::cluster::{Cluster, View};
-use quorate_chaos::load::{OpenLoop, Shape};
-use quorate_chaos::proc::ProcessId;
-use quorate_chaos::reader::{ends, read_back};
+use quorate_chaos::cluster::fault::Injection;
+use quorate_chaos::cluster::process::ProcessId;
+use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_chaos::workload::{LoadSpec, OpenLoop};
+use quorate_client::PartitionNo;
 use quorate_proto::v1;
 use quorate_proto::v1::log_client::LogClient;
 use quorate_proto::v1::subscribe_request::Kind as Ask;
@@ -15,23 +18,56 @@ use quorate_proto::v1::subscribe_response::Kind as Pushed;
 use serde_json::Value;
 
 use crate::common::{self, cluster, quorate, runtime};
+use crate::load::{audit, client, processes_of, start_load, wait_for_acks, MAX_GAP};
 
 #[test]
 fn handoffs_under_load_fail_no_request_and_send_none_again() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let cluster = cluster();
     let settings = FailoverSettings::new(Fault::Handoff, 5);
-    let told = |text: &str| println!("{text}");
-    let run = failover(Target::Running(cluster.observers()), &settings, &told);
+    let reported = |text: &str| println!("{text}");
+    let run = failover(Target::Running(cluster.observers()), &settings, &reported);
     let report = runtime().block_on(run).unwrap_or_else(|e| panic!("{e}"));
-    println!("{}", report.verdict());
-    assert!(report.audit.clean(), "{:?}\n{:?}", report.audit, report.findings);
+    println!("{}", report.summary());
+    assert!(report.audit.is_clean(), "{:?}\n{:?}", report.audit, report.findings);
     let figures = report.failover.expect("figures");
-    // H1: what is sent after the release is told who leads now, and goes there.
-    assert_eq!((figures.failed, figures.resent - figures.resent_late), (0, 0), "{figures:?}");
-    assert_eq!(figures.phases_known, 5, "every handoff is on record: {figures:?}");
+    // Only requests that were sent after the release are redirected to the new leader (protocol H1).
+    assert_eq!((figures.failed, figures.resent - figures.resent_after_release), (0, 0), "{figures:?}");
+    assert_eq!(figures.phases_sum_ms.iter().flatten().count(), 5, "every handoff is on record: {figures:?}");
     let slo = quorate(&cluster, &["slo"]).ok().text();
     assert!(slo.contains("handoff"), "{slo}");
+}
+
+/// Protocol H2. The delays hit the target at different steps of the handoff.
+#[test]
+#[ignore = "long: repeated faults"]
+fn a_handoff_whose_target_dies_or_stops() {
+    let _exclusive = crate::exclusive();
+    for (kill, delay_ms) in [(true, 5), (true, 12), (false, 5), (false, 12)] {
+        // A new cluster each time: a node is no valid target for 30 s after a fault.
+        let cluster = cluster();
+        runtime().block_on(async {
+            let (load, from) = start_load(&cluster, "moved", 1, 500.0).await;
+            wait_for_acks(&load).await;
+            let client = client(&cluster).await;
+            let (admin, view) = (client.admin(), ClusterView::new(&client));
+            let target = view.leader("moved", 0).await.expect("a leader") % 3 + 1;
+            let (name, host) = (format!("node-{target}"), processes_of(&view, [target]).await);
+            let fault = if kill { Injection::Kill(host[1..].to_vec()) } else { Injection::Pause(host) };
+            let inject = async {
+                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                fault.inject(None).expect("our processes");
+            };
+            let (handoff, ()) = tokio::join!(admin.handoff("moved", PartitionNo(0), &name, false), inject);
+            println!("{fault:?} after {delay_ms} ms: {:?}", handoff.map(|partition| partition.leader));
+            wait_for_acks(&load).await;
+            fault.undo(None).expect("our processes");
+            let stats = load.stop().await.expect("the load stops");
+            assert!(stats.failures.is_empty(), "no request fails: {:?}", stats.failures);
+            assert!(stats.timeline.longest_gap().length() < MAX_GAP, "{:?}", stats.timeline.longest_gap());
+            audit(&cluster, "moved", &from, stats).await;
+        });
+    }
 }
 
 fn leaders(cluster: &Cluster, node: &str) -> u64 {
@@ -42,19 +78,19 @@ fn leaders(cluster: &Cluster, node: &str) -> u64 {
 
 #[test]
 fn a_drained_node_and_one_that_is_told_to_end_hand_their_leaders_over_under_load() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let cluster = cluster();
     let runtime = runtime();
     let (load, from, view) = runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         client.admin().create_topic("drained", 6).await.unwrap_or_else(|e| panic!("{e}"));
-        let view = View::new(&client);
+        let view = ClusterView::new(&client);
         for partition in 0..6 {
-            view.healthy("drained", partition).await.unwrap_or_else(|e| panic!("{e}"));
+            view.wait_healthy("drained", partition).await.unwrap_or_else(|e| panic!("{e}"));
         }
-        let from = ends(&client, "drained").await.unwrap_or_else(|e| panic!("{e}"));
+        let from = end_offsets(&client, "drained").await.unwrap_or_else(|e| panic!("{e}"));
         let topic = "drained".to_owned();
-        let shape = Shape::one_producer(topic, 9, 200);
+        let shape = LoadSpec::one_producer(topic, 9, 200);
         let load = OpenLoop::start(&client, shape, 400.0, None).await.unwrap_or_else(|e| panic!("{e}"));
         (load, from, view)
     });
@@ -69,13 +105,13 @@ fn a_drained_node_and_one_that_is_told_to_end_hand_their_leaders_over_under_load
     assert!(refused.to_string().contains("the target is being drained"), "{refused}");
     quorate(&cluster, &["node", "undrain", "node-1"]).ok();
 
-    // SIGTERM to the node's process: it hands over and ends in order, and its supervisor starts it again.
+    // On SIGTERM the node hands off its leaders and exits, and its supervisor restarts it.
     let pid = runtime.block_on(view.pid("server", 2)).unwrap_or_else(|e| panic!("{e}"));
     assert!(leaders(&cluster, "node-2") > 0);
     let mut unread = runtime.block_on(subscribed(&cluster, &view, 2));
-    pid.signal(quorate_chaos::proc::Signal::TERM).expect("the node runs");
+    pid.signal(quorate_chaos::cluster::process::Signal::TERM).expect("the node runs");
     wait_for_another(&runtime, &view, pid);
-    // Case 38: nobody read from it, and the node did not wait for that.
+    // The node did not wait for the subscriber that reads nothing.
     let last = runtime.block_on(async {
         let mut last = None;
         while let Ok(Some(message)) = unread.message().await {
@@ -91,17 +127,17 @@ fn a_drained_node_and_one_that_is_told_to_end_hand_their_leaders_over_under_load
     });
     assert!(progress.failures.is_empty(), "no request fails: {:?}", progress.failures);
     let mut ledger = progress.ledger;
-    let to_end = runtime.block_on(async {
+    let reached_end = runtime.block_on(async {
         let reader = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         read_back(&reader, "drained", &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"))
     });
-    let (audit, complaints) = ledger.close(to_end);
+    let (audit, findings) = ledger.close(reached_end);
     println!("{audit:?}");
-    assert!(audit.clean() && to_end && audit.acknowledged > 0, "{audit:?}\n{complaints:?}");
+    assert!(audit.is_clean() && reached_end && audit.acknowledged > 0, "{audit:?}\n{findings:?}");
 }
 
 /// An open subscription to the end of a partition that this node leads.
-async fn subscribed(cluster: &Cluster, view: &View, node: u64) -> tonic::Streaming<v1::SubscribeResponse> {
+async fn subscribed(cluster: &Cluster, view: &ClusterView, node: u64) -> tonic::Streaming<v1::SubscribeResponse> {
     let mut led = None;
     for partition in 0..6 {
         let found = view.partition("drained", partition).await.unwrap_or_else(|e| panic!("{e}"));
@@ -118,7 +154,7 @@ async fn subscribed(cluster: &Cluster, view: &View, node: u64) -> tonic::Streami
     answers.unwrap_or_else(|e| panic!("{e}")).into_inner()
 }
 
-fn wait_for_another(runtime: &tokio::runtime::Runtime, view: &View, old: ProcessId) {
+fn wait_for_another(runtime: &tokio::runtime::Runtime, view: &ClusterView, old: ProcessId) {
     let started = std::time::Instant::now();
     loop {
         if runtime.block_on(view.pid("server", 2)).is_ok_and(|pid| pid != old) {
@@ -131,7 +167,7 @@ fn wait_for_another(runtime: &tokio::runtime::Runtime, view: &View, old: Process
 
 #[test]
 fn a_pinned_leader_is_shown_and_unpinned_and_goes_to_no_sick_node() {
-    let _machine = crate::exclusive();
+    let _exclusive = crate::exclusive();
     let cluster = cluster();
     let before = quorate(&cluster, &["partition", "describe", "orders/0", "--output", "json"]).ok().json();
     let to = if before["leader"] == "node-2" { "node-3" } else { "node-2" };
@@ -147,18 +183,18 @@ fn a_pinned_leader_is_shown_and_unpinned_and_goes_to_no_sick_node() {
     let stays = quorate(&cluster, &["leader", "handoff", "orders/0", "--to", to]).ok();
     assert!(stays.text().contains("leads it already, pinned there"), "{}", stays.text());
 
-    // Case 14: not to one that is dead, nor to one that was a moment ago.
+    // A node is refused as a target while it is down, and for a while afterwards.
     let refusal = || {
         let refused = quorate(&cluster, &["leader", "handoff", "orders/0", "--to", "node-1"]);
         assert_ne!(refused.code(), 0, "{}", refused.text());
         refused.stderr
     };
-    common::take_away(&cluster, &[1]);
+    common::kill_nodes(&cluster, &[1]);
     common::until("node 1 is missed", || {
         let list = quorate(&cluster, &["node", "list", "--output", "json"]).json();
         list["nodes"].as_array()?.iter().any(|node| node["name"] == "node-1" && node["health"] != "up").then_some(())
     });
     common::until("a refusal of the dead", || refusal().contains("the target is not fit to lead").then_some(()));
-    cluster.dev_pid().expect("runs").signal(quorate_chaos::proc::Signal::CONT).expect("our child");
+    cluster.dev_pid().expect("runs").signal(quorate_chaos::cluster::process::Signal::CONT).expect("our child");
     common::until("a refusal of the lately sick", || refusal().contains("the target had a fault").then_some(()));
 }

@@ -1,4 +1,4 @@
-//! On the cluster of `repair.rs`: `quorate verify` reads what is really on the disks, and names what is not what it should be.
+//! Continues the repair test: `quorate verify` reads the disks and locates a flipped bit.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -7,8 +7,8 @@ use quorate_chaos::cluster::Cluster;
 use serde_json::Value;
 
 use super::{describe, healthy, kill_host};
-use crate::common::{alone, quorate, scrape, until, Done};
-use quorate_chaos::metrics::sample;
+use crate::common::{quorate, quorate_offline, scrape, until, CommandOutput};
+use quorate_chaos::measure::metrics::sample;
 
 /// Files below a directory, with their lengths and the time of their last change.
 fn files(dir: &Path) -> Vec<(PathBuf, u64, std::time::SystemTime)> {
@@ -48,7 +48,7 @@ fn only(differences: &Value, end: u64) -> Value {
     assert_eq!(all.len(), 1, "{differences}");
     let (from, to) = (all[0]["from_offset"].as_u64().expect("from"), all[0]["to_offset"].as_u64().expect("to"));
     assert!(from < to && to <= end && to - from < end / 2, "{differences}, {end} records");
-    assert!(all[0]["what"].as_str().is_some_and(|what| what.contains("at byte")), "{differences}");
+    assert!(all[0]["message"].as_str().is_some_and(|what| what.contains("at byte")), "{differences}");
     all[0].clone()
 }
 
@@ -63,7 +63,9 @@ pub fn a_flipped_bit_is_named_by_partition_offsets_and_node(cluster: &mut Cluste
     let victim = victim.expect("a follower");
     let name = format!("node-{victim}");
     let dir = cluster.files().data(&name);
-    let offline = || -> Done { alone(&["verify", "--data-dir", &dir.display().to_string(), "--output", "json"]) };
+    let offline = || -> CommandOutput {
+        quorate_offline(&["verify", "--data-dir", &dir.display().to_string(), "--output", "json"])
+    };
     let of_safe = |found: &Value| -> Value {
         let partitions = found["partitions"].as_array().into_iter().flatten();
         partitions.into_iter().find(|p| p["topic"] == "default/safe").unwrap_or_else(|| panic!("{found}")).clone()
@@ -75,7 +77,7 @@ pub fn a_flipped_bit_is_named_by_partition_offsets_and_node(cluster: &mut Cluste
     // The last thread of a killed process may take a moment: only its lock says that it does nothing any more.
     let found = until("the lock to be free", || Some(offline()).filter(|done| done.code() == 0)).json();
     let untouched = files(&dir);
-    assert_eq!((&found["schema"], &found["sound"]), (&"quorate.verify_directory.v1".into(), &true.into()), "{found}");
+    assert_eq!((&found["schema"], &found["intact"]), (&"quorate.verify_directory.v1".into(), &true.into()), "{found}");
     assert!(of_safe(&found)["digest"].is_string(), "{found}");
     let counted = |name: &str| of_safe(&found)[name].as_u64().expect("a number");
     assert!(
@@ -95,12 +97,12 @@ pub fn a_flipped_bit_is_named_by_partition_offsets_and_node(cluster: &mut Cluste
     assert_eq!(names(&untouched), names(&now), "nothing is made, cut or removed");
     let changed = untouched.iter().zip(&now).filter(|(before, after)| before.2 != after.2).count();
     assert_eq!(changed, 1, "nothing is written but by this test");
-    cluster.start_alone("server", victim).unwrap_or_else(|e| panic!("{e}"));
+    cluster.start_process("server", victim).unwrap_or_else(|e| panic!("{e}"));
     until("a healthy partition", || healthy(cluster));
 
     let online = || quorate(cluster, &["verify", "safe/0", "--output", "json"]);
     // The observers may not have noticed yet that the node was gone: only its answer says that it is back.
-    let all = |done: &Done| of_safe(&done.json())["complete"] == true;
+    let all = |done: &CommandOutput| of_safe(&done.json())["complete"] == true;
     let found = until("every replica to be read", || Some(online()).filter(all)).ok().json();
     assert_eq!(found["identical"], true, "{found}");
     let partition = of_safe(&found);
@@ -113,7 +115,7 @@ pub fn a_flipped_bit_is_named_by_partition_offsets_and_node(cluster: &mut Cluste
     assert_eq!(damaged.code(), 12, "{}", damaged.text());
     let difference = only(&of_safe(&damaged.json())["differences"], end);
     assert_eq!(difference["nodes"], serde_json::json!([name]), "{difference}");
-    // It is read back once more, and set aside to be repaired.
+    // The node confirms the damage, and quarantines the replica for repair.
     until("the damaged replica to be set aside", || {
         let now = describe(cluster);
         let state = |r: &Value| r["node"] == name.as_str() && r["state"] == "quarantined";

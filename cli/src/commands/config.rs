@@ -1,0 +1,111 @@
+//! `quorate config`: shows and validates a configuration.
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand, ValueEnum};
+use quorate_host::config::Setting;
+use serde_json::{json, Value};
+
+use crate::support::error::{CliError, Exit};
+use crate::support::output::Output;
+use crate::support::process_config::{config_error, flags, ProcessArgs};
+
+#[derive(Debug, Subcommand)]
+pub enum ConfigCommand {
+    /// Print every effective value and its source
+    Show(ConfigArgs),
+    /// Validate a configuration
+    Lint(ConfigArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct ConfigArgs {
+    /// The kind of process
+    #[arg(value_enum)]
+    kind: ProcessKind,
+    #[command(flatten)]
+    process: ProcessArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum ProcessKind {
+    Server,
+    Observer,
+}
+
+pub fn run(command: &ConfigCommand, output: &Output) -> Result<ExitCode, CliError> {
+    let (ConfigCommand::Show(args) | ConfigCommand::Lint(args)) = command;
+    let (settings, faults) = load(args)?;
+    match command {
+        ConfigCommand::Show(_) => show(&settings, output),
+        ConfigCommand::Lint(_) => {}
+    }
+    match faults {
+        Some(text) => Err(CliError::usage(text)),
+        None => {
+            if matches!(command, ConfigCommand::Lint(_)) && !output.quiet && !output.json {
+                output.line("the configuration is valid");
+            }
+            Ok(Exit::Ok.into())
+        }
+    }
+}
+
+/// Returns the effective settings, and the validation error if there is one.
+fn load(args: &ConfigArgs) -> Result<(Vec<Setting>, Option<String>), CliError> {
+    let flags = flags(&args.process.set)?;
+    let file = args.process.config.as_deref();
+    match args.kind {
+        ProcessKind::Server => {
+            let loaded = crate::commands::server::effective(file, &flags).map_err(config_error)?;
+            Ok((loaded.settings, loaded.value.validate().err().map(|e| e.to_string())))
+        }
+        ProcessKind::Observer => {
+            let loaded = crate::commands::observer::effective(file, &flags).map_err(config_error)?;
+            Ok((loaded.settings, loaded.value.validate().err().map(|e| e.to_string())))
+        }
+    }
+}
+
+/// The table truncates values to this many characters.
+const VALUE_MAX: usize = 20;
+
+fn show(settings: &[Setting], output: &Output) {
+    if output.json {
+        let all: Vec<Value> = settings
+            .iter()
+            .map(|s| json!({"key": s.key, "value": s.value, "default": s.default, "source": s.source.to_string()}))
+            .collect();
+        output.json(&json!({"schema": "quorate.config.v1", "settings": all}));
+        return;
+    }
+    // One long value would squeeze all other columns. The JSON output is not truncated.
+    let short = |value: &String| match value.char_indices().nth(VALUE_MAX) {
+        Some((end, _)) => format!("{}…", &value[..end]),
+        None => value.clone(),
+    };
+    let or_dash = |value: &Option<String>| value.as_ref().map_or_else(|| "-".to_owned(), short);
+    let row = |s: &Setting| vec![s.key.clone(), or_dash(&s.value), or_dash(&s.default), s.source.to_string()];
+    output.table(&["key", "value", "default", "source"], settings.iter().map(row).collect(), &[]);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    /// Users copy these examples.
+    #[test]
+    fn the_configurations_of_the_installation_page_are_valid() {
+        let page = include_str!("../../../docs/guides/install.md");
+        let mut files = Vec::new();
+        for block in page.split("```toml").skip(1) {
+            let text = block.split("```").next().expect("a block ends");
+            let mut file = tempfile::NamedTempFile::new().expect("a file");
+            file.write_all(text.as_bytes()).expect("writes");
+            files.push(file);
+        }
+        let [observer, server] = files.as_slice() else { panic!("{} configurations", files.len()) };
+        crate::commands::observer::load(observer.path()).expect("loads").value.validate().expect("valid");
+        crate::commands::server::load(server.path(), &[]).expect("loads").value.validate().expect("valid");
+    }
+}

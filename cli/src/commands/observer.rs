@@ -1,0 +1,100 @@
+//! `quorate observer`, and `quorate observer rebuild`.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use quorate_host::config::{load as load_layers, ConfigError, Effective};
+use quorate_observer::{run_observer, Ended, ObserverConfig};
+
+use serde_json::json;
+
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{print_stderr, CliError, Exit};
+use crate::support::options::GlobalArgs;
+use crate::support::output::Output;
+use crate::support::process_config::{config_error, flags, layers, ProcessArgs};
+
+/// Keys that have no default.
+const OPTIONAL: &[&str] = &["metrics_listen", "log_file", "drill_wall_clock_file"];
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct ObserverArgs {
+    #[command(subcommand)]
+    pub command: Option<ObserverCommand>,
+    #[command(flatten)]
+    pub process: ProcessArgs,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ObserverCommand {
+    /// Rebuild the directory from the data nodes after all observers have lost their disks
+    #[command(after_help = "\
+Without --plan, this only previews the effect and prints a plan token.
+Follow docs/runbooks/observers-rebuild.md.")]
+    Rebuild {
+        /// Use the copies of the directory that the data nodes keep
+        #[arg(long, required = true)]
+        from_nodes: bool,
+        /// Execute the plan with this token
+        #[arg(long, value_name = "TOKEN")]
+        plan: Option<String>,
+    },
+}
+
+pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
+    let config = effective(args.config.as_deref(), &flags(&args.set)?).map_err(config_error)?.value;
+    match run_observer(config) {
+        Ok(Ended::Stopped) => Ok(ExitCode::SUCCESS),
+        Ok(Ended::Again) => Err(restart_process()),
+        Err(error) => {
+            print_stderr(&format!("error: {error}"));
+            Ok(u8::try_from(error.exit_code()).unwrap_or(1).into())
+        }
+    }
+}
+
+/// Previews the rebuild of the directory (protocol M5), or executes it if `plan` is given.
+pub async fn rebuild(plan: Option<&str>, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    let admin = client(global).await?.admin();
+    let answer = with_timeout(global, "observer rebuild", async { Ok(admin.rebuild_directory(plan).await?) }).await?;
+    if output.json {
+        output.json(&json!({
+            "schema": "quorate.rebuild.v1",
+            "done": answer.done,
+            "plan": answer.plan,
+            "effect": answer.effect,
+        }));
+    } else if answer.done {
+        output.line("Rebuilt the directory; see `quorate audit show`.");
+        output.line("`quorate why` tells whether every partition serves.");
+    } else {
+        output.line("Nothing was changed. The plan would do the following:");
+        for line in &answer.effect {
+            output.item(line);
+        }
+        output.line(&format!("plan {}, valid 10 min. To execute it:", answer.plan));
+        output.line(&format!("  quorate observer rebuild --from-nodes --plan {}", answer.plan));
+    }
+    Ok(Exit::Ok.into())
+}
+
+/// Replaces this process with a new instance, which discards all connections, threads and locks. Returns only if `exec`
+/// fails.
+fn restart_process() -> CliError {
+    use std::os::unix::process::CommandExt;
+    let error = std::process::Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).exec();
+    CliError::error(format!("cannot restart the process: {error}; restart this observer manually"))
+}
+
+/// The effective configuration from all layers.
+pub fn effective(file: Option<&Path>, flags: &[(String, String)]) -> Result<Effective<ObserverConfig>, ConfigError> {
+    load_layers(&layers(file, flags, OPTIONAL).with_process_env())
+}
+
+/// Loads a file without the environment.
+#[cfg(test)]
+pub fn load(file: &Path) -> Result<Effective<ObserverConfig>, ConfigError> {
+    load_layers(&layers(Some(file), &[], OPTIONAL))
+}

@@ -1,0 +1,298 @@
+//! `quorate outcome` and `quorate resolve`: look up or decide a record's outcome by its idempotency key.
+
+use std::borrow::Cow;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use quorate_client::{Client, KeyLookup, KeyOutcome, LogTime};
+use quorate_proto::names::TopicName;
+use serde_json::{json, Value};
+
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
+use crate::support::output::Output;
+use crate::support::time::{format_timestamp, parse_past_time};
+
+/// Applies without `--timeout`.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time limit for the partitions that the keys do not select.
+const OTHER_PARTITIONS_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub const OUTCOME_HELP: &str = "\
+Changes nothing. The answer is one of:
+  committed       the record is in the log, once
+  unknown         not seen so far; it may still be in flight, and `quorate resolve` decides it
+  void            it was not committed, and never will be
+  outside_window  keys of that age are no longer kept (exit code 3)
+  indeterminate   the partition did not answer within --timeout (exit code 3)
+
+Examples:
+  quorate outcome payments payment-17 --key account-7
+  quorate outcome orders 2047:13 --key 2047 --output json";
+
+pub const RESOLVE_HELP: &str = "\
+If the record is not in the log, its idempotency key becomes void in every partition. Copies that
+are still in flight are then refused (KEY_VOID), so it is safe to publish it under a new key.
+The command is idempotent. The exit code is 3 if the outcome could not be decided.
+
+Examples:
+  quorate resolve payments payment-17 --key account-7
+  quorate resolve payments payment-17 --key account-7 --created-at 3h";
+
+#[derive(Debug, Args)]
+pub struct KeyArgs {
+    /// Topic: [namespace/]name
+    topic: String,
+    /// The record's idempotency key
+    idempotency_key: String,
+    /// Its record key, which selects the partition to ask first. The other partitions are asked too
+    #[arg(long, value_name = "RECORD_KEY")]
+    key: Option<String>,
+    /// A time before the record was first sent: 2026-01-31T09:30:00Z, or how long ago (3h). Needed only if the
+    /// partition has already evicted keys
+    #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
+    created_at: Option<i64>,
+}
+
+pub async fn outcome(args: KeyArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    let query = KeyQuery::new(args, global).await?;
+    let found = query.look_up_all_partitions().await?;
+    Ok(query.show(&found, output))
+}
+
+pub async fn resolve(args: KeyArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    let query = KeyQuery::new(args, global).await?;
+    if query.partitions > 1 {
+        // Void nothing if some partition has the record or cannot rule it out.
+        let found = query.look_up_all_partitions().await?;
+        if !matches!(found, KeyOutcome::NotSeenYet { .. } | KeyOutcome::Voided { .. }) {
+            return Ok(query.show(&found, output));
+        }
+    }
+    let mut decided = query.lookup(None).resolve().await?;
+    if matches!(decided, KeyOutcome::Voided { .. }) {
+        // The record key may be missing or mistyped, so a copy may be in flight to any partition.
+        decided = merge_outcomes(decided, query.lookup(None).resolve_elsewhere().await?);
+    }
+    Ok(query.show(&decided, output))
+}
+
+struct KeyQuery<'a> {
+    args: KeyArgs,
+    global: &'a GlobalArgs,
+    client: Client,
+    partitions: usize,
+}
+
+impl<'a> KeyQuery<'a> {
+    async fn new(args: KeyArgs, global: &'a GlobalArgs) -> Result<Self, CliError> {
+        let client = client(global).await?;
+        let find = async { Ok(client.list_partitions(&args.topic).await?) };
+        let partitions = with_timeout(global, "topic lookup", find).await?.len();
+        Ok(Self { args, global, client, partitions })
+    }
+
+    /// A lookup that ends after `limit`, and with `--timeout` at the latest.
+    fn lookup(&self, limit: Option<Duration>) -> KeyLookup {
+        let left = self.global.time_left().unwrap_or(DEFAULT_TIMEOUT);
+        let lookup = self.client.key(self.args.topic.as_str(), self.args.idempotency_key.clone());
+        let mut lookup = lookup.within(limit.map_or(left, |limit| limit.min(left)));
+        if let Some(key) = &self.args.key {
+            lookup = lookup.record_key(key.clone());
+        }
+        if let Some(at) = self.args.created_at {
+            lookup = lookup.created_at(LogTime(at));
+        }
+        lookup
+    }
+
+    /// The answer of the partition that the keys select, unless another one has the record or cannot rule it out.
+    async fn look_up_all_partitions(&self) -> Result<KeyOutcome, CliError> {
+        let elsewhere = self.lookup(Some(OTHER_PARTITIONS_TIMEOUT));
+        let others = tokio::spawn(async move { elsewhere.elsewhere().await });
+        let found = self.lookup(None).outcome().await?;
+        if matches!(found, KeyOutcome::Committed { .. }) {
+            return Ok(found);
+        }
+        let mut others = others.await.map_err(|error| CliError::error(error.to_string()))??;
+        if self.args.key.is_some() {
+            // An SDK voids a key only in the partition of its record key.
+            others.retain(|other| !matches!(other, KeyOutcome::NotSeenYet { .. }));
+        }
+        Ok(merge_outcomes(found, others))
+    }
+
+    /// Whether the record is committed in another partition than the one that `--key` selects.
+    fn has_other_record_key(&self, outcome: &KeyOutcome) -> bool {
+        let selected = || {
+            let name: TopicName = self.args.topic.parse().ok()?;
+            let routes = self.client.routes();
+            routes.topic(&name.to_string())?.partition_of(Some(self.args.key.as_ref()?.as_bytes()), None)
+        };
+        matches!(outcome, KeyOutcome::Committed { .. }) && selected().is_some_and(|own| own != outcome.partition())
+    }
+
+    fn show(&self, outcome: &KeyOutcome, output: &Output) -> ExitCode {
+        if output.json {
+            output.json(&self.json(outcome));
+        } else {
+            let place = format!("{}/{}", self.args.topic, outcome.partition().get());
+            let (answer, advice) = self.describe(outcome, &place);
+            output.line(&format!("{}: {answer}", outcome_name(outcome)));
+            output.note(&advice);
+        }
+        exit(outcome).into()
+    }
+
+    fn json(&self, outcome: &KeyOutcome) -> Value {
+        let mut value = json!({
+            "schema": "quorate.outcome.v1",
+            "outcome": outcome_name(outcome),
+            "topic": self.args.topic,
+            "partition": outcome.partition().get(),
+            "offset": null,
+            "epoch": null,
+            "other_record_key": self.has_other_record_key(outcome),
+        });
+        match outcome {
+            KeyOutcome::Committed { offset, at, .. } => {
+                value["offset"] = offset.get().into();
+                value["epoch"] = at.map(|(epoch, _)| epoch.get()).into();
+                value["committed_at_us"] = at.map(|(_, time)| time.0).into();
+            }
+            KeyOutcome::NotSeenYet { as_of, .. } => value["as_of_us"] = as_of.0.into(),
+            KeyOutcome::OutsideWindow { remembers_since, .. } => {
+                value["remembers_since_us"] = remembers_since.0.into();
+            }
+            KeyOutcome::Indeterminate { why, .. } => {
+                value["reason"] = why.reason.as_str_name().into();
+                value["message"] = why.to_string().into();
+            }
+            KeyOutcome::Voided { .. } => {}
+        }
+        value
+    }
+
+    /// Returns the answer and the advice, in words.
+    fn describe(&self, outcome: &KeyOutcome, place: &str) -> (String, String) {
+        let args = &self.args;
+        let (topic, key) = (&args.topic, shell_quote(&args.idempotency_key));
+        match outcome {
+            KeyOutcome::Committed { offset, at, .. } => {
+                let when = at.map_or_else(String::new, |(_, time)| format!(", since {}", format_timestamp(time.0)));
+                let advice = if self.has_other_record_key(outcome) {
+                    "That copy has another record key than --key. Check --key before you send the record\nagain: \
+                     duplicates are detected only within a partition."
+                } else {
+                    "The record is committed once. Sending it again with this key adds nothing."
+                };
+                (format!("{place} has it at offset {}{when}", offset.get()), advice.to_owned())
+            }
+            KeyOutcome::NotSeenYet { as_of, .. } => {
+                let record_key =
+                    args.key.as_ref().map_or_else(String::new, |key| format!(" --key {}", shell_quote(key)));
+                let advice = format!(
+                    "It is not committed so far, but a copy may be in flight. To decide its outcome:\n  \
+                     quorate resolve {topic} {key}{record_key}"
+                );
+                (format!("{place} has not seen this key as of {}", format_timestamp(as_of.0)), advice)
+            }
+            KeyOutcome::Voided { .. } => {
+                let advice = "Copies that are still in flight are refused (KEY_VOID). If the record is still\nneeded, \
+                              send it under a new idempotency key.";
+                (format!("{place} does not have it and never will"), advice.to_owned())
+            }
+            KeyOutcome::OutsideWindow { remembers_since, .. } => {
+                let advice = format!(
+                    "An older copy may be in the log. If you know a time before the record was first\nsent, add it: \
+                     --created-at 3h. Otherwise search the log:\n  quorate consume {topic} --partition {} --format \
+                     '%T %i %v' --until end",
+                    outcome.partition().get()
+                );
+                (format!("{place} keeps only the keys since {}", format_timestamp(remembers_since.0)), advice)
+            }
+            KeyOutcome::Indeterminate { why, .. } => {
+                let advice = format!(
+                    "{} ({})\nThe record may or may not be committed. `quorate why {place}` shows the cause; \
+                     then ask again.",
+                    why.what,
+                    why.reason.as_str_name()
+                );
+                (format!("{place} did not answer in time"), advice)
+            }
+        }
+    }
+}
+
+/// Quotes an argument of a command that the user may copy into a shell.
+fn shell_quote(word: &str) -> Cow<'_, str> {
+    // Only NUL cannot be quoted, and no argument can contain it.
+    shlex::try_quote(word).unwrap_or(Cow::Borrowed(word))
+}
+
+/// Combines the answers of several partitions. A commit takes precedence, and then the least certain answer.
+fn merge_outcomes(found: KeyOutcome, others: Vec<KeyOutcome>) -> KeyOutcome {
+    let weight = |outcome: &KeyOutcome| match outcome {
+        KeyOutcome::Committed { .. } => 4,
+        KeyOutcome::Indeterminate { .. } => 3,
+        KeyOutcome::OutsideWindow { .. } => 2,
+        KeyOutcome::NotSeenYet { .. } => 1,
+        KeyOutcome::Voided { .. } => 0,
+    };
+    others.into_iter().fold(found, |best, other| if weight(&other) > weight(&best) { other } else { best })
+}
+
+/// The outcome's name in text and JSON output.
+fn outcome_name(outcome: &KeyOutcome) -> &'static str {
+    match outcome {
+        KeyOutcome::Committed { .. } => "committed",
+        KeyOutcome::NotSeenYet { .. } => "unknown",
+        KeyOutcome::Voided { .. } => "void",
+        KeyOutcome::OutsideWindow { .. } => "outside_window",
+        KeyOutcome::Indeterminate { .. } => "indeterminate",
+    }
+}
+
+fn exit(outcome: &KeyOutcome) -> Exit {
+    match outcome {
+        KeyOutcome::Committed { .. } | KeyOutcome::NotSeenYet { .. } | KeyOutcome::Voided { .. } => Exit::Ok,
+        KeyOutcome::OutsideWindow { .. } | KeyOutcome::Indeterminate { .. } => Exit::OutcomeUnknown,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_client::{Offset, PartitionNo, Refusal};
+    use quorate_proto::refusal::Reason;
+
+    #[test]
+    fn a_key_can_be_copied_into_a_shell() {
+        assert_eq!([shell_quote("pay-7"), shell_quote("o'hara 7")], ["pay-7", "\"o'hara 7\""]);
+    }
+
+    #[test]
+    fn a_partition_that_cannot_tell_leaves_the_message_undecided() {
+        let partition = PartitionNo;
+        let unseen = |no| KeyOutcome::NotSeenYet { partition: partition(no), as_of: LogTime(5) };
+        let silent = KeyOutcome::Indeterminate {
+            partition: partition(2),
+            why: Refusal::new(Reason::Deadline, "no answer", "t/2", "ask again"),
+        };
+        let committed = KeyOutcome::Committed { partition: partition(3), offset: Offset(7), at: None };
+        let place = |found: &KeyOutcome| found.partition().get();
+        assert_eq!(place(&merge_outcomes(unseen(0), vec![unseen(1), silent.clone()])), 2);
+        assert_eq!(place(&merge_outcomes(unseen(0), vec![silent.clone(), committed])), 3);
+        assert_eq!(
+            place(&merge_outcomes(KeyOutcome::Voided { partition: partition(0) }, vec![unseen(1)])),
+            1,
+            "it may come there"
+        );
+        assert_eq!(
+            exit(&merge_outcomes(KeyOutcome::Voided { partition: partition(0) }, vec![silent])),
+            Exit::OutcomeUnknown
+        );
+    }
+}

@@ -1,0 +1,103 @@
+//! Arguments of `quorate topic`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::support::time::parse_age_limit;
+use crate::support::units::{parse_size_limit, Limit};
+
+#[derive(Debug, Subcommand)]
+pub enum TopicCommand {
+    /// Create a topic
+    #[command(after_help = "\
+Records are kept forever unless a limit is given. Only whole segments are deleted, so up to a
+quarter more than the limit is kept.
+
+Idempotency keys are kept for 24 h, but no fewer than --keys and no more than ten times as many.
+The topic is refused if its keys would not fit on its nodes.
+
+Examples:
+  quorate topic create payments --partitions 3
+  quorate topic create ticks --retention-age 7d --retention-bytes 10GiB
+  quorate topic create instruments --partitions 1000 --keys 100000")]
+    Create {
+        /// Name: [namespace/]name
+        topic: String,
+        /// Number of partitions; cannot be changed later
+        #[arg(long, default_value_t = 1)]
+        partitions: u32,
+        /// Succeed if the topic exists already; it is not changed
+        #[arg(long)]
+        if_not_exists: bool,
+        #[command(flatten)]
+        retention: RetentionArgs,
+    },
+    /// List all topics
+    List {
+        /// List the deleted topics that can still be restored instead
+        #[arg(long)]
+        deleted: bool,
+    },
+    /// Change a topic's retention or its idempotency key window; takes effect within seconds
+    #[command(after_help = "\
+Records beyond the new limits are deleted permanently. Settings that are not given stay unchanged.
+A change that would delete records or idempotency keys within 10 min is only previewed (exit code
+1). To apply it, repeat it with the --plan token that the preview prints.
+Segments are deleted whole. An existing segment that exceeds a new size limit stays until that
+much newer data has been published.
+
+Examples:
+  quorate topic alter ticks --retention-age 30d
+  quorate topic alter ticks --retention-bytes forever")]
+    Alter {
+        /// Name: [namespace/]name
+        topic: String,
+        #[command(flatten)]
+        retention: RetentionArgs,
+        /// Execute the previewed change with this token
+        #[arg(long, value_name = "TOKEN")]
+        plan: Option<String>,
+    },
+    /// Delete a topic; it can be restored for 72 h
+    #[command(after_help = "\
+Without --plan, this only previews the effect and prints a plan token.
+
+Examples:
+  quorate topic delete payments
+  quorate topic delete payments --plan 7F3A-92")]
+    Delete {
+        /// Name: [namespace/]name
+        topic: String,
+        /// Execute the plan with this token
+        #[arg(long)]
+        plan: Option<String>,
+    },
+    /// Restore a deleted topic with all its records
+    #[command(after_help = "Example:\n  quorate topic restore payments")]
+    Restore {
+        /// Name: [namespace/]name
+        topic: String,
+        /// Topic ID from `topic list --deleted`, if several deleted topics had this name
+        #[arg(long)]
+        id: Option<String>,
+    },
+    /// Show a topic's partitions
+    Describe {
+        /// Name: [namespace/]name
+        topic: String,
+    },
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub struct RetentionArgs {
+    /// Delete records older than this (90min, 12h, 7d, 1w), or `forever` for no age limit
+    #[arg(long, value_name = "AGE", value_parser = parse_age_limit)]
+    pub retention_age: Option<Limit<Duration>>,
+    /// Delete a partition's oldest records above this size (500MiB, 10GiB, 10GB), or `forever` for no size limit
+    #[arg(long, value_name = "SIZE", value_parser = parse_size_limit)]
+    pub retention_bytes: Option<Limit<u64>>,
+    /// Minimum number of idempotency keys that each partition keeps, regardless of their age [new topics: 1000000]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    pub keys: Option<u32>,
+}

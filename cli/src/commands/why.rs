@@ -1,0 +1,199 @@
+//! `quorate why`: explains the state of partitions, and what the operator should do.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use quorate_client::{PartitionNo, Reason};
+use quorate_proto::time::spoken;
+use quorate_proto::v1::{ExplainResponse, Explanation, Remark};
+use serde_json::{json, Value};
+
+use crate::commands::partition::topic_or_partition;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::{CliError, Exit};
+use crate::support::options::GlobalArgs;
+use crate::support::output::Output;
+use crate::support::time::format_timestamp;
+
+/// If partitions in the same state have more different explanations than this, only the first one is printed.
+const MAX_VARIANTS: usize = 4;
+/// The explanation to print if no observer can give one.
+const NO_OBSERVER: &str =
+    "no observer answers: leaders stop serving when their leases end, within 8 s, and no new ones are elected. \
+                           Start the observers, then ask again: docs/runbooks/observers-lost.md";
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Any observer can answer, even without a majority. The exit code is 10 if a partition is not served.
+
+Examples:
+  quorate why orders/0
+  quorate why orders
+  quorate why")]
+pub struct WhyArgs {
+    /// A partition (orders/0) or a topic (orders); a final slash marks a topic [default: the whole cluster]
+    partition: Option<String>,
+}
+
+pub async fn run(args: WhyArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    let client = match client(global).await {
+        Ok(client) => client,
+        Err(failed) if failed.has_reason(Reason::Unreachable) => return Err(failed.with_hint(NO_OBSERVER)),
+        Err(failed) => return Err(failed),
+    };
+    let exists = |topic: &str| client.partitions(topic).is_some();
+    let (topic, number) = args.partition.map(|text| topic_or_partition(&text, exists)).transpose()?.unzip();
+    let (admin, number) = (client.admin(), number.flatten());
+    let call = async { Ok(admin.explain(topic.as_deref(), number.map(PartitionNo)).await?) };
+    let answer = with_timeout(global, "why", call).await?;
+    if output.json {
+        output.json(&to_json(&answer));
+    } else {
+        show(&answer, number.is_some(), output);
+    }
+    Ok(if all_is_served(&answer) { Exit::Ok } else { Exit::Unhealthy }.into())
+}
+
+fn all_is_served(answer: &ExplainResponse) -> bool {
+    answer.serving == answer.partitions && !answer.directory_lost && !is_uninformed(answer)
+}
+
+/// Only the observer leader can state that there are no partitions. Another observer may have just started.
+fn is_uninformed(answer: &ExplainResponse) -> bool {
+    answer.partitions == 0 && !answer.authoritative
+}
+
+fn optional(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}
+
+fn remark_json(remark: &Remark) -> Value {
+    json!({ "text": remark.text, "runbook": optional(&remark.runbook) })
+}
+
+fn to_json(answer: &ExplainResponse) -> Value {
+    let one = |e: &Explanation| {
+        let remarks: Vec<Value> = e.remarks.iter().map(remark_json).collect();
+        json!({
+            "topic": e.topic,
+            "partition": e.partition,
+            "state": e.state,
+            "cause": optional(&e.cause),
+            "serving": e.serving,
+            "leader": optional(&e.leader),
+            "since_ms": (e.since_ms >= 0).then_some(e.since_ms),
+            "summary": e.what,
+            "waits_for": e.waits_for,
+            "next": e.next,
+            "action": e.action,
+            "runbook": optional(&e.runbook),
+            "remarks": remarks,
+        })
+    };
+    json!({
+        "schema": "quorate.why.v1",
+        "partitions": answer.partitions,
+        "serving": answer.serving,
+        "remarks": answer.remarks.iter().map(remark_json).collect::<Vec<Value>>(),
+        "explanations": answer.explanations.iter().map(one).collect::<Vec<Value>>(),
+        "observer": answer.observer,
+        "authoritative": answer.authoritative,
+        "observers_have_majority": answer.observers_have_majority,
+        "directory_lost": answer.directory_lost,
+        "directory_version": answer.directory_version,
+        "as_of_us": answer.as_of_us,
+    })
+}
+
+fn show(answer: &ExplainResponse, one: bool, output: &Output) {
+    if one {
+        answer.explanations.iter().for_each(|explanation| show_one(explanation, output));
+    } else {
+        show_all(answer, output);
+    }
+    answer.remarks.iter().for_each(|remark| print_remark(remark, output));
+    let source = if answer.authoritative {
+        format!("from {}, which leads the observers", answer.observer)
+    } else if answer.observers_have_majority {
+        format!("from {}, not the observers' leader", answer.observer)
+    } else {
+        format!("from {} alone (no majority)", answer.observer)
+    };
+    output.line(&format!("as of {}, {source}", format_timestamp(answer.as_of_us)));
+}
+
+/// Groups the partitions by state and explanation, and prints each explanation once.
+fn show_all(answer: &ExplainResponse, output: &Output) {
+    if answer.directory_lost {
+        output.line("Nothing is served: the observers lost their directory.");
+        return;
+    }
+    let (all, serving) = (answer.partitions, answer.serving);
+    output.line(&match (serving == all, answer.explanations.len()) {
+        _ if is_uninformed(answer) => "Nothing is known of any partition until an observer leads.".to_owned(),
+        (true, 0) if !answer.remarks.is_empty() => format!("All {all} partitions serve, but see below."),
+        (true, 0) => format!("All {all} partitions serve. Nothing to do."),
+        (true, left) => format!("All {all} partitions serve; {left} of them with warnings."),
+        (false, _) => format!("{} of {all} partitions are not served.", all - serving),
+    });
+    let mut groups: BTreeMap<(bool, &str, &str), Vec<&Explanation>> = BTreeMap::new();
+    for explanation in &answer.explanations {
+        let key = (explanation.serving, explanation.state.as_str(), explanation.cause.as_str());
+        groups.entry(key).or_default().push(explanation);
+    }
+    for group in groups.values() {
+        let mut variants: BTreeMap<(&str, &str, &str), Vec<&Explanation>> = BTreeMap::new();
+        for explanation in group {
+            let texts = (explanation.what.as_str(), explanation.waits_for.as_str(), explanation.action.as_str());
+            variants.entry(texts).or_default().push(explanation);
+        }
+        let variants =
+            if variants.len() > MAX_VARIANTS { vec![group.clone()] } else { variants.into_values().collect() };
+        for group in variants {
+            output.line("");
+            group[1..].iter().for_each(|other| header(other, output));
+            show_one(group[0], output);
+        }
+    }
+    if !answer.explanations.is_empty() {
+        output.line("");
+    }
+}
+
+fn print_remark(remark: &Remark, output: &Output) {
+    let page = if remark.runbook.is_empty() { String::new() } else { format!(" ({})", remark.runbook) };
+    output.paragraph("also", &format!("{}{page}", remark.text));
+}
+
+fn header(e: &Explanation, output: &Output) {
+    let cause = if e.cause.is_empty() { String::new() } else { format!(" ({})", e.cause.replace('_', " ")) };
+    let since = u64::try_from(e.since_ms)
+        .map_or_else(|_| String::new(), |ms| format!(", for {}", spoken(Duration::from_millis(ms))));
+    output.line(&format!("{}/{}: {}{cause}{since}", e.topic, e.partition, e.state.replace('_', " ")));
+}
+
+fn show_one(e: &Explanation, output: &Output) {
+    header(e, output);
+    output.paragraph("", &e.what);
+    output.paragraph("waits", &e.waits_for);
+    output.paragraph("next", &e.next);
+    output.paragraph("do", &e.action);
+    if !e.runbook.is_empty() {
+        output.paragraph("runbook", &e.runbook);
+    }
+    e.remarks.iter().for_each(|remark| print_remark(remark, output));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_observer_that_knows_of_no_partition_is_believed_only_if_it_leads() {
+        for authoritative in [false, true] {
+            assert_eq!(all_is_served(&ExplainResponse { authoritative, ..ExplainResponse::default() }), authoritative);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Connects a command to the cluster, and applies `--timeout`.
+
+use std::time::Duration;
+
+use quorate_chaos::cluster::layout::PortLayout;
+use quorate_client::Client;
+
+use crate::support::error::{print_stderr, CliError};
+use crate::support::options::GlobalArgs;
+
+/// Warn if the cluster has not answered after this time.
+pub const WARN_AFTER: Duration = Duration::from_millis(1_500);
+
+/// The observers from the flag or the environment, or else those of `quorate dev` on its default ports.
+pub fn observers(global: &GlobalArgs) -> Vec<String> {
+    if global.observers.is_empty() {
+        PortLayout::default().observers()
+    } else {
+        global.observers.clone()
+    }
+}
+
+/// Whether `--observers` is on the command line, as opposed to the environment.
+pub fn observers_flag_given() -> bool {
+    std::env::args_os().any(|arg| arg.to_string_lossy().starts_with("--observers"))
+}
+
+/// Connects, within `--timeout` if that is shorter than 10 s.
+pub async fn client(global: &GlobalArgs) -> Result<Client, CliError> {
+    const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+    let limit = global.timeout.unwrap_or(CONNECT_TIMEOUT).min(CONNECT_TIMEOUT);
+    let client = Client::builder().observers(observers(global)).client_id("quorate-cli").connect_timeout(limit);
+    let mut connecting = std::pin::pin!(client.build());
+    if let Ok(connected) = tokio::time::timeout(WARN_AFTER, &mut connecting).await {
+        return Ok(connected?);
+    }
+    if !global.quiet {
+        print_stderr(&format!(
+            "warning: no observer has answered yet at {}; still trying",
+            observers(global).join(", ")
+        ));
+    }
+    Ok(connecting.await?)
+}
+
+/// Runs an admin call within the remainder of `--timeout`, or within 15 s without it. A call that times out may still
+/// take effect.
+pub async fn with_timeout<T>(
+    global: &GlobalArgs,
+    what: &str,
+    call: impl std::future::Future<Output = Result<T, CliError>>,
+) -> Result<T, CliError> {
+    let limit = global.timeout.unwrap_or(Duration::from_secs(15));
+    match tokio::time::timeout(global.time_left().unwrap_or(limit), call).await {
+        Ok(result) => result,
+        Err(_) => Err(CliError::deadline(format!("{what}: no answer within {limit:?}; it may have been applied"))
+            .with_unknown_outcome()),
+    }
+}

@@ -1,0 +1,172 @@
+//! Results on standard output: tables for people, JSON for programs.
+
+use std::collections::BTreeSet;
+use std::io::{IsTerminal, Write};
+use std::sync::OnceLock;
+
+use comfy_table::{presets, CellAlignment, ColumnConstraint, ContentArrangement, Table};
+use serde::Serialize;
+
+use super::options::{GlobalArgs, OutputFormat};
+
+/// Text is wrapped at this width, even on a wider terminal.
+const TEXT_WIDTH: usize = 80;
+/// The indentation of a labelled paragraph.
+const LABEL_WIDTH: usize = 11;
+
+/// A table column is wrapped only if one of its cells has more words than this.
+const MAX_UNWRAPPED_WORDS: usize = 3;
+
+/// The first failed write to standard output.
+static WRITE_ERROR: OnceLock<std::io::Error> = OnceLock::new();
+
+/// Records the result of a write to standard output. A closed pipe is no failure: its reader wanted no more.
+pub fn record_write_result(result: std::io::Result<()>) {
+    if let Some(error) = result.err().filter(|error| error.kind() != std::io::ErrorKind::BrokenPipe) {
+        WRITE_ERROR.get_or_init(|| error);
+    }
+}
+
+/// Flushes standard output and returns the first error of any write to it.
+pub fn write_error() -> Option<&'static std::io::Error> {
+    record_write_result(std::io::stdout().flush());
+    WRITE_ERROR.get()
+}
+
+/// Prints results in the format that the user chose.
+#[derive(Clone, Debug)]
+pub struct Output {
+    pub json: bool,
+    pub quiet: bool,
+}
+
+impl Output {
+    pub fn new(global: &GlobalArgs) -> Self {
+        Self { json: global.output == OutputFormat::Json, quiet: global.quiet }
+    }
+
+    /// Prints one JSON document on one line.
+    pub fn json(&self, value: &impl Serialize) {
+        let text = serde_json::to_string(value).expect("results have string keys only");
+        self.line(&text);
+    }
+
+    /// Prints one line. A failed write does not stop the command, but makes its exit code non-zero ([`write_error`]).
+    pub fn line(&self, text: &str) {
+        record_write_result(writeln!(std::io::stdout(), "{text}"));
+    }
+
+    /// Prints a wrapped paragraph with a label.
+    pub fn paragraph(&self, label: &str, text: &str) {
+        let lines = wrap_words(text, TEXT_WIDTH - LABEL_WIDTH);
+        let labels = std::iter::once(label).chain(std::iter::repeat(""));
+        labels.zip(lines).for_each(|(label, line)| self.line(&format!("  {label:<9}{line}")));
+    }
+
+    /// Prints a wrapped list item.
+    pub fn item(&self, text: &str) {
+        let indents = std::iter::once("  ").chain(std::iter::repeat("    "));
+        indents.zip(wrap_words(text, TEXT_WIDTH - 4)).for_each(|(indent, line)| self.line(&format!("{indent}{line}")));
+    }
+
+    /// Prints a line on standard error, unless `--quiet` is set.
+    pub fn note(&self, text: &str) {
+        if !self.quiet {
+            let _ = writeln!(std::io::stderr(), "{text}");
+        }
+    }
+
+    /// Replaces the progress line on a terminal. An empty text clears it.
+    pub fn progress(&self, text: &str) {
+        if self.is_interactive() {
+            let _ = write!(std::io::stderr(), "\r\x1b[K{text}");
+        }
+    }
+
+    /// Whether standard error is a terminal and `--quiet` is not set.
+    pub fn is_interactive(&self) -> bool {
+        !self.quiet && std::io::stderr().is_terminal()
+    }
+
+    /// Prints a borderless table, as wide as the terminal but at least 80 columns. `right` lists the right-aligned
+    /// columns.
+    pub fn table(&self, header: &[&str], rows: Vec<Vec<String>>, right: &[usize]) {
+        let mut table = Table::new();
+        table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
+        table.set_width(width());
+        table.set_header(header.iter().map(|name| name.to_uppercase()));
+        let mut sentences = BTreeSet::new();
+        for row in rows {
+            let broken = row.iter().enumerate().filter(|(_, cell)| cell.split(' ').count() > MAX_UNWRAPPED_WORDS);
+            sentences.extend(broken.map(|(number, _)| number));
+            table.add_row(row);
+        }
+        for (number, column) in table.column_iter_mut().enumerate() {
+            column.set_padding((0, 2));
+            // Wrap sentences, but not names, numbers or timestamps.
+            if !sentences.contains(&number) {
+                column.set_constraint(ColumnConstraint::ContentWidth);
+            }
+            if right.contains(&number) {
+                column.set_cell_alignment(CellAlignment::Right);
+            }
+        }
+        for line in table.lines() {
+            self.line(line.trim_end());
+        }
+    }
+}
+
+/// Wraps text between words into lines of at most `width` characters.
+fn wrap_words(text: &str, width: usize) -> Vec<String> {
+    let mut lines = vec![String::new()];
+    for word in text.split_whitespace() {
+        let line = lines.last_mut().expect("never empty");
+        if line.is_empty() {
+            line.push_str(word);
+        } else if line.chars().count() + 1 + word.chars().count() <= width {
+            line.push(' ');
+            line.push_str(word);
+        } else {
+            lines.push(word.to_owned());
+        }
+    }
+    lines
+}
+
+/// Wraps a long line for the terminal, and indents the continuation lines.
+pub fn wrap_line(line: &str) -> String {
+    if line.chars().count() <= TEXT_WIDTH {
+        return line.to_owned();
+    }
+    let indent = &line[..line.len() - line.trim_start().len()];
+    let lines = wrap_words(line, (TEXT_WIDTH - 2).saturating_sub(indent.len()));
+    format!("{indent}{}", lines.join(&format!("\n{indent}  ")))
+}
+
+fn width() -> u16 {
+    rustix::termios::tcgetwinsize(std::io::stdout()).map_or(80, |size| size.ws_col.max(80))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paragraphs_are_broken_between_words() {
+        let text = "one two three four five";
+        assert_eq!(wrap_words(text, 9), ["one two", "three", "four five"]);
+        assert_eq!(wrap_words("alonglongword", 5), ["alonglongword"]);
+    }
+
+    #[test]
+    fn a_long_line_of_a_message_goes_on_below_and_a_short_one_stays_as_it_is() {
+        let short = "  127.0.0.1:7301:  refused";
+        assert_eq!(wrap_line(short), short);
+        let long = format!("  {}", "word ".repeat(20));
+        assert_eq!(
+            wrap_line(&long).lines().collect::<Vec<_>>(),
+            [format!("  {}", ["word"; 15].join(" ")), format!("    {}", ["word"; 5].join(" ")),]
+        );
+    }
+}
