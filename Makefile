@@ -3,7 +3,7 @@
 CARGO ?= cargo
 # The simulator's seed for `make sim SEED=…`: one run with its whole trace.
 SEED ?=
-# Its mode: generic, amnesia, blackout, deaf, pause, observers, winner, tail, put-back, copied, handoff, repair, joint, forget, full, read-index, damage, move, rebuild, operator, survivor, drift, resume, failovers, namesake, leap, sleep, slow-links; all in turn if left out.
+# Its mode: generic, voter-restart, power-loss, one-way-cut, pause, observers, late-winner, tail-loss, disk-rollback, cloned-disk, handoff, repair, joint-consensus, observer-data-loss, disk-full, read-index, corruption, move, rebuild, break-glass, sole-survivor, clock-drift, resume, failovers, recreate-topic, clock-jump, suspend, slow-links; all in turn if left out.
 MODE ?=
 # How many seeds `make sim` plays, and how long `make sim-long` goes on with fresh ones.
 SEEDS ?= 10000
@@ -45,7 +45,7 @@ failovers:       ## one producer gives records up and decides them: 1 000 failov
 	@$(CARGO) run --quiet -p quorate-sim -- --failovers 1000 --impatient --seed $(or $(SEED),$$(date +%s))
 	@FAILOVERS=100 $(CARGO) test --quiet --workspace --test timing abandoned_records -- --nocapture
 
-sim:             ## simulate a cluster: many seeds, or one with its trace: make sim SEED=42 MODE=amnesia
+sim:             ## simulate a cluster: many seeds, or one with its trace: make sim SEED=42 MODE=voter-restart
 	@$(CARGO) run --quiet $(if $(SEED),,--release) -p quorate-sim -- \
 		$(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(MODE),--mode $(MODE))
 

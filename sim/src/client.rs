@@ -1,4 +1,4 @@
-//! The simulated application: the SDK's production core, and a ledger of what it was told.
+//! The simulated application: the SDK's production producer core, and a ledger of the outcomes that it reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,77 +17,77 @@ use quorate_proto::time::{BootTime, LogTime};
 use crate::rng::Chance;
 use crate::time::{HostClock, Instant};
 
-/// Keys that records are spread over.
+/// Number of distinct record keys.
 const KEYS: u64 = 8;
 
-/// Deadline of an application that is soon to be started again: many a failover takes longer.
+/// Delivery timeout of a named producer. Many failovers take longer, so the application often restarts.
 const IMPATIENT: Duration = Duration::from_millis(1_500);
 
-/// What is known of a record.
+/// A record that the application sent.
 #[derive(Clone, Debug)]
 pub struct Sent {
-    /// Its value, unique: `key/sequence`.
+    /// Its unique value: `key/sequence`.
     pub value: Bytes,
     /// Its idempotency key, if it has one.
     pub idempotency_key: Option<Bytes>,
-    /// When that key was made.
+    /// Creation time of the idempotency key.
     pub made: LogTime,
-    /// When it was handed over.
+    /// When it was passed to the producer.
     pub at: Instant,
 }
 
 /// The application.
 #[derive(Debug)]
 pub struct Client {
-    /// Its clock.
+    /// Its monotonic clock.
     pub clock: HostClock,
-    /// Its wall clock is right; in a run in which clocks are set, that can be so far from where it began.
+    /// Offset of its wall clock from the initial time base, in microseconds. Its wall clock is always correct.
     pub wall_off: i64,
-    /// Its batches are closed at this length.
+    /// Maximum batch size, in bytes.
     pub batch_bytes: u32,
-    /// Its deadline, if that is not the usual one.
+    /// Its delivery timeout, if not the default.
     pub deadline: Option<Duration>,
-    /// So many of the records sent last may be sent again, or asked about.
+    /// Number of most recent records that may be replayed or looked up.
     pub recent: usize,
-    /// Production core, once the topic's routes are known.
+    /// The producer core, once the topic's routes are known.
     pub producer: Option<ProducerCore<u64>>,
-    /// A second producer that re-sends acknowledged records with keys at the end.
+    /// A second producer that replays recent records with idempotency keys.
     pub again: Option<ProducerCore<u64>>,
-    /// How many of these there were.
+    /// Number of replay producers created so far.
     pub replays: u64,
     /// Every record by token.
     pub sent: Vec<Sent>,
-    /// Where each acknowledged record with a key stands.
+    /// Position of each acknowledged record, by idempotency key.
     pub keyed: BTreeMap<Bytes, (PartitionNo, Offset)>,
-    /// Values refused for good.
+    /// Values that were definitely refused.
     pub refused: BTreeSet<Bytes>,
-    /// When each value was first handed to a producer.
+    /// When each value was first passed to a producer.
     pub began: BTreeMap<Bytes, Instant>,
-    /// Values that the second producer sent as well before the first one was answered.
+    /// Values that were replayed before the first producer got a response.
     pub raced: BTreeSet<Bytes>,
-    /// Values whose fate was asked for before they were sent, and when their idempotency key was made: they get it.
+    /// Values that were resolved before being sent, with the creation time of the idempotency key that they will get.
     ahead: BTreeMap<Bytes, LogTime>,
-    /// Newest acknowledgement by partition.
+    /// Time of the newest acknowledgement, by partition.
     pub last_ack: BTreeMap<PartitionNo, Instant>,
-    /// Newest record, by partition, that was acknowledged: when it had been sent.
+    /// Send time of the newest acknowledged record, by partition.
     pub last_ack_sent: BTreeMap<PartitionNo, Instant>,
     /// Longest time between two acknowledgements of a partition, since the first fault.
     pub pauses: BTreeMap<PartitionNo, Duration>,
     /// Longest time between two acknowledgements.
     pub longest_gap: Duration,
-    /// Acknowledged, of unknown fate, duplicates answered with their first offset.
+    /// Number of acknowledged records.
     pub acknowledged: u64,
-    /// Records whose fate stayed open.
+    /// Number of records with an unknown outcome.
     pub unresolved: u64,
-    /// Records that have their outcome, by index.
+    /// Indexes of the records that have an outcome.
     pub answered: BTreeSet<usize>,
-    /// Records answered as duplicates.
+    /// Number of acknowledged replays.
     pub duplicates: u64,
-    /// The producer has a name. The application goes on after no error: its next start decides.
+    /// The producer is named. The application exits on any error, and its next session resumes.
     pub named: bool,
-    /// It is to end for one.
+    /// An error occurred, so the application must exit.
     pub failed: bool,
-    /// Topics that it published to, one after the other under the same name, with the groups of their partitions.
+    /// The successive topics with the same name that it published to, each with the groups of its partitions.
     pub topics: Vec<(TopicId, Vec<GroupId>)>,
     /// The topic that each record was published to.
     pub sent_to: BTreeMap<Bytes, TopicId>,
@@ -95,27 +95,27 @@ pub struct Client {
     replayed: Vec<Replayed>,
 }
 
-/// A record that the second producer sends again.
+/// A replayed record, with the position of the original if it was acknowledged.
 type Replayed = (Sent, Option<(PartitionNo, Offset)>);
 
-/// Usually.
+/// Default for [`Client::recent`].
 const RECENT: usize = 60;
 
-/// An outcome, checked by the world.
+/// A record's outcome, for the checkers.
 #[derive(Clone, Debug)]
 pub struct Told {
-    /// Which record.
+    /// The record.
     pub sent: Sent,
-    /// What the SDK said.
+    /// The outcome that the SDK reported.
     pub outcome: Outcome,
-    /// It came from the second producer.
+    /// Whether it came from the replay producer.
     pub copy: bool,
-    /// It was a copy of an acknowledged record: that one's partition and offset.
+    /// Partition and offset of the original, if this is a replay of an acknowledged record.
     pub copy_of: Option<(PartitionNo, Offset)>,
 }
 
 impl Client {
-    /// An application with nothing sent.
+    /// Creates an application that has sent nothing.
     #[must_use]
     pub fn new(clock: HostClock) -> Self {
         Self {
@@ -150,7 +150,7 @@ impl Client {
         }
     }
 
-    /// Routes came: makes the producer with the first ones.
+    /// Applies new routes. The first routes create the producer.
     pub fn on_routes(&mut self, routes: Arc<TopicRoutes>, chance: &mut Chance, out: &mut Vec<Effect<u64>>) {
         if self.topics.last().is_none_or(|(id, _)| *id != routes.id) {
             self.topics.push((routes.id, routes.partitions.values().map(|route| route.group).collect()));
@@ -165,13 +165,13 @@ impl Client {
         }
     }
 
-    /// Group of a partition of the topic that it publishes to.
+    /// Returns the group of a partition of the current topic.
     #[must_use]
     pub fn group_of(&self, partition: PartitionNo) -> Option<GroupId> {
         self.topics.last()?.1.get(partition.0 as usize).copied()
     }
 
-    /// The topic is gone, and so is its producer: every record gets its outcome.
+    /// Aborts the producer because the topic was deleted. Every record gets an outcome.
     pub fn leave_topic(&mut self, out: &mut Vec<Effect<u64>>) {
         if let Some(mut producer) = self.producer.take() {
             producer
@@ -187,17 +187,17 @@ impl Client {
         ProducerCore::new(config, BatchOptions::default(), routes, identity, chance.word())
     }
 
-    /// The process is gone, with everything that it knew.
+    /// Kills the process, which loses all producer state.
     pub fn die(&mut self) {
         self.producer = None;
         self.failed = false;
     }
 
-    /// The next run of a named producer: publishes the source from its beginning, but for what the log has. How many records it
-    /// need not send, and how many it sends.
+    /// Starts the next session of a named producer, and sends all source records that are not in the log. Returns the
+    /// numbers of skipped and sent records.
     ///
     /// # Errors
-    /// What the log has is from another source.
+    /// The log's records do not match the source.
     pub fn go_on(
         &mut self,
         now: Instant,
@@ -226,7 +226,7 @@ impl Client {
         Ok((skipped, again))
     }
 
-    /// A record of the source, as every run of the application makes it.
+    /// Builds a source record, identically in every session.
     fn record(&self, index: usize) -> Record {
         let Sent { value, idempotency_key, made, .. } = &self.sent[index];
         let mut record = Record::new(value.clone()).key(record_key(value));
@@ -239,14 +239,14 @@ impl Client {
         record
     }
 
-    /// Position, record key and payload of the record with this value.
+    /// Returns the position, record key and payload of the record with this value.
     #[must_use]
     pub fn content(&self, value: &Bytes) -> Option<(u64, Bytes, Bytes)> {
         let index = self.sent.iter().rposition(|sent| sent.value == *value)?;
         Some((index as u64, record_key(value).into(), value.clone()))
     }
 
-    /// Hands a record to the producer.
+    /// Sends one new record.
     pub fn send(&mut self, now: Instant, chance: &mut Chance, out: &mut Vec<Effect<u64>>) {
         let clock = self.clock.read(now);
         if self.producer.is_none() {
@@ -256,7 +256,7 @@ impl Client {
         let sequence = self.next.entry(key).or_default();
         let value = Bytes::from(format!("k{key}/{sequence}"));
         let ahead = self.ahead.remove(&value);
-        // Who gives records up decides them by their keys.
+        // An application that abandons records needs idempotency keys to resolve them.
         let keyed = chance.one_in(500) | ahead.is_some() | self.deadline.is_some();
         let idempotency_key = keyed.then(|| Bytes::from(format!("id-{key}-{sequence}")));
         *sequence += 1;
@@ -270,14 +270,14 @@ impl Client {
         let (record, token) = (self.record(index), index as u64);
         let Some(producer) = &mut self.producer else { return };
         if let Err(full) = producer.send(clock, record, token, out) {
-            // Back-pressure: not admitted, so it must never appear.
+            // Backpressure: the record was not accepted, so it must never appear in the log.
             self.refused.insert(full.record.value().clone());
             self.answered.insert(self.sent.len() - 1);
         }
     }
 
-    /// A message to ask about, with its record key: one that was sent lately, or (`coming`, in half of the cases) the next
-    /// one of some key, which a slow publisher has yet to send.
+    /// Picks a recent record to look up, and returns it with its record key. If future records are allowed, half of the
+    /// picks are a key's next record, which has not been sent yet.
     pub fn pick(&mut self, now: Instant, coming: bool, chance: &mut Chance) -> Option<(String, Sent)> {
         if coming && chance.one_in(500) {
             let key = chance.between(0, KEYS - 1);
@@ -292,7 +292,7 @@ impl Client {
         Some((record_key(&sent.value), sent))
     }
 
-    /// A second producer, new each time, re-sends some of the newest records that have a key, answered or not.
+    /// Creates a new replay producer that resends some recent records with idempotency keys, acknowledged or not.
     pub fn replay(&mut self, now: Instant, routes: Arc<TopicRoutes>, chance: &mut Chance, out: &mut Vec<Effect<u64>>) {
         if self.again.as_ref().is_some_and(|again| again.waiting() > 0) {
             return;
@@ -318,7 +318,7 @@ impl Client {
         self.again = Some(again);
     }
 
-    /// Takes the outcomes out of `effects`; the others stay. `copies`: they are the second producer's.
+    /// Removes the outcomes from `effects` and records them. The flag is set for the effects of the replay producer.
     pub fn settle(&mut self, now: Instant, effects: &mut Vec<Effect<u64>>, copies: bool) -> Vec<Told> {
         let mut told = Vec::new();
         let mut rest = Vec::with_capacity(effects.len());
@@ -354,7 +354,7 @@ impl Client {
             }
             Err(_) if self.named => self.failed = true,
             Err(error) if error.decisive() => {
-                // A copy from the second producer may stand all the same.
+                // A replayed copy may still be committed.
                 if !self.raced.contains(&sent.value) {
                     self.refused.insert(sent.value.clone());
                 }
@@ -362,7 +362,7 @@ impl Client {
             Err(_) => self.unresolved += 1,
         }
         if let (Err(_), Some(producer), false) = (&outcome, &mut self.producer, self.named) {
-            // This application can live with a gap: it goes on with the key.
+            // This application tolerates gaps, so it continues with the key.
             producer.release_all();
         }
         Told { sent, outcome, copy: false, copy_of: None }
@@ -374,19 +374,19 @@ impl Client {
         Told { sent, outcome, copy: true, copy_of }
     }
 
-    /// Both producers' next deadline on the client's clock.
+    /// Returns the earliest deadline of both producers, on the client's clock.
     #[must_use]
     pub fn next_deadline(&self) -> Option<BootTime> {
         [&self.producer, &self.again].into_iter().flatten().filter_map(ProducerCore::next_deadline).min()
     }
 
-    /// Records without an outcome.
+    /// Returns the number of records without an outcome.
     #[must_use]
     pub fn waiting(&self) -> u32 {
         [&self.producer, &self.again].into_iter().flatten().map(ProducerCore::waiting).sum()
     }
 
-    /// Those records, for people.
+    /// Describes the records without an outcome, for a violation message.
     #[must_use]
     pub fn waits_for(&self) -> String {
         let [first, second] =
@@ -396,7 +396,7 @@ impl Client {
         format!("{first} of the first producer ({}), {second} of the second", own.join(", "))
     }
 
-    /// The link to `node` came up or broke.
+    /// Reports to both producers that the link to `node` came up or was lost.
     pub fn on_link(&mut self, now: Instant, node: NodeId, up: bool, out: &mut [Vec<Effect<u64>>; 2]) {
         let clock = self.clock.read(now);
         for (producer, out) in [&mut self.producer, &mut self.again].into_iter().zip(out) {
@@ -410,7 +410,7 @@ impl Client {
     }
 }
 
-/// Values are `key/sequence`.
+/// Extracts the record key from a value of the form `key/sequence`.
 pub(crate) fn record_key(value: &Bytes) -> String {
     let text = std::str::from_utf8(value).expect("text");
     text.split('/').next().expect("key/sequence").to_owned()

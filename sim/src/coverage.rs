@@ -1,4 +1,4 @@
-//! What a run exercised: a run in which nothing bit or nothing was published proves nothing (vacuity floor).
+//! Counters of what a run exercised. The minimum-coverage checker uses them to detect runs that prove nothing.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,12 +9,12 @@ use std::fmt;
 pub struct Coverage(BTreeMap<Cow<'static, str>, u64>);
 
 impl Coverage {
-    /// One more of `what`.
+    /// Increments a counter.
     pub fn count(&mut self, what: impl Into<Cow<'static, str>>) {
         self.add(what, 1);
     }
 
-    /// `n` more of `what`.
+    /// Adds `n` to a counter.
     pub fn add(&mut self, what: impl Into<Cow<'static, str>>, n: u64) {
         let what = what.into();
         if n > 0 {
@@ -22,13 +22,13 @@ impl Coverage {
         }
     }
 
-    /// How many of `what`.
+    /// Returns a counter's value.
     #[must_use]
     pub fn get(&self, what: &str) -> u64 {
         self.0.get(what).copied().unwrap_or(0)
     }
 
-    /// Everything counted, by name.
+    /// Returns all counters, sorted by name.
     pub fn all(&self) -> impl Iterator<Item = (&str, u64)> {
         self.0.iter().map(|(what, n)| (what.as_ref(), *n))
     }

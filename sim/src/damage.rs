@@ -1,7 +1,7 @@
-//! Damage at rest (B6): bytes that changed on a simulated disk without anybody having written them.
+//! Injects and detects corruption of stored data (protocol B6).
 //!
-//! They are really changed, so that whoever passes them on is caught by the checkers; a [`Flaw`] beside them stands for the
-//! checksum that tells. It goes where the bytes go: into a snapshot, aside with a replica, away with its data.
+//! The bytes are really changed, so the checkers catch a replica that passes them on. A [`BadChecksum`] marker stands
+//! in for the checksum mismatch. It follows the bytes: into a snapshot, into a retired replica, or to deletion.
 
 use bytes::Bytes;
 use quorate_consensus::policy::Policy;
@@ -13,26 +13,26 @@ use crate::storage::{decode_checkpoint, Segments, CHECKPOINT};
 
 pub use crate::flaw::Flaw;
 
-/// What is hit.
+/// The part of the disk to corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// A stored record: found by whoever reads it, and not by a start.
+    /// A stored record. Detected when it is read, but not at startup.
     Record,
-    /// The length of a stored file, or what a start reads anyway.
+    /// A segment file's length, or other data that is read at startup.
     File,
     /// An entry in the write-ahead log.
     Log,
-    /// The end of the log: so many entries of each partition at most are gone, or zeros (B2).
+    /// The tail of the log: up to this many entries of each partition are lost (B2).
     End(u64),
 }
 
-/// One of them, by a random number.
+/// Picks an item by a random number.
 fn one_of<T: Copy>(places: &[T], pick: u64) -> Option<T> {
     let count = u64::try_from(places.len()).ok().filter(|count| *count > 0)?;
     places.get(usize::try_from(pick % count).ok()?).copied()
 }
 
-/// The same bytes but for one bit of the last one.
+/// Returns the bytes with one bit of the last byte flipped.
 fn flipped(bytes: &Bytes) -> Bytes {
     let mut changed = bytes.to_vec();
     if let Some(last) = changed.last_mut() {
@@ -42,7 +42,7 @@ fn flipped(bytes: &Bytes) -> Bytes {
 }
 
 impl Segments {
-    /// Hits a record that a checkpoint covers: what comes after it is written anew by the next start.
+    /// Corrupts a record covered by the checkpoint. Later records would be rewritten by the next start.
     fn hurt(&mut self, checkpoint: LogIndex, plain: bool, pick: u64) -> bool {
         let covered = self.entries.iter().take_while(|entry| entry.index <= checkpoint).enumerate();
         let full: Vec<usize> = covered.filter(|(_, entry)| !entry.batches.is_empty()).map(|(at, _)| at).collect();
@@ -56,7 +56,7 @@ impl Segments {
 }
 
 impl GroupLog {
-    /// Hits an entry that was applied here.
+    /// Corrupts an entry that this replica has applied.
     fn hurt(&mut self, applied: LogIndex, pick: u64) -> bool {
         let full = self.entries.range(..=applied.0).filter(|(_, entry)| !entry.data.is_empty());
         let full: Vec<u64> = full.map(|(index, _)| *index).collect();
@@ -70,7 +70,7 @@ impl GroupLog {
 }
 
 impl<P: Policy> DataNode<P> {
-    /// Changes bytes of one partition that has some of that kind. `None`: none has.
+    /// Corrupts one partition that has data of that kind. Returns `None` if none has.
     pub fn hurt(&mut self, place: Place, pick: u64) -> Option<GroupId> {
         let mut groups: Vec<GroupId> = self.disk.groups().map(|(group, _)| *group).collect();
         let first = one_of(&groups, pick.rotate_left(32))?;
@@ -90,13 +90,14 @@ impl<P: Policy> DataNode<P> {
         })
     }
 
-    /// What a start finds out by itself: how much.
+    /// Runs the startup checks and returns the number of corruptions found.
     pub fn look_at_files(&mut self) -> u64 {
         let (records, log) = self.look(false);
         records.len() as u64 + u64::from(log)
     }
 
-    /// Everything is read back: partitions whose records are damaged, and whether the log is. Told once.
+    /// Scrubs all data. Returns the partitions with corrupt records, and whether the WAL is corrupt. Each corruption is
+    /// reported once.
     pub fn read_back(&mut self) -> (Vec<GroupId>, bool) {
         self.look(true)
     }
@@ -113,15 +114,15 @@ impl<P: Policy> DataNode<P> {
         (records, log_damaged)
     }
 
-    /// Why a start sets the group's replica aside.
+    /// Returns the reason, if any, for quarantining the group's replica at startup.
     #[must_use]
     pub fn known_damage(&self, group: GroupId) -> Option<String> {
         let log = self.disk.group(group).is_some_and(|log| Flaw::is_known(log.flaw));
         let records = self.segments.get(&group).is_some_and(|files| Flaw::is_known(files.flaw));
-        (log || records).then(|| format!("its {} are damaged", if log { "log's entries" } else { "records" }))
+        (log || records).then(|| format!("its {} are corrupt", if log { "log's entries" } else { "records" }))
     }
 
-    /// Changed bytes lie on its disk, found or not.
+    /// Returns true if the disk has corrupt data, detected or not.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         let logs = self.disk.groups().map(|(_, log)| log.flaw);
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_under_the_checkpoint_changes_and_a_start_does_not_see_it() {
+    fn a_corrupt_record_is_found_by_a_scrub_but_not_at_startup() {
         let mut files = segments();
         assert!(!files.hurt(LogIndex(5), false, 7), "nothing is covered");
         assert!(files.hurt(LogIndex(8), false, 7));
@@ -164,13 +165,13 @@ mod tests {
         assert!(at <= LogIndex(8));
         let changed: Vec<_> = files.entries.iter().filter(|e| e.batches[0].body != "record").collect();
         assert_eq!(changed.iter().map(|e| e.index).collect::<Vec<_>>(), [at]);
-        assert!(!Flaw::find(&mut files.flaw, false), "by a start");
-        assert!(Flaw::find(&mut files.flaw, true), "by reading back");
+        assert!(!Flaw::find(&mut files.flaw, false), "at startup");
+        assert!(Flaw::find(&mut files.flaw, true), "by a scrub");
         assert!(Flaw::is_known(files.flaw) && !Flaw::find(&mut files.flaw, true), "once");
     }
 
     #[test]
-    fn a_snapshot_takes_the_damage_along_only_if_it_reaches_that_far() {
+    fn a_snapshot_carries_corruption_only_if_it_includes_the_entry() {
         let mut files = segments();
         assert!(files.hurt(LogIndex(9), true, 3));
         let at = files.flaw.expect("hit").at;

@@ -17,67 +17,67 @@ use crate::flaw::Flaw;
 use crate::storage::{decode_checkpoint, generation, KeyShelf, Parcel, Segments, CHECKPOINT};
 use crate::time::{HostClock, Instant};
 
-/// Publishes that may wait at a leader in a tight run: fewer than two producers have in flight.
+/// Publish queue limit of a leader in an overloaded run. Lower than what two producers have in flight.
 const TIGHT: usize = 5;
 
-/// Of each partition, usually: copies of older records are looked up in the key index.
+/// Default number of idempotency keys in memory per partition. Older keys are looked up in the key index.
 pub const KEYS_IN_MEMORY: usize = 12;
 
-/// Secret that a supervisor proves itself with.
+/// Returns the secret with which a node's supervisor authenticates.
 #[must_use]
 pub fn secret(node: NodeId) -> String {
     format!("secret of {node}")
 }
 
-/// The process, while it runs.
+/// A running data node process.
 #[derive(Debug)]
 pub struct Process<P: Policy> {
     /// The production core.
     pub core: NodeCore<P>,
-    /// Taken from sockets, not yet handled.
+    /// Events received but not yet handled.
     pub mailbox: VecDeque<NodeEvent>,
-    /// A turn is scheduled.
+    /// An event-loop iteration is scheduled.
     pub turn_due: bool,
-    /// Earliest tick scheduled.
+    /// Time of the earliest scheduled tick.
     pub tick_due: Instant,
-    /// Last word of F1 per group, as readers on other threads see it.
+    /// The latest `serve_until` time per group (F1), as reader threads see it.
     pub serve_until: BTreeMap<GroupId, BootTime>,
-    /// Term that this word was last published in.
+    /// The term in which that time was published.
     pub terms: BTreeMap<GroupId, Term>,
-    /// A turn that was stopped in its middle.
+    /// An iteration that was paused partway through.
     pub open_turn: Option<OpenTurn>,
-    /// SIGTERM came.
+    /// SIGTERM was received.
     pub closing: bool,
 }
 
-/// A turn under way.
+/// An event-loop iteration in progress.
 #[derive(Debug)]
 pub struct OpenTurn {
-    /// What the clock read when it began: only a mutant goes by it.
+    /// Clock reading at its start. Only a mutant uses it.
     pub began: BootTime,
-    /// Events that it may still take.
+    /// Number of events that it may still handle.
     pub left: u64,
-    /// Effects so far; executed when it ends.
+    /// Effects so far, executed when the iteration ends.
     pub out: Vec<NodeEffect>,
 }
 
-/// What lies of a replica on the disk while another one is hosted in its place.
+/// The on-disk data of a replica that is being replaced on the same node.
 #[derive(Debug)]
 pub struct Kept {
-    /// Which.
+    /// The replaced replica.
     pub replica: ReplicaId,
     log: GroupLog,
     segments: Segments,
 }
 
 impl Kept {
-    /// Damage in what is kept.
+    /// Returns the corruption markers of its log and segments.
     pub fn flaws(&self) -> [Option<Flaw>; 2] {
         [self.log.flaw, self.segments.flaw]
     }
 }
 
-/// A host as it was.
+/// A snapshot of a host's disk.
 #[derive(Debug)]
 pub struct Photo {
     incarnation: Incarnation,
@@ -89,60 +89,60 @@ pub struct Photo {
 /// One data node's host.
 #[derive(Debug)]
 pub struct DataNode<P: Policy> {
-    /// Who.
+    /// Node ID.
     pub id: NodeId,
     /// Its clock.
     pub clock: HostClock,
     /// Its WAL.
     pub disk: Disk,
-    /// Its segments: the page cache keeps them over a crash of the process.
+    /// Its segments. The page cache preserves them across a process crash.
     pub segments: BTreeMap<GroupId, Segments>,
-    /// Its key index, which the next start makes anew.
+    /// Its key index, rebuilt at every start.
     pub keys: BTreeMap<GroupId, KeyShelf>,
     /// Snapshots received, not yet installed.
     pub parcels: BTreeMap<(GroupId, LogIndex), Vec<Parcel>>,
-    /// How often it started.
+    /// Number of process starts.
     pub incarnation: Incarnation,
-    /// Running, unless crashed.
+    /// The process, unless it is down.
     pub process: Option<Process<P>>,
-    /// Stopped until then (SIGSTOP).
+    /// Paused (SIGSTOP) until this time.
     pub paused_until: Option<Instant>,
-    /// Since when it stands still or is gone, if it does or is.
+    /// When it was last paused or went down.
     pub still_since: Instant,
-    /// To be stopped in the middle of its next turn, for so long.
+    /// Pause for this long in the middle of the next iteration.
     pub stop_inside: Option<Duration>,
-    /// Few publishes may wait.
+    /// Use small queue limits, to provoke overload.
     pub tight: bool,
     /// Idempotency keys that each partition keeps in memory.
     pub keys_in_memory: usize,
-    /// What it does when the observers are gone.
+    /// Its behaviour when the observers are unreachable.
     pub loss: ObserverLoss,
-    /// Checkpoints that this process made; which of them survives is told by the log.
+    /// Checkpoints made by this process. The log decides which of them survives a crash.
     pub made: BTreeMap<GroupId, (LogIndex, Term, Bytes)>,
-    /// How often the host lost its power.
+    /// Number of host reboots.
     pub boots: u64,
-    /// What logs held that are gone on purpose: term by index, and everything before the first index was compacted.
+    /// Term by index of logs that were deliberately destroyed. Everything before the first index was compacted.
     pub former: BTreeMap<GroupId, BTreeMap<u64, u64>>,
-    /// Replicas whose place another one takes: what lies of them on the disk until that one is promoted (M1).
+    /// Data of replaced replicas, kept on disk until the replacement is promoted (M1).
     pub kept: BTreeMap<GroupId, Kept>,
-    /// How often the disk was replaced by an empty one.
+    /// Number of times that the disk was replaced by an empty one.
     pub wipes: u64,
-    /// Exit by B3 leaves the log suspect (B2).
+    /// The log is suspect (B2), for example after a flush error (B3).
     pub suspect: bool,
-    /// The last process ended while a write was half done.
+    /// The last process exited during a partial write.
     pub torn: bool,
-    /// Reading back found the log damaged (B6): the next start takes it for suspect.
+    /// A scrub found the WAL corrupt (B6), so the next start treats it as suspect.
     pub log_damaged: bool,
-    /// The newest directory that it was shown (M5).
+    /// Its cached copy of the directory (M5).
     pub directory: Bytes,
-    /// The host is lost for good.
+    /// The host is permanently lost.
     pub gone: bool,
-    /// What may be put back.
+    /// The disk snapshot that the host can be rolled back to.
     pub photo: Option<Photo>,
 }
 
 impl<P: Policy> DataNode<P> {
-    /// A host with an empty disk.
+    /// Creates a host with an empty disk.
     #[must_use]
     pub fn new(id: NodeId, clock: HostClock) -> Self {
         Self {
@@ -174,20 +174,20 @@ impl<P: Policy> DataNode<P> {
         }
     }
 
-    /// Copies the disk as it is.
+    /// Takes a snapshot of the disk.
     pub fn photograph(&mut self) {
         let logs = self.disk.groups().map(|(group, log)| (*group, log.clone())).collect();
         let (segments, directory) = (self.segments.clone(), self.directory.clone());
         self.photo = Some(Photo { incarnation: self.incarnation, logs, segments, directory });
     }
 
-    /// The process runs, and it or one before it was photographed.
+    /// Returns true if the process is running and a disk snapshot exists.
     #[must_use]
     pub fn is_photographed(&self) -> bool {
         self.process.is_some() && self.photo.is_some()
     }
 
-    /// The host is as it was photographed, on another boot.
+    /// Rolls the host back to its disk snapshot, with a new boot ID.
     pub fn put_back(&mut self) {
         let Some(photo) = self.photo.take() else { return };
         let groups: Vec<GroupId> = self.disk.groups().map(|(group, _)| *group).collect();
@@ -274,13 +274,13 @@ impl<P: Policy> DataNode<P> {
         core.open(assignment, restored, image, clock, out);
     }
 
-    /// Each empty disk has an identity of its own.
+    /// Returns the disk ID, which changes with every wipe.
     #[must_use]
     pub fn disk_id(&self) -> DiskId {
         DiskId(u128::from(self.id.0) + 1_000 + 1_000_000 * u128::from(self.wipes))
     }
 
-    /// Another replica takes the place of this one, whose data stay.
+    /// Moves a replica's data aside, because another replica replaces it on this node.
     pub fn keep(&mut self, group: GroupId, replica: ReplicaId) {
         let (log, segments) = (self.disk.group(group).cloned(), self.segments.get(&group).cloned());
         self.lose(group);
@@ -289,8 +289,8 @@ impl<P: Policy> DataNode<P> {
         }
     }
 
-    /// The directory has no more use for a replica's data. If it is the hosted one, which was to take another one's place, that
-    /// one's are what the next start finds.
+    /// Deletes a retired replica's data. If it is the hosted replica and was replacing another, the next start finds
+    /// the replaced replica's data again.
     pub fn retire(&mut self, group: GroupId, replica: ReplicaId, hosted: bool) {
         if hosted {
             self.lose(group);
@@ -304,7 +304,7 @@ impl<P: Policy> DataNode<P> {
         }
     }
 
-    /// The log of a group is gone from here on; what was acknowledged by it was acknowledged rightly.
+    /// Destroys a group's data. Earlier acknowledgements based on it remain valid.
     pub fn lose(&mut self, group: GroupId) {
         self.remember(group);
         self.made.remove(&group);
@@ -313,7 +313,7 @@ impl<P: Policy> DataNode<P> {
         self.keys.remove(&group);
     }
 
-    /// What its log of a group holds was flushed, whatever becomes of it.
+    /// Notes which entries of a group were flushed, for the majority checker, before they are destroyed.
     pub fn remember(&mut self, group: GroupId) {
         if let Some(log) = self.disk.group(group) {
             let held = log.entries.values().map(|entry| (entry.index, entry.term)).collect();
@@ -321,7 +321,7 @@ impl<P: Policy> DataNode<P> {
         }
     }
 
-    /// A log that is gone held this entry.
+    /// Returns true if a destroyed log contained this entry.
     #[must_use]
     pub fn held(&self, group: GroupId, index: u64, term: u64) -> bool {
         self.former.get(&group).is_some_and(|held| match held.get(&index) {
@@ -330,14 +330,14 @@ impl<P: Policy> DataNode<P> {
         })
     }
 
-    /// The newest checkpoint of a group in the storage: the log need not name it yet.
+    /// Returns the group's newest checkpoint in storage, which the log may not reference yet.
     #[must_use]
     pub fn checkpoint(&self, group: GroupId) -> Option<(LogIndex, Term, Bytes)> {
         let durable = self.disk.group(group).and_then(|log| log.pairs.get(CHECKPOINT)).map(decode_checkpoint);
         durable.into_iter().chain(self.made.get(&group).cloned()).max_by_key(|(index, ..)| *index)
     }
 
-    /// As it registers.
+    /// Returns its registration message.
     #[must_use]
     pub fn hello(&self) -> Hello {
         Hello {
@@ -360,14 +360,14 @@ impl<P: Policy> DataNode<P> {
         }
     }
 
-    /// From here on it does not run, unless it stood still before.
+    /// Notes the time at which it stops running, unless it is already paused or down.
     pub fn stands_still(&mut self, now: Instant) {
         if self.awake(now) {
             self.still_since = now;
         }
     }
 
-    /// How long it has stood still, or was gone.
+    /// Returns how long it has been paused or down.
     #[must_use]
     pub fn still_for(&self, now: Instant) -> Duration {
         if self.awake(now) {
@@ -377,7 +377,7 @@ impl<P: Policy> DataNode<P> {
         }
     }
 
-    /// True if the process runs and is not stopped.
+    /// Returns true if the process is running and not paused.
     #[must_use]
     pub fn awake(&self, now: Instant) -> bool {
         self.process.is_some() && self.paused_until.is_none_or(|until| until <= now)

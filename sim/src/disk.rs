@@ -1,5 +1,7 @@
-//! The disk under a simulated process: its write-ahead log with group commit. Only what was flushed survives a crash
-//! for sure. Of the flush in flight a prefix survives, write by write (one write batch has one checksum): a torn tail.
+//! A simulated disk with a write-ahead log and group commit.
+//!
+//! Only flushed data is certain to survive a crash. Of the flush in progress, a prefix of whole write batches survives,
+//! because each batch has its own checksum. This models a torn tail.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,29 +14,29 @@ use raft::eraftpb::{Entry, HardState};
 
 use crate::flaw::Flaw;
 
-/// A job that waits for the next flush.
+/// A job for the next flush.
 #[derive(Clone, Debug)]
 pub enum Job {
     /// Write and acknowledge.
     Write(PersistWrite),
-    /// Acknowledge only.
+    /// Only acknowledge.
     Token(u64),
-    /// Flush something small.
+    /// Flush a small probe write.
     Canary,
 }
 
-/// What one flush completed.
+/// A job completed by a flush.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Done {
-    /// This write.
+    /// A write.
     Persisted(GroupId, PersistId),
-    /// This token.
+    /// A token.
     Token(u64),
     /// The canary.
     Canary,
 }
 
-/// What is free on it: above all marks, between them, or below the hard one (B5).
+/// Free disk space, in bytes (B5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Free(u64);
 
@@ -46,14 +48,14 @@ impl Default for Free {
 
 impl Free {
     const MIB: u64 = 1 << 20;
-    /// Room for everything.
+    /// Above both limits.
     pub const PLENTY: Self = Self(100 * 1_024 * Self::MIB);
-    /// Below the soft mark.
+    /// Below the soft limit.
     pub const SCARCE: Self = Self(1_536 * Self::MIB);
-    /// Below the hard mark; what the protocol itself needs still fits.
+    /// Below the hard limit, but enough for the protocol's own writes.
     pub const FULL: Self = Self(512 * Self::MIB);
 
-    /// As a shell measures it. The simulated disk has no ballast to give up.
+    /// Returns the measurement that a shell would report. The simulated disk has no ballast to release.
     #[must_use]
     pub fn measured(self) -> Vec<space::Free> {
         vec![space::Free { bytes: self.0, inodes: None, ballast: space::Marks::default().ballast_bytes }]
@@ -69,7 +71,7 @@ pub struct GroupLog {
     pub hard_state: Option<HardState>,
     /// Key–value pairs.
     pub pairs: BTreeMap<&'static str, Bytes>,
-    /// An entry whose bytes changed on the disk.
+    /// A corrupt entry, if any.
     pub flaw: Option<Flaw>,
 }
 
@@ -95,13 +97,13 @@ impl GroupLog {
         self.flaw = self.flaw.filter(|flaw| self.entries.contains_key(&flaw.at.0));
     }
 
-    /// As a process finds it at its start; `None` if the group was never written whole.
+    /// Returns the state that a start recovers; `None` if the group was never completely written.
     pub fn restored(&self) -> Option<Result<Restored, replica::Quarantine>> {
         let meta = self.pairs.get(replica::META_KEY)?;
         Some(replica::restored(meta, self.hard_state.clone(), self.entries.values().cloned().collect()))
     }
 
-    /// Entries `from..to`, as many as fit, at least one; `None` if they are gone, or damaged.
+    /// Returns entries `from..to`, up to `max_bytes` but at least one. `None` if they are compacted or corrupt.
     #[must_use]
     pub fn fetch(&self, from: LogIndex, to: LogIndex, max_bytes: u64) -> Option<Vec<Entry>> {
         if self.flaw.is_some_and(|flaw| (from..to).contains(&flaw.at)) {
@@ -129,22 +131,22 @@ pub struct Disk {
     in_flight: Vec<Job>,
     /// The next flush fails (B3).
     pub fail_next: bool,
-    /// Flushes take this much longer, for a while.
+    /// Extra latency of every flush.
     pub slow: Duration,
-    /// The next flush hangs for so long (B4).
+    /// The next flush hangs for this long (B4).
     pub hang: Duration,
-    /// What is free.
+    /// Free space.
     pub free: Free,
 }
 
 impl Disk {
-    /// Queues a job. True if a flush is to be started.
+    /// Queues a job. Returns true if a flush should be started.
     pub fn submit(&mut self, job: Job) -> bool {
         self.waiting.push_back(job);
         self.in_flight.is_empty()
     }
 
-    /// Starts a flush with all that waits. False if nothing waits or one is in flight.
+    /// Starts a flush of all queued jobs. Returns false if none is queued or a flush is in progress.
     pub fn start(&mut self) -> bool {
         if self.in_flight.is_empty() {
             self.in_flight.extend(self.waiting.drain(..));
@@ -153,7 +155,7 @@ impl Disk {
         false
     }
 
-    /// The flush in flight ended well.
+    /// Completes the flush in progress.
     pub fn complete(&mut self) -> Vec<Done> {
         let jobs = std::mem::take(&mut self.in_flight);
         jobs.into_iter().map(|job| self.finish(job)).collect()
@@ -171,13 +173,13 @@ impl Disk {
         }
     }
 
-    /// Jobs of the flush in flight.
+    /// Returns the number of jobs in the flush in progress.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
 
-    /// The process is gone. `keep`: so many jobs of the flush in flight reached the disk all the same.
+    /// Simulates a process crash. The first `keep` jobs of the flush in progress still reach the disk.
     pub fn crash(&mut self, keep: usize) {
         for job in std::mem::take(&mut self.in_flight).into_iter().take(keep) {
             self.finish(job);
@@ -187,7 +189,8 @@ impl Disk {
         self.hang = Duration::ZERO;
     }
 
-    /// The newest `entries` of each group's log are lost, flushed or not, down to its checkpoint. How many were lost.
+    /// Drops the newest `entries` of each group's log, flushed or not, but not below its checkpoint. Returns the number
+    /// of entries lost.
     pub fn lose_tail(&mut self, entries: u64, checkpoint: impl Fn(&GroupLog) -> u64) -> u64 {
         let mut lost = 0;
         for log in self.groups.values_mut() {
@@ -201,7 +204,7 @@ impl Disk {
         lost
     }
 
-    /// Votes are gone, and the terms in which nothing was written.
+    /// Drops the group's vote, and any term after that of its last entry.
     pub fn forget_votes(&mut self, group: GroupId) {
         let Some(log) = self.groups.get_mut(&group) else { return };
         let term = log.entries.last_key_value().map(|(_, entry)| entry.term);
@@ -211,7 +214,7 @@ impl Disk {
         }
     }
 
-    /// Everything of a group is gone, also what is still to be written.
+    /// Deletes all data of a group, including queued writes.
     pub fn forget(&mut self, group: GroupId) {
         let others = |job: &Job| !matches!(job, Job::Write(write) if write.group == group);
         self.groups.remove(&group);
@@ -219,24 +222,24 @@ impl Disk {
         self.in_flight.retain(others);
     }
 
-    /// What was set aside of a group is its log again.
+    /// Replaces a group's log with a saved one.
     pub fn put_back(&mut self, group: GroupId, log: GroupLog) {
         self.forget(group);
         self.groups.insert(group, log);
     }
 
-    /// Flushed state of a group.
+    /// Returns the flushed state of a group.
     #[must_use]
     pub fn group(&self, group: GroupId) -> Option<&GroupLog> {
         self.groups.get(&group)
     }
 
-    /// The same, to be changed behind the back of whoever wrote it.
+    /// Returns the flushed state of a group, for fault injection.
     pub fn group_mut(&mut self, group: GroupId) -> Option<&mut GroupLog> {
         self.groups.get_mut(&group)
     }
 
-    /// All groups.
+    /// Returns all groups.
     pub fn groups(&self) -> impl Iterator<Item = (&GroupId, &GroupLog)> {
         self.groups.iter()
     }

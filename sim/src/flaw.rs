@@ -1,15 +1,15 @@
-//! What stands for a checksum that does not fit, beside bytes that were damaged at rest (B6).
+//! A marker that stands in for the checksum mismatch of corrupt stored data (protocol B6).
 
 use quorate_proto::ids::LogIndex;
 
-/// Where bytes changed, and who knows.
+/// The location of a corruption, and whether it was detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flaw {
-    /// The entry that is hit.
+    /// The corrupt entry.
     pub at: LogIndex,
-    /// A start sees it by itself.
+    /// The startup checks detect it.
     plain: bool,
-    /// It was found, and word was left for every later start.
+    /// It was detected and recorded for all later starts.
     known: bool,
 }
 
@@ -18,7 +18,7 @@ impl Flaw {
         Self { at, plain, known: false }
     }
 
-    /// Somebody reads everything, or (a start) only what is plain. True if that is news.
+    /// Runs a full scrub, or only the startup checks. Returns true if that detects the corruption for the first time.
     pub(crate) fn find(flaw: &mut Option<Self>, everything: bool) -> bool {
         let Some(flaw) = flaw.as_mut().filter(|flaw| !flaw.known && (everything || flaw.plain)) else { return false };
         flaw.known = true;

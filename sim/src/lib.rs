@@ -1,11 +1,15 @@
-//! Deterministic simulation of Quorate: the production cores of data nodes, observers and client in virtual time, on
-//! one thread, from one seed.
+//! Deterministic simulation of Quorate. It runs the production cores of the data nodes, observers and client in virtual
+//! time, on one thread, from one seed.
 //!
-//! - [`world`]: the run; [`plan`]: what goes wrong in it; [`checker`]: what must hold all the same.
-//! - [`net`], [`stream`], [`disk`], [`storage`], [`time`]: the surroundings that the shells have in production.
-//! - [`mutant`]: production with one rule left out; each must be caught.
+//! - [`world`]: one run, with its event loop, workloads and fault injection.
+//! - [`plan`]: the faults of a run, by mode.
+//! - [`checker`]: the invariants that must hold despite the faults.
+//! - [`model`]: simulated hosts, disks and network.
+//! - [`mutant`]: the production code with one protocol rule disabled. A checker must catch each mutant.
+//! - [`runner`], [`regressions`]: batches of runs, and seeds that found bugs.
+//! - [`time`], [`rng`], [`trace`], [`coverage`]: virtual time, randomness and a run's output.
 //!
-//! What it does not cover is written down in `docs/internals/testing.md`.
+//! `docs/internals/testing.md` describes what the simulator does not cover.
 
 pub mod checker;
 pub mod client;

@@ -1,4 +1,4 @@
-//! `quorate-sim`: plays seeds, one seed with its trace, or the mutants.
+//! `quorate-sim`: runs a batch of seeds, one seed with its trace, or the mutation tests.
 
 use std::ops::Range;
 use std::process::ExitCode;
@@ -10,7 +10,7 @@ use quorate_sim::plan::Mode;
 use quorate_sim::runner::{mode_of, play, play_all, play_failovers, play_quiet, Rules};
 use quorate_sim::trace::Lines;
 
-/// A run allocates all the time, on one thread.
+/// Runs allocate heavily, so use a fast allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -18,35 +18,34 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser)]
 #[command(name = "quorate-sim")]
 struct Arguments {
-    /// Play this seed alone and print its trace.
+    /// Run only this seed and print its trace.
     #[arg(long)]
     seed: Option<u64>,
-    /// Mode: generic, amnesia, blackout, deaf, pause, observers, winner, tail, put-back, copied, handoff, repair, joint, forget, full,
-    /// read-index, drift, damage, move, rebuild, operator, survivor, resume, failovers, namesake, leap, sleep. All in turn if left out.
+    /// Fault mode, such as generic, power-loss or handoff. An unknown name lists all modes. Default: all in rotation.
     #[arg(long)]
     mode: Option<Mode>,
-    /// How many seeds.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 10_000)]
     seeds: u64,
-    /// First seed; with --hours a fresh one.
+    /// First seed. Default: 0, or derived from the current time with --hours.
     #[arg(long)]
     from: Option<u64>,
-    /// Play for so long instead.
+    /// Run for this many hours instead of a fixed number of seeds.
     #[arg(long)]
     hours: Option<f64>,
-    /// Play so many quiet hours instead: nothing is wrong, and nobody may be suspected.
+    /// Simulate this many hours without faults, and check that no failover happens.
     #[arg(long)]
     quiet: Option<f64>,
-    /// Let one client object live through so many failovers in a row instead.
+    /// Run one producer through this many consecutive failovers.
     #[arg(long)]
     failovers: Option<u64>,
-    /// With a deadline that many of them outlast: records are given up, and each is decided.
+    /// Use a delivery timeout shorter than many failovers, and resolve every abandoned record.
     #[arg(long, requires = "failovers")]
     impatient: bool,
-    /// Hunt the mutants instead.
+    /// Run the mutation tests.
     #[arg(long)]
     mutants: bool,
-    /// Only this mutant, by a part of its name; with --seed its trace.
+    /// Run only the mutant whose name contains this text. With --seed, print its trace.
     #[arg(long)]
     mutant: Option<String>,
 }
@@ -77,7 +76,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// A mutant that lives longer is not caught.
+/// A mutant survives if no checker catches it within this many seeds.
 const MUTANT_SEEDS: u64 = 2_000;
 
 fn batch(arguments: &Arguments) -> (Range<u64>, Option<Duration>) {
@@ -100,7 +99,7 @@ fn trace(seed: u64, mode: Mode) -> bool {
     println!("exercised: {}", outcome.coverage);
     match &outcome.violation {
         Some(violation) => println!("seed {seed} {mode}: {violation}"),
-        None => println!("seed {seed} {mode}: nothing violated, trace {}", outcome.digest),
+        None => println!("seed {seed} {mode}: no violation, trace {}", outcome.digest),
     }
     outcome.violation.is_none()
 }
@@ -111,7 +110,7 @@ fn quiet(seed: u64, hours: f64) -> bool {
         println!("{hours} hours, {burden}: {}", outcome.coverage);
         match &outcome.violation {
             Some(violation) => println!("  {violation}"),
-            None => println!("  no false failover, nothing violated"),
+            None => println!("  no false failover, no violation"),
         }
         clean &= outcome.violation.is_none();
     }
@@ -120,12 +119,12 @@ fn quiet(seed: u64, hours: f64) -> bool {
 
 fn failovers(seed: u64, count: u64, impatient: bool) -> bool {
     let outcome = play_failovers(seed, count, impatient);
-    println!("seed {seed}: {count} leaders die, one after the other: {}", outcome.coverage);
+    println!("seed {seed}: {count} consecutive failovers: {}", outcome.coverage);
     let given_up = outcome.coverage.get("unresolved");
-    let [committed, void] = ["given up and committed", "given up and void"].map(|fate| outcome.coverage.get(fate));
+    let [committed, void] = ["abandoned and committed", "abandoned and voided"].map(|fate| outcome.coverage.get(fate));
     match &outcome.violation {
         Some(violation) => println!("  {violation}"),
-        None => println!("  nothing violated, {given_up} records given up: {committed} committed, {void} void"),
+        None => println!("  no violation, {given_up} records abandoned: {committed} committed, {void} voided"),
     }
     outcome.violation.is_none() && (given_up > 0) == impatient
 }
@@ -137,7 +136,7 @@ fn mutants(seeds: &Range<u64>) -> bool {
 
 fn one_mutant(name: &str, arguments: &Arguments) -> bool {
     let Some(mutant) = MUTANTS.iter().find(|mutant| mutant.name.contains(name)) else {
-        eprintln!("no mutant is called `{name}`");
+        eprintln!("no mutant matches `{name}`");
         return false;
     };
     if let Some(seed) = arguments.seed {
@@ -152,11 +151,12 @@ fn one_mutant(name: &str, arguments: &Arguments) -> bool {
 
 fn line(hunt: &Hunt) -> String {
     let (name, mode) = (hunt.mutant.name, hunt.mutant.mode);
-    let others = if hunt.others > 0 { format!(", {} runs ended by others before", hunt.others) } else { String::new() };
+    let others =
+        if hunt.others > 0 { format!(", {} earlier runs failed other checkers", hunt.others) } else { String::new() };
     match hunt.caught.as_ref().and_then(|outcome| Some((outcome, outcome.violation.as_ref()?))) {
         Some((outcome, violation)) => {
             format!("{name}: caught by `{}`, mode {mode}, seed {}{others}", violation.checker, outcome.seed)
         }
-        None => format!("{name}: ALIVE after {} seeds of mode {mode}{others}", hunt.runs),
+        None => format!("{name}: SURVIVED {} seeds of mode {mode}{others}", hunt.runs),
     }
 }

@@ -1,7 +1,7 @@
-//! The mutants: production with one rule left out. Each must be caught by the checker that ought to.
+//! Mutation testing: the production code with one protocol rule disabled. The expected checker must catch each mutant.
 //!
-//! One type stands for all of them, so that the cores are compiled twice and not twenty times: [`Mutated`] leaves out the
-//! rule that was selected for the run that its thread plays.
+//! All mutants share one policy type, so that the cores are compiled twice instead of once per mutant. [`Mutated`]
+//! disables the rule that is selected for the current thread's run.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -22,7 +22,7 @@ thread_local! {
     static LEFT_OUT: Cell<Option<Rule>> = const { Cell::new(None) };
 }
 
-/// Production without the rule that [`play`] selected.
+/// The production policy without the rule that [`simulate`] selected.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Mutated;
 
@@ -32,20 +32,20 @@ impl Policy for Mutated {
     }
 }
 
-/// A mutant: what it leaves out, the mode that is aimed at it, and the checkers that ought to catch it.
+/// A disabled rule, the mode that targets it, and the checkers that should catch it.
 #[derive(Clone, Copy, Debug)]
 pub struct Mutant {
-    /// Name.
+    /// Name in reports and for `--mutant`.
     pub name: &'static str,
-    /// The rule.
+    /// The disabled rule.
     pub rule: Rule,
-    /// Mode.
+    /// The mode that targets it.
     pub mode: Mode,
     /// Checkers that count as catching it.
     pub caught_by: &'static [&'static str],
 }
 
-/// Two leaders at once, in whichever way it shows first.
+/// The checkers that detect two concurrent leaders.
 const TWO: &[&str] = &[serving::NAME, fenced::NAME];
 
 const fn mutant(name: &'static str, rule: Rule, mode: Mode, caught_by: &'static [&'static str]) -> Mutant {
@@ -55,43 +55,43 @@ const fn mutant(name: &'static str, rule: Rule, mode: Mode, caught_by: &'static 
 /// All mutants.
 pub const MUTANTS: &[Mutant] = &[
     mutant("no silence rule in the vote gate (V1b)", Rule::Silence, Mode::Amnesia, TWO),
-    mutant("boot wait left out (V1c)", Rule::BootWait, Mode::Amnesia, TWO),
-    mutant("boot wait as all() over empty memory (V1c)", Rule::EmptyMemory, Mode::Amnesia, TWO),
+    mutant("no boot wait (V1c)", Rule::BootWait, Mode::Amnesia, TWO),
+    mutant("boot wait skipped when no leader is remembered (V1c)", Rule::EmptyMemory, Mode::Amnesia, TWO),
     mutant(
-        "suspect tail votes (V1d, B2)",
+        "replica with a suspect log votes (V1d, B2)",
         Rule::SuspectVeto,
         Mode::Tail,
         &[completeness::NAME, durable::NAME, offsets::NAME],
     ),
     mutant(
-        "a log put back from an old copy votes (B2)",
+        "replica rolled back to a disk snapshot votes (B2)",
         Rule::PutBack,
         Mode::PutBack,
         &[completeness::NAME, durable::NAME, offsets::NAME],
     ),
     mutant(
-        "wiped replica under its old id (M1)",
+        "wiped replica keeps its ID (M1)",
         Rule::NewIdAfterLoss,
         Mode::Repair,
         &[completeness::NAME, durable::NAME, offsets::NAME],
     ),
     mutant(
-        "observer without memory votes (B2)",
+        "observer that lost data votes (B2)",
         Rule::Forgetful,
         Mode::Forget,
         &[directory::NAME, permits::NAME, leases::NAME],
     ),
-    mutant("contact at receipt (C1)", Rule::ContactStamp, Mode::Amnesia, TWO),
-    mutant("first contact at election (C2)", Rule::FirstContact, Mode::Winner, &[fenced::NAME]),
-    mutant("vote acknowledges nobody (V2)", Rule::VoteAcknowledges, Mode::Winner, &[fenced::NAME]),
-    mutant("clock cached per turn (V2)", Rule::FreshClock, Mode::Pause, TWO),
-    mutant("loose death: newer incarnation alone (S2)", Rule::DeathProof, Mode::Copied, TWO),
-    mutant("the end of a copy is the end of the original (S2)", Rule::DeathOfOne, Mode::Copied, TWO),
+    mutant("contact counted from the time of receipt (C1)", Rule::ContactStamp, Mode::Amnesia, TWO),
+    mutant("first contact counted from the election (C2)", Rule::FirstContact, Mode::Winner, &[fenced::NAME]),
+    mutant("a vote does not count as contact (V2)", Rule::VoteAcknowledges, Mode::Winner, &[fenced::NAME]),
+    mutant("clock read once per iteration (V2)", Rule::FreshClock, Mode::Pause, TWO),
+    mutant("a newer incarnation is taken as proof of death (S2)", Rule::DeathProof, Mode::Copied, TWO),
+    mutant("a clone's exit is taken as the original's (S2)", Rule::DeathOfOne, Mode::Copied, TWO),
     mutant("release not final (H1)", Rule::ReleaseFinal, Mode::Generic, TWO),
-    mutant("contact of one half of a joint membership is enough (C2)", Rule::BothHalves, Mode::Joint, TWO),
+    mutant("contact with one half of a joint configuration is enough (C2)", Rule::BothHalves, Mode::Joint, TWO),
     mutant("acknowledge before flush (W1)", Rule::FlushBeforeAck, Mode::Generic, &[majority::NAME, durable::NAME]),
     mutant(
-        "key remembered before commit (W3)",
+        "key recorded before commit (W3)",
         Rule::KeysAtApply,
         Mode::Generic,
         &[copies::NAME, durable::NAME, fates::NAME],
@@ -102,36 +102,51 @@ pub const MUTANTS: &[Mutant] = &[
         Mode::Generic,
         &[fates::NAME, offsets::NAME, copies::NAME],
     ),
-    mutant("void not remembered (I8)", Rule::VoidsRemembered, Mode::Generic, &[fates::NAME]),
-    mutant("an older run is not fenced (I4)", Rule::LaterRunFences, Mode::Resume, &[copies::NAME, order::NAME]),
+    mutant("voided key not recorded (I8)", Rule::VoidsRemembered, Mode::Generic, &[fates::NAME]),
+    mutant(
+        "an earlier producer session is not fenced (I4)",
+        Rule::LaterRunFences,
+        Mode::Resume,
+        &[copies::NAME, order::NAME],
+    ),
     mutant("sequence gap accepted (I3)", Rule::NoSequenceGap, Mode::Generic, &[order::NAME, durable::NAME]),
-    mutant("log time follows clocks that are set (W5)", Rule::OldTimeGoesOn, Mode::Leap, &[ageing::NAME]),
-    mutant("what is there is too old at once (W5)", Rule::AgesAnew, Mode::Leap, &[ageing::NAME]),
-    mutant("a log that missed a leap ages by it (W5)", Rule::MissedLeap, Mode::Leap, &[ageing::NAME]),
+    mutant("log time follows a clock jump (W5)", Rule::OldTimeGoesOn, Mode::Leap, &[ageing::NAME]),
+    mutant("existing data expires right after a clock jump (W5)", Rule::AgesAnew, Mode::Leap, &[ageing::NAME]),
+    mutant(
+        "a partition that missed a clock jump expires data by it (W5)",
+        Rule::MissedLeap,
+        Mode::Leap,
+        &[ageing::NAME],
+    ),
     mutant("lease renewed from memory (L3)", Rule::RenewalConfirmed, Mode::Observers, &[renewals::NAME]),
-    mutant("leader handed to a node that stands still (H1)", Rule::FitTarget, Mode::Handoff, &[fit::NAME]),
-    mutant("a handoff without deadline (H2, case 28)", Rule::HandoffDeadline, Mode::Handoff, &[held::NAME]),
-    mutant("a copy of an executed call is executed (case 10)", Rule::CallsOnce, Mode::Handoff, &[once::NAME]),
+    mutant("handoff to a paused node (H1)", Rule::FitTarget, Mode::Handoff, &[fit::NAME]),
+    mutant("handoff without a timeout (H2)", Rule::HandoffDeadline, Mode::Handoff, &[held::NAME]),
+    mutant("a duplicate admin call is executed", Rule::CallsOnce, Mode::Handoff, &[once::NAME]),
     mutant("basis from an uncommitted permit (P1)", Rule::CommittedPermit, Mode::Observers, &[permits::NAME]),
     mutant("read from applied state (R1, F1)", Rule::ReadsWait, Mode::Generic, &[linear::NAME]),
-    mutant("no resign (F3)", Rule::Resign, Mode::Deaf, &[liveness::NAME]),
-    mutant("leader without lease keeps leading (F3)", Rule::LeaseResign, Mode::Deaf, &[liveness::NAME]),
-    mutant("same candidate for ever (P2)", Rule::FailedLast, Mode::Deaf, &[liveness::NAME]),
+    mutant("leader without quorum contact does not step down (F3)", Rule::Resign, Mode::Deaf, &[liveness::NAME]),
+    mutant("leader without a lease does not step down (F3)", Rule::LeaseResign, Mode::Deaf, &[liveness::NAME]),
+    mutant("a failed candidate is permitted forever (P2)", Rule::FailedLast, Mode::Deaf, &[liveness::NAME]),
     mutant("a leader behind slow links stays (S4)", Rule::SlowLeaderMoves, Mode::SlowLinks, &[slow_links::MOVES]),
     mutant("a shared fault moves the leader (S4)", Rule::SlowLinkWitness, Mode::SlowLinks, &[slow_links::STAYS]),
     mutant("reusable permit (P1)", Rule::PermitOnce, Mode::Observers, &[permits::NAME]),
-    mutant("joint membership left only by who entered it (M1)", Rule::LeaveJoint, Mode::Joint, &[whole::NAME]),
     mutant(
-        "rebuilt directory goes on where a node's copy ends (M5)",
+        "only the leader that entered joint consensus leaves it (M1)",
+        Rule::LeaveJoint,
+        Mode::Joint,
+        &[whole::NAME],
+    ),
+    mutant(
+        "rebuilt directory reuses the epochs after a node's cached copy (M5)",
         Rule::RaisedBeyond,
         Mode::Rebuild,
         &[permits::NAME],
     ),
-    mutant("damaged replica goes on (B6)", Rule::DamagedAside, Mode::Damage, &[sound::NAME]),
-    mutant("damage is passed on (B6)", Rule::Checksums, Mode::Damage, &[offsets::NAME]),
+    mutant("corrupt replica keeps serving (B6)", Rule::DamagedAside, Mode::Damage, &[sound::NAME]),
+    mutant("corrupt data is replicated (B6)", Rule::Checksums, Mode::Damage, &[offsets::NAME]),
 ];
 
-/// Seeds that catch those mutants which outlive many. A hunt begins there; after a change to the simulator it merely takes longer.
+/// Known seeds for the mutants that survive many runs. The search starts there. A stale seed only makes it slower.
 const CAUGHT_BY: &[(Rule, u64)] = &[
     (Rule::ContactStamp, 85),
     (Rule::FreshClock, 133),
@@ -141,7 +156,7 @@ const CAUGHT_BY: &[(Rule, u64)] = &[
     (Rule::RenewalConfirmed, 698),
 ];
 
-/// Plays one run without `rule`.
+/// Simulates one run with `rule` disabled.
 #[must_use]
 pub fn play(rule: Rule, seed: u64, mode: Mode, lines: Lines) -> Outcome {
     LEFT_OUT.set(Some(rule));
@@ -150,20 +165,20 @@ pub fn play(rule: Rule, seed: u64, mode: Mode, lines: Lines) -> Outcome {
     outcome
 }
 
-/// How the hunt for one mutant went.
+/// The result of testing one mutant.
 #[derive(Clone, Debug)]
 pub struct Hunt {
-    /// Which.
+    /// The mutant.
     pub mutant: Mutant,
-    /// The first run that the right checker ended.
+    /// The first run that an expected checker failed.
     pub caught: Option<Outcome>,
-    /// Runs that another checker ended before.
+    /// Number of earlier runs that other checkers failed.
     pub others: u64,
-    /// Runs played.
+    /// Number of runs.
     pub runs: u64,
 }
 
-/// Plays a mutant seed by seed until it is caught by the right checker.
+/// Runs a mutant seed by seed until an expected checker catches it.
 #[must_use]
 pub fn hunt(mutant: &Mutant, seeds: Range<u64>) -> Hunt {
     let (mut others, mut runs) = (0, 0);
@@ -183,7 +198,7 @@ pub fn hunt(mutant: &Mutant, seeds: Range<u64>) -> Hunt {
     Hunt { mutant: *mutant, caught: None, others, runs }
 }
 
-/// Hunts all of them on all cores, in the order of the table; `done` hears of each as it ends.
+/// Tests all mutants on all CPU cores and returns the results in table order. Calls `done` as each one finishes.
 pub fn hunt_all(seeds: &Range<u64>, done: impl Fn(&Hunt) + Sync) -> Vec<Hunt> {
     let next = AtomicU64::new(0);
     let hunts = Mutex::new(Vec::new());

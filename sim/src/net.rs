@@ -1,5 +1,5 @@
-//! The network between simulated processes: ordered connections with random delay, one-way cuts, loss and
-//! duplication of datagram-like Raft messages.
+//! The simulated network: ordered connections with random delay and one-way cuts. Raft messages are treated as
+//! datagrams and can also be lost, duplicated or reordered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::rng::Chance;
 use crate::time::Instant;
 
-/// A process as the network sees it.
+/// A network endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Host {
     /// A data node (its supervisor shares the host).
@@ -16,7 +16,7 @@ pub enum Host {
     Observer(u64),
     /// The application that publishes.
     Client,
-    /// An application that reads end offsets.
+    /// An application that reads end offsets and looks up keys.
     Reader,
 }
 
@@ -31,25 +31,25 @@ impl std::fmt::Display for Host {
     }
 }
 
-/// How the links behave.
+/// Delay and error rates of all links.
 #[derive(Clone, Copy, Debug)]
 pub struct Weather {
-    /// Fastest delivery.
+    /// Minimum delay.
     pub delay_min: Duration,
-    /// Slowest usual delivery.
+    /// Maximum normal delay.
     pub delay_max: Duration,
-    /// Lost, per mille.
+    /// Share of lost messages, per mille.
     pub loss: u64,
-    /// Delivered twice, per mille.
+    /// Share of duplicated messages, per mille.
     pub duplicate: u64,
-    /// Held for long, per mille …
+    /// Share of messages with a long delay, per mille.
     pub straggle: u64,
-    /// … up to this.
+    /// Maximum long delay.
     pub straggle_max: Duration,
 }
 
 impl Weather {
-    /// A quiet local network.
+    /// A healthy local network.
     pub const CALM: Self = Self {
         delay_min: Duration::from_micros(80),
         delay_max: Duration::from_micros(400),
@@ -58,19 +58,19 @@ impl Weather {
         straggle: 0,
         straggle_max: Duration::ZERO,
     };
-    /// Nothing is lost, but many answers come late or a second time: contact counted at receipt would lie (C1).
+    /// No loss, but many late or repeated messages. Counting contact from the time of receipt would be wrong here (C1).
     pub const STRAGGLING: Self = Self { straggle: 150, straggle_max: Duration::from_millis(3_000), ..Self::CALM };
-    /// Loss, duplicates and stragglers.
+    /// Loss, duplicates and long delays.
     pub const ROUGH: Self =
         Self { loss: 20, duplicate: 10, straggle: 10, straggle_max: Duration::from_millis(3_000), ..Self::CALM };
 }
 
-/// What is wrong with a link that still delivers everything in order, as TCP does.
+/// A degradation of a link that still delivers everything in order, as TCP does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Impairment {
-    /// This many packets per mille are lost, and are sent again after a timeout that doubles.
+    /// Packet loss, per mille. Lost packets are retransmitted with exponential backoff.
     Loss(u64),
-    /// Everything takes this much longer.
+    /// Extra delay for every message.
     Delay(Duration),
     /// The bulk connection carries this many bytes per second.
     Bandwidth(u64),
@@ -84,34 +84,35 @@ const LOSSES_MAX: u32 = 3;
 /// All links.
 #[derive(Debug)]
 pub struct Network {
-    /// How links behave now.
+    /// Current conditions of all links.
     pub weather: Weather,
     cut: BTreeSet<(Host, Host)>,
     impaired: BTreeMap<(Host, Host), Impairment>,
-    /// Last delivery per ordered connection: a later message never overtakes an earlier one of its lane.
+    /// Time of the last delivery per connection. A message never overtakes an earlier one of its traffic class.
     last: BTreeMap<(Host, Host, u8), Instant>,
-    /// Messages dropped or held up by a cut, for the vacuity floor.
+    /// Number of messages dropped or delayed by a cut, for the minimum-coverage checker.
     pub dropped_by_cut: u64,
 }
 
 impl Network {
-    /// Everything connected.
+    /// Creates a fully connected network.
     #[must_use]
     pub fn new(weather: Weather) -> Self {
         Self { weather, cut: BTreeSet::new(), impaired: BTreeMap::new(), last: BTreeMap::new(), dropped_by_cut: 0 }
     }
 
-    /// Loses everything from `from` to `to` until healed.
+    /// Drops all messages from `from` to `to` until the cut is healed.
     pub fn cut(&mut self, from: Host, to: Host) {
         self.cut.insert((from, to));
     }
 
-    /// Impairs one direction to the end of the run.
+    /// Impairs one direction for the rest of the run.
     pub fn impair(&mut self, from: Host, to: Host, impairment: Impairment) {
         self.impaired.insert((from, to), impairment);
     }
 
-    /// The next message on this lane has so many bytes. On a narrow link they delay it and all later ones.
+    /// Accounts for the size of the next message. On a bandwidth-limited link, it delays that message and all later
+    /// ones.
     pub fn occupy(&mut self, now: Instant, (from, to, lane): (Host, Host, u8), bytes: u64) {
         if let Some(Impairment::Bandwidth(rate)) = self.impaired.get(&(from, to)) {
             let last = self.last.entry((from, to, lane)).or_default();
@@ -129,13 +130,14 @@ impl Network {
         self.cut.clear();
     }
 
-    /// Is that direction cut?
+    /// Returns true if this direction is cut.
     #[must_use]
     pub fn is_cut(&self, from: Host, to: Host) -> bool {
         self.cut.contains(&(from, to))
     }
 
-    /// When a datagram-like message arrives: none (lost), one or two instants. `lane` keeps order unless it straggles.
+    /// Returns the arrival times of a datagram: none if it is lost, several if it is duplicated. Messages of one
+    /// traffic class stay in order, except for those with a long delay.
     pub fn datagram(&mut self, chance: &mut Chance, now: Instant, from: Host, to: Host, lane: u8) -> Vec<Instant> {
         if self.is_cut(from, to) {
             self.dropped_by_cut += 1;
@@ -150,7 +152,7 @@ impl Network {
             arrivals.push(first + chance.span(Duration::ZERO, Duration::from_millis(50)));
         }
         if chance.one_in(self.weather.straggle) {
-            // A copy that took another way: late, out of order.
+            // A late, out-of-order delivery.
             let late = chance.span(Duration::from_millis(10), self.weather.straggle_max);
             if chance.one_in(500) {
                 arrivals[0] = now + late;
@@ -161,7 +163,7 @@ impl Network {
         arrivals
     }
 
-    /// When a message on a reliable stream arrives; `None` if the stream is cut (it breaks).
+    /// Returns the arrival time of a message on a reliable stream; `None` if the link is cut.
     pub fn stream(&mut self, chance: &mut Chance, now: Instant, from: Host, to: Host, lane: u8) -> Option<Instant> {
         if self.is_cut(from, to) {
             self.dropped_by_cut += 1;

@@ -13,23 +13,23 @@ use quorate_proto::time::{BootTime, LogTime};
 use crate::disk::Disk;
 use crate::time::{HostClock, Instant};
 
-/// The process, while it runs.
+/// A running observer process.
 #[derive(Debug)]
 pub struct Process<P: Policy> {
     /// The production core.
     pub core: ObserverCore<P>,
-    /// Taken from sockets, not yet handled.
+    /// Events received but not yet handled.
     pub mailbox: VecDeque<ObserverEvent>,
-    /// A turn is scheduled.
+    /// An event-loop iteration is scheduled.
     pub turn_due: bool,
-    /// Earliest tick scheduled.
+    /// Time of the earliest scheduled tick.
     pub tick_due: Instant,
 }
 
 /// One observer's host.
 #[derive(Debug)]
 pub struct ObserverNode<P: Policy> {
-    /// Who.
+    /// Node ID.
     pub id: NodeId,
     /// Its clock.
     pub clock: HostClock,
@@ -37,28 +37,28 @@ pub struct ObserverNode<P: Policy> {
     pub disk: Disk,
     /// Snapshot files, flushed.
     pub snapshots: Vec<(LogIndex, Bytes)>,
-    /// How often it started.
+    /// Number of process starts.
     pub incarnation: Incarnation,
-    /// Running, unless crashed.
+    /// The process, unless it is down.
     pub process: Option<Process<P>>,
-    /// Stopped until then (SIGSTOP).
+    /// Paused (SIGSTOP) until this time.
     pub paused_until: Option<Instant>,
-    /// Its wall clock is off by so many microseconds.
+    /// Error of its wall clock, in microseconds.
     pub wall_error: i64,
-    /// What it keeps for its next start (W5).
+    /// The time reference that it persists for its next start (W5).
     pub steady_time: Option<(LogTime, BootTime)>,
-    /// What its marker says of its log (B2).
+    /// The state of its log according to the on-disk marker (B2).
     pub memory: Memory,
-    /// It was heard to be sound since it last forgot something.
+    /// It has rejoined as a voter since it last lost data.
     pub rejoined: bool,
-    /// How often its disk was replaced by an empty one.
+    /// Number of times that the disk was replaced by an empty one.
     pub wipes: u64,
-    /// Applied position that was looked at last.
+    /// The applied index that the checkers last inspected.
     pub looked_at: LogIndex,
 }
 
 impl<P: Policy> ObserverNode<P> {
-    /// A host with an empty disk.
+    /// Creates a host with an empty disk.
     #[must_use]
     pub fn new(id: NodeId, clock: HostClock) -> Self {
         Self {
@@ -93,7 +93,7 @@ impl<P: Policy> ObserverNode<P> {
         config.timing = timing.clone();
         config.snapshot_entries = 20;
         config.disk = DiskId(u128::from(self.id.0) + 1_000_000 * u128::from(self.wipes));
-        // As a start judges it: an empty disk may be a new one, or one that held a log. The marker stays until it is sound.
+        // As in a real start, an empty disk may be new or may have lost a log. The marker stays until it rejoins.
         if self.disk.group(GroupId::DIRECTORY).is_none() {
             self.memory = Memory::Empty;
         }
@@ -111,7 +111,7 @@ impl<P: Policy> ObserverNode<P> {
         self.process = Some(Process { core, mailbox: VecDeque::new(), turn_due: false, tick_due: Instant(u64::MAX) });
     }
 
-    /// The disk is replaced by an empty one, or the log loses its end, while the process is down.
+    /// Destroys data while the process is down: the last `entries` of the log, or the whole disk if `None`.
     pub fn forget(&mut self, entries: Option<u64>) {
         let Some(entries) = entries else {
             let free = self.disk.free;
@@ -132,13 +132,13 @@ impl<P: Policy> ObserverNode<P> {
         self.looked_at = LogIndex::ZERO;
     }
 
-    /// It remembers everything that it ever said.
+    /// Returns true if its log has everything that it ever acknowledged.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.memory == Memory::Sound && self.disk.group(GroupId::DIRECTORY).is_some()
     }
 
-    /// True if the process runs and is not stopped.
+    /// Returns true if the process is running and not paused.
     #[must_use]
     pub fn awake(&self, now: Instant) -> bool {
         self.process.is_some() && self.paused_until.is_none_or(|until| until <= now)

@@ -1,7 +1,7 @@
-//! Seeds that found something, with the day and what it was: `sim/regressions.txt`. Every test run plays them.
+//! Seeds that once found a bug, listed in `sim/regressions.txt`. The test suite runs all of them.
 //!
-//! A seed names a run only as long as plans are drawn as they were: where that changes, the scenario belongs into a mode,
-//! and the rule into a unit test of `consensus`.
+//! A seed reproduces a scenario only while plans are drawn the same way. If that changes, turn the scenario into a mode
+//! and test the rule in a unit test of `consensus`.
 
 use crate::plan::Mode;
 
@@ -10,18 +10,18 @@ const LIST: &str = include_str!("../regressions.txt");
 /// One line of the list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Regression {
-    /// Day, `YYYY-MM-DD`.
+    /// Date, as `YYYY-MM-DD`.
     pub day: String,
     /// Mode.
     pub mode: Mode,
     /// Seed.
     pub seed: u64,
-    /// What it found.
+    /// The bug that it found.
     pub found: String,
 }
 
 fn parse(line: &str) -> Result<Regression, String> {
-    let wrong = || format!("`{line}` is not `day mode seed what it found`");
+    let wrong = || format!("`{line}` is not of the form `date mode seed description`");
     let mut parts = line.splitn(4, char::is_whitespace);
     let mut part = || parts.next().filter(|part| !part.is_empty()).ok_or_else(wrong);
     let (day, mode, seed, found) = (part()?, part()?, part()?, part()?);
@@ -33,10 +33,10 @@ fn parse(line: &str) -> Result<Regression, String> {
     })
 }
 
-/// The whole list.
+/// Parses the whole list.
 ///
 /// # Errors
-/// A line that cannot be read.
+/// A line is malformed.
 pub fn all() -> Result<Vec<Regression>, String> {
     LIST.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).map(parse).collect()
 }
@@ -46,10 +46,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_can_be_read_and_a_bad_line_is_named() {
+    fn the_list_parses_and_malformed_lines_are_errors() {
         assert!(all().is_ok(), "{:?}", all());
-        assert_eq!(parse("2026-11-30 deaf 7 a leader went on").map(|r| (r.mode, r.seed)), Ok((Mode::Deaf, 7)));
-        assert!(parse("2026-11-30 deaf seven what").is_err());
-        assert!(parse("2026-11-30 deaf 7").is_err());
+        assert_eq!(
+            parse("2026-11-30 one-way-cut 7 a leader kept serving").map(|r| (r.mode, r.seed)),
+            Ok((Mode::Deaf, 7))
+        );
+        assert!(parse("2026-11-30 one-way-cut seven what").is_err());
+        assert!(parse("2026-11-30 one-way-cut 7").is_err());
     }
 }

@@ -1,16 +1,16 @@
-//! The only source of chance in a run: everything random follows from the seed.
+//! The only source of randomness in a run. Everything follows from the seed.
 
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-/// Deterministic generator of one run.
+/// The deterministic random number generator of one run.
 #[derive(Debug)]
 pub struct Chance(SmallRng);
 
 impl Chance {
-    /// From a seed; two runs of one seed draw the same numbers.
+    /// Creates a generator. The same seed gives the same numbers.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(SmallRng::seed_from_u64(seed))
@@ -27,26 +27,26 @@ impl Chance {
         Duration::from_nanos(self.between(nanos(low), nanos(high)))
     }
 
-    /// True `per_mille` times of a thousand.
+    /// Returns true with a probability of `per_mille` / 1000.
     pub fn one_in(&mut self, per_mille: u64) -> bool {
         self.between(0, 999) < per_mille
     }
 
-    /// One of the items.
+    /// Returns a random item.
     ///
     /// # Panics
-    /// If there is none.
+    /// If `items` is empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         let last = items.len().checked_sub(1).expect("something to pick from");
         &items[usize::try_from(self.between(0, last as u64)).expect("an index fits usize")]
     }
 
-    /// A fresh 64-bit number.
+    /// Returns 64 random bits.
     pub fn word(&mut self) -> u64 {
         self.0.random()
     }
 
-    /// 128 fresh bits.
+    /// Returns 128 random bits.
     pub fn id(&mut self) -> u128 {
         self.0.random()
     }

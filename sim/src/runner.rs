@@ -1,4 +1,4 @@
-//! Many runs: seeds over modes, in parallel, with progress and a summary of what they exercised.
+//! Runs batches of seeds in parallel, with progress output and a coverage summary.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,25 +18,25 @@ use crate::plan::Mode;
 use crate::trace::Lines;
 use crate::world::{Outcome, World};
 
-/// Production.
+/// The production policy, with all protocol rules enabled.
 pub type Rules = Production;
 
-/// Failed runs after which a batch is given up.
+/// A batch stops after this many failed runs.
 const ENOUGH: usize = 20;
 
-/// Plays one run.
+/// Simulates one run.
 #[must_use]
 pub fn play<P: Policy>(seed: u64, mode: Mode, lines: Lines) -> Outcome {
     World::<P>::new(seed, mode, lines).run()
 }
 
-/// Plays so many failovers in a row under one client object; an `impatient` one gives records up.
+/// Simulates `count` consecutive failovers with one producer, optionally with a short delivery timeout.
 #[must_use]
 pub fn play_failovers(seed: u64, count: u64, impatient: bool) -> Outcome {
     World::<Rules>::failovers(seed, count, impatient, Lines::Dropped).run()
 }
 
-/// Plays quiet hours under each burden, side by side.
+/// Simulates a fault-free period under each kind of background load, in parallel.
 #[must_use]
 pub fn play_quiet(seed: u64, span: Duration) -> Vec<(Burden, Outcome)> {
     std::thread::scope(|scope| {
@@ -47,7 +47,7 @@ pub fn play_quiet(seed: u64, span: Duration) -> Vec<(Burden, Outcome)> {
     })
 }
 
-/// The mode that a seed of a batch plays: the modes take turns.
+/// Returns the mode for a seed of a batch. The modes rotate.
 #[must_use]
 pub fn mode_of(seed: u64, modes: &[Mode]) -> Mode {
     modes[usize::try_from(seed % modes.len() as u64).expect("few modes")]
@@ -56,22 +56,22 @@ pub fn mode_of(seed: u64, modes: &[Mode]) -> Mode {
 /// Result of many runs.
 #[derive(Debug, Default)]
 pub struct Summary {
-    /// Runs played and what they exercised, by mode.
+    /// Number of runs and their coverage, by mode.
     pub modes: BTreeMap<Mode, (u64, Coverage)>,
     /// Runs with a violation, by seed.
     pub failed: Vec<Outcome>,
-    /// Processor time of all.
+    /// Total CPU time.
     pub busy: Duration,
 }
 
 impl Summary {
-    /// Runs played.
+    /// Returns the number of runs.
     #[must_use]
     pub fn runs(&self) -> u64 {
         self.modes.values().map(|(runs, _)| runs).sum()
     }
 
-    /// What all runs exercised together.
+    /// Returns the combined coverage of all runs.
     #[must_use]
     pub fn coverage(&self) -> Coverage {
         let mut all = Coverage::default();
@@ -79,7 +79,7 @@ impl Summary {
         all
     }
 
-    /// Batch floors: what runs of a mode ought to have exercised and did not.
+    /// Returns the required coverage counters that each mode's runs did not hit.
     #[must_use]
     pub fn vacuous(&self) -> Vec<(Mode, &'static str)> {
         let missing = |(mode, (runs, coverage)): (&Mode, &(u64, Coverage))| {
@@ -88,7 +88,7 @@ impl Summary {
         self.modes.iter().flat_map(missing).collect()
     }
 
-    /// Nothing was violated and nothing was vacuous.
+    /// Returns true if there was no violation and no missing coverage.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.failed.is_empty() && self.vacuous().is_empty()
@@ -109,7 +109,7 @@ impl fmt::Display for Summary {
         let modes: Vec<String> = self.modes.iter().map(|(mode, (runs, _))| format!("{mode} {runs}")).collect();
         let (runs, failed) = (self.runs(), self.failed.len());
         let each = self.busy.as_millis() / u128::from(runs.max(1));
-        writeln!(f, "{runs} runs ({}), {failed} failed, {each} ms of a processor each", modes.join(", "))?;
+        writeln!(f, "{runs} runs ({}), {failed} failed, {each} ms of CPU time each", modes.join(", "))?;
         writeln!(f, "exercised: {}", self.coverage())?;
         for (mode, what) in self.vacuous() {
             writeln!(f, "mode {mode} never exercised `{what}`")?;
@@ -122,7 +122,7 @@ impl fmt::Display for Summary {
     }
 }
 
-/// Plays every seed in the mode whose turn it is, on all cores, until all are played, enough have failed, or time is up.
+/// Runs the seeds on all CPU cores, until all are done, too many have failed, or the time is up.
 #[must_use]
 pub fn play_all<P: Policy>(seeds: Range<u64>, modes: &[Mode], time: Option<Duration>) -> Summary {
     let (next, all) = (AtomicU64::new(seeds.start), seeds.end - seeds.start);
@@ -153,17 +153,18 @@ pub fn play_all<P: Policy>(seeds: Range<u64>, modes: &[Mode], time: Option<Durat
     summary
 }
 
-/// Processor time of this process so far.
+/// Returns the CPU time that this process has used.
 fn busy() -> Duration {
     let spent = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(spent.tv_sec.unsigned_abs(), u32::try_from(spent.tv_nsec).unwrap_or_default())
 }
 
-/// Progress on standard error: on a terminal one line that changes, else a line a minute. A failed run is told at once.
+/// Progress on standard error: one updating line on a terminal, otherwise a line per minute. Failures are printed
+/// immediately.
 struct Progress {
     all: u64,
     began: Instant,
-    /// Processor time of this process until then.
+    /// CPU time that the process had used at the start.
     before: Duration,
     terminal: bool,
     minutes: AtomicU64,
@@ -187,8 +188,8 @@ impl Progress {
     fn after(&self, done: u64, failed: usize) {
         let (passed, all) = (self.began.elapsed(), self.all);
         let each = self.busy().as_millis() / u128::from(done);
-        let line = format!("{done} of {all} runs, {failed} failed, {each} ms of a processor each");
-        // Progress is a courtesy: a closed output is no reason to stop.
+        let line = format!("{done} of {all} runs, {failed} failed, {each} ms of CPU time each");
+        // Ignore write errors: a closed output must not stop the batch.
         if self.terminal && (done.is_multiple_of(20) || done == all) {
             let _ = write!(std::io::stderr(), "\r{line} ");
         } else if !self.terminal && self.minutes.swap(passed.as_secs() / 60, Ordering::Relaxed) < passed.as_secs() / 60
@@ -205,7 +206,7 @@ impl Progress {
     }
 }
 
-/// The command that plays a failed run again with its trace.
+/// Returns the command that reproduces a run with its trace.
 #[must_use]
 pub fn reproduce(outcome: &Outcome) -> String {
     format!("make sim SEED={} MODE={}", outcome.seed, outcome.mode)

@@ -22,7 +22,7 @@ const SEGMENT_BYTES: u64 = 1_024;
 /// Key of the checkpoint in the group's pairs.
 pub const CHECKPOINT: &str = "checkpoint";
 
-/// The key index of one replica: the keys of each block by their places, and the last entry that they come from.
+/// A replica's key index: for each block, the last entry that it covers and its sorted keys.
 pub type KeyShelf = BTreeMap<BlockId, (LogIndex, SortedKeys)>;
 
 /// All files of one replica.
@@ -32,27 +32,27 @@ pub struct Segments {
     pub entries: Vec<AppliedEntry>,
     /// Entries up to this one were deleted behind the low watermark.
     pub trimmed: LogIndex,
-    /// An entry whose bytes changed on the disk.
+    /// The corrupt entry, if any.
     pub flaw: Option<Flaw>,
-    /// Key runs of entries before them that are still needed.
+    /// Key runs of deleted entries that are still in the key window.
     pub runs: Vec<(LogIndex, Bytes)>,
-    /// A snapshot began it. The checkpoint in the log names the one that is valid.
+    /// Incremented by each installed snapshot. The checkpoint in the log references the valid generation.
     pub generation: u64,
-    /// The generation that a snapshot replaced, until the log names the new one.
+    /// The generation that a snapshot replaced, kept until the log references the new one.
     pub before: Option<Box<Segments>>,
 }
 
-/// Files of a snapshot on their way.
+/// The files of a snapshot in transit.
 #[derive(Clone, Debug)]
 pub struct Parcel {
-    /// Position.
+    /// The snapshot's log index.
     pub index: LogIndex,
-    /// Everything up to it.
+    /// The segments up to that index.
     pub segments: Segments,
 }
 
 impl Segments {
-    /// Appends what was applied.
+    /// Appends applied entries.
     pub fn append(&mut self, entries: Vec<AppliedEntry>) {
         for entry in entries {
             let last = self.entries.last().map_or(LogIndex::ZERO, |last| last.index);
@@ -61,7 +61,7 @@ impl Segments {
         }
     }
 
-    /// Everything up to `index`.
+    /// Returns a copy that ends at `index`.
     #[must_use]
     pub fn up_to(&self, index: LogIndex) -> Self {
         let end = self.entries.partition_point(|entry| entry.index <= index);
@@ -71,13 +71,13 @@ impl Segments {
         Self { entries: self.entries[..end].to_vec(), runs, flaw, trimmed: self.trimmed, generation, before: None }
     }
 
-    /// Puts them in the place of `old`.
+    /// Makes these segments the generation after `old`.
     pub fn replace(&mut self, old: Self) {
         self.generation = old.generation + 1;
         self.before = Some(Box::new(old));
     }
 
-    /// The generation that the log names; the others are gone.
+    /// Selects the generation that the log references, and drops the others.
     #[must_use]
     pub fn named(self, generation: u64) -> Self {
         match self.before {
@@ -86,7 +86,7 @@ impl Segments {
         }
     }
 
-    /// The machine at `index`, whose state is `state`, and its key index made anew.
+    /// Builds the state machine image at `index` from `state`, and rebuilds its key index.
     #[must_use]
     pub fn image(&self, index: LogIndex, state: Bytes, seed: u64) -> (MachineImage, KeyShelf) {
         let old = self.runs.iter().map(|(at, keys)| (*at, keys));
@@ -95,21 +95,21 @@ impl Segments {
         let key_runs: Vec<Bytes> = wanted.map(|(_, keys)| keys.clone()).collect();
         let (mut key_blocks, mut shelf) = (Vec::new(), KeyShelf::new());
         let names = partition::key_blocks(&state);
-        // They stand in the order of their entries. Without blocks nobody needs them read.
+        // The runs are in entry order. They only need parsing if there are key blocks.
         let read = key_runs.iter().take_while(|_| !names.is_empty());
         let parsed: Vec<KeyRun> = read.map(|run| KeyRun::parse(run).expect("the core wrote it").0).collect();
         for name in names {
             let from = parsed.partition_point(|run| run.index < name.from);
             let own = parsed[from..].iter().take_while(|run| run.index <= name.through).cloned();
-            let (block, keys) = KeyBlock::again(&name, own, seed).expect("what a block is made of is kept");
+            let (block, keys) = KeyBlock::again(&name, own, seed).expect("the key runs of every block are retained");
             key_blocks.push(Arc::new(block));
             shelf.insert(name.id, (name.through, keys));
         }
         (MachineImage { state, key_blocks, key_runs }, shelf)
     }
 
-    /// Deletes what a machine with this state needs no more: whole segments behind its low watermark, and key runs that left its
-    /// window. Keys of entries before the one that it returns are not needed any more.
+    /// Deletes whole segments below the low watermark of `state`, and key runs that have left its window. Returns the
+    /// first entry whose keys are still needed.
     pub fn forget_behind(&mut self, state: &Bytes) -> LogIndex {
         let state = PartitionState::decode(state.clone()).expect("the core wrote it");
         let low = Offset(state.low_watermark);
@@ -126,7 +126,7 @@ impl Segments {
         needed
     }
 
-    /// Entries by segment: each is closed once it has its length.
+    /// Groups the entries into segments of about `SEGMENT_BYTES`.
     fn segments(&self) -> Vec<&[AppliedEntry]> {
         let mut bytes = 0;
         let full = |entry: &AppliedEntry, _: &AppliedEntry| {
@@ -140,7 +140,7 @@ impl Segments {
         self.entries.chunk_by(full).collect()
     }
 
-    /// What the storage tells of them.
+    /// Returns the segment sizes and times that the storage layer reports for retention.
     #[must_use]
     pub fn survey(&self, low: Offset) -> Held {
         let segments = self.segments();
@@ -157,7 +157,8 @@ impl Segments {
         }
     }
 
-    /// The entry at `index` is there and holds `offset`; or it was, until a trim: whoever slept since then may still tell of it.
+    /// Returns true if the entry at `index` contains `offset`, or was trimmed. A paused leader may still acknowledge a
+    /// record that the other replicas have trimmed.
     #[must_use]
     pub fn holds(&self, index: LogIndex, offset: Offset) -> bool {
         let found = self.entries.binary_search_by_key(&index, |entry| entry.index);
@@ -165,7 +166,7 @@ impl Segments {
         index <= self.trimmed || found.is_ok_and(|at| self.entries[at].batches.iter().any(within))
     }
 
-    /// Every readable record: offset and value.
+    /// Returns the offset and value of every readable record.
     #[must_use]
     pub fn records(&self) -> Vec<(Offset, Bytes)> {
         let batches = self.entries.iter().flat_map(|entry| &entry.batches);
@@ -197,7 +198,7 @@ pub fn read(batch: &StoredBatch) -> Vec<(Offset, Bytes)> {
         .expect("a stored batch decodes")
 }
 
-/// Value of [`CHECKPOINT`]: index, term, generation of the files, state.
+/// Encodes the value of [`CHECKPOINT`]: index, term, segment generation and state.
 #[must_use]
 pub fn encode_checkpoint(index: LogIndex, term: Term, generation: u64, state: &Bytes) -> Bytes {
     let mut out = BytesMut::with_capacity(24 + state.len());
@@ -212,13 +213,13 @@ fn word(value: &Bytes, number: usize) -> u64 {
     u64::from_be_bytes(value[number * 8..][..8].try_into().expect("eight bytes"))
 }
 
-/// Which files it speaks of.
+/// Returns the segment generation that a checkpoint references.
 #[must_use]
 pub fn generation(checkpoint: &Bytes) -> u64 {
     word(checkpoint, 2)
 }
 
-/// Reads it back: index, term, state.
+/// Decodes a checkpoint's index, term and state.
 #[must_use]
 pub fn decode_checkpoint(value: &Bytes) -> (LogIndex, Term, Bytes) {
     (LogIndex(word(value, 0)), Term(word(value, 1)), value.slice(24..))

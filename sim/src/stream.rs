@@ -1,5 +1,5 @@
-//! Ordered connections between processes: what is written while the way is cut arrives late, if the cut heals before
-//! keep-alive breaks the connection.
+//! Ordered connections between processes. Messages written during a cut arrive late, if the cut heals before the
+//! keep-alive closes the connection.
 
 use std::time::Duration;
 
@@ -12,35 +12,35 @@ pub const KEEP_ALIVE: Duration = Duration::from_millis(1_500);
 /// One connection, from the side that opened it (`a`) to the other (`b`).
 #[derive(Debug)]
 pub struct Stream<M> {
-    /// Names it.
+    /// Connection ID.
     pub id: u64,
-    /// Who opened it.
+    /// The host that opened it.
     pub a: Host,
-    /// The other side.
+    /// The host that accepted it.
     pub b: Host,
     cut_since: Option<Instant>,
     stalled: Vec<(bool, M)>,
 }
 
-/// What upkeep found.
+/// The result of polling a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Upkeep<M> {
     /// Nothing to do.
     Fine,
-    /// The way is free again: these go out now, in order; `true` = from `a` to `b`.
+    /// The cut has healed. Send these messages now, in order; `true` means from `a` to `b`.
     Flows(Vec<(bool, M)>),
-    /// Broken: both sides are told.
+    /// The connection timed out. Notify both sides.
     Broken,
 }
 
 impl<M> Stream<M> {
-    /// A fresh connection.
+    /// Creates a connection.
     #[must_use]
     pub fn new(id: u64, a: Host, b: Host) -> Self {
         Self { id, a, b, cut_since: None, stalled: Vec::new() }
     }
 
-    /// Writes a message; gives it back if it may travel now.
+    /// Writes a message. Returns it if it can be sent now, and buffers it otherwise.
     pub fn write(&mut self, forward: bool, cut: bool, message: M) -> Option<M> {
         if cut || self.stalled.iter().any(|(way, _)| *way == forward) {
             self.stalled.push((forward, message));
@@ -49,7 +49,7 @@ impl<M> Stream<M> {
         Some(message)
     }
 
-    /// To be called now and then with the state of both directions.
+    /// Advances the keep-alive. Call it periodically; `cut` is true if either direction is cut.
     pub fn upkeep(&mut self, now: Instant, cut: bool) -> Upkeep<M> {
         if !cut {
             self.cut_since = None;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use quorate_proto::time::{BootTime, LogTime};
 
-/// What right wall clocks show at the start of a run, microseconds since the Unix epoch.
+/// True wall-clock time at the start of a run, in microseconds since the Unix epoch.
 const EPOCH_US: i64 = 1_790_000_000_000_000;
 
-/// Nanoseconds of true (virtual) time since the run began. No process sees it.
+/// True (virtual) time since the start of the run, in nanoseconds. Simulated processes cannot read it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Instant(pub u64);
 
@@ -22,7 +22,7 @@ impl Instant {
 }
 
 impl Instant {
-    /// What a wall clock shows that is off by so many microseconds.
+    /// Returns the reading of a wall clock with an offset of `off_us` microseconds.
     #[must_use]
     pub fn wall(self, off_us: i64) -> LogTime {
         LogTime(EPOCH_US + off_us + i64::try_from(self.0 / 1_000).expect("a run ends"))
@@ -51,27 +51,27 @@ pub struct HostClock {
 }
 
 impl HostClock {
-    /// A clock that read `start` nanoseconds at true time zero and is `drift_ppm` too fast.
+    /// Creates a clock that reads `start` nanoseconds at true time zero and runs `drift_ppm` fast.
     #[must_use]
     pub const fn new(start: u64, drift_ppm: i64) -> Self {
         Self { start, drift_ppm }
     }
 
-    /// The host slept for `span`, which no process saw.
+    /// Advances the clock by the duration of a host suspend.
     pub fn sleep(&mut self, span: Duration) {
         self.start += u64::try_from(span.as_nanos()).expect("a few days");
     }
 
-    /// What it reads at true time `at`.
+    /// Returns the reading at true time `at`.
     #[must_use]
     pub fn read(&self, at: Instant) -> BootTime {
-        // Asked for with every event: 64 bits do for hours at the bound, and for minutes far beyond it.
+        // This is on the hot path. 64 bits suffice for hours at normal drift and for minutes at extreme drift.
         let at = i64::try_from(at.0).expect("a run ends");
         let error = at.checked_mul(self.drift_ppm).expect("a run is short") / 1_000_000;
         BootTime((self.start + at.unsigned_abs()).checked_add_signed(error).expect("clocks start far from zero"))
     }
 
-    /// True time at which it will read at least `reading` (never before `now`).
+    /// Returns the true time at which the clock reaches `reading`, but no earlier than `now`.
     #[must_use]
     pub fn when(&self, reading: BootTime, now: Instant) -> Instant {
         let current = self.read(now);

@@ -1,4 +1,4 @@
-//! What happened, as text for people and as a hash for the test that one seed gives one run.
+//! The event trace of a run: text for debugging, and a hash for the determinism test.
 
 use std::fmt::{Arguments, Write};
 
@@ -7,14 +7,14 @@ use crate::time::Instant;
 /// Bytes hashed at a time.
 const CHUNK: usize = 16 * 1024;
 
-/// What becomes of the lines.
+/// What to do with trace lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lines {
-    /// Nothing: they are not even written (a tenth of a run's time).
+    /// Do not format them, which saves a tenth of the run time.
     Dropped,
-    /// Their hash is taken.
+    /// Hash them.
     Hashed,
-    /// They go to standard output too.
+    /// Hash them and print them to standard output.
     Printed,
 }
 
@@ -28,20 +28,20 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Nothing happened yet.
+    /// Creates an empty trace.
     #[must_use]
     pub fn new(becomes: Lines) -> Self {
         Self { becomes, text: String::with_capacity(2 * CHUNK), hash: blake3::Hasher::new(), lines: 0 }
     }
 
-    /// One event.
+    /// Adds a line.
     pub fn line(&mut self, at: Instant, text: Arguments<'_>) {
         self.lines += 1;
         if self.becomes == Lines::Dropped {
             return;
         }
         let start = self.text.len();
-        writeln!(self.text, "{at} {text}").expect("a string takes everything");
+        writeln!(self.text, "{at} {text}").expect("writing to a string cannot fail");
         if self.becomes == Lines::Printed {
             print!("{}", &self.text[start..]);
         }
@@ -51,13 +51,13 @@ impl Trace {
         }
     }
 
-    /// Lines so far.
+    /// Returns the number of lines so far.
     #[must_use]
     pub fn lines(&self) -> u64 {
         self.lines
     }
 
-    /// Hash over all lines; without them, of nothing.
+    /// Returns the hash of all lines. If lines are dropped, this is the hash of the empty string.
     #[must_use]
     pub fn digest(&self) -> String {
         let mut hash = self.hash.clone();

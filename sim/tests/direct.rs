@@ -1,5 +1,6 @@
-//! The SDK's core and the partition's machine face to face: without a cluster between them weeks pass in no time. What a client
-//! sends late, sends again, or sends after everybody forgot it, stands once all the same (I4, I5, I7).
+//! Connects the SDK's producer core directly to a partition state machine, so that weeks can pass instantly. Records
+//! must appear exactly once, even if they are delayed, retried, or sent after their producer was evicted (protocol I4,
+//! I5, I7).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 const TOPIC: TopicId = TopicId(7);
 
-/// The leader of a partition, and time.
+/// A partition leader with a manual clock.
 struct Leader {
     machine: Partition,
     log: Vec<Bytes>,
@@ -64,21 +65,21 @@ impl Leader {
         ProducerReport { known, term: TERM, as_of: self.now(), remembers_since }
     }
 
-    /// An application starts under this name.
+    /// Takes over the producer with this name.
     fn take_over(&mut self, name: &str) -> Taken {
         let mut one = TakeOver::begin(named_producer(TOPIC, name));
         loop {
             let answer = match one.question() {
                 Question::Known(producer) => Answer::Known((&self.known(producer)).into()),
-                Question::Fence(batch) => Answer::Fenced(self.publish(&batch).expect("nobody else starts")),
+                Question::Fence(batch) => Answer::Fenced(self.publish(&batch).expect("there is no competing process")),
             };
-            if let Some(taken) = one.answered(&answer).expect("nobody else starts") {
+            if let Some(taken) = one.answered(&answer).expect("there is no competing process") {
                 return taken;
             }
         }
     }
 
-    /// Each record once, in order.
+    /// Returns true if the log has exactly the first `records` records, in order.
     fn holds(&self, records: u64) -> bool {
         self.log == (0..records).map(value).collect::<Vec<_>>()
     }
@@ -91,7 +92,7 @@ fn value(number: u64) -> Bytes {
 struct Application {
     core: ProducerCore<()>,
     next: u64,
-    /// Every batch that it ever sent.
+    /// Every batch that it has sent.
     sent: Vec<Bytes>,
 }
 
@@ -104,7 +105,7 @@ impl Application {
         Self { core, next, sent: Vec::new() }
     }
 
-    /// Publishes so many records, every other one with an idempotency key. How many of them are refused.
+    /// Publishes records, every other one with an idempotency key. Returns how many are refused.
     fn publish(&mut self, leader: &mut Leader, records: u64) -> usize {
         let now = BootTime(1_000_000_000) + leader.since;
         let (mut out, mut refused) = (Vec::new(), 0);
@@ -137,18 +138,18 @@ impl Application {
         refused
     }
 
-    /// A second copy of everything sent since `from` arrives, as late as the longest deadline allows.
+    /// Delivers a duplicate of every batch since `from`, delayed by the maximum delivery timeout.
     fn copies_arrive(&self, leader: &mut Leader, from: usize) {
         leader.since += 5 * MINUTE;
         for batch in &self.sent[from..] {
-            // Whatever it is told, nobody hears it.
+            // The response is dropped.
             let _ = leader.publish(batch);
         }
     }
 }
 
 #[test]
-fn a_client_that_rests_for_longer_than_every_window_goes_on_with_one_copy_each() {
+fn a_producer_idle_for_longer_than_every_window_creates_no_duplicates() {
     let mut leader = Leader::new(PartitionLimits { keys_min: 5, ..PartitionLimits::default() });
     let mut application = Application::new(ProducerId(5), 0);
     for rest in [Duration::ZERO, 7 * MINUTE, 9 * MINUTE, DAY + MINUTE, 8 * DAY, 60 * DAY] {
@@ -158,12 +159,12 @@ fn a_client_that_rests_for_longer_than_every_window_goes_on_with_one_copy_each()
         application.copies_arrive(&mut leader, from);
         assert!(leader.holds(application.next), "after {rest:?}");
     }
-    assert!(leader.machine.producers_since() > LogTime::ZERO, "it was forgotten meanwhile");
+    assert!(leader.machine.producers_since() > LogTime::ZERO, "the producer was evicted");
     assert!(leader.machine.key_count() < 20, "keys left the window");
 }
 
 #[test]
-fn a_client_whose_place_others_took_goes_on_with_one_copy_each() {
+fn a_producer_evicted_by_others_creates_no_duplicates() {
     let mut leader = Leader::new(PartitionLimits { producers_max: 2, ..PartitionLimits::default() });
     let mut application = Application::new(ProducerId(5), 0);
     for other in 0..4_u128 {
@@ -177,13 +178,13 @@ fn a_client_whose_place_others_took_goes_on_with_one_copy_each() {
             assert_eq!(Application::new(ProducerId(100 + one), 900).publish(&mut leader, 1), 0);
         }
         leader.log.truncate(log);
-        assert_eq!(leader.machine.producer(ProducerId(5)), None, "it is forgotten");
+        assert_eq!(leader.machine.producer(ProducerId(5)), None, "the producer was evicted");
         leader.since += 11 * MINUTE;
     }
 }
 
 #[test]
-fn a_name_that_was_forgotten_is_taken_over_by_a_later_run_all_the_same() {
+fn a_later_session_takes_over_an_evicted_name() {
     let mut leader = Leader::new(PartitionLimits::default());
     let first = leader.take_over("gw-3");
     let mut sleeper = Application::new(first.identity(), 0);
@@ -191,11 +192,11 @@ fn a_name_that_was_forgotten_is_taken_over_by_a_later_run_all_the_same() {
     leader.since += 8 * DAY;
     let second = leader.take_over("gw-3");
     assert_eq!(second.last, None);
-    assert!(second.remembers_since > LogTime::ZERO, "who asks is told that there may have been something");
+    assert!(second.remembers_since > LogTime::ZERO, "the response reveals that state may have been evicted");
     assert!(second.producer.run() > first.producer.run());
-    // The older process was only asleep.
+    // The older process was only paused.
     assert_eq!(sleeper.publish(&mut leader, 3), 3);
-    assert_eq!(sleeper.publish(&mut leader, 3), 3, "it is over for good");
+    assert_eq!(sleeper.publish(&mut leader, 3), 3, "it stays fenced");
     let mut next = Application::new(second.identity(), 10);
     assert_eq!(next.publish(&mut leader, 10), 0);
     assert!(leader.holds(20));

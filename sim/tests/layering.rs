@@ -1,4 +1,4 @@
-//! The table of ARCHITECTURE.md as a test: which crate may depend on which, and what the pure ones may not touch.
+//! Enforces the crate table in ARCHITECTURE.md: the allowed dependencies, and what the pure crates must not use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -39,8 +39,7 @@ const NEVER: &[(&str, &[&str])] = &[
     ("quorate-chaos", &["raft", "raft-engine", "sled"]),
 ];
 
-/// What pure code may not say: it takes time, randomness and storage from its caller, and its order of iteration
-/// must not depend on a random hash.
+/// Forbidden in pure code, which gets time, randomness and storage from its caller and must iterate deterministically.
 const IMPURE: &[&str] = &[
     "Instant::now",
     "SystemTime",
@@ -67,7 +66,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace").to_path_buf()
 }
 
-/// Names of dependencies that are compiled into the crate itself; `optional` ones only if asked for.
+/// Returns the names of a crate's normal dependencies, including optional ones if `optional` is set.
 fn dependencies(package: &Package, optional: bool) -> BTreeSet<String> {
     package
         .dependencies
@@ -106,7 +105,7 @@ fn pure_crates_stay_free_of_runtimes_sockets_and_files() {
 }
 
 #[test]
-fn the_simulator_takes_the_client_without_its_network_half() {
+fn the_simulator_uses_the_client_without_its_network_layer() {
     let metadata = metadata();
     let sim = metadata.workspace_packages().into_iter().find(|p| p.name.as_str() == "quorate-sim").expect("sim");
     let client = sim
@@ -118,7 +117,7 @@ fn the_simulator_takes_the_client_without_its_network_half() {
 }
 
 #[test]
-fn pure_code_takes_time_chance_and_storage_from_its_caller() {
+fn pure_code_gets_time_randomness_and_storage_from_its_caller() {
     let mut files = Vec::new();
     for folder in PURE {
         collect(&root().join(folder), &mut files);

@@ -1,4 +1,4 @@
-//! The cluster under the simulator: fixed and fresh seeds, the regression list, the mutants, and determinism.
+//! Simulation tests: fixed and fresh seeds, the regression list, the mutants, and determinism.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -8,13 +8,13 @@ use quorate_sim::regressions;
 use quorate_sim::runner::{play, play_all, play_failovers, play_quiet, Rules};
 use quorate_sim::trace::Lines;
 
-/// Seeds that `make test` plays, spread over the modes.
+/// Number of seeds that `make test` runs, spread over the modes.
 const QUICK: u64 = 300;
-/// Seeds that `make test-long` plays. Each mode must also reach its minimum coverage within them.
+/// Number of seeds that `make test-long` runs. Each mode must also reach its minimum coverage within them.
 const FIXED: u64 = 2_000;
-/// Seeds that no run played before.
+/// Number of new seeds, derived from the current time.
 const FRESH: u64 = 500;
-/// A mutant that lives longer is not caught.
+/// A mutant survives if no checker catches it within this many seeds.
 const MUTANT_SEEDS: u64 = 2_000;
 
 #[test]
@@ -28,14 +28,14 @@ fn the_same_seed_twice_gives_the_same_trace() {
 }
 
 #[test]
-fn no_promise_is_broken_with_a_few_seeds_of_every_mode() {
+fn invariants_hold_for_a_few_seeds_of_every_mode() {
     let summary = play_all::<Rules>(0..QUICK, &Mode::ALL, None);
     assert!(summary.failed.is_empty(), "{summary}");
 }
 
 #[test]
 #[ignore = "long: thousands of simulated runs"]
-fn no_promise_is_broken_with_fixed_seeds() {
+fn invariants_hold_for_fixed_seeds() {
     let summary = play_all::<Rules>(0..FIXED, &Mode::ALL, None);
     println!("{summary}");
     assert!(summary.is_clean(), "{summary}");
@@ -43,7 +43,7 @@ fn no_promise_is_broken_with_fixed_seeds() {
 
 #[test]
 #[ignore = "long: thousands of simulated runs"]
-fn no_promise_is_broken_with_fresh_seeds() {
+fn invariants_hold_for_fresh_seeds() {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970");
     let from = now.as_secs() * 1_000;
     let summary = play_all::<Rules>(from..from + FRESH, &Mode::ALL, None);
@@ -51,20 +51,19 @@ fn no_promise_is_broken_with_fresh_seeds() {
     assert!(summary.failed.is_empty(), "{summary}");
 }
 
-/// A tenth of the hours that `make sim-quiet` plays.
+/// A shorter version of `make sim-quiet`.
 #[test]
 #[ignore = "long: a long simulated run"]
-fn nobody_is_suspected_in_quiet_hours() {
+fn there_is_no_failover_without_faults() {
     for (burden, outcome) in play_quiet(7, Duration::from_secs(24 * 60)) {
         assert_eq!(outcome.violation, None, "{burden}: {}", outcome.coverage);
     }
 }
 
-/// One client object lives through all of them, with 4 096 records in flight at each. No record is given up, lost, doubled or out of
-/// order.
+/// One producer has 4 096 records in flight at each failover. None may be abandoned, lost, duplicated or reordered.
 #[test]
 #[ignore = "long: a long simulated run"]
-fn a_client_object_survives_a_thousand_failovers() {
+fn one_producer_survives_a_thousand_failovers() {
     let outcome = play_failovers(1, 1_000, false);
     assert_eq!(outcome.violation, None, "{}", outcome.coverage);
     assert_eq!(outcome.coverage.get("unresolved"), 0);
@@ -72,19 +71,20 @@ fn a_client_object_survives_a_thousand_failovers() {
     assert!(elections >= 1_000, "{elections} elections");
 }
 
-/// The same with a deadline that failovers outlast; `make failovers` plays a thousand. Every record is decided, and what is said of it stays true.
+/// The delivery timeout is shorter than the failovers. Every abandoned record must be resolved, and its outcome must
+/// stay true. `make failovers` runs a thousand failovers.
 #[test]
-fn a_client_object_gives_records_up_in_failovers_and_goes_on() {
+fn a_producer_with_a_short_timeout_abandons_records_and_resolves_them() {
     let outcome = play_failovers(2, 50, true);
     assert_eq!(outcome.violation, None, "{}", outcome.coverage);
     let [acknowledged, unresolved] = ["acknowledged", "unresolved"].map(|count| outcome.coverage.get(count));
     assert!(acknowledged > 4_096 && unresolved > 4_096, "{}", outcome.coverage);
-    let [committed, void] = ["given up and committed", "given up and void"].map(|fate| outcome.coverage.get(fate));
+    let [committed, void] = ["abandoned and committed", "abandoned and voided"].map(|fate| outcome.coverage.get(fate));
     assert!(committed > 0 && void > 0 && committed + void == unresolved, "{}", outcome.coverage);
 }
 
 #[test]
-fn what_was_found_once_stays_mended() {
+fn regression_seeds_pass() {
     for known in regressions::all().expect("the list can be read") {
         let outcome = play::<Rules>(known.seed, known.mode, Lines::Dropped);
         assert_eq!(outcome.violation, None, "{} {} {}: {}", known.day, known.mode, known.seed, known.found);
@@ -93,7 +93,7 @@ fn what_was_found_once_stays_mended() {
 
 #[test]
 #[ignore = "long: thousands of simulated runs"]
-fn every_mutant_is_caught_by_the_checker_that_ought_to() {
+fn every_mutant_is_caught_by_its_expected_checker() {
     let hunts = hunt_all(&(0..MUTANT_SEEDS), |_| {});
     let alive: Vec<&str> = hunts.iter().filter(|hunt| hunt.caught.is_none()).map(|hunt| hunt.mutant.name).collect();
     assert!(alive.is_empty(), "not caught within {MUTANT_SEEDS} seeds: {}", alive.join("; "));

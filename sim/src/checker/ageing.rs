@@ -1,5 +1,5 @@
-//! Wall clocks that are set do nothing but raise an alarm (W5): log time goes on as if nothing had happened, and nothing is
-//! forgotten or deleted that is not old, whether an operator accepts the new time or not.
+//! Invariant: a jump of the wall clocks only raises an alarm (protocol W5). Log time advances as if nothing had
+//! happened, and no key or record expires early, whether or not an operator accepts the new time.
 
 use std::time::Duration;
 
@@ -9,16 +9,17 @@ use quorate_proto::time::LogTime;
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "clocks that are set change nothing";
+/// Checker name in violation reports.
+pub const NAME: &str = "clock jumps expire nothing";
 
-/// Wall clocks differ by so much, and so old is what a replica applies last.
+/// Tolerance for wall-clock skew and for the age of the entries that a replica applies last.
 const AROUND: Duration = Duration::from_secs(40);
 
-/// An entry has this log time; wall clocks that an operator trusts, or trusted when it was made, are off by so much.
+/// Checks an entry's log time. `trusted` holds the offsets, in microseconds, of the wall clocks that an operator trusts
+/// or has trusted.
 ///
 /// # Errors
-/// It is none of theirs.
+/// The log time is not close to any trusted clock.
 pub fn log_time(now: Instant, group: GroupId, time: LogTime, trusted: &[i64]) -> Result<(), Violation> {
     let near = |off: &i64| {
         let right = now.wall(*off);
@@ -27,18 +28,18 @@ pub fn log_time(now: Instant, group: GroupId, time: LogTime, trusted: &[i64]) ->
     if trusted.iter().any(near) {
         return Ok(());
     }
-    let what = format!("{group} has an entry of {time:?}; it is {:?}, or was", now.wall(trusted[0]));
+    let what = format!("{group} has an entry with {time:?}, but the true time is {:?}", now.wall(trusted[0]));
     Err(Violation::new(NAME, now, what))
 }
 
-/// Something is gone that only age takes away.
+/// Checks that something was allowed to expire.
 ///
 /// # Errors
-/// Nothing is that old.
+/// The cluster was never suspended, so nothing can be old enough.
 pub fn gone(now: Instant, what: &str, slept: bool) -> Result<(), Violation> {
     match slept {
         true => Ok(()),
-        false => Err(Violation::new(NAME, now, format!("{what} is gone, and nothing here is a day old"))),
+        false => Err(Violation::new(NAME, now, format!("{what} has expired, but nothing is a day old"))),
     }
 }
 
@@ -47,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_time_is_that_of_a_clock_that_somebody_trusts() {
+    fn log_time_must_be_close_to_a_trusted_clock() {
         let (now, hour) = (Instant(20_000_000_000), 3_600_000_000);
         let check = |off, trusted: &[i64]| log_time(now, GroupId(2), now.wall(off), trusted).is_ok();
         assert!(check(-2_000_000, &[0]) && check(25 * hour, &[0, 25 * hour]));

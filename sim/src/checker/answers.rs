@@ -1,8 +1,8 @@
-//! No read and no duplicate answer from a fenced leader (F1, F2, R2), by contact as it really was.
+//! Invariant: a fenced leader serves no reads and no duplicate receipts (protocol F1, F2, R2).
 //!
-//! The checker does not ask the core for its contact: it notes which process handled which stamp of which leader. A
-//! leader may answer at clock reading t only if a majority of the replicas, itself included, handled a stamp of its
-//! term that is less than F old.
+//! The checker does not trust the core's view of quorum contact. It records which replica handled which timestamp of
+//! which leader. A leader may respond at clock reading t only if a majority, including itself, has handled a timestamp
+//! of its term that is younger than the fence window F.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,27 +13,27 @@ use quorate_proto::time::BootTime;
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "no answer from a fenced leader";
+/// Checker name in violation reports.
+pub const NAME: &str = "no reads from a fenced leader";
 
-/// Newest stamp of each leader that each replica handled.
+/// The newest timestamp of each leader that each replica has handled.
 #[derive(Debug, Default)]
 pub struct Answers {
     handled: BTreeMap<(GroupId, NodeId, Term), BTreeMap<NodeId, BootTime>>,
 }
 
 impl Answers {
-    /// `by` handled a message of `leader` in `term` that was stamped by the leader's clock.
+    /// Records that `by` handled a message that `leader` sent in `term` at its clock reading `stamp`.
     pub fn handled(&mut self, group: GroupId, leader: NodeId, term: Term, by: NodeId, stamp: BootTime) {
         let known = self.handled.entry((group, leader, term)).or_default().entry(by).or_default();
         *known = stamp.max(*known);
     }
 
-    /// `node` answers a read or a duplicate as leader of `term` at its clock reading `at`. `electorates`: nodes of the
-    /// voters, two sets while members change (C2).
+    /// Checks a read or duplicate receipt that `node` serves as leader of `term` at its clock reading `at`. The last
+    /// argument lists the voters' nodes: two sets during joint consensus (C2).
     ///
     /// # Errors
-    /// It had no contact with a majority within `fence`.
+    /// The node is not the leader, or had no contact with a majority within `fence`.
     pub fn answered(
         &self,
         now: Instant,
@@ -44,7 +44,7 @@ impl Answers {
         electorates: &[Vec<NodeId>],
     ) -> Result<(), Violation> {
         let Some(term) = term else {
-            return Err(Violation::new(NAME, now, format!("{node} answered for {group} and does not lead")));
+            return Err(Violation::new(NAME, now, format!("{node} responded for {group} without being its leader")));
         };
         let none = BTreeMap::new();
         let stamps = self.handled.get(&(group, node, term)).unwrap_or(&none);
@@ -53,7 +53,7 @@ impl Answers {
             return Ok(());
         }
         let newest = stamps.values().max().map(|stamp| at.since(*stamp));
-        let what = format!("{node} answered for {group} in {term}; the newest stamp handled is {newest:?} old");
+        let what = format!("{node} responded for {group} in {term}; its newest handled timestamp is {newest:?} old");
         Err(Violation::new(NAME, now, what))
     }
 }
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_stamps_handled_within_the_fence_allow_an_answer() {
+    fn a_response_needs_a_majority_of_timestamps_within_the_fence_window() {
         let mut answers = Answers::default();
         let (group, leader, fence) = (GroupId(2), NodeId(1), Duration::from_millis(1_200));
         let at = |ms: u64| BootTime(ms * 1_000_000);
@@ -76,6 +76,6 @@ mod tests {
         assert!(ask(&answers, 2_199));
         assert!(!ask(&answers, 2_200));
         answers.handled(group, leader, Term(2), NodeId(3), at(2_200));
-        assert!(!ask(&answers, 2_200), "of another term");
+        assert!(!ask(&answers, 2_200), "the timestamp is from another term");
     }
 }

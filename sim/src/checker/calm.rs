@@ -1,16 +1,16 @@
-//! In quiet hours nobody is suspected, nobody resigns and nobody is elected anew: no false failovers (S1, F3).
+//! Invariant: without faults, no leader steps down and no second election takes place (protocol S1, F3).
 
 use super::Violation;
 use crate::coverage::Coverage;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "quiet hours are quiet";
+/// Checker name in violation reports.
+pub const NAME: &str = "no false failovers";
 
-/// Each partition was led by its first leader to the end, and each observer heard of one leader among its like.
+/// Checks that each partition kept its first leader, and that each observer saw only one observer leader.
 ///
 /// # Errors
-/// Something happened.
+/// There was an extra election, permit or step-down.
 pub fn check(now: Instant, coverage: &Coverage, partitions: u32, observers: u64) -> Result<(), Violation> {
     let first = u64::from(partitions);
     let known = [("elections", first), ("permits issued", first), ("observer leader changes", observers)];
@@ -18,7 +18,7 @@ pub fn check(now: Instant, coverage: &Coverage, partitions: u32, observers: u64)
     for (what, count) in coverage.all() {
         let limit = if what.starts_with("resigned ") { Some(0) } else { allowed(what) };
         if limit.is_some_and(|limit| count > limit) {
-            let text = format!("{what}: {count}, and {} would do", limit.unwrap_or_default());
+            let text = format!("{what}: {count}, expected at most {}", limit.unwrap_or_default());
             return Err(Violation::new(NAME, now, text));
         }
     }
@@ -30,10 +30,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_election_or_any_resignation_is_a_false_failover() {
+    fn a_second_election_or_any_step_down_is_a_false_failover() {
         let mut coverage = Coverage::default();
         coverage.add("elections", 2);
-        coverage.add("reads answered", 99);
+        coverage.add("reads served", 99);
         assert!(check(Instant(1), &coverage, 2, 3).is_ok());
         let mut again = coverage.clone();
         again.count("elections");

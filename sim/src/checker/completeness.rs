@@ -1,5 +1,6 @@
-//! Leader completeness: a leader's log holds every entry that was committed in an earlier term. (A candidate that slept may
-//! win an old term late: what a newer one has committed since need not be there.)
+//! Invariant (Raft's Leader Completeness): a leader's log contains every entry committed in an earlier term.
+//!
+//! A paused candidate can win an old term late. It need not have the entries that newer terms have committed since.
 
 use quorate_proto::ids::{GroupId, LogIndex, NodeId, Term};
 
@@ -8,11 +9,11 @@ use super::offsets::Offsets;
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
+/// Checker name in violation reports.
 pub const NAME: &str = "leader completeness";
 
-/// `node` was elected in `term`. Entries that some replica has applied are committed; what the leader's log does not
-/// reach back to is in its snapshot, which [`super::offsets`] looks at.
+/// Checks the log of `node`, which was elected in `term`. An entry counts as committed once any replica has applied it.
+/// Entries before the start of the log are in the snapshot, which [`super::offsets`] checks.
 ///
 /// # Errors
 /// A committed entry is missing.

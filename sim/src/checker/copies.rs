@@ -1,4 +1,5 @@
-//! One copy per key with its first offset returned; a decisive refusal is final (I7, W3).
+//! Invariant: each record is in the log at most once, a duplicate gets the original's offset, and a definitely refused
+//! record never appears (protocol I7, W3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,13 +9,13 @@ use quorate_proto::ids::{GroupId, Offset, PartitionNo};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "one copy per key";
+/// Checker name in violation reports.
+pub const NAME: &str = "no duplicates";
 
-/// Values are unique per record that the application means; a copy has the same key and value.
+/// Checks a partition's final log. Every logical record has a unique value; a retry has the same key and value.
 ///
 /// # Errors
-/// A value stands twice, or a refused value is there.
+/// A value appears twice, or a refused value appears.
 pub fn check(
     now: Instant,
     group: GroupId,
@@ -24,19 +25,19 @@ pub fn check(
     let mut seen: BTreeMap<&Bytes, Offset> = BTreeMap::new();
     for (offset, value) in log {
         if refused.contains(value) {
-            return Err(Violation::new(NAME, now, format!("{group} {offset}: {value:?} was refused for good")));
+            return Err(Violation::new(NAME, now, format!("{group} {offset}: {value:?} was definitely refused")));
         }
         if let Some(first) = seen.insert(value, *offset) {
-            return Err(Violation::new(NAME, now, format!("{group} {offset}: {value:?} stands at {first} too")));
+            return Err(Violation::new(NAME, now, format!("{group} {offset}: {value:?} is also at {first}")));
         }
     }
     Ok(())
 }
 
-/// Where a record stands, and what a copy of it was told.
+/// Checks the receipt of a duplicate against the position of the original.
 ///
 /// # Errors
-/// The copy was told something else.
+/// They differ.
 pub fn same_answer(
     now: Instant,
     value: &Bytes,
@@ -46,7 +47,7 @@ pub fn same_answer(
     if told == (first.0, Some(first.1)) {
         return Ok(());
     }
-    let what = format!("{value:?} stands at partition {} {}; its copy was told {told:?}", first.0, first.1);
+    let what = format!("{value:?} is at partition {} {}, but its duplicate got {told:?}", first.0, first.1);
     Err(Violation::new(NAME, now, what))
 }
 
@@ -55,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_copy_and_a_refused_record_are_violations() {
+    fn a_duplicate_and_a_refused_record_are_violations() {
         let value = |text: &'static str| Bytes::from_static(text.as_bytes());
         let log =
             |values: [&'static str; 2]| BTreeMap::from([(Offset(0), value(values[0])), (Offset(1), value(values[1]))]);

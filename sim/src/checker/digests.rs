@@ -1,4 +1,4 @@
-//! Digests of the replicas' machines are equal at equal high watermarks (W3).
+//! Invariant: replicas at the same high watermark have the same state machine digest (protocol W3).
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use quorate_proto::ids::{GroupId, NodeId, Offset};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
+/// Checker name in violation reports.
 pub const NAME: &str = "digests are equal";
 
 /// Digests by high watermark.
@@ -18,10 +18,10 @@ pub struct Digests {
 }
 
 impl Digests {
-    /// A replica's machine stands at `offset` with `digest`.
+    /// Records a replica's digest at high watermark `offset`.
     ///
     /// # Errors
-    /// Another one had another digest there.
+    /// Another replica had a different digest at that offset.
     pub fn at(
         &mut self,
         now: Instant,
@@ -37,7 +37,7 @@ impl Digests {
         Err(Violation::new(NAME, now, format!("{node} and {by} differ at {group} {offset}")))
     }
 
-    /// Positions compared.
+    /// Returns the number of offsets compared.
     #[must_use]
     pub fn count(&self) -> usize {
         self.seen.len()

@@ -1,4 +1,4 @@
-//! Observers that applied the same entry hold the same directory.
+//! Invariant (Raft's State Machine Safety): observers at the same applied index have the same directory.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
+/// Checker name in violation reports.
 pub const NAME: &str = "observers agree";
 
 /// Hash of the directory by applied index.
@@ -19,10 +19,10 @@ pub struct Directories {
 }
 
 impl Directories {
-    /// An observer's directory after a turn.
+    /// Records an observer's directory after an event-loop iteration.
     ///
     /// # Errors
-    /// Another observer's differs at the same index.
+    /// Another observer had a different directory at the same index.
     pub fn at(&mut self, now: Instant, observer: NodeId, directory: &Directory) -> Result<(), Violation> {
         let (index, hash) = (directory.applied().0, xxh3_128(&directory.encode()));
         let (first, by) = *self.seen.entry(index).or_insert((hash, observer));

@@ -1,4 +1,4 @@
-//! An acknowledged record is in the log for ever, at the offset that was acknowledged (W1).
+//! Invariant: an acknowledged record stays in the log at the acknowledged offset (protocol W1).
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,19 @@ use quorate_proto::ids::{GroupId, Offset};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "nothing acknowledged is lost";
+/// Checker name in violation reports.
+pub const NAME: &str = "no acknowledged record is lost";
 
-/// What clients were promised, with the time of the first promise.
+/// All acknowledged records, each with the time of its first acknowledgement.
 #[derive(Debug, Default)]
 pub struct Durable {
     promised: BTreeMap<(GroupId, Offset), (Bytes, Instant)>,
-    /// Acknowledged without an offset: it stands somewhere.
+    /// Records that were acknowledged without an offset.
     somewhere: BTreeMap<(GroupId, Bytes), Instant>,
 }
 
 impl Durable {
-    /// A record was acknowledged, at `offset` if that was told.
+    /// Records an acknowledgement. `offset` is `None` if the receipt had none.
     ///
     /// # Errors
     /// The offset was acknowledged for another record.
@@ -42,7 +42,7 @@ impl Durable {
         Err(Violation::new(NAME, now, format!("{group} {offset} was acknowledged for {first:?} and for {value:?}")))
     }
 
-    /// What was promised of a partition, with its offset.
+    /// Returns a partition's acknowledged records with their offsets.
     pub fn promises(&self, group: GroupId) -> impl Iterator<Item = (Offset, &Bytes)> {
         let range = (group, Offset::ZERO)..=(group, Offset(u64::MAX));
         self.promised.range(range).map(|((_, offset), (value, _))| (*offset, value))
@@ -54,10 +54,10 @@ impl Durable {
         self.promised.get(&(group, offset)).map(|(_, at)| *at)
     }
 
-    /// Compares with the log as it stands at the end.
+    /// Compares the acknowledgements with a partition's final log.
     ///
     /// # Errors
-    /// A promise is not kept.
+    /// An acknowledged record is missing or at another offset.
     pub fn check(&self, now: Instant, group: GroupId, log: &BTreeMap<Offset, Bytes>) -> Result<(), Violation> {
         for ((_, offset), (value, _)) in self.promised.iter().filter(|((of, _), _)| *of == group) {
             match log.get(offset) {
@@ -85,7 +85,7 @@ mod tests {
     const G: GroupId = GroupId(2);
 
     #[test]
-    fn a_promise_is_kept_at_its_offset_or_broken() {
+    fn an_acknowledged_record_must_stay_at_its_offset() {
         let (a, b) = (Bytes::from_static(b"k1/1"), Bytes::from_static(b"k1/2"));
         let mut durable = Durable::default();
         assert!(durable.acknowledged(Instant(1), G, Some(Offset(0)), &a).is_ok());
@@ -93,7 +93,7 @@ mod tests {
         assert!(durable.check(Instant(3), G, &BTreeMap::from([(Offset(0), a.clone())])).is_ok());
         assert!(durable.check(Instant(3), G, &BTreeMap::from([(Offset(0), b.clone())])).is_err());
         assert!(durable.acknowledged(Instant(4), G, None, &b).is_ok());
-        assert!(durable.check(Instant(5), G, &BTreeMap::from([(Offset(0), a.clone())])).is_err(), "b is nowhere");
+        assert!(durable.check(Instant(5), G, &BTreeMap::from([(Offset(0), a.clone())])).is_err(), "b is missing");
         assert!(durable.check(Instant(5), G, &BTreeMap::from([(Offset(0), a), (Offset(7), b)])).is_ok());
     }
 }

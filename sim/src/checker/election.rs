@@ -1,4 +1,4 @@
-//! At most one leader per term.
+//! Invariant (Raft's Election Safety): at most one leader is elected per term.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use quorate_proto::ids::{GroupId, NodeId, Term};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
+/// Checker name in violation reports.
 pub const NAME: &str = "one leader per term";
 
 /// Leaders by term.
@@ -17,10 +17,10 @@ pub struct Election {
 }
 
 impl Election {
-    /// `node` was elected.
+    /// Records that `node` was elected.
     ///
     /// # Errors
-    /// So was another one.
+    /// Another node was elected in the same term.
     pub fn elected(&mut self, now: Instant, group: GroupId, node: NodeId, term: Term) -> Result<(), Violation> {
         let first = *self.leaders.entry((group, term)).or_insert(node);
         if first == node {
@@ -29,7 +29,7 @@ impl Election {
         Err(Violation::new(NAME, now, format!("{first} and {node} were elected in {group} {term}")))
     }
 
-    /// Elections seen.
+    /// Returns the number of elections seen.
     #[must_use]
     pub fn count(&self) -> usize {
         self.leaders.len()

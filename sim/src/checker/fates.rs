@@ -1,6 +1,6 @@
-//! A void or a decisive refusal is final, and committed stays committed (I8); nobody who asks later is told less.
+//! Invariant: a key that is committed or voided keeps that outcome, and every later lookup reports it (protocol I8).
 //!
-//! Values are unique for each record that the application means, and belong to one idempotency key: so they name it.
+//! Every logical record has a unique value and one idempotency key, so the value identifies the key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,31 +10,31 @@ use quorate_proto::ids::{GroupId, Offset};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "the fate of a key is final";
+/// Checker name in violation reports.
+pub const NAME: &str = "key outcomes are final";
 
-/// What a client is told of a message, by an answer to a question or to a publish.
+/// A record's outcome as reported to a client, by a lookup or a receipt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It stands there.
+    /// Committed at this offset.
     Committed(Offset),
-    /// It is not in the log and never will be.
+    /// Not in the log, and never will be.
     Void,
-    /// It was not seen so far.
+    /// Not committed so far.
     Unseen,
 }
 
-/// What was decided, as told first, and when that answer arrived.
+/// The first final outcome reported for each record, and when it was reported.
 #[derive(Debug, Default)]
 pub struct Fates {
     decided: BTreeMap<(GroupId, Bytes), (Fate, Instant)>,
 }
 
 impl Fates {
-    /// Somebody who had asked at `began` is told what became of `value`.
+    /// Records the outcome reported for `value` to a request that started at `began`.
     ///
     /// # Errors
-    /// Something else was decided before, or he asked when it was decided and does not hear of it.
+    /// It contradicts an earlier final outcome, or misses one that was reported before the request started.
     pub fn told(
         &mut self,
         now: Instant,
@@ -53,14 +53,14 @@ impl Fates {
         if told == first || overlaps {
             return Ok(());
         }
-        let what = format!("{group} {value:?}: {first:?} since {since}; who asked at {began} was told {told:?}");
+        let what = format!("{group} {value:?}: {first:?} since {since}, but a request started at {began} got {told:?}");
         Err(Violation::new(NAME, now, what))
     }
 
-    /// Compares with the log as it stands at the end.
+    /// Compares the reported outcomes with a partition's final log.
     ///
     /// # Errors
-    /// A void message is there, or a committed one is not where it was said to be.
+    /// A voided record is in the log, or a committed one is not at its reported offset.
     pub fn check(&self, now: Instant, group: GroupId, log: &BTreeMap<Offset, Bytes>) -> Result<(), Violation> {
         let there: BTreeSet<&Bytes> = log.values().collect();
         for ((_, value), (told, since)) in self.decided.iter().filter(|((of, _), _)| *of == group) {
@@ -70,7 +70,7 @@ impl Fates {
                 Fate::Unseen => true,
             };
             if !kept {
-                let what = format!("{group} {value:?}: {told:?} was told at {since}, and the log says otherwise");
+                let what = format!("{group} {value:?}: {told:?} was reported at {since}, but the log disagrees");
                 return Err(Violation::new(NAME, now, what));
             }
         }
@@ -86,20 +86,20 @@ mod tests {
     const AT: fn(u64) -> Instant = Instant;
 
     #[test]
-    fn what_was_decided_is_not_decided_otherwise_nor_unknown_later() {
+    fn a_final_outcome_cannot_change_or_become_unseen() {
         let (paid, lost) = (Bytes::from_static(b"k1/1"), Bytes::from_static(b"k1/2"));
         let mut fates = Fates::default();
         let mut tell = |at, value: &Bytes, began, told| fates.told(AT(at), G, value, (AT(began), told)).is_ok();
         assert!(tell(10, &paid, 5, Fate::Unseen));
         assert!(tell(20, &paid, 12, Fate::Committed(Offset(0))));
-        assert!(tell(30, &paid, 15, Fate::Unseen), "asked before the other one was answered");
+        assert!(tell(30, &paid, 15, Fate::Unseen), "concurrent with the first response");
         assert!(!tell(30, &paid, 21, Fate::Unseen));
         assert!(!tell(30, &paid, 15, Fate::Void) && !tell(30, &paid, 15, Fate::Committed(Offset(1))));
         assert!(tell(40, &lost, 35, Fate::Void) && !tell(50, &lost, 35, Fate::Committed(Offset(3))));
     }
 
     #[test]
-    fn the_log_has_the_last_word() {
+    fn reported_outcomes_must_match_the_log() {
         let (paid, lost) = (Bytes::from_static(b"k1/1"), Bytes::from_static(b"k1/2"));
         let mut fates = Fates::default();
         fates.told(AT(1), G, &paid, (AT(0), Fate::Committed(Offset(0)))).expect("first");
@@ -108,7 +108,7 @@ mod tests {
             (0..).zip(values).map(|(offset, value)| (Offset(offset), (*value).clone())).collect()
         };
         assert!(fates.check(AT(2), G, &log(&[&paid])).is_ok());
-        assert!(fates.check(AT(2), G, &log(&[&paid, &lost])).is_err(), "a void message stands in the log");
+        assert!(fates.check(AT(2), G, &log(&[&paid, &lost])).is_err(), "a voided record is in the log");
         assert!(fates.check(AT(2), G, &log(&[])).is_err());
     }
 }

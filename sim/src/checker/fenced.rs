@@ -1,14 +1,14 @@
-//! One leader within its fence at any instant, with the lease and the own no-op ignored: the lease masks faults of the
-//! vote gate, the no-op masks those of the first contact (C2, V1, V2).
+//! Invariant: at most one leader of a partition is inside its fence window at any instant (protocol C2, V1, V2).
 //!
-//! A right is contact + F of a Raft leader, as its core reckons it after every event.
+//! A window ends at the leader's last quorum contact plus F, as its core computes it after every event. The lease and
+//! the leader's no-op entry are ignored, because they would mask faults of the vote gate and of the first contact.
 
 use std::ops::{Deref, DerefMut};
 
 use super::rights::Rights;
 
-/// Name in violations.
-pub const NAME: &str = "one leader within its fence";
+/// Checker name in violation reports.
+pub const NAME: &str = "one leader inside its fence window";
 
 /// Fence windows.
 #[derive(Debug)]

@@ -1,5 +1,4 @@
-//! A leader is handed only to a node that is well (H1, case 14): one that stands still or is gone for longer than it takes to notice
-//! is none.
+//! Invariant: a handoff never targets a node that has been paused or down for long enough to be detected (protocol H1).
 
 use std::time::Duration;
 
@@ -8,21 +7,25 @@ use quorate_proto::ids::{GroupId, NodeId};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "a leader is handed to a node that runs";
+/// Checker name in violation reports.
+pub const NAME: &str = "a handoff target is running";
 
-/// A candidate's report may be 700 ms old, and it may have been on its way for a while.
+/// Maximum detection time. A candidate's report may be 700 ms old, and may have been delayed in the network.
 const NOTICED: Duration = Duration::from_millis(2_500);
 
-/// A handoff of `group` begins, to a node that has stood still for `still`.
+/// Checks the start of a handoff to a node that has been paused or down for the given time.
 ///
 /// # Errors
-/// Everybody could know that.
+/// The observers should have detected that.
 pub fn handed(now: Instant, group: GroupId, to: NodeId, still: Duration) -> Result<(), Violation> {
     if still <= NOTICED {
         return Ok(());
     }
-    Err(Violation::new(NAME, now, format!("{group} is handed to {to}, which has stood still for {still:?}")))
+    Err(Violation::new(
+        NAME,
+        now,
+        format!("{group} is handed off to {to}, which has been paused or down for {still:?}"),
+    ))
 }
 
 #[cfg(test)]
@@ -30,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_nobody_could_know_yet_is_forgiven() {
+    fn only_an_undetectable_pause_is_allowed() {
         let judge = |still| handed(Instant(0), GroupId(2), NodeId(1), still);
         assert!(judge(Duration::ZERO).is_ok() && judge(NOTICED).is_ok());
         assert!(judge(NOTICED + Duration::from_millis(1)).is_err());

@@ -1,34 +1,34 @@
-//! Vacuity floors: a run in which no fault bit or nothing was published proves nothing, nor does a batch of runs of a
-//! mode that never exercised what the mode is for.
+//! Minimum coverage. A run proves nothing if no fault had an effect or nothing was published. Neither does a batch of
+//! runs that never reached the behaviour that its mode targets.
 
 use super::Violation;
 use crate::coverage::Coverage;
 use crate::plan::Mode;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "vacuity floor";
+/// Checker name in violation reports.
+pub const NAME: &str = "minimum coverage";
 
-/// Runs of a mode from which on its batch floor counts.
+/// The per-mode minimum applies to batches of at least this many runs.
 pub const BATCH: u64 = 60;
 
-/// Floor of one run.
+/// Checks the minimum coverage of one run.
 ///
 /// # Errors
-/// Below it.
+/// A counter is below its minimum.
 pub fn check(now: Instant, coverage: &Coverage, partitions: u32) -> Result<(), Violation> {
     let floor =
-        [("faults that bit", 1), ("acknowledged", 100), ("reads answered", 20), ("elections", u64::from(partitions))];
+        [("effective faults", 1), ("acknowledged", 100), ("reads served", 20), ("elections", u64::from(partitions))];
     for (what, least) in floor {
         if coverage.get(what) < least {
-            let text = format!("{what}: {} of at least {least}", coverage.get(what));
+            let text = format!("{what}: {}, expected at least {least}", coverage.get(what));
             return Err(Violation::new(NAME, now, text));
         }
     }
     Ok(())
 }
 
-/// What a batch of `runs` of `mode` ought to have exercised and did not.
+/// Returns the coverage counters that a batch of `runs` of `mode` should have hit but did not.
 #[must_use]
 pub fn missing(mode: Mode, runs: u64, coverage: &Coverage) -> Vec<&'static str> {
     if runs < BATCH {

@@ -1,5 +1,5 @@
-//! An application that is killed at random and resumes its named producer leaves no gap (I4): every record of its source is in
-//! the log. (That none is there twice, and that their order is kept, others look at.)
+//! Invariant: a named producer that is killed and resumes gets every record of its source into the log (protocol I4).
+//! Other checkers cover duplicates and order.
 
 use std::collections::BTreeSet;
 
@@ -8,20 +8,20 @@ use bytes::Bytes;
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
+/// Checker name in violation reports.
 pub const NAME: &str = "a resumed producer leaves no gap";
 
-/// `source`: all records that were handed over, each of which has its outcome; `there`: what the logs hold.
+/// Checks that the logs contain all records of `source`, each of which already has an outcome.
 ///
 /// # Errors
-/// One is missing.
+/// A record is missing.
 pub fn check<'a>(
     now: Instant,
     mut source: impl Iterator<Item = &'a Bytes>,
     there: &BTreeSet<Bytes>,
 ) -> Result<(), Violation> {
     match source.find(|value| !there.contains(*value)) {
-        Some(value) => Err(Violation::new(NAME, now, format!("{value:?} was passed over"))),
+        Some(value) => Err(Violation::new(NAME, now, format!("{value:?} was skipped"))),
         None => Ok(()),
     }
 }
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_that_is_nowhere_is_a_gap() {
+    fn a_missing_record_is_a_gap() {
         let values = ["k1/1", "k1/2", "k1/3"].map(|value| Bytes::from_static(value.as_bytes()));
         let there = BTreeSet::from([values[0].clone(), values[2].clone()]);
         assert!(check(Instant(1), values.iter(), &there).is_err());

@@ -1,4 +1,5 @@
-//! A planned handoff holds publishes back for a second at most (H2, case 28): one that nobody takes up must not block its partition.
+//! Invariant: a planned handoff holds publishes for at most one second, even if the target never takes over (protocol
+//! H2).
 
 use std::time::Duration;
 
@@ -7,21 +8,21 @@ use quorate_proto::ids::{GroupId, NodeId};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "a handoff holds publishes back for a second";
+/// Checker name in violation reports.
+pub const NAME: &str = "a handoff holds publishes for at most a second";
 
-/// The deadline, and the next tick.
+/// The handoff timeout plus one tick.
 const MOST: Duration = Duration::from_millis(1_200);
 
-/// `node` was awake all the time in which it held publishes of `group` back for `held`.
+/// Checks how long `node` has held the publishes of `group`, not counting time that it was paused.
 ///
 /// # Errors
-/// That is longer than a handoff may take.
+/// The time exceeds the handoff timeout.
 pub fn check(now: Instant, node: NodeId, group: GroupId, held: Duration) -> Result<(), Violation> {
     if held <= MOST {
         return Ok(());
     }
-    Err(Violation::new(NAME, now, format!("{node} has held publishes of {group} back for {held:?}")))
+    Err(Violation::new(NAME, now, format!("{node} has held publishes of {group} for {held:?}")))
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! A replica has every record that may still be read, from its low watermark to its high watermark, as it was first applied
-//! anywhere (W1, W6): retention, restarts, snapshots and repairs leave no hole.
+//! Invariant: a replica stores every record from its low to its high watermark, as it was first applied on any replica
+//! (protocol W1, W6). Retention, restarts, snapshots and repairs leave no holes.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use quorate_proto::ids::{GroupId, NodeId, Offset};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "what may be read is there";
+/// Checker name in violation reports.
+pub const NAME: &str = "retained records are readable";
 
-/// `held`: what the replica's segments hold, in order; `log`: every record ever applied anywhere.
+/// Compares the records in a replica's segments, in order, with `log`: all records applied on any replica.
 ///
 /// # Errors
-/// A record is missing or another one.
+/// A record is missing or differs.
 pub fn check(
     now: Instant,
     group: GroupId,

@@ -1,4 +1,5 @@
-//! A lease is granted to the winner of its permit, to one per term, and terms of leases only grow (L1).
+//! Invariant: there is at most one lease per partition and term, and its holder won the election with the lease's
+//! permit (protocol L1).
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use quorate_proto::ids::{GroupId, NodeId, Term};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
+/// Checker name in violation reports.
 pub const NAME: &str = "one lease per partition and term";
 
 /// Leases as observers applied them.
@@ -18,10 +19,11 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// An observer applied `lease`, held by a replica on `node`. `winner`: who won with its epoch. True if it is news.
+    /// Records that an observer applied `lease`, held by a replica on `node`. `winner` is the node and term that won
+    /// with the lease's permit. Returns true if the lease is new.
     ///
     /// # Errors
-    /// Another lease of that term was granted, or its holder did not win.
+    /// Another lease was granted for that term, or the holder did not win the election.
     pub fn applied(
         &mut self,
         now: Instant,

@@ -1,14 +1,14 @@
-//! Linearizability of publish and read per partition.
+//! Invariant: publishes and reads of a partition are linearizable (protocol W1, R1).
 //!
-//! The object is an append-only log: `append` puts one record at the end and returns its offset, `latest` returns the
-//! number of records. The check is exact and needs no search, because the results determine the order of all
-//! operations: appends are ordered by offset, and a read that returned `e` stands after the append at `e − 1` and before
-//! the one at `e`. Reads that returned the same number commute, so they may be ordered by their beginning. One order is
-//! left, and the history is linearizable if and only if that order respects real time: no operation may have ended
-//! before one that stands earlier in the order began. Scanning in order with the latest beginning so far decides it.
+//! The object is an append-only log: `append` adds one record and returns its offset, and `latest` returns the number
+//! of records. The check is exact and needs no search, because the results fix the order of all operations. Appends are
+//! ordered by offset. A read that returned `e` comes after the append at `e − 1` and before the one at `e`. Reads with
+//! the same result commute, so they are ordered by start time. The history is linearizable if and only if this order
+//! respects real time: no operation ends before an earlier one in the order starts. One scan that tracks the latest
+//! start time decides that.
 //!
-//! An append that was never acknowledged has no end if its record is in the log; if it is not, it never took effect and
-//! is left out. An append counts from the first time that the application handed the record over.
+//! An unacknowledged append has no end time if its record is in the log. Otherwise it never took effect and is ignored.
+//! An append starts when the application first passes the record to the SDK.
 
 use std::collections::BTreeMap;
 
@@ -18,47 +18,47 @@ use quorate_proto::ids::{GroupId, NodeId, Offset};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
+/// Checker name in violation reports.
 pub const NAME: &str = "publish and read are linearizable";
 
-/// One answered read.
+/// A completed read.
 #[derive(Clone, Copy, Debug)]
 pub struct Read {
-    /// Asked.
+    /// When the request was sent.
     pub began: Instant,
-    /// Answered.
+    /// When the response arrived.
     pub ended: Instant,
-    /// End offset that it was told.
+    /// The end offset that it returned.
     pub end: Offset,
-    /// By whom.
+    /// The node that served it.
     pub by: NodeId,
 }
 
-/// One record of the log.
+/// The append operation of one record in the log.
 #[derive(Clone, Copy, Debug)]
 pub struct Append {
-    /// Handed to the SDK.
+    /// When the record was passed to the SDK.
     pub began: Instant,
-    /// Acknowledged, if it was.
+    /// When it was acknowledged, if ever.
     pub ended: Option<Instant>,
 }
 
-/// Answered reads of a run.
+/// The completed reads of a run.
 #[derive(Debug, Default)]
 pub struct History {
     reads: BTreeMap<GroupId, Vec<Read>>,
 }
 
 impl History {
-    /// A read was answered.
+    /// Records a completed read.
     pub fn read(&mut self, group: GroupId, read: Read) {
         self.reads.entry(group).or_default().push(read);
     }
 
-    /// Checks one partition. `log`: every record ever applied; `append`: when its operation began and ended.
+    /// Checks one partition. `log` holds every applied record; `append` returns the start and end of its operation.
     ///
     /// # Errors
-    /// No order explains what was answered.
+    /// The history is not linearizable.
     pub fn check(
         &self,
         now: Instant,
@@ -95,7 +95,7 @@ impl History {
             return wrong(format!("{read:?}, but the log ends at {next}"));
         }
         if let Some((offset, _)) = log.range(next..).next() {
-            return wrong(format!("nothing stands at {next}, but something at {offset}"));
+            return wrong(format!("no record at {next}, but one at {offset}"));
         }
         Ok(())
     }
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_lies_between_what_was_acknowledged_before_it_and_what_was_started_before_its_end() {
+    fn a_read_sees_all_earlier_appends_and_no_later_ones() {
         let appends = [(10, Some(20)), (30, Some(40)), (50, None)];
         assert!(check(&[(41, 45, 2)], &appends));
         assert!(!check(&[(41, 45, 1)], &appends), "stale: the second was acknowledged before it began");
@@ -133,14 +133,14 @@ mod tests {
     }
 
     #[test]
-    fn two_reads_in_a_row_do_not_go_back() {
+    fn consecutive_reads_are_monotonic() {
         let appends = [(10, Some(20)), (30, None)];
         assert!(check(&[(35, 40, 2), (41, 45, 2)], &appends));
         assert!(!check(&[(35, 40, 2), (41, 45, 1)], &appends), "the first had seen the open append");
     }
 
     #[test]
-    fn appends_that_follow_each_other_in_time_stand_in_that_order() {
+    fn sequential_appends_keep_their_order() {
         assert!(check(&[], &[(10, Some(20)), (15, Some(18))]));
         assert!(!check(&[], &[(30, Some(40)), (10, Some(20))]));
     }

@@ -1,4 +1,5 @@
-//! Service returns: within a bound after a fault that stays (deaf), or after everything healed (S3, case 23).
+//! Invariant: partitions serve again within a bound, after a permanent one-way cut or after all faults have healed
+//! (protocol S3).
 
 use std::time::Duration;
 
@@ -9,57 +10,58 @@ use quorate_proto::ids::PartitionNo;
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "serves again";
+/// Checker name in violation reports.
+pub const NAME: &str = "availability";
 
-/// The newest acknowledged record of a partition was sent at `served`; one sent at `due` or later was due.
+/// Checks that a record sent at `due` or later was acknowledged. `served` is the send time of the partition's newest
+/// acknowledged record.
 ///
 /// # Errors
-/// There is none.
+/// No such record was acknowledged.
 pub fn check(now: Instant, partition: PartitionNo, served: Instant, due: Instant) -> Result<(), Violation> {
     if served >= due {
         return Ok(());
     }
-    let what = format!("{partition}: the newest acknowledged record was sent at {served}, {due} was due");
+    let what = format!("{partition}: the newest acknowledged record was sent at {served}, expected {due} or later");
     Err(Violation::new(NAME, now, what))
 }
 
-/// Every record that was given up has been decided (I8).
+/// Checks that every abandoned record was resolved (I8).
 ///
 /// # Errors
-/// These have not.
+/// `open` is not empty.
 pub fn decided<'a>(now: Instant, mut open: impl Iterator<Item = &'a Bytes>) -> Result<(), Violation> {
     let Some(first) = open.next() else { return Ok(()) };
-    Err(Violation::new(NAME, now, format!("the fate of {first:?} and {} more is still unknown", open.count())))
+    Err(Violation::new(NAME, now, format!("the outcome of {first:?} and {} more is still unknown", open.count())))
 }
 
-/// Nothing was acknowledged for `pause`, at the longest.
+/// Checks the longest `pause` between two acknowledgements.
 ///
 /// # Errors
-/// That is longer than `limit`.
+/// It exceeds `limit`.
 pub fn paused(now: Instant, partition: PartitionNo, pause: Duration, limit: Duration) -> Result<(), Violation> {
     if pause <= limit {
         return Ok(());
     }
-    let what = format!("{partition}: nothing was acknowledged for {pause:.3?}, {limit:?} are allowed");
+    let what = format!("{partition}: nothing was acknowledged for {pause:.3?}; the limit is {limit:?}");
     Err(Violation::new(NAME, now, what))
 }
 
-/// Nobody can be elected any more: the observers must say that it is a person's affair, or will be.
+/// Checks that `why` points to an operator when a partition cannot elect a leader.
 ///
 /// # Errors
-/// `why` says something else.
+/// `why` reports another state.
 pub fn told(now: Instant, partition: PartitionNo, says: State) -> Result<(), Violation> {
     if matches!(says, State::NeedsOperator | State::SuspectLogs | State::NoMajority) {
         return Ok(());
     }
-    Err(Violation::new(NAME, now, format!("{partition}: nobody can be elected, and `why` says {says}")))
+    Err(Violation::new(NAME, now, format!("{partition}: no replica can be elected, but `why` reports {says}")))
 }
 
-/// After healing every record has an outcome.
+/// Checks that every record has an outcome after the faults have healed.
 ///
 /// # Errors
-/// `waiting` have none; `which` names them.
+/// `waiting` records have none. `which` lists them.
 pub fn settled(now: Instant, waiting: u32, which: impl FnOnce() -> String) -> Result<(), Violation> {
     if waiting == 0 {
         return Ok(());

@@ -1,6 +1,6 @@
-//! Log matching: two logs that agree on the term of an index agree on everything up to it.
+//! Invariant (Raft's Log Matching): two logs with the same term at an index are identical up to that index.
 //!
-//! By induction over single entries: (index, term) names one content and one term of the entry before, everywhere.
+//! The check is inductive: on all replicas, an (index, term) pair has one content and one term of the preceding entry.
 
 use std::collections::BTreeMap;
 
@@ -12,20 +12,20 @@ use super::logs::Logs;
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
+/// Checker name in violation reports.
 pub const NAME: &str = "log matching";
 
-/// Entries ever written anywhere: content, and term of the one before where it was known.
+/// Every entry written on any replica: its content hash and, if known, the term of the preceding entry.
 #[derive(Debug, Default)]
 pub struct LogMatching {
     seen: BTreeMap<(GroupId, LogIndex, Term), (u64, Option<Term>)>,
 }
 
 impl LogMatching {
-    /// `node` writes; `logs` has this write already.
+    /// Checks a write by `node`. `logs` must already include it.
     ///
     /// # Errors
-    /// The same place holds something else elsewhere.
+    /// Another replica has different content or a different predecessor at the same index and term.
     pub fn wrote(&mut self, now: Instant, node: NodeId, write: &PersistWrite, logs: &Logs) -> Result<(), Violation> {
         let group = write.group;
         for entry in &write.entries {
@@ -35,7 +35,7 @@ impl LogMatching {
             let (first, first_before) = *self.seen.entry((group, index, term)).or_insert(now_seen);
             let other_before = matches!((first_before, before), (Some(a), Some(b)) if a != b);
             if first != now_seen.0 || other_before {
-                let what = format!("{node} has another entry at {group} {index} {term}, or another one before it");
+                let what = format!("{node} has a different entry or predecessor at {group} {index} {term}");
                 return Err(Violation::new(NAME, now, what));
             }
         }
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn one_place_and_term_holds_one_entry_after_one_term() {
+    fn an_index_and_term_have_one_content_and_one_predecessor() {
         let (mut logs, mut matching) = (Logs::default(), LogMatching::default());
         let mut step = |node: u64, w: PersistWrite| {
             logs.wrote(NodeId(node), &w);
@@ -63,8 +63,8 @@ mod tests {
         assert!(step(1, write(6, 1, b"a")).is_ok());
         assert!(step(1, write(7, 2, b"b")).is_ok());
         assert!(step(2, write(6, 1, b"a")).is_ok());
-        assert!(step(2, write(7, 2, b"c")).is_err(), "another content");
+        assert!(step(2, write(7, 2, b"c")).is_err(), "different content");
         assert!(step(3, write(6, 9, b"x")).is_ok());
-        assert!(step(3, write(7, 2, b"b")).is_err(), "another entry before it");
+        assert!(step(3, write(7, 2, b"b")).is_err(), "different predecessor");
     }
 }

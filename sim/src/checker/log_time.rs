@@ -1,4 +1,4 @@
-//! Log time never goes back along a log (W5), whatever wall clocks do.
+//! Invariant: log time never decreases along a log, whatever the wall clocks do (protocol W5).
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,8 @@ use quorate_proto::time::LogTime;
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "log time never goes back";
+/// Checker name in violation reports.
+pub const NAME: &str = "log time is monotonic";
 
 /// Log time by index.
 #[derive(Debug, Default)]
@@ -18,10 +18,10 @@ pub struct LogTimes {
 }
 
 impl LogTimes {
-    /// An entry was applied.
+    /// Records the log time of an applied entry.
     ///
     /// # Errors
-    /// One before it has a later time, or one behind it an earlier.
+    /// An earlier entry has a later time, or a later entry has an earlier time.
     pub fn applied(&mut self, now: Instant, group: GroupId, index: LogIndex, time: LogTime) -> Result<(), Violation> {
         if self.seen.insert((group, index), time).is_some() {
             return Ok(());
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_that_goes_back_is_a_violation() {
+    fn a_decreasing_log_time_is_a_violation() {
         let mut times = LogTimes::default();
         let mut step = |index, time| times.applied(Instant(1), GroupId(2), LogIndex(index), LogTime(time));
         assert!(step(6, 10).is_ok());

@@ -1,5 +1,5 @@
-//! Every replica's log as its core wrote it, flushed or not: what [`super::log_matching`] and [`super::completeness`]
-//! look at.
+//! Every replica's log as its core wrote it, flushed or not. Input for [`super::log_matching`] and
+//! [`super::leader_completeness`].
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub struct Logs {
 }
 
 impl Logs {
-    /// The core wrote.
+    /// Applies a write of the core.
     pub fn wrote(&mut self, node: NodeId, write: &PersistWrite) {
         let log = self.terms.entry((node, write.group)).or_default();
         if write.clear {
@@ -28,18 +28,18 @@ impl Logs {
         }
     }
 
-    /// The process starts with what its disk holds.
+    /// Replaces a replica's log with what a restart found on disk.
     pub fn restarted(&mut self, node: NodeId, group: GroupId, entries: impl Iterator<Item = (LogIndex, Term)>) {
         self.terms.insert((node, group), entries.collect());
     }
 
-    /// Term of an index; `None` where the log does not reach or does not reach back.
+    /// Returns the term at an index; `None` if the log does not contain the index.
     #[must_use]
     pub fn term(&self, node: NodeId, group: GroupId, index: LogIndex) -> Option<Term> {
         self.terms.get(&(node, group))?.get(&index).copied()
     }
 
-    /// First index that the log still has.
+    /// Returns the first index in the log.
     #[must_use]
     pub fn first(&self, node: NodeId, group: GroupId) -> Option<LogIndex> {
         self.terms.get(&(node, group))?.first_key_value().map(|(index, _)| *index)

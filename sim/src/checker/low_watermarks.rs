@@ -1,4 +1,5 @@
-//! The low watermark moves by the log alone: it is the same on every replica at the same index, and never goes back (W6).
+//! Invariant: the low watermark depends only on the log. It is equal on all replicas at the same index and never
+//! decreases (protocol W6).
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use quorate_proto::ids::{GroupId, LogIndex, NodeId, Offset};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
+/// Checker name in violation reports.
 pub const NAME: &str = "low watermarks are equal";
 
 /// Low watermark by applied index.
@@ -17,10 +18,10 @@ pub struct LowWatermarks {
 }
 
 impl LowWatermarks {
-    /// A replica stands at this index with this low watermark. True if it is higher than any before.
+    /// Records a replica's low watermark at an applied index. Returns true if it is higher than any before.
     ///
     /// # Errors
-    /// Another replica has another one there, or one before it a higher, or one behind it a lower.
+    /// Another replica has a different one at that index, or the watermark decreases along the log.
     pub fn at(
         &mut self,
         now: Instant,
@@ -51,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_that_differs_or_goes_back_is_a_violation() {
+    fn a_differing_or_decreasing_low_watermark_is_a_violation() {
         let mut seen = LowWatermarks::default();
         let mut at = |node, index, low| {
             seen.at(Instant(1), GroupId(2), NodeId(node), (LogIndex(index), Offset(low))).map_err(|_| ())

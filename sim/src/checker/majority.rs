@@ -1,21 +1,21 @@
-//! What is acknowledged is on stable storage on a majority, in the term that it is acknowledged for (W1).
+//! Invariant: an acknowledged record is flushed on a majority, in the term that the receipt names (protocol W1).
 //!
-//! Looked at on the disks themselves at the instant of the answer: what an append response claims does not count.
+//! The checker inspects the disks at the instant of the acknowledgement. It does not trust append responses.
 
 use quorate_proto::ids::{GroupId, LogIndex, NodeId, Offset, Term};
 
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "acknowledged is on a majority";
+/// Checker name in violation reports.
+pub const NAME: &str = "acknowledged records are on a majority";
 
-/// An acknowledgement and what the disks hold.
+/// An acknowledgement and the state of the disks at that instant.
 #[derive(Clone, Copy, Debug)]
 pub struct Acknowledged {
     /// The partition.
     pub group: GroupId,
-    /// Who answers.
+    /// The acknowledging node.
     pub node: NodeId,
     /// First offset acknowledged.
     pub offset: Offset,
@@ -23,16 +23,16 @@ pub struct Acknowledged {
     pub epoch: Term,
     /// The entry that holds the record, if it was applied anywhere.
     pub entry: Option<(LogIndex, Term)>,
-    /// Disks that hold that entry.
+    /// Number of disks that hold the entry.
     pub disks: usize,
-    /// Disks of the partition.
+    /// Number of voting replicas.
     pub replicas: usize,
 }
 
-/// Judges one acknowledgement.
+/// Checks one acknowledgement.
 ///
 /// # Errors
-/// Not applied, of another term, or not on a majority.
+/// The record was not applied, was committed in another term, or is not on a majority.
 pub fn check(now: Instant, ack: &Acknowledged) -> Result<(), Violation> {
     let Acknowledged { group, node, offset, epoch, .. } = *ack;
     let Some((index, term)) = ack.entry else {

@@ -43,19 +43,19 @@ use std::fmt;
 
 use crate::time::Instant;
 
-/// A broken promise.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which checker saw it.
+    /// Name of the checker.
     pub checker: &'static str,
-    /// When.
+    /// Virtual time of the violation.
     pub at: Instant,
-    /// What.
+    /// Description of the violation.
     pub what: String,
 }
 
 impl Violation {
-    /// A violation seen by `checker`.
+    /// Creates a violation reported by `checker`.
     pub fn new(checker: &'static str, at: Instant, what: impl Into<String>) -> Self {
         Self { checker, at, what: what.into() }
     }
@@ -67,46 +67,46 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What rests on clocks that keep their bound. Everything else must hold under any clock (W1: no clock takes part).
+/// Checkers whose invariant assumes bounded clock drift. All others must hold under any clock (protocol W1).
 pub const NEEDS_BOUNDED_CLOCKS: &[&str] = &[serving::NAME, fenced::NAME, answers::NAME, linear::NAME];
 
-/// All checkers of a run that keep something.
+/// The checkers that keep state during a run.
 #[derive(Debug, Default)]
 pub struct Checkers {
-    /// Leases included.
+    /// Serving intervals, including leases.
     pub serving: serving::Serving,
-    /// Leases ignored.
+    /// Fence windows, ignoring leases.
     pub fenced: fenced::Fenced,
-    /// Offsets and entries.
+    /// Applied entries and their offsets.
     pub offsets: offsets::Offsets,
-    /// Acknowledgements.
+    /// Acknowledged records.
     pub durable: durable::Durable,
-    /// Every replica's log as its core knows it.
+    /// Every replica's log as its core wrote it.
     pub logs: logs::Logs,
-    /// Same index and term, same log.
+    /// Written entries by index and term.
     pub log_matching: log_matching::LogMatching,
-    /// Winners of terms.
+    /// The leader of each term.
     pub election: election::Election,
-    /// Winners of permits.
+    /// Permits and their winners.
     pub permits: permits::Permits,
-    /// Holders of leases.
+    /// Lease holders.
     pub leases: leases::Leases,
-    /// Who renewed them.
+    /// Lease renewals.
     pub renewals: renewals::Renewals,
-    /// Contact as it really was.
+    /// Actual quorum contact of each leader.
     pub answers: answers::Answers,
-    /// Digests of partitions.
+    /// State machine digests of the partitions.
     pub digests: digests::Digests,
-    /// Digests of observers.
+    /// Directory hashes of the observers.
     pub directory: directory::Directories,
-    /// First offsets that may be read.
+    /// Low watermarks.
     pub low_watermarks: low_watermarks::LowWatermarks,
-    /// Log time.
+    /// Log times.
     pub log_time: log_time::LogTimes,
-    /// Replicas whose damage is known.
+    /// Replicas that are known to be corrupt.
     pub sound: sound::Sound,
     /// Reads of end offsets.
     pub linear: linear::History,
-    /// Fates of keys.
+    /// Reported key outcomes.
     pub fates: fates::Fates,
 }

@@ -1,4 +1,5 @@
-//! Topics that had the same name one after the other share nothing: each has only what was published to it (case 18).
+//! Invariant: a topic contains only records published to it, and none meant for a deleted or re-created topic with the
+//! same name.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +9,10 @@ use quorate_proto::ids::{GroupId, Offset, TopicId};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "namesakes share nothing";
+/// Checker name in violation reports.
+pub const NAME: &str = "re-created topics are isolated";
 
-/// `log`: what a partition of `topic` holds; `sent_to`: the topic that each record was published to.
+/// Checks the `log` of one partition of `topic`. `sent_to` maps each record to the topic that it was published to.
 ///
 /// # Errors
 /// A record is from another topic.
@@ -23,9 +24,11 @@ pub fn check(
     sent_to: &BTreeMap<Bytes, TopicId>,
 ) -> Result<(), Violation> {
     match log.iter().find(|(_, value)| sent_to.get(*value).is_some_and(|sent| *sent != topic)) {
-        Some((offset, value)) => {
-            Err(Violation::new(NAME, now, format!("{group} {offset}: {value:?} was published to its namesake")))
-        }
+        Some((offset, value)) => Err(Violation::new(
+            NAME,
+            now,
+            format!("{group} {offset}: {value:?} was published to another topic with the same name"),
+        )),
         None => Ok(()),
     }
 }

@@ -1,4 +1,5 @@
-//! Offset → record is a function on every replica for ever; an applied entry is the same everywhere (W3).
+//! Invariant (Raft's State Machine Safety): all replicas apply the same entry at an index, and an offset always maps to
+//! the same record (protocol W3).
 
 use std::collections::BTreeMap;
 
@@ -10,19 +11,19 @@ use xxhash_rust::xxh3::Xxh3Default;
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "offset is a function";
+/// Checker name in violation reports.
+pub const NAME: &str = "one record per offset";
 
 /// One entry, as the first replica applied it.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     term: Term,
     hash: u128,
-    /// That replica's term then: it was committed in this one or earlier.
+    /// That replica's term at the time. The entry was committed in this term or an earlier one.
     committed_by: Term,
 }
 
-/// Everything ever applied anywhere.
+/// All entries and records applied on any replica.
 #[derive(Debug, Default)]
 pub struct Offsets {
     entries: BTreeMap<(GroupId, LogIndex), Entry>,
@@ -30,10 +31,10 @@ pub struct Offsets {
 }
 
 impl Offsets {
-    /// `node` applied `entry` while in term `own`, or got it in a snapshot.
+    /// Records that `node` applied `entry`, or received it in a snapshot, while in the given term.
     ///
     /// # Errors
-    /// Another replica applied something else there.
+    /// Another replica applied a different entry at that index or a different record at that offset.
     pub fn applied(
         &mut self,
         now: Instant,
@@ -54,7 +55,7 @@ impl Offsets {
                 return Ok(());
             }
             let what =
-                format!("{node} applied something else at {group} {} ({term} after {})", entry.index, first.term);
+                format!("{node} applied a different entry at {group} {} ({term} after {})", entry.index, first.term);
             return Err(Violation::new(NAME, now, what));
         }
         self.entries.insert((group, entry.index), Entry { term, hash, committed_by: own });
@@ -68,13 +69,13 @@ impl Offsets {
         Ok(())
     }
 
-    /// Entries applied anywhere: index, term, and the term by which they were committed.
+    /// Returns the applied entries: index, term, and the term by which each was committed.
     pub fn entries(&self, group: GroupId) -> impl Iterator<Item = (LogIndex, Term, Term)> + '_ {
         let range = (group, LogIndex::ZERO)..=(group, LogIndex(u64::MAX));
         self.entries.range(range).map(|((_, index), entry)| (*index, entry.term, entry.committed_by))
     }
 
-    /// Entry that holds a record.
+    /// Returns the index and term of the entry that holds a record.
     #[must_use]
     pub fn entry_of(&self, group: GroupId, offset: Offset) -> Option<(LogIndex, Term)> {
         let (_, index) = self.records.get(&(group, offset))?;
@@ -87,7 +88,7 @@ impl Offsets {
         self.records.get(&(group, offset)).map(|(value, _)| value)
     }
 
-    /// Every record ever applied anywhere.
+    /// Returns all records of a partition that were applied on any replica.
     #[must_use]
     pub fn log(&self, group: GroupId) -> BTreeMap<Offset, Bytes> {
         let range = (group, Offset::ZERO)..=(group, Offset(u64::MAX));

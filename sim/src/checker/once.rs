@@ -1,4 +1,4 @@
-//! An administrator's call is executed once (case 10): a late copy of it must not meet a later state.
+//! Invariant: an admin call is executed at most once, so a delayed duplicate cannot act on newer state.
 
 use quorate_consensus::directory::Directory;
 use quorate_proto::ids::OperationId;
@@ -6,16 +6,16 @@ use quorate_proto::ids::OperationId;
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "a call is executed once";
+/// Checker name in violation reports.
+pub const NAME: &str = "admin calls execute once";
 
-/// The observer that leads begins what `call` asks for.
+/// Checks that the observer leader may start executing `call`.
 ///
 /// # Errors
-/// Its directory says that this was done.
+/// Its directory records the call as executed.
 pub fn executes(now: Instant, call: OperationId, directory: &Directory) -> Result<(), Violation> {
     if call == OperationId::NONE || !directory.knows_operation(call) {
         return Ok(());
     }
-    Err(Violation::new(NAME, now, format!("{call} was executed, and is begun again")))
+    Err(Violation::new(NAME, now, format!("{call} is executed a second time")))
 }

@@ -1,4 +1,4 @@
-//! A producer's records of one key stand in the order in which they were sent (I3, I4).
+//! Invariant: a producer's records with the same key are in the log in send order (protocol I3, I4).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,14 +8,14 @@ use quorate_proto::ids::{GroupId, Offset};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
+/// Checker name in violation reports.
 pub const NAME: &str = "per-producer order";
 
-/// Values are `key/sequence`; sequences grow per key in the order of sending. `raced`: values that a second producer
-/// sent as well before the first one was answered: they may stand where that one put them.
+/// Checks a partition's final log. Values are `key/sequence`, with sequences that increase per key in send order.
+/// Values in `raced` are exempt: a second producer sent them too before the first got a response.
 ///
 /// # Errors
-/// A key's sequence goes back.
+/// A key's sequence decreases.
 ///
 /// # Panics
 /// If a value is not one of the application's.
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sequence_that_goes_back_is_a_violation_unless_two_producers_raced() {
+    fn a_decreasing_sequence_is_a_violation_unless_two_producers_raced() {
         let value = |text: &'static str| Bytes::from_static(text.as_bytes());
         let log = BTreeMap::from([(Offset(0), value("a/2")), (Offset(1), value("b/1")), (Offset(2), value("a/1"))]);
         assert!(check(Instant(1), GroupId(2), &log, &BTreeSet::new()).is_err());

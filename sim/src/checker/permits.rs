@@ -1,4 +1,5 @@
-//! No replica wins without a permit that the observers committed for it, and a permit elects at most one leader (P1).
+//! Invariant: a replica wins an election only with a permit that the observers committed for it, and a permit elects at
+//! most one leader (protocol P1).
 
 use std::collections::BTreeMap;
 
@@ -8,25 +9,25 @@ use quorate_proto::ids::{GroupId, Incarnation, NodeId, PermitEpoch, Term};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
+/// Checker name in violation reports.
 pub const NAME: &str = "a committed permit elects one leader";
 
-/// Permits in the observers' log, and who won with them.
+/// The permits in the observers' log, and their winners.
 #[derive(Debug, Default)]
 pub struct Permits {
     committed: BTreeMap<(GroupId, PermitEpoch), (NodeId, Incarnation)>,
     winners: BTreeMap<(GroupId, PermitEpoch), (NodeId, Term)>,
-    /// Epochs that a rebuilt directory began with: they stand for whatever the lost one gave out, and elect nobody (M5).
+    /// The initial epochs of a rebuilt directory. They stand for all permits of the lost one and elect no leader (M5).
     unknown: BTreeMap<GroupId, PermitEpoch>,
 }
 
 impl Permits {
-    /// A directory was rebuilt; the group's permits go on after `epoch`.
+    /// Records a directory rebuild, after which the group's permits continue from `epoch`.
     pub fn rebuilt(&mut self, group: GroupId, epoch: PermitEpoch) {
         self.unknown.insert(group, epoch);
     }
 
-    /// An observer applied `permit`, which names a replica on `node`. True if it is news.
+    /// Records that an observer applied `permit` for a replica on `node`. Returns true if the permit is new.
     ///
     /// # Errors
     /// Another permit has that epoch.
@@ -46,10 +47,10 @@ impl Permits {
         }
     }
 
-    /// `node` in `incarnation` won `term` with `epoch`.
+    /// Records that `node`, in `incarnation`, won `term` with the permit of `epoch`.
     ///
     /// # Errors
-    /// The permit is not committed, names another one, or elected a leader before.
+    /// The permit is not committed, names another candidate, or has already elected a leader.
     pub fn won(
         &mut self,
         now: Instant,
@@ -71,7 +72,7 @@ impl Permits {
         Ok(())
     }
 
-    /// Who won with an epoch.
+    /// Returns the node and term that won with a permit epoch.
     #[must_use]
     pub fn winner(&self, group: GroupId, epoch: PermitEpoch) -> Option<(NodeId, Term)> {
         self.winners.get(&(group, epoch)).copied()

@@ -1,4 +1,4 @@
-//! Only the observer that leads renews leases (L3, case 26): one that was deposed must not go on from memory.
+//! Invariant: only the current observer leader renews leases. A deposed one must not renew from memory (protocol L3).
 
 use std::collections::BTreeMap;
 
@@ -7,29 +7,29 @@ use quorate_proto::ids::{GroupId, NodeId, Term};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "leases are renewed by who leads the observers";
+/// Checker name in violation reports.
+pub const NAME: &str = "only the observer leader renews leases";
 
-/// Leaders of the observers, and what they granted.
+/// The observer leaders and their lease grants.
 #[derive(Debug, Default)]
 pub struct Renewals {
-    /// By term: when it was first seen that an entry of the leader's own was committed. From then on no older one can be confirmed.
+    /// When each term's leader first committed an entry. No older leader can confirm its leadership after that.
     leaders: BTreeMap<Term, Instant>,
-    /// When an observer first granted a lease: that answer rests on a commit.
+    /// When each observer first granted a lease. The first grant is backed by a commit.
     first: BTreeMap<(NodeId, GroupId, Term), Instant>,
 }
 
 impl Renewals {
-    /// An observer leads in `term`.
+    /// Records that an observer leads in `term`.
     pub fn leads(&mut self, now: Instant, term: Term) {
         self.leaders.entry(term).or_insert(now);
     }
 
-    /// An observer that believes to lead in a term grants a lease, named by partition and term. `asked_after`: whether it was asked for
-    /// after an instant.
+    /// Checks a grant of a lease (partition and term) by an observer that believes it leads. The closure tells whether
+    /// the lease was requested after a given instant.
     ///
     /// # Errors
-    /// It is a renewal, and another one led already when it was asked for.
+    /// The grant is a renewal, and a newer observer leader existed when it was requested.
     pub fn granted(
         &mut self,
         now: Instant,
@@ -56,14 +56,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deposed_observer_renews_nothing_that_was_asked_for_later() {
+    fn a_deposed_observer_may_not_renew_leases_requested_later() {
         let (old, lease) = ((NodeId(1), Term(2)), (GroupId(2), Term(5)));
         let mut renewals = Renewals::default();
         renewals.leads(Instant(10), Term(2));
         assert!(renewals.granted(Instant(11), old, lease, |_| true).is_ok());
         assert!(renewals.granted(Instant(12), old, lease, |_| true).is_ok(), "it leads");
         renewals.leads(Instant(20), Term(3));
-        assert!(renewals.granted(Instant(21), old, lease, |since| since < Instant(15)).is_ok(), "asked for before");
+        assert!(renewals.granted(Instant(21), old, lease, |since| since < Instant(15)).is_ok(), "requested earlier");
         assert!(renewals.granted(Instant(22), old, lease, |since| since < Instant(21)).is_err());
     }
 }

@@ -1,4 +1,5 @@
-//! Rights as intervals of true time: two of different holders must not overlap, and their terms only grow.
+//! Mutual exclusion in true time, for the leadership checkers: the intervals of two holders must not overlap, and terms
+//! must not decrease.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use quorate_proto::ids::{GroupId, NodeId, Term};
 use super::Violation;
 use crate::time::Instant;
 
-/// Who has a right, checked whenever somebody gains it.
+/// The current holder of each partition. Checked whenever an interval starts or changes.
 #[derive(Debug)]
 pub struct Rights {
     name: &'static str,
@@ -16,16 +17,16 @@ pub struct Rights {
 }
 
 impl Rights {
-    /// Nobody has it. Violations carry `name`.
+    /// Creates a tracker with no holders. Its violations carry `name`.
     #[must_use]
     pub fn new(name: &'static str) -> Self {
         Self { name, held: BTreeMap::new(), newest: BTreeMap::new() }
     }
 
-    /// `node` has the right until true time `until` (≤ `now`: not any more), in `term`.
+    /// Records that `node` holds the partition in `term` until true time `until`. A time up to `now` ends its interval.
     ///
     /// # Errors
-    /// Another node's right still lasts, or a newer term had it already.
+    /// Another node's interval is still open, or a newer term has already held the partition.
     pub fn gain(
         &mut self,
         now: Instant,
@@ -53,20 +54,20 @@ impl Rights {
         Ok(())
     }
 
-    /// The process is gone, and its rights with it.
+    /// Ends all intervals of a process that has exited.
     pub fn gone(&mut self, node: NodeId) {
         for held in self.held.values_mut() {
             held.remove(&node);
         }
     }
 
-    /// Whether `node` had it when it was last asked.
+    /// Returns true if `node` was a holder at the last update.
     #[must_use]
     pub fn has(&self, group: GroupId, node: NodeId) -> bool {
         self.held.get(&group).is_some_and(|held| held.contains_key(&node))
     }
 
-    /// Who has it.
+    /// Returns the current holder.
     #[must_use]
     pub fn holder(&self, now: Instant, group: GroupId) -> Option<NodeId> {
         self.held.get(&group)?.iter().find(|(_, (end, _))| *end > now).map(|(node, _)| *node)
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_overlapping_rights_are_a_violation_and_two_in_a_row_are_not() {
+    fn overlapping_intervals_are_a_violation_and_consecutive_ones_are_not() {
         let (a, b) = (NodeId(1), NodeId(2));
         let mut rights = Rights::new("test");
         assert!(rights.gain(Instant(10), GroupId(2), a, Term(1), Instant(20)).is_ok());
@@ -88,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_right_given_up_or_lost_with_its_process_bothers_nobody() {
+    fn an_interval_ends_on_release_or_process_exit() {
         let (a, b) = (NodeId(1), NodeId(2));
         let mut rights = Rights::new("test");
         assert!(rights.gain(Instant(10), GroupId(2), a, Term(1), Instant(90)).is_ok());

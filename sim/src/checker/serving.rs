@@ -1,16 +1,16 @@
-//! At most one serving leader of a partition at any virtual instant, and terms of serving leaders only grow (F1, V1).
+//! Invariant: at most one leader serves a partition at any instant, and serving terms never decrease (protocol F1, V1).
 //!
-//! A right begins when the core publishes the word of F1 and ends when the holder's own clock reaches it, or when the
-//! core takes it back: exactly what readers on other threads go by.
+//! An interval starts when the core publishes its `serve_until` time. It ends when the holder's clock reaches that time
+//! or the core withdraws it. Reader threads use exactly this value.
 
 use std::ops::{Deref, DerefMut};
 
 use super::rights::Rights;
 
-/// Name in violations.
+/// Checker name in violation reports.
 pub const NAME: &str = "one serving leader";
 
-/// Rights to serve.
+/// Serving intervals.
 #[derive(Debug)]
 pub struct Serving(Rights);
 

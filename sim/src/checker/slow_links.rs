@@ -1,4 +1,5 @@
-//! Liveness of protocol S4: a leader behind slow links moves and does not come back, and no other leader moves.
+//! Invariant: leadership moves away from a node with slow links and does not return, and no other leader moves
+//! (protocol S4).
 
 use std::time::Duration;
 
@@ -13,13 +14,13 @@ pub const MOVES: &str = "a leader behind slow links moves";
 /// Name in violations, when a leader moves that should stay.
 pub const STAYS: &str = "a leader stays if its links are not the cause";
 
-/// The last leader change must be over this long after the fault began.
+/// The last leader change must be complete this long after the fault began.
 pub const BOUND: Duration = Duration::from_secs(10);
 
-/// The links of `victim` have been slow since `began`. `leader` leads `group` at the end, since `changed`.
+/// Checks the final `leader` of `group`, in place since `changed`. The links of `victim` have been slow since `began`.
 ///
 /// # Errors
-/// The victim leads, no replica does, or the leader still changed after the bound.
+/// The victim still leads, there is no leader, or the leader changed after the bound.
 pub fn moved(
     now: Instant,
     group: GroupId,
@@ -33,10 +34,10 @@ pub fn moved(
     Err(Violation::new(MOVES, now, what))
 }
 
-/// No leader's own links were the cause.
+/// Checks a run in which no leader's own links were slow.
 ///
 /// # Errors
-/// A leader was made to hand over.
+/// A leader was forced to hand off.
 pub fn stayed(now: Instant, coverage: &Coverage) -> Result<(), Violation> {
     match coverage.get("resigned handoff") + coverage.get("resigned slow links") {
         0 => Ok(()),

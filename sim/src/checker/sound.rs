@@ -1,5 +1,5 @@
-//! A replica whose data are known to be damaged serves nobody (B6): from the turn in which its core hears of it until another
-//! replica, or another start, takes its place.
+//! Invariant: a replica that is known to be corrupt does not serve (protocol B6). This holds from the event-loop
+//! iteration in which its core learns of the corruption until the replica is replaced or reopened.
 
 use std::collections::BTreeSet;
 
@@ -9,36 +9,37 @@ use quorate_proto::time::BootTime;
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "no damaged replica serves";
+/// Checker name in violation reports.
+pub const NAME: &str = "no corrupt replica serves";
 
-/// Replicas whose damage was told.
+/// Replicas whose corruption was reported to their core.
 #[derive(Debug, Default)]
 pub struct Sound {
     damaged: BTreeSet<(NodeId, GroupId)>,
 }
 
 impl Sound {
-    /// The core is told that a replica is damaged.
+    /// Records that corruption of a replica was reported to the core.
     pub fn told(&mut self, node: NodeId, group: GroupId) {
         self.damaged.insert((node, group));
     }
 
-    /// The node opens another replica of the group, or this one anew.
+    /// Records that the node opened a new replica of the group, or reopened this one.
     pub fn opened(&mut self, node: NodeId, group: GroupId) {
         self.damaged.remove(&(node, group));
     }
 
-    /// Nothing is damaged anywhere.
+    /// Returns true if no replica is known to be corrupt.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.damaged.is_empty()
     }
 
-    /// After a turn whose effects are done. `until`: the node's word of F1 for a group, at its clock reading `clock`.
+    /// Checks a node after the effects of an iteration. `until` returns a group's `serve_until` time (F1), and `clock`
+    /// is the node's clock reading.
     ///
     /// # Errors
-    /// A damaged replica may serve.
+    /// A corrupt replica may still serve.
     pub fn check(
         &self,
         now: Instant,
@@ -49,7 +50,7 @@ impl Sound {
         let serves = |(_, group): &&(NodeId, GroupId)| until(*group) > clock;
         match self.damaged.iter().filter(|(of, _)| *of == node).find(serves) {
             Some((_, group)) => {
-                Err(Violation::new(NAME, now, format!("{node} serves {group}, and knows that it is damaged")))
+                Err(Violation::new(NAME, now, format!("{node} serves {group} although it is known to be corrupt")))
             }
             None => Ok(()),
         }
@@ -61,13 +62,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_damaged_replica_may_not_serve_until_another_one_is_opened() {
+    fn a_corrupt_replica_may_not_serve_until_it_is_reopened() {
         let (mut sound, node, group) = (Sound::default(), NodeId(1), GroupId(2));
         let serves = |sound: &Sound| sound.check(Instant(1), node, BootTime(5), |_| BootTime(6)).is_ok();
         assert!(serves(&sound));
         sound.told(node, group);
         assert!(!serves(&sound));
-        assert!(sound.check(Instant(1), node, BootTime(5), |_| BootTime::ZERO).is_ok(), "it gave up");
+        assert!(sound.check(Instant(1), node, BootTime(5), |_| BootTime::ZERO).is_ok(), "it stepped down");
         sound.opened(node, group);
         assert!(serves(&sound));
     }

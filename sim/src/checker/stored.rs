@@ -1,5 +1,5 @@
-//! In the end every acknowledged record lies, as it was acknowledged, on the disks of a majority of the partition's members:
-//! not only was it never contradicted, it is still there (M1, B6).
+//! Invariant: at the end of a run, every acknowledged record is still stored intact on a majority of the partition's
+//! members (protocol M1, B6).
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use quorate_proto::ids::{GroupId, Offset};
 use super::Violation;
 use crate::time::Instant;
 
-/// Name in violations.
-pub const NAME: &str = "acknowledged is still stored";
+/// Checker name in violation reports.
+pub const NAME: &str = "acknowledged records are still stored";
 
-/// `disks`: what each of the `members` has stored, as far as it is there and sound.
+/// Checks the acknowledged records against `disks`, the intact stored records of each surviving member.
 ///
 /// # Errors
-/// A record is on too few of them.
+/// A record is on fewer than a majority of the `members`.
 pub fn check<'a>(
     now: Instant,
     group: GroupId,

@@ -1,4 +1,5 @@
-//! Once everything is healed, no member is lost, damaged or on a host that is gone, and no change of members hangs (M1, M2, S3).
+//! Invariant: after all faults have healed, no member is lost, corrupt or on a lost host, and no membership change is
+//! stuck (protocol M1, M2, S3).
 
 use quorate_consensus::directory::Partition;
 use quorate_proto::ids::NodeId;
@@ -6,15 +7,15 @@ use quorate_proto::ids::NodeId;
 use super::Violation;
 use crate::time::Instant;
 
-/// Name.
-pub const NAME: &str = "members are whole again";
+/// Checker name in violation reports.
+pub const NAME: &str = "membership is restored";
 
-/// The partition as the observers know it at the end of a run. `ails`: what is wrong with the replica on a node. `waits`: what its
-/// change waits for. `hands_over`: it waits for the leader to hand over, which takes nodes that were well for longer than a run
-/// lasts (H1).
+/// Checks a partition as the observers know it at the end of a run. The arguments are what its membership change waits
+/// for, whether that is a handoff, and a function that returns the problem of the replica on a node. Waiting for a
+/// handoff is allowed, because its target must be healthy for longer than a run lasts (H1).
 ///
 /// # Errors
-/// A lost member, or an unfinished change.
+/// A member is lost or unhealthy, or a change is unfinished.
 pub fn check(
     now: Instant,
     partition: &Partition,

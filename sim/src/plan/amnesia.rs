@@ -1,11 +1,11 @@
-//! The leader loses the observers and one follower, and keeps the other one, which restarts within the fence window; the
-//! cut-off follower hears the observers and wants to lead.
+//! Mode `voter-restart`: the leader loses the observers and one follower. The other follower restarts within the fence
+//! window, while the cut-off follower can reach the observers and wants to lead (protocol V1).
 
 use super::{at, often, Fault, Plan, Target, MS};
 use crate::net::Weather;
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] =
     &["veto silence", "veto boot", "resigned contact", "fence closed", "fence reopened", "dropped incarnation"];
 
@@ -25,7 +25,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
                 .push((at(restart), Fault::Crash { target: Target::FirstFollower, down, notice: chance.one_in(300) }));
         }
         if chance.one_in(400) {
-            // The follower's old answers still come in while it hears nothing any more.
+            // The follower's delayed responses still arrive after it stops receiving messages.
             let (from, to) = (Target::Leader, Target::FirstFollower);
             faults.push((at(t + chance.between(300, 1_200)), Fault::Cut { from, to, span }));
         }

@@ -1,19 +1,19 @@
-//! The power of all data nodes fails at once, in the middle of their writes. After it their logs are cut, and any number of them may not
-//! vote: with all three there the longest one leads (B2, case 1).
+//! Mode `power-loss`: all data nodes lose power at once, during writes. Any number of their logs may be torn and unable
+//! to vote. Once all three are back, the longest log leads (protocol B2).
 
 use super::{at, Fault, Plan, Target, MS};
 use crate::net::Weather;
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] =
-    &["power cuts", "logs cut by a power loss", "permits for the longest log", "suspicions cleared"];
+    &["power cuts", "logs torn by a power loss", "permits for the longest log", "suspect logs cleared"];
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {
     let mut faults = Vec::new();
     let mut t = chance.between(4_500, 6_000);
     for _ in 0..chance.between(1, 2) {
-        // Slow disks have much under way.
+        // Slow disks have many writes in flight.
         for target in [Target::Leader, Target::FirstFollower, Target::SecondFollower] {
             let extra = MS(chance.between(5, 40));
             faults.push((at(t - 300), Fault::SlowDisk { target, extra, span: MS(300) }));

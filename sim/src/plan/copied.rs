@@ -1,12 +1,12 @@
-//! A copy of the leader's disk starts on another host while the leader lives, cut off from the observers: its newer
-//! incarnation alone proves nobody's death (S2).
+//! Mode `cloned-disk`: a clone of the leader's disk starts on another host while the leader is alive but cut off from
+//! the observers. The newer incarnation alone must not count as proof of the leader's death (protocol S2).
 
 use super::{at, Fault, Plan, Target, MS};
 use crate::net::Weather;
 use crate::rng::Chance;
 
-/// What a batch must exercise.
-pub(super) const EXERCISES: &[&str] = &["disks copied", "copies that ended", "refused identities", "veto silence"];
+/// Coverage counters that a batch of runs must hit.
+pub(super) const EXERCISES: &[&str] = &["disks cloned", "clone exits", "refused identities", "veto silence"];
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {
     let mut faults = Vec::new();

@@ -1,23 +1,23 @@
-//! Bytes change in what lies on one replica's disk (B6, case 2): in stored files, in the log, at its end. Others ask it for a
-//! snapshot before anybody has noticed, processes die, links break. Nothing of it is passed on, the replica does not lead, and
-//! it is repaired.
+//! Mode `corruption`: one replica's segments, log entries or log tail are corrupted (protocol B6). Before that is
+//! detected, other replicas request snapshots, processes crash and links fail. The corruption must not spread, and the
+//! replica must stop leading and be repaired.
 
 use super::{at, often, Fault, Plan, Target, MS};
 use crate::damage::Place;
 use crate::net::Weather;
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] = &[
-    "stored files damaged",
-    "logs damaged",
+    "segments corrupted",
+    "logs corrupted",
     "tails lost",
-    "damage found by reading back",
-    "damage found by a start",
-    "logs found damaged",
-    "damaged snapshots refused",
+    "corruption found by a scrub",
+    "corruption found at startup",
+    "logs found corrupt",
+    "corrupt snapshots refused",
     "quarantines",
-    "changes finished",
+    "membership changes finished",
 ];
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {
@@ -35,11 +35,11 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
             MS(if matches!(place, Place::End(_)) { chance.between(50, 2_000) } else { chance.between(100, 5_000) });
         faults.push((at(t), Fault::Damage { target, place, found }));
         if place == Place::File && chance.one_in(700) {
-            // A start finds it before it is read back.
+            // A restart detects it before the scrub does.
             faults.push((at(t + 50), Fault::Crash { target, down: MS(300), notice: true }));
         }
         if chance.one_in(400) {
-            // Somebody needs a snapshot of the leader.
+            // Another replica needs a snapshot from the leader.
             faults.push((at(t + chance.between(10, 300)), Fault::Replace { target: follower(chance) }));
         }
         for _ in 0..chance.between(0, 2) {

@@ -1,10 +1,11 @@
-//! One direction is cut and stays cut to the end of the run: the others must serve within the bound of the Timelines.
+//! Mode `one-way-cut`: one direction is cut for the rest of the run. The other nodes must serve again within the
+//! failover objective.
 
 use super::{at, Fault, Plan, Target, DRIFT_PPM};
 use crate::net::Weather;
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] =
     &["cut messages", "resigned contact", "resigned lease", "fence closed", "elections"];
 

@@ -1,11 +1,11 @@
-//! Clocks run up to a fifth too fast or too slow, far beyond their bound. Who serves may then overlap; what was
-//! acknowledged must stay, logs must match, offsets must be a function: no clock takes part in W1.
+//! Mode `clock-drift`: clocks run up to 20 % fast or slow, far beyond the assumed bound. Serving intervals may then
+//! overlap. Durability, log matching and offsets must still hold, because they depend on no clock (protocol W1).
 
 use super::{amnesia, generic, Plan};
 use crate::rng::Chance;
 
-/// What a batch must exercise.
-pub(super) const EXERCISES: &[&str] = &["elections", "batches sent again", "snapshots installed"];
+/// Coverage counters that a batch of runs must hit.
+pub(super) const EXERCISES: &[&str] = &["elections", "batches retried", "snapshots installed"];
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {
     let plan = if chance.one_in(500) { generic::draw(chance) } else { amnesia::draw(chance) };

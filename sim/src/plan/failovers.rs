@@ -1,5 +1,5 @@
-//! One leader after the other dies or is stopped, at moments when one client object has much in flight. Nothing else goes
-//! wrong, so every record must be acknowledged: the client gives nothing up, unless it is impatient.
+//! Mode `failovers`: leaders crash or shut down one after another while one producer has many records in flight. There
+//! are no other faults, so every record must be acknowledged unless the delivery timeout is shortened.
 
 use std::time::Duration;
 
@@ -7,21 +7,21 @@ use super::{at, Fault, Plan, Target, MS};
 use crate::net::Weather;
 use crate::rng::Chance;
 
-/// What a batch must exercise.
-pub(super) const EXERCISES: &[&str] = &["batches sent again", "resigned shutdown", "exit notices", "torn writes"];
+/// Coverage counters that a batch of runs must hit.
+pub(super) const EXERCISES: &[&str] = &["batches retried", "resigned shutdown", "exit notices", "torn writes"];
 
-/// Records that are sent at once just before each, in runs of many failovers …
+/// Size of the burst before each failover, in long runs.
 pub(crate) const IN_FLIGHT: u32 = 4_096;
-/// … and in the many runs of a few.
+/// Size of the burst before each failover, in the short runs of this mode.
 pub(super) const FEW_IN_FLIGHT: u32 = 128;
 
-/// A deadline that many a failover outlasts.
+/// A delivery timeout that is shorter than many failovers.
 pub(super) const IMPATIENT: Duration = Duration::from_millis(40);
 
-/// A leader that falls silent does so for so many ms: long enough to be replaced.
+/// Duration of a silent failure, in ms. Long enough for the leader to be replaced.
 const SILENT: u64 = 2_500;
 
-/// So many failovers. `silent`: in one of five nobody tells of it; the host is lost or stands still.
+/// Plans `count` failovers. With `silent`, one in five has no exit notice: the host is lost or paused.
 pub(super) fn plan(count: u64, in_flight: u32, silent: bool, chance: &mut Chance) -> Plan {
     let mut faults = Vec::new();
     let mut t = 3_000;
@@ -39,7 +39,7 @@ pub(super) fn plan(count: u64, in_flight: u32, silent: bool, chance: &mut Chance
         t += longer + chance.between(900, 1_400);
     }
     let keys_in_memory = usize::try_from(in_flight).expect("fits");
-    // All of them are on their way at once: a few batches of each partition are.
+    // Large batches, so that the whole burst fits into the in-flight windows.
     let batch_bytes = in_flight * 16;
     Plan { keys_in_memory, batch_bytes, ..Plan::healing(faults, t + 500, Weather::CALM) }
 }

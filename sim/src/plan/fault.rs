@@ -1,74 +1,74 @@
-//! Faults and whom they hit.
+//! Fault types and their targets.
 
 use std::time::Duration;
 
 use crate::damage::Place;
 use crate::net::{Host, Impairment};
 
-/// Whom a fault hits: roles are resolved when it happens.
+/// The target of a fault. Roles are resolved when the fault is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     /// This host.
     Host(Host),
-    /// Who serves partition 0 then.
+    /// The serving leader of partition 0.
     Leader,
     /// One of its followers.
     FirstFollower,
-    /// The other one.
+    /// Its other follower.
     SecondFollower,
-    /// A data node that leads no partition then.
+    /// A data node that leads no partition.
     Idle,
-    /// The observer that leads then.
+    /// The observer leader.
     ObserverLeader,
 }
 
-/// What holds the leave entry of a joint membership.
+/// How a leader is kept from leaving joint consensus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hold {
-    /// The leader dies.
+    /// The leader crashes.
     Death,
     /// It is cut off from all other data nodes.
     Cut,
-    /// It is cut off from those of the old half, and hears the member that only the new one has.
+    /// It is cut off from the old configuration and reaches only the new member.
     OldHalf,
 }
 
-/// One fault or its end. `span: None` = to the end.
+/// A fault to inject. A `duration` of `None` lasts until the faults heal or the run ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The process dies. It is started again after `down`; its supervisor says so if `notice`.
+    /// The process crashes and restarts after `down`.
     Crash {
-        /// Who.
+        /// The affected host.
         target: Target,
-        /// How long it is down.
+        /// Downtime.
         down: Duration,
-        /// The supervisor lives and tells.
+        /// The supervisor survives and sends an exit notice.
         notice: bool,
     },
-    /// All data nodes lose their power at the same instant (case 1).
+    /// All data nodes lose power at the same instant.
     PowerCut {
-        /// How long they are down at most.
+        /// Maximum downtime.
         down: Duration,
     },
-    /// SIGTERM: the core closes, then the process exits and is started again.
+    /// SIGTERM: the core shuts down, then the process exits and restarts.
     Stop {
-        /// Who.
+        /// The affected host.
         target: Target,
-        /// How long it is down.
+        /// Downtime.
         down: Duration,
     },
-    /// SIGSTOP for a while.
+    /// SIGSTOP, followed by SIGCONT.
     Pause {
-        /// Who.
+        /// The affected host.
         target: Target,
-        /// How long.
+        /// Duration.
         span: Duration,
-        /// Between two events of its next turn (a data node only), else between two turns.
+        /// Pause between two events of the next iteration (data nodes only), instead of between iterations.
         inside: bool,
     },
-    /// The next data node that asks for votes is stopped right after it sent the requests.
+    /// The next candidate is paused right after it sends its vote requests.
     StopCandidate {
-        /// How long.
+        /// Duration.
         span: Duration,
     },
     /// One direction is cut.
@@ -77,215 +77,215 @@ pub enum Fault {
         from: Target,
         /// Receiver.
         to: Target,
-        /// How long.
+        /// Duration.
         span: Option<Duration>,
     },
-    /// All directions between a host and the observers are cut.
+    /// Both directions between a host and the observers are cut.
     CutObservers {
-        /// Who.
+        /// The affected host.
         target: Target,
-        /// How long.
+        /// Duration.
         span: Option<Duration>,
     },
-    /// All directions between a host and everybody are cut.
+    /// Both directions between a host and all other hosts are cut.
     Isolate {
-        /// Who.
+        /// The affected host.
         target: Target,
-        /// How long.
+        /// Duration.
         span: Duration,
     },
-    /// Everything that would reach the target (`inbound`) or leave it is lost to the end.
+    /// All inbound or all outbound traffic of the target is dropped for the rest of the run.
     OneWay {
-        /// Who.
+        /// The affected host.
         target: Target,
-        /// What comes in, else what goes out.
+        /// Drop inbound instead of outbound traffic.
         inbound: bool,
-        /// Only traffic with other data nodes; else with observers and applications too.
+        /// Affect only traffic with other data nodes, not with observers and applications.
         peers_only: bool,
     },
-    /// The links between a data node and all other nodes are impaired to the end (S4).
+    /// The links between a data node and all other nodes are impaired for the rest of the run (S4).
     SlowLinks {
-        /// Which node; `None`: the links between all data nodes.
+        /// The affected node; `None` for the links between all data nodes.
         target: Option<Target>,
-        /// How.
+        /// The kind of impairment.
         impairment: Impairment,
     },
     /// The next flush fails (B3).
     FlushError {
-        /// Who.
+        /// The affected host.
         target: Target,
     },
     /// Flushes take longer for a while.
     SlowDisk {
-        /// Who.
+        /// The affected host.
         target: Target,
         /// How much longer each flush takes.
         extra: Duration,
-        /// How long.
+        /// Duration.
         span: Duration,
     },
     /// The next flush hangs (B4).
     Stall {
-        /// Who.
+        /// The affected host.
         target: Target,
-        /// How long.
+        /// Duration.
         span: Duration,
     },
-    /// An observer dies and starts again without its memory (B2): on an empty disk, or without the end of its log.
+    /// An observer crashes and restarts with data loss (B2): on an empty disk, or without the tail of its log.
     Forget {
-        /// Who.
+        /// The affected host.
         target: Target,
-        /// How long it is down: long enough for what was under way to be over.
+        /// Downtime. Long enough for all messages in flight to arrive.
         down: Duration,
-        /// Entries lost at most, with every vote; `None`: the whole disk.
+        /// Maximum number of entries lost, along with all votes. `None` wipes the disk.
         entries: Option<u64>,
     },
-    /// The host's disk fills up to its soft mark, or to its hard one (B5), and is emptied after a while.
+    /// The host's disk temporarily fills up to its soft or hard limit (B5).
     FillDisk {
-        /// Who.
+        /// The affected host.
         target: Target,
-        /// To the hard mark.
+        /// Fill it to the hard limit.
         full: bool,
-        /// How long.
+        /// Duration.
         span: Duration,
     },
-    /// The process dies and the host's disk lost the newest writes, flushed or not: a suspect tail (B2).
+    /// The process crashes and the disk loses its newest writes, flushed or not, which leaves a suspect log (B2).
     LoseTail {
-        /// Who.
+        /// The affected host.
         target: Target,
-        /// How long it is down.
+        /// Downtime.
         down: Duration,
-        /// Entries lost per partition at most.
+        /// Maximum number of entries lost per partition.
         entries: u64,
     },
-    /// The host's disk is copied, to be put back later.
+    /// Takes a snapshot of the host's disk, for a later rollback.
     Photograph {
-        /// Whose.
+        /// The affected host.
         target: Target,
     },
-    /// The host that was photographed dies and is put back as it was then, as a whole: nothing on it says so (B2).
+    /// The host with a disk snapshot crashes and is rolled back to it. Nothing on the host reveals the rollback (B2).
     PutBack {
-        /// How long it is down.
+        /// Downtime.
         down: Duration,
     },
-    /// An observer's wall clock is set.
+    /// An observer's wall clock is stepped.
     WallStep {
-        /// Which.
+        /// The affected host.
         target: Target,
-        /// By how many seconds.
+        /// Size of the step, in seconds.
         seconds: i64,
     },
     /// All observers' wall clocks are set.
     SetClocks {
-        /// To so many seconds off where they began.
+        /// New offset from the initial time base, in seconds.
         seconds: i64,
-        /// That is the right time, and the application's.
+        /// The new time is correct, and the application's clock shows it too.
         right: bool,
     },
-    /// An operator accepts cluster time, once it is right.
+    /// An operator accepts the cluster time once it is correct.
     AcceptTime,
-    /// All hosts sleep.
+    /// All hosts are suspended.
     Sleep {
-        /// For how long.
+        /// Duration.
         span: Duration,
     },
-    /// Somebody who is not its supervisor says that a living process is dead.
+    /// A forged exit notice claims that a running process is dead.
     ForgedNotice {
-        /// Who is said to be dead.
+        /// The node that is claimed to be dead.
         target: Target,
     },
     /// An operator moves the leader of partition 0 (H1).
     Handoff {
-        /// Number of the node.
+        /// ID of the target node.
         to: u64,
     },
-    /// An operator drains a node, or takes that back (H2).
+    /// An operator starts or stops draining a node (H2).
     Drain {
-        /// Which.
+        /// The affected host.
         target: Target,
-        /// Drain it.
+        /// Start instead of stop.
         drain: bool,
     },
-    /// The host is gone with its disk; another one with an empty disk takes its place (M1).
+    /// The host is replaced by one with an empty disk (M1).
     Wipe {
-        /// Whose.
+        /// The affected host.
         target: Target,
-        /// How long nothing runs there.
+        /// Downtime.
         down: Duration,
     },
-    /// An operator has the node's replica of partition 0 made anew on the same node.
+    /// An operator replaces the node's replica of partition 0 with a new one on the same node.
     Replace {
-        /// Which node.
+        /// The affected node.
         target: Target,
     },
-    /// An operator has the replica of partition 0 moved from one node to another.
+    /// An operator moves a replica of partition 0 to another node.
     Move {
-        /// From where.
+        /// Source node.
         from: Target,
-        /// To where.
+        /// Destination node.
         to: Target,
     },
-    /// The host is gone for good, with its disk and its supervisor (M2).
+    /// The host is permanently lost, with its disk and its supervisor (M2).
     Lose {
-        /// Which.
+        /// The affected host.
         target: Target,
     },
-    /// Bytes change in what lies on the host's disk (B6). Reading back finds them, unless somebody else does before.
+    /// Data on the host's disk is corrupted (B6). A scrub detects it, unless a start or a snapshot transfer does first.
     Damage {
-        /// Whose.
+        /// The affected host.
         target: Target,
-        /// What is hit.
+        /// The part of the disk to corrupt.
         place: Place,
-        /// After how long it is read back; for the end of a log, how long the node is down.
+        /// Delay until the scrub. For a lost log tail, the node's downtime.
         found: Duration,
     },
-    /// All observers lose their disks at once (M5). An operator has the directory rebuilt.
+    /// All observers lose their disks at once (M5). An operator rebuilds the directory.
     LoseObservers {
-        /// How long they are down at most.
+        /// Maximum downtime.
         down: Duration,
     },
-    /// The observers hear of no data node but this one.
+    /// The observers are cut off from all data nodes except the target.
     HearOnly {
-        /// Which.
+        /// The affected host.
         target: Target,
-        /// How long.
+        /// Duration.
         span: Duration,
     },
-    /// The host is gone for good, and both others met a disk error: an operator must decide (B2).
+    /// The host is permanently lost and the other two get flush errors, so an operator must intervene (B2).
     LoseMajority {
-        /// Which.
+        /// The affected host.
         target: Target,
     },
-    /// All data nodes but one lose their disks at once, as soon as that one holds all that was acknowledged. An operator goes on
-    /// from it (B2).
+    /// All data nodes but one fail at once, as soon as the survivor holds all acknowledged records. An operator
+    /// recovers from the survivor (B2).
     LoseOthers {
-        /// How long they are down.
+        /// Downtime.
         down: Duration,
-        /// Their disks are empty then. Else they come back as they were, when they are given up already.
+        /// They return with empty disks. Otherwise they return with their data, after they have been abandoned.
         empty: bool,
     },
-    /// The next leader that enters a joint membership is cut off from its followers, or dies, before it has left it.
+    /// The next leader that enters joint consensus crashes or is cut off before it can leave it.
     HoldLeave {
-        /// For so long.
+        /// Duration.
         span: Duration,
-        /// How.
+        /// The kind of failure.
         by: Hold,
     },
-    /// The application that publishes is killed, and started again after a while.
+    /// The publishing application is killed and restarts.
     KillApplication {
-        /// How long it is down.
+        /// Downtime.
         down: Duration,
     },
-    /// The application has much to say at once.
+    /// The application sends a burst of records.
     Burst {
-        /// How many records.
+        /// Number of records.
         records: u32,
     },
-    /// An operator deletes the topic. It is created again under its name.
+    /// An operator deletes the topic and re-creates it with the same name.
     DeleteTopic,
-    /// A copy of the node's disk starts on another host: it registers with the next incarnation, and hangs.
+    /// A clone of the node's disk starts on another host and registers with the next incarnation.
     CopiedDisk {
-        /// Whose.
+        /// The affected host.
         target: Target,
     },
 }

@@ -1,18 +1,13 @@
-//! An observer loses its disk, or the flushed end of its log with the votes in it (B2, M1), while others die or links
-//! break: whatever was committed stays, and in the end it votes again.
+//! Mode `observer-data-loss`: an observer loses its disk, or the flushed tail of its log and its votes, while other
+//! processes crash or links fail (protocol B2, M1). Committed entries must survive, and the observer must vote again.
 
 use super::{at, often, Fault, Plan, Target, MS};
 use crate::net::{Host, Weather};
 use crate::rng::Chance;
 
-/// What a batch must exercise.
-pub(super) const EXERCISES: &[&str] = &[
-    "observers' disks wiped",
-    "observers' tails lost",
-    "observers sound again",
-    "observers started again",
-    "exit notices",
-];
+/// Coverage counters that a batch of runs must hit.
+pub(super) const EXERCISES: &[&str] =
+    &["observers' disks wiped", "observers' tails lost", "observers rejoined", "observers restarted", "exit notices"];
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {
     let mut faults = Vec::new();
@@ -23,12 +18,12 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
         let down = MS(chance.between(100, 1_500));
         let entries = (!chance.one_in(500)).then(|| chance.between(1, 12));
         if chance.one_in(600) {
-            // Something was committed by the first and the second alone; the first forgets it, and meets the third.
+            // Two observers commit an entry without the third. The first then loses it and can reach only the third.
             let gone = chance.between(300, 2_000);
             faults.push((at(t), Fault::Isolate { target: observer(2), span: MS(gone + chance.between(0, 300)) }));
             let second = Fault::Crash { target: observer(1), down: MS(chance.between(1_500, 4_000)), notice: false };
             faults.push((at(t + gone), second));
-            // Something to commit: a leader dies, or a replica is made anew.
+            // Cause a directory change for them to commit.
             faults.push((at(t + chance.between(50, gone)), happening(chance)));
             t += gone;
         } else if chance.one_in(500) {

@@ -1,11 +1,12 @@
-//! Disks of data nodes and observers fill up and are emptied again (B5), together with deaths and cuts: nothing
-//! acknowledged is lost, leaders go where there is room, and everything serves again without a restart.
+//! Mode `disk-full`: disks of data nodes and observers temporarily fill up, along with crashes and cuts (protocol B5).
+//! No acknowledged record may be lost, leaders must move to nodes with free space, and service must resume without a
+//! restart.
 
 use super::{at, often, Fault, Plan, Target, MS};
 use crate::net::{Host, Weather};
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] =
     &["disks filled", "disks full", "observers' disks full", "refused STORAGE_FULL", "handoffs permitted"];
 
@@ -20,10 +21,10 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
             _ => Target::Host(Host::Node(chance.between(1, 3))),
         };
         let span = MS(chance.between(300, 5_000));
-        // Through the soft mark, and perhaps at once through the hard one as well.
+        // Pass the soft limit, and sometimes the hard limit too.
         faults.push((at(t), Fault::FillDisk { target: host, full: chance.one_in(600), span }));
         if chance.one_in(250) {
-            // The same on a second replica: no majority takes records then.
+            // Fill a second replica's disk, so that no majority accepts records.
             let target = Target::Host(Host::Node(chance.between(1, 3)));
             faults.push((at(t + chance.between(0, 800)), Fault::FillDisk { target, full: true, span }));
         }

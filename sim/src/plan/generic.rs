@@ -1,10 +1,10 @@
-//! Random faults, several at once.
+//! Mode `generic`: random, overlapping faults.
 
 use super::{at, often, Fault, Plan, Target, MS};
 use crate::net::{Host, Weather};
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] = &[
     "veto silence",
     "veto boot",
@@ -17,12 +17,12 @@ pub(super) const EXERCISES: &[&str] = &[
     "flush errors",
     "wall clock steps",
     "snapshots installed",
-    "batches sent again",
-    "duplicates answered at arrival",
-    "copies answered",
-    "keys declared void",
+    "batches retried",
+    "duplicates detected at admission",
+    "replays acknowledged",
+    "keys voided",
     "keys resolved as committed",
-    "outcomes told",
+    "outcomes looked up",
     "void keys refused",
     "keys looked up in the index",
     "refused by the shell",

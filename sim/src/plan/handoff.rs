@@ -1,15 +1,15 @@
-//! Planned handoffs (H1, H2) that something goes wrong with: at every step the target, the leader, a link between them or
-//! the observer leader may fail. Nothing may be lost, served twice or left without a leader.
+//! Mode `handoff`: planned handoffs during which the target, the leader, a link between them or the observer leader
+//! fails (protocol H1, H2). No record may be lost, and each partition must end up with exactly one leader.
 
 use super::{at, often, Fault, Plan, Target, MS};
 use crate::net::{Host, Weather};
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] = &[
-    "handoffs asked for",
+    "handoffs requested",
     "handoffs permitted",
-    "handoffs given up",
+    "handoffs aborted",
     "publishes forwarded",
     "resigned handoff",
     "drains",
@@ -21,7 +21,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
     for _ in 0..chance.between(3, 7) {
         let to = chance.between(1, 3);
         faults.push((at(t), Fault::Handoff { to }));
-        // The permit, the last entries, the release and the election take some 40 ms together.
+        // The permit, the last entries, the release and the election take about 40 ms in total.
         let soon = at(t + chance.between(0, 60));
         let target = Target::Host(Host::Node(to));
         match chance.between(0, 9) {
@@ -57,7 +57,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
         }
         t += chance.between(600, 2_500);
     }
-    // Whoever is drained is taken back: every node may lead in the end.
+    // Stop all drains, so that every node may lead at the end.
     for node in 1..=3 {
         faults.push((at(t), Fault::Drain { target: Target::Host(Host::Node(node)), drain: false }));
     }

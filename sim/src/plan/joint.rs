@@ -1,14 +1,14 @@
-//! The leave entry of a joint membership is held (C2): the leader that entered it loses its followers, its process or its
-//! observers before the leave is committed. Two memberships are in force then, and both must consent to everything. Only a replica
-//! that moves to another node makes one. A leader that hears none but the new member must not serve: the old half may elect another.
+//! Mode `joint-consensus`: a replica moves to another node, and the leader crashes or is cut off before it can leave
+//! joint consensus (protocol C2). Every decision then needs a majority of both configurations. A leader that reaches
+//! only the new member must not serve, because the old configuration may elect another.
 
 use super::{at, Fault, Hold, Plan, Target, MS};
 use crate::hosts::SPARE;
 use crate::net::{Host, Weather};
 use crate::rng::Chance;
 
-/// What a batch must exercise.
-pub(super) const EXERCISES: &[&str] = &["leaves held", "changes finished"];
+/// Coverage counters that a batch of runs must hit.
+pub(super) const EXERCISES: &[&str] = &["joint consensus exits blocked", "membership changes finished"];
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {
     let mut faults = Vec::new();

@@ -1,13 +1,14 @@
-//! The observers' wall clocks are set by a day or a week, forth or back (W5, case 35). Either that was right, or they are set right
-//! again; then an operator accepts the time. Nothing may come of it but an alarm, whoever leads meanwhile.
+//! Mode `clock-jump`: the observers' wall clocks jump forward or back by a day or a week (protocol W5). The new time is
+//! either correct or is corrected later, and an operator then accepts it. The only effect may be an alarm, regardless
+//! of leader changes.
 
 use super::{at, often, Fault, Plan, Target, MS};
 use crate::net::Weather;
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] =
-    &["clocks set wrong", "clocks set right", "cluster times accepted", "copies answered"];
+    &["clocks set wrong", "clocks set right", "clock jumps accepted", "replays acknowledged"];
 
 const HOUR: i64 = 3_600;
 
@@ -16,7 +17,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
     let mut t = chance.between(4_000, 6_000);
     let first = t - 1_000;
     if chance.one_in(300) {
-        // No data node sees the leap.
+        // No data node observes the jump.
         faults.push((at(t - 30), Fault::PowerCut { down: MS(1_000) }));
     }
     let seconds = *chance.pick(&[25 * HOUR, -26 * HOUR, 8 * 24 * HOUR]);

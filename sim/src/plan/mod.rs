@@ -1,7 +1,7 @@
-//! What goes wrong in a run, drawn from its seed before it starts. One file per mode.
+//! Fault plans. A run's faults are drawn from its seed before it starts. There is one file per mode.
 //!
-//! Generic chaos misses load-bearing rules; the aimed modes find them. A mode is added by a file with `draw` and
-//! `EXERCISES`, a variant of [`Mode`] and a line in `Mode::parts`.
+//! Random faults alone rarely exercise some critical rules, so most modes target specific ones. To add a mode, add a
+//! file with `draw` and `REQUIRED_COVERAGE`, a variant of [`Mode`], and entries in [`Mode::ALL`] and `Mode::spec`.
 
 mod amnesia;
 mod blackout;
@@ -47,73 +47,73 @@ use crate::net::Weather;
 use crate::rng::Chance;
 use crate::time::Instant;
 
-/// Kind of run.
+/// The fault scenario of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mode {
-    /// Random faults, several at once.
+    /// Random, overlapping faults.
     Generic,
     /// The leader loses the observers and one follower while the other follower restarts.
     Amnesia,
-    /// The power of all data nodes fails at once, in the middle of their writes.
+    /// All data nodes lose power at once, during writes.
     Blackout,
-    /// One direction is cut and stays cut: the others must serve all the same.
+    /// One direction is cut permanently. The other nodes must still serve.
     Deaf,
-    /// Processes stop at any point, also between two events of one turn.
+    /// Processes pause at any point, even between two events of one iteration.
     Pause,
-    /// Observers die, stop, are cut off, lose their majority, together with a leader.
+    /// Observers crash, pause, are cut off or lose their quorum, sometimes while a leader fails.
     Observers,
-    /// A winner's first contact is delayed: it stops between its vote requests and its election.
+    /// A candidate is paused between its vote requests and its election.
     Winner,
-    /// One replica loses the flushed tail of its log while another is gone.
+    /// One replica loses the flushed tail of its log while another is down.
     Tail,
-    /// A host is put back from an old copy while another replica is gone.
+    /// A host is rolled back to a disk snapshot while another replica is down.
     PutBack,
-    /// A copy of a node's disk starts elsewhere while the node lives.
+    /// A clone of a running node's disk starts on another host.
     Copied,
-    /// Leaders are handed over on purpose while the target, the leader, links or observers fail.
+    /// Planned handoffs during which the target, the leader, links or observers fail.
     Handoff,
-    /// Disks are lost and replaced, replicas made anew, while more goes wrong.
+    /// Disks are wiped and replicas replaced, along with other faults.
     Repair,
-    /// The leave of a joint membership is held.
+    /// A leader fails before it leaves joint consensus.
     Joint,
-    /// An observer loses its memory.
+    /// An observer loses its disk or the tail of its log.
     Forget,
-    /// Disks fill up and are emptied.
+    /// Disks temporarily fill up.
     Full,
-    /// The observers are gone for long, and leaders go on without them.
+    /// The observers are down for longer than a lease, and leaders continue without them.
     ReadIndex,
-    /// Bytes change in what lies on a disk.
+    /// Stored data is corrupted.
     Damage,
-    /// Replicas move to a fourth node, because an operator wants it or because theirs is gone.
+    /// Replicas move to a fourth node, on request or because their node is lost.
     Move,
     /// All observers lose their disks, and the directory is rebuilt from the data nodes.
     Rebuild,
-    /// Too few logs may vote, and an operator names the one that is the truth.
+    /// Too few replicas may vote, and an operator issues a break-glass permit.
     Operator,
-    /// Two of three disks are lost, and an operator goes on from the third.
+    /// Two of three disks are lost, and an operator recovers from the third.
     Survivor,
-    /// The application is killed, and resumes its named producer.
+    /// The application is killed and resumes its named producer.
     Resume,
-    /// One leader after the other dies while one client object has much in flight.
+    /// Leaders fail one after another while one producer has many records in flight.
     Failovers,
-    /// The topic is deleted and created again under its name.
+    /// The topic is deleted and re-created with the same name.
     Namesake,
-    /// Wall clocks are set by days, forth or back.
+    /// Wall clocks jump forward or back by days.
     Leap,
-    /// The whole site sleeps for longer than anything is kept.
+    /// All hosts are suspended for longer than the retention period.
     Sleep,
-    /// Links become lossy, slow or narrow: those of the leader, of a follower, or all.
+    /// The links of the leader, of a follower or of all nodes become lossy, slow or bandwidth-limited.
     SlowLinks,
-    /// Nothing is wrong for hours (not played in turn with the others: `--quiet`).
+    /// Hours without faults. Not part of the rotation; selected by `--quiet`.
     Quiet,
-    /// Clocks run beyond their bound: what no clock takes part in must hold all the same.
+    /// Clocks drift beyond their bound. Invariants that need no clock must still hold.
     Drift,
 }
 
 type Draw = fn(&mut Chance) -> Plan;
 
 impl Mode {
-    /// All that have faults.
+    /// All modes that inject faults. The order determines which mode a seed runs.
     pub const ALL: [Self; 28] = [
         Self::Generic,
         Self::Amnesia,
@@ -145,46 +145,46 @@ impl Mode {
         Self::SlowLinks,
     ];
 
-    /// Name, what draws its plan, and what a batch of its runs must exercise.
+    /// Returns the mode's name, its plan generator and its required coverage.
     fn parts(self) -> (&'static str, Draw, &'static [&'static str]) {
         match self {
             Self::Generic => ("generic", generic::draw, generic::EXERCISES),
-            Self::Amnesia => ("amnesia", amnesia::draw, amnesia::EXERCISES),
-            Self::Blackout => ("blackout", blackout::draw, blackout::EXERCISES),
-            Self::Deaf => ("deaf", deaf::draw, deaf::EXERCISES),
+            Self::Amnesia => ("voter-restart", amnesia::draw, amnesia::EXERCISES),
+            Self::Blackout => ("power-loss", blackout::draw, blackout::EXERCISES),
+            Self::Deaf => ("one-way-cut", deaf::draw, deaf::EXERCISES),
             Self::Pause => ("pause", pause::draw, pause::EXERCISES),
             Self::Observers => ("observers", observers::draw, observers::EXERCISES),
-            Self::Winner => ("winner", winner::draw, winner::EXERCISES),
-            Self::Tail => ("tail", tail::draw, tail::EXERCISES),
-            Self::PutBack => ("put-back", put_back::draw, put_back::EXERCISES),
-            Self::Copied => ("copied", copied::draw, copied::EXERCISES),
+            Self::Winner => ("late-winner", winner::draw, winner::EXERCISES),
+            Self::Tail => ("tail-loss", tail::draw, tail::EXERCISES),
+            Self::PutBack => ("disk-rollback", put_back::draw, put_back::EXERCISES),
+            Self::Copied => ("cloned-disk", copied::draw, copied::EXERCISES),
             Self::Handoff => ("handoff", handoff::draw, handoff::EXERCISES),
             Self::Repair => ("repair", repair::draw, repair::EXERCISES),
-            Self::Joint => ("joint", joint::draw, joint::EXERCISES),
-            Self::Forget => ("forget", forget::draw, forget::EXERCISES),
-            Self::Full => ("full", full::draw, full::EXERCISES),
+            Self::Joint => ("joint-consensus", joint::draw, joint::EXERCISES),
+            Self::Forget => ("observer-data-loss", forget::draw, forget::EXERCISES),
+            Self::Full => ("disk-full", full::draw, full::EXERCISES),
             Self::ReadIndex => ("read-index", read_index::draw, read_index::EXERCISES),
-            Self::Damage => ("damage", damage::draw, damage::EXERCISES),
+            Self::Damage => ("corruption", damage::draw, damage::EXERCISES),
             Self::Move => ("move", moves::draw, moves::EXERCISES),
             Self::Rebuild => ("rebuild", rebuild::draw, rebuild::EXERCISES),
-            Self::Operator => ("operator", operator::draw, operator::EXERCISES),
-            Self::Survivor => ("survivor", survivor::draw, survivor::EXERCISES),
+            Self::Operator => ("break-glass", operator::draw, operator::EXERCISES),
+            Self::Survivor => ("sole-survivor", survivor::draw, survivor::EXERCISES),
             Self::Resume => ("resume", resume::draw, resume::EXERCISES),
             Self::Failovers => (
                 "failovers",
                 |chance| failovers::plan(12, failovers::FEW_IN_FLIGHT, false, chance),
                 failovers::EXERCISES,
             ),
-            Self::Namesake => ("namesake", namesake::draw, namesake::EXERCISES),
-            Self::Leap => ("leap", leap::draw, leap::EXERCISES),
-            Self::Sleep => ("sleep", sleep::draw, sleep::EXERCISES),
+            Self::Namesake => ("recreate-topic", namesake::draw, namesake::EXERCISES),
+            Self::Leap => ("clock-jump", leap::draw, leap::EXERCISES),
+            Self::Sleep => ("suspend", sleep::draw, sleep::EXERCISES),
             Self::SlowLinks => ("slow-links", slow_links::draw, slow_links::EXERCISES),
             Self::Quiet => ("quiet", |_| quiet::plan(Duration::from_secs(60), quiet::Burden::None), &[]),
-            Self::Drift => ("drift", drift::draw, drift::EXERCISES),
+            Self::Drift => ("clock-drift", drift::draw, drift::EXERCISES),
         }
     }
 
-    /// What a batch of its runs must exercise, by the names of the coverage counters.
+    /// Returns the coverage counters that a batch of this mode's runs must hit.
     #[must_use]
     pub fn exercises(self) -> &'static [&'static str] {
         self.parts().2
@@ -203,51 +203,51 @@ impl FromStr for Mode {
         let found = Self::ALL.into_iter().chain([Self::Quiet]).find(|mode| mode.parts().0 == text);
         found.ok_or_else(|| {
             let names: Vec<&str> = Self::ALL.iter().map(|mode| mode.parts().0).collect();
-            format!("no mode `{text}`; there are {}", names.join(", "))
+            format!("unknown mode `{text}`; the modes are {}", names.join(", "))
         })
     }
 }
 
-/// Faults in time order, and when they end.
+/// The faults and settings of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// What and when.
+    /// The faults, in time order.
     pub faults: Vec<(Instant, Fault)>,
-    /// Everything heals then (modes that keep a fault to the end do not).
+    /// When all faults heal; `None` if they last to the end.
     pub heal_at: Option<Instant>,
-    /// Nothing is sent any more from here on.
+    /// When the workload stops sending.
     pub stop: Instant,
-    /// The run ends then at the latest.
+    /// When the run ends at the latest.
     pub end: Instant,
-    /// How the network behaves from the first fault on.
+    /// Network conditions from the first fault on.
     pub weather: Weather,
-    /// Rate error of clocks at most, in parts per million.
+    /// Maximum clock drift, in parts per million.
     pub drift_ppm: i64,
-    /// Few publishes may wait at a leader, and its shell refuses some by itself: `BUSY`, also between two that are taken.
+    /// Leaders have small queues, and their shells refuse random publishes with `BUSY`, even between accepted ones.
     pub tight: bool,
-    /// Nothing is sent from the first to the second: logs stay equal.
+    /// Intervals in which nothing is sent, so that the logs stay equal.
     pub quiet: Vec<(Instant, Instant)>,
-    /// What weighs on the hosts all the time.
+    /// Constant background load on the hosts.
     pub burden: quiet::Burden,
     /// Idempotency keys that each partition keeps in memory.
     pub keys_in_memory: usize,
-    /// The application's batches are closed at this length.
+    /// The application's maximum batch size, in bytes.
     pub batch_bytes: u32,
-    /// What leaders do when the observers are gone (L6).
+    /// The leaders' behaviour when the observers are unreachable (L6).
     pub loss: ObserverLoss,
     /// There is a fourth data node, in a fault domain of its own.
     pub spare: bool,
-    /// The application's producer has a name: it ends with any error, is killed, and resumes.
+    /// The application uses a named producer. It exits on any error or is killed, and then resumes.
     pub named: bool,
-    /// It gives a record up after so long, and not after the SDK's usual time.
+    /// The application's delivery timeout, if not the SDK's default.
     pub deadline: Option<Duration>,
 }
 
-/// Rate error within the bound: quartz is off by 100 at most.
+/// Clock drift within the assumed bound. Real quartz clocks drift by at most 100 ppm.
 const DRIFT_PPM: i64 = 1_000;
-/// Time from healing to the last record sent: records sent in its last half second must be acknowledged.
+/// Time from healing to the last record. Records sent in its last half second must be acknowledged.
 const HEALTHY: Duration = Duration::from_secs(9);
-/// Time for the last outcomes.
+/// Time allowed for the last outcomes to arrive.
 const REST: Duration = Duration::from_secs(6);
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -265,14 +265,15 @@ impl Plan {
         plan
     }
 
-    /// The plan of so many failovers in a row. An `impatient` application gives records up in many of them, and meets silent leaders too.
+    /// Plans `count` consecutive failovers. With a short timeout, the application abandons records in many of them, and
+    /// some leaders fail without an exit notice.
     #[must_use]
     pub fn failovers(count: u64, impatient: bool, chance: &mut Chance) -> Self {
         let deadline = impatient.then_some(failovers::IMPATIENT);
         Self { deadline, ..failovers::plan(count, failovers::IN_FLIGHT, impatient, chance) }
     }
 
-    /// Faults that all end at `heal` ms at the latest.
+    /// Creates a plan whose faults all heal by `heal` ms.
     fn healing(faults: Vec<(Instant, Fault)>, heal: u64, weather: Weather) -> Self {
         let heal_at = at(heal);
         let stop = heal_at + HEALTHY;
@@ -296,7 +297,7 @@ impl Plan {
     }
 }
 
-/// `weather` in six of ten runs, else a calm network.
+/// Returns the given conditions in six of ten runs, and a healthy network otherwise.
 fn often(chance: &mut Chance, weather: Weather) -> Weather {
     if chance.one_in(600) {
         weather

@@ -1,21 +1,21 @@
-//! There is a fourth node in a fault domain of its own (M1, M2). Replicas move there because an operator wants it, or because
-//! their node is away for long or gone for good, while another member dies and the third is cut off (case 3). A node that comes
-//! back finds that it was replaced.
+//! Mode `move`: replicas move to a fourth node in its own fault domain, on request or because their node is down for
+//! long or lost (protocol M1, M2). Meanwhile a second member crashes and the third is cut off. A returning node finds
+//! that it was replaced.
 
 use super::{at, often, Fault, Hold, Plan, Target, MS};
 use crate::hosts::SPARE;
 use crate::net::{Host, Weather};
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] = &[
-    "nodes lost for good",
-    "moves asked for",
+    "nodes permanently lost",
+    "moves requested",
     "replicas moved",
     "replicas retired",
     "snapshots installed",
-    "stale messages answered",
-    "leaves held",
+    "stale messages rejected",
+    "joint consensus exits blocked",
 ];
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {
@@ -39,7 +39,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
             let by = if chance.one_in(500) { Hold::Death } else { Hold::Cut };
             faults.push((at(t), Fault::HoldLeave { span, by }));
         }
-        // A change of members takes some seconds, half of them its patience.
+        // A membership change takes a few seconds, half of which is the repair delay.
         if chance.one_in(700) {
             let (when, down) = (at(t + chance.between(0, 5_000)), MS(chance.between(50, 2_500)));
             faults.push((when, Fault::Crash { target: member(1), down, notice: chance.one_in(700) }));

@@ -1,13 +1,12 @@
-//! The topic is deleted and created again under its name, while a node that hosts it is away, cut off, or still leads it
-//! (case 18). Whoever comes back holds data of the old one, and the producer of the old one has batches on their way.
+//! Mode `recreate-topic`: the topic is deleted and re-created with the same name while one of its nodes is down, cut
+//! off or still leading. That node returns with the old topic's data, and the old producer still has batches in flight.
 
 use super::{at, often, Fault, Plan, Target, MS};
 use crate::net::Weather;
 use crate::rng::Chance;
 
-/// What a batch must exercise.
-pub(super) const EXERCISES: &[&str] =
-    &["topics replaced by a namesake", "records of topics that were replaced", "stale messages answered"];
+/// Coverage counters that a batch of runs must hit.
+pub(super) const EXERCISES: &[&str] = &["topics re-created", "records of deleted topics", "stale messages rejected"];
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {
     let mut faults = Vec::new();
@@ -18,7 +17,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
         match chance.between(0, 5) {
             0 | 1 => faults.push((at(t), Fault::Crash { target, down: span, notice: chance.one_in(700) })),
             2 => faults.push((at(t), Fault::Isolate { target, span })),
-            // It does not hear that its topic is gone, and clients still reach it.
+            // The node does not learn of the deletion, but clients still reach it.
             3 => faults.push((at(t), Fault::CutObservers { target, span: Some(span) })),
             4 => faults.push((at(t), Fault::Pause { target, span, inside: false })),
             _ => {}
@@ -27,6 +26,6 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
         faults.push((at(t + chance.between(0, 1_500)), Fault::DeleteTopic));
         t += chance.between(3_500, 6_500);
     }
-    // With one of four away there are three for the new topic.
+    // With a spare, three nodes remain for the new topic while one is down.
     Plan { spare: true, ..Plan::healing(faults, t, often(chance, Weather::ROUGH)) }
 }

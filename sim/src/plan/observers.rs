@@ -1,11 +1,11 @@
-//! Observers die, stop, are cut off from each other or from nodes, lose their majority; now and then a leader dies at
-//! the same instant, or keeps only the observers' old leader.
+//! Mode `observers`: observers crash, pause, are cut off from each other or from nodes, or lose their quorum. Sometimes
+//! a partition leader crashes at the same instant, or reaches only the old observer leader.
 
 use super::{at, often, Fault, Plan, Target, MS};
 use crate::net::{Host, Weather};
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] = &[
     "observer crashes",
     "observer pauses",
@@ -25,7 +25,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
         let span = MS(chance.between(300, 4_500));
         match chance.between(0, 6) {
             0 => {
-                // One to all of them, together with a leader perhaps.
+                // Crash between one and all of them.
                 for n in 0..chance.between(1, 3) {
                     let later = chance.between(0, 400);
                     faults.push((at(t + later), Fault::Crash { target: observer(n), down: span, notice: false }));
@@ -34,7 +34,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
             1 => faults.push((at(t), Fault::Pause { target: Target::ObserverLeader, span, inside: false })),
             2 => faults.push((at(t), Fault::Isolate { target: Target::ObserverLeader, span })),
             3 => {
-                // Cut off from its like, but not from the nodes.
+                // Cut off from the other observers, but not from the nodes.
                 for n in 0..2 {
                     let (a, b) = (Target::ObserverLeader, observer(n));
                     faults.push((at(t), Fault::Cut { from: a, to: b, span: Some(span) }));
@@ -49,8 +49,8 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
                 faults.push((at(t), crash_leader(chance)));
             }
             5 => {
-                // No observer can consent, and the leader loses its followers for longer than F + R: nobody may lead
-                // until an observer comes back, least of all under a permit that was used.
+                // The observers have no quorum, and the leader loses its followers for longer than F + R. No replica
+                // may lead until an observer returns, especially not with a used permit.
                 for n in 0..2 {
                     let down = MS(chance.between(3_500, 4_500));
                     faults.push((at(t), Fault::Crash { target: observer(n), down, notice: false }));
@@ -62,7 +62,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
                 }
                 t += 3_000;
             }
-            // Long enough to meet a heartbeat: what nobody notices is no fault.
+            // Make the cut long enough to drop a heartbeat. Otherwise it has no effect.
             _ => {
                 let span = Some(span.max(MS(700)));
                 faults.push((at(t), Fault::CutObservers { target: Target::Leader, span }));

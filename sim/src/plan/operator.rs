@@ -1,13 +1,14 @@
-//! One node is gone for good, and both others met a disk error: neither of their logs may vote, and the third that full
-//! attendance wants never comes (B2). An operator permits the longest one; it has all that was acknowledged.
+//! Mode `break-glass`: one node is permanently lost and the other two get flush errors. Neither log may vote, and
+//! all-replica recovery waits forever for the third (protocol B2). An operator permits the longest log, which has all
+//! acknowledged records.
 
 use super::{at, Fault, Plan, Target, MS};
 use crate::net::Weather;
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] =
-    &["nodes lost for good", "flush errors", "permits refused to the operator", "plans executed", "replicas moved"];
+    &["nodes permanently lost", "flush errors", "break-glass plans refused", "plans executed", "replicas moved"];
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {
     let mut faults = Vec::new();
@@ -28,6 +29,6 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
         let when = at(t + chance.between(500, 5_000));
         faults.push((when, Fault::Crash { target: Target::ObserverLeader, down, notice: false }));
     }
-    // The nodes start again after three seconds; fifteen later the partitions need somebody.
+    // The nodes restart after 3 s. Another 15 s later, the partitions need an operator.
     Plan { spare: true, ..Plan::healing(faults, t + 22_000, Weather::CALM) }
 }

@@ -1,14 +1,14 @@
-//! Processes stop at any point, also between two events of one turn, while the leader has lost the observers and one
-//! follower: whoever wakes up must not vouch for what it slept through.
+//! Mode `pause`: processes pause at any point, even between two events of one iteration, while the leader has lost the
+//! observers and one follower. A resumed process must not act on a clock reading from before its pause (protocol V2).
 
 use super::{at, often, Fault, Plan, Target, MS};
 use crate::net::Weather;
 use crate::rng::Chance;
 use crate::time::Instant;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] =
-    &["pauses", "pauses inside a turn", "veto silence", "resigned contact", "fence closed", "observer pauses"];
+    &["pauses", "pauses inside an iteration", "veto silence", "resigned contact", "fence closed", "observer pauses"];
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {
     let (mut faults, mut quiet) = (Vec::new(), Vec::new());
@@ -20,9 +20,9 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
         faults.push((at(t), Fault::Cut { from: Target::Leader, to: Target::SecondFollower, span: cut }));
         faults.push((at(t), Fault::Cut { from: Target::SecondFollower, to: Target::Leader, span: cut }));
         if chance.one_in(500) {
-            // Directed (V2): the follower sleeps inside a turn for just longer than F + D, while the leader waits out
-            // its fence, and takes up the leader's newest message in that same turn. Nothing is published meanwhile,
-            // or the log of the follower that is cut off would be too old to win.
+            // Targets V2. The follower pauses inside an iteration for just over F + D while the leader's fence window
+            // runs out, then handles the leader's newest message in that same iteration. Nothing is published
+            // meanwhile, because the cut-off follower's log would otherwise be too old to win.
             quiet.push((at(t - 300), at(t + 4_000)));
             let span = MS(chance.between(1_300, 1_480));
             let fault = Fault::Pause { target: Target::FirstFollower, span, inside: true };

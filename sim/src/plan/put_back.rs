@@ -1,21 +1,22 @@
-//! One follower is cut off and lags; then the leader dies while the host of the other follower is put back as it was seconds before.
-//! Nothing on that host says so, and what it had acknowledged is gone: the two that are left must not elect a leader without it (B2).
+//! Mode `disk-rollback`: one follower is cut off and lags. The leader then crashes while the other follower's host is
+//! rolled back to a snapshot that is seconds old. Nothing on that host reveals the loss of acknowledged entries. The
+//! two followers must not elect a leader that lacks them (protocol B2).
 
 use super::{at, Fault, Plan, Target, MS};
 use crate::net::Weather;
 use crate::rng::Chance;
 
-/// What a batch must exercise.
-pub(super) const EXERCISES: &[&str] = &["hosts put back", "old copies recognised", "veto suspect"];
+/// Coverage counters that a batch of runs must hit.
+pub(super) const EXERCISES: &[&str] = &["hosts rolled back", "rollbacks detected", "veto suspect"];
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {
     let mut faults = Vec::new();
     let cut = chance.between(4_500, 5_500);
     let fall = cut + chance.between(300, 2_500);
     faults.push((at(cut), Fault::Isolate { target: Target::SecondFollower, span: MS(fall - cut + 300) }));
-    // What was acknowledged after its last report, half a second old at most, nobody can miss (B2).
+    // The loss of entries acknowledged after the node's last report, at most 500 ms old, is undetectable (B2).
     faults.push((at(fall - chance.between(1_500, 3_000)), Fault::Photograph { target: Target::FirstFollower }));
-    // The process of the copy may not be the newest one that ran on this disk: its number is taken.
+    // Restart after the snapshot, so that the rolled-back host reuses an incarnation number.
     if chance.one_in(400) {
         let down = MS(chance.between(50, 200));
         faults

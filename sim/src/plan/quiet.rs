@@ -1,5 +1,5 @@
-//! Nothing is wrong: for hours, with idle processors, with processors that others use, with slow disks. Whoever suspects
-//! anybody here would do so in production.
+//! Mode `quiet`: hours without faults, on idle hosts, with CPU contention, or with slow disks. A false failover here
+//! would also happen in production.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,28 +7,28 @@ use std::time::Duration;
 use super::{at, Plan, MS};
 use crate::net::Weather;
 
-/// What weighs on healthy hosts.
+/// Background load on healthy hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Burden {
-    /// Nothing.
+    /// No load.
     None,
-    /// Other programs take the processors: every turn waits up to 30 ms for one, one in two hundred up to 150 ms.
+    /// CPU contention: every iteration waits up to 30 ms, and one in 200 waits up to 150 ms.
     Processors,
     /// Every flush takes 200 ms longer.
     Flushes,
 }
 
 impl Burden {
-    /// All of them.
+    /// All kinds of load.
     pub const ALL: [Self; 3] = [Self::None, Self::Processors, Self::Flushes];
 
-    /// Longest wait of a turn for a processor, usually and now and then.
+    /// Returns the maximum scheduling delay of an iteration: the usual one and the occasional one.
     #[must_use]
     pub fn late(self) -> Option<(Duration, Duration)> {
         (self == Self::Processors).then_some((MS(30), MS(150)))
     }
 
-    /// What every flush takes longer.
+    /// Returns the extra latency of every flush.
     #[must_use]
     pub fn flush(self) -> Duration {
         if self == Self::Flushes {
@@ -43,13 +43,13 @@ impl fmt::Display for Burden {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::None => "idle",
-            Self::Processors => "busy processors",
+            Self::Processors => "CPU contention",
             Self::Flushes => "flushes of 200 ms",
         })
     }
 }
 
-/// A plan without faults.
+/// Creates a plan without faults.
 #[must_use]
 pub fn plan(span: Duration, burden: Burden) -> Plan {
     let stop = at(0) + span;

@@ -1,5 +1,5 @@
-//! `observer_loss = "read_index"` (L6): the observers are gone for longer than any lease. A leader with its data majority
-//! goes on; no new one can arise; and never do two serve.
+//! Mode `read-index`: with `observer_loss = "read_index"`, the observers are down for longer than any lease (protocol
+//! L6). A leader with a quorum keeps serving, no new leader can be elected, and two never serve at once.
 
 use quorate_consensus::replica::ObserverLoss;
 
@@ -7,11 +7,11 @@ use super::{at, often, Fault, Plan, Target, DRIFT_PPM, MS};
 use crate::net::{Host, Weather};
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] =
-    &["no observer majority", "served without a lease", "reads answered", "fence closed", "resigned contact"];
+    &["no observer majority", "served without a lease", "reads served", "fence closed", "resigned contact"];
 
-/// Leases last 7.75 s at most: beyond that, serving needs no observer.
+/// Leases last at most 7.75 s. A leader that serves after this many ms does so without observers.
 const LEASE: u64 = 8_000;
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {
@@ -27,7 +27,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
         faults.push((at(begin + chance.between(0, 300)), Fault::Crash { target: observer(n), down, notice: false }));
     }
     if undisturbed {
-        // It must go on serving to the end.
+        // The leader must keep serving to the end.
         let stop = at(begin + lasting);
         return Plan {
             faults,

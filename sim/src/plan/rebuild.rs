@@ -1,6 +1,6 @@
-//! All observers lose their disks at once (M5): the directory is rebuilt from what the data nodes keep, while these die and
-//! come back. Before, one of them may have been away for so long that it was replaced: heard alone, its older directory must
-//! not bring back the old state.
+//! Mode `rebuild`: all observers lose their disks at once, and the directory is rebuilt from the data nodes' cached
+//! copies while those nodes crash and restart (protocol M5). One node may have been replaced after a long absence. If
+//! only that node is reachable, its stale copy must not restore the old state.
 
 use quorate_consensus::replica::ObserverLoss;
 
@@ -8,7 +8,7 @@ use super::{at, Fault, Plan, Target, MS};
 use crate::net::{Host, Weather};
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] = &[
     "directories lost",
     "rebuilds refused",
@@ -29,7 +29,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
         t += away;
         faults.push((at(t), Fault::HearOnly { target: old, span: MS(chance.between(1_500, 4_000)) }));
     } else if chance.one_in(500) {
-        // Nobody has seen the newest permits of all but the replicas.
+        // Only the replicas have seen the newest permits.
         faults.push((at(t - chance.between(10, 900)), crash(chance, Target::Leader)));
     }
     faults.push((at(t), Fault::LoseObservers { down: MS(chance.between(200, 1_500)) }));
@@ -47,7 +47,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
         ));
     }
     let loss = if chance.one_in(500) { ObserverLoss::ReadIndex } else { ObserverLoss::Stop };
-    // Observers that start, old rights that end, an operator who reads.
+    // Allow time for the observers to start, old leases and permits to expire, and the operator to review the plan.
     Plan { spare: true, loss, ..Plan::healing(faults, t + 11_000, Weather::CALM) }
 }
 

@@ -1,17 +1,17 @@
-//! Disks are lost and replaced by empty ones (M1, M2), and replicas are made anew on purpose, while processes die and links
-//! break at every step of the repair: nothing acknowledged may be lost, and everything is whole again in the end.
+//! Mode `repair`: disks are wiped and replicas are replaced on request, while processes crash and links fail at every
+//! step of the repair (protocol M1, M2). No acknowledged record may be lost, and all replicas must be restored.
 
 use super::{at, often, Fault, Plan, Target, MS};
 use crate::net::{Host, Weather};
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] = &[
     "disks wiped",
-    "replicas replaced on purpose",
+    "replacements requested",
     "membership steps",
-    "changes begun",
-    "changes finished",
+    "membership changes started",
+    "membership changes finished",
     "snapshots installed",
 ];
 
@@ -20,7 +20,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
     let mut t = chance.between(3_000, 4_000);
     for _ in 0..chance.between(1, 2) {
         if chance.one_in(300) {
-            // Acknowledged by two, one of which loses its disk while the other is gone: the third must not lead alone.
+            // Two replicas acknowledge a record. One loses its disk while the other is down. The third must not lead.
             let fall = t + chance.between(300, 2_500);
             faults.push((at(t), Fault::Isolate { target: Target::SecondFollower, span: MS(fall - t + 300) }));
             faults.push((at(fall), Fault::Wipe { target: Target::FirstFollower, down: MS(chance.between(50, 500)) }));
@@ -35,7 +35,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
         } else {
             faults.push((at(t), Fault::Replace { target: victim }));
         }
-        // A change of members takes some seconds, most of them its patience.
+        // A membership change takes a few seconds, most of which is the repair delay.
         for _ in 0..chance.between(0, 3) {
             let soon = at(t + chance.between(0, 6_000));
             let (down, span) = (MS(chance.between(50, 2_500)), MS(chance.between(100, 2_500)));

@@ -1,19 +1,19 @@
-//! The application is killed at random, also together with the leader, and resumes its named producer. What it had sent last is
-//! held up on its way now and then, and arrives when its next run has begun.
+//! Mode `resume`: the application is killed at random, sometimes together with the leader, and resumes its named
+//! producer (protocol I4). Its last batches are sometimes delayed until after the next session has started.
 
 use super::{at, often, Fault, Plan, Target, MS};
 use crate::net::{Host, Weather};
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] = &[
     "applications killed",
-    "applications ended by an error",
+    "application exits on error",
     "producers resumed",
-    "records not sent again",
-    "records sent by a later run",
-    "batches of dead runs refused",
-    "batches sent again",
+    "records skipped on resume",
+    "records sent on resume",
+    "batches of fenced sessions refused",
+    "batches retried",
 ];
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {
@@ -34,7 +34,7 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
             _ => {}
         }
         if chance.one_in(500) {
-            // Now and then for longer than the client's patience.
+            // Sometimes longer than the delivery timeout.
             let longest = if chance.one_in(250) { 3_000 } else { 900 };
             let span = Some(MS(chance.between(20, longest)));
             faults.push((at(t), Fault::Cut { from: Target::Host(Host::Client), to: Target::Leader, span }));

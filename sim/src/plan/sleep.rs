@@ -1,5 +1,6 @@
-//! The whole site sleeps for longer than anything is kept, once or twice (cases 7, 9, 34). What is too old then goes: keys leave the
-//! window, blocks of them the key index, records their partition; and every replica forgets the same, whatever else happens.
+//! Mode `suspend`: all hosts are suspended, once or twice, for longer than the retention period. Keys then leave the
+//! key window, key blocks leave the index, and records leave their partitions. Every replica must expire the same data,
+//! despite other faults.
 
 use std::time::Duration;
 
@@ -7,15 +8,15 @@ use super::{at, often, Fault, Plan, Target, MS};
 use crate::net::Weather;
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] = &[
-    "nights slept",
+    "suspends",
     "trims",
-    "copies answered",
-    "old copies refused",
-    "fates forgotten",
+    "replays acknowledged",
+    "replays refused as too old",
+    "lookups outside the key window",
     "keys looked up in the index",
-    "blocks of keys removed",
+    "key blocks removed",
     "snapshots installed",
     "replicas with all their records",
 ];
@@ -26,9 +27,9 @@ pub(super) fn draw(chance: &mut Chance) -> Plan {
     let mut faults = Vec::new();
     let mut t = chance.between(3_500, 5_000);
     for _ in 0..chance.between(1, 2) {
-        // Several segments, and more keys than are kept whatever their age.
+        // Create several segments, and more keys than the minimum that is kept regardless of age.
         faults.push((at(t - 1_000), Fault::Burst { records: 120 }));
-        // A producer is forgotten after a week.
+        // Producer state is evicted after a week.
         let hours = *chance.pick(&[25, 25, 26 * 24]);
         faults.push((at(t), Fault::Sleep { span: HOUR * hours }));
         for _ in 0..chance.between(1, 4) {

@@ -1,11 +1,11 @@
-//! Links become lossy, slow or narrow, and stay so to the end of the run (S4). If they are the leader's, it must move.
-//! If the cause is shared or lies with one follower, it must stay.
+//! Mode `slow-links`: links become lossy, slow or bandwidth-limited for the rest of the run (protocol S4). If they are
+//! the leader's links, leadership must move. If the cause is shared or affects one follower, it must stay.
 
 use super::{at, Fault, Plan, Target, MS, REST};
 use crate::net::{Host, Impairment, Weather};
 use crate::rng::Chance;
 
-/// What a batch must exercise.
+/// Coverage counters that a batch of runs must hit.
 pub(super) const EXERCISES: &[&str] = &["resigned handoff", "resigned slow links", "slow leaders that stayed"];
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {

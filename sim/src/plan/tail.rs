@@ -1,12 +1,13 @@
-//! One follower is cut off and lags; then the leader dies while the other follower loses the flushed tail of its log:
-//! the two that are left must not elect a leader without what was acknowledged (B2, V1d).
+//! Mode `tail-loss`: one follower is cut off and lags. The leader then crashes while the other follower loses the
+//! flushed tail of its log. The two followers must not elect a leader that lacks acknowledged records (protocol B2,
+//! V1d).
 
 use super::{at, Fault, Plan, Target, MS};
 use crate::net::Weather;
 use crate::rng::Chance;
 
-/// What a batch must exercise. (Not "suspicions cleared": a replica that restarts while nobody leads takes the first leader
-/// that it hears for one that may have led before, so only the second one clears it.)
+/// Coverage counters that a batch of runs must hit. "suspect logs cleared" is not required: a replica that restarts
+/// without a leader cannot tell whether the first leader it sees is new, so only the second one clears it.
 pub(super) const EXERCISES: &[&str] = &["tails lost", "veto suspect"];
 
 pub(super) fn draw(chance: &mut Chance) -> Plan {

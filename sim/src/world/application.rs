@@ -1,5 +1,5 @@
-//! An application with a named producer. It stores nothing; it is killed at any moment, ends by itself with any error, and is
-//! started again: then it takes its producer over, and publishes its source from the beginning, but for what the log has (I4).
+//! Workload: a stateless application with a named producer (protocol I4). It can be killed at any time and exits on any
+//! error. After a restart, it takes over its producer and publishes the source records that are not in the log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,40 +21,40 @@ use crate::plan::Mode;
 
 /// Name of its producer.
 const NAME: &str = "gw-3";
-/// A question that has no answer after so long is asked again, of whoever leads then.
+/// Resend a request to the current leader after this time without a response.
 const PATIENCE: Duration = Duration::from_millis(250);
-/// It is started again so soon after it ended with an error.
+/// Restart delay after an exit on error.
 const AGAIN: Duration = Duration::from_millis(20);
-/// What a dead process had sent is on its way for so long at most.
+/// Maximum time that the requests of a dead process remain in flight.
 const LATE: Duration = Duration::from_millis(3_000);
 
-/// A question to a partition's leader.
+/// A takeover request to a partition's leader.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct TakeQuestion {
     group: GroupId,
     question: Question,
 }
 
-/// The application's start.
+/// Startup state of the application.
 #[derive(Debug, Default)]
 pub(crate) struct Application {
-    /// It has a named producer; else nothing here happens.
+    /// The application has a named producer. Otherwise this workload is inactive.
     pub(crate) named: bool,
-    /// Which start this is: what earlier ones asked for concerns nobody.
+    /// Number of the current start. Timers and responses of earlier starts are ignored.
     starts: u64,
     steps: BTreeMap<PartitionNo, TakeOver>,
     taken: BTreeMap<PartitionNo, Taken>,
-    /// Number of the question that each partition was asked last.
+    /// ID of the latest request to each partition.
     asked: BTreeMap<PartitionNo, u64>,
-    /// By the node's ticket: the stream that it came on, its number, and the partition's group.
+    /// Stream, request ID and group of each request at a node, by ticket.
     tickets: BTreeMap<(NodeId, Ticket), (u64, u64, GroupId)>,
 }
 
 impl<P: Policy> World<P> {
-    /// The process is gone; what it has sent may still arrive, and nobody hears the answers.
+    /// Kills the application. Its requests may still arrive, but the responses are dropped.
     pub(crate) fn kill_application(&mut self, down: Duration) {
         self.coverage.count("applications killed");
-        self.coverage.count("faults that bit");
+        self.coverage.count("effective faults");
         self.client.die();
         self.application.starts += 1;
         self.application.steps.clear();
@@ -64,7 +64,7 @@ impl<P: Policy> World<P> {
         self.after(down, What::Launch(self.application.starts));
     }
 
-    /// What was sent may still arrive, and nobody hears the answers.
+    /// Detaches the client's streams. Requests in flight may still arrive, but the responses are dropped.
     pub(crate) fn orphan_streams(&mut self) {
         let mut orphans = Vec::new();
         for stream in self.streams.values_mut().filter(|stream| stream.a == Host::Client) {
@@ -77,15 +77,15 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// It ends by itself when any record is refused or of unknown fate: the next start decides.
+    /// Exits if any record was refused or is unresolved. The next session settles it.
     pub(crate) fn end_if_failed(&mut self) {
         if self.client.failed {
-            self.coverage.count("applications ended by an error");
+            self.coverage.count("application exits on error");
             self.kill_application(AGAIN);
         }
     }
 
-    /// It has no producer yet, and is about to have one.
+    /// Returns true while the takeover is in progress.
     pub(crate) fn is_starting(&self) -> bool {
         self.application.named && self.client.producer.is_none()
     }
@@ -103,7 +103,7 @@ impl<P: Policy> World<P> {
         self.ask_to_take(start, lowest);
     }
 
-    /// Asks the partition's leader, and again if nothing comes of it.
+    /// Sends the partition's next takeover request to its leader, and schedules a retry.
     pub(crate) fn ask_to_take(&mut self, start: u64, partition: PartitionNo) {
         if start != self.application.starts {
             return;
@@ -119,14 +119,14 @@ impl<P: Policy> World<P> {
         self.write(stream, true, Message::Take(number, Box::new(TakeQuestion { group, question })));
     }
 
-    /// Nothing came for a while.
+    /// Retries a request that got no response.
     pub(crate) fn ask_to_take_again(&mut self, start: u64, partition: PartitionNo, number: u64) {
         if self.application.asked.get(&partition) == Some(&number) {
             self.ask_to_take(start, partition);
         }
     }
 
-    /// It arrived at a node.
+    /// Delivers a takeover request to a node.
     pub(crate) fn take_asked(&mut self, node: NodeId, stream: u64, number: u64, asked: TakeQuestion) {
         let (ticket, group) = (Ticket(self.fresh_id()), asked.group);
         self.application.tickets.insert((node, ticket), (stream, number, group));
@@ -140,17 +140,17 @@ impl<P: Policy> World<P> {
         self.post_to_node(node, event);
     }
 
-    /// The partition that is being taken over with this ticket, if it is one of these.
+    /// Returns the group if `ticket` belongs to a takeover request.
     pub(crate) fn takes(&self, node: NodeId, ticket: Ticket) -> Option<GroupId> {
         self.application.tickets.get(&(node, ticket)).map(|(.., group)| *group)
     }
 
-    /// The core answered what is known.
+    /// Forwards the core's response to `DescribeProducer`.
     pub(crate) fn producer_answer(&mut self, node: NodeId, ticket: Ticket, result: Result<ProducerReport, Refusal>) {
         self.take_answer(node, ticket, result.map(|report| Answer::Known((&report).into())));
     }
 
-    /// The core answered a fence.
+    /// Forwards the core's response to a fence.
     pub(crate) fn fence_answer(&mut self, node: NodeId, ticket: Ticket, result: Result<Receipt, Refusal>) {
         let answer = match result {
             Ok(receipt) => Ok(Answer::Fenced(receipt)),
@@ -166,7 +166,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// The answer arrived. A refusal is a matter of patience.
+    /// Handles a response in the application. Refusals are left to the retry timer.
     pub(crate) fn take_answered(&mut self, number: u64, answer: &Result<Answer, Refusal>) {
         let start = self.application.starts;
         let Some(partition) = self.application.asked.iter().find(|(_, last)| **last == number).map(|(no, _)| *no)
@@ -179,7 +179,7 @@ impl<P: Policy> World<P> {
             Ok(None) => self.ask_to_take(start, partition),
             Ok(Some(taken)) => self.taken(start, partition, taken),
             Err(refusal) => {
-                let what = format!("the only application was refused its producer: {refusal}");
+                let what = format!("the only application could not take over its producer: {refusal}");
                 self.check(Err(Violation::new(gapless::NAME, self.now, what)));
             }
         }
@@ -202,7 +202,7 @@ impl<P: Policy> World<P> {
         let mut progress = Progress::new(routes.clone());
         for (no, last) in self.application.taken.iter().filter_map(|(no, taken)| Some((*no, taken.last?))) {
             let group = routes.partitions[&no].group;
-            // Fetching a committed record; what it holds is in the log or nowhere.
+            // Stands in for fetching the committed record.
             let found = self.checkers.offsets.record(group, last.offset).and_then(|value| self.client.content(value));
             progress.reach(
                 no,
@@ -211,20 +211,20 @@ impl<P: Policy> World<P> {
             );
         }
         self.coverage.count("producers resumed");
-        self.say(format_args!("the application goes on as {}", taken.producer));
+        self.say(format_args!("the application resumes as {}", taken.producer));
         let (mut out, now) = (Vec::new(), self.now);
         let told = self.client.go_on(now, routes, taken.identity(), &progress, &mut self.chance, &mut out);
         match told {
             Ok((skipped, again)) => {
-                self.coverage.add("records not sent again", skipped);
-                self.coverage.add("records sent by a later run", again);
+                self.coverage.add("records skipped on resume", skipped);
+                self.coverage.add("records sent on resume", again);
             }
             Err(refusal) => self.check(Err(Violation::new(gapless::NAME, now, refusal.to_string()))),
         }
         self.client_effects([out, Vec::new()]);
     }
 
-    /// Everything that the source gave is in the log.
+    /// Checks that every source record is in the log.
     pub(crate) fn check_source(&mut self) {
         let due = self.application.named || (self.mode == Mode::Failovers && self.plan.deadline.is_none());
         if !due || self.client.waiting() > 0 || self.is_starting() {

@@ -1,4 +1,4 @@
-//! The application: sends, follows the routes, and holds what it is told against the checkers.
+//! Workload: the application publishes records, follows the routes, and passes every outcome to the checkers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,17 +17,17 @@ use crate::client::Told;
 use crate::net::Host;
 use crate::plan::Mode;
 
-/// Records sent at once, now and then, in a tight run: several batches are in flight then.
+/// Size of the occasional burst in an overloaded run, which puts several batches in flight.
 const BURST: u32 = 8;
-/// Longest pause between two records, or two reads, of quiet hours.
+/// Maximum pause between two records, or two reads, in a fault-free run.
 const QUIET: Duration = Duration::from_secs(4);
-/// After healing, traffic stays dense for so long: queues drain, suspicions are cleared, leaders come back.
+/// Keep the traffic dense for this long after healing, while queues drain, logs are cleared and leaders return.
 const RECOVERY: Duration = Duration::from_secs(2);
-/// The end of sending, with some room before what liveness looks at.
+/// The final sending period. Slightly longer than the period that the availability checker inspects.
 const JUDGED: Duration = Duration::from_millis(600);
-/// Longest pause between two records then: that a partition gets none of them must not be left to luck.
+/// Maximum pause between records in that period. Short enough that every partition gets some.
 const JUDGED_SEND: Duration = Duration::from_millis(15);
-/// Longest pause between two records while faults go on, and while nothing but recovery is to be seen.
+/// Maximum pause between two records: during faults, and after recovery.
 const SEND: (Duration, Duration) = (Duration::from_millis(60), Duration::from_millis(250));
 
 impl<P: Policy> World<P> {
@@ -44,7 +44,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// So many records at once.
+    /// Sends a burst of records.
     pub(crate) fn send(&mut self, records: u32) {
         let mut out = Vec::new();
         for _ in 0..records {
@@ -53,12 +53,13 @@ impl<P: Policy> World<P> {
         self.client_effects([out, Vec::new()]);
     }
 
-    /// Liveness is judged by what is sent now.
+    /// Returns true if records sent now count for the availability check.
     fn is_judged(&self) -> bool {
         self.mode != Mode::Quiet && self.now + JUDGED >= self.plan.stop
     }
 
-    /// Long calm stretches show the same thing over and over: their traffic is thin.
+    /// Returns the maximum pause for the current phase. Traffic is sparse in long healthy phases, which add no
+    /// coverage.
     pub(crate) fn slowest(&self, (busy, calm): (Duration, Duration)) -> Duration {
         if self.mode == Mode::Quiet {
             return QUIET;
@@ -76,14 +77,14 @@ impl<P: Policy> World<P> {
             let pause = self.chance.span(Duration::from_millis(700), Duration::from_millis(3_000));
             self.after(pause, What::Replay);
         }
-        // The producers of one client share what it knows.
+        // The producers of one client share its routes.
         let Some((_, routes)) = self.newest_routes.clone() else { return };
         let mut out = Vec::new();
         self.client.replay(self.now, routes, &mut self.chance, &mut out);
         self.client_effects([Vec::new(), out]);
     }
 
-    /// The newest routes that any observer can push to the client.
+    /// Pushes the newest routes from any observer that can reach the client.
     pub(crate) fn push_routes(&mut self) {
         let mut newest: Option<(u64, Arc<TopicRoutes>)> = None;
         for (id, observer) in &self.observers {
@@ -115,7 +116,7 @@ impl<P: Policy> World<P> {
     pub(crate) fn client_response(&mut self, node: NodeId, tag: Tag, result: Result<Receipt, Refusal>, maker: u64) {
         let copies = maker != 0;
         if copies && maker != self.client.replays {
-            return; // That producer object is gone.
+            return; // That replay producer no longer exists.
         }
         let clock = self.client.clock.read(self.now);
         let mut out = Vec::new();
@@ -171,7 +172,7 @@ impl<P: Policy> World<P> {
                 let (a, b) = (Host::Client, Host::Node(node.0));
                 let known = self.streams.values().find(|s| s.a == a && s.b == b).map(|s| s.id);
                 match known {
-                    // The other producer opened it already: this one is told.
+                    // The other producer has already opened the connection.
                     Some(id) => self.after(Duration::from_micros(10), What::StreamUp(id)),
                     None => {
                         if !self.open_stream(a, b) {
@@ -181,8 +182,8 @@ impl<P: Policy> World<P> {
                 }
             }
             Effect::Transmit(transmit) => self.transmit(transmit, copies),
-            Effect::Resolve { .. } => unreachable!("outcomes were taken out"),
-            Effect::Incident(_) => self.coverage.count("client incidents"),
+            Effect::Resolve { .. } => unreachable!("outcomes were already removed"),
+            Effect::Incident(_) => self.coverage.count("client stall events"),
         }
     }
 
@@ -192,7 +193,7 @@ impl<P: Policy> World<P> {
             return;
         };
         if transmit.again {
-            self.coverage.count("batches sent again");
+            self.coverage.count("batches retried");
         }
         let message = PublishMessage {
             tag: transmit.tag,
@@ -206,12 +207,12 @@ impl<P: Policy> World<P> {
 
     fn told(&mut self, told: Told) {
         let now = self.now;
-        self.say(format_args!("client is told of {:?}: {}", told.sent.value, summary(&told.outcome)));
+        self.say(format_args!("client gets the outcome of {:?}: {}", told.sent.value, summary(&told.outcome)));
         let Ok(receipt) = &told.outcome else {
             self.coverage.add("void keys refused", u64::from(is(&told.outcome, Reason::KeyVoid)));
             if is(&told.outcome, Reason::KeyTooOld) {
-                self.coverage.count("old copies refused");
-                let result = self.may_forget(&format!("what was known of {:?}", told.sent.value));
+                self.coverage.count("replays refused as too old");
+                let result = self.may_forget(&format!("the key of {:?}", told.sent.value));
                 self.check(result);
             }
             if self.plan.deadline.is_some() && told.outcome.is_err_and(|error| !error.decisive()) {

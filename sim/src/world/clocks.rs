@@ -1,4 +1,4 @@
-//! Wall clocks are set (W5), and whole nights pass: what ages, and what must not.
+//! Clock jumps and host suspends, and the checks of what may expire after them (protocol W5).
 
 use std::time::Duration;
 
@@ -13,17 +13,17 @@ use crate::checker::{ageing, Violation};
 use crate::net::Host;
 use crate::plan::Mode;
 
-/// The operator looks again after this: for an observer that answers, and for the end of the alarm (runbook).
+/// The operator's retry delays: while waiting for a usable plan, and while waiting for the alarm to clear.
 const AGAIN: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(1_500));
-/// A time that is further from the right one is not accepted.
+/// The operator accepts a cluster time only if it is this close to the true time.
 const RIGHT: Duration = Duration::from_secs(10);
 
-/// What is known of clocks in a run in which they are set.
+/// Clock state of a run.
 #[derive(Debug)]
 pub(crate) struct Clocks {
-    /// How far the wall clocks that somebody trusts, or trusted, are from where they began, microseconds.
+    /// Offsets of the wall clocks that are or were trusted, from the initial time base, in microseconds.
     trusted: Vec<i64>,
-    /// The site slept for longer than anything is kept.
+    /// All hosts were suspended for longer than the retention period.
     slept: bool,
 }
 
@@ -34,18 +34,18 @@ impl Default for Clocks {
 }
 
 impl<P: Policy> World<P> {
-    /// All observers' wall clocks are off by so many seconds from now on. `right`: so they should be.
+    /// Sets the offset of all observers' wall clocks. The flag says whether the new time is the true time.
     pub(crate) fn set_clocks(&mut self, seconds: i64, right: bool) {
         let off = seconds * 1_000_000;
         self.coverage.count(if right { "clocks set right" } else { "clocks set wrong" });
-        self.coverage.count("faults that bit");
+        self.coverage.count("effective faults");
         self.observers.values_mut().for_each(|observer| observer.wall_error = off);
         if right {
             self.client.wall_off = off;
         }
     }
 
-    /// The operator looks at cluster time, compares it with his watch, and accepts it; again while a partition keeps its alarm.
+    /// The operator accepts the cluster time if it is correct, and repeats that while any partition has the alarm.
     pub(crate) fn accept_time(&mut self) {
         let plan = self.observers.values().find_map(|observer| {
             let core = &observer.process.as_ref()?.core;
@@ -59,15 +59,15 @@ impl<P: Policy> World<P> {
         };
         self.after(AGAIN.1, What::AcceptTime);
         if !self.is_alarmed() {
-            // Whoever is down may come back with it.
+            // A node that is down may return with the alarm.
             return;
         }
-        self.coverage.count("cluster times accepted");
+        self.coverage.count("clock jumps accepted");
         self.clocks.trusted.push(self.client.wall_off);
         self.ask_observers(&AdminRequest::AcceptTime { plan: plan.token, principal: "operator@sim".to_owned() });
     }
 
-    /// Some partition's ageing is stopped.
+    /// Returns true if expiry is paused on any partition.
     fn is_alarmed(&self) -> bool {
         self.nodes.values().any(|node| {
             let status = |group| node.process.as_ref()?.core.partition(group, node.clock.read(self.now));
@@ -75,15 +75,15 @@ impl<P: Policy> World<P> {
         })
     }
 
-    /// Every host sleeps for so long, at once: nobody sees anything but that it is later.
+    /// Suspends all hosts at once. Processes only observe that their clocks have advanced.
     pub(crate) fn sleep(&mut self, span: Duration) {
-        self.say(format_args!("everybody sleeps for {span:?}"));
-        self.coverage.count("nights slept");
-        self.coverage.count("faults that bit");
+        self.say(format_args!("all hosts are suspended for {span:?}"));
+        self.coverage.count("suspends");
+        self.coverage.count("effective faults");
         let off = i64::try_from(span.as_micros()).expect("a few days");
         for id in self.data_nodes().iter().copied() {
             self.node_mut(id).clock.sleep(span);
-            // Whatever right they had is over.
+            // Their serving intervals and fence windows have expired.
             self.checkers.serving.gone(id);
             self.checkers.fenced.gone(id);
         }
@@ -102,12 +102,12 @@ impl<P: Policy> World<P> {
         self.client_wake();
     }
 
-    /// A key or a fate is forgotten, or a record deleted for its age.
+    /// Checks that a key or record was allowed to expire.
     pub(crate) fn may_forget(&self, what: &str) -> Result<(), Violation> {
         ageing::gone(self.now, what, self.clocks.slept)
     }
 
-    /// An entry was applied.
+    /// Checks the log time of an applied entry.
     pub(crate) fn look_at_log_time(&mut self, group: GroupId, index: LogIndex, time: LogTime) {
         let result = self.checkers.log_time.applied(self.now, group, index, time);
         self.check(result);
@@ -117,10 +117,10 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// At the end of a run: somebody accepted the time, so everything ages again.
+    /// Checks at the end of a run that expiry has resumed after the time was accepted.
     pub(crate) fn check_ageing(&mut self) {
         if self.mode == Mode::Leap && self.is_alarmed() {
-            self.check(Err(Violation::new(ageing::NAME, self.now, "a partition's ageing is still stopped")));
+            self.check(Err(Violation::new(ageing::NAME, self.now, "expiry is still paused on a partition")));
         }
     }
 }

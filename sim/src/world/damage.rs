@@ -1,4 +1,4 @@
-//! What lies on a disk changes, and is found: by reading back, by a start, by whoever gets it in a snapshot (B6).
+//! Corruption of stored data, and its detection by a scrub, at startup, or by the receiver of a snapshot (protocol B6).
 
 use std::time::Duration;
 
@@ -11,47 +11,48 @@ use super::{What, World};
 use crate::damage::Place;
 use crate::storage::Parcel;
 
-/// A host that is down is read back later.
+/// Delay before retrying the scrub of a host that is down.
 const LATER: Duration = Duration::from_millis(500);
-/// From a refused snapshot until its files are read back at the sender.
+/// Delay from a refused snapshot to the scrub on its sender.
 const REFUSED: Duration = Duration::from_millis(200);
 
 impl<P: Policy> World<P> {
-    /// Damage strikes one replica at a time: with a second one lost, suspect or damaged no majority may be left, which is an
-    /// operator's affair (B2).
+    /// Corrupts a replica, unless another is already lost, suspect or corrupt. Two such replicas could leave no
+    /// majority, which would need an operator (B2).
     pub(crate) fn damage(&mut self, id: NodeId, place: Place, found: Duration) {
         if self.lost_members() || self.data_nodes().iter().any(|id| self.is_spoilt(*id)) {
             return;
         }
         if let Place::End(entries) = place {
-            // Its death counts, also if everything in its log was flushed long ago.
-            self.coverage.add("faults that bit", u64::from(self.nodes[&id].process.is_some()));
+            // The crash counts as a fault even if the log loses nothing.
+            self.coverage.add("effective faults", u64::from(self.nodes[&id].process.is_some()));
             self.exit(id, true, found);
-            // Answers are under way that rest on what is lost now.
+            // Acknowledgements in flight may depend on the entries that are about to be lost.
             self.groups.clone().into_iter().for_each(|group| self.node_mut(id).remember(group));
             self.lose_tail(id, entries);
             return;
         }
         let pick = self.chance.word();
-        // A young partition has stored nothing yet; its log has something.
+        // A new partition has no checkpointed records yet, so fall back to its log.
         let hit = |place| self.node_mut(id).hurt(place, pick).map(|group| (place, group));
         let Some((place, group)) = [place, Place::Log].into_iter().find_map(hit) else { return };
         self.coverage.count(match place {
-            Place::Log => "logs damaged",
-            _ => "stored files damaged",
+            Place::Log => "logs corrupted",
+            _ => "segments corrupted",
         });
-        self.coverage.count("faults that bit");
-        self.say(format_args!("node-{}: {place:?} of {group} changed on its disk", id.0));
+        self.coverage.count("effective faults");
+        self.say(format_args!("node-{}: {place:?} of {group} is corrupted on disk", id.0));
         self.after(found, What::ReadBack(id));
     }
 
-    /// Something on its disk is not what it ought to be.
+    /// Returns true if the node's disk is lost, suspect, corrupt or about to fail.
     pub(crate) fn is_spoilt(&self, id: NodeId) -> bool {
         let node = &self.nodes[&id];
         node.suspect || node.log_damaged || node.gone || node.disk.fail_next || node.is_damaged()
     }
 
-    /// Scrub: damaged records set their replica aside; a damaged log is everybody's, and an operator starts the node again.
+    /// Scrubs a node. Corrupt records quarantine their replica. A corrupt WAL affects all replicas, and an operator
+    /// restarts the node.
     pub(crate) fn read_back(&mut self, id: NodeId) {
         let node = self.node_mut(id);
         if !node.is_damaged() {
@@ -63,14 +64,14 @@ impl<P: Policy> World<P> {
         }
         let (records, log) = node.read_back();
         for group in records {
-            self.coverage.count("damage found by reading back");
-            self.say(format_args!("node-{}: {group} is found damaged", id.0));
+            self.coverage.count("corruption found by a scrub");
+            self.say(format_args!("node-{}: {group} is found corrupt", id.0));
             self.checkers.sound.told(id, group);
             self.post_to_node(id, NodeEvent::Damaged { group, reason: "a record fails its checksum".to_owned() });
         }
         if log {
-            self.coverage.count("logs found damaged");
-            self.say(format_args!("node-{}: its log is found damaged", id.0));
+            self.coverage.count("logs found corrupt");
+            self.say(format_args!("node-{}: its log is found corrupt", id.0));
             let node = self.node_mut(id);
             node.log_damaged = true;
             let (incarnation, held) = (node.incarnation, node.disk.groups().map(|(group, _)| *group));
@@ -82,18 +83,18 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// The receiver of a snapshot tests every file of it before it is taken; the sender reads back what was refused.
+    /// Returns true if the receiver refuses a snapshot because a file is corrupt. The sender then scrubs its data.
     pub(crate) fn refuses_parcel(&mut self, from: NodeId, by: NodeId, parcel: &Parcel) -> bool {
         let refused = parcel.segments.flaw.is_some() && P::keeps(Rule::Checksums);
         if refused {
-            self.coverage.count("damaged snapshots refused");
-            self.say(format_args!("node-{} refuses a snapshot: a file of it is damaged", by.0));
+            self.coverage.count("corrupt snapshots refused");
+            self.say(format_args!("node-{} refuses a snapshot: a file is corrupt", by.0));
             self.after(REFUSED, What::ReadBack(from));
         }
         refused
     }
 
-    /// After a turn of a node that may know of damage.
+    /// Checks after an iteration that the node serves no replica that it knows to be corrupt.
     pub(crate) fn watch_damaged(&mut self, id: NodeId) {
         if self.checkers.sound.is_whole() {
             return;

@@ -1,4 +1,4 @@
-//! Writes and flushes of data nodes, and what goes wrong with them (W1, B3, B4).
+//! WAL writes and flushes of data nodes, and their failures (protocol W1, B3, B4).
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ impl<P: Policy> World<P> {
             let hang = std::mem::take(&mut node.disk.hang);
             let (span, incarnation) = (usual + slow + node.disk.slow + hang, node.incarnation);
             if hang > Duration::ZERO {
-                self.coverage.count("faults that bit");
+                self.coverage.count("effective faults");
                 self.coverage.count("stalls");
             }
             self.after(span, What::Flushed(Host::Node(id.0), incarnation));
@@ -64,10 +64,10 @@ impl<P: Policy> World<P> {
         self.node_flush(id);
     }
 
-    /// B3: the core serves no more and releases; then the process exits with its own status.
+    /// Handles a flush error: the core stops serving and releases its leases, then the process exits (B3).
     pub(crate) fn poisoned(&mut self, id: NodeId) {
         self.coverage.count("flush errors");
-        self.coverage.count("faults that bit");
+        self.coverage.count("effective faults");
         self.say(format_args!("node-{} has a flush error", id.0));
         let clock = self.nodes[&id].clock.read(self.now);
         let mut out = Vec::new();
@@ -80,7 +80,7 @@ impl<P: Policy> World<P> {
         self.node_mut(id).suspect = true;
     }
 
-    /// B2: the newest writes are lost, and the next start sees a cut on another boot.
+    /// Drops the newest writes. The next start finds a truncated log after a reboot (B2).
     pub(crate) fn lose_tail(&mut self, id: NodeId, entries: u64) {
         let node = self.node_mut(id);
         let lost = node.disk.lose_tail(entries, |log| {
@@ -92,27 +92,28 @@ impl<P: Policy> World<P> {
         node.boots += 1;
         if lost > 0 {
             self.coverage.count("tails lost");
-            self.coverage.count("faults that bit");
+            self.coverage.count("effective faults");
         }
         self.say(format_args!("node-{} lost the last {lost} entries of its log", id.0));
     }
 
-    /// The host that was photographed is put back. Its supervisor is gone, too.
+    /// Rolls back the host that has a disk snapshot. Its supervisor dies too, so there is no exit notice.
     pub(crate) fn put_back(&mut self, down: Duration) {
         let found = self.nodes.values().find(|node| node.is_photographed()).map(|node| node.id);
-        // More than one log that lost something may need an operator (B2).
+        // Two logs with data loss could need an operator (B2).
         let Some(id) = found.filter(|_| !self.nodes.values().any(|node| node.suspect)) else { return };
         self.exit(id, false, down);
         self.node_mut(id).put_back();
-        self.coverage.count("hosts put back");
-        self.coverage.count("faults that bit");
-        self.say(format_args!("node-{} is put back from an old copy", id.0));
+        self.coverage.count("hosts rolled back");
+        self.coverage.count("effective faults");
+        self.say(format_args!("node-{} is rolled back to a disk snapshot", id.0));
     }
 
-    /// Disks that hold the entry on stable storage, by its log or by a checkpoint over it.
+    /// Returns how many voters have the entry on stable storage, in their log or under a checkpoint, and the number of
+    /// voters.
     ///
-    /// Of the voters by whom the leader goes, and how many these are: in a joint membership, of the half with the smaller share. Of
-    /// several memberships the one with the largest: since it was committed, another one may have come into force.
+    /// In joint consensus, the half with the smaller share counts. The configuration may have changed since the commit,
+    /// so the better of the current one and the one at the entry is used.
     pub(crate) fn disks_with(
         &self,
         leader: NodeId,
@@ -122,7 +123,7 @@ impl<P: Policy> World<P> {
     ) -> (usize, usize) {
         let holds = |id: &&NodeId| {
             let (node, Some((index, term))) = (&self.nodes[*id], entry) else { return false };
-            // Flushed there when it was acknowledged there, on a disk that is gone since.
+            // It was flushed there, on a disk that has since been lost.
             if node.held(group, index.0, term.0) {
                 return true;
             }
@@ -142,7 +143,7 @@ impl<P: Policy> World<P> {
         }
         memberships.retain(|halves| !halves.is_empty());
         if memberships.is_empty() {
-            // Set aside in the turn of its answer.
+            // The replica was quarantined in the iteration that produced the acknowledgement.
             memberships = vec![vec![super::NODES.to_vec()]];
         }
         let share = |(disks, of): &(usize, usize)| disks * 1_000 / of;

@@ -1,4 +1,4 @@
-//! What data nodes' cores ask for, executed in order.
+//! Executes the effects of a data node's core, in order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// Every write of the turn is out.
+    /// Runs the checks that need all writes of the iteration.
     pub(crate) fn after_effects(&mut self) {
         for (group, node, term) in std::mem::take(&mut self.elected) {
             let Self { checkers, now, .. } = self;
@@ -70,9 +70,9 @@ impl<P: Policy> World<P> {
                 }
             }
             NodeEffect::Reopen { group, replica } => {
-                self.say(format_args!("node-{} starts again to open replica {} of {group}", id.0, replica.0));
-                self.coverage.count("kept replicas opened again");
-                // The shell hands its leaders over first; here it dies on them.
+                self.say(format_args!("node-{} restarts to open replica {} of {group}", id.0, replica.0));
+                self.coverage.count("replaced replicas reopened");
+                // The real shell hands off its leaderships first. Here the process just exits.
                 self.exit(id, true, Duration::from_millis(1_200));
             }
             NodeEffect::RaiseIncarnation(above) => self.raise_incarnation(id, above),
@@ -94,7 +94,7 @@ impl<P: Policy> World<P> {
                 self.coverage.count("checkpoints");
                 self.storage_answers(id, event);
                 if self.chance.one_in(40) {
-                    self.coverage.count("logs asked to compact");
+                    self.coverage.count("log compactions requested");
                     self.storage_answers(id, NodeEvent::CompactWanted(vec![group]));
                 }
             }
@@ -110,12 +110,12 @@ impl<P: Policy> World<P> {
             NodeEffect::FindKeys { group, question, places } => {
                 self.coverage.add("keys looked up in the index", places.len() as u64);
                 let shelf = self.nodes[&id].keys.get(&group);
-                // Nothing lies there for a machine that a snapshot replaced; it waits for no answer.
+                // A snapshot may have replaced the state machine. It no longer waits for these keys.
                 let there = |place: &KeyPlace| Some((*place, shelf?.get(&place.block)?.1.get(place.at)?));
                 let found = places.iter().filter_map(there).collect();
                 self.storage_answers(id, NodeEvent::KeysFound { group, question, found });
             }
-            // The simulated storage cuts small segments by itself.
+            // The simulated storage rolls its small segments by size.
             NodeEffect::Roll(_) => {}
             NodeEffect::BuildSnapshot { group, to } => self.build_snapshot(id, group, to),
             NodeEffect::InstallSnapshot { group, index, term, data } => {
@@ -123,7 +123,7 @@ impl<P: Policy> World<P> {
             }
             NodeEffect::DiscardSnapshot { group, index } => {
                 self.coverage.count("snapshots discarded");
-                // Another copy may be on its way to the core.
+                // Another copy may still be in flight to the core.
                 if let Some(copies) = self.node_mut(id).parcels.get_mut(&(group, index)) {
                     copies.pop();
                 }
@@ -135,11 +135,11 @@ impl<P: Policy> World<P> {
             NodeEffect::Fatal(reason) => {
                 self.say(format_args!("node-{} is refused: {reason}", id.0));
                 self.coverage.count("refused identities");
-                // An operator looks, and starts it again.
+                // An operator restarts it.
                 self.exit(id, true, Duration::from_millis(700));
             }
             NodeEffect::Room(room) => {
-                self.say(format_args!("node-{} has {room} room", id.0));
+                self.say(format_args!("node-{} has disk space level {room}", id.0));
                 if room == Room::Full {
                     self.coverage.count("disks full");
                 }
@@ -154,12 +154,12 @@ impl<P: Policy> World<P> {
         match note {
             Note::Vetoed { rule, .. } => self.coverage.count(format!("veto {rule}")),
             Note::HandoffFailed(why) => {
-                self.coverage.count("handoffs given up");
-                self.say(format_args!("node-{} gives a handoff up in {group}: {why}", id.0));
+                self.coverage.count("handoffs aborted");
+                self.say(format_args!("node-{} aborts a handoff in {group}: {why}", id.0));
             }
             Note::PutBack(reported) => {
-                self.coverage.count("old copies recognised");
-                self.say(format_args!("node-{} was put back: {group} had reached {reported}", id.0));
+                self.coverage.count("rollbacks detected");
+                self.say(format_args!("node-{} was rolled back: {group} had reached {reported}", id.0));
             }
             Note::PermitSeen(_) => self.coverage.count("permits seen"),
             Note::Elected(term) => {
@@ -168,7 +168,7 @@ impl<P: Policy> World<P> {
             }
             Note::Resigned(why) => {
                 self.coverage.count(format!("resigned {why}"));
-                self.say(format_args!("node-{} resigns in {group}: {why}", id.0));
+                self.say(format_args!("node-{} steps down in {group}: {why}", id.0));
                 if *why == "handoff" {
                     self.changed_at.insert(group, self.now);
                 }
@@ -184,7 +184,7 @@ impl<P: Policy> World<P> {
                 self.say(format_args!("node-{} changes the members of {group}", id.0));
             }
             Note::Strained(strain) => self.coverage.count(format!("degraded mode {}", strain.number())),
-            Note::ToldStale { .. } => self.coverage.count("stale messages answered"),
+            Note::ToldStale { .. } => self.coverage.count("stale messages rejected"),
         }
     }
 
@@ -218,7 +218,7 @@ impl<P: Policy> World<P> {
         let end = if until == BootTime::ZERO { Instant::default() } else { node.clock.when(until, now) };
         let Some(process) = &mut node.process else { return };
         process.serve_until.insert(group, until);
-        // A word that the same turn takes back belongs to the term that was just given up.
+        // If the same iteration also steps down, the time belongs to the term that just ended.
         let known = process.terms.get(&group).copied().unwrap_or_default();
         let term = process.core.leads(group).map_or(known, |(term, _)| term);
         process.terms.insert(group, term);
@@ -234,7 +234,7 @@ impl<P: Policy> World<P> {
         self.answer(id, ticket, result);
     }
 
-    /// W1, at the instant of the answer.
+    /// Checks at the instant of an acknowledgement that a majority has flushed the record (W1).
     fn committed(&mut self, id: NodeId, ticket: Ticket, receipt: &Receipt) {
         let group = self.tickets.get(&(id, ticket)).map(|known| known.group);
         let fresh = !receipt.duplicate_batch && receipt.offsets_known;
@@ -306,8 +306,8 @@ impl<P: Policy> World<P> {
     fn build_snapshot(&mut self, id: NodeId, group: GroupId, to: ReplicaId) {
         self.coverage.count("snapshots built");
         let Some((index, term, data)) = self.nodes[&id].checkpoint(group) else {
-            let what = format!("node-{} is to build a snapshot of {group} and has no checkpoint of it", id.0);
-            let violation = Violation::new("snapshots arrive whole", self.now, what);
+            let what = format!("node-{} must build a snapshot of {group} but has no checkpoint", id.0);
+            let violation = Violation::new("snapshots are complete", self.now, what);
             self.check(Err(violation));
             return;
         };
@@ -319,8 +319,8 @@ impl<P: Policy> World<P> {
         self.coverage.count("snapshots installed");
         let node = self.node_mut(id);
         let Some(mut parcel) = node.parcels.remove(&(group, index)).and_then(|mut copies| copies.pop()) else {
-            let what = format!("node-{} installs a snapshot of {group} at {index} that never came", id.0);
-            let violation = Violation::new("snapshots arrive whole", self.now, what);
+            let what = format!("node-{} installs a snapshot of {group} at {index} that it never received", id.0);
+            let violation = Violation::new("snapshots are complete", self.now, what);
             self.check(Err(violation));
             return;
         };

@@ -1,4 +1,4 @@
-//! What happens in a run, and who handles it.
+//! The simulator's events, and their dispatch to handlers.
 
 use std::time::Duration;
 
@@ -23,26 +23,26 @@ use crate::net::Host;
 use crate::plan::Fault;
 use crate::storage::Parcel;
 
-/// What travels on a stream.
+/// A message on a stream.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Message {
     Up(Box<SessionUp>),
     Down(Box<SessionDown>),
     Publish(Box<PublishMessage>),
     Answer(Tag, u64, Box<Result<Receipt, Refusal>>),
-    /// A reader wants a partition's end offset: which read, which group.
+    /// A request for a partition's end offset: read ID and group.
     Read(u64, GroupId),
     ReadAnswer(u64, Box<Result<(Offset, Term), Refusal>>),
-    /// What became of a message: which question, and what it asks.
+    /// A key lookup or resolve, with its request ID.
     Key(u64, Box<KeyQuestion>),
     KeyAnswer(u64, Box<Result<KeyReport, Refusal>>),
-    /// The application takes its named producer over: which question, and what it asks.
+    /// A takeover request of the named producer, with its request ID.
     Take(u64, Box<TakeQuestion>),
     Taken(u64, Box<Result<Answer, Refusal>>),
 }
 
-/// A batch on its way to a node. Each producer object has connections of its own, so an answer finds nobody but `maker`: 0 is the first
-/// one, n the n-th that sends copies.
+/// A batch in flight to a node. Only the producer that sent it gets the response: 0 is the main producer, and n is the
+/// n-th replay producer.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct PublishMessage {
     pub tag: Tag,
@@ -53,13 +53,13 @@ pub(crate) struct PublishMessage {
 }
 
 impl PublishMessage {
-    /// A batch on a call of its own.
+    /// Wraps a batch that is sent as a unary call.
     pub(crate) fn alone(group: GroupId, batch: bytes::Bytes) -> Self {
         Self { tag: Tag(0), maker: 0, group, batch, deadline: Duration::ZERO }
     }
 }
 
-/// A publish that waits for its answer.
+/// A publish that awaits its response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asked {
     pub stream: u64,
@@ -68,14 +68,14 @@ pub(crate) struct Asked {
     pub group: GroupId,
 }
 
-/// Something that happens at an instant.
+/// A scheduled event.
 #[derive(Debug)]
 pub(crate) enum What {
-    /// A process handles its mailbox.
+    /// A process runs one event-loop iteration.
     Turn(Host, Incarnation),
-    /// A process asked to be woken.
+    /// A process's timer fires.
     Tick(Host, Incarnation),
-    /// A flush ends.
+    /// A flush completes.
     Flushed(Host, Incarnation),
     /// A Raft message of one data node arrives at another one.
     Peer(NodeId, NodeId, Box<Envelope>, Option<Parcel>),
@@ -83,39 +83,39 @@ pub(crate) enum What {
     ObserverPeer(NodeId, Box<Envelope>),
     /// A last-heard table arrives at an observer.
     Gossip(NodeId, LastHeard),
-    /// Goes into a mailbox when the storage or the supervisor is done.
+    /// A completion from the storage layer or the supervisor arrives in a node's mailbox.
     ToNode(NodeId, Incarnation, Box<NodeEvent>),
     ToObserver(NodeId, Incarnation, Box<ObserverEvent>),
     /// A message arrives at the other end of a stream.
     Arrive(u64, bool, Message),
-    /// Both ends of a stream learn that it is gone.
+    /// Both ends of a stream learn that it is established.
     StreamUp(u64),
     /// An observer closed the stream.
     Close(u64),
-    /// A supervisor (again) tells the observers of an exit.
+    /// A supervisor sends an exit notice to the observers, with the attempt number.
     Notice(ExitNotice, u32),
-    /// A closing process is killed if it still runs; then it stays down for so long.
+    /// A process that is shutting down is killed if it still runs, and stays down for the given time.
     Kill(NodeId, Incarnation, Duration),
     /// A process starts.
     Start(Host),
-    /// A stopped process goes on.
+    /// A paused process resumes.
     Resume(Host),
     Fault(Fault),
     EndCut(Host, Host),
     EndSlow(NodeId),
-    /// What lies on a data node's disk is read back (B6).
+    /// A data node's disk is scrubbed (B6).
     ReadBack(NodeId),
-    /// The operator looks after the cluster.
+    /// The operator takes the next runbook step.
     Operate,
-    /// The operator looks at cluster time.
+    /// The operator checks the cluster time.
     AcceptTime,
-    /// A disk is emptied.
+    /// Space is freed on a disk.
     Emptied(Host),
     Upkeep,
     Heal,
     Produce,
     Read,
-    /// Somebody asks what became of a message; or his question arrives once more.
+    /// The workload looks up or resolves a key.
     AskKey,
     Decide,
     AskAgain(Box<KeyQuestion>),
@@ -123,9 +123,9 @@ pub(crate) enum What {
     /// A connection attempt of the client was refused.
     LinkRefused(NodeId),
     Replay,
-    /// The application starts, for the how many-th time.
+    /// The application starts. Carries the number of the start.
     Launch(u64),
-    /// A question of that start about a partition may have got lost.
+    /// A takeover request times out: start number, partition and request ID.
     AskToTake(u64, PartitionNo, u64),
 }
 
@@ -137,7 +137,7 @@ impl<P: Policy> World<P> {
             What::Tick(host, incarnation) => self.tick(host, incarnation),
             What::Flushed(Host::Node(id), incarnation) => self.node_flushed(NodeId(id), incarnation),
             What::Flushed(Host::Observer(id), incarnation) => self.observer_flushed(NodeId(id), incarnation),
-            What::Turn(..) | What::Flushed(..) => unreachable!("applications have neither turns nor disks"),
+            What::Turn(..) | What::Flushed(..) => unreachable!("applications have no event loop or disk"),
             What::Peer(from, to, envelope, parcel) => self.node_peer(from, to, envelope, parcel),
             What::ObserverPeer(to, envelope) => self.post_to_observer(to, ObserverEvent::Peer(envelope)),
             What::Gossip(to, table) => self.post_to_observer(to, ObserverEvent::LastHeard(table)),
@@ -181,7 +181,7 @@ impl<P: Policy> World<P> {
     }
 }
 
-/// Keeps `Publish` construction in one place.
+/// Builds the core's event for a publish.
 pub(crate) fn publish_event(
     ticket: Ticket,
     message: &PublishMessage,

@@ -1,6 +1,6 @@
-//! An application that asks what became of messages and gives some up (I8): of those on their way, of old ones, and of some
-//! that a slow publisher has yet to send. It asks whoever answers, and now and then its question arrives a second time, late.
-//! An impatient one also has every record decided that it gave up with its fate unknown.
+//! Workload: looks up and resolves idempotency keys (protocol I8) of records that are in flight, old, or not yet sent.
+//! Requests go to any node, and some are duplicated with a long delay. With a short delivery timeout, the workload also
+//! resolves every abandoned record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,58 +24,58 @@ use crate::client::{record_key, Sent};
 use crate::net::Host;
 use crate::time::Instant;
 
-/// Longest pause between two questions while faults go on, and while nothing but recovery is to be seen.
+/// Maximum pause between two requests: during faults, and after recovery.
 const ASK: (Duration, Duration) = (Duration::from_millis(400), Duration::from_millis(1_200));
-/// Questions of a thousand that decide.
+/// Share of requests that resolve instead of only looking up, per mille.
 const DECIDES: u64 = 400;
-/// A copy of a question arrives this much later at most.
+/// Maximum delay of a duplicated request.
 const LATE: Duration = Duration::from_millis(4_000);
-/// A node does not take up a question that is older.
+/// Deadline of a resolve request at the node.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// So often those whose fate is unknown are asked about, …
+/// Interval between rounds of resolving abandoned records.
 const DECIDE_EVERY: Duration = Duration::from_millis(100);
-/// … and so many of them.
+/// Maximum number of abandoned records resolved per round.
 const DECIDE_AT_ONCE: usize = 1_024;
 
-/// A question on its way.
+/// A lookup or resolve request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyQuestion {
     group: GroupId,
-    /// Names the message.
+    /// The value, which identifies the record.
     value: Bytes,
     key: Bytes,
-    /// When the key was made.
+    /// Creation time of the key.
     made: LogTime,
-    /// Decide it.
+    /// Resolve the key instead of only looking it up.
     decide: bool,
 }
 
-/// Questions under way.
+/// Key requests in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Questions {
-    /// By number: what was asked, and when.
+    /// Each request and its start time, by request ID.
     asked: BTreeMap<u64, (KeyQuestion, Instant)>,
-    /// By the node's ticket: the stream that it came on, and its number.
+    /// Stream and request ID of each request at a node, by ticket.
     tickets: BTreeMap<(NodeId, Ticket), (u64, u64)>,
-    /// Records that were given up and may or may not be in the log, by value.
+    /// Abandoned records with an unknown outcome, by value.
     undecided: BTreeMap<Bytes, Sent>,
 }
 
 impl Questions {
-    /// It is asked about until it is decided.
+    /// Registers an abandoned record, to be resolved.
     pub(crate) fn given_up(&mut self, sent: Sent) {
         self.undecided.insert(sent.value.clone(), sent);
     }
 
-    /// No fate is open.
+    /// Returns true if no outcome is unknown.
     pub(crate) fn all_decided(&self) -> bool {
         self.undecided.is_empty()
     }
 }
 
 impl<P: Policy> World<P> {
-    /// Asks one node about one message, and again soon.
+    /// Sends one request and schedules the next.
     pub(crate) fn ask_key(&mut self) {
         if self.now >= self.plan.stop {
             return;
@@ -96,7 +96,7 @@ impl<P: Policy> World<P> {
         self.question(&record_key, sent, decide)
     }
 
-    /// Has some of the records decided whose fate is unknown, and again soon.
+    /// Resolves some abandoned records and schedules the next round.
     pub(crate) fn decide_given_up(&mut self) {
         self.after(DECIDE_EVERY, What::Decide);
         let some = self.questions.undecided.values().take(DECIDE_AT_ONCE);
@@ -106,7 +106,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// At the end of a run.
+    /// Checks at the end of a run that every abandoned record was resolved.
     pub(crate) fn check_decided(&mut self) {
         let result = liveness::decided(self.now, self.questions.undecided.keys());
         self.check(result);
@@ -133,7 +133,7 @@ impl<P: Policy> World<P> {
         self.write(stream, true, Message::Key(number, Box::new(question)));
     }
 
-    /// It arrived at a node.
+    /// Delivers a request to a node.
     pub(crate) fn key_asked(&mut self, node: NodeId, stream: u64, number: u64, question: &KeyQuestion) {
         let (ticket, group) = (Ticket(self.fresh_id()), question.group);
         self.questions.tickets.insert((node, ticket), (stream, number));
@@ -147,26 +147,26 @@ impl<P: Policy> World<P> {
         self.post_to_node(node, event);
     }
 
-    /// The partition that a read-only question is about, if `ticket` is one.
+    /// Returns the group if `ticket` belongs to a read-only lookup.
     pub(crate) fn only_looks(&self, node: NodeId, ticket: Ticket) -> Option<GroupId> {
         let (_, number) = self.questions.tickets.get(&(node, ticket))?;
         let (question, _) = self.questions.asked.get(number)?;
         (!question.decide).then_some(question.group)
     }
 
-    /// The core answered.
+    /// Forwards the core's response.
     pub(crate) fn key_answer(&mut self, node: NodeId, ticket: Ticket, result: Result<KeyReport, Refusal>) {
         if let Some((stream, number)) = self.questions.tickets.remove(&(node, ticket)) {
             self.write(stream, false, Message::KeyAnswer(number, Box::new(result)));
         }
     }
 
-    /// The answer arrived.
+    /// Handles a response in the application.
     pub(crate) fn key_answered(&mut self, number: u64, result: &Result<KeyReport, Refusal>) {
         let Some((question, began)) = self.questions.asked.remove(&number) else { return };
         let KeyQuestion { group, value, decide, .. } = question;
         let Ok(report) = result else {
-            self.coverage.count("questions refused");
+            self.coverage.count("key requests refused");
             return;
         };
         let told = match report.fate {
@@ -174,19 +174,19 @@ impl<P: Policy> World<P> {
             KeyFate::Void => Fate::Void,
             KeyFate::Unseen => Fate::Unseen,
             KeyFate::Forgotten => {
-                self.coverage.count("fates forgotten");
-                let result = self.may_forget(&format!("the fate of {value:?}"));
+                self.coverage.count("lookups outside the key window");
+                let result = self.may_forget(&format!("the outcome of {value:?}"));
                 return self.check(result);
             }
         };
-        self.say(format_args!("who asked about {value:?} in {group} is told {told:?}"));
+        self.say(format_args!("lookup of {value:?} in {group} returns {told:?}"));
         self.coverage.count(match (decide, told) {
-            (true, Fate::Void) => "keys declared void",
+            (true, Fate::Void) => "keys voided",
             (true, _) => "keys resolved as committed",
-            (false, _) => "outcomes told",
+            (false, _) => "outcomes looked up",
         });
         if told != Fate::Unseen && self.questions.undecided.remove(&value).is_some() {
-            self.coverage.count(if told == Fate::Void { "given up and void" } else { "given up and committed" });
+            self.coverage.count(if told == Fate::Void { "abandoned and voided" } else { "abandoned and committed" });
         }
         let result = self.checkers.fates.told(self.now, group, &value, (began, told));
         self.check(result);

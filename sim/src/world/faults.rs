@@ -1,4 +1,4 @@
-//! Faults strike, and end.
+//! Injects the faults of the plan, and heals them.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ impl<P: Policy> World<P> {
             let leader = leader();
             let mut others: Vec<NodeId> = self.data_nodes().iter().copied().filter(|node| *node != leader).collect();
             if others.len() > 2 {
-                // A spare node follows nobody.
+                // A spare node is not a follower.
                 let hosts = |node: &NodeId| self.groups.first().is_some_and(|g| self.hosted.contains_key(&(*node, *g)));
                 others.sort_by_key(|node| !hosts(node));
             }
@@ -73,21 +73,21 @@ impl<P: Policy> World<P> {
                 for id in self.data_nodes().iter().copied() {
                     let down = self.chance.span(Duration::from_millis(50), down);
                     self.node_mut(id).torn = false;
-                    // The supervisors are gone as well.
+                    // The supervisors die too, so there are no exit notices.
                     self.crash(id, false, down);
                     let node = self.node_mut(id);
                     node.boots += 1;
-                    // B2: on another boot nobody can tell a write that was half done from one that was flushed and is lost.
+                    // After a reboot, a torn write is indistinguishable from a flushed write that was lost (B2).
                     if node.torn {
                         node.suspect = true;
-                        self.coverage.count("logs cut by a power loss");
+                        self.coverage.count("logs torn by a power loss");
                     }
                 }
             }
             Fault::Stop { target, down } => self.on_node(target, |world, id| world.node_stop(id, down)),
             Fault::Pause { target, span, inside: true } => {
                 self.on_node(target, |world, id| world.node_mut(id).stop_inside = Some(span));
-                self.coverage.count("faults that bit");
+                self.coverage.count("effective faults");
             }
             Fault::Pause { target, span, inside: false } => self.pause(target, span),
             Fault::StopCandidate { span } => self.stop_candidate = Some(span),
@@ -106,20 +106,20 @@ impl<P: Policy> World<P> {
             Fault::OneWay { target, inbound, peers_only } => self.one_way(target, inbound, peers_only),
             Fault::SlowLinks { target, impairment } => self.impair(target, impairment),
             Fault::FlushError { target } => self.on_node(target, |world, id| {
-                // More than one suspect log may need an operator (B2): out of this run's scope.
+                // Two suspect logs could need an operator (B2), which these runs do not have.
                 if !world.nodes.values().any(|node| node.suspect || node.disk.fail_next) {
                     world.node_mut(id).disk.fail_next = true;
                 }
             }),
             Fault::SlowDisk { target, extra, span } => self.on_node(target, |world, id| {
                 world.node_mut(id).disk.slow = extra;
-                world.coverage.count("faults that bit");
+                world.coverage.count("effective faults");
                 world.after(span, What::EndSlow(id));
             }),
             Fault::Stall { target, span } => self.on_node(target, |world, id| world.node_mut(id).disk.hang = span),
             Fault::Forget { target, down, entries } => {
                 let host = self.resolve(target);
-                // A second one without memory may need an operator (M5): out of this run's scope.
+                // A second observer with data loss could need an operator (M5), which these runs do not have.
                 let others = self.observers.values().filter(|other| other.id != id_of(host));
                 if others.clone().all(|other| other.is_sound() && other.rejoined) {
                     let what = if entries.is_some() { "observers' tails lost" } else { "observers' disks wiped" };
@@ -133,7 +133,7 @@ impl<P: Policy> World<P> {
             Fault::FillDisk { target, full, span } => {
                 let host = self.resolve(target);
                 self.coverage.count("disks filled");
-                self.coverage.count("faults that bit");
+                self.coverage.count("effective faults");
                 self.set_free(host, if full { Free::FULL } else { Free::SCARCE });
                 self.after(span, What::Emptied(host));
             }
@@ -153,9 +153,9 @@ impl<P: Policy> World<P> {
             Fault::Sleep { span } => self.sleep(span),
             Fault::ForgedNotice { target } => self.on_node(target, Self::forged_notice),
             Fault::Handoff { to } => {
-                self.coverage.count("handoffs asked for");
-                // A leader that moves is a disturbance by itself.
-                self.coverage.count("faults that bit");
+                self.coverage.count("handoffs requested");
+                // A leader change counts as a fault.
+                self.coverage.count("effective faults");
                 let partition = PartitionNo(0);
                 self.ask_observers(&AdminRequest::Handoff {
                     topic: TOPIC.into(),
@@ -169,7 +169,7 @@ impl<P: Policy> World<P> {
                 world.ask_observers(&AdminRequest::Drain { node: id.0.to_string(), draining });
             }),
             Fault::Wipe { target, down } => self.on_node(target, |world, id| {
-                // With a second disk lost or suspect no majority of logs is left: an operator's affair (B2).
+                // A second lost or suspect disk would leave no majority and need an operator (B2).
                 let spoilt = |node: &DataNode<P>| node.suspect || node.disk.fail_next || node.gone;
                 if !world.lost_members() && !world.nodes.values().any(spoilt) {
                     world.exit(id, true, down);
@@ -177,9 +177,9 @@ impl<P: Policy> World<P> {
                 }
             }),
             Fault::Replace { target } => self.on_node(target, |world, id| {
-                world.coverage.count("replicas replaced on purpose");
-                // A member that is made anew is a disturbance by itself.
-                world.coverage.count("faults that bit");
+                world.coverage.count("replacements requested");
+                // A replica replacement counts as a fault.
+                world.coverage.count("effective faults");
                 let (topic, partition, node) = (TOPIC.to_owned(), PartitionNo(0), id.0.to_string());
                 world.ask_observers(&AdminRequest::Replace { topic, partition, from: node.clone(), to: node });
             }),
@@ -202,7 +202,8 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// The shell measures its disks every second or so; here it sees at once what changed.
+    /// Sets a host's free disk space. The real shell measures it about once a second; here the core sees it
+    /// immediately.
     pub(crate) fn set_free(&mut self, host: Host, free: Free) {
         match host {
             Host::Node(id) => {
@@ -225,12 +226,12 @@ impl<P: Policy> World<P> {
 
     fn crash(&mut self, id: NodeId, notice: bool, down: Duration) {
         if self.nodes[&id].process.is_some() {
-            self.coverage.count("faults that bit");
+            self.coverage.count("effective faults");
         }
         self.exit(id, notice, down);
     }
 
-    /// SIGKILL for a closing process that does not exit by itself.
+    /// Sends SIGKILL to a process that has not finished shutting down.
     pub(crate) fn kill(&mut self, id: NodeId, incarnation: Incarnation, down: Duration) {
         if self.nodes[&id].incarnation == incarnation {
             self.exit(id, true, down);
@@ -244,7 +245,7 @@ impl<P: Policy> World<P> {
                 let until = self.now + span;
                 self.observer_mut(id_of(host)).paused_until = Some(until);
                 self.coverage.count("observer pauses");
-                self.coverage.count("faults that bit");
+                self.coverage.count("effective faults");
                 self.at(until, What::Resume(host));
             }
             Host::Client | Host::Reader => {}
@@ -261,12 +262,12 @@ impl<P: Policy> World<P> {
         node.stands_still(now);
         node.paused_until = Some(until);
         self.coverage.count("pauses");
-        self.coverage.count("faults that bit");
+        self.coverage.count("effective faults");
         self.at(until, What::Resume(Host::Node(id.0)));
     }
 
     pub(crate) fn resume(&mut self, host: Host) {
-        self.say(format_args!("{host} goes on"));
+        self.say(format_args!("{host} resumes"));
         match host {
             Host::Node(id) => self.post_to_node(NodeId(id), NodeEvent::Tick),
             Host::Observer(_) => self.observer_tick(id_of(host)),
@@ -297,7 +298,7 @@ impl<P: Policy> World<P> {
     }
 
     fn impair(&mut self, target: Option<Target>, impairment: Impairment) {
-        self.coverage.count("faults that bit");
+        self.coverage.count("effective faults");
         let nodes = NODES.map(|node| Host::Node(node.0));
         let victims = target.map_or(nodes.to_vec(), |target| vec![self.resolve(target)]);
         let observers = OBSERVERS.map(observer_host).into_iter().filter(|_| target.is_some());
@@ -309,7 +310,7 @@ impl<P: Policy> World<P> {
         }
         if let (Some(Target::Leader), [Host::Node(id)]) = (target, &victims[..]) {
             self.slow_leader = Some(NodeId(*id));
-            // An operator asks for the leader back, and must be refused.
+            // An operator tries to move the leader back, which must be refused.
             self.after(slow_links::BOUND, What::Fault(Fault::Handoff { to: *id }));
         }
     }
@@ -330,7 +331,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// All faults end.
+    /// Heals all faults.
     pub(crate) fn heal(&mut self) {
         self.say(format_args!("HEAL"));
         self.healed = Some(self.now);
@@ -347,7 +348,7 @@ impl<P: Policy> World<P> {
             node.disk.free = Free::PLENTY;
             node.stop_inside = None;
             if let Some(until) = node.paused_until {
-                // Awake from here on, not from the beginning.
+                // Keep the resume time, which the handoff timeout check uses.
                 node.paused_until = Some(until.min(now));
                 self.resume(Host::Node(id.0));
             }

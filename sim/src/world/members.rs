@@ -1,4 +1,4 @@
-//! Disks are replaced and members change (M1).
+//! Disk replacement and membership changes (protocol M1).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use crate::checker::{stored, whole, Violation};
 use crate::net::Host;
 use crate::plan::{Hold, Mode};
 
-/// A change of members that waited for the leader to hand over ends within this after it did.
+/// A membership change that waited for a handoff completes within this time after it.
 const HANDED_OVER: Duration = Duration::from_secs(2);
 
 impl<P: Policy> World<P> {
-    /// A replica is hosted. One that takes another one's place finds nothing of it: its data are kept aside until the new one
-    /// is promoted.
+    /// Hosts a replica. One that replaces another on this node starts empty, and the old data is kept until it is
+    /// promoted.
     pub(crate) fn opened(&mut self, id: NodeId, assignment: &Assignment) {
         let group = assignment.group;
         let replaced = self.hosted.get(&(id, group)).copied().filter(|known| *known < assignment.replica);
@@ -30,12 +30,12 @@ impl<P: Policy> World<P> {
         if let Some(replaced) = replaced {
             node.keep(group, replaced);
             self.checkers.logs.restarted(id, group, std::iter::empty());
-            self.coverage.count("changes begun");
+            self.coverage.count("membership changes started");
         }
         self.node_mut(id).segments.entry(group).or_default();
     }
 
-    /// The disk is another one, and empty.
+    /// Replaces the node's disk with an empty one.
     pub(crate) fn wipe(&mut self, id: NodeId) {
         let node = self.node_mut(id);
         let held: Vec<GroupId> = node.disk.groups().map(|(group, _)| *group).collect();
@@ -53,60 +53,60 @@ impl<P: Policy> World<P> {
         node.log_damaged = false;
         node.directory = bytes::Bytes::new();
         self.coverage.count("disks wiped");
-        self.coverage.count("faults that bit");
+        self.coverage.count("effective faults");
         self.say(format_args!("node-{} has an empty disk", id.0));
         for group in self.groups.clone() {
             self.checkers.logs.restarted(id, group, std::iter::empty());
         }
     }
 
-    /// The directory knows a greater incarnation of the old disk: the process ends and starts above it.
+    /// Restarts the process above the incarnation that the directory knows from the old disk.
     pub(crate) fn raise_incarnation(&mut self, id: NodeId, above: Incarnation) {
         let node = self.node_mut(id);
         node.incarnation = node.incarnation.max(above);
         self.exit(id, true, Duration::from_millis(200));
     }
 
-    /// The host is lost for good, with its supervisor: its replicas find another place (M2).
+    /// Permanently loses the host and its supervisor. Its replicas must move elsewhere (M2).
     pub(crate) fn lose_for_good(&mut self, id: NodeId) {
         if self.nodes.values().any(|node| node.gone) {
             return;
         }
-        self.coverage.count("nodes lost for good");
-        self.coverage.count("faults that bit");
+        self.coverage.count("nodes permanently lost");
+        self.coverage.count("effective faults");
         self.exit(id, false, Duration::ZERO);
         self.node_mut(id).gone = true;
     }
 
     /// An operator moves the replica of partition 0 to another node.
     pub(crate) fn ask_to_move(&mut self, from: NodeId, to: NodeId) {
-        self.coverage.count("moves asked for");
-        // A member that moves is a disturbance by itself.
-        self.coverage.count("faults that bit");
+        self.coverage.count("moves requested");
+        // A replica move counts as a fault.
+        self.coverage.count("effective faults");
         let (topic, from, to) = (TOPIC.to_owned(), from.0.to_string(), to.0.to_string());
         self.ask_observers(&AdminRequest::Replace { topic, partition: PartitionNo(0), from, to });
     }
 
-    /// The node's log of the group is another one than what its core wrote last.
+    /// Reloads the checkers' copy of a replica's log, after the log was swapped on disk.
     pub(crate) fn log_is_another(&mut self, id: NodeId, group: GroupId) {
         let entries = self.nodes[&id].disk.group(group).into_iter().flat_map(|log| log.entries.values());
         let entries = entries.map(|entry| (LogIndex(entry.index), Term(entry.term)));
         self.checkers.logs.restarted(id, group, entries);
     }
 
-    /// Nodes of the voters by whom the leader on `id` goes: one set, or two while members change (C2).
+    /// Returns the voters' nodes according to the leader on `id`: one set, or two during joint consensus (C2).
     pub(crate) fn electorates(&self, id: NodeId, group: GroupId) -> Vec<Vec<NodeId>> {
         let sets = self.nodes[&id].process.as_ref().map(|process| process.core.electorates(group)).unwrap_or_default();
         self.hosts(sets)
     }
 
-    /// Nodes of sets of replicas.
+    /// Maps sets of replicas to their nodes.
     pub(crate) fn hosts(&self, sets: Vec<Vec<ReplicaId>>) -> Vec<Vec<NodeId>> {
         let nodes = |set: Vec<_>| set.iter().filter_map(|replica| self.members.get(replica).copied()).collect();
         sets.into_iter().map(nodes).collect()
     }
 
-    /// By the newest directory a member is lost, or being replaced; or one is, and no observer has heard of its empty disk yet.
+    /// Returns true if a member is lost or being replaced, including a wiped disk that no observer knows of yet.
     pub(crate) fn lost_members(&self) -> bool {
         self.newest_directory().is_some_and(|directory| {
             let unheard = |(id, node): (&NodeId, &Node)| {
@@ -117,8 +117,8 @@ impl<P: Policy> World<P> {
         })
     }
 
-    /// At the end of a leader's turn: is it in a joint membership that is to be held? It is cut off before its words are sent: so
-    /// the others have the entry that made it, and go by the membership before it.
+    /// Fails a leader that has entered joint consensus, if the plan asks for that. A cut takes effect before this
+    /// iteration's messages are sent. The followers then have the joint entry, but still use the old configuration.
     pub(crate) fn hold_leave_if_joint(&mut self, id: NodeId, sent: bool) {
         let Some((span, by)) = self.hold_leave.filter(|(_, by)| (*by == Hold::Death) == sent) else { return };
         let node = &self.nodes[&id];
@@ -132,9 +132,9 @@ impl<P: Policy> World<P> {
             return;
         }
         self.hold_leave = None;
-        self.coverage.count("leaves held");
-        self.coverage.count("faults that bit");
-        self.say(format_args!("node-{} is in a joint membership: its leave is held", id.0));
+        self.coverage.count("joint consensus exits blocked");
+        self.coverage.count("effective faults");
+        self.say(format_args!("node-{} is in joint consensus and is kept from leaving it", id.0));
         if by == Hold::Death {
             self.exit(id, true, span);
             return;
@@ -149,7 +149,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// Changes of members are looked at when the run ends.
+    /// Returns true if this mode checks membership changes at the end of the run.
     pub(crate) fn awaits_members(&self) -> bool {
         {
             use Mode::{Damage, Joint, Move, Operator, Rebuild, Repair, Survivor};
@@ -157,9 +157,11 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// A member was lost for good in the moments in which a replica's successor on the same node is promoted: the closed one cannot
-    /// come back any more, and nobody who is left knows the new membership as committed. By no replica's membership can anybody
-    /// be elected: that is an operator's affair (B2). A change that only learns is given up instead, and is no excuse.
+    /// Returns true if no replica's configuration can elect a leader, which needs an operator (B2).
+    ///
+    /// This happens if a member is lost while a replacement on the same node is being promoted: the replaced replica
+    /// cannot return, and no survivor knows that the new configuration is committed. A change that is still in the
+    /// learner phase does not qualify, because it is cancelled instead.
     pub(crate) fn is_between_memberships(&self, group: GroupId) -> bool {
         let change = self.newest_directory().and_then(|directory| directory.partition(group)?.change);
         if change.is_none_or(|change| change.phase != ChangePhase::Promote) {
@@ -178,13 +180,13 @@ impl<P: Policy> World<P> {
         !memberships.any(|halves| halves.iter().all(elects))
     }
 
-    /// The newest one that an observer knows.
+    /// Returns the newest directory on any observer.
     fn newest_directory(&self) -> Option<&Directory> {
         let directories = self.observers.values().filter_map(|o| o.process.as_ref().map(|p| p.core.directory()));
         directories.max_by_key(|directory| directory.version())
     }
 
-    /// Every member is there, and has what was acknowledged.
+    /// Checks that every member is healthy and that a majority stores the acknowledged records.
     fn check_stored(&self, partition: &Partition) -> [Result<(), Violation>; 2] {
         let (now, group) = (self.now, partition.group);
         let ails = |id: NodeId| {
@@ -192,7 +194,7 @@ impl<P: Policy> World<P> {
             let status = node.process.as_ref().and_then(|process| process.core.partition(group, node.clock.read(now)));
             let aside = status.is_some_and(|status| status.report.role == Role::Quarantined);
             let damaged = node.known_damage(group).is_some();
-            [(node.gone, "its host is gone"), (aside, "it is set aside"), (damaged, "its data are damaged")]
+            [(node.gone, "its host is lost"), (aside, "it is quarantined"), (damaged, "its data is corrupt")]
                 .into_iter()
                 .find_map(|(ails, what)| ails.then_some(what))
         };
@@ -201,8 +203,8 @@ impl<P: Policy> World<P> {
             .values()
             .find_map(|observer| observer.process.as_ref()?.core.change_waits_for(group, observer.clock.read(now)));
         let hands_over = waits == Some("the leader to hand over");
-        // It waited until just now, perhaps for the 30 s that a handoff's target must have been without a fault (H1). For some
-        // milliseconds there is no leader at all.
+        // The handoff may only just have happened, because its target must be free of faults for 30 s (H1). There is no
+        // leader for a few milliseconds then.
         let just_did = self.changed_at.get(&group).is_some_and(|at| now.since(*at) < HANDED_OVER);
         let whole = whole::check(now, partition, waits, hands_over || just_did, ails);
         let there = partition.replicas.iter().map(|(_, node)| &self.nodes[node]).filter(|node| !node.gone);
@@ -222,7 +224,7 @@ impl<P: Policy> World<P> {
             newest.tasks().filter(|t| t.ended.is_some() && t.cancelled.is_empty() && t.add.1 != t.remove.1).count();
         let partitions = newest.partitions().values().filter(|partition| !self.is_between_memberships(partition.group));
         let results: Vec<_> = partitions.flat_map(|partition| self.check_stored(partition)).collect();
-        self.coverage.add("changes finished", finished as u64);
+        self.coverage.add("membership changes finished", finished as u64);
         self.coverage.add("replicas moved", moved as u64);
         for result in results {
             self.check(result);

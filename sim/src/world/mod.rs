@@ -1,5 +1,11 @@
-//! One run: three data nodes, three observers, one client, a network, and a plan of faults, in virtual time on one
-//! thread. The cores are the production ones; everything here stands for the shells around them.
+//! One simulated run: three data nodes, three observers, a client, a network and a fault plan, in virtual time on one
+//! thread. The cores are production code; this module stands in for their shells.
+//!
+//! - `event`, `event_queue`: scheduling and dispatch.
+//! - `node`, `observer`, `connections`: the shells of the servers and the streams between them.
+//! - `workload`: the applications that publish, read and look up keys.
+//! - `faults`: fault injection and the simulated operator.
+//! - `final_checks`: the invariants that are checked when the run ends.
 
 mod application;
 mod client;
@@ -49,23 +55,23 @@ use crate::stream::Stream;
 use crate::time::{HostClock, Instant};
 use crate::trace::{Lines, Trace};
 
-/// Data nodes where one is to spare, in a fault domain of its own: it comes when the topic is there, and hosts nothing then.
+/// The data nodes including the spare, which has its own fault domain and starts after the topic is created.
 const WITH_SPARE: [NodeId; 4] = [NODES[0], NODES[1], NODES[2], SPARE];
-/// Topic of a run.
+/// The topic of a run.
 pub const TOPIC: &str = "default/orders";
-/// Its partitions.
+/// Its number of partitions.
 pub const PARTITIONS: u32 = 2;
-/// Clocks may be off by so much (parts per million); beyond it only what needs no clock is checked.
+/// The assumed bound on clock drift, in parts per million. Above it, only clock-independent invariants are checked.
 const BOUND_PPM: i64 = 10_000;
 
-/// How a run went.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     /// The seed.
     pub seed: u64,
     /// The mode.
     pub mode: Mode,
-    /// First broken promise.
+    /// The first violation, if any.
     pub violation: Option<Violation>,
     /// What was exercised.
     pub coverage: Coverage,
@@ -73,7 +79,7 @@ pub struct Outcome {
     pub digest: String,
 }
 
-/// The run.
+/// The state of one run.
 #[derive(Debug)]
 pub struct World<P: Policy> {
     pub(crate) mode: Mode,
@@ -88,20 +94,20 @@ pub struct World<P: Policy> {
     pub(crate) client: Client,
     pub(crate) streams: BTreeMap<u64, Stream<Message>>,
     pub(crate) next_id: u64,
-    /// Publishes at a node that are not answered.
+    /// Publishes that await a response from a node.
     pub(crate) tickets: BTreeMap<(NodeId, Ticket), Asked>,
     pub(crate) noticed: BTreeMap<NodeId, Incarnation>,
-    /// Exit notices under way.
+    /// Exit notices in flight.
     pub(crate) notices: BTreeMap<Ticket, (NodeId, Incarnation)>,
     pub(crate) newest_routes: Option<(u64, Arc<TopicRoutes>)>,
-    /// Reads under way: by the node's ticket, and by their own number.
+    /// Stream and read ID of each read at a node, by ticket.
     pub(crate) read_tickets: BTreeMap<(NodeId, Ticket), (u64, u64)>,
     pub(crate) reads: BTreeMap<u64, (GroupId, NodeId, Instant)>,
-    /// What became of messages: questions under way.
+    /// Key lookups and resolves in flight.
     pub(crate) questions: fates::Questions,
-    /// Clocks that were set.
+    /// Clock jumps and suspends so far.
     pub(crate) clocks: clocks::Clocks,
-    /// The start of an application with a named producer.
+    /// Startup state of the application with a named producer.
     pub(crate) application: application::Application,
     /// Node of each replica.
     pub(crate) members: BTreeMap<ReplicaId, NodeId>,
@@ -109,19 +115,19 @@ pub struct World<P: Policy> {
     pub(crate) hosted: BTreeMap<(NodeId, GroupId), ReplicaId>,
     /// Group of each partition, once known.
     pub(crate) groups: Vec<GroupId>,
-    /// When the leader of each group last handed over, or was elected.
+    /// When each group's leader was last elected or handed off.
     pub(crate) changed_at: BTreeMap<GroupId, Instant>,
-    /// Number of the next topic; all of them have the same name.
+    /// ID of the next topic. All topics have the same name.
     pub(crate) topics: u64,
     /// The leader whose own links were impaired.
     pub(crate) slow_leader: Option<NodeId>,
-    /// The next candidate is stopped for so long.
+    /// Pause the next candidate for this long.
     pub(crate) stop_candidate: Option<Duration>,
-    /// The next leader in a joint membership is cut off or dies.
+    /// Fail the next leader that enters joint consensus.
     pub(crate) hold_leave: Option<(Duration, Hold)>,
-    /// Somebody looks after the cluster by the runbooks.
+    /// The simulated operator, who follows the runbooks.
     pub(crate) operator: Option<operator::Operator>,
-    /// Won in the turn under way: looked at when its writes are out.
+    /// Elections won in the current iteration. They are checked after its writes.
     pub(crate) elected: Vec<(GroupId, NodeId, Term)>,
     pub(crate) checkers: Checkers,
     pub(crate) trace: Trace,
@@ -130,12 +136,13 @@ pub struct World<P: Policy> {
     pub(crate) healed: Option<Instant>,
     pub(crate) fault_began: Option<Instant>,
     pub(crate) client_wake: Instant,
-    /// Since when every record sent has its outcome.
+    /// Since when every sent record has had an outcome.
     pub(crate) settled: Option<Instant>,
     seed: u64,
 }
 
-/// Patience before a repair is longer than a run: modes that repair have less. Nor does a rebuild wait 13 s for old rights.
+/// Shortens the timeouts that would otherwise outlast a run: the repair delay, and a rebuild's 13 s wait for old leases
+/// and permits to expire.
 fn timing_of(mode: Mode) -> Timing {
     let (ms, usual) = (Duration::from_millis, Timing::default());
     let repairs = Timing { repair_after: ms(1_500), ..usual.clone() };
@@ -147,7 +154,7 @@ fn timing_of(mode: Mode) -> Timing {
 }
 
 impl<P: Policy> World<P> {
-    /// Everything that follows from the seed.
+    /// Creates a run, fully determined by the seed and the mode.
     #[must_use]
     pub fn new(seed: u64, mode: Mode, lines: Lines) -> Self {
         let mut chance = Chance::new(seed);
@@ -155,13 +162,13 @@ impl<P: Policy> World<P> {
         Self::with(seed, mode, plan, chance, lines)
     }
 
-    /// Quiet hours.
+    /// Creates a fault-free run.
     #[must_use]
     pub fn quiet(seed: u64, plan: Plan, lines: Lines) -> Self {
         Self::with(seed, Mode::Quiet, plan, Chance::new(seed), lines)
     }
 
-    /// So many failovers, one after the other, under one client object.
+    /// Creates a run of `count` consecutive failovers with one producer.
     #[must_use]
     pub fn failovers(seed: u64, count: u64, impatient: bool, lines: Lines) -> Self {
         let mut chance = Chance::new(seed);
@@ -244,16 +251,16 @@ impl<P: Policy> World<P> {
         self.after(Duration::from_millis(1_500), What::Produce);
         self.after(Duration::from_millis(1_500), What::Read);
         if matches!(self.mode, Mode::Leap | Mode::Sleep) {
-            // What is old is asked for too.
+            // Also replay and look up old records.
             self.client.recent = usize::MAX;
         }
         if self.plan.named {
-            // Nobody else publishes its records or gives them up: all of them must get there.
+            // No other workload replays or voids its records, so all of them must reach the log.
             self.application.named = true;
             self.client.named = true;
             self.after(Duration::from_millis(1_400), What::Launch(0));
         } else if self.plan.deadline.is_some() {
-            // What was given up is among what it asks about.
+            // Include the abandoned records in the lookups.
             self.client.recent = 2 * crate::plan::IN_FLIGHT as usize;
             self.after(Duration::from_millis(1_800), What::Decide);
             self.after(Duration::from_millis(1_800), What::AskKey);
@@ -269,7 +276,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// Plays the run to its end, or to the first violation.
+    /// Runs to the end or to the first violation.
     #[must_use]
     pub fn run(mut self) -> Outcome {
         while let Some((at, what)) = self.queue.pop() {
@@ -302,7 +309,7 @@ impl<P: Policy> World<P> {
         self.next_id
     }
 
-    /// All data nodes of the run.
+    /// Returns all data nodes of the run.
     pub(crate) fn data_nodes(&self) -> &'static [NodeId] {
         &WITH_SPARE[..self.nodes.len()]
     }
@@ -319,7 +326,7 @@ impl<P: Policy> World<P> {
     pub(crate) fn check(&mut self, result: Result<(), Violation>) {
         if let Err(violation) = result {
             if self.plan.drift_ppm > BOUND_PPM && NEEDS_BOUNDED_CLOCKS.contains(&violation.checker) {
-                self.coverage.count(format!("beyond the bound: {}", violation.checker));
+                self.coverage.count(format!("expected with excess drift: {}", violation.checker));
                 return;
             }
             self.trace.line(self.now, format_args!("VIOLATION {violation}"));

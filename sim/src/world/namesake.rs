@@ -1,4 +1,4 @@
-//! A topic is deleted, and another one takes its name (case 18).
+//! Deletes the topic and re-creates it with the same name.
 
 use std::time::Duration;
 
@@ -11,25 +11,25 @@ use super::{What, World, TOPIC};
 use crate::checker::namesakes;
 use crate::plan::Fault;
 
-/// While no observer can tell what a deletion would do, the operator asks again after this.
+/// Retry delay while no observer can produce a deletion plan.
 const AGAIN: Duration = Duration::from_millis(100);
 
 impl<P: Policy> World<P> {
-    /// Groups of the topic's partitions as an observer has applied them. They are numbered in the order of their creation.
+    /// Adopts the topic's groups from an observer's directory if they are newer. Group IDs increase with creation time.
     pub(crate) fn learn_groups(&mut self, groups: &[GroupId]) {
         if groups.first() <= self.groups.first() {
             return;
         }
         if !self.groups.is_empty() {
-            self.coverage.count("topics replaced by a namesake");
-            self.coverage.count("faults that bit");
+            self.coverage.count("topics re-created");
+            self.coverage.count("effective faults");
         }
         self.say(format_args!("the topic's partitions are {groups:?}"));
         self.groups = groups.to_vec();
         self.topics += 1;
     }
 
-    /// The operator looks at what the deletion would do, and gives the plan back.
+    /// The operator gets a deletion plan and applies it.
     pub(crate) fn delete_topic(&mut self) {
         let plan = self.observers.values().find_map(|observer| {
             let core = &observer.process.as_ref()?.core;
@@ -46,7 +46,7 @@ impl<P: Policy> World<P> {
         self.ask_observers(&AdminRequest::DeleteTopic { name, plan, operation, principal });
     }
 
-    /// The client hears of another topic under the name: it ends the old producer and begins anew.
+    /// Aborts the client's producer if the routes show a new topic with the same name.
     pub(crate) fn leave_replaced_topic(&mut self, routes: &TopicRoutes) {
         if self.client.topics.last().is_none_or(|(id, _)| *id == routes.id) {
             return;
@@ -57,13 +57,13 @@ impl<P: Policy> World<P> {
         self.client_effects([out, Vec::new()]);
     }
 
-    /// At the end of a run.
+    /// Checks at the end of a run that each topic has only its own records.
     pub(crate) fn check_namesakes(&mut self) {
         for (number, (topic, groups)) in self.client.topics.clone().into_iter().enumerate() {
             for group in groups {
                 let log = self.checkers.offsets.log(group);
                 if number + 1 < self.client.topics.len() {
-                    self.coverage.add("records of topics that were replaced", log.len() as u64);
+                    self.coverage.add("records of deleted topics", log.len() as u64);
                 }
                 let result = namesakes::check(self.now, topic, group, &log, &self.client.sent_to);
                 self.check(result);

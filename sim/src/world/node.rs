@@ -1,4 +1,4 @@
-//! Data nodes start, die, and get mail.
+//! Starting, stopping and crashing data nodes, and delivering events to them.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ impl<P: Policy> World<P> {
             return;
         }
         let found = self.node_mut(id).look_at_files();
-        self.coverage.add("damage found by a start", found);
+        self.coverage.add("corruption found at startup", found);
         let seed = self.chance.word();
         let (now, timing) = (self.now, self.timing.clone());
         let node = self.node_mut(id);
@@ -35,7 +35,7 @@ impl<P: Policy> World<P> {
         self.post_to_node(id, NodeEvent::Tick);
     }
 
-    /// The process is gone.
+    /// Crashes the process.
     pub(crate) fn node_crash(&mut self, id: NodeId) {
         let in_flight = self.nodes[&id].disk.in_flight() as u64;
         let keep = self.chance.between(0, in_flight);
@@ -56,7 +56,7 @@ impl<P: Policy> World<P> {
         self.coverage.add("torn writes", u64::from(torn));
         self.checkers.serving.gone(id);
         self.checkers.fenced.gone(id);
-        self.say(format_args!("node-{} is gone", id.0));
+        self.say(format_args!("node-{} is down", id.0));
         self.break_streams_of(Host::Node(id.0));
         self.tickets.retain(|(node, _), _| *node != id);
         self.read_tickets.retain(|(node, _), _| *node != id);
@@ -71,7 +71,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// From an event's arrival to the turn that handles it.
+    /// Returns the scheduling delay from an event's arrival to the iteration that handles it.
     pub(crate) fn wait_for_a_processor(&mut self) -> Duration {
         let usual = self.chance.span(Duration::from_micros(2), Duration::from_micros(60));
         match self.plan.burden.late() {
@@ -113,19 +113,19 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// SIGTERM: the core closes; its supervisor starts the process again after `down`.
+    /// Sends SIGTERM. The core shuts down, and the supervisor restarts the process after `down`.
     pub(crate) fn node_stop(&mut self, id: NodeId, down: Duration) {
         let node = self.node_mut(id);
         let incarnation = node.incarnation;
         let Some(process) = &mut node.process else { return };
         process.closing = true;
-        self.coverage.count("faults that bit");
+        self.coverage.count("effective faults");
         self.post_to_node(id, NodeEvent::Shutdown);
-        // It exits by itself once it leads nothing; a supervisor does not wait for ever.
+        // The process exits once it leads nothing. The supervisor kills it if that takes too long.
         self.after(Duration::from_secs(2), What::Kill(id, incarnation, down));
     }
 
-    /// A closing process that leads nothing any more exits.
+    /// Exits a process that is shutting down and no longer leads any partition.
     pub(crate) fn close_if_asked(&mut self, id: NodeId) {
         let now = self.now;
         let node = &self.nodes[&id];
@@ -137,7 +137,7 @@ impl<P: Policy> World<P> {
     }
 }
 
-/// An alarm that was set to an earlier instant meanwhile rings there, and not twice.
+/// Returns true if the timer is due now, and clears it. A timer that was moved earlier fires only once.
 fn rings(due: &mut Instant, now: Instant) -> bool {
     let rings = *due == now;
     if rings {

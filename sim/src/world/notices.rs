@@ -1,4 +1,4 @@
-//! Exits of data nodes and what observers are told of them: right, late, twice, forged (S2).
+//! Data node exits and the exit notices that observers get: correct, late, duplicated or forged (protocol S2).
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use super::observer::host as observer_host;
 use super::{What, World, OBSERVERS};
 use crate::net::Host;
 
-/// A supervisor repeats an unanswered notice so often.
+/// Maximum number of retries of an unacknowledged notice.
 const REPEATS: u32 = 100;
-/// A copy that comes late is not repeated.
+/// Attempt number that marks a late duplicate, which is not retried.
 const LATE_COPY: u32 = 1_000;
 
 impl<P: Policy> World<P> {
-    /// A data node's process dies; its supervisor tells (if it lives) and starts it again.
+    /// Crashes a data node and schedules its restart. With `notice`, its supervisor sends an exit notice.
     pub(crate) fn exit(&mut self, id: NodeId, notice: bool, down: Duration) {
         let incarnation = self.nodes[&id].incarnation;
         if self.nodes[&id].process.is_none() {
@@ -34,7 +34,7 @@ impl<P: Policy> World<P> {
         self.after(down, What::Start(Host::Node(id.0)));
     }
 
-    /// A supervisor repeats its notice until it is acknowledged; now and then a copy comes much later.
+    /// Sends a notice, with retries until it is acknowledged. Sometimes a duplicate follows much later.
     pub(crate) fn notice(&mut self, notice: ExitNotice, again: u32) {
         self.tell_observers(&notice);
         let known = self.noticed.get(&notice.node).is_some_and(|seen| *seen >= notice.incarnation);
@@ -66,32 +66,32 @@ impl<P: Policy> World<P> {
         self.after(delay, What::ToObserver(observer, incarnation, Box::new(event)));
     }
 
-    /// Case 36: somebody says that a living process is dead.
+    /// Sends a notice with a wrong secret for a running process.
     pub(crate) fn forged_notice(&mut self, id: NodeId) {
         if self.nodes[&id].process.is_none() {
             return;
         }
         self.coverage.count("forged notices");
-        self.coverage.count("faults that bit");
+        self.coverage.count("effective faults");
         let incarnation = self.nodes[&id].incarnation;
         let notice = ExitNotice { node: id, incarnation, secret: "guessed".into(), status: -9 };
         self.tell_observers(&notice);
     }
 
-    /// A copy of the disk starts on another host and registers with the next incarnation. It hangs; or it ends, as its supervisor
-    /// tells, and starts once more.
+    /// Starts a clone of the node's disk on another host, which registers with the next incarnation. The clone either
+    /// hangs, or exits with a notice and starts once more.
     pub(crate) fn copied_disk(&mut self, id: NodeId) {
         if self.nodes[&id].process.is_none() {
             return;
         }
-        self.coverage.count("disks copied");
-        self.coverage.count("faults that bit");
+        self.coverage.count("disks cloned");
+        self.coverage.count("effective faults");
         let mut hello = self.nodes[&id].hello();
         hello.lock = LockProof { boot_id: "another host".into(), dev: 2, ino: 2 };
         hello.incarnation = hello.incarnation.next();
         self.copy_registers(&hello, Duration::ZERO);
         if self.chance.one_in(500) {
-            self.coverage.count("copies that ended");
+            self.coverage.count("clone exits");
             let up = self.chance.span(Duration::from_millis(5), Duration::from_millis(1_500));
             let notice = ExitNotice {
                 node: id,

@@ -1,4 +1,4 @@
-//! Turns of observers and what their cores ask for.
+//! The observers' event loop, and the execution of their cores' effects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,19 +19,19 @@ use crate::checker::{fit, once};
 use crate::disk::{Done, Job};
 use crate::net::Host;
 
-/// An operator's call that got lost comes again after this.
+/// Retry delay of a lost admin call.
 const REPEATED: Duration = Duration::from_millis(100);
 
-/// A session that an observer closes delivers what was written to it within this.
+/// Time for a closing session to deliver the messages already written to it.
 const FLUSHED: Duration = Duration::from_millis(2);
 
-/// An observer as the network sees it.
+/// Returns an observer's network endpoint.
 #[must_use]
 pub(crate) fn host(id: NodeId) -> Host {
     Host::Observer(id.0)
 }
 
-/// The observer behind a host.
+/// Returns the node ID of a network endpoint.
 #[must_use]
 pub(crate) fn id_of(host: Host) -> NodeId {
     match host {
@@ -40,7 +40,7 @@ pub(crate) fn id_of(host: Host) -> NodeId {
     }
 }
 
-/// Version and routes of the run's topic as an observer has applied them.
+/// Returns the directory version and the topic's routes, as this observer has applied them.
 pub(crate) fn routes<P: Policy>(core: &ObserverCore<P>) -> Option<(u64, Arc<TopicRoutes>)> {
     let directory = core.directory();
     let topic = directory.topic_named(TOPIC)?;
@@ -84,13 +84,13 @@ impl<P: Policy> World<P> {
         observer.disk.crash(keep);
         observer.paused_until = None;
         self.coverage.count("observer crashes");
-        self.coverage.count("faults that bit");
-        self.say(format_args!("observer-{} is gone", id.0));
+        self.coverage.count("effective faults");
+        self.say(format_args!("observer-{} is down", id.0));
         self.break_streams_of(host(id));
     }
 
     pub(crate) fn observer_tick(&mut self, id: NodeId) {
-        // Wall clocks differ by up to a second or so; only their median counts (W5).
+        // The wall clocks differ by up to about a second. Only their median counts (W5).
         let skew = (id.0 as i64 % 7) * 150_000;
         let wall = self.now.wall(skew + self.observers[&id].wall_error);
         self.post_to_observer(id, ObserverEvent::Tick { wall });
@@ -139,7 +139,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// Who leads the observers, and which handoffs it began in this turn.
+    /// Records the observer leader for the checkers, and checks the handoffs that it started in this iteration.
     fn look_at_leader(&mut self, id: NodeId, clock: BootTime) {
         let Some(process) = self.observers[&id].process.as_ref().filter(|process| process.core.is_leading()) else {
             return;
@@ -153,7 +153,7 @@ impl<P: Policy> World<P> {
         self.check(result);
     }
 
-    /// Permits, leases and the whole directory as this observer applied them.
+    /// Checks the permits, leases and directory that this observer has applied.
     fn look_at_directory(&mut self, id: NodeId) {
         self.look_for_rebuilt(id);
         let now = self.now;
@@ -215,13 +215,13 @@ impl<P: Policy> World<P> {
         self.coverage.add("no observer majority", u64::from(awake * 2 < OBSERVERS.len()));
     }
 
-    /// An operator's call, to every observer: only their leader takes it up. The network may bring copies, and late ones.
+    /// Sends an admin call to every observer. Only the leader executes it. The network may duplicate and delay it.
     pub(crate) fn ask_observers(&mut self, request: &AdminRequest) {
         let operation = OperationId(u128::from(self.fresh_id()) << 64);
         for id in OBSERVERS {
             let mut arrivals = self.net.datagram(&mut self.chance, self.now, Host::Client, host(id), 0);
             if arrivals.is_empty() {
-                // Who gets no answer repeats the call.
+                // The caller retries a lost call.
                 arrivals.push(self.now + REPEATED);
             }
             for at in arrivals {
@@ -233,13 +233,13 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// The operator makes the topic as soon as all data nodes are there.
+    /// Creates the topic once all data nodes have registered.
     fn make_topic(&mut self, id: NodeId) {
         let Some(process) = &self.observers[&id].process else { return };
         let directory = process.core.directory();
         let ready = process.core.is_leading() && directory.nodes().len() >= super::NODES.len();
         if ready && directory.topic_named(TOPIC).is_none() && self.chance.one_in(50) {
-            self.coverage.count("topics asked for");
+            self.coverage.count("topic creations requested");
             let request = AdminRequest::CreateTopic {
                 name: TOPIC.into(),
                 partitions: PARTITIONS,
@@ -308,7 +308,7 @@ impl<P: Policy> World<P> {
                 self.look_at_lease_answers(id, session, &message);
                 self.write(session.0, false, Message::Down(message));
             }
-            // What was written before is still delivered.
+            // Messages already written are still delivered.
             ObserverEffect::CloseSession { session } => self.after(FLUSHED, What::Close(session.0)),
             ObserverEffect::DirectoryChanged { version } => {
                 self.push_routes();
@@ -335,10 +335,10 @@ impl<P: Policy> World<P> {
             }
             ObserverEffect::LeaderChanged { leader } => {
                 self.coverage.count("observer leader changes");
-                self.say(format_args!("observer-{} sees {leader:?} lead the observers", id.0));
+                self.say(format_args!("observer-{} sees {leader:?} as the observer leader", id.0));
             }
             ObserverEffect::Room(room) => {
-                self.say(format_args!("observer-{} has {room} room", id.0));
+                self.say(format_args!("observer-{} has disk space level {room}", id.0));
                 if room == Room::Full {
                     self.coverage.count("observers' disks full");
                 }
@@ -348,27 +348,27 @@ impl<P: Policy> World<P> {
             ObserverEffect::Memory { memory, text } => {
                 self.say(format_args!("observer-{}: {text}", id.0));
                 if memory == Memory::Sound {
-                    self.coverage.count("observers sound again");
+                    self.coverage.count("observers rejoined");
                     let observer = self.observer_mut(id);
                     (observer.memory, observer.rejoined) = (Memory::Sound, true);
                 }
             }
             ObserverEffect::StartAgain { above, forgot } => {
                 if let Some(why) = forgot {
-                    // Whoever lost something knows it from the start here: nobody may contradict the others.
+                    // Here an observer always knows of its data loss at startup, so it must never discover one later.
                     let what = format!("observer-{} does not trust its log: {why}", id.0);
-                    let violation = crate::checker::Violation::new("observers go on", self.now, what);
+                    let violation = crate::checker::Violation::new("observers keep running", self.now, what);
                     self.check(Err(violation));
                 }
-                self.coverage.count("observers started again");
+                self.coverage.count("observers restarted");
                 self.observer_crash(id);
                 let observer = self.observer_mut(id);
                 observer.incarnation = observer.incarnation.max(above);
                 self.after(Duration::from_millis(100), What::Start(host(id)));
             }
             ObserverEffect::Fatal(why) => {
-                let what = format!("observer-{} cannot go on: {why}", id.0);
-                let violation = crate::checker::Violation::new("observers go on", self.now, what);
+                let what = format!("observer-{} has a fatal error: {why}", id.0);
+                let violation = crate::checker::Violation::new("observers keep running", self.now, what);
                 self.check(Err(violation));
                 self.observer_crash(id);
             }

@@ -1,5 +1,5 @@
-//! What needs an operator, and the operator, who goes by the runbooks: looks at a plan, reads it, and gives it back if it says
-//! what it ought to (M5, B2).
+//! Faults that need an operator, and a simulated operator who follows the runbooks: gets a plan, reviews it, and
+//! applies it if it is as expected (protocol M5, B2).
 
 use std::time::Duration;
 
@@ -16,15 +16,15 @@ use crate::checker::rebuilt;
 use crate::net::Host;
 use crate::plan::Fault;
 
-/// Who asks, in the audit records.
+/// The operator's principal in the audit log.
 const NAME: &str = "operator@sim";
 
-/// What the operator is about to do.
+/// The operator's pending work.
 #[derive(Debug, Default)]
 pub(crate) struct Operator {
-    /// The plan that was shown, and is being read.
+    /// The request for the plan under review.
     plan: Option<AdminRequest>,
-    /// The observers lost their directory, and it is not rebuilt yet.
+    /// The observers have lost their directory, and it is not rebuilt yet.
     rebuilds: bool,
 }
 
@@ -32,7 +32,7 @@ impl<P: Policy> World<P> {
     /// All observers lose their disks at once (M5).
     pub(crate) fn lose_observers(&mut self, down: Duration) {
         self.coverage.count("directories lost");
-        self.coverage.count("faults that bit");
+        self.coverage.count("effective faults");
         for id in OBSERVERS {
             self.observer_crash(id);
         }
@@ -42,15 +42,15 @@ impl<P: Policy> World<P> {
             let down = self.chance.span(down / 2, down);
             self.after(down, What::Start(host(id)));
         }
-        // Their next log begins anew.
+        // The observers start a new log, so reset the checkers that track it.
         self.checkers.directory = Default::default();
         self.checkers.renewals = Default::default();
         self.operator = Some(Operator { plan: None, rebuilds: true });
         self.after(down, What::Operate);
     }
 
-    /// One node is gone for good, and the other two met a disk error at that instant: whatever their logs hold, neither may vote
-    /// (B2), and the third log that full attendance wants never comes back.
+    /// Permanently loses one node and gives the other two a flush error at the same instant. Neither log may vote, and
+    /// all-replica recovery waits forever for the third (B2).
     pub(crate) fn lose_majority(&mut self, id: NodeId) {
         if self.lost_members() || self.data_nodes().iter().any(|id| self.is_spoilt(*id)) {
             return;
@@ -62,8 +62,8 @@ impl<P: Policy> World<P> {
         self.after(Duration::from_secs(1), What::Operate);
     }
 
-    /// All disks but one are lost at once. That one holds all that was acknowledged: what an operator gives up with his eyes open is no
-    /// violation, and what he need not give up must be there.
+    /// Fails all nodes but one at once. The survivor is chosen to have all acknowledged records, so any loss is a
+    /// violation and not a consequence of the operator's decision.
     pub(crate) fn lose_others(&mut self, down: Duration, empty: bool) {
         let nodes = self.data_nodes();
         let position = |id: NodeId, group: GroupId| {
@@ -85,9 +85,9 @@ impl<P: Policy> World<P> {
         let which = self.chance.between(0, able.len() as u64 - 1);
         let left = able[usize::try_from(which).expect("few nodes")];
         self.coverage.count("two disks lost at once");
-        self.coverage.count("faults that bit");
+        self.coverage.count("effective faults");
         for id in nodes.iter().copied().filter(|id| *id != left) {
-            // Nobody reports the death of a host that burns down.
+            // A host that fails silently sends no exit notice.
             self.exit(id, empty, down);
             if empty {
                 self.wipe(id);
@@ -97,7 +97,7 @@ impl<P: Policy> World<P> {
         self.after(Duration::from_secs(1), What::Operate);
     }
 
-    /// Gives the plan back that was read, or looks at what there is to do.
+    /// Applies the reviewed plan, or requests a new one.
     pub(crate) fn operate(&mut self) {
         let Some(operator) = &mut self.operator else { return };
         let (plan, rebuilds) = (operator.plan.take(), operator.rebuilds);
@@ -124,7 +124,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// The partition that needs one, and the longest log of it that is left.
+    /// Plans a break-glass permit for the longest surviving log of the first partition that needs one.
     fn plan_of_permit(&self, core: &ObserverCore<P>, clock: BootTime) -> Result<AdminRequest, &'static str> {
         for partition in (0..PARTITIONS).map(PartitionNo) {
             let Some(group) = self.group_of(partition) else { continue };
@@ -139,10 +139,10 @@ impl<P: Policy> World<P> {
                 return Ok(AdminRequest::BreakGlass { topic, partition, node, plan, principal });
             }
         }
-        Err("permits refused to the operator")
+        Err("break-glass plans refused")
     }
 
-    /// The first observer whose directory is not empty any more: it has applied the rebuild, and nothing after it.
+    /// Checks the first directory that is non-empty again. It reflects the rebuild and nothing later.
     pub(crate) fn look_for_rebuilt(&mut self, id: NodeId) {
         if !self.operator.as_ref().is_some_and(|operator| operator.rebuilds) {
             return;
@@ -164,13 +164,13 @@ impl<P: Policy> World<P> {
         self.check(result);
     }
 
-    /// Nodes that host a replica of the group.
+    /// Returns the nodes that host a replica of the group.
     fn hosts_of(&self, group: GroupId) -> Vec<NodeId> {
         let hosts = |id: &NodeId| self.hosted.contains_key(&(*id, group));
         self.data_nodes().iter().copied().filter(hosts).collect()
     }
 
-    /// The observers hear of nobody but one node for a while, whose directory may be an old one.
+    /// Temporarily cuts the observers off from all nodes but one, whose cached directory may be stale.
     pub(crate) fn hear_only(&mut self, id: NodeId, span: Duration) {
         for other in self.data_nodes().iter().filter(|other| **other != id) {
             for observer in OBSERVERS.map(host) {
@@ -181,7 +181,7 @@ impl<P: Policy> World<P> {
     }
 }
 
-/// The runbook: a node that was not heard may know more than the others, and is started first.
+/// Plans a rebuild. As the runbook says, waits for any unreachable node, which may have a newer directory.
 fn plan_of_rebuild<P: Policy>(core: &ObserverCore<P>, clock: BootTime) -> Result<AdminRequest, &'static str> {
     let shown = core.rebuild_plan(clock).map_err(|_| "rebuilds refused")?;
     if shown.effect.iter().any(|line| line.starts_with("not heard")) {

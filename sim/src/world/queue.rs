@@ -1,4 +1,4 @@
-//! What is to happen, in the order of its instants; at the same instant, in the order in which it was asked for.
+//! The event queue, ordered by time and then by insertion.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -6,10 +6,10 @@ use std::collections::BinaryHeap;
 use super::What;
 use crate::time::Instant;
 
-/// Events to come. They lie where they were put: only their instants move in the heap.
+/// Scheduled events. The events stay in their slots; only small keys move in the heap.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    /// When, which in the order of asking, where it lies.
+    /// Time, insertion number and slot of each event.
     heap: BinaryHeap<Reverse<(Instant, u64, usize)>>,
     places: Vec<Option<What>>,
     free: Vec<usize>,
@@ -35,7 +35,7 @@ impl Queue {
     pub(super) fn pop(&mut self) -> Option<(Instant, What)> {
         let Reverse((at, _, place)) = self.heap.pop()?;
         self.free.push(place);
-        let what = self.places[place].take().expect("what is in the heap has a place");
+        let what = self.places[place].take().expect("every heap entry has a filled slot");
         Some((at, what))
     }
 }
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_by_instant_and_then_in_the_order_of_asking() {
+    fn events_are_ordered_by_time_and_then_by_insertion() {
         let mut queue = Queue::default();
         for (at, read) in [(5, 1), (3, 2), (5, 3), (3, 4)] {
             queue.push(Instant(at), What::StreamUp(read));

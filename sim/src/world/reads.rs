@@ -1,4 +1,4 @@
-//! An application that reads end offsets, from whoever answers: now and then from a node that led long ago.
+//! Workload: reads end offsets from any node, sometimes from a former leader.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use super::{Message, What, World};
 use crate::checker::linear;
 use crate::net::Host;
 
-/// Longest pause between two reads while faults go on, and while nothing but recovery is to be seen.
+/// Maximum pause between two reads: during faults, and after recovery.
 const READ: (Duration, Duration) = (Duration::from_millis(90), Duration::from_millis(400));
 
 impl<P: Policy> World<P> {
-    /// Asks one node for one partition's end offset, and again soon.
+    /// Reads one partition's end offset from one node, and schedules the next read.
     pub(crate) fn read(&mut self) {
         if self.now >= self.plan.stop {
             return;
@@ -38,20 +38,20 @@ impl<P: Policy> World<P> {
         self.write(stream, true, Message::Read(read, group));
     }
 
-    /// The core answered.
+    /// Forwards the core's response.
     pub(crate) fn read_answer(&mut self, node: NodeId, ticket: Ticket, result: Result<(Offset, Term), Refusal>) {
         if let Some((stream, read)) = self.read_tickets.remove(&(node, ticket)) {
             self.write(stream, false, Message::ReadAnswer(read, Box::new(result)));
         }
     }
 
-    /// The answer arrived.
+    /// Handles a response in the application.
     pub(crate) fn read_answered(&mut self, read: u64, result: Result<(Offset, Term), Refusal>) {
         let Some((group, by, began)) = self.reads.remove(&read) else { return };
         match result {
             Ok((end, _)) => {
-                self.coverage.count("reads answered");
-                self.say(format_args!("reader is told by node-{} that {group} ends at {}", by.0, end.0));
+                self.coverage.count("reads served");
+                self.say(format_args!("node-{} reports to the reader that {group} ends at {}", by.0, end.0));
                 self.checkers.linear.read(group, linear::Read { began, ended: self.now, end, by });
             }
             Err(_) => self.coverage.count("reads refused"),

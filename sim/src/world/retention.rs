@@ -1,4 +1,4 @@
-//! Retention (W6): what it deletes, and what it must leave.
+//! Retention settings, segment deletion, and the checks of what must remain (protocol W6).
 
 use std::time::Duration;
 
@@ -11,19 +11,19 @@ use crate::checker::kept;
 use crate::plan::Mode;
 use crate::storage::{decode_checkpoint, generation, CHECKPOINT};
 
-/// Of each partition, in generic runs: a few segments.
+/// Retention size per partition in generic runs: a few segments.
 const KEPT_BYTES: u64 = 8 * 1_024;
-/// More than a run has: nothing is forgotten, but every replica must hear of it.
+/// More keys than a run produces. None is evicted, but every replica must apply the setting.
 const KEYS: u32 = 20_000;
-/// Of each partition, where one client object lives long: more than it has on its way.
+/// Retention size per partition in failover runs: more than the producer has in flight.
 const LATELY_BYTES: u64 = 256 << 10;
 const LATELY_KEYS: u32 = 4_000;
-/// Where the site sleeps for longer than keys and records are kept: so many of the newest stay all the same.
+/// Number of newest keys that are kept regardless of age, in runs with clock jumps or suspends.
 const FEW_KEYS: u32 = 40;
 const HALF_A_DAY: Duration = Duration::from_secs(12 * 3_600);
 
 impl<P: Policy> World<P> {
-    /// How long the records of the run's topic are kept.
+    /// Returns the retention settings of the run's topic.
     pub(crate) fn retention(&self) -> Retention {
         match self.mode {
             Mode::Generic => Retention { age: None, bytes: Some(KEPT_BYTES), keys: Some(KEYS) },
@@ -33,12 +33,12 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// Files may go that the checkpoint in the log leaves out; the newest one may not have reached the log yet.
+    /// Deletes the segments that the durable checkpoint no longer needs. A newer checkpoint may not be in the log yet.
     pub(crate) fn delete_old_segments(&mut self, id: NodeId, group: GroupId) {
         let node = self.node_mut(id);
         let durable = node.disk.group(group).and_then(|log| log.pairs.get(CHECKPOINT));
         let segments = node.segments.get_mut(&group);
-        // Until the log names what a snapshot brought, the files before it stay as they are, too.
+        // Keep the old files until the log references the installed snapshot.
         let named = durable.zip(segments).filter(|(checkpoint, files)| generation(checkpoint) == files.generation);
         if let Some((checkpoint, segments)) = named {
             let (.., state) = decode_checkpoint(checkpoint);
@@ -48,11 +48,11 @@ impl<P: Policy> World<P> {
             let before = shelf.len();
             shelf.retain(|_, (through, _)| *through >= needed);
             let gone = (before - shelf.len()) as u64;
-            self.coverage.add("blocks of keys removed", gone);
+            self.coverage.add("key blocks removed", gone);
         }
     }
 
-    /// A replica applied something.
+    /// Checks a replica's low watermark after it has applied entries.
     pub(crate) fn look_at_range(&mut self, id: NodeId, group: GroupId) {
         let Some(range) = self.nodes[&id].process.as_ref().and_then(|process| process.core.range(group)) else {
             return;
@@ -70,7 +70,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// At the end of a run: every replica has every record that may still be read.
+    /// Checks at the end of a run that every replica has all retained records.
     pub(crate) fn check_kept(&mut self, group: GroupId) {
         let log = self.checkers.offsets.log(group);
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
@@ -79,11 +79,11 @@ impl<P: Policy> World<P> {
             let range = node.process.as_ref().and_then(|process| process.core.range(group));
             let (Some((_, low, high)), Some(segments)) = (range, node.segments.get(&group)) else { continue };
             if segments.flaw.is_some() {
-                // Changed at rest, and not found yet: no reader would be given it.
+                // Undetected corruption. A read would fail its checksum, so no reader can get it.
                 continue;
             }
             let held = segments.records();
-            // A snapshot that is being put in place reaches further than the machine.
+            // A snapshot that is being installed is ahead of the state machine.
             if held.last().is_some_and(|(last, _)| *last >= high) {
                 continue;
             }

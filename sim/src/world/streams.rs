@@ -14,11 +14,11 @@ use super::{Asked, Message, What, World, OBSERVERS, TOPIC};
 use crate::net::Host;
 use crate::stream::{Stream, Upkeep};
 
-/// Publishes of a thousand that a shell refuses in a tight run.
+/// Share of publishes that a shell refuses in an overloaded run, per mille.
 const SHELL_REFUSES: u64 = 80;
 
 impl<P: Policy> World<P> {
-    /// Writes into a stream; the message travels, waits for a cut to heal, or is lost with the stream.
+    /// Writes a message to a stream. It is sent, buffered until a cut heals, or lost with the stream.
     pub(crate) fn write(&mut self, stream: u64, forward: bool, message: Message) {
         let Some(entry) = self.streams.get_mut(&stream) else { return };
         let (from, to) = if forward { (entry.a, entry.b) } else { (entry.b, entry.a) };
@@ -80,24 +80,24 @@ impl<P: Policy> World<P> {
                 let Host::Node(id) = b else { return };
                 if a != Host::Client {
                     let fenced = result.is_err_and(|refusal| refusal.reason == Reason::ProducerFenced);
-                    self.coverage.add("batches of dead runs refused", u64::from(fenced));
+                    self.coverage.add("batches of fenced sessions refused", u64::from(fenced));
                     return;
                 }
                 self.client_response(NodeId(id), tag, *result, maker);
             }
-            _ => unreachable!("messages travel the way they are made for"),
+            _ => unreachable!("each message type has one direction"),
         }
     }
 
-    /// The shell's own queue is full: the core never sees this request, but the one behind it.
+    /// Refuses a publish because the shell's queue is full. The core never sees it, but may see the next one.
     fn refuse_at_shell(&mut self, stream: u64, tag: Tag, maker: u64) {
         self.coverage.count("refused by the shell");
-        let (what, action) = ("requests of this connection wait", "send it again later");
+        let (what, action) = ("this connection's queue is full", "retry later");
         let refusal = Refusal::new(Reason::Busy, what, TOPIC, action).retry_after(Duration::from_millis(20));
         self.write(stream, false, Message::Answer(tag, maker, Box::new(Err(refusal))));
     }
 
-    /// Opens a stream if both ends are there and the way is free.
+    /// Opens a stream if both ends are running and the link is not cut.
     pub(crate) fn open_stream(&mut self, a: Host, b: Host) -> bool {
         if self.net.is_cut(a, b) || self.net.is_cut(b, a) || !self.runs(a) || !self.runs(b) {
             return false;
@@ -142,7 +142,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// The process at `host` is gone: its connections are reset.
+    /// Resets all connections of a process that has exited.
     pub(crate) fn break_streams_of(&mut self, host: Host) {
         let ids: Vec<u64> = self.streams.values().filter(|s| s.a == host || s.b == host).map(|s| s.id).collect();
         for id in ids {
@@ -154,7 +154,7 @@ impl<P: Policy> World<P> {
         self.close(id);
     }
 
-    /// Looks after every connection: lets stalled messages flow, breaks dead ones, opens missing sessions.
+    /// Polls every connection: sends buffered messages, closes timed-out connections and opens missing sessions.
     pub(crate) fn upkeep(&mut self) {
         let now = self.now;
         let ids: Vec<u64> = self.streams.keys().copied().collect();

@@ -1,5 +1,5 @@
-//! Turns of data nodes: drain the mailbox, flush, execute the effects (`node`'s documentation), with a stop at any point
-//! between two events; and what checkers see of every single event.
+//! A data node's event loop: drain the mailbox, flush the core, execute the effects. The process can be paused between
+//! any two events. The checkers inspect the result of every event.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ use crate::net::Host;
 use crate::plan::Mode;
 use crate::time::Instant;
 
-/// What a checker must know of an event before the core takes it.
+/// What the checkers need to know about an event before the core consumes it.
 enum Seen {
-    /// A stamped message of a leader or candidate.
+    /// A timestamped message from a leader or candidate.
     Stamp(GroupId, NodeId, Term, BootTime),
-    /// A publish: answered at once, it is a duplicate.
+    /// A publish. An immediate receipt means that it is a duplicate.
     Publish(GroupId, Ticket),
-    /// A read of this group arrived.
+    /// A read request.
     Read,
     Other,
 }
@@ -31,8 +31,8 @@ enum Seen {
 impl<P: Policy> World<P> {
     pub(crate) fn node_turn(&mut self, id: NodeId, incarnation: Incarnation) {
         let now = self.now;
-        // What waits on other connections is read in a later turn: a process that was stopped may take up an old
-        // answer long before it hears of its successor.
+        // Limit the events per iteration. A resumed process may then handle an old response long before it learns of
+        // its successor from another connection.
         let take = self.chance.between(1, 40);
         let node = self.node_mut(id);
         if node.incarnation != incarnation || !node.awake(now) {
@@ -61,7 +61,7 @@ impl<P: Policy> World<P> {
         self.end_turn(id, incarnation, turn);
     }
 
-    /// V2: the clock is read anew for every event.
+    /// Reads the clock, which must happen for every event (V2).
     fn clock(&self, id: NodeId, turn: &OpenTurn) -> BootTime {
         if P::keeps(Rule::FreshClock) {
             self.nodes[&id].clock.read(self.now)
@@ -84,11 +84,11 @@ impl<P: Policy> World<P> {
     }
 
     fn stop_in_turn(&mut self, id: NodeId, mut turn: OpenTurn, span: Duration) {
-        // What comes meanwhile is in the mailbox that this very turn goes on to drain.
+        // After the pause, this same iteration also handles the events that arrive meanwhile.
         turn.left = u64::MAX;
         let (now, until) = (self.now, self.now + span);
-        self.say(format_args!("node-{} stops inside a turn", id.0));
-        self.coverage.count("pauses inside a turn");
+        self.say(format_args!("node-{} pauses inside an iteration", id.0));
+        self.coverage.count("pauses inside an iteration");
         let node = self.node_mut(id);
         node.stands_still(now);
         node.paused_until = Some(until);
@@ -154,7 +154,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// Looks at what one event did, at the very instant.
+    /// Runs the checkers on the effects of one event, at that instant.
     fn watch(&mut self, id: NodeId, clock: BootTime, seen: Seen, out: &[NodeEffect]) {
         if let Seen::Stamp(group, leader, term, stamp) = seen {
             self.checkers.answers.handled(group, leader, term, id, stamp);
@@ -182,7 +182,7 @@ impl<P: Policy> World<P> {
                 NodeEffect::Answer { ticket, result: Ok(_) } => {
                     if let Seen::Publish(group, published) = seen {
                         if published == *ticket {
-                            self.coverage.count("duplicates answered at arrival");
+                            self.coverage.count("duplicates detected at admission");
                             self.only_unfenced(id, group, clock, later);
                         }
                     }
@@ -194,7 +194,8 @@ impl<P: Policy> World<P> {
         self.watch_fence(id, clock);
     }
 
-    /// `later`: what the same event did from the answer on. It may have ended the leadership, after the answer.
+    /// Checks that a response came from an unfenced leader. `later` holds the event's effects from the response on,
+    /// which may include a step-down.
     fn only_unfenced(&mut self, id: NodeId, group: GroupId, clock: BootTime, later: &[NodeEffect]) {
         let Some(process) = &self.nodes[&id].process else { return };
         let stops = |effect: &NodeEffect| match effect {
@@ -215,7 +216,7 @@ impl<P: Policy> World<P> {
             let node = &self.nodes[&id];
             let Some(process) = &node.process else { return };
             let until = process.core.fence_until(group, clock);
-            // Most events change nothing for those who have no right.
+            // Fast path: the node neither had nor has a fence window.
             if until == BootTime::ZERO && !self.checkers.fenced.has(group, id) {
                 continue;
             }
@@ -230,7 +231,7 @@ impl<P: Policy> World<P> {
         let (now, node) = (self.now, self.node_mut(id));
         let incarnation = node.incarnation;
         let Some(process) = &mut node.process else { return };
-        // It may be deposed in the very turn in which it gets its lease.
+        // Record the term now, because the leader may be deposed in the iteration in which it gets its lease.
         process.terms.insert(group, term);
         let epoch = process.core.leads(group).map(|(_, epoch)| epoch).unwrap_or_default();
         let late = process.core.fence_until(group, clock) < clock + self.timing.fence.saturating_sub(LATE);
@@ -242,24 +243,24 @@ impl<P: Policy> World<P> {
         let result = self.checkers.permits.won(now, (group, epoch), (id, incarnation), term);
         self.check(result);
         if self.electorates(id, group).iter().all(|half| half.len() == 1) {
-            self.coverage.count("led alone");
+            self.coverage.count("sole-survivor elections");
         }
         self.elected.push((group, id, term));
         self.changed_at.insert(group, now);
     }
 
-    /// A candidate's requests are out: a trap may stop it.
+    /// Pauses a candidate after its vote requests, if the plan asks for that.
     pub(crate) fn asked_for_votes(&mut self, id: NodeId, kind: MessageType) {
         if kind != MessageType::MsgRequestVote {
             return;
         }
         if let Some(span) = self.stop_candidate.take() {
-            self.coverage.count("candidates stopped");
-            self.say(format_args!("node-{} stops after it asked for votes", id.0));
+            self.coverage.count("candidates paused");
+            self.say(format_args!("node-{} pauses after requesting votes", id.0));
             self.pause_node(id, span);
         }
     }
 }
 
-/// A winner whose first contact is older than this is a late one.
+/// A winner counts as late if its first contact is older than this.
 const LATE: Duration = Duration::from_millis(250);

@@ -1,4 +1,4 @@
-//! What must hold at the end of a run.
+//! The checks at the end of a run.
 
 use std::time::Duration;
 
@@ -11,25 +11,24 @@ use crate::checker::{calm, caught_up, copies, floor, linear, liveness, order, sl
 use crate::plan::{Fault, Mode};
 use crate::time::Instant;
 
-/// After a fault that stays, the others serve again within this (silent host and one-way cuts 2.0 s, Timelines), with a
-/// second of the run's own coarseness.
+/// Bound on recovery after a permanent fault: the objective of 2.0 s, plus 1 s for the coarseness of the workload.
 const SERVE_AGAIN: Duration = Duration::from_millis(3_000);
-/// Without observers the lease ends first: 7.75 s, then 2.0 s, and the same coarseness.
+/// Bound on recovery after the leader loses the observers: 7.75 s for the lease to expire, plus the bound above.
 const SERVE_AGAIN_BY_LEASE: Duration = Duration::from_millis(11_000);
-/// One-way cuts: nothing is acknowledged for 2.0 s at most in 99 of 100 runs (Timelines), and never for longer than this.
+/// Longest allowed gap in acknowledgements after a one-way cut. The objective is 2.0 s in 99 % of runs.
 const PAUSE: Duration = Duration::from_millis(2_250);
-/// After everything healed.
+/// Bound on recovery after all faults have healed.
 const SERVE_HEALED: Duration = Duration::from_secs(15);
-/// Of the records sent last, one this old at most must be acknowledged …
+/// A record sent at most this long before the end of sending must be acknowledged.
 const SLACK: Duration = Duration::from_millis(500);
-/// … or this old where the leader refuses `BUSY`: what waited during the faults goes first.
+/// The same limit in an overloaded run, where the backlog from the faults is served first.
 const TIGHT_SLACK: Duration = Duration::from_millis(4_000);
 
-/// After the last outcome: followers apply what it was about, and everything is compared.
+/// Time after the last outcome for the followers to apply all entries before the final checks.
 const AFTERMATH: Duration = Duration::from_millis(1_000);
 
 impl<P: Policy> World<P> {
-    /// Everything that was sent has its outcome, and nothing else is awaited.
+    /// Returns true once every record has an outcome and the cluster has had time to settle.
     pub(crate) fn is_over(&mut self) -> bool {
         if self.now < self.plan.stop || self.awaits_members() {
             return false;
@@ -45,10 +44,10 @@ impl<P: Policy> World<P> {
     pub(crate) fn finish(&mut self) {
         self.coverage.add("acknowledged", self.client.acknowledged);
         self.coverage.add("unresolved", self.client.unresolved);
-        self.coverage.add("copies answered", self.client.duplicates);
+        self.coverage.add("replays acknowledged", self.client.duplicates);
         self.coverage.add("cut messages", self.net.dropped_by_cut);
         self.coverage.add("digests compared", self.checkers.digests.count() as u64);
-        self.coverage.add("faults that bit", u64::from(self.net.dropped_by_cut > 0));
+        self.coverage.add("effective faults", u64::from(self.net.dropped_by_cut > 0));
         if self.violation.is_some() {
             return;
         }
@@ -73,7 +72,7 @@ impl<P: Policy> World<P> {
 
     fn check_partition(&mut self, group: GroupId) {
         let (now, checkers) = (self.now, &self.checkers);
-        // Applied entries are committed, so all of them together hold every promise.
+        // Applied entries are committed, so their union must contain every acknowledged record.
         let log = checkers.offsets.log(group);
         let client = &self.client;
         let append = |offset, value: &bytes::Bytes| {
@@ -92,7 +91,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// Of every partition that is served: all members that run and are sound.
+    /// Checks that all running, healthy members of each serving partition have caught up.
     fn check_caught_up(&mut self) {
         if self.healed.is_none() {
             return;
@@ -110,13 +109,13 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// A member that runs, and nothing that was done to its disk excuses it.
+    /// Returns true if the member is running and no disk fault excuses it from having all records.
     fn ought_to_have_all(&self, id: NodeId, group: GroupId) -> bool {
         let node = &self.nodes[&id];
         let status = node.process.as_ref().and_then(|process| process.core.partition(group, node.clock.read(self.now)));
         let Some(report) = status.map(|status| status.report) else { return false };
-        // A host put back may have forgotten what it had told nobody but its leader: it is set aside, and made anew after 30 s (M1).
-        // These runs end before.
+        // A rolled-back host may have lost entries that only its leader knew it had. It is quarantined and replaced
+        // after 30 s (M1), which is after these runs end.
         let forgot = self.mode == Mode::PutBack && report.role == Role::Quarantined;
         let excused = self.awaits_members() && (report.role == Role::Quarantined || node.known_damage(group).is_some());
         !report.learner && !report.suspect_log && !excused && !forgot
@@ -141,7 +140,7 @@ impl<P: Policy> World<P> {
             (None, Some(at), Mode::Deaf) if self.leader_lost_observers() => at + SERVE_AGAIN_BY_LEASE,
             (None, Some(at), Mode::Deaf) => at + SERVE_AGAIN,
             (None, Some(at), Mode::SlowLinks) if self.slow_leader.is_some() => at + slow_links::BOUND,
-            // It serves to the very end, long after the last lease.
+            // The leader must serve to the end, long after its last lease.
             (None, Some(_), Mode::ReadIndex) => self.plan.end,
             _ => return,
         };
@@ -150,7 +149,7 @@ impl<P: Policy> World<P> {
         let mut all_serve = true;
         for no in 0..PARTITIONS {
             let partition = PartitionNo(no);
-            // Only where disks are lost or damaged may nobody be left who can be elected.
+            // Only modes that lose or corrupt disks may leave a partition unable to elect a leader.
             if self.healed.is_some() && self.awaits_members() && !self.could_serve(partition) {
                 self.coverage.count("left without a majority");
                 self.check_told(partition);
@@ -174,7 +173,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// What the leading observer says of a partition in which nobody can be elected.
+    /// Checks the observer leader's explanation for a partition that cannot elect a leader.
     fn check_told(&mut self, partition: PartitionNo) {
         let Some(group) = self.group_of(partition).filter(|group| self.is_between_memberships(*group)) else { return };
         let says = self.observers.values().find_map(|observer| {
@@ -186,7 +185,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    /// Two live, unsuspected replicas, whose memberships let them elect; or all three, whatever their logs lost (B2).
+    /// Returns true if an election is possible: with two running replicas that are not suspect, or with all three (B2).
     fn could_serve(&self, partition: PartitionNo) -> bool {
         let Some(group) = self.group_of(partition) else { return true };
         let count = |trusted: bool| {
@@ -201,13 +200,13 @@ impl<P: Policy> World<P> {
         (count(true) >= 2 || count(false) >= 3) && !self.is_between_memberships(group)
     }
 
-    /// The shell takes the marker of a suspect log away (B2): for every later start, whatever happens until then.
+    /// Removes the suspect-log marker once the core trusts its log again (B2). This holds for all later starts.
     pub(crate) fn trust_log_again(&mut self, id: NodeId) {
         let node = &self.nodes[&id];
         let clock = node.clock.read(self.now);
         if node.suspect && node.process.as_ref().is_some_and(|process| process.core.trusts_its_log(clock)) {
             self.node_mut(id).suspect = false;
-            self.coverage.count("suspicions cleared");
+            self.coverage.count("suspect logs cleared");
         }
     }
 
