@@ -1,4 +1,6 @@
-//! Prints all orders, oldest first, and waits for more. `cargo run -p quorate-client --example consume [OBSERVER…]`
+//! Prints all records of `orders`, oldest first, and waits for more.
+//!
+//! Run with `cargo run -p quorate-client --example consume [OBSERVER…]`.
 use quorate_client::{Client, StartAt};
 
 #[tokio::main(flavor = "current_thread")]

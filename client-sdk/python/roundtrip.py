@@ -1,4 +1,4 @@
-"""Publishes, repeats and fetches records in the clear. Started by run.py with the generated stubs."""
+"""Publishes, republishes and fetches plain protobuf records. Started by run.py with the generated stubs."""
 import argparse
 import sys
 import time
@@ -19,7 +19,7 @@ ELSEWHERE = {common_pb2.NOT_LEADER, common_pb2.NO_LEADER, common_pb2.FENCED, com
 
 
 def routes():
-    """The first full picture that any observer gives."""
+    """Returns the full routing table from the first observer that responds."""
     for address in args.observers:
         with grpc.insecure_channel(address) as channel:
             request = directory_pb2.WatchRoutesRequest(protocol_version=1, client_id="python")
@@ -27,11 +27,11 @@ def routes():
                 return next(iter(directory_pb2_grpc.DirectoryStub(channel).WatchRoutes(request, timeout=5)))
             except (grpc.RpcError, StopIteration) as error:
                 print(f"observer {address}: {error}", file=sys.stderr)
-    raise SystemExit("no observer gave the routes")
+    raise SystemExit("no observer returned the routes")
 
 
 def leader(partition):
-    """Address of the partition's leader, and the topic's full name; waits for both."""
+    """Waits for a leader. Returns its address, the topic's full name and the cluster ID."""
     while time.monotonic() < DEADLINE:
         picture = routes()
         nodes = {node.id: node.address for node in picture.nodes}
@@ -45,7 +45,7 @@ def leader(partition):
 
 
 def publish(address, name, cluster, records, stream):
-    """One publish, by stream or by unary call: a receipt, or an error."""
+    """Publishes once, on a stream or as a unary call. The response holds a receipt or an error."""
     request = log_pb2.PublishRequest(
         tag=7,
         partition=log_pb2.Partition(topic=name, partition=0),
@@ -64,13 +64,13 @@ def publish(address, name, cluster, records, stream):
 
 
 def commit(records, stream):
-    """Publishes until the leader has committed; safe to repeat, because every record has an idempotency key."""
+    """Retries until the records are committed. This is safe because every record has an idempotency key."""
     while time.monotonic() < DEADLINE:
         address, name, cluster = leader(0)
         try:
             response = publish(address, name, cluster, records, stream)
         except grpc.RpcError as error:
-            print(f"{address}: {error.code()}: {error.details()}; again", file=sys.stderr)
+            print(f"{address}: {error.code()}: {error.details()}; retrying", file=sys.stderr)
             time.sleep(0.2)
             continue
         if response.WhichOneof("result") == "receipt":
@@ -81,7 +81,7 @@ def commit(records, stream):
 
 
 def fetch(offset, wanted, run):
-    """Records of this run from an offset on, in the clear; others may publish in between."""
+    """Fetches this run's records, starting at an offset. Skips the records of other producers."""
     read = []
     while len(read) < wanted and time.monotonic() < DEADLINE:
         address, name, _ = leader(0)
@@ -96,8 +96,8 @@ def fetch(offset, wanted, run):
 
 
 def main():
-    # A client that mixes languages must choose the partition as the others do: xxh3_64(record key) mod 4096, then the
-    # topic's slot map. This one writes to partition 0 only.
+    # All clients must partition alike: xxh3_64(record key) mod 4096 gives a slot, and the topic's slot map gives the
+    # partition. This script only writes to partition 0.
     run = uuid.uuid4().hex
     records = [
         log_pb2.Record(

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Publishes and fetches with nothing but the .proto files and grpcio; asks every node what it serves.
+"""Publishes and fetches using only the .proto files and grpcio, then checks each node's gRPC services.
 
 usage: run.py [--venv DIR] [--topic TOPIC] OBSERVER...
 
-Makes a virtual environment (kept in DIR if given, else temporary), installs grpcio, its tools, its reflection and
+Creates a virtual environment (in DIR if given, else temporary), installs grpcio, its tools, its reflection and
 health clients and protobuf from PyPI, generates the stubs from ../../proto/proto, and runs roundtrip.py and services.py
 against a cluster that is already running.
-Exit status: 0 all checks passed, 1 a check failed, 2 usage, 3 the environment could not be made.
+Exit status: 0 all checks passed, 1 a check failed, 2 usage, 3 the environment could not be created.
 """
 import argparse
 import pathlib
@@ -27,11 +27,11 @@ PACKAGES = [
 
 
 def environment(folder: pathlib.Path) -> pathlib.Path:
-    """A Python with the packages; made once."""
+    """Creates the virtual environment if necessary and returns its interpreter."""
     python = folder / "bin" / "python"
     ready = folder / ".ready"
     wanted = "\n".join(PACKAGES)
-    # One that was made for other packages is made anew.
+    # Recreate the environment if the list of packages has changed.
     if not ready.exists() or ready.read_text() != wanted:
         venv.create(folder, with_pip=True, clear=True)
         install = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--only-binary", ":all:"]
@@ -55,7 +55,7 @@ def main() -> int:
             generate = [python, "-m", "grpc_tools.protoc", f"-I{PROTOS}", f"--python_out={stubs}"]
             subprocess.run([*generate, f"--grpc_python_out={stubs}", *files], check=True)
         except (OSError, subprocess.CalledProcessError) as error:
-            print(f"run.py: the environment could not be made: {error}", file=sys.stderr)
+            print(f"run.py: the environment could not be created: {error}", file=sys.stderr)
             return 3
         scripts = [[HERE / "roundtrip.py", "--topic", args.topic], [HERE / "services.py"]]
         for script, *options in scripts:

@@ -1,4 +1,4 @@
-"""Asks every node what it serves (server reflection) and whether it does (health). Started by run.py."""
+"""Checks gRPC server reflection and the health service on every node. Started by run.py."""
 import argparse
 import sys
 import time
@@ -24,7 +24,7 @@ DIRECTORY = ["quorate.v1.Directory", "quorate.v1.Admin"]
 
 
 def reflect(channel, version, **question):
-    """The answer to one question by server reflection."""
+    """Sends one server reflection request and returns the response."""
     call = channel.stream_stream(
         f"/{version}.ServerReflection/ServerReflectionInfo",
         request_serializer=reflection_pb2.ServerReflectionRequest.SerializeToString,
@@ -36,7 +36,7 @@ def reflect(channel, version, **question):
 
 
 def methods(channel, version, service):
-    """Names of a service's methods, from the descriptors that the server hands out."""
+    """Returns the names of a service's methods, from the server's file descriptors."""
     answer = reflect(channel, version, file_containing_symbol=service)
     for blob in answer.file_descriptor_response.file_descriptor_proto:
         file = descriptor_pb2.FileDescriptorProto.FromString(blob)
@@ -47,7 +47,7 @@ def methods(channel, version, service):
 
 
 def serving(channel, service):
-    """Waits until the health service says that this one serves."""
+    """Waits until the health service reports the service as SERVING."""
     health = health_pb2_grpc.HealthStub(channel)
     while True:
         try:
@@ -57,12 +57,12 @@ def serving(channel, service):
         except grpc.RpcError as error:
             status = error.code()
         if time.monotonic() > DEADLINE:
-            raise SystemExit(f"{service} does not serve: {status}")
+            raise SystemExit(f"{service} is not serving: {status}")
         time.sleep(0.1)
 
 
 def check(kind, address, services, example):
-    """One node: its services by both reflections, the methods of one of them, health."""
+    """Checks one node: the service list in both reflection versions, one service's methods, and health."""
     with grpc.insecure_channel(address) as channel:
         for version in REFLECTIONS:
             answer = reflect(channel, version, list_services="")

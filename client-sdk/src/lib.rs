@@ -1,9 +1,11 @@
-//! Rust client for Quorate: publish and consume messages that survive any single failure.
+//! Rust client for Quorate, a replicated message log.
 //!
-//! - [`core`]: the sans-IO producer (batching, sequences, retry, routing, epochs).
-//! - [`net`] (feature `net`, default): the client on tokio and tonic.
+//! Start with [`Client`], which creates a [`Producer`], a [`Consumer`] or an [`Admin`] handle.
+//!
+//! - [`net`] (feature `net`, on by default): the client, built on tokio and tonic.
+//! - [`core`]: the sans-IO producer with batching, sequence numbers, retries, routing and epochs.
 
-// Refusals are rare and carry four texts; boxing them everywhere would cost the reader more than it saves.
+// Refusals are large (four strings) but rare. Boxing them everywhere would make the code harder to read.
 #![allow(clippy::result_large_err)]
 
 pub mod core;

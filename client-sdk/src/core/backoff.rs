@@ -1,4 +1,4 @@
-//! Delays between attempts: 100 ms × 2ⁿ, at most 2 s, each ±20 %.
+//! Exponential backoff: 100 ms × 2ⁿ, capped at 2 s, with ±20 % jitter.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ const BASE: Duration = Duration::from_millis(100);
 /// Longest delay.
 const MAX: Duration = Duration::from_secs(2);
 
-/// Draws the jitter. SplitMix64: the seed decides everything, so a simulated run repeats itself.
+/// Source of jitter. Uses SplitMix64 with an explicit seed, so that simulations are reproducible.
 #[derive(Clone, Debug)]
 pub struct Jitter {
     state: u64,
 }
 
 impl Jitter {
-    /// From a seed; production draws it from the operating system.
+    /// Creates a generator. Production code takes the seed from the operating system.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self { state: seed }
@@ -29,7 +29,7 @@ impl Jitter {
         z ^ (z >> 31)
     }
 
-    /// Delay before attempt `attempt` (0 = the first repetition).
+    /// Returns the delay before retry number `attempt`, counted from 0.
     pub fn delay(&mut self, attempt: u32) -> Duration {
         let full = BASE.saturating_mul(1 << attempt.min(5)).min(MAX);
         self.spread(full)
@@ -37,7 +37,7 @@ impl Jitter {
 
     /// The given delay ±20 %.
     pub fn spread(&mut self, delay: Duration) -> Duration {
-        // 800 … 1200 thousandths.
+        // A factor between 0.8 and 1.2.
         let thousandths = 800 + u32::try_from(self.next_u64() % 401).expect("below 401");
         delay.saturating_mul(thousandths) / 1_000
     }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_double_up_to_two_seconds_within_a_fifth() {
+    fn delays_double_up_to_two_seconds_with_20_percent_jitter() {
         let mut jitter = Jitter::new(7);
         for (attempt, full) in [(0, 100), (1, 200), (2, 400), (3, 800), (4, 1_600), (5, 2_000), (40, 2_000)] {
             for _ in 0..200 {
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn the_seed_decides_the_delays() {
+    fn delays_depend_only_on_the_seed() {
         let draw = |seed| (0..5).map(|n| Jitter::new(seed).delay(n)).collect::<Vec<_>>();
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));

@@ -1,41 +1,45 @@
-//! Settings of a producer, with their defaults, bounds and reasons.
+//! Producer settings, with their defaults and allowed ranges.
 
 use std::time::Duration;
 
 use quorate_proto::refusal::{Reason, Refusal};
 
-/// What happens to later records when a record was given up: its deadline passed, its retries ran out, or its whole
-/// batch was refused.
+/// What the producer does with later records after it abandons one. A record is abandoned when its delivery timeout
+/// expires, its retries are exhausted, or its whole batch is refused.
 ///
-/// Two failures halt nothing. An error from `send` itself is returned before the next record is sent, so the caller
-/// decides. The log's verdict on a single record (`KEY_CONFLICT`, `KEY_VOID`, `KEY_TOO_OLD`, `EXPIRED`) arrives when the
-/// rest of its batch is already committed.
+/// Two kinds of failure never halt the producer. An error from `send` itself reaches the caller before the next record
+/// is sent. A per-record refusal (`KEY_CONFLICT`, `KEY_VOID`, `KEY_TOO_OLD`, `EXPIRED`) arrives when the rest of the
+/// batch is already committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnGap {
-    /// Later records of the same record key resolve as not sent until the key is released. Records without a record
-    /// key go on. Once four million keys are halted, everything is, until `release_all`.
+    /// Fail later records with the same record key, without sending them, until `release_key` is called. Records
+    /// without a key are not affected. Above 2²² halted keys, the whole producer halts until `release_all`.
     #[default]
     HaltKey,
-    /// All later records resolve as not sent until released.
+    /// Fail all later records, without sending them, until `release_all` is called.
     HaltProducer,
-    /// Later records go on: the gap stays.
+    /// Keep sending later records. The log may then lack the abandoned record.
     Continue,
 }
 
-/// Settings of a producer.
+/// Producer settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerConfig {
-    /// From `send` to the outcome. 15 s; 10 ms to 5 min (the server forgets no producer within 10 min of its use, I5).
+    /// Maximum time from `send` to the record's outcome, like Kafka's `delivery.timeout.ms`. Default 15 s; range 10 ms
+    /// to 5 min. The maximum is below the 10 min for which a partition always keeps producer state (protocol I5).
     pub deadline: Duration,
-    /// Records admitted and not yet resolved. 65 536; at least 1.
+    /// Maximum number of records that are queued or in flight. Default 65 536; at least 1.
     pub max_in_flight: u32,
-    /// Bytes of these records. 32 MiB; 1.25 MiB to 1 GiB, so that any single record fits.
+    /// Maximum total size of those records, like Kafka's `buffer.memory`. Default 32 MiB; range 1.25 MiB to 1 GiB, so
+    /// that any single record fits.
     pub max_bytes: u32,
-    /// A batch closes at this size. 256 KiB; 1 KiB to 1 MiB. A larger record is a batch of its own.
+    /// Maximum batch size, like Kafka's `batch.size`. Default 256 KiB; range 1 KiB to 1 MiB. A larger record is sent in
+    /// a batch of its own.
     pub batch_bytes: u32,
-    /// Batches in flight per partition. 4; 1 to 32 (the server remembers the results of 64, I2).
+    /// Maximum number of batches in flight per partition. Default 4; range 1 to 32. A partition keeps the results of a
+    /// producer's last 64 batches (protocol I2).
     pub slots: u8,
-    /// What a given-up record means for later ones.
+    /// What happens to later records after one is abandoned. Default [`OnGap::HaltKey`].
     pub on_gap: OnGap,
 }
 
@@ -53,10 +57,10 @@ impl Default for ProducerConfig {
 }
 
 impl ProducerConfig {
-    /// Refuses values outside the documented bounds.
+    /// Checks that every setting is in its documented range.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, naming the setting, the value and its bounds.
+    /// `INVALID_ARGUMENT`, with the setting, its value and the allowed range.
     pub fn validate(&self) -> Result<(), Refusal> {
         let within = |name: &str, value: u128, low: u128, high: u128, unit: &str| {
             if (low..=high).contains(&value) {
@@ -64,15 +68,15 @@ impl ProducerConfig {
             }
             Err(Refusal::new(
                 Reason::InvalidArgument,
-                format!("the producer setting {name} is out of bounds"),
+                format!("producer setting {name} is out of range"),
                 format!("{name} = {value}{unit}, allowed {low} to {high}{unit}"),
-                "choose a value within the bounds",
+                "choose a value in the allowed range",
             ))
         };
-        within("deadline", self.deadline.as_millis(), 10, 300_000, " ms")?;
-        within("max_in_flight", self.max_in_flight.into(), 1, u32::MAX.into(), "")?;
-        within("max_bytes", self.max_bytes.into(), 5 << 18, 1 << 30, " bytes")?;
+        within("delivery_timeout", self.deadline.as_millis(), 10, 300_000, " ms")?;
+        within("max_buffered_records", self.max_in_flight.into(), 1, u32::MAX.into(), "")?;
+        within("max_buffered_bytes", self.max_bytes.into(), 5 << 18, 1 << 30, " bytes")?;
         within("batch_bytes", self.batch_bytes.into(), 1 << 10, 1 << 20, " bytes")?;
-        within("slots", self.slots.into(), 1, 32, "")
+        within("max_in_flight_batches", self.slots.into(), 1, 32, "")
     }
 }

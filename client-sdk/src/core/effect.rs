@@ -1,4 +1,4 @@
-//! What the producer core asks its shell to do.
+//! Effects: the actions that the producer core asks its driver to perform.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use quorate_proto::refusal::Refusal;
 use super::error::SendError;
 use super::receipt::Receipt;
 
-/// Names one attempt to publish one batch; echoed in its answer.
+/// Correlation ID of one attempt to publish one batch. The server echoes it in the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tag(pub u64);
 
 impl Tag {
-    /// Attempts are told apart modulo 256: an answer to one that is 256 attempts old cannot exist, the deadline is
-    /// shorter.
+    /// Combines the batch serial with the attempt number modulo 256. The delivery timeout expires before a response can
+    /// be 256 attempts old.
     pub(super) fn new(serial: u64, attempt: u8) -> Self {
         Self(serial << 8 | u64::from(attempt))
     }
@@ -37,81 +37,82 @@ impl fmt::Display for Tag {
     }
 }
 
-/// How a record ended.
+/// The final result of sending a record.
 pub type Outcome = Result<Receipt, SendError>;
 
-/// One batch to send over the link to `node`, after everything handed over before it.
+/// A batch to send to `node`, after all batches emitted for that node before it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transmit {
-    /// Over which link; it is up.
+    /// Destination. Its link is up.
     pub node: NodeId,
-    /// To be echoed.
+    /// Correlation ID that the response will carry.
     pub tag: Tag,
-    /// `namespace/name`.
+    /// Topic, as `namespace/name`.
     pub topic: Arc<str>,
-    /// Partition …
+    /// Partition number.
     pub partition: PartitionNo,
-    /// … and its incarnation.
+    /// Raft group of the partition, which identifies its incarnation.
     pub group: GroupId,
-    /// The batch as encoded.
+    /// The encoded batch.
     pub batch: Bytes,
-    /// Records in it.
+    /// Number of records in the batch.
     pub records: u32,
-    /// How long the client will wait from now.
+    /// Time that remains until the client stops waiting for the response.
     pub deadline: Duration,
-    /// The batch was sent before.
+    /// Whether this is a retry.
     pub again: bool,
-    /// It goes again, and had been sent only after a leader's release: to that one, or to its successor (H1).
+    /// Whether this retries an attempt that was sent after the old leader released its lease in a handoff, either to
+    /// that leader or to its successor (protocol H1).
     pub late: bool,
 }
 
-/// Trouble that an operator may want to see: logged when it begins, every 10 s, and when it ends.
+/// A period in which publishing is stalled. Logged when it begins, every 10 s, and when it ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Incident {
-    /// Something was refused or broke off; nothing is lost yet.
+    /// A request was refused or a connection was lost. No record has failed yet.
     Began {
-        /// First partition concerned.
+        /// The first affected partition.
         partition: PartitionNo,
-        /// What happened.
+        /// The failure.
         cause: Arc<Refusal>,
     },
-    /// It still stands.
+    /// Publishing is still stalled.
     Continues {
-        /// Since it began.
+        /// Time since the stall began.
         lasted: Duration,
-        /// Partitions without progress.
+        /// Number of partitions that make no progress.
         partitions: usize,
-        /// Records that wait.
+        /// Number of buffered records.
         waiting: u32,
-        /// What happened last.
+        /// The latest failure.
         cause: Arc<Refusal>,
     },
-    /// Every partition concerned has acknowledged something since, or has nothing left to send.
+    /// Every affected partition has acknowledged a batch or has nothing left to send.
     Ended {
-        /// Since it began.
+        /// Duration of the stall.
         lasted: Duration,
     },
 }
 
-/// One thing to do. Effects are to be executed in order.
+/// An action for the driver. Effects must be executed in order.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Effect<T> {
-    /// Open a link to this node; report `on_link_up` or `on_link_lost`.
+    /// Open a link to the node, then call `on_link_up` or `on_link_lost`.
     Connect {
-        /// The node.
+        /// The node to connect to.
         node: NodeId,
     },
-    /// Send a batch. If the link is gone, drop it and report `on_link_lost`.
+    /// Send a batch. If the link is down, drop the batch and call `on_link_lost`.
     Transmit(Transmit),
-    /// The record given with `token` has its outcome; its room in the buffer is free.
+    /// Deliver a record's outcome. The record no longer counts against the buffer limits.
     Resolve {
-        /// As given to `send`.
+        /// The token that was passed to `send`.
         token: T,
-        /// Bytes that it occupied.
+        /// Buffer space that the record occupied, in bytes.
         size: u32,
-        /// How it ended.
+        /// The record's outcome.
         outcome: Outcome,
     },
-    /// Log it.
+    /// Log a change of a publishing stall.
     Incident(Incident),
 }

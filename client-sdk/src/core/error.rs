@@ -1,4 +1,4 @@
-//! Why a record was not acknowledged.
+//! Errors for records that were not acknowledged.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,20 +9,20 @@ use quorate_proto::ids::{Offset, PartitionNo, ProducerEpoch, ProducerId, Sequenc
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 
-/// The outcome of a record that got no receipt. `U` is what a shell makes of a record of unknown fate.
+/// Why a record has no receipt. `U` describes a record whose outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError<U = Unresolved> {
-    /// Decisive: not in the log, and never will be by this send. Refused by the cluster or by this client.
+    /// The cluster or the client refused the record. This is definite: this send will never put it in the log.
     #[error("{0}")]
     Refused(Arc<Refusal>),
-    /// It may be in the log: the client gave the record up without an answer, or the partition has forgotten whether an
-    /// earlier copy was applied.
+    /// The record may be in the log. Either the client abandoned it without a response, or the partition no longer
+    /// knows whether an earlier copy was applied.
     #[error("{0}")]
     Unresolved(Arc<U>),
 }
 
 impl SendError {
-    /// The same error, with what `make` makes of a record of unknown fate.
+    /// Converts the details of an unresolved record. A refusal is returned unchanged.
     pub fn map<U>(self, make: impl FnOnce(Arc<Unresolved>) -> U) -> SendError<U> {
         match self {
             Self::Refused(refusal) => SendError::Refused(refusal),
@@ -32,19 +32,19 @@ impl SendError {
 }
 
 impl<U: AsRef<Refusal>> SendError<U> {
-    /// A decisive refusal.
+    /// Creates a definite error from a refusal.
     #[must_use]
     pub fn refused(refusal: Refusal) -> Self {
         Self::Refused(Arc::new(refusal))
     }
 
-    /// The stable reason.
+    /// Returns the stable error code.
     #[must_use]
     pub fn reason(&self) -> Reason {
         self.refusal().reason
     }
 
-    /// What, to what, applied or not, what to do now.
+    /// Returns the details: what failed, on which object, whether it may have been applied, and what to do.
     #[must_use]
     pub fn refusal(&self) -> &Refusal {
         match self {
@@ -53,20 +53,20 @@ impl<U: AsRef<Refusal>> SendError<U> {
         }
     }
 
-    /// Not applied and never will be: the opposite of [`Self::maybe_applied`].
+    /// Returns true if the record is not in the log and never will be. The opposite of [`Self::maybe_applied`].
     #[must_use]
     pub fn decisive(&self) -> bool {
         matches!(self, Self::Refused(_))
     }
 
-    /// The record may be in the log.
+    /// Returns true if the record may be in the log.
     #[must_use]
     pub fn maybe_applied(&self) -> bool {
         !self.decisive()
     }
 
-    /// Sending the same record again may succeed. (After an unresolved outcome only an idempotency key makes that
-    /// safe.)
+    /// Returns true if sending the record again may succeed. If [`Self::maybe_applied`] is also true, a retry is only
+    /// safe with an idempotency key.
     #[must_use]
     pub fn retryable(&self) -> bool {
         self.maybe_applied()
@@ -87,32 +87,33 @@ impl<U: AsRef<Refusal>> SendError<U> {
     }
 }
 
-/// Identity of a record whose fate the client does not know. The producer has raised its epoch since, so the fate is
-/// decided as soon as anything later of this producer is committed in that partition (protocol I4): it is in the log,
-/// or it never will be.
+/// Identifies a record whose outcome is unknown.
+///
+/// The producer bumps its epoch after abandoning a record. The outcome is therefore final once the partition commits
+/// any batch of a later epoch: the record is in the log, or it never will be (protocol I4).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unresolved {
-    /// Why it was given up; `maybe_applied` is true.
+    /// Why the record was abandoned. `maybe_applied` is set.
     pub refusal: Refusal,
-    /// Partition that it was sent to.
+    /// The partition that the record was sent to.
     pub partition: PartitionNo,
-    /// Producer …
+    /// Producer ID.
     pub producer: ProducerId,
-    /// … its epoch …
+    /// Producer epoch.
     pub epoch: ProducerEpoch,
-    /// … and the record's sequence there: together the record's identity.
+    /// Sequence number. Together with the producer ID and epoch, it identifies the record.
     pub sequence: Sequence,
-    /// The application's key, with which the outcome can be asked.
+    /// The record's idempotency key, by which the outcome can be looked up.
     pub idempotency_key: Option<Bytes>,
-    /// Of record key and payload: what stands under the idempotency key may be another message.
+    /// Hash of the record key and value. Distinguishes this record from another one with the same idempotency key.
     pub payload: PayloadHash,
-    /// When that key was made, as the record says; zero: not said.
+    /// Creation time of the idempotency key; zero if the application gave none.
     pub key_created_at: LogTime,
-    /// When the record was admitted, on the producer's clock.
+    /// When the producer buffered the record, on the client's monotonic clock.
     pub admitted: BootTime,
-    /// It stands at this offset or later, if it is in the log; `None`: anywhere.
+    /// Lower bound for the record's offset, if it is in the log. `None` if no bound is known.
     pub after: Option<Offset>,
-    /// Its producer has a name: the next run under it decides ([`super::Taken`]).
+    /// Whether the producer is named. If so, its next session decides the outcome ([`super::TakeoverResult`]).
     pub named: bool,
 }
 

@@ -1,59 +1,60 @@
-//! What became of a message, by its idempotency key (protocol I8).
+//! The outcome of a record, looked up by its idempotency key (protocol I8).
 
 use quorate_proto::ids::{Offset, PartitionNo, Term};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1;
 
-/// What became of a message.
+/// The result of looking up or resolving a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyOutcome {
-    /// It is in the log: on stable storage on a majority, once. Final.
+    /// The record is in the log exactly once, flushed on a majority of the replicas. Final.
     Committed {
-        /// Where.
+        /// The record's partition.
         partition: PartitionNo,
-        /// Its offset there.
+        /// The record's offset.
         offset: Offset,
-        /// Leader epoch and log time with which it was committed; `None`: the record is deleted by now.
+        /// Leader epoch and log time of the record; `None` if retention has deleted it.
         at: Option<(Term, LogTime)>,
     },
-    /// It was not committed before `as_of`, and may still be: a copy may be on its way. `resolve` settles it.
+    /// The record was not committed before `as_of`, but a copy may still be in flight. Use `resolve` for a final
+    /// result.
     NotSeenYet {
-        /// The partition that was asked.
+        /// The partition that was queried.
         partition: PartitionNo,
-        /// Everything committed before this is taken into account, by the log's clock.
+        /// Log time up to which all commits were considered.
         as_of: LogTime,
     },
-    /// It is not in the log and never will be: late copies are refused `KEY_VOID`. Final inside the key window (24 h), and
-    /// beyond it for records that say when their key was made.
+    /// The record is not in the log and never will be: late copies are refused with `KEY_VOID`. Final within the key
+    /// window (24 h), and beyond it for records that set `key_created_at`.
     Voided {
-        /// The partition that was asked.
+        /// The partition that was queried.
         partition: PartitionNo,
     },
-    /// The partition has forgotten keys of that age: a copy may be in the log. Nothing was decided.
+    /// The key is older than the partition's key window, so a copy may be in the log. Nothing was decided.
     OutsideWindow {
-        /// The partition that was asked.
+        /// The partition that was queried.
         partition: PartitionNo,
-        /// Keys committed later than this are all remembered.
+        /// The key window contains every key committed after this log time.
         remembers_since: LogTime,
     },
-    /// The partition did not answer in time. Nothing is known; asking again is harmless.
+    /// The partition did not respond in time. It is safe to retry.
     Indeterminate {
-        /// The partition that was asked.
+        /// The partition that was queried.
         partition: PartitionNo,
-        /// What stood in the way last.
+        /// The latest failure.
         why: Refusal,
     },
 }
 
 impl KeyOutcome {
-    /// The fate is decided for good.
+    /// Returns true if the outcome can no longer change: the record is committed or voided.
     #[must_use]
     pub fn is_final(&self) -> bool {
         matches!(self, Self::Committed { .. } | Self::Voided { .. })
     }
 
-    /// The partition that was asked.
+    /// Returns the partition that was queried.
     #[must_use]
     pub fn partition(&self) -> PartitionNo {
         match self {
@@ -65,7 +66,7 @@ impl KeyOutcome {
         }
     }
 
-    /// From a leader's answer.
+    /// Converts a leader's response. An unknown outcome code becomes [`Self::Indeterminate`].
     #[must_use]
     pub fn read(partition: PartitionNo, answer: &v1::OutcomeResponse) -> Self {
         match answer.outcome() {
@@ -79,8 +80,9 @@ impl KeyOutcome {
                 Self::OutsideWindow { partition, remembers_since: LogTime(answer.remembers_since_us) }
             }
             v1::KeyOutcome::Unspecified => {
-                let what = format!("the answer {} means nothing to this client", answer.outcome);
-                let why = Refusal::new(Reason::UnsupportedVersion, what, partition.to_string(), "use a newer client");
+                let what =
+                    format!("the server returned outcome code {}, which this client does not know", answer.outcome);
+                let why = Refusal::new(Reason::UnsupportedVersion, what, partition.to_string(), "upgrade the client");
                 Self::Indeterminate { partition, why }
             }
         }
@@ -94,7 +96,7 @@ mod tests {
     const P: PartitionNo = PartitionNo(2);
 
     #[test]
-    fn only_committed_and_void_are_final_and_an_unknown_answer_decides_nothing() {
+    fn only_committed_and_voided_are_final_and_unknown_codes_are_indeterminate() {
         let read = |outcome: i32| KeyOutcome::read(P, &v1::OutcomeResponse { outcome, ..Default::default() });
         let finals: Vec<bool> = (0..6).map(|number| read(number).is_final()).collect();
         assert_eq!(finals, [false, true, false, true, false, false]);
@@ -103,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_is_deleted_by_now_was_committed_all_the_same() {
+    fn a_record_deleted_by_retention_is_still_committed() {
         let mut answer = v1::OutcomeResponse { offset: 7, epoch: 3, log_time_us: 9, ..Default::default() };
         answer.set_outcome(v1::KeyOutcome::Committed);
         let at = Some((Term(3), LogTime(9)));

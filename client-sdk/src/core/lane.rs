@@ -1,9 +1,9 @@
-//! One partition of one producer: its queue, its batches in flight, its epoch and sequence (protocol I1–I5).
+//! Producer state for one partition: queued records, in-flight batches, epoch and sequence (protocol I1–I5).
 //!
 //! ```text
-//!  send ─► queue ─────form────► window (≤ 4 batches, sequence order) ──transmit──► leader
-//!            ▲                     │  receipt: decided, leaves
-//!            └─────raise epoch─────┘  refused or broken: all wait until none is in flight, then go again in order
+//!  send ─► queue ──form batch──► window (≤ 4 batches, in sequence order) ──transmit──► leader
+//!            ▲                     │  receipt: the batch leaves the window
+//!            └─────bump epoch──────┘  refusal or lost link: wait until none is in flight, then retry all in order
 //! ```
 
 use std::collections::VecDeque;
@@ -23,54 +23,55 @@ use super::routes::PartitionRoute;
 use super::shared::Shared;
 use super::target::Target;
 
-/// A producer that was idle for so long begins a new epoch: its state may soon be evicted (I5).
+/// Start a new epoch after this much idle time, because the partition may soon evict the producer's state (I5).
 const IDLE: Duration = Duration::from_secs(8 * 60);
 
-/// Every other epoch is left free: a fence of it decides what became of records of the one before, whatever the producer does.
+/// The producer skips every other epoch. A fence in the skipped epoch can then settle the records of the previous one
+/// without fencing the producer itself.
 pub(super) const EPOCHS: u32 = 2;
 
-/// A record on its way.
+/// A buffered record.
 #[derive(Debug)]
 pub(super) struct Queued<T> {
     pub(super) record: Record,
-    /// `None`: its outcome was given already (its deadline passed while its batch was in flight).
+    /// `None` once the outcome has been delivered, because the record timed out while its batch was in flight.
     pub(super) token: Option<T>,
     pub(super) size: u32,
     pub(super) deadline: BootTime,
 }
 
-/// Records that were sent together, until the fate of all is known.
+/// Records that were sent together. Kept until all of them have an outcome.
 #[derive(Debug)]
 pub(super) struct Batch<T> {
     pub(super) serial: u64,
     pub(super) attempt: u8,
     pub(super) first: Sequence,
     pub(super) records: Vec<Queued<T>>,
-    /// Records before this one have their outcome already.
+    /// Number of leading records that already have an outcome.
     pub(super) resolved: usize,
     pub(super) encoded: Bytes,
-    /// The node that has it now and owes an answer.
+    /// The node from which a response is expected.
     pub(super) sent_to: Option<NodeId>,
-    /// When it was last sent.
+    /// Time of the latest attempt.
     pub(super) sent_at: BootTime,
-    /// It was refused, and had been sent after a leader's release.
+    /// The latest attempt was refused, and was sent after the old leader's release in a handoff.
     pub(super) late: bool,
-    /// Everything before it was decided when it was last sent, so `OUT_OF_SEQUENCE` cannot be a matter of order.
+    /// The batch was first in the window when last sent, so `OUT_OF_SEQUENCE` cannot be caused by an earlier batch.
     pub(super) sent_as_head: bool,
-    /// Some attempt ended with unknown fate: it may be in the log.
+    /// An attempt ended with an unknown outcome, so the batch may be in the log.
     pub(super) unknown: bool,
     pub(super) retries: u32,
-    /// Deadline of its last record: until then it is worth repeating.
+    /// Deadline of its newest record. The batch is retried until then.
     pub(super) deadline: BootTime,
 }
 
 impl<T> Batch<T> {
-    /// It may be in the log, or may yet get there.
+    /// Returns true if the batch may be in the log or may still reach it.
     pub(super) fn may_be_applied(&self) -> bool {
         self.unknown || self.sent_to.is_some()
     }
 
-    /// When the next of its records runs out.
+    /// Returns the deadline of the oldest record without an outcome.
     pub(super) fn next_expiry(&self) -> Option<BootTime> {
         self.records.get(self.resolved).map(|record| record.deadline)
     }
@@ -84,19 +85,19 @@ pub(super) struct Lane<T> {
     pub(super) window: VecDeque<Batch<T>>,
     pub(super) epoch: ProducerEpoch,
     pub(super) next: Sequence,
-    /// The first batch of the epoch was answered; before that only one may be in flight (I5).
+    /// The first batch of the epoch was acknowledged. Until then, only one batch may be in flight (I5).
     pub(super) established: bool,
-    /// Last receipt.
+    /// Time of the latest receipt.
     pub(super) last_use: BootTime,
-    /// What is undecided stands here or later in the log, if anywhere. `None`: nothing was acknowledged yet.
+    /// Lower bound for the offsets of unacknowledged records. `None` before the first receipt.
     pub(super) decided_to: Option<Offset>,
-    /// Raise the epoch by this as soon as nothing is in flight.
+    /// Bump the epoch by this amount as soon as nothing is in flight.
     pub(super) raise_by: Option<u32>,
-    /// How much the next `PRODUCER_FENCED` raises it; doubles, so that any epoch is passed after 31 of them.
+    /// Epoch increment for the next `PRODUCER_FENCED`. It doubles each time, so 31 refusals pass any epoch.
     pub(super) fenced_step: u32,
-    /// What went wrong last.
+    /// The latest failure.
     pub(super) trouble: Option<Arc<Refusal>>,
-    /// Entry in the producer's timer list.
+    /// This partition's entry in the producer's timer set.
     pub(super) timer: Option<BootTime>,
 }
 
@@ -127,7 +128,7 @@ impl<T> Lane<T> {
         self.window.iter().any(|batch| batch.sent_to.is_some())
     }
 
-    /// Sends what may be sent now.
+    /// Expires overdue records and transmits every batch that can be sent now.
     pub(super) fn pump(&mut self, now: BootTime, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
         self.expire(now, shared, out);
         if self.raise_by.is_some() && !self.in_flight() {
@@ -142,12 +143,12 @@ impl<T> Lane<T> {
             return;
         }
         let Some(node) = self.target.choose(now) else { return };
-        // A leader that handed over answers what it has, before anything goes to the next one: order is kept.
+        // To keep the order after a handoff, wait for the old leader's responses before sending to the new one.
         if self.window.iter().any(|batch| batch.sent_to.is_some_and(|at| at != node)) {
             return;
         }
         let again = self.window.iter().any(|batch| batch.sent_to.is_none());
-        // What was refused or broke off goes again only when nothing is in flight: order is kept by sending all of it.
+        // To keep the order, retry only when nothing is in flight, and then resend the whole window.
         if again && self.in_flight() {
             return;
         }
@@ -168,7 +169,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// A slot is free and there is something to send: a batch closes.
+    /// Returns true if records are queued and the window has space for another batch.
     fn may_form(&self, shared: &Shared) -> bool {
         let slots = if self.established { usize::from(shared.config.slots) } else { 1 };
         !self.queue.is_empty() && self.window.len() < slots
@@ -183,7 +184,7 @@ impl<T> Lane<T> {
         let priority = records.first().map(|first| first.record.priority).unwrap_or_default();
         let mut builder = BatchBuilder::new(BatchOptions { priority, ..shared.options });
         for queued in &records {
-            builder.push(&queued.record.content).expect("checked when it was admitted, and batches are small");
+            builder.push(&queued.record.content).expect("records were validated in `send`, and batches are small");
         }
         let identity = BatchIdentity { producer: shared.identity.id, epoch: self.epoch, base_sequence: self.next };
         let count = records.len() as u64;
@@ -208,7 +209,7 @@ impl<T> Lane<T> {
         self.window.push_back(batch);
     }
 
-    /// The records of the next batch: all of one priority, up to the batch size, at least one.
+    /// Takes the records for the next batch: at least one, all of the same priority, up to the batch size.
     fn take_for_batch(&mut self, shared: &Shared) -> Vec<Queued<T>> {
         let Some(priority) = self.queue.front().map(|first| first.record.priority) else { return Vec::new() };
         let mut bytes = 0;
@@ -228,7 +229,7 @@ impl<T> Lane<T> {
         batch.sent_at = now;
         let late = std::mem::take(&mut batch.late);
         let (serial, attempt, own) = (batch.serial, batch.attempt, batch.deadline);
-        // One that may be applied is needed for what it became, and for those behind it, also when its own records' time is over.
+        // Later batches depend on this one's outcome, so a retry uses the latest deadline among it and them.
         let behind = self.window.iter().skip(index).map(|batch| batch.deadline).max();
         let deadline = if again { behind.unwrap_or(own) } else { own };
         let batch = &mut self.window[index];
@@ -249,12 +250,12 @@ impl<T> Lane<T> {
 
     pub(super) fn begin_epoch(&mut self, by: u32) {
         let next = self.epoch.0.checked_add(by.max(EPOCHS));
-        self.epoch = ProducerEpoch(next.expect("an epoch counter does not run out"));
+        self.epoch = ProducerEpoch(next.expect("the epoch does not overflow"));
         self.next = Sequence::ZERO;
         self.established = false;
     }
 
-    /// When the lane must be looked at without any event.
+    /// Returns when this partition next needs a timer wake-up.
     pub(super) fn deadline(&self, now: BootTime) -> Option<BootTime> {
         if self.is_idle() {
             return None;

@@ -1,4 +1,4 @@
-//! What answers, lost links and pushed routes do to a partition's batches.
+//! Handles receipts, refusals, lost links and route updates for one partition's batches.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use super::routes::PartitionRoute;
 use super::shared::Shared;
 use super::target::Class;
 
-/// Attempts of unknown fate after the first one.
+/// Maximum number of retries after attempts with an unknown outcome.
 const RETRIES: u32 = 5;
 
 impl<T> Lane<T> {
-    /// A receipt decides its batch, whichever attempt it belongs to.
+    /// Completes a batch. A receipt for any attempt counts.
     pub(super) fn on_receipt(
         &mut self,
         now: BootTime,
@@ -39,7 +39,7 @@ impl<T> Lane<T> {
         shared.well(now, self.partition, out);
         let answer = BatchAnswer::read(receipt, &shared.topic, self.partition);
         if index == 0 {
-            // A later batch may be answered first, where an old leader passed some on (H1).
+            // A later batch can be acknowledged first if an old leader forwarded some batches (H1).
             self.decided_to = answer.base.or(self.decided_to);
         }
         let mut next = answer.base;
@@ -47,14 +47,14 @@ impl<T> Lane<T> {
         for (at, queued) in batch.records.into_iter().enumerate() {
             let exception = exceptions.next_if(|(index, _)| *index == at).map(|(_, kind)| kind);
             let outcome = match exception {
-                // Of a batch that was applied long ago only that is known: a record that could be refused may have been.
+                // The partition no longer has the per-record results, so this record may have been refused.
                 None if answer.forgotten && queued.record.may_be_refused() => {
                     let sequence = Sequence(batch.first.0 + at as u64);
-                    let what = "its batch was applied so long ago that the partition has forgotten which of its records it refused";
+                    let what = "the batch was applied, but the partition no longer knows which records it refused";
                     let refusal = Refusal::new(Reason::Deadline, what, self.subject(shared), "");
                     Err(self.of_unknown_fate(&queued, sequence, refusal, shared))
                 }
-                // Not applied now; an earlier copy may have been, so long ago that the partition has forgotten it.
+                // This copy was not applied, but an earlier one that has left the key window may have been.
                 Some(Exception::Refused(refusal)) if refusal.maybe_applied => {
                     let sequence = Sequence(batch.first.0 + at as u64);
                     Err(self.of_unknown_fate(&queued, sequence, refusal, shared))
@@ -81,7 +81,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// A refusal counts only for the attempt that it answers.
+    /// Handles a refusal. It is ignored unless it belongs to the batch's current attempt.
     pub(super) fn on_refusal(
         &mut self,
         now: BootTime,
@@ -94,30 +94,30 @@ impl<T> Lane<T> {
         let Some(index) = self.window.iter().position(found) else { return };
         let batch = &mut self.window[index];
         let Some(node) = batch.sent_to.take() else { return };
-        // A new leader may hear of its lease a little later than this client hears of the new leader.
+        // The client can learn of a new leader slightly before that leader learns of its lease.
         let by_successor = self.target.names(node) && self.target.route().handed_over;
-        // The leader refused it at most as long ago as it was sent: if it released before that, it had when it was sent.
+        // The refusal is younger than the attempt. If the release is older than both, it preceded the attempt.
         batch.late = by_successor || refusal.released.is_some_and(|ago| now.since(batch.sent_at) < ago);
-        // One that is fenced was not applied by this attempt, whatever became of earlier ones.
+        // `PRODUCER_FENCED` proves that this attempt was not applied. It says nothing about earlier attempts.
         batch.unknown |= refusal.maybe_applied && refusal.reason != Reason::ProducerFenced;
         let (head, retries) = (batch.sent_as_head, batch.retries);
         let refusal = Arc::new(refusal);
         match refusal.reason {
-            // Behind a batch that was refused: it goes again after it. At the head there is nothing to wait for: the
-            // partition does not continue where this epoch stands, so a new epoch must begin (I4).
+            // A batch that follows a refused one is simply retried after it. For the first batch of the window, the
+            // partition expects a different sequence, so a new epoch is needed (I4).
             Reason::OutOfSequence => {
                 if head {
                     self.raise_by.get_or_insert(1);
                 }
                 return;
             }
-            // Somebody else has this name. Who knows the later run refuses what was sent behind this batch, too.
+            // Another process has taken over the name. A leader that knows the newer session refuses later batches too.
             Reason::ProducerFenced if shared.identity.named => {
                 self.window.iter_mut().skip(index).for_each(|later| later.sent_to = None);
                 shared.taken_over = true;
             }
             Reason::ProducerFenced => {
-                // Once for all batches of the epoch, each of which is refused.
+                // Every batch of the epoch is refused, but the epoch is bumped only once.
                 if self.raise_by.is_none_or(|by| by < EPOCHS) {
                     self.raise_by = Some(self.fenced_step);
                     self.fenced_step = self.fenced_step.saturating_mul(2);
@@ -138,11 +138,11 @@ impl<T> Lane<T> {
         shared.trouble(now, self.partition, &refusal, out);
     }
 
-    /// The batch is refused for good. What follows it in this epoch can never be accepted: a new one begins.
+    /// Fails a permanently refused batch. Later sequences of this epoch cannot be accepted, so a new epoch begins.
     fn refuse(&mut self, index: usize, refusal: &Arc<Refusal>, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
         self.raise_by.get_or_insert(1);
         if self.window[index].unknown {
-            return; // Given up as unresolved when the epoch is raised.
+            return; // It is abandoned as unresolved when the epoch is bumped.
         }
         let Some(batch) = self.window.remove(index) else { return };
         shared.serials.remove(&batch.serial);
@@ -155,7 +155,7 @@ impl<T> Lane<T> {
         self.sweep(shared, out);
     }
 
-    /// The link to `node` is gone, or could not be opened.
+    /// Handles a link to `node` that was lost or could not be opened.
     pub(super) fn on_link_lost(
         &mut self,
         now: BootTime,
@@ -177,7 +177,7 @@ impl<T> Lane<T> {
             Reason::Unreachable,
             format!("this client has no connection to {node}: {why}"),
             self.subject(shared),
-            "nothing; the client tries again and follows the leader",
+            "no action needed; the client retries and follows the leader",
         );
         let refusal = Arc::new(refusal);
         self.trouble = Some(Arc::clone(&refusal));
@@ -187,8 +187,8 @@ impl<T> Lane<T> {
         }
     }
 
-    /// Counts an attempt of unknown fate against the batches that shared it; gives up when one has no retry left.
-    /// It counts only while the observers name that node: otherwise a new leader is on its way, and waiting is right.
+    /// Charges a retry to the batches of an attempt with an unknown outcome, and abandons them when one has none left.
+    /// A retry is charged only while the routes name `node` as leader. Otherwise a failover is in progress.
     fn use_retry(
         &mut self,
         from: usize,
@@ -214,7 +214,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// The observers pushed a route. A new leader gets everything undecided at once, in order.
+    /// Applies a pushed route. All unacknowledged batches are resent to a new leader immediately, in order.
     pub(super) fn on_route(&mut self, route: PartitionRoute, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
         let old = *self.target.route();
         let followed_hint = self.target.node() == route.leader && old.leader != route.leader;
@@ -222,7 +222,7 @@ impl<T> Lane<T> {
             return;
         }
         if route.group != old.group {
-            // Another incarnation of the partition knows nothing of this producer.
+            // A new incarnation of the partition has no state for this producer.
             self.decided_to = None;
             let why = Arc::new(self.given_up(shared));
             self.give_up(&why, shared, out);
@@ -230,12 +230,12 @@ impl<T> Lane<T> {
         }
         let Some(leader) = route.leader else { return };
         if route.epoch > old.epoch {
-            // What became of earlier leaders, or of an earlier process of its node, is not held against a new one.
+            // Failures of earlier leaders, or of an earlier process on this node, do not count against the new leader.
             shared.links.forgive(leader);
             self.window.iter_mut().for_each(|batch| batch.retries = 0);
         }
         for batch in &mut self.window {
-            // One that handed over on purpose still answers what it was sent (H1).
+            // After a planned handoff, the old leader still responds to the batches it received (H1).
             let moved = !route.handed_over && batch.sent_to.is_some_and(|node| node != leader);
             let superseded = batch.sent_to == Some(leader) && route.epoch > old.epoch && !followed_hint;
             if moved || superseded {
@@ -251,10 +251,10 @@ enum Exception {
     Refused(Refusal),
 }
 
-/// A receipt as the lane needs it.
+/// A decoded batch receipt.
 struct BatchAnswer {
     base: Option<Offset>,
-    /// It is a repetition, and what became of its records is not known any more.
+    /// The batch is a duplicate, and the partition no longer has its per-record results.
     forgotten: bool,
     epoch: Term,
     log_time: LogTime,
@@ -268,11 +268,11 @@ impl BatchAnswer {
         let read = |e: v1::RecordException| {
             let kind = match e.kind {
                 Some(v1::record_exception::Kind::DuplicateOf(offset)) => Exception::DuplicateOf(Offset(offset)),
-                // A newer server knows more fates than this client: only that it is not simply in the log is certain.
+                // A newer server may report other kinds. All that is known is that it was not a plain append.
                 None => {
                     let subject = format!("{topic}/{}, record {} of the batch", partition.get(), e.index);
-                    let what = "the cluster told a fate that this version of the client does not know";
-                    let action = "ask what became of the record (`resolve`), and use a newer client";
+                    let what = "the server returned a record outcome that this client does not know";
+                    let action = "call `resolve` to get the record's outcome, and upgrade the client";
                     Exception::Refused(
                         Refusal::new(Reason::UnsupportedVersion, what, subject, action).of_unknown_fate(),
                     )
@@ -283,10 +283,11 @@ impl BatchAnswer {
                         true => format!("record {} of the batch", e.index),
                         false => refusal.subject,
                     };
-                    // The partition does not name itself, and offsets mean nothing without it.
+                    // The server omits the partition, without which an offset is ambiguous.
                     refusal.subject = format!("{topic}/{}, {record}", partition.get());
                     if refusal.what.is_empty() {
-                        refusal.what = "as others of its batch, of which the first ones are told in full".to_owned();
+                        refusal.what =
+                            "refused for the same reason as an earlier record of the batch; see that error".to_owned();
                     }
                     Exception::Refused(refusal)
                 }

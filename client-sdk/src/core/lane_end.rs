@@ -1,4 +1,4 @@
-//! How records end without a receipt: deadlines, giving up, and the raised epoch that decides their fate (I4).
+//! Fails records that get no receipt: timeouts, abandoned batches, and the epoch bump that settles them (protocol I4).
 
 use std::sync::Arc;
 
@@ -13,21 +13,23 @@ use super::lane::{Batch, Lane, Queued};
 use super::shared::Shared;
 
 impl<T> Lane<T> {
-    /// Ends what ran out of time.
+    /// Fails the records whose deadline has passed.
     ///
-    /// A record in a batch that may be applied ends as unresolved at its own deadline, but its batch is repeated under
-    /// the same identity as long as any record in flight is still worth it: repeating is the only way to learn the
-    /// fate of the others. Only then is the epoch raised; but at once if one of them is halted by that record, which its application may
-    /// declare void now: the repetition would carry the later one past the gap.
+    /// A record in a batch that may be applied becomes unresolved at its own deadline. The batch is still retried with
+    /// the same identity while any record in the window has time left, because only a retry reveals their outcomes.
+    /// After that, the epoch is bumped.
+    ///
+    /// The epoch is bumped immediately if the expired record halts a later one in the window. The application may void
+    /// the expired record now, and a retry would commit the later record past that gap.
     pub(super) fn expire(&mut self, now: BootTime, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
         let due = |batch: &Batch<T>| batch.next_expiry().is_some_and(|at| at <= now);
-        // A batch whose own records have all run out stays for the sake of others; they may be decided by now.
+        // A fully expired batch is kept only for later batches, which may have completed since.
         let over = |batch: &Batch<T>| batch.may_be_applied() && batch.deadline <= now;
         if self.window.iter().any(|batch| due(batch) || over(batch)) {
             if self.window.iter().any(Batch::may_be_applied) {
                 self.expire_window(now, shared, out);
             } else {
-                // Every attempt was refused, nothing was stored: back into the queue, under new identities.
+                // Every attempt was refused, so nothing was stored. Requeue the records with new sequences.
                 self.raise_epoch(shared, out);
             }
         }
@@ -47,7 +49,7 @@ impl<T> Lane<T> {
     }
 
     fn expire_window(&mut self, now: BootTime, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
-        let refusal = self.out_of_time(shared, "it was sent and not answered");
+        let refusal = self.out_of_time(shared, "it was sent, but no response arrived");
         let refusal = Arc::new(Refusal { action: String::new(), ..refusal });
         for index in 0..self.window.len() {
             while self.window[index].next_expiry().is_some_and(|at| at <= now) {
@@ -66,7 +68,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// Gives up every batch that may be applied and raises the epoch, which decides their fate.
+    /// Abandons every batch that may be applied, and bumps the epoch to settle their outcomes.
     pub(super) fn give_up(&mut self, why: &Arc<Refusal>, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
         for index in 0..self.window.len() {
             if self.window[index].may_be_applied() {
@@ -83,8 +85,8 @@ impl<T> Lane<T> {
         self.sweep(shared, out);
     }
 
-    /// Begins a new epoch. Batches that were certainly not applied go back to the head of the queue, in order; those
-    /// that may be applied are given up first.
+    /// Starts a new epoch. Batches that may be applied are abandoned. The others return to the front of the queue, in
+    /// order.
     pub(super) fn raise_epoch(&mut self, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
         if self.window.iter().any(Batch::may_be_applied) {
             let why = Arc::new(self.given_up(shared));
@@ -102,7 +104,7 @@ impl<T> Lane<T> {
         self.sweep(shared, out);
     }
 
-    /// Resolves what waits in the queue behind a gap.
+    /// Fails the queued records that are halted by a gap.
     pub(super) fn sweep(&mut self, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
         if shared.halted.is_empty() {
             return;
@@ -121,7 +123,7 @@ impl<T> Lane<T> {
         self.queue = kept;
     }
 
-    /// Ends everything, because the producer ends or the topic is gone.
+    /// Fails all records, because the producer is closing or the topic was deleted.
     pub(super) fn abort(&mut self, why: &Arc<Refusal>, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
         if self.window.iter().any(Batch::may_be_applied) {
             self.give_up(why, shared, out);
@@ -135,7 +137,8 @@ impl<T> Lane<T> {
         }
     }
 
-    /// Record `at` of batch `index` ends with unknown fate, and is a gap from then on: once, so that a release holds.
+    /// Completes record `at` of batch `index` as unresolved. The gap is recorded only once, so that a later release of
+    /// the key stays in effect.
     fn unresolved(
         &mut self,
         index: usize,
@@ -154,7 +157,7 @@ impl<T> Lane<T> {
         shared.resolve(token, size, Err(error), out);
     }
 
-    /// A record of this epoch that may be in the log. What to do next is said here unless `why` says it.
+    /// Builds the error for a record of this epoch that may be in the log. Adds advice if the refusal has none.
     pub(super) fn of_unknown_fate(
         &self,
         queued: &Queued<T>,
@@ -180,12 +183,12 @@ impl<T> Lane<T> {
         }))
     }
 
-    /// The partition and who leads it, for a person.
+    /// Describes the partition and its leader, for error messages.
     pub(super) fn subject(&self, shared: &Shared) -> String {
         let route = self.target.route();
         let leader = match route.leader {
-            Some(node) => format!("the observers name {node} as leader in {}", route.epoch),
-            None => format!("the observers name no leader after {}", route.epoch),
+            Some(node) => format!("the leader is {node} in {}", route.epoch),
+            None => format!("no leader is known after {}", route.epoch),
         };
         format!("{}/{}; {leader}", shared.topic, self.partition.get())
     }
@@ -195,7 +198,7 @@ impl<T> Lane<T> {
     }
 
     fn out_of_time(&self, shared: &Shared, how_far: &str) -> Refusal {
-        // When only this client cannot reach the leader, the error says so.
+        // Report `UNREACHABLE` if a leader exists but this client cannot reach it.
         let unreachable = self.trouble.as_ref().filter(|t| t.reason == Reason::Unreachable);
         let reason = match (unreachable, self.target.route().leader) {
             (Some(_), Some(_)) => Reason::Unreachable,
@@ -203,7 +206,7 @@ impl<T> Lane<T> {
         };
         Refusal::new(
             reason,
-            format!("the record's deadline of {:?} passed: {how_far}{}", shared.config.deadline, self.last_trouble()),
+            format!("the delivery timeout of {:?} expired: {how_far}{}", shared.config.deadline, self.last_trouble()),
             self.subject(shared),
             "send it again",
         )
@@ -213,20 +216,20 @@ impl<T> Lane<T> {
         let reason = self.trouble.as_ref().map_or(Reason::Unreachable, |trouble| trouble.reason);
         Refusal::new(
             reason,
-            format!("the record was given up after it had been sent{}", self.last_trouble()),
+            format!("the record was abandoned after it had been sent{}", self.last_trouble()),
             self.subject(shared),
             "",
         )
     }
 }
 
-/// For the application, of a record that may be in the log.
+/// Returns advice for a record that may be in the log.
 fn what_next<T>(queued: &Queued<T>, shared: &Shared) -> &'static str {
     if queued.record.content.idempotency_key.is_some() {
-        "send it again with the same idempotency key, or ask what became of it (`resolve`)"
+        "retry with the same idempotency key, or call `resolve` to get the outcome"
     } else if shared.identity.named {
-        "start this producer again under its name: `resume` tells then what became of it"
+        "restart the producer with the same name; `resume` then reports whether the record was committed"
     } else {
-        "ask what became of it (`resolve`) before you send it again: without an idempotency key that may be a second message"
+        "call `resolve` before retrying; without an idempotency key, a retry may create a duplicate"
     }
 }

@@ -1,4 +1,4 @@
-//! Connections as the producer core sees them: which it wants, and when it may try again.
+//! Connection state as the producer core sees it: which links are needed, and when to reconnect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,9 +18,9 @@ enum State {
 #[derive(Debug)]
 struct Link {
     state: State,
-    /// Losses in a row without an answer in between.
+    /// Consecutive connection failures since the last response.
     failures: u32,
-    /// Partitions that wait for it.
+    /// Partitions that are waiting for this link.
     waiting: BTreeSet<PartitionNo>,
 }
 
@@ -31,7 +31,8 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// True if the link is up; else it is opened as soon as its delay allows, and `partition` is told.
+    /// Returns true if the link is up. Otherwise registers `partition` as waiting, and connects once the backoff
+    /// allows.
     pub(super) fn want<T>(
         &mut self,
         now: BootTime,
@@ -52,7 +53,7 @@ impl Links {
         false
     }
 
-    /// Partitions that waited for it.
+    /// Marks the link as up and returns the partitions that were waiting for it.
     pub(super) fn on_up(&mut self, node: NodeId) -> BTreeSet<PartitionNo> {
         let Some(link) = self.links.get_mut(&node) else { return BTreeSet::new() };
         link.state = State::Up;
@@ -66,7 +67,7 @@ impl Links {
         }
     }
 
-    /// There is news of the node: it may be tried at once.
+    /// Resets the backoff, so that the node can be dialled immediately.
     pub(super) fn forgive(&mut self, node: NodeId) {
         if let Some(link) = self.links.get_mut(&node) {
             link.failures = 0;
@@ -76,14 +77,14 @@ impl Links {
         }
     }
 
-    /// The node answered something.
+    /// Resets the failure count after any response from the node.
     pub(super) fn on_answer(&mut self, node: NodeId) {
         if let Some(link) = self.links.get_mut(&node) {
             link.failures = 0;
         }
     }
 
-    /// Tries the links that are due and waited for.
+    /// Reconnects every link that is needed and whose backoff has expired.
     pub(super) fn retry<T>(&mut self, now: BootTime, out: &mut Vec<Effect<T>>) {
         for (node, link) in &mut self.links {
             if !link.waiting.is_empty() {
@@ -92,7 +93,7 @@ impl Links {
         }
     }
 
-    /// The partition no longer waits for any link.
+    /// Removes the partition from all wait lists.
     pub(super) fn forget(&mut self, partition: PartitionNo) {
         for link in self.links.values_mut() {
             link.waiting.remove(&partition);

@@ -1,5 +1,10 @@
-//! The pure part of the client: no sockets, no clock, no tasks. It takes `(now, event)` and returns effects, so the
-//! simulator drives the very same code that applications run.
+//! The sans-IO part of the client: no sockets, clock or tasks. It takes `(now, event)` and returns effects, so the
+//! simulator runs the same code as applications.
+//!
+//! - [`producer`]: the producer state machine, with its [`config`], [`effect`]s and [`error`]s.
+//! - [`record`], [`receipt`], [`key_outcome`]: what applications send and get back.
+//! - [`routes`], [`leader_tracker`], [`backoff`]: which node to contact, and when.
+//! - [`takeover`], [`progress`]: fencing and resuming named producers.
 
 pub mod backoff;
 pub mod config;

@@ -1,4 +1,4 @@
-//! The producer without its shell.
+//! [`ProducerCore`]: assigns records to partitions and routes events to the partition queues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,43 +22,44 @@ use super::routes::{PartitionRoute, TopicRoutes};
 use super::shared::{Halted, Shared};
 use super::takeover::{taken_over, Identity};
 
-/// A record that was not admitted comes back with its token.
+/// A record that `send` did not accept, returned with its token.
 #[derive(Debug)]
 pub struct NotAdmitted<T> {
-    /// As given.
+    /// The record, unchanged.
     pub record: Record,
-    /// As given.
+    /// The token, unchanged.
     pub token: T,
-    /// `BUSY` (no room), `TOO_LARGE`, or `INVALID_ARGUMENT` (the producer is closed).
+    /// `BUSY` (the buffer is full), `TOO_LARGE`, or `INVALID_ARGUMENT` (the producer is closed).
     pub refusal: Refusal,
 }
 
-/// Publishes to one topic. Deterministic: the same seed and the same calls give the same effects.
+/// An idempotent producer for one topic, without IO. The same seed and calls always give the same effects.
 ///
-/// Give it a burst of events, then call [`Self::pump`] once; call it again at [`Self::next_deadline`]. `T` is whatever
-/// the shell wants back with a record's outcome; each admitted record gets exactly one.
+/// Call [`Self::poll`] after each burst of events, and again at [`Self::next_deadline`]. `T` is a token that is
+/// returned with the record's outcome. Every accepted record gets exactly one outcome.
 ///
-/// What it guarantees, whoever answers, fails or moves in between:
-/// - per partition, records enter the log in the order of `send`, each at most once;
-/// - `Ok` means committed; a decisive error means not in the log, now and later; anything else is unresolved.
+/// Guarantees, under any failures and leader changes:
+/// - Records enter each partition in the order of `send`, at most once.
+/// - `Ok` means committed. A definite error means that the record is never committed. Any other error is unresolved.
 ///
-/// Only one thing ends it by itself: another process has taken its name over. Every record then ends `PRODUCER_FENCED`.
+/// The producer stops by itself only if another process takes over its name. All records then fail with
+/// `PRODUCER_FENCED`.
 #[derive(Debug)]
 pub struct ProducerCore<T> {
     lanes: BTreeMap<PartitionNo, Lane<T>>,
     routes: Arc<TopicRoutes>,
     shared: Shared,
-    /// Partitions that something happened to.
+    /// Partitions to process in the next `poll`.
     ready: BTreeSet<PartitionNo>,
     timers: BTreeSet<(BootTime, PartitionNo)>,
-    /// Where records without any key go until a batch closes.
+    /// The sticky partition: it receives all records without keys until a batch is formed.
     sticky: PartitionNo,
     closed: Option<Arc<Refusal>>,
 }
 
 impl<T> ProducerCore<T> {
-    /// A producer for the topic of `routes`: with a fresh id (128 random bits, I1), or one that was taken over by its name
-    /// ([`super::Taken::identity`]). `seed` decides its jitter.
+    /// Creates a producer for the topic of `routes`. `identity` is a new ID of 128 random bits (protocol I1) or comes
+    /// from a takeover ([`super::TakeoverResult::identity`]). `seed` seeds the retry jitter.
     #[must_use]
     pub fn new(
         config: ProducerConfig,
@@ -91,10 +92,10 @@ impl<T> ProducerCore<T> {
         Self { lanes, routes, shared, ready: BTreeSet::new(), timers: BTreeSet::new(), sticky, closed: None }
     }
 
-    /// Admits a record.
+    /// Adds a record to the buffer.
     ///
     /// # Errors
-    /// [`NotAdmitted`]: nothing happened.
+    /// [`EnqueueError`] returns the record. The producer is unchanged.
     pub fn send(
         &mut self,
         now: BootTime,
@@ -137,12 +138,12 @@ impl<T> ProducerCore<T> {
         Err(Refusal::new(
             Reason::Busy,
             "the producer's buffer is full",
-            format!("{}: {} records, {} bytes wait", self.shared.topic, self.shared.waiting, self.shared.bytes),
-            "wait for outcomes, then send again",
+            format!("{}: {} records, {} bytes buffered", self.shared.topic, self.shared.waiting, self.shared.bytes),
+            "wait for buffered records to complete, then retry",
         ))
     }
 
-    /// New routes of the topic.
+    /// Applies new routes for the topic.
     pub fn on_routes(&mut self, routes: Arc<TopicRoutes>, out: &mut Vec<Effect<T>>) {
         let epoch = self.shared.identity.epoch;
         for (no, route) in &routes.partitions {
@@ -155,17 +156,17 @@ impl<T> ProducerCore<T> {
         self.routes = routes;
     }
 
-    /// Whether the routes are current: false while no observer is connected.
+    /// Sets whether the routes are current. Pass false while no observer is connected.
     pub fn on_routes_live(&mut self, live: bool) {
         self.shared.routes_live = live;
     }
 
-    /// The link is up.
+    /// Reports that the link to `node` is up.
     pub fn on_link_up(&mut self, node: NodeId) {
         self.ready.extend(self.shared.links.on_up(node));
     }
 
-    /// The link is lost, or could not be opened.
+    /// Reports that the link to `node` was lost or could not be opened.
     pub fn on_link_lost(&mut self, now: BootTime, node: NodeId, why: &str, out: &mut Vec<Effect<T>>) {
         self.shared.links.on_lost(now, node, &mut self.shared.jitter);
         for (no, lane) in &mut self.lanes {
@@ -176,8 +177,8 @@ impl<T> ProducerCore<T> {
         }
     }
 
-    /// The node announced that it closes: nothing more goes there before the next push; what is in flight there is
-    /// answered, or broken off with the link.
+    /// Reports that the node is shutting down. Nothing more is sent to it until the next route update. Batches in
+    /// flight get a response or fail with the link.
     pub fn on_going_away(&mut self, now: BootTime, node: NodeId) {
         for (no, lane) in &mut self.lanes {
             if lane.target.node() == Some(node) {
@@ -187,7 +188,7 @@ impl<T> ProducerCore<T> {
         }
     }
 
-    /// An answer came. Late answers and answers to nobody are harmless.
+    /// Handles a publish response. Stale responses and unknown tags are ignored.
     pub fn on_response(
         &mut self,
         now: BootTime,
@@ -206,7 +207,7 @@ impl<T> ProducerCore<T> {
         self.ready.insert(partition);
     }
 
-    /// Sends what may be sent and ends what ran out of time. To be called after every burst of events.
+    /// Transmits what can be sent and expires overdue records. Call it after every burst of events.
     pub fn pump(&mut self, now: BootTime, out: &mut Vec<Effect<T>>) {
         if std::mem::take(&mut self.shared.taken_over) {
             self.abort(taken_over(self.shared.identity.id), out);
@@ -255,7 +256,7 @@ impl<T> ProducerCore<T> {
         }
     }
 
-    /// The next partition, in turn, that has a leader takes the records without keys.
+    /// Moves the sticky partition to the next one that has a leader, round-robin.
     fn move_on(&mut self) {
         let after = self.lanes.range((std::ops::Bound::Excluded(self.sticky), std::ops::Bound::Unbounded));
         let before = self.lanes.range(..=self.sticky);
@@ -265,7 +266,7 @@ impl<T> ProducerCore<T> {
         }
     }
 
-    /// When [`Self::pump`] must be called without any event.
+    /// Returns when [`Self::poll`] must be called if no event arrives before.
     #[must_use]
     pub fn next_deadline(&self) -> Option<BootTime> {
         let lanes = self.timers.first().map(|(at, _)| *at);
@@ -273,28 +274,28 @@ impl<T> ProducerCore<T> {
         rest.into_iter().flatten().min()
     }
 
-    /// Lets later records of this key through again after a gap.
+    /// Accepts records with this key again after a gap.
     pub fn release(&mut self, key: &Bytes) {
         self.shared.halted.release(key);
     }
 
-    /// Lets all later records through again after a gap.
+    /// Accepts all records again after a gap.
     pub fn release_all(&mut self) {
         self.shared.halted = Halted::default();
     }
 
-    /// Admits nothing more.
+    /// Stops accepting records. Buffered records are still delivered.
     pub fn close(&mut self) {
         let refusal = Refusal::new(
             Reason::InvalidArgument,
             "the producer is closed",
             &*self.shared.topic,
-            "send with a producer that is open",
+            "create a new producer",
         );
         self.closed.get_or_insert_with(|| Arc::new(refusal));
     }
 
-    /// Ends every record that has no outcome yet: what may be applied as unresolved, the rest as not sent.
+    /// Fails every buffered record: as unresolved if it may be applied, otherwise as refused.
     pub fn abort(&mut self, why: Refusal, out: &mut Vec<Effect<T>>) {
         let why = Arc::new(why);
         self.closed = Some(Arc::clone(&why));
@@ -303,25 +304,25 @@ impl<T> ProducerCore<T> {
         }
     }
 
-    /// Totals so far.
+    /// Returns the outcome counts so far.
     #[must_use]
     pub fn totals(&self) -> CloseReport {
         self.shared.totals
     }
 
-    /// Records without outcome.
+    /// Returns the number of records without an outcome.
     #[must_use]
     pub fn waiting(&self) -> u32 {
         self.shared.waiting
     }
 
-    /// Bytes of these records.
+    /// Returns the total size of the records without an outcome, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.shared.bytes
     }
 
-    /// The topic.
+    /// Returns the topic's full name.
     #[must_use]
     pub fn topic(&self) -> &Arc<str> {
         &self.shared.topic

@@ -1,4 +1,4 @@
-//! How far a source of records has got into the log: what an application needs to go on where its older self stopped.
+//! Tracks how much of an application's input is in the log, so that a named producer can resume after a restart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,36 +15,35 @@ use super::routes::TopicRoutes;
 
 pub use super::record::POSITION;
 
-/// Records of one source may be committed in another order than they were given, and clocks may step: by less than this.
+/// Allowance for clock steps and for records of one source that commit in a different order across partitions.
 const MARGIN: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Clone, Copy, Debug)]
 struct Reached {
     offset: Offset,
     at: LogTime,
-    /// Position and content of the last record; `None`: it has no position, or is deleted.
+    /// Position and payload hash of the last record. `None` if it has no position or was deleted.
     last: Option<(u64, PayloadHash)>,
 }
 
-/// By partition, the last record of a source that is in the log. Everything that the source gave before it, as far as it belongs
-/// to that partition, is settled.
+/// The last committed record of a source in each partition. All earlier records of that partition are settled.
 #[derive(Clone, Debug)]
 pub struct Progress {
     topic: Arc<TopicRoutes>,
     reached: BTreeMap<PartitionNo, Reached>,
-    /// Partitions that have forgotten producers whose last record was older than this: that they know nothing of one proves nothing.
+    /// Partitions that have evicted producers idle since this log time. Missing state there proves nothing.
     forgetful: BTreeMap<PartitionNo, LogTime>,
 }
 
 impl Progress {
-    /// Nothing is in the log.
+    /// Creates the progress of a source with no committed records.
     #[must_use]
     pub fn new(topic: Arc<TopicRoutes>) -> Self {
         Self { topic, reached: BTreeMap::new(), forgetful: BTreeMap::new() }
     }
 
-    /// The last record of a partition stands at `offset`, since `at`. `content`: its position, record key and payload, if it has
-    /// a position and can still be read.
+    /// Sets the offset and log time of a partition's last record. `content` holds its position, record key and value,
+    /// if it has a position and is still readable.
     pub fn reach(
         &mut self,
         partition: PartitionNo,
@@ -55,58 +54,57 @@ impl Progress {
         self.reached.insert(partition, Reached { offset, at, last });
     }
 
-    /// The partition has forgotten producers that published nothing later than `since`.
+    /// Notes that the partition has evicted producers whose last record is not newer than `since`.
     pub fn forgets(&mut self, partition: PartitionNo, since: LogTime) {
         self.forgetful.insert(partition, since);
     }
 
-    /// Nothing was published before that any partition has forgotten.
+    /// Declares that no partition has evicted state of this producer.
     pub fn nothing_forgotten(&mut self) {
         self.forgetful.clear();
     }
 
-    /// The highest position of all partitions.
+    /// Returns the highest committed position across all partitions.
     #[must_use]
     pub fn position(&self) -> Option<u64> {
         self.reached.values().filter_map(|reached| reached.last).map(|(position, _)| position).max()
     }
 
-    /// True if the record needs not be sent: it is in the log, or was refused for good.
+    /// Returns true if the record must not be sent again: it is in the log or was permanently refused.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`: it cannot be told, or the source is another one: the record at the very position was not this one.
+    /// `INVALID_ARGUMENT` if this cannot be determined, or if the log has a different record at the same position.
     pub fn has(&self, record: &Record) -> Result<bool, Refusal> {
         let refuse =
             |what: String, action: &str| Err(Refusal::new(Reason::InvalidArgument, what, &*self.topic.name, action));
         let Some(position) = record.source_position() else {
-            return refuse("the record has no position".into(), "give each record its position in the source");
+            return refuse("the record has no position".into(), "set each record's position in the source");
         };
         let keys = (record.content.key.as_deref(), record.content.idempotency_key.as_deref());
         let only = self.topic.partitions.keys().next().copied().filter(|_| self.topic.partitions.len() == 1);
         let Some(partition) = self.topic.partition_of(keys.0, keys.1).or(only) else {
-            let what = format!("record {position} has no key: an older copy may be in any partition");
-            return refuse(what, "give records that are resumed a record key");
+            let what = format!("record {position} has no key, so an earlier copy may be in any partition");
+            return refuse(what, "set a record key on every record of a named producer");
         };
         let Some(reached) = self.reached.get(&partition) else {
-            // A record behind one that was committed later than what is forgotten would be remembered, if it was there.
+            // A record that follows a commit newer than the eviction time cannot have been evicted itself.
             let behind = |since: LogTime| {
                 let known = self.reached.values().filter_map(|reached| Some((reached.last?.0, reached.at)));
                 known.max().is_some_and(|(last, at)| position > last && at > since.after(MARGIN))
             };
             if self.forgetful.get(&partition).is_some_and(|since| !behind(*since)) {
-                let what =
-                    format!("{partition} knows nothing of this producer, and forgets those that rest for a week");
-                return refuse(what, "if it published nothing there before, say that this is its first run");
+                let what = format!("{partition} has no state for this producer, and evicts producers idle for a week");
+                return refuse(what, "if the producer has never published there, declare this its first session");
             }
             return Ok(false);
         };
         let Some((last, content)) = reached.last else {
-            let what = format!("{partition}: the producer's last record, at {}, tells no position", reached.offset);
-            return refuse(what, "find out by other means how far it got, or publish with idempotency keys");
+            let what = format!("{partition}: the producer's last record, at {}, has no position", reached.offset);
+            return refuse(what, "determine the resume position by other means, or publish with idempotency keys");
         };
         if position == last && content != payload_hash(keys.0, record.value()) {
-            let what = format!("{partition}: record {position} of the producer's source was another one");
-            return refuse(what, "publish another source under another producer name");
+            let what = format!("{partition}: the log has a different record at source position {position}");
+            return refuse(what, "use a different producer name for a different source");
         }
         Ok(position <= last)
     }
@@ -130,28 +128,28 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_that_forgets_is_not_taken_for_an_empty_one() {
+    fn a_partition_that_evicts_producers_is_not_assumed_to_be_empty() {
         let mut progress = progress(2);
         let records: Vec<Record> = ["a", "b", "c", "d", "e", "f"].into_iter().map(|key| record(5, key, "x")).collect();
         assert!(records.iter().all(|record| progress.has(record) == Ok(false)));
         progress.forgets(PartitionNo(0), LogTime(1_000));
         let unsure = |progress: &Progress| records.iter().filter(|record| progress.has(record).is_err()).count();
         let there = unsure(&progress);
-        assert!((1..records.len()).contains(&there), "those of one of two partitions: {there}");
+        assert!((1..records.len()).contains(&there), "only the records of one partition are ambiguous: {there}");
         let late = LogTime(1_000).after(MARGIN * 2);
         let mut reach = |offset, at, position| {
             progress.reach(PartitionNo(1), (Offset(offset), at), Some((position, Some(&"z".into()), &"z".into())));
             unsure(&progress)
         };
-        assert_eq!(reach(4, late, 3), 0, "they come behind what is known, and that is newer than what is forgotten");
-        assert_eq!(reach(4, LogTime(1_000), 3), there, "the forgotten partition may have got further");
+        assert_eq!(reach(4, late, 3), 0, "they follow a commit that is newer than the eviction time");
+        assert_eq!(reach(4, LogTime(1_000), 3), there, "the evicting partition may be further ahead");
         assert_eq!(reach(5, late, 9), there);
         progress.nothing_forgotten();
         assert_eq!(unsure(&progress), 0);
     }
 
     #[test]
-    fn each_partition_goes_on_behind_its_own_last_record() {
+    fn each_partition_resumes_after_its_own_last_record() {
         let mut progress = progress(2);
         let of = |key: &str| progress.topic.partition_of(Some(key.as_bytes()), None).expect("keyed");
         let keys = ["a", "b", "c", "d", "e", "f"];
@@ -161,20 +159,20 @@ mod tests {
         assert_eq!(progress.has(&record(6, "a", "six")), Ok(true));
         assert_eq!(progress.has(&record(7, "a", "seven")), Ok(true));
         assert_eq!(progress.has(&record(8, "a", "eight")), Ok(false));
-        assert_eq!(progress.has(&record(3, other, "three")), Ok(false), "nothing is known of that partition");
+        assert_eq!(progress.has(&record(3, other, "three")), Ok(false), "that partition has no record");
         assert_eq!(progress.position(), Some(7));
     }
 
     #[test]
-    fn what_cannot_be_told_is_refused_and_not_guessed() {
+    fn ambiguous_records_are_refused() {
         let mut one = progress(1);
         let refused = |told: Result<bool, Refusal>| told.expect_err("refused").what;
         one.reach(PartitionNo(0), (Offset(4), LogTime(1)), Some((7, Some(&"a".into()), &"seven".into())));
-        assert!(refused(one.has(&record(7, "a", "another"))).contains("was another one"));
+        assert!(refused(one.has(&record(7, "a", "another"))).contains("a different record"));
         assert!(refused(one.has(&Record::new("x").key("a"))).contains("no position"));
-        assert_eq!(one.has(&Record::new("x").position(2)), Ok(true), "there is but one partition");
+        assert_eq!(one.has(&Record::new("x").position(2)), Ok(true), "there is only one partition");
         one.reach(PartitionNo(0), (Offset(5), LogTime(1)), None);
-        assert!(refused(one.has(&record(8, "a", "eight"))).contains("tells no position"));
+        assert!(refused(one.has(&record(8, "a", "eight"))).contains("has no position"));
         assert!(refused(progress(2).has(&Record::new("x").position(2))).contains("no key"));
     }
 }

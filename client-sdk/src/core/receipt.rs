@@ -1,38 +1,39 @@
-//! What an application gets back.
+//! Results that a producer returns to the application.
 
 use std::sync::Arc;
 
 use quorate_proto::ids::{NodeId, Offset, PartitionNo, Term};
 use quorate_proto::time::LogTime;
 
-/// The record is committed: on stable storage on a majority of the replicas, in one order, for good (protocol W1).
+/// Acknowledges a committed record, like Kafka's `RecordMetadata`. The record is flushed on a majority of the replicas,
+/// and its position in the log is permanent (protocol W1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipt {
-    /// Where it lies.
+    /// The record's partition.
     pub partition: PartitionNo,
-    /// Its offset there. For a suppressed repeat: the offset of the first copy. `None` only when the answer to a
-    /// re-sent batch came after the partition had forgotten the batch's offsets (the record is committed all the same).
+    /// The record's offset; for a duplicate, the offset of the original. `None` only if a retry was acknowledged after
+    /// the partition had dropped the batch's offsets. The record is committed in that case too.
     pub offset: Option<Offset>,
-    /// Leader epoch (Raft term) in which it was committed.
+    /// Leader epoch (Raft term) in which the record was committed.
     pub epoch: Term,
-    /// When it was appended, by the log's own clock (protocol W5).
+    /// Log time at which the record was appended (protocol W5).
     pub log_time: LogTime,
-    /// Nodes known to hold it on stable storage when it was committed.
+    /// Nodes known to have flushed the record when it was committed.
     pub durable_on: Arc<[NodeId]>,
-    /// Set if the idempotency key had been used before with the same payload: this record was suppressed, and this is
-    /// the offset of the first copy. A batch re-sent by the client itself is no duplicate in this sense.
+    /// Offset of the original, if this record was dropped because its idempotency key was already used with the same
+    /// payload. The client's own retries do not set this.
     pub duplicate: Option<Offset>,
 }
 
-/// Totals of a producer, from its start to its end.
+/// Counts of a producer's record outcomes since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CloseReport {
-    /// Acknowledged records, suppressed repeats included.
+    /// Acknowledged records, including duplicates.
     pub committed: u64,
-    /// Of those, suppressed repeats.
+    /// Acknowledged records that were dropped as duplicates.
     pub duplicates: u64,
-    /// Decisively refused or never sent: not in the log and never will be by this producer.
+    /// Records that were refused or never sent. They are not in the log.
     pub refused: u64,
-    /// Fate unknown.
+    /// Records whose outcome is unknown.
     pub unresolved: u64,
 }

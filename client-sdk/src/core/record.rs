@@ -1,4 +1,4 @@
-//! What an application publishes.
+//! [`Record`]: the unit that an application publishes.
 
 use bytes::Bytes;
 use quorate_proto::batch;
@@ -6,10 +6,10 @@ use quorate_proto::time::LogTime;
 
 pub use quorate_proto::batch::Priority;
 
-/// Name of the header in which a record carries its position.
+/// Name of the header that carries a record's source position.
 pub const POSITION: &str = "quorate-position";
 
-/// One message to publish. Cheap to clone: keys and payload are shared [`Bytes`].
+/// A record to publish, like Kafka's `ProducerRecord`. Cloning is cheap: the keys and the value are shared [`Bytes`].
 ///
 /// ```
 /// # use quorate_client::Record;
@@ -23,46 +23,48 @@ pub struct Record {
 }
 
 impl Record {
-    /// A record with this payload, without keys.
+    /// Creates a record with this value and no keys.
     #[must_use]
     pub fn new(value: impl Into<Bytes>) -> Self {
         let content = batch::Record { value: value.into(), ..batch::Record::default() };
         Self { content, priority: Priority::Normal }
     }
 
-    /// Record key: chooses the partition, and with it the order. At most 64 KiB.
+    /// Sets the record key (at most 64 KiB). Records with the same key go to the same partition and stay in order.
     #[must_use]
     pub fn key(mut self, key: impl Into<Bytes>) -> Self {
         self.content.key = Some(key.into());
         self
     }
 
-    /// Idempotency key: a second record with it (same partition, inside the key window of 24 h) is suppressed and
-    /// answered with the first result (protocol I7). At most 64 KiB; a producer refuses an empty one
-    /// (`INVALID_ARGUMENT`): whoever means no key calls this not at all.
+    /// Sets the idempotency key (1 byte to 64 KiB). A second record with this key in the same partition, within the key
+    /// window of 24 h, is dropped and gets the result of the first (protocol I7). `send` refuses an empty key with
+    /// `INVALID_ARGUMENT`.
     #[must_use]
     pub fn idempotency_key(mut self, key: impl Into<Bytes>) -> Self {
         self.content.idempotency_key = Some(key.into());
         self
     }
 
-    /// When the idempotency key was made. Older than the key window's horizon: refused `KEY_TOO_OLD`, so a late
-    /// repeat cannot become a second record. It must not be later than the first `send`: a time that is eight hours ahead lets
-    /// a repeat pass for new during the eight hours after its key was forgotten. A producer that is given one in the future logs a warning.
+    /// Sets when the idempotency key was created. A key older than the key window is refused with `KEY_TOO_OLD`, so a
+    /// very late retry cannot create a duplicate.
+    ///
+    /// The time must not be later than the first `send`. If it is eight hours ahead, a retry is accepted as new for
+    /// eight hours after the key leaves the window. The producer logs a warning for a time in the future.
     #[must_use]
     pub fn key_created_at(mut self, at: LogTime) -> Self {
         self.content.key_created_at = at;
         self
     }
 
-    /// Refused `EXPIRED` if the log time at which it would be appended is later than this.
+    /// Sets an expiry time. The record is refused with `EXPIRED` if it would be appended at a later log time.
     #[must_use]
     pub fn not_after(mut self, at: LogTime) -> Self {
         self.content.not_after = at;
         self
     }
 
-    /// Adds a header. Headers take no part in the payload hash that tells a repeat from a conflict.
+    /// Adds a header. Headers are not part of the payload hash that distinguishes a duplicate from a key conflict.
     #[must_use]
     pub fn header(mut self, name: impl Into<String>, value: impl Into<Bytes>) -> Self {
         let header = quorate_proto::v1::Header { name: name.into(), value: value.into() };
@@ -70,61 +72,62 @@ impl Record {
         self
     }
 
-    /// Where the record stands in what the application publishes from: the line of a file, the number of a row. With it the next
-    /// run of a named producer knows what is done ([`Progress::has`](super::Progress::has)). Positions grow in the order of
-    /// sending. Consumers find it in the header `quorate-position`.
+    /// Sets the record's position in the application's source, such as a line or row number. Positions must increase in
+    /// send order. A restarted named producer uses them to skip committed records
+    /// ([`Progress::contains`](super::Progress::contains)). Consumers see the position in the `quorate-position`
+    /// header.
     #[must_use]
     pub fn position(mut self, position: u64) -> Self {
         self.content.headers.retain(|header| header.name != POSITION);
         self.header(POSITION, position.to_string())
     }
 
-    /// The log itself may refuse it, while others of its batch are committed: for its key, or because it is too late.
+    /// Returns true if the partition can refuse this record alone, for its idempotency key or its expiry time.
     pub(crate) fn may_be_refused(&self) -> bool {
         self.content.idempotency_key.is_some() || self.content.not_after != LogTime::ZERO
     }
 
-    /// The position that was given.
+    /// Returns the position set by [`Self::position`].
     pub(crate) fn source_position(&self) -> Option<u64> {
         let found = self.content.headers.iter().find(|header| header.name == POSITION)?;
         read_position(&found.value)
     }
 
-    /// Who is admitted first when a node is overloaded. Never changes the order of records: a producer's core record waits while a low one
-    /// before it, to the same partition, is refused. Give what must not wait a producer of its own.
+    /// Sets the admission priority on an overloaded node. Priority never reorders records: a core record waits behind
+    /// an earlier low-priority record for the same partition. Use a separate producer for records that must not wait.
     #[must_use]
     pub fn priority(mut self, priority: Priority) -> Self {
         self.priority = priority;
         self
     }
 
-    /// The application's own time stamp, microseconds since the Unix epoch. The client's wall clock if not given.
+    /// Sets the application's timestamp, in microseconds since the Unix epoch. Defaults to the client's wall clock.
     #[must_use]
     pub fn timestamp(mut self, at: LogTime) -> Self {
         self.content.timestamp = batch::ClientTime(at.0);
         self
     }
 
-    /// The payload.
+    /// Returns the value.
     #[must_use]
     pub fn value(&self) -> &Bytes {
         &self.content.value
     }
 
-    /// The record key.
+    /// Returns the record key.
     #[must_use]
     pub fn record_key(&self) -> Option<&Bytes> {
         self.content.key.as_ref()
     }
 
-    /// Bytes that this record takes in a batch and in the producer's buffer: an upper bound, exact to a few bytes.
+    /// Returns the record's size in a batch and in the producer's buffer, in bytes. May overestimate by a few bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.content.size_bound()
     }
 }
 
-/// A position as its header holds it.
+/// Parses the value of a position header.
 pub(crate) fn read_position(header: &[u8]) -> Option<u64> {
     std::str::from_utf8(header).ok()?.parse().ok()
 }

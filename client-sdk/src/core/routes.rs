@@ -1,4 +1,4 @@
-//! Who leads what, as the observers push it.
+//! The routing table that the observers push to clients: topics, partition leaders and node addresses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,22 +10,22 @@ use quorate_proto::v1;
 /// Route to one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionRoute {
-    /// The partition's incarnation.
+    /// Raft group of the partition, which identifies its incarnation.
     pub group: GroupId,
-    /// Who leads; `None` = nobody that the observers know of.
+    /// The leader; `None` if the observers know of none.
     pub leader: Option<NodeId>,
-    /// Leader epoch (Raft term): a route with a higher one supersedes.
+    /// Leader epoch (Raft term). A route with a higher epoch replaces this one.
     pub epoch: Term,
-    /// The leader before handed over on purpose: it answers what was sent to it.
+    /// The previous leader left in a planned handoff, so it still responds to requests that it received.
     pub handed_over: bool,
 }
 
 /// Routes of one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicRoutes {
-    /// Its identity; a re-created namesake has another one.
+    /// Topic ID. A topic re-created with the same name has a different ID.
     pub id: TopicId,
-    /// `namespace/name`.
+    /// Full name, as `namespace/name`.
     pub name: Arc<str>,
     /// Partition of each slot.
     slots: Vec<PartitionNo>,
@@ -34,7 +34,7 @@ pub struct TopicRoutes {
 }
 
 impl TopicRoutes {
-    /// Routes of a topic whose slots are spread over `partitions` in turn.
+    /// Creates routes with the slots assigned to `partitions` round-robin.
     #[must_use]
     pub fn even(id: TopicId, name: &str, partitions: BTreeMap<PartitionNo, PartitionRoute>) -> Self {
         let numbers: Vec<PartitionNo> = partitions.keys().copied().collect();
@@ -42,7 +42,7 @@ impl TopicRoutes {
         Self { id, name: name.into(), slots, partitions }
     }
 
-    /// From the wire; an error names what this client does not understand.
+    /// Decodes a topic route. The error describes what is invalid or unsupported.
     fn read(route: &v1::TopicRoute) -> Result<Self, String> {
         let name = &route.name;
         let id = TopicId::from_slice(&route.topic_id).ok_or_else(|| format!("topic {name}: its id is not 16 bytes"))?;
@@ -67,7 +67,7 @@ impl TopicRoutes {
         Ok(Self { id, name: name.as_str().into(), slots, partitions })
     }
 
-    /// Partition of a record; `None` if it has neither key.
+    /// Returns the partition for a record, by its record key or else its idempotency key. `None` if it has neither.
     #[must_use]
     pub fn partition_of(&self, key: Option<&[u8]>, idempotency_key: Option<&[u8]>) -> Option<PartitionNo> {
         let slot = slot_of_record(key, idempotency_key)?;
@@ -86,45 +86,46 @@ impl From<&v1::PartitionRoute> for PartitionRoute {
     }
 }
 
-/// A node as the routes describe it.
+/// A data node in the routing table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeInfo {
-    /// Its name.
+    /// Node name.
     pub name: String,
-    /// host:port for clients.
+    /// Client address, as `host:port`.
     pub address: String,
-    /// What the observers think of it.
+    /// Node state according to the observers.
     pub state: v1::NodeState,
 }
 
-/// All routes: the merge of what several observers push. Each of their streams begins with a full picture and goes
-/// on with deltas that cover everything since its own last message, so taking only what is not older than what is
-/// known yields the newest picture that any of them has.
+/// The routing table, merged from the streams of all observers.
+///
+/// Each stream starts with a full snapshot and continues with deltas relative to its own previous message. Ignoring
+/// messages older than the table therefore yields the newest state that any observer has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RouteTable {
-    /// The cluster; [`ClusterId::NONE`] until the first picture.
+    /// Cluster ID; [`ClusterId::NONE`] until the first snapshot.
     pub cluster: ClusterId,
-    /// Version of the directory that this stands for.
+    /// Directory version that the table reflects.
     pub version: DirectoryVersion,
     /// Data nodes.
     pub nodes: BTreeMap<NodeId, NodeInfo>,
     /// Topics.
     pub topics: BTreeMap<TopicId, Arc<TopicRoutes>>,
-    /// Address of the observer leader; empty = unknown.
+    /// Address of the observer leader; empty if unknown.
     pub observer_leader: String,
 }
 
 impl RouteTable {
-    /// The topic of this name.
+    /// Returns the topic with this full name.
     #[must_use]
     pub fn topic(&self, name: &str) -> Option<&Arc<TopicRoutes>> {
         self.topics.values().find(|topic| &*topic.name == name)
     }
 
-    /// Takes a message in. `Ok(false)`: it was older than what is known.
+    /// Applies a snapshot or delta. Returns `Ok(false)` if it is older than the table and was ignored.
     ///
     /// # Errors
-    /// What this client does not understand, or another cluster's routes; nothing was changed.
+    /// The message is invalid, unsupported or from another cluster. The table is unchanged.
     pub fn apply(&mut self, message: &v1::Routes) -> Result<bool, String> {
         let cluster = ClusterId::from_hex(&message.cluster_id)
             .ok_or_else(|| format!("not a cluster id: `{}`", message.cluster_id))?;
@@ -158,8 +159,8 @@ impl RouteTable {
         Ok(true)
     }
 
-    /// Keeps, per partition, whichever route has the higher epoch: two observers may hold one directory version and
-    /// yet have heard of a leader at different times.
+    /// Keeps the route with the higher epoch for each partition. Two observers at the same directory version may learn
+    /// of a leader at different times.
     fn merge(&mut self, mut topic: TopicRoutes) {
         if let Some(known) = self.topics.get(&topic.id) {
             for (no, route) in &mut topic.partitions {
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_picture_is_ignored_and_a_newer_delta_is_taken() {
+    fn an_older_snapshot_is_ignored_and_a_newer_delta_is_applied() {
         let mut table = RouteTable::default();
         assert_eq!(table.apply(&message(7, true, vec![topic(1, 3)])), Ok(true));
         assert_eq!(table.apply(&message(6, true, vec![topic(2, 2)])), Ok(false));
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_picture_drops_topics_that_are_gone() {
+    fn a_full_snapshot_removes_deleted_topics() {
         let mut table = RouteTable::default();
         table.apply(&message(7, true, vec![topic(1, 4)])).expect("valid");
         table.apply(&message(8, true, vec![])).expect("valid");
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_picture_with_an_unknown_hash_or_a_slot_without_partition_is_refused_by_name() {
+    fn a_snapshot_with_an_unknown_hash_or_an_unassigned_slot_is_refused() {
         let mut table = RouteTable::default();
         let mut hashed = topic(1, 1);
         hashed.hash = "md5".into();

@@ -1,4 +1,4 @@
-//! What the lanes of one producer share: settings, links, totals, halted keys, the incident.
+//! State shared by all partition queues of a producer: settings, links, counters, halted keys and the current stall.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use super::links::Links;
 use super::receipt::CloseReport;
 use super::takeover::Identity;
 
-/// Beyond this many halted keys the whole producer is halted: memory stays bounded and no gap slips through. A producer of a million
-/// records a minute, each with a key of its own, comes here after four minutes without a leader.
+/// Above this many halted keys the whole producer halts, which bounds memory without missing a gap. At a million
+/// distinct keys per minute, that takes four minutes without a leader.
 const HALTED_KEYS_MAX: usize = 1 << 22;
 
-/// An incident that lasts is logged this often.
+/// Interval between log lines for a continuing stall.
 const INCIDENT_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -30,31 +30,31 @@ pub(super) struct Shared {
     pub(super) config: ProducerConfig,
     pub(super) options: BatchOptions,
     pub(super) identity: Identity,
-    /// Another process has this producer's name now: it is to end.
+    /// Another process has taken over the producer's name. The next `poll` aborts the producer.
     pub(super) taken_over: bool,
     pub(super) topic: Arc<str>,
     pub(super) jitter: Jitter,
     pub(super) links: Links,
-    /// The observers' routes are current: at least one of their streams is connected.
+    /// At least one observer's route stream is connected.
     pub(super) routes_live: bool,
     pub(super) totals: CloseReport,
-    /// Records without outcome.
+    /// Number of records without an outcome.
     pub(super) waiting: u32,
-    /// Their bytes.
+    /// Total size of those records, in bytes.
     pub(super) bytes: usize,
     pub(super) halted: Halted,
-    /// Partition of every undecided batch.
+    /// Partition of each unacknowledged batch, by batch serial.
     pub(super) serials: BTreeMap<u64, PartitionNo>,
     pub(super) next_serial: u64,
     pub(super) incident: Option<Trouble>,
 }
 
-/// Keys, or everything, whose later records must not be sent.
+/// The record keys that are halted after a gap, or all of them.
 #[derive(Debug, Default)]
 pub(super) struct Halted {
     keys: BTreeSet<RecordKeyHash>,
     pub(super) all: bool,
-    /// `all` was brought to every partition's queue.
+    /// Every partition's queue has been drained since `all` was set.
     pub(super) swept: bool,
 }
 
@@ -81,7 +81,7 @@ pub(super) struct Trouble {
 }
 
 impl Shared {
-    /// Gives a record its outcome and its room back.
+    /// Delivers a record's outcome and frees its buffer space.
     pub(super) fn resolve<T>(&mut self, token: T, size: u32, outcome: Outcome, out: &mut Vec<Effect<T>>) {
         match &outcome {
             Ok(receipt) => {
@@ -96,7 +96,7 @@ impl Shared {
         out.push(Effect::Resolve { token, size, outcome });
     }
 
-    /// A record was given up: what follows it must know.
+    /// Applies the [`OnGap`] policy after a record was abandoned.
     pub(super) fn gap(&mut self, key: Option<&Bytes>) {
         match (self.config.on_gap, key) {
             (OnGap::Continue, _) | (OnGap::HaltKey, None) => {}
@@ -110,11 +110,11 @@ impl Shared {
 
     pub(super) fn halted_refusal(&self) -> Refusal {
         let (what, action) = if self.halted.all {
-            ("an earlier record of this producer was given up, so this one was not sent", "release the producer")
+            ("not sent, because an earlier record of this producer was abandoned", "call `release_all`")
         } else {
-            ("an earlier record with this record key was given up, so this one was not sent", "release the key")
+            ("not sent, because an earlier record with the same key was abandoned", "call `release_key`")
         };
-        let action = format!("find out what became of the earlier record, then {action}");
+        let action = format!("resolve the earlier record, then {action}");
         Refusal::new(Reason::RefusedUnsafe, what, &*self.topic, action)
     }
 
@@ -133,7 +133,7 @@ impl Shared {
         trouble.cause = Arc::clone(cause);
     }
 
-    /// The partition acknowledged something or has nothing left.
+    /// Removes a partition from the stall, because it acknowledged a batch or has nothing left to send.
     pub(super) fn well<T>(&mut self, now: BootTime, partition: PartitionNo, out: &mut Vec<Effect<T>>) {
         let Some(trouble) = &mut self.incident else { return };
         trouble.lanes.remove(&partition);

@@ -1,17 +1,17 @@
-//! Taking a named producer over from its older self (protocol I4), partition by partition.
+//! Takes over a named producer from its earlier sessions, one partition at a time (protocol I4).
 //!
 //! ```text
-//!  lowest partition:  what is known? ─► next run ─► fence ─► what is known?      numbers the run
-//!  all others:                                      fence ─► what is known?      in that run
+//!  lowest partition:  describe ─► choose session ─► fence ─► describe      allocates the session number
+//!  other partitions:                                fence ─► describe      uses that number
 //! ```
 //!
-//! The *fence* is a batch of the new run whose only record had expired long before: it takes its place in the log, so that
-//! batches of older runs are refused `PRODUCER_FENCED` from there on, and readers see nothing of it. What is known afterwards is
-//! final: nothing of an older run can be added any more.
+//! The *fence* is a batch of the new session whose only record has already expired. Consumers never see it. Once it is
+//! in the log, batches of earlier sessions are refused with `PRODUCER_FENCED`, so the producer state read afterwards is
+//! final.
 //!
-//! Of two processes that start under one name, both may choose the same run, but only one is told that its fence was the first
-//! of it; the other one chooses again, and is the later one. As one partition numbers the runs of all, the later one is so
-//! everywhere: exactly one of them wins.
+//! Two processes that start with the same name may choose the same session number. Only one fence is acknowledged as
+//! the first; the other process chooses a higher number. One partition allocates the numbers for all, so every
+//! partition agrees on the order and exactly one process wins.
 
 use bytes::Bytes;
 use quorate_proto::batch::{self, BatchBuilder, BatchIdentity, BatchOptions};
@@ -21,21 +21,21 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1;
 
-/// Microseconds of a second.
+/// Microseconds per second.
 const SECOND: i64 = 1_000_000;
 
-/// Who a producer is in the log.
+/// A producer's identity in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub(super) id: ProducerId,
-    /// The first epoch that is its own.
+    /// The first epoch that it may use.
     pub(super) epoch: ProducerEpoch,
-    /// It has a name: another process may take it over, and then it ends.
+    /// The producer is named, so another process can take it over and fence it.
     pub(super) named: bool,
 }
 
 impl Identity {
-    /// The producer id of its batches.
+    /// Returns the producer ID that its batches carry.
     #[must_use]
     pub fn id(&self) -> ProducerId {
         self.id
@@ -43,62 +43,62 @@ impl Identity {
 }
 
 impl From<ProducerId> for Identity {
-    /// A producer with a fresh id, which nobody else has.
+    /// Creates the identity of an unnamed producer with a new, unique ID.
     fn from(id: ProducerId) -> Self {
         Self { id, epoch: ProducerEpoch::ZERO, named: false }
     }
 }
 
-/// What a partition's leader is to be asked.
+/// A request to send to the partition's leader during a takeover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
-    /// `DescribeProducer`.
+    /// Call `DescribeProducer` for this producer.
     Known(ProducerId),
-    /// `PublishOnce`: this batch.
+    /// Call `PublishOnce` with this fence batch.
     Fence(Bytes),
 }
 
-/// What it said. Refusals that ask for patience or for another node are the shell's affair.
+/// The leader's response. The driver handles retriable refusals and redirects itself.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
-    /// To [`Question::Known`].
+    /// The response to [`TakeoverRequest::Describe`].
     Known(v1::DescribeProducerResponse),
-    /// To [`Question::Fence`]: it is committed.
+    /// The [`TakeoverRequest::Fence`] batch is committed.
     Fenced(v1::Receipt),
-    /// To [`Question::Fence`]: `PRODUCER_FENCED`.
+    /// The [`TakeoverRequest::Fence`] batch was refused with `PRODUCER_FENCED`.
     TakenOver,
 }
 
-/// A partition was taken over.
+/// The result of taking over one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Taken {
-    /// The producer in its new run.
+    /// The producer ID, including the new session number.
     pub producer: ProducerId,
-    /// The last record of the older ones; final. `None`: they have none there, or it is forgotten.
+    /// The last record of any earlier session. Final. `None` if there is none or the state was evicted.
     pub last: Option<ProducedRecord>,
-    /// Runs that published later than this are all remembered; zero: all that ever were.
+    /// The partition has state for every session that published after this log time. Zero if none was ever evicted.
     pub remembers_since: LogTime,
 }
 
 impl Taken {
-    /// To publish as.
+    /// Returns the identity to publish with.
     #[must_use]
     pub fn identity(&self) -> Identity {
-        // The fence was its epoch 0.
+        // The fence used epoch 0.
         Identity { id: self.producer, epoch: ProducerEpoch::ZERO.next(), named: true }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The run is not chosen yet.
+    /// The session number is not chosen yet.
     Choose,
     Fence,
     Look,
 }
 
-/// One partition on its way to a new owner. Ask [`Self::question`], tell [`Self::answered`], until it is over. A question may
-/// be asked again, also when its answer was lost.
+/// The takeover of one partition. Send [`Self::request`] and pass the response to [`Self::on_response`] until it
+/// returns a result. Any request can be retried, even if its response was lost.
 #[derive(Clone, Debug)]
 pub struct TakeOver {
     producer: ProducerId,
@@ -107,19 +107,20 @@ pub struct TakeOver {
 }
 
 impl TakeOver {
-    /// Of the topic's lowest partition, which numbers the runs. `producer`: by its name, in any run.
+    /// Starts the takeover of the lowest partition, which allocates the session number. `producer` is the ID derived
+    /// from the name, with any session number.
     #[must_use]
     pub fn begin(producer: ProducerId) -> Self {
         Self { producer, numbers_runs: true, stage: Stage::Choose }
     }
 
-    /// Of another partition, in the run that the first one gave.
+    /// Starts the takeover of another partition, with the session that the lowest partition allocated.
     #[must_use]
     pub fn go_on(producer: ProducerId) -> Self {
         Self { producer, numbers_runs: false, stage: Stage::Fence }
     }
 
-    /// What to ask now.
+    /// Returns the next request to send.
     #[must_use]
     pub fn question(&self) -> Question {
         match self.stage {
@@ -128,10 +129,10 @@ impl TakeOver {
         }
     }
 
-    /// Takes the answer in. `Some`: the partition is taken over.
+    /// Handles a response. Returns `Some` when the takeover is complete.
     ///
     /// # Errors
-    /// `PRODUCER_FENCED`: a later process was faster. Decisive: this one must not publish.
+    /// `PRODUCER_FENCED` if a newer process has taken over the name. This process must not publish.
     pub fn answered(&mut self, answer: &Answer) -> Result<Option<Taken>, Refusal> {
         match (self.stage, answer) {
             (Stage::Choose, Answer::Known(known)) => {
@@ -139,14 +140,15 @@ impl TakeOver {
                 self.stage = Stage::Fence;
             }
             (Stage::Fence, Answer::Fenced(receipt)) => {
-                // Somebody chose this run, too, or an answer was lost: either way it is not proven to be this one's alone.
+                // Another process chose this session too, or a response was lost. Uniqueness is unproven, so choose
+                // again.
                 let shared = self.numbers_runs && receipt.duplicate_batch;
                 self.stage = if shared { Stage::Choose } else { Stage::Look };
             }
             (Stage::Fence, Answer::TakenOver) if self.numbers_runs => self.stage = Stage::Choose,
             (Stage::Fence, Answer::TakenOver) => return Err(taken_over(self.producer)),
             (Stage::Look, Answer::Known(known)) => return self.look(known),
-            // An answer to an earlier question.
+            // A stale response to an earlier request.
             _ => {}
         }
         Ok(None)
@@ -166,28 +168,28 @@ fn run_of(known: &v1::DescribeProducerResponse) -> Option<ProducerRun> {
     ProducerId::from_slice(&known.producer_id).map(ProducerId::run)
 }
 
-/// Later than every run known, and than those that were forgotten, too: these are at least ten minutes old, and runs are
-/// numbered by the log's clock, in seconds, where that is ahead.
+/// Returns a session number above all known and all evicted ones. Numbers are at least the log time in seconds, and an
+/// evicted session is at least ten minutes old.
 fn next_run(known: &v1::DescribeProducerResponse) -> ProducerRun {
     let by_clock = u32::try_from(known.as_of_us / SECOND).map_or(ProducerRun::ZERO, ProducerRun);
     run_of(known).map_or(by_clock, |run| ProducerRun(run.0.saturating_add(1)).max(by_clock))
 }
 
-/// The first batch of a run or epoch: it says nothing to readers, and nothing of older ones is added behind it.
+/// Builds the first batch of a session or epoch. It is invisible to consumers and fences all earlier epochs.
 #[must_use]
 pub fn fence(producer: ProducerId, epoch: ProducerEpoch) -> Bytes {
     let expired = batch::Record { not_after: LogTime(1), ..batch::Record::default() };
     let mut builder = BatchBuilder::new(BatchOptions::default());
-    builder.push(&expired).expect("a record without content fits");
+    builder.push(&expired).expect("an empty record fits");
     builder.finish(BatchIdentity { producer, epoch, base_sequence: Sequence::ZERO })
 }
 
-/// The end of a producer whose name another process has taken.
+/// Builds the error for a producer whose name was taken over by another process.
 pub(super) fn taken_over(producer: ProducerId) -> Refusal {
     Refusal::new(
         Reason::ProducerFenced,
-        "another process has taken this producer over by its name",
+        "another process has taken over this producer name",
         format!("producer {producer}"),
-        "let that one go on; or stop it, and start this one again: `resume` tells what is committed",
+        "let the other process continue, or stop it and restart this one; `resume` reports what is committed",
     )
 }

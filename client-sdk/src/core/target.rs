@@ -1,4 +1,4 @@
-//! Which node to ask for a partition, and when: routes, what refusals taught, and waiting.
+//! Chooses which node to contact for a partition, and when, from routes, redirects and backoff.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,30 +10,30 @@ use quorate_proto::time::BootTime;
 use super::backoff::Jitter;
 use super::routes::PartitionRoute;
 
-/// A node that said it does not lead is not asked again until the observers push a newer route, or for this long: a
-/// client that waited for a push only could wait for ever if that push were lost to a fault nobody thought of.
+/// How long to avoid a node that denied being the leader, unless a newer route arrives first. The limit keeps the
+/// client from waiting forever if a route update is lost.
 const FORGET: Duration = Duration::from_secs(2);
 
-/// What a refusal means for the way to the leader.
+/// How a client reacts to a refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// This node does not lead: wait for the push, or follow its hint. Uses no retry.
+    /// The node is not the leader. Follow its hint or wait for a route update. Does not count as a retry.
     Elsewhere,
-    /// The leader cannot serve now: ask again after the delay. Uses no retry.
+    /// The leader cannot serve now. Try again after a delay. Does not count as a retry.
     Later,
-    /// The request broke off with unknown fate. Uses a retry.
+    /// The request was interrupted and its outcome is unknown. Counts as a retry.
     Broken,
-    /// Asking again cannot help.
+    /// The refusal is permanent.
     Final,
 }
 
 impl Class {
-    /// Class of a refusal that is not about sequences.
+    /// Classifies a refusal. The caller handles sequence and producer epoch errors first.
     #[must_use]
     pub fn of(refusal: &Refusal) -> Self {
         match refusal.reason {
             Reason::NotLeader | Reason::NoLeader | Reason::Handoff | Reason::StaleIncarnation => Self::Elsewhere,
-            // A topic can be known to the observers before it is known to its leader.
+            // The observers can know a topic before its leader does.
             Reason::UnknownTopic => Self::Later,
             Reason::Fenced
             | Reason::Busy
@@ -42,7 +42,7 @@ impl Class {
             | Reason::StorageFull
             | Reason::Lagging
             | Reason::NeedsOperator => Self::Later,
-            // Damage at rest: who says so is about to give up its leadership (B6).
+            // Stored data is corrupt, and the leader is about to step down (B6).
             Reason::Corrupt if refusal.retry_after.is_some() => Self::Later,
             Reason::Unreachable | Reason::Deadline => Self::Broken,
             _ if refusal.maybe_applied => Self::Broken,
@@ -51,22 +51,22 @@ impl Class {
     }
 }
 
-/// The way to a partition's leader.
+/// Tracks the leader of one partition and the backoff for contacting it.
 #[derive(Clone, Debug)]
 pub struct Target {
     route: PartitionRoute,
-    /// Where a refusal pointed; better than a route that led to that refusal.
+    /// The leader named in a redirect. Takes precedence over the route that led to the redirect.
     hint: Option<NodeId>,
     /// Nodes known not to lead in this epoch.
     elsewhere: BTreeSet<NodeId>,
     forget_at: BootTime,
     not_before: BootTime,
-    /// Refusals in a row that asked for a delay.
+    /// Number of consecutive refusals that required a delay.
     waits: u32,
 }
 
 impl Target {
-    /// The way that `route` shows.
+    /// Creates a tracker from the current route.
     #[must_use]
     pub fn new(route: PartitionRoute) -> Self {
         Self {
@@ -79,19 +79,19 @@ impl Target {
         }
     }
 
-    /// The route as pushed.
+    /// Returns the latest pushed route.
     #[must_use]
     pub fn route(&self) -> &PartitionRoute {
         &self.route
     }
 
-    /// The node to ask, if one is known, whether or not it is time yet.
+    /// Returns the presumed leader, ignoring any backoff.
     #[must_use]
     pub fn node(&self) -> Option<NodeId> {
         self.hint.or(self.route.leader).filter(|node| !self.elsewhere.contains(node))
     }
 
-    /// The node to ask now; `None`: wait until [`Self::deadline`] or the next push.
+    /// Returns the node to contact now. On `None`, wait for [`Self::deadline`] or the next route update.
     pub fn choose(&mut self, now: BootTime) -> Option<NodeId> {
         if self.forget_at <= now {
             self.elsewhere.clear();
@@ -104,7 +104,7 @@ impl Target {
         self.node()
     }
 
-    /// When [`Self::choose`] may answer differently without a push.
+    /// Returns when the result of [`Self::choose`] may change without a route update.
     #[must_use]
     pub fn deadline(&self, now: BootTime) -> Option<BootTime> {
         let wait = (self.not_before > now).then_some(self.not_before);
@@ -112,13 +112,13 @@ impl Target {
         wait.into_iter().chain(forget).min()
     }
 
-    /// True if the observers name this node and it did not deny.
+    /// Returns true if the route names this node as leader and the node has not denied it.
     #[must_use]
     pub fn names(&self, node: NodeId) -> bool {
         self.route.leader == Some(node) && !self.elsewhere.contains(&node)
     }
 
-    /// Takes a pushed route in. True: it is news, and waiting is over.
+    /// Applies a pushed route. Returns true if it changed, which also ends any backoff.
     pub fn on_route(&mut self, route: PartitionRoute) -> bool {
         let stale = route.group == self.route.group && route.epoch < self.route.epoch;
         if stale || route == self.route {
@@ -133,12 +133,12 @@ impl Target {
         true
     }
 
-    /// The node announced that it closes.
+    /// Avoids a node that announced its shutdown.
     pub fn on_going_away(&mut self, now: BootTime, node: NodeId) {
         self.deny(now, node);
     }
 
-    /// `node` refused.
+    /// Applies a refusal from `node`: follows a redirect or backs off.
     pub fn on_refusal(&mut self, now: BootTime, node: NodeId, refusal: &Refusal, jitter: &mut Jitter) {
         match Class::of(refusal) {
             Class::Elsewhere => {
@@ -157,12 +157,12 @@ impl Target {
         }
     }
 
-    /// Asks nobody before `at`.
+    /// Backs off until `at`.
     pub fn wait_until(&mut self, at: BootTime) {
         self.not_before = self.not_before.max(at);
     }
 
-    /// The leader answered.
+    /// Resets the backoff after a successful response.
     pub fn on_success(&mut self) {
         self.waits = 0;
     }
@@ -193,23 +193,23 @@ mod tests {
     }
 
     #[test]
-    fn a_node_known_not_to_lead_is_not_asked_again_before_a_push() {
+    fn a_non_leader_is_not_contacted_again_before_a_route_update() {
         let mut target = Target::new(route(1, 3));
         let mut jitter = Jitter::new(1);
         assert_eq!(target.choose(T0), Some(NodeId(1)));
         target.on_refusal(T0, NodeId(1), &refusal(Reason::NotLeader), &mut jitter);
         assert_eq!(target.choose(T0 + Duration::from_millis(1_900)), None);
-        assert!(!target.on_route(route(1, 3)), "the same route again is no news");
+        assert!(!target.on_route(route(1, 3)), "the route is unchanged");
         assert_eq!(target.choose(T0 + Duration::from_millis(1_900)), None);
         assert!(target.on_route(route(1, 4)));
         assert_eq!(target.choose(T0), Some(NodeId(1)));
     }
 
     #[test]
-    fn a_lost_push_does_not_wedge_the_client() {
+    fn a_lost_route_update_does_not_block_the_client_forever() {
         let mut target = Target::new(route(1, 3));
         target.on_refusal(T0, NodeId(1), &refusal(Reason::NoLeader), &mut Jitter::new(1));
-        let at = target.deadline(T0).expect("it looks again");
+        let at = target.deadline(T0).expect("a timer is set");
         assert_eq!(target.choose(at), Some(NodeId(1)));
     }
 
@@ -224,32 +224,31 @@ mod tests {
     }
 
     #[test]
-    fn a_fenced_leader_is_asked_again_after_its_delay_or_a_push() {
+    fn a_fenced_leader_is_retried_after_its_delay_or_a_route_update() {
         let mut target = Target::new(route(1, 3));
         let fenced = refusal(Reason::Fenced).retry_after(Duration::from_millis(300));
         target.on_refusal(T0, NodeId(1), &fenced, &mut Jitter::new(1));
         assert_eq!(target.choose(T0 + Duration::from_millis(200)), None);
         assert_eq!(target.choose(T0 + Duration::from_millis(361)), Some(NodeId(1)));
         assert!(target.on_route(route(2, 4)));
-        assert_eq!(target.choose(T0), Some(NodeId(2)), "a push ends the waiting");
+        assert_eq!(target.choose(T0), Some(NodeId(2)), "a route update ends the backoff");
     }
 
-    /// Case 30.
     #[test]
-    fn a_thousand_clients_that_are_refused_at_once_do_not_come_back_at_once() {
+    fn jitter_spreads_the_retries_of_a_thousand_refused_clients() {
         let busy = refusal(Reason::Busy).retry_after(Duration::from_secs(1));
         let mut back = [0; 20];
         for seed in 0..1_000 {
             let mut target = Target::new(route(1, 3));
             target.on_refusal(T0, NodeId(1), &busy, &mut Jitter::new(seed));
-            let tenths = target.deadline(T0).expect("it asks again").since(T0).as_millis() / 100;
-            back[usize::try_from(tenths).expect("few")] += 1;
+            let tenths = target.deadline(T0).expect("a retry is scheduled").since(T0).as_millis() / 100;
+            back[usize::try_from(tenths).expect("a small number")] += 1;
         }
         assert!(back.iter().all(|within_100_ms| *within_100_ms < 333), "{back:?}");
     }
 
     #[test]
-    fn damage_on_a_leader_s_disk_is_waited_for_and_a_damaged_request_is_not() {
+    fn corruption_on_the_leader_is_retried_but_a_corrupt_request_is_not() {
         let damage = refusal(Reason::Corrupt);
         assert_eq!(Class::of(&damage), Class::Final);
         assert_eq!(Class::of(&damage.retry_after(Duration::from_millis(500))), Class::Later);

@@ -1,4 +1,4 @@
-//! Directory and administration calls.
+//! [`Admin`]: calls to the observers' Directory and Admin services, with retries across observers.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -19,21 +19,23 @@ use super::inner::{full_name, Inner};
 use super::status;
 use crate::core::backoff::Jitter;
 
-/// A call tries every observer in turn for so long.
+/// Default timeout of a call, across all observers and retries.
 const CALL_LIMIT: Duration = Duration::from_secs(10);
-/// One observer gets so long to answer.
+/// Timeout of one attempt on one observer.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(3);
-/// When another observer has answered, the leader gets so long.
+/// How long to wait for the observer leader once another observer has responded.
 const LEADER_LIMIT: Duration = Duration::from_millis(300);
 
-/// Names one call over all its attempts: a repeated one changes nothing.
+/// Returns a random operation ID. All attempts of a call share it, which makes retries idempotent.
 pub(super) fn operation() -> Bytes {
     Bytes::copy_from_slice(&rand::random::<[u8; 16]>())
 }
 
-/// Typed calls to the observers: the observer leader is asked first, because only it answers from fresh reports;
-/// then the others. Every call tries for at most 10 s. All futures are cancellation-safe; a `create_topic` that was
-/// cancelled may have been done.
+/// Administers the cluster, like Kafka's `AdminClient`. Created by [`super::Client::admin`].
+///
+/// Calls go to the observer leader first, because only it has current reports from the nodes, and then to the other
+/// observers. Each call retries for at most 10 s by default. All futures are cancellation-safe, but a cancelled change
+/// may still have been applied.
 #[derive(Clone, Debug)]
 pub struct Admin {
     inner: Arc<Inner>,
@@ -45,19 +47,19 @@ impl Admin {
         Self { inner, limit: CALL_LIMIT }
     }
 
-    /// How long each call tries. 10 s.
+    /// Sets the timeout of each call, including retries. Default 10 s.
     #[must_use]
     pub fn timeout(mut self, limit: Duration) -> Self {
         self.limit = limit;
         self
     }
 
-    /// Moves a partition's leader to the node of this name or number, without a failed request. With `pin` it belongs
-    /// there until [`Self::unpin_leader`]. Answered once the target leads.
+    /// Moves a partition's leadership to the node with this name or ID, without failing any request. With `pin`, the
+    /// node remains the preferred leader until [`Self::unpin_leader`]. Returns once the target is the leader.
     ///
     /// # Errors
-    /// `LAGGING`, `REFUSED_UNSAFE` (the target is draining, sick, or had a fault within 30 s), `HANDOFF` (it did not take
-    /// over), `BUSY`, `NO_LEADER`, `INVALID_ARGUMENT`; each says why and what to do.
+    /// `LAGGING`; `REFUSED_UNSAFE` if the target is draining, unhealthy, or had a fault in the last 30 s; `HANDOFF` if
+    /// it did not take over; `BUSY`; `NO_LEADER`; `INVALID_ARGUMENT`.
     pub async fn handoff(
         &self,
         topic: &str,
@@ -81,8 +83,8 @@ impl Admin {
         Ok(answer.partition.unwrap_or_default())
     }
 
-    /// Drains a node (its leaders are handed over and it gets none), or takes that back. Answered once recorded; the
-    /// leaders follow.
+    /// Starts or stops draining a node. A draining node hands off its leaderships and receives no new ones. Returns
+    /// once the request is recorded; the handoffs follow.
     ///
     /// # Errors
     /// As [`Self::create_topic`]; `INVALID_ARGUMENT` if there is no such node.
@@ -97,7 +99,7 @@ impl Admin {
         Ok(answer.node.unwrap_or_default())
     }
 
-    /// Leaves the place of a partition's leader to the cluster again.
+    /// Removes a leader pin, so that the cluster chooses the partition's leader again.
     ///
     /// # Errors
     /// As [`Self::describe_partition`].
@@ -113,11 +115,12 @@ impl Admin {
         Ok(answer.partition.unwrap_or_default())
     }
 
-    /// Begins to replace the replica on one node by a new one on another node, or on the same one. Answered once the
-    /// task is recorded.
+    /// Starts replacing the replica on `from_node` with a new one on `to_node`, which may be the same node. Returns
+    /// once the task is recorded.
     ///
     /// # Errors
-    /// `REFUSED_UNSAFE` (another member is not healthy, the place does not fit), `INVALID_ARGUMENT`, `UNKNOWN_TOPIC`.
+    /// `REFUSED_UNSAFE` if another replica is unhealthy or the target node is unsuitable; `INVALID_ARGUMENT`;
+    /// `UNKNOWN_TOPIC`.
     pub async fn replace_replica(
         &self,
         topic: &str,
@@ -139,7 +142,7 @@ impl Admin {
         .await
     }
 
-    /// The newest tasks, newest last.
+    /// Lists the most recent tasks, newest last.
     ///
     /// # Errors
     /// As [`Self::create_topic`].
@@ -147,19 +150,20 @@ impl Admin {
         self.look(|channel| async move { directory(channel).list_tasks(v1::ListTasksRequest { limit }).await }).await
     }
 
-    /// One task.
+    /// Describes one task.
     ///
     /// # Errors
-    /// As [`Self::create_topic`]; `INVALID_ARGUMENT` if there is none.
+    /// As [`Self::create_topic`]; `INVALID_ARGUMENT` if the task does not exist.
     pub async fn describe_task(&self, task: u64) -> Result<v1::TaskDescription, Refusal> {
         self.call(|channel| async move { directory(channel).describe_task(v1::DescribeTaskRequest { task }).await })
             .await
     }
 
-    /// The break-glass permit (`docs/runbooks/needs-operator.md`): without a plan only its effect and a token are told.
+    /// Issues a break-glass permit (`docs/runbooks/needs-operator.md`). Without `plan` this is a dry run that returns
+    /// the effect and a plan token. Pass the token to apply it.
     ///
     /// # Errors
-    /// `REFUSED_UNSAFE` unless the partition needs an operator; `PLAN_STALE` if anything moved since the plan was shown.
+    /// `REFUSED_UNSAFE` unless the partition needs an operator; `PLAN_STALE` if the state changed since the dry run.
     pub async fn break_glass(
         &self,
         topic: &str,
@@ -180,12 +184,12 @@ impl Admin {
         .await
     }
 
-    /// Makes the observers' directory anew from what the data nodes know (`docs/runbooks/observers-rebuild.md`): without a plan
-    /// only the effect and a token are told.
+    /// Rebuilds the observers' directory from the data nodes (`docs/runbooks/observers-rebuild.md`). Without `plan`
+    /// this is a dry run that returns the effect and a plan token.
     ///
     /// # Errors
-    /// `REFUSED_UNSAFE` while the observers have a directory, a lease may run, or too few nodes answer; `PLAN_STALE` if
-    /// anything moved since the plan was shown.
+    /// `REFUSED_UNSAFE` if the observers have a directory, a lease may still be valid, or too few nodes respond;
+    /// `PLAN_STALE` if the state changed since the dry run.
     pub async fn rebuild_directory(&self, plan: Option<&str>) -> Result<v1::RebuildDirectoryResponse, Refusal> {
         let request = v1::RebuildDirectoryRequest { plan: plan.unwrap_or_default().to_owned() };
         self.call_unnumbered(|channel| {
@@ -195,11 +199,11 @@ impl Admin {
         .await
     }
 
-    /// After an upgrade: lets the cluster use what every node and observer understands by now. Returns its feature level.
-    /// There is no way back to an older version afterwards.
+    /// Finalizes an upgrade: enables the highest feature level that all nodes and observers support, and returns it.
+    /// The cluster cannot be downgraded afterwards.
     ///
     /// # Errors
-    /// `REFUSED_UNSAFE`, naming them, while some are older.
+    /// `REFUSED_UNSAFE`, listing the nodes that still run an older version.
     pub async fn finalize(&self) -> Result<u32, Refusal> {
         let answer = self
             .call(|channel| async move { AdminClient::new(channel).finalize(v1::FinalizeRequest {}).await })
@@ -207,10 +211,11 @@ impl Admin {
         Ok(answer.feature_level)
     }
 
-    /// After cluster time leapt: without a plan it only tells that time and a token; with the token partitions age again by it.
+    /// Accepts a jump of cluster time and resumes expiry. Without `plan` this is a dry run that returns the current
+    /// cluster time and a plan token.
     ///
     /// # Errors
-    /// As [`Self::create_topic`]; `PLAN_STALE` if it leapt again since the plan was shown, or 10 minutes ago.
+    /// As [`Self::create_topic`]; `PLAN_STALE` if the clock jumped again or the plan is more than 10 minutes old.
     pub async fn accept_time(&self, plan: Option<&str>) -> Result<v1::AcceptTimeResponse, Refusal> {
         let request = v1::AcceptTimeRequest { plan: plan.unwrap_or_default().to_owned() };
         self.call(|channel| {
@@ -220,7 +225,7 @@ impl Admin {
         .await
     }
 
-    /// Dangerous things that operators did, newest last.
+    /// Lists the audit log of dangerous operator actions, newest last.
     ///
     /// # Errors
     /// As [`Self::create_topic`].
@@ -231,10 +236,10 @@ impl Admin {
         Ok(answer.records)
     }
 
-    /// Gives a change of members up, as long as the new replica only learns.
+    /// Cancels a membership change while the new replica is still a learner.
     ///
     /// # Errors
-    /// As [`Self::describe_task`]; `REFUSED_UNSAFE` once it is being promoted, or over.
+    /// As [`Self::describe_task`]; `REFUSED_UNSAFE` if the replica is being promoted or the task has finished.
     pub async fn cancel_task(&self, task: u64) -> Result<v1::TaskDescription, Refusal> {
         let request = v1::CancelTaskRequest { task, operation_id: operation() };
         self.call(|channel| {
@@ -244,7 +249,7 @@ impl Admin {
         .await
     }
 
-    /// One partition with its replicas.
+    /// Describes a partition and its replicas.
     ///
     /// # Errors
     /// As [`Self::describe_topic`].
@@ -261,7 +266,7 @@ impl Admin {
         .await
     }
 
-    /// All data nodes and observers.
+    /// Lists all data nodes and observers.
     ///
     /// # Errors
     /// As [`Self::create_topic`].
@@ -269,9 +274,9 @@ impl Admin {
         self.look(|channel| async move { directory(channel).list_nodes(v1::ListNodesRequest {}).await }).await
     }
 
-    /// What a partition is doing, in words; without a number all partitions of the topic that are not simply served, with
-    /// neither those of the cluster. Any observer answers, also without a majority of them; `authoritative` says whether
-    /// it was the one that leads.
+    /// Explains the state of a partition in words. Without `partition`, covers every partition of the topic that is not
+    /// serving normally; without `topic`, those of the whole cluster. Any observer can respond, even without a quorum.
+    /// `authoritative` is set if the observer leader did.
     ///
     /// # Errors
     /// As [`Self::describe_topic`].
@@ -289,7 +294,7 @@ impl Admin {
         .await
     }
 
-    /// The newest failovers with their phases, newest last.
+    /// Lists the most recent failovers with their phases, newest last.
     ///
     /// # Errors
     /// As [`Self::create_topic`].
@@ -298,8 +303,8 @@ impl Admin {
             .await
     }
 
-    /// For what any observer may answer: the leader's answer, if it can be had soon; else what another one knows. After an
-    /// election the one that was asked may not know the new leader yet, nor, when it was just started, the others.
+    /// Runs a query that any observer can serve. Prefers the leader's response if it arrives promptly, and otherwise
+    /// returns another observer's. Just after an election or a restart, that observer's view may be incomplete.
     async fn look<R, F, Fut>(&self, ask: F) -> Result<R, Refusal>
     where
         R: Sourced,
@@ -320,7 +325,7 @@ impl Admin {
         }
     }
 
-    /// Asks the observers in turn, the leader first, until one answers or time runs out.
+    /// Tries the observers in order, leader first, until one responds or the timeout expires.
     pub(super) async fn call<R, F, Fut>(&self, ask: F) -> Result<R, Refusal>
     where
         F: Fn(Channel) -> Fut,
@@ -329,8 +334,8 @@ impl Admin {
         self.ask_in_turn(ask, &mut false).await
     }
 
-    /// The same for deeds without an operation id: a refusal may mean that the deed was done when it was asked for before, and only
-    /// that answer was lost.
+    /// Like [`Self::call`], for changes without an operation ID. If an earlier attempt got no response, it may have
+    /// been applied, so a later refusal is reported with an unknown outcome.
     async fn call_unnumbered<R, F, Fut>(&self, ask: F) -> Result<R, Refusal>
     where
         F: Fn(Channel) -> Fut,
@@ -341,7 +346,7 @@ impl Admin {
         answer.map_err(|refusal| if unanswered { refusal.of_unknown_fate() } else { refusal })
     }
 
-    /// `unanswered`: an observer may have got the request, and nobody knows what it did.
+    /// Sets `unanswered` if an observer may have received the request without responding.
     async fn ask_in_turn<R, F, Fut>(&self, ask: F, unanswered: &mut bool) -> Result<R, Refusal>
     where
         F: Fn(Channel) -> Fut,
@@ -365,15 +370,15 @@ impl Admin {
                 }
                 tokio::time::sleep(jitter.delay(round)).await;
             }
-            unreachable!("the rounds have no end")
+            unreachable!("the loop is infinite")
         };
         match tokio::time::timeout(self.limit, rounds).await {
             Ok(answer) => answer,
             Err(_) => Err(Refusal::new(
                 Reason::Unreachable,
-                format!("no observer could answer within {:?}", self.limit),
+                format!("no observer responded within {:?}", self.limit),
                 tried.iter().map(|(address, why)| format!("{address}: {why}")).collect::<Vec<_>>().join("; "),
-                "check that a majority of the observers runs (quorate node list)",
+                "check that a majority of the observers is running (quorate node list)",
             )
             .of_unknown_fate()),
         }
@@ -390,18 +395,18 @@ impl Admin {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) => {
                 let refusal = status::refusal(&status, address);
-                // Where no connection came about nobody took the request. Other ends of one leave that open.
+                // Only a failure to connect proves that the request was not received.
                 let source = std::error::Error::source(&status);
                 let unheard =
                     std::iter::successors(source, |error| error.source()).any(|e| e.is::<tonic::ConnectError>());
                 let arrived = refusal.reason == Reason::Unreachable && !unheard;
                 Err(if arrived { refusal.of_unknown_fate() } else { refusal })
             }
-            Err(_) => Err(broken(format!("no answer within {ATTEMPT_LIMIT:?}")).of_unknown_fate()),
+            Err(_) => Err(broken(format!("no response within {ATTEMPT_LIMIT:?}")).of_unknown_fate()),
         }
     }
 
-    /// True if the observer leader answers that there is no such topic. Other observers may lag, so they are not asked.
+    /// Returns true if the observer leader reports that the topic does not exist. Other observers may lag.
     pub(super) async fn leader_denies_topic(&self, topic: &str) -> bool {
         let leader = self.inner.table().observer_leader.clone();
         let ask = |channel| async move {
@@ -410,7 +415,7 @@ impl Admin {
         !leader.is_empty() && self.attempt(&leader, &ask).await.is_err_and(|why| why.reason == Reason::UnknownTopic)
     }
 
-    /// The observer leader first.
+    /// Returns the observer addresses, leader first.
     fn addresses(&self) -> Vec<String> {
         let leader = self.inner.table().observer_leader.clone();
         let candidates = self.inner.routes.borrow().candidates(&self.inner.observers);
@@ -419,7 +424,7 @@ impl Admin {
     }
 }
 
-/// An answer that says whether the observer leader gave it, from fresh reports.
+/// A response that states whether it came from the observer leader.
 trait Sourced {
     fn is_authoritative(&self) -> bool;
 }
@@ -436,7 +441,7 @@ macro_rules! sourced {
 
 sourced!(PartitionDescription, ListNodesResponse, ListTasksResponse, ExplainResponse);
 
-/// Another observer, or this one later, may answer.
+/// Returns true if another observer, or the same one later, may serve the request.
 fn elsewhere(reason: Reason) -> bool {
     matches!(
         reason,

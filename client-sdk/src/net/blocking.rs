@@ -1,4 +1,4 @@
-//! The client for programs without a runtime: a thin wrapper that owns one thread.
+//! A blocking wrapper around the client, for programs without an async runtime.
 
 use std::sync::mpsc;
 use std::thread::JoinHandle;
@@ -15,7 +15,7 @@ use crate::core::fate::KeyOutcome;
 use crate::core::receipt::CloseReport;
 use crate::core::record::Record;
 
-/// A [`Client`] with a runtime thread of its own. Not to be used within another runtime: its calls block.
+/// A [`Client`] with its own runtime thread. Its calls block, so do not use it inside another async runtime.
 #[derive(Debug)]
 pub struct BlockingClient {
     client: Client,
@@ -23,7 +23,7 @@ pub struct BlockingClient {
     _thread: Thread,
 }
 
-/// Ends the runtime thread with the client.
+/// Stops the runtime thread when the client is dropped.
 #[derive(Debug)]
 struct Thread {
     stop: Option<oneshot::Sender<()>>,
@@ -34,62 +34,61 @@ impl Drop for Thread {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(joined) = self.joined.take() {
-            // It cannot panic: it only waits.
+            // The thread only waits, so it cannot have panicked.
             let _ = joined.join();
         }
     }
 }
 
 impl BlockingClient {
-    /// Connects to the cluster of these observers.
+    /// Connects to the cluster through these observer addresses (`host:port`).
     ///
     /// # Errors
     /// [`ConnectError`], as [`super::ClientBuilder::build`].
     ///
     /// # Panics
-    /// If the operating system gives no thread.
+    /// If the runtime thread cannot be started.
     pub fn connect<S: Into<String>>(observers: impl IntoIterator<Item = S>) -> Result<Self, ConnectError> {
         let (stop, stopped) = oneshot::channel::<()>();
         let (handle, started) = mpsc::channel();
         let run = move || {
-            let runtime =
-                Builder::new_current_thread().enable_all().build().expect("a runtime needs a few descriptors");
+            let runtime = Builder::new_current_thread().enable_all().build().expect("the runtime can be created");
             // The receiver waits below.
             let _ = handle.send(runtime.handle().clone());
-            // Either way the client is gone.
+            // A message and a dropped sender both mean that the client is gone.
             let _ = runtime.block_on(stopped);
         };
         let thread = std::thread::Builder::new().name("quorate-client".into());
-        let joined = thread.spawn(run).expect("the operating system gives a thread");
+        let joined = thread.spawn(run).expect("the runtime thread can be started");
         let thread = Thread { stop: Some(stop), joined: Some(joined) };
         let runtime = started.recv().expect("the thread sends its handle first");
         let client = runtime.block_on(Client::builder().observers(observers).build())?;
         Ok(Self { client, runtime, _thread: thread })
     }
 
-    /// The client inside.
+    /// Returns the underlying async client.
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// As [`KeyLookup::outcome`] of a key that [`Client::key`] or an unresolved record names.
+    /// Blocking form of [`KeyLookup::outcome`]. Get the lookup from [`Client::key_lookup`] or an unresolved record.
     ///
     /// # Errors
-    /// As there.
+    /// As [`KeyLookup::outcome`].
     pub fn outcome(&self, key: &KeyLookup) -> Result<KeyOutcome, Refusal> {
         self.runtime.block_on(key.outcome())
     }
 
-    /// As [`KeyLookup::resolve`].
+    /// Blocking form of [`KeyLookup::resolve`].
     ///
     /// # Errors
-    /// As there.
+    /// As [`KeyLookup::resolve`].
     pub fn resolve(&self, key: &KeyLookup) -> Result<KeyOutcome, Refusal> {
         self.runtime.block_on(key.resolve())
     }
 
-    /// A producer with default settings.
+    /// Creates a producer with default settings.
     ///
     /// # Errors
     /// As [`super::ProducerBuilder::build`].
@@ -98,7 +97,7 @@ impl BlockingClient {
         Ok(BlockingProducer { producer, runtime: self.runtime.clone() })
     }
 
-    /// A producer with this name, as [`super::ProducerBuilder::name`].
+    /// Creates a named producer. See [`super::ProducerBuilder::name`].
     ///
     /// # Errors
     /// As [`super::ProducerBuilder::build`].
@@ -107,7 +106,7 @@ impl BlockingClient {
         Ok(BlockingProducer { producer, runtime: self.runtime.clone() })
     }
 
-    /// A consumer of all partitions.
+    /// Creates a consumer for all partitions of a topic.
     ///
     /// # Errors
     /// As [`super::ConsumerBuilder::build`].
@@ -125,7 +124,7 @@ pub struct BlockingProducer {
 }
 
 impl BlockingProducer {
-    /// Admits a record; blocks while the buffer is full. [`Pending::wait`] blocks for its outcome.
+    /// Buffers a record, blocking while the buffer is full. Use [`DeliveryFuture::wait`] to get its outcome.
     ///
     /// # Errors
     /// As [`Producer::send`].
@@ -133,20 +132,20 @@ impl BlockingProducer {
         self.runtime.block_on(self.producer.send(record))
     }
 
-    /// As [`Producer::resume`].
+    /// Blocking form of [`Producer::resume`].
     ///
     /// # Errors
-    /// As there.
+    /// As [`Producer::resume`].
     pub fn resume(&self) -> Result<Resumed, Refusal> {
         self.runtime.block_on(self.producer.resume())
     }
 
-    /// As [`Producer::flush`].
+    /// Blocking form of [`Producer::flush`].
     pub fn flush(&self, limit: Duration) -> bool {
         self.runtime.block_on(self.producer.flush(limit))
     }
 
-    /// As [`Producer::close`].
+    /// Blocking form of [`Producer::close`].
     pub fn close(self, limit: Duration) -> CloseReport {
         self.runtime.block_on(self.producer.close(limit))
     }

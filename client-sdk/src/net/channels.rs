@@ -1,4 +1,4 @@
-//! One HTTP/2 connection per purpose and address: an unread subscription must not stall receipts.
+//! HTTP/2 connections, one per purpose and address, so that a slow consumer cannot delay publish receipts.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -7,21 +7,21 @@ use std::time::Duration;
 use quorate_proto::v1::log_client::LogClient;
 use tonic::transport::{Channel, Endpoint};
 
-/// A connection that is silent for this long is probed …
+/// Send a keep-alive ping after this much silence.
 const KEEP_ALIVE: Duration = Duration::from_millis(500);
-/// … and given up when the probe is not answered within this.
+/// Close the connection if the ping is not acknowledged within this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A TCP connection comes up within this or not at all.
+/// Timeout for establishing a TCP connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Flow-control windows: a batch is at most 3 MiB, so none ever waits for a window update of its own.
+/// Flow-control windows. A batch is at most 3 MiB, so a single batch never waits for a window update.
 const STREAM_WINDOW: u32 = 8 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
-/// Largest frame that this side takes: an answer in a few of them, not in hundreds.
+/// Largest HTTP/2 frame that the client accepts. A large response then takes a few frames instead of hundreds.
 const FRAME: u32 = 1 << 20;
-/// Largest public message.
+/// Largest message of the public API, in bytes.
 pub(crate) const MESSAGE_MAX: usize = 5 << 20;
 
-/// What a connection is for.
+/// The kind of traffic that a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
     Publish,
@@ -29,14 +29,14 @@ pub(crate) enum Purpose {
     Observe,
 }
 
-/// Connections by purpose and address; each reconnects by itself when it is used again.
+/// Connections by purpose and address. A lost connection reconnects on its next use.
 #[derive(Debug, Default)]
 pub(crate) struct Channels {
     open: Mutex<BTreeMap<(Purpose, String), Channel>>,
 }
 
 impl Channels {
-    /// The connection to `address` (`host:port`); an error if that is no address.
+    /// Returns the connection to `address`. Fails if the address is not of the form `host:port`.
     pub(crate) fn get(&self, purpose: Purpose, address: &str) -> Result<Channel, String> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(channel) = open.get(&(purpose, address.to_owned())) {
@@ -58,13 +58,13 @@ impl Channels {
         Ok(channel)
     }
 
-    /// A data node's log service.
+    /// Returns a client for a data node's Log service.
     pub(crate) fn log(&self, purpose: Purpose, address: &str) -> Result<LogClient<Channel>, String> {
         self.get(purpose, address).map(log)
     }
 }
 
-/// The log service at the other end.
+/// Wraps a connection in a client for the Log service.
 pub(crate) fn log(channel: Channel) -> LogClient<Channel> {
     LogClient::new(channel).max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX)
 }

@@ -19,16 +19,16 @@ use super::watch::{follow, RouteState, Watchers};
 use super::{Admin, ConsumerBuilder, KeyLookup, ProducerBuilder, StartAt};
 use crate::core::routes::RouteTable;
 
-/// How long a read of offsets looks for a leader that answers.
+/// Default timeout of an offset lookup, including the wait for a leader.
 const OFFSET_WAIT: Duration = Duration::from_secs(15);
-/// Highest protocol version that this client speaks.
+/// Highest protocol version that this client supports.
 const PROTOCOL_VERSION: u32 = 1;
 
-/// No observer answered in time.
+/// No observer returned the routing table in time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no observer gave the routes within {waited:?}:{}", list(tried))]
+#[error("no observer returned the routes within {waited:?}:{}", list(tried))]
 pub struct ConnectError {
-    /// How long was tried.
+    /// How long the client tried to connect.
     pub waited: Duration,
     /// Each observer's address, and why it failed.
     pub tried: Vec<(String, String)>,
@@ -41,7 +41,7 @@ fn list(tried: &[(String, String)]) -> String {
     tried.iter().map(|(address, why)| format!("\n  {address}: {why}")).collect()
 }
 
-/// Collects the settings of a [`Client`].
+/// Configures a [`Client`]. Created by [`Client::builder`].
 #[derive(Clone, Debug)]
 pub struct ClientBuilder {
     observers: BTreeSet<String>,
@@ -51,7 +51,8 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Addresses (`host:port`) of the observers; one that answers is enough. Every address of a DNS name is tried.
+    /// Sets the observer addresses (`host:port`), like Kafka's `bootstrap.servers`. One reachable observer is enough.
+    /// Every address of a DNS name is tried.
     #[must_use]
     pub fn observers<I, S>(mut self, addresses: I) -> Self
     where
@@ -62,36 +63,35 @@ impl ClientBuilder {
         self
     }
 
-    /// Free text that names this application instance to operators. The principal comes from the server's own
-    /// authentication, never from here.
+    /// Sets a label that identifies this application instance to operators. It is not used for authentication.
     #[must_use]
     pub fn client_id(mut self, id: impl Into<String>) -> Self {
         self.client_id = id.into();
         self
     }
 
-    /// Refuses to talk to any other cluster.
+    /// Sets the expected cluster ID. The client refuses to use any other cluster.
     #[must_use]
     pub fn cluster(mut self, id: ClusterId) -> Self {
         self.cluster = Some(id);
         self
     }
 
-    /// How long [`Self::build`] tries. 10 s.
+    /// Sets the timeout of [`Self::build`]. Default 10 s.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
     }
 
-    /// Connects to the observers and waits for the first full picture of the routes. Must be called within a Tokio
-    /// runtime; the client's tasks live there.
+    /// Connects to the observers and waits for the routing table. Must be called inside a Tokio runtime, on which the
+    /// client spawns its background tasks.
     ///
     /// Cancellation: safe; nothing is left behind.
     ///
     /// # Errors
-    /// [`ConnectError`] after the connect time-out; it lists each observer tried and why it failed. At once if an
-    /// address is invalid.
+    /// [`ConnectError`], listing each observer and its failure, when the connect timeout expires. Fails immediately if
+    /// an address is invalid.
     pub async fn build(self) -> Result<Client, ConnectError> {
         let check = |address: &String| Some((address.clone(), check_address(address).err()?));
         let invalid: Vec<_> = self.observers.iter().filter_map(check).collect();
@@ -123,7 +123,7 @@ impl ClientBuilder {
         let first = async { routes.wait_for(|state| state.known).await.is_ok() };
         if !tokio::time::timeout(self.connect_timeout, first).await.unwrap_or(false) {
             let failures = watchers.failures.lock().unwrap_or_else(PoisonError::into_inner);
-            let why = |address: &String| failures.get(address).map_or("no answer", String::as_str).to_owned();
+            let why = |address: &String| failures.get(address).map_or("no response", String::as_str).to_owned();
             let candidates = routes.borrow().candidates(&self.observers);
             let tried = candidates.iter().map(|address| (address.clone(), why(address))).collect();
             return Err(ConnectError { waited: self.connect_timeout, tried });
@@ -133,14 +133,31 @@ impl ClientBuilder {
     }
 }
 
-/// A connection to a cluster. Cheap to clone; survives any number of failovers.
+/// A connection to a cluster. It follows leader changes automatically. Cloning is cheap, and clones share routes and
+/// connections.
+///
+/// ```no_run
+/// # use quorate_client::{Client, Record};
+/// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+/// let client = Client::builder().observers(["127.0.0.1:7301"]).build().await?;
+///
+/// let producer = client.producer("orders").build().await?;
+/// let delivery = producer.send(Record::new("buy 5").key("account-7")).await?; // buffered
+/// let receipt = delivery.await?; // committed
+/// println!("{}, {:?}", receipt.partition, receipt.offset);
+///
+/// let mut consumer = client.consumer("orders").build().await?;
+/// let first = consumer.next().await;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) inner: Arc<Inner>,
 }
 
 impl Client {
-    /// Starts to build a client.
+    /// Returns a builder with default settings.
     #[must_use]
     pub fn builder() -> ClientBuilder {
         ClientBuilder {
@@ -151,44 +168,44 @@ impl Client {
         }
     }
 
-    /// The cluster's identity.
+    /// Returns the cluster ID.
     #[must_use]
     pub fn cluster_id(&self) -> ClusterId {
         self.inner.table().cluster
     }
 
-    /// The routes as known now: nodes, topics, leaders.
+    /// Returns a snapshot of the routing table: nodes, topics and leaders.
     #[must_use]
     pub fn routes(&self) -> Arc<RouteTable> {
         self.inner.table()
     }
 
-    /// Starts to build a producer for a topic (`[namespace/]name`).
+    /// Returns a builder for a producer. `topic` is `name` or `namespace/name`.
     #[must_use]
     pub fn producer(&self, topic: impl Into<String>) -> ProducerBuilder {
         ProducerBuilder::new(Arc::clone(&self.inner), topic.into())
     }
 
-    /// Starts to build a consumer for a topic (`[namespace/]name`).
+    /// Returns a builder for a consumer. `topic` is `name` or `namespace/name`.
     #[must_use]
     pub fn consumer(&self, topic: impl Into<String>) -> ConsumerBuilder {
         ConsumerBuilder::new(Arc::clone(&self.inner), topic.into())
     }
 
-    /// Names a message by its idempotency key, to ask what became of it: [`KeyLookup::outcome`], or to decide it:
-    /// [`KeyLookup::resolve`].
+    /// Identifies a record by its idempotency key, in order to look up its outcome ([`KeyLookup::outcome`]) or make the
+    /// outcome final ([`KeyLookup::resolve`]).
     #[must_use]
     pub fn key(&self, topic: impl Into<String>, idempotency_key: impl Into<Bytes>) -> KeyLookup {
         KeyLookup::new(Arc::clone(&self.inner), topic.into(), idempotency_key.into())
     }
 
-    /// Directory and administration calls.
+    /// Returns a handle for administration calls.
     #[must_use]
     pub fn admin(&self) -> Admin {
         Admin::new(Arc::clone(&self.inner))
     }
 
-    /// The partitions of a topic. Waits at most 5 s for the routes of a topic that has just been created.
+    /// Lists the partitions of a topic. Waits up to 5 s for the routes of a newly created topic.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`; `INVALID_ARGUMENT` for an invalid name.
@@ -196,7 +213,7 @@ impl Client {
         Ok(self.inner.topic(topic).await?.partitions.keys().copied().collect())
     }
 
-    /// Number of partitions of a topic by the routes known now; `None` if it is unknown.
+    /// Returns a topic's partition count from the cached routes; `None` if the topic is unknown.
     #[must_use]
     pub fn partitions(&self, topic: &str) -> Option<u32> {
         let name = full_name(topic).ok()?;
@@ -204,18 +221,18 @@ impl Client {
         table.topic(&name).and_then(|topic| u32::try_from(topic.partitions.len()).ok())
     }
 
-    /// Where a partition begins (`Earliest`), ends (`Latest`: linearizable), or stood at a log time. An offset is
-    /// itself.
+    /// Returns the offset for a position in a partition, like Kafka's `ListOffsets`. [`StartAt::Latest`] is
+    /// linearizable. [`StartAt::Offset`] is returned unchanged.
     ///
     /// Cancellation: safe.
     ///
     /// # Errors
-    /// The server's refusal; `UNREACHABLE` or `DEADLINE` when no leader answered within 15 s.
+    /// The server's refusal; `UNREACHABLE`, `NO_LEADER` or `DEADLINE` if no leader responded within 15 s.
     pub async fn list_offset(&self, topic: &str, partition: PartitionNo, at: StartAt) -> Result<Offset, Refusal> {
         self.list_offset_within(topic, partition, at, OFFSET_WAIT).await
     }
 
-    /// [`Self::list_offset`] with another time limit.
+    /// Like [`Self::list_offset`], with a custom timeout.
     ///
     /// # Errors
     /// As [`Self::list_offset`].

@@ -1,4 +1,4 @@
-//! Reading.
+//! [`Consumer`] and its builder: decodes prefetched batches into a stream of records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -22,12 +22,12 @@ use super::leader::LeaderPath;
 use super::outage::{Outage, Outages};
 use super::start::{StartAt, START_LIMIT};
 
-/// Bytes asked for at once, at least …
+/// Lower bound for the `max_bytes` of a fetch.
 pub(crate) const FETCH_BYTES: u32 = 1 << 20;
-/// … and at most.
+/// Upper bound for the `max_bytes` of a fetch.
 const FETCH_BYTES_MAX: u32 = 4 << 20;
 
-/// Collects the settings of a [`Consumer`].
+/// Configures a [`Consumer`]. Created by [`super::Client::consumer`].
 #[derive(Clone, Debug)]
 pub struct ConsumerBuilder {
     inner: Arc<Inner>,
@@ -50,45 +50,45 @@ impl ConsumerBuilder {
         }
     }
 
-    /// Where to start. [`StartAt::Earliest`].
+    /// Sets the start position in all partitions. Default [`StartAt::Earliest`].
     #[must_use]
     pub fn from(mut self, start: StartAt) -> Self {
         self.start = start;
         self
     }
 
-    /// Where to start in one partition, instead.
+    /// Overrides the start position for one partition.
     #[must_use]
     pub fn from_in(mut self, partition: PartitionNo, start: StartAt) -> Self {
         self.starts.insert(partition, start);
         self
     }
 
-    /// Reads these partitions only. All.
+    /// Reads only these partitions, like Kafka's `assign`. Default: all partitions.
     #[must_use]
     pub fn partitions(mut self, partitions: impl IntoIterator<Item = PartitionNo>) -> Self {
         self.partitions = Some(partitions.into_iter().collect());
         self
     }
 
-    /// Bytes fetched ahead of the application, per partition; 1 MiB at least. 4 MiB.
+    /// Sets how many bytes to prefetch per partition. Default 4 MiB; values below 1 MiB count as 1 MiB.
     #[must_use]
     pub fn prefetch_bytes(mut self, bytes: u32) -> Self {
         self.prefetch_bytes = bytes;
         self
     }
 
-    /// Waits until the topic is known (≤ 5 s), finds the start positions (≤ 15 s) and begins to fetch.
+    /// Waits for the topic's routes (at most 5 s), looks up the start offsets (at most 15 s) and starts fetching.
     ///
     /// Cancellation: safe; nothing is left behind.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, `INVALID_ARGUMENT`, or the refusal of a leader that was asked for a position.
+    /// `UNKNOWN_TOPIC`, `INVALID_ARGUMENT`, or a leader's refusal of the offset lookup.
     pub async fn build(self) -> Result<Consumer, Refusal> {
         let topic = self.inner.topic(&self.topic).await?;
         let partitions = self.partitions.unwrap_or_else(|| topic.partitions.keys().copied().collect());
         let mut starts = Vec::new();
-        // A node's budgets for reading are those of a connection: so each consumer has its own.
+        // Nodes limit reads per connection, so each consumer gets its own connections.
         let channels = Arc::new(Channels::default());
         for partition in partitions {
             let mut path = LeaderPath::new(Arc::clone(&self.inner), &topic, partition)?.over(&channels);
@@ -96,7 +96,7 @@ impl ConsumerBuilder {
             starts.push(async move { path.list_offset(start, START_LIMIT).await.map(|offset| (path, offset, start)) });
         }
         let starts = futures::future::try_join_all(starts).await?;
-        // One half is fetched while the other is read.
+        // Fetch one half of the prefetch buffer while the application reads the other.
         let bytes = (self.prefetch_bytes / 2).clamp(FETCH_BYTES, FETCH_BYTES_MAX);
         let ahead = (self.prefetch_bytes / bytes).max(1) as usize;
         let (chunks, fetched) = mpsc::channel(ahead * starts.len().max(1));
@@ -116,36 +116,38 @@ impl ConsumerBuilder {
     }
 }
 
-/// A committed record as read from a partition. Its bytes lie where the answer was read into that brought it: whoever keeps a few of many
-/// records keeps them [`detached`](Self::detached).
+/// A committed record read from a partition.
+///
+/// Its bytes share the buffer of the fetch response, which can be several MiB. To keep a few records for a long time,
+/// copy them with [`detached`](Self::detached).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumedRecord {
-    /// Its partition …
+    /// The record's partition.
     pub partition: PartitionNo,
-    /// … and offset there.
+    /// The record's offset.
     pub offset: Offset,
     /// Record key.
     pub key: Option<Bytes>,
-    /// Payload.
+    /// Record value.
     pub value: Bytes,
-    /// Headers in the order given.
+    /// Headers, in the order in which the producer added them.
     pub headers: Vec<(String, Bytes)>,
     /// Idempotency key.
     pub idempotency_key: Option<Bytes>,
-    /// The application's time stamp.
+    /// The producer's timestamp, like Kafka's `CreateTime`.
     pub timestamp: LogTime,
     /// When the idempotency key was created, if the producer gave a time.
     pub key_created_at: Option<LogTime>,
     /// The expiry time, if the producer gave one.
     pub not_after: Option<LogTime>,
-    /// When it was appended, by the log's clock.
+    /// Log time at which the record was appended, like Kafka's `LogAppendTime`.
     pub log_time: LogTime,
-    /// Leader epoch in which it was committed.
+    /// Leader epoch (Raft term) in which the record was committed.
     pub epoch: Term,
 }
 
 impl ConsumedRecord {
-    /// The same record with bytes of its own: it no longer holds the whole answer in memory that it came with, up to some MiB.
+    /// Returns a copy that owns its bytes and does not keep the fetch response in memory.
     #[must_use]
     pub fn detached(&self) -> Self {
         let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
@@ -159,14 +161,16 @@ impl ConsumedRecord {
     }
 }
 
-/// Reads partitions of a topic, each in offset order, each record once; follows the leaders. Joins no group and commits
-/// nothing. A `Stream` of records; an `Err` (for example `OFFSET_OUT_OF_RANGE`) ends its partition, the others go on.
-/// It ends when every partition has ended.
+/// A [`Stream`] of the committed records of a topic. It delivers each record once, in offset order per partition, and
+/// follows leader changes. It does not join a consumer group or commit offsets.
+///
+/// An error, such as `OFFSET_OUT_OF_RANGE`, ends its partition while the others continue. The stream ends when every
+/// partition has ended.
 #[derive(Debug)]
 pub struct Consumer {
     fetched: mpsc::Receiver<Chunk>,
     current: Option<Open>,
-    /// Partitions whose stored bytes could not be read, or that the application stopped.
+    /// Partitions that failed to decode or that the application stopped.
     ended: BTreeSet<PartitionNo>,
     high_watermarks: BTreeMap<PartitionNo, Arc<AtomicU64>>,
     start_offsets: BTreeMap<PartitionNo, Offset>,
@@ -174,32 +178,32 @@ pub struct Consumer {
     tasks: BTreeMap<PartitionNo, AbortHandle>,
 }
 
-/// A chunk that is being read.
+/// Read position within a fetched chunk.
 #[derive(Debug)]
 struct Open {
     partition: PartitionNo,
-    /// Records below it were delivered before, or not asked for.
+    /// Records below this offset were already delivered or were not requested.
     from: Offset,
-    /// Batches not opened yet, the next one last.
+    /// Batches not yet decoded, in reverse order.
     batches: Vec<StoredBatchView>,
     records: Option<(StoredRecords, LogTime, Term)>,
 }
 
 impl Consumer {
-    /// The next record; `None` when every partition has ended with an error.
+    /// Waits for the next record. Returns `None` when every partition has ended with an error.
     ///
     /// Cancellation: safe, no record is lost.
     pub async fn next(&mut self) -> Option<Result<ConsumedRecord, Refusal>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
-    /// Offset after the last committed record of a partition, as of its last fetch.
+    /// Returns the offset after the partition's last committed record, as of the latest fetch.
     #[must_use]
     pub fn high_watermark(&self, partition: PartitionNo) -> Option<Offset> {
         self.high_watermarks.get(&partition).map(|mark| Offset(mark.load(Ordering::Relaxed)))
     }
 
-    /// The partitions that this consumer reads, each with the offset at which it began.
+    /// Returns the start offset of each partition that this consumer reads.
     #[must_use]
     pub fn start_offsets(&self) -> &BTreeMap<PartitionNo, Offset> {
         &self.start_offsets
@@ -221,7 +225,7 @@ impl Consumer {
         self.current.take_if(|open| open.partition == partition);
     }
 
-    /// Next record of the chunk that is open.
+    /// Returns the next record of the current chunk.
     fn next_of_current(&mut self) -> Option<Result<ConsumedRecord, Refusal>> {
         let open = self.current.as_mut()?;
         let next = open.next();

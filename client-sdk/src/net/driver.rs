@@ -1,4 +1,4 @@
-//! The task that drives a [`ProducerCore`]: one per producer, woken once per burst.
+//! The task that runs a [`ProducerCore`] on tokio. There is one per producer, and it wakes once per burst of events.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,42 +26,42 @@ use crate::core::receipt::{CloseReport, Receipt};
 use crate::core::record::Record;
 use crate::core::routes::TopicRoutes;
 
-/// How a record ended, for the application.
+/// A record's outcome, as the application sees it.
 pub(crate) type Outcome = Result<Receipt, SendError>;
 
-/// Where a record's outcome goes.
+/// Delivers a record's outcome to the application.
 pub(crate) type Slot = oneshot::Sender<Outcome>;
 
-/// What a producer's handle asks of its driver, in order.
+/// A command from the producer handle to its driver. Commands are processed in order.
 pub(crate) enum Item {
     Send(Record, Slot),
     Flush(oneshot::Sender<()>),
     Release(Bytes),
     ReleaseAll,
-    /// The last item: end everything that has no outcome yet and report.
+    /// The last command: fail all buffered records and report the totals.
     End(Refusal, Option<oneshot::Sender<CloseReport>>),
 }
 
-/// Between a producer's handle and its driver.
+/// State shared by a producer handle and its driver.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     inbox: Mutex<Inbox>,
     wake: Notify,
-    /// Room for records …
+    /// Buffer capacity in records.
     pub(crate) records: Semaphore,
-    /// … and for their bytes.
+    /// Buffer capacity in bytes.
     pub(crate) bytes: Semaphore,
     pub(crate) totals: Mutex<CloseReport>,
-    /// Records in batches that were sent again.
+    /// Number of records in retried batches.
     pub(crate) resent: AtomicU64,
-    /// Of them, those that had been sent to a leader that had released before.
+    /// Number of those records that were sent after the old leader's release in a handoff.
     pub(crate) resent_late: AtomicU64,
 }
 
 #[derive(Default)]
 struct Inbox {
     items: Vec<Item>,
-    /// The driver was woken and has not looked yet.
+    /// The driver has been notified and has not yet taken the commands.
     woken: bool,
     closed: bool,
 }
@@ -85,7 +85,7 @@ impl Mailbox {
         }
     }
 
-    /// Hands an item over; gives it back if the producer is closed. Wakes the driver once per burst.
+    /// Queues a command, or returns it if the producer is closed. Wakes the driver once per burst.
     pub(crate) fn push(&self, item: Item) -> Result<(), Item> {
         let mut inbox = self.inbox.lock().unwrap_or_else(PoisonError::into_inner);
         if inbox.closed {
@@ -101,7 +101,7 @@ impl Mailbox {
         Ok(())
     }
 
-    /// Takes nothing more, and gives up what was not taken.
+    /// Rejects further commands and drops the queued ones.
     fn close(&self) {
         let mut inbox = self.inbox.lock().unwrap_or_else(PoisonError::into_inner);
         inbox.closed = true;
@@ -119,10 +119,10 @@ impl Mailbox {
     }
 }
 
-/// A record's way back to its sender.
+/// Links a record to the future that awaits its outcome.
 pub(crate) struct Token {
     slot: Slot,
-    /// Number of flushes asked for before it.
+    /// Number of flushes requested before the record was sent.
     generation: u64,
 }
 
@@ -134,19 +134,19 @@ pub(crate) struct Driver {
     core: ProducerCore<Token>,
     links: SelectAll<Link>,
     senders: BTreeMap<NodeId, LinkSender>,
-    /// When each attempt in flight was sent.
+    /// Destination and send time of each attempt in flight.
     sent: BTreeMap<Tag, (NodeId, BootTime)>,
     generation: u64,
-    /// Records without outcome, by generation.
+    /// Number of records without an outcome, by flush generation.
     outstanding: BTreeMap<u64, u64>,
     flushes: VecDeque<(u64, oneshot::Sender<()>)>,
-    /// Records without outcome when the producer ended.
+    /// Number of records without an outcome when the producer stopped.
     given_up: u32,
     telemetry: Telemetry,
 }
 
 impl Drop for Driver {
-    /// Also where its runtime ended before the producer, or it panicked: nobody would ever take what is handed over.
+    /// Also runs if the runtime shuts down or the task panics. Senders would otherwise wait forever.
     fn drop(&mut self) {
         self.mailbox.close();
     }
@@ -179,7 +179,7 @@ impl Driver {
         }
     }
 
-    /// Runs until the producer ends.
+    /// Runs until the producer is closed or dropped.
     pub(crate) async fn run(mut self) {
         let mut items = Vec::new();
         let mut effects = Vec::new();
@@ -200,7 +200,7 @@ impl Driver {
                 Ok(()) = self.routes.changed() => self.on_routes(&mut effects),
                 () = &mut timer, if armed.is_some() => armed = None,
             }
-            // Whatever else came meanwhile belongs to the same burst.
+            // Process all other ready events in the same burst.
             while let Some(Some(event)) = self.links.next().now_or_never() {
                 self.on_link(event, &mut effects);
             }
@@ -229,7 +229,7 @@ impl Driver {
                 let token = Token { slot, generation: self.generation };
                 *self.outstanding.entry(self.generation).or_default() += 1;
                 if let Err(refused) = self.core.send(self.inner.now(), record, token, effects) {
-                    // Room and limits were checked by the handle: only the end of the topic is left.
+                    // The handle has checked capacity and size, so the core must have been aborted.
                     self.mailbox.records.add_permits(1);
                     self.mailbox.bytes.add_permits(refused.record.size());
                     self.settle(refused.token, Err(crate::core::SendError::refused(refused.refusal)));
@@ -257,7 +257,7 @@ impl Driver {
                 self.core.on_link_up(node);
             }
             LinkEvent::Lost(node, why) => {
-                tracing::debug!(%node, %why, "the connection is lost");
+                tracing::debug!(%node, %why, "connection lost");
                 self.senders.remove(&node);
                 self.sent.retain(|_, (to, _)| *to != node);
                 self.telemetry.links_lost.increment(1);
@@ -274,12 +274,12 @@ impl Driver {
                     }
                     Some(v1::publish_response::Result::Error(error)) => {
                         let refusal = Refusal::from(error);
-                        tracing::debug!(%node, %tag, %refusal, leader = ?refusal.leader, "a batch was refused");
+                        tracing::debug!(%node, %tag, %refusal, leader = ?refusal.leader, "batch refused");
                         self.telemetry.refusals.increment(1);
                         self.core.on_response(now, node, tag, Err(refusal), effects);
                     }
                     Some(v1::publish_response::Result::GoingAway(_)) => self.core.on_going_away(now, node),
-                    None => tracing::warn!(%node, %tag, "an answer without result was ignored"),
+                    None => tracing::warn!(%node, %tag, "ignored a response without a result"),
                 }
             }
         }
@@ -300,7 +300,7 @@ impl Driver {
                     Reason::UnknownTopic,
                     "the topic was deleted",
                     &*self.topic.name,
-                    "use another topic, or a new producer if it was created again",
+                    "use another topic, or create a new producer if the topic was re-created",
                 ),
                 effects,
             ),
@@ -336,7 +336,7 @@ impl Driver {
         let table = self.inner.table();
         let address = table.nodes.get(&node).map(|info| info.address.clone()).unwrap_or_default();
         let log = if address.is_empty() {
-            Err("the observers give no address for it".to_owned())
+            Err("the routes have no address for this node".to_owned())
         } else {
             self.inner.channels.log(Purpose::Publish, &address)
         };
@@ -367,7 +367,7 @@ impl Driver {
             client_id: self.inner.client_id.clone(),
             payload: Some(v1::publish_request::Payload::Batch(batch.batch)),
         };
-        // A closed link reports its loss as an event of its own.
+        // A closed link reports its loss in a separate event.
         let _ = sender.send(request);
     }
 
@@ -379,7 +379,7 @@ impl Driver {
             }
         }
         let outcome = outcome.map_err(|error| error.map(|record| Unresolved::new(record, &self.inner, &self.topic)));
-        // Nobody has to wait for an outcome.
+        // The application may have dropped the future.
         let _ = token.slot.send(outcome);
     }
 
@@ -398,7 +398,7 @@ impl Driver {
         *self.mailbox.totals.lock().unwrap_or_else(PoisonError::into_inner) = totals;
         if self.given_up > 0 {
             let (topic, records) = (&self.topic.name, self.given_up);
-            tracing::warn!(%topic, records, "the producer ended while records had no outcome: they are given up");
+            tracing::warn!(%topic, records, "producer stopped; abandoning its buffered records");
         }
         if let Some(report) = report {
             let _ = report.send(totals);

@@ -1,5 +1,4 @@
-//! The call `Fetch`, with its answer left where HTTP/2 received it. The generated client would copy every answer into a buffer of its
-//! own first.
+//! A zero-copy `Fetch` call. The generated gRPC client would first copy every response into a buffer of its own.
 
 use bytes::{Buf, BufMut, Bytes};
 use http_body_util::{BodyExt, Full, Limited};
@@ -18,41 +17,41 @@ use super::channels::MESSAGE_MAX;
 const METHOD: &str = "/quorate.v1.Log/Fetch";
 /// The field `batches` of a `FetchResponse`.
 const BATCHES: u32 = 1;
-/// What gRPC puts before each message: whether it is compressed, and its length.
+/// Length of the gRPC message prefix: the compression flag and the message length.
 const PREFIX: usize = 5;
-/// What is wrong with an answer in the clear.
-pub(super) const NO_BATCHES: &str = "records came where batches were asked for";
+/// Error text for a response that carries decoded records.
+pub(super) const NO_BATCHES: &str = "the response contains records instead of batches";
 
-/// An answer with its batches checked.
+/// A fetch response with verified batches.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Fetched {
     pub batches: Vec<StoredBatchView>,
-    /// Everything else.
+    /// All other fields of the response.
     pub rest: v1::FetchResponse,
 }
 
-/// Fetches stored batches. The inner error says how the answer is damaged.
+/// Fetches stored batches. The inner error describes a corrupt response.
 ///
 /// # Errors
-/// The status of a call that failed, as the generated client gives it.
+/// The gRPC status of a failed call, as the generated client would return it.
 pub(super) async fn fetch(mut channel: Channel, asked: &v1::FetchRequest) -> Result<Result<Fetched, String>, Status> {
     let failed = |error| Status::from_error(Box::new(error));
     std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(failed)?;
     let (head, body) = channel.call(request(asked)).await.map_err(failed)?.into_parts();
     let body = Limited::new(body, PREFIX + MESSAGE_MAX).collect().await.map_err(Status::from_error)?;
-    // A refusal may come without a body, and then stands in the headers.
+    // A refusal without a body carries its status in the headers.
     match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {
         Some(status) if status.code() == Code::Ok => Ok(decode(body.aggregate())),
         Some(status) => Err(status),
         None => {
-            // Something stands in between (*HTTP to gRPC Status Code Mapping*).
+            // The response came from a proxy. See gRPC's *HTTP to gRPC Status Code Mapping*.
             let code = match head.status {
                 http::StatusCode::UNAUTHORIZED => Code::Unauthenticated,
                 http::StatusCode::FORBIDDEN => Code::PermissionDenied,
                 http::StatusCode::NOT_FOUND => Code::Unimplemented,
                 _ => Code::Unavailable,
             };
-            Err(Status::new(code, format!("the answer ended without a gRPC status (HTTP {})", head.status)))
+            Err(Status::new(code, format!("the response ended without a gRPC status (HTTP {})", head.status)))
         }
     }
 }
@@ -61,7 +60,7 @@ fn request(asked: &v1::FetchRequest) -> http::Request<Body> {
     let length = asked.encoded_len();
     let mut message = Vec::with_capacity(PREFIX + length);
     message.put_u8(0);
-    message.put_u32(u32::try_from(length).expect("a topic's name and some numbers"));
+    message.put_u32(u32::try_from(length).expect("a fetch request is small"));
     asked.encode(&mut message).expect("the buffer grows");
     http::Request::post(METHOD)
         .version(http::Version::HTTP_2)
@@ -73,7 +72,7 @@ fn request(asked: &v1::FetchRequest) -> http::Request<Body> {
 
 fn decode(mut message: impl Buf) -> Result<Fetched, String> {
     if message.remaining() < PREFIX || message.get_u8() != 0 || message.get_u32() as usize != message.remaining() {
-        return Err("the answer is not one uncompressed message".to_owned());
+        return Err("the response is not a single uncompressed message".to_owned());
     }
     let bad = |error: prost::DecodeError| error.to_string();
     let mut fetched = Fetched::default();
@@ -81,7 +80,8 @@ fn decode(mut message: impl Buf) -> Result<Fetched, String> {
         match decode_key(&mut message).map_err(bad)? {
             (BATCHES, WireType::LengthDelimited) => {
                 let length = usize::try_from(decode_varint(&mut message).map_err(bad)?).ok();
-                let length = length.filter(|length| *length <= message.remaining()).ok_or("the answer is cut off")?;
+                let length =
+                    length.filter(|length| *length <= message.remaining()).ok_or("the response is truncated")?;
                 fetched.batches = batches((&mut message).take(length))?;
             }
             (field, wire) => {
@@ -95,11 +95,11 @@ fn decode(mut message: impl Buf) -> Result<Fetched, String> {
     }
 }
 
-/// Stored batches, checked. Only one that came in several frames is copied.
+/// Parses and verifies stored batches. Only a batch that spans HTTP/2 frames is copied.
 pub(super) fn batches(mut stored: impl Buf) -> Result<Vec<StoredBatchView>, String> {
     let mut batches = Vec::new();
     while stored.has_remaining() {
-        // Where a frame ends before it says how long the next batch is, all that is left is taken together.
+        // If a frame ends inside a batch's length prefix, copy all remaining bytes at once.
         let length = stored_len(stored.chunk()).unwrap_or(usize::MAX).min(stored.remaining());
         let mut rest = stored.copy_to_bytes(length);
         while !rest.is_empty() {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_the_same_wherever_its_frames_end() {
+    fn decoding_does_not_depend_on_frame_boundaries() {
         let whole = decode(two()).unwrap();
         let offsets: Vec<u64> = whole.batches.iter().map(|batch| batch.base_offset().get()).collect();
         assert_eq!((offsets, whole.rest.next_offset), (vec![7, 8], 9));
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_that_came_whole_are_not_copied() {
+    fn batches_within_one_frame_are_not_copied() {
         let frames = [7, 8].map(|offset| Bytes::from(stored(offset)));
         let found = batches(frames[0].clone().chain(frames[1].clone())).unwrap();
         for (frame, batch) in frames.iter().zip(found) {
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_is_cut_or_changed_or_of_another_kind_is_damaged() {
+    fn truncated_modified_or_mistyped_responses_are_detected() {
         let (whole, sound) = (two(), decode(two()));
         for at in 0..whole.len() {
             assert!(decode(whole.slice(..at)).is_err(), "cut at {at}");

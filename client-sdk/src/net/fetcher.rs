@@ -1,4 +1,4 @@
-//! Fetches one partition ahead of the application, wherever its leader is.
+//! The task that prefetches one partition and follows its leader.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use super::leader::{Leader, LeaderPath};
 use super::outage::Outages;
 use super::start::{StartAt, START_LIMIT};
 
-/// A long poll: the server answers as soon as there is a record.
+/// Long-poll timeout. The server responds as soon as a record is available.
 const MAX_WAIT_MS: u32 = 10_000;
 /// During an outage the server must answer at once, so that an idle partition is seen to recover.
 const PROBE_WAIT_MS: u32 = 1;
-/// Damaged on the way is fetched again; so often in a row it is damaged at rest.
+/// After this many consecutive corrupt responses, assume that the stored data is corrupt and stop retrying.
 const DAMAGED_MAX: u32 = 3;
 
-/// What was fetched: batches that begin at or below an offset, or why the partition ends.
+/// A fetch result: the requested offset and the batches from the one that contains it, or the partition's final error.
 #[derive(Debug)]
 pub(crate) struct Chunk {
     pub(crate) partition: PartitionNo,
@@ -34,19 +34,19 @@ pub(crate) fn corrupt(partition: PartitionNo, what: &str) -> Refusal {
         Reason::Corrupt,
         format!("stored records cannot be read: {what}"),
         partition.to_string(),
-        "read on from a later offset, and report it: replicas can be repaired from each other",
+        "continue from a later offset and report this to an operator; replicas can be repaired from each other",
     )
 }
 
 pub(crate) struct Fetcher {
     path: LeaderPath,
     offset: Offset,
-    /// Of one answer.
+    /// Maximum size of one response.
     max_bytes: u32,
     chunks: mpsc::Sender<Chunk>,
     high_watermark: Arc<AtomicU64>,
     damaged: u32,
-    /// Nothing was fetched yet, and it is to begin at the earliest record.
+    /// The consumer starts at the earliest record, and no fetch has succeeded yet.
     earliest: bool,
     outages: Outages,
     last_asked: Option<NodeId>,
@@ -69,7 +69,7 @@ impl Fetcher {
     pub(crate) async fn run(mut self) {
         let partition = self.path.partition;
         loop {
-            // Room first: what was fetched must not wait here while it grows old and the fence of its leader with it.
+            // Reserve queue space first, so that a response is not held here long after the leader's lease check.
             let Ok(room) = self.chunks.clone().reserve_owned().await else { return };
             match self.fetch().await {
                 Ok(Some(batches)) => {
@@ -106,7 +106,7 @@ impl Fetcher {
         Ok(leader)
     }
 
-    /// One fetch. `None`: nothing new, or it must be tried again.
+    /// Fetches once. Returns `None` if there are no new records or the fetch must be retried.
     async fn fetch(&mut self) -> Result<Option<(Offset, Vec<StoredBatchView>)>, Refusal> {
         let leader = self.leader().await?;
         let request = v1::FetchRequest {
@@ -137,7 +137,8 @@ impl Fetcher {
         Ok((!batches.is_empty()).then_some((from, batches)))
     }
 
-    /// `Err`: the partition ends. The record that was the earliest one may have been deleted since it was asked for.
+    /// Handles a failed fetch; an error ends the partition. Looks up the earliest offset again if retention has just
+    /// deleted it.
     async fn failed(&mut self, node: NodeId, status: &tonic::Status) -> Result<(), Refusal> {
         match self.path.failed(node, status) {
             Err(refusal) if self.earliest && refusal.reason == Reason::OffsetOutOfRange => {

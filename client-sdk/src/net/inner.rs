@@ -1,4 +1,4 @@
-//! What everything made by one client shares: routes, connections and a clock.
+//! State shared by a client and all its producers and consumers: routes, connections and a clock.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -14,26 +14,26 @@ use super::watch::RouteState;
 use super::Admin;
 use crate::core::routes::{RouteTable, TopicRoutes};
 
-/// How long a topic that the routes do not name yet is waited for: it may have been created a moment ago.
+/// How long to wait for the routes of an unknown topic, which may have just been created.
 const TOPIC_WAIT: Duration = Duration::from_secs(5);
 /// Wait this long for pushed routes before asking the observer leader whether the topic exists.
 const ROUTES_DELAY: Duration = Duration::from_millis(100);
 
-/// A clock that nobody sets, and that goes on while the host sleeps: what was due then is over.
+/// Reads a monotonic clock that keeps running while the host is suspended, so that deadlines expire during a suspend.
 #[cfg(target_os = "linux")]
 fn clock() -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     Duration::new(u64::try_from(now.tv_sec).unwrap_or_default(), u32::try_from(now.tv_nsec).unwrap_or_default())
 }
 
-/// Elsewhere the standard library's must do, which may stand still meanwhile.
+/// Reads the standard monotonic clock, which may stop while the host is suspended.
 #[cfg(not(target_os = "linux"))]
 fn clock() -> Duration {
     static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
     START.get_or_init(Instant::now).elapsed()
 }
 
-/// Ends the route watchers with the last clone of the client.
+/// Aborts the route watchers when the last clone of the client is dropped.
 #[derive(Debug)]
 pub(super) struct Tasks(pub(super) Vec<AbortHandle>);
 
@@ -43,7 +43,7 @@ impl Drop for Tasks {
     }
 }
 
-/// What everything made by one client shares.
+/// State shared by a client and everything created from it.
 #[derive(Debug)]
 pub(crate) struct Inner {
     pub(crate) observers: Vec<String>,
@@ -56,7 +56,7 @@ pub(crate) struct Inner {
 }
 
 impl Inner {
-    /// The client begins now.
+    /// Creates the context and starts its clock.
     pub(super) fn new(
         observers: Vec<String>,
         client_id: String,
@@ -67,12 +67,12 @@ impl Inner {
         Self { observers, client_id, routes, channels, origin: clock(), began: SystemTime::now(), _tasks: tasks }
     }
 
-    /// Time since the client began; the host's sleep counts.
+    /// Returns the time since the client was created, including any time that the host was suspended.
     pub(crate) fn now(&self) -> BootTime {
         BootTime(1) + clock().saturating_sub(self.origin)
     }
 
-    /// What this host's wall clock showed at an instant, if nobody set it since the client began.
+    /// Converts a monotonic time to wall-clock time, based on the wall clock when the client was created.
     pub(crate) fn wall(&self, at: BootTime) -> LogTime {
         let since = self.began.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default() + at.since(BootTime(1));
         LogTime(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
@@ -86,12 +86,12 @@ impl Inner {
         Arc::clone(&self.routes.borrow().table)
     }
 
-    /// Waits until the routes name the topic. Fails early if the observer leader does not know it.
+    /// Waits for the topic's routes. Fails early if the observer leader does not know the topic.
     pub(crate) async fn topic(self: &Arc<Self>, topic: &str) -> Result<Arc<TopicRoutes>, Refusal> {
         self.topic_within(topic, TOPIC_WAIT).await
     }
 
-    /// The same for so long at most.
+    /// Like [`Self::topic`], with a custom timeout.
     pub(crate) async fn topic_within(
         self: &Arc<Self>,
         topic: &str,
@@ -112,7 +112,7 @@ impl Inner {
             true = denied => {}
             () = tokio::time::sleep(limit.min(TOPIC_WAIT)) => {}
         }
-        // The observers may know why it is not there: a directory that was lost, not a topic that was never made.
+        // Ask the observers, to distinguish a lost directory from a topic that does not exist.
         let asked = admin.describe_topic(&name).await;
         let unknown = Refusal::new(
             Reason::UnknownTopic,
@@ -124,7 +124,7 @@ impl Inner {
     }
 }
 
-/// `namespace/name` of a topic as an application names it.
+/// Expands a topic name to `namespace/name`.
 pub(crate) fn full_name(topic: &str) -> Result<String, Refusal> {
     let parsed: Result<TopicName, _> = topic.parse();
     parsed

@@ -1,4 +1,4 @@
-//! Asking what became of a message, and deciding it (protocol I8).
+//! Looks up or resolves the outcome of a record by its idempotency key (protocol I8).
 
 use std::fmt;
 use std::ops::Deref;
@@ -20,17 +20,18 @@ use crate::core::error;
 use crate::core::fate::KeyOutcome;
 use crate::core::routes::TopicRoutes;
 
-/// How long a question looks for an answer.
+/// Default timeout of a lookup.
 const LIMIT: Duration = Duration::from_secs(15);
 
-/// One message, named by its idempotency key. Made by [`super::Client::key`].
+/// A query for the record with a given idempotency key. Created by [`super::Client::key_lookup`].
 ///
-/// Both questions follow the leader through failovers, and may be repeated and cancelled at any time.
+/// [`Self::outcome`] and [`Self::resolve`] follow the leader through failovers. Both can be retried or cancelled at any
+/// time.
 #[derive(Clone, Debug)]
 pub struct KeyLookup {
     inner: Arc<Inner>,
     topic: String,
-    /// The topic that the message was sent to, if that is known: a namesake made since knows nothing of it (case 18).
+    /// The topic that the record was sent to, if known. A re-created topic with the same name must not be queried.
     sent_to: Option<Arc<TopicRoutes>>,
     key: Bytes,
     record_key: Option<Bytes>,
@@ -39,12 +40,12 @@ pub struct KeyLookup {
     limit: Duration,
 }
 
-/// When the key was made. The earlier of the two counts: the application's clock may be ahead.
+/// When the key was created. The earlier of the two times is used, because the application's clock may be ahead.
 #[derive(Clone, Copy, Debug, Default)]
 struct Made {
-    /// So the application says; zero: it does not.
+    /// The time given by the application; zero if none.
     at: LogTime,
-    /// Its message was first sent after this instant of the client's own clock, if that is known.
+    /// A time on the client's monotonic clock before the record was first sent, if known.
     here: Option<BootTime>,
 }
 
@@ -54,42 +55,44 @@ impl KeyLookup {
         Self { inner, topic, sent_to: None, key, record_key: None, partition: None, made, limit: LIMIT }
     }
 
-    /// Record key of the message. It chose the partition: without it another one may be asked, which knows nothing of the
-    /// message.
+    /// Sets the record key, which determines the partition. If the record had a key and it is not set here, the lookup
+    /// may query the wrong partition.
     #[must_use]
     pub fn record_key(mut self, key: impl Into<Bytes>) -> Self {
         self.record_key = Some(key.into());
         self
     }
 
-    /// Asks this partition, whatever the keys say.
+    /// Queries this partition, regardless of the keys.
     #[must_use]
     pub fn partition(mut self, partition: PartitionNo) -> Self {
         self.partition = Some(partition);
         self
     }
 
-    /// When the idempotency key was made, or a time before the message was first sent. A partition that has forgotten
-    /// keys can tell younger ones from those by this only. A time more than 5 minutes in the future counts as none.
+    /// Sets when the idempotency key was created, or any time before the record was first sent. A partition that has
+    /// evicted keys needs this to tell whether the key is inside its window. A time more than 5 minutes in the future
+    /// is ignored.
     #[must_use]
     pub fn created_at(mut self, at: LogTime) -> Self {
         self.made.at = at;
         self
     }
 
-    /// How long an answer is waited for. 15 s.
+    /// Sets the timeout, including the wait for a leader. Default 15 s.
     #[must_use]
     pub fn within(mut self, limit: Duration) -> Self {
         self.limit = limit;
         self
     }
 
-    /// What became of the message? Only looks; linearizable.
+    /// Looks up the record's outcome. This is a linearizable read and changes nothing. A timeout gives
+    /// [`KeyOutcome::Indeterminate`].
     ///
     /// Cancellation: safe.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, `INVALID_ARGUMENT`, and other refusals that no leader would answer differently.
+    /// `UNKNOWN_TOPIC`, `INVALID_ARGUMENT`, or another permanent refusal.
     pub async fn outcome(&self) -> Result<KeyOutcome, Refusal> {
         let mut path = self.path().await?;
         let until = Instant::now() + self.limit;
@@ -119,10 +122,11 @@ impl KeyLookup {
         answer.await
     }
 
-    /// By the cluster's time, and not later than it was: a partition that forgot a copy must not take its key for a younger
-    /// one. That is what a leader says of now, less what has passed here since, less what cluster time may leap unnoticed
-    /// (W5); or what this host's wall clock showed then, if that is less: a host that was stopped for a day knows nothing
-    /// of it at first.
+    /// Returns a lower bound for the key's creation time, in cluster time. It must not be too late: a partition that
+    /// has evicted a copy would then treat the key as inside its window.
+    ///
+    /// The bound is the leader's current time, minus the locally elapsed time, minus the largest undetected clock jump
+    /// (W5). The local wall-clock time is used if it is earlier, because a paused host may not count the pause.
     async fn made(&self, path: &mut LeaderPath, until: Instant) -> Result<LogTime, Unanswered> {
         let Made { at, here: Some(since) } = self.made else { return Ok(self.made.at) };
         let now = self.look(path, LogTime::ZERO, until).await?.as_of_us;
@@ -132,13 +136,13 @@ impl KeyLookup {
         Ok(if at == LogTime::ZERO { made } else { made.min(at) })
     }
 
-    /// Decides what became of the message: it is committed, or it is void from here on, and late copies are refused
-    /// `KEY_VOID`. Never answers [`KeyOutcome::NotSeenYet`].
+    /// Makes the record's outcome final. If the record is not committed, its key is voided and late copies are refused
+    /// with `KEY_VOID`. Never returns [`KeyOutcome::NotSeenYet`].
     ///
-    /// Cancellation: safe; it may have been decided all the same, and the next call tells.
+    /// Cancellation: safe. The key may still have been voided; the next call reports that.
     ///
     /// # Errors
-    /// As [`Self::outcome`]; `UNSUPPORTED_VERSION` while the cluster is not finalized after an upgrade.
+    /// As [`Self::outcome`].
     pub async fn resolve(&self) -> Result<KeyOutcome, Refusal> {
         let (answer, partition) = self.decide().await?;
         told(partition, answer)
@@ -169,7 +173,7 @@ impl KeyLookup {
         Ok((answer, path.partition))
     }
 
-    /// What the other partitions of the topic say, asked side by side: for who does not know the record key.
+    /// Runs [`Self::outcome`] concurrently on all other partitions of the topic. Use it if the record key is unknown.
     ///
     /// Cancellation: safe.
     ///
@@ -180,10 +184,10 @@ impl KeyLookup {
         futures::future::try_join_all(asked).await
     }
 
-    /// [`Self::resolve`] in the other partitions of the topic: for who does not know the record key, and wants to be sure that no copy
-    /// is committed anywhere.
+    /// Runs [`Self::resolve`] on all other partitions of the topic. Use it if the record key is unknown and no copy may
+    /// commit in any partition.
     ///
-    /// Cancellation: as for that.
+    /// Cancellation: as [`Self::resolve`].
     ///
     /// # Errors
     /// As [`Self::resolve`].
@@ -203,10 +207,10 @@ impl KeyLookup {
         LeaderPath::new(Arc::clone(&self.inner), &topic, partition)
     }
 
-    /// The partition to ask.
+    /// Returns the topic and the partition to query.
     async fn place(&self) -> Result<(Arc<TopicRoutes>, PartitionNo), Refusal> {
         if self.key.is_empty() {
-            let action = "name the message by the idempotency key that it was published with";
+            let action = "pass the idempotency key that the record was published with";
             return Err(Refusal::new(Reason::InvalidArgument, "the idempotency key is empty", &*self.topic, action));
         }
         let topic = match &self.sent_to {
@@ -226,17 +230,17 @@ fn told(partition: PartitionNo, answer: Result<v1::OutcomeResponse, Unanswered>)
     }
 }
 
-/// Why a record was not acknowledged; one of unknown fate can be resolved.
+/// Why a record was not acknowledged. If its outcome is unknown, [`Unresolved::resolve`] determines it.
 pub type SendError = error::SendError<Unresolved>;
 
-/// A record whose fate the client does not know, with the way to find it out. Reads as [`error::Unresolved`].
+/// A record whose outcome is unknown, with the means to resolve it. Dereferences to [`error::Unresolved`].
 #[derive(Clone, Debug)]
 pub struct Unresolved {
     record: Arc<error::Unresolved>,
     way: Option<Way>,
 }
 
-/// By what a record is asked for.
+/// How an unresolved record is looked up.
 #[derive(Clone, Debug)]
 enum Way {
     Key(Box<KeyLookup>),
@@ -251,25 +255,29 @@ impl Unresolved {
         };
         let mut lookup = KeyLookup::new(Arc::clone(inner), topic.name.to_string(), key).partition(record.partition);
         lookup.sent_to = Some(Arc::clone(topic));
-        // Nothing of this record was in the log before it was admitted.
+        // No copy from this send can be older than the time at which it was buffered.
         lookup.made = Made { at: record.key_created_at, here: Some(record.admitted) };
         Self { record, way: Some(Way::Key(Box::new(lookup))) }
     }
 
-    /// Decides what became of the record: committed, or never from here on. `NotSeenYet` is never answered; `OutsideWindow`, which
-    /// decides nothing, where the partition has forgotten keys that are hardly older: of the last 5 minutes before it. What was
-    /// sent under the same key long before is only taken into account if the record says when its key was made.
+    /// Makes the record's outcome final: committed, or never to be committed. Never returns `NotSeenYet`.
     ///
-    /// A record without idempotency key is looked for in the log, from the last one on that was acknowledged before it: that may
-    /// take a while where much was published since. `Indeterminate` if retention may have deleted it, and for a *named* producer
-    /// if it is not there yet: its next run decides that, and [`super::Producer::resume`] tells. What the producer still repeats
-    /// in the same batch may end as unresolved, too.
+    /// Returns `OutsideWindow`, which decides nothing, if the partition has evicted keys from the 5 minutes before the
+    /// record. A much earlier send with the same idempotency key is considered only if `key_created_at` is set.
     ///
-    /// Cancellation: safe; the next call tells what was decided.
+    /// Without an idempotency key, the client scans the log from the last acknowledged record, which can take a while
+    /// on a busy partition. The result is `Indeterminate` if retention may have deleted the record. It is also
+    /// `Indeterminate` if a named producer's record is not in the log yet: the next session decides that, and
+    /// [`super::Producer::resume`] reports it. Records that the producer is still retrying in the same batch may become
+    /// unresolved too.
+    ///
+    /// Cancellation: safe. The next call reports what was decided.
     ///
     /// # Errors
-    /// `KEY_CONFLICT`: another message has the record's key, so this one is not in the log and never will be. `INVALID_ARGUMENT` for a
-    /// record whose client is gone, `UNKNOWN_TOPIC` while its topic is deleted (also if another has its name), as [`KeyLookup::resolve`] else.
+    /// - `KEY_CONFLICT`: a different record has this idempotency key, so this one will never be in the log.
+    /// - `INVALID_ARGUMENT`: the client's runtime was shut down.
+    /// - `UNKNOWN_TOPIC`: the topic was deleted, even if another topic now has its name.
+    /// - Any error of [`KeyLookup::resolve`].
     pub async fn resolve(&self, limit: Duration) -> Result<KeyOutcome, Refusal> {
         match &self.way {
             Some(Way::Key(lookup)) => {
@@ -280,25 +288,25 @@ impl Unresolved {
             Some(Way::Place(place)) => place.resolve(&self.record, limit).await,
             None => Err(Refusal::new(
                 Reason::InvalidArgument,
-                "the client of this record was shut down before the record was sent, or while it was",
+                "the client was shut down before or while the record was sent",
                 self.partition.to_string(),
-                "ask a new client for the record's idempotency key",
+                "look up the record's idempotency key with a new client",
             )),
         }
     }
 
-    /// Under the record's key another message may stand: this one is then not in the log, and never will be.
+    /// Fails with `KEY_CONFLICT` if the committed record with this idempotency key has a different payload.
     fn is_own(&self, partition: PartitionNo, answer: &Result<v1::OutcomeResponse, Unanswered>) -> Result<(), Refusal> {
         let Ok(answer) = answer else { return Ok(()) };
         if answer.outcome() != v1::KeyOutcome::Committed || [0, self.record.payload.0].contains(&answer.payload_hash) {
             return Ok(());
         }
-        let what = "the idempotency key was used before, with another payload: this message is not in the log";
-        let action = "compare the two messages; a new one needs a new key";
+        let what = "the idempotency key was already used with a different payload; this record is not in the log";
+        let action = "compare the two records; a new record needs a new idempotency key";
         Err(Refusal::new(Reason::KeyConflict, what, format!("{partition}, offset {}", answer.offset), action))
     }
 
-    /// The record's key, to ask in another way; `None` without idempotency key.
+    /// Returns the lookup for the record's idempotency key; `None` if it has no such key.
     #[must_use]
     pub fn key(&self) -> Option<&KeyLookup> {
         match &self.way {
@@ -309,7 +317,7 @@ impl Unresolved {
 }
 
 impl From<error::Unresolved> for Unresolved {
-    /// One that cannot be asked for.
+    /// Wraps a record that has no client and therefore cannot be resolved.
     fn from(record: error::Unresolved) -> Self {
         Self { record: Arc::new(record), way: None }
     }

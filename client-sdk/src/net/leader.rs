@@ -1,4 +1,5 @@
-//! The way to a partition's leader for reads: follows pushes and refusals, never asks a node known not to lead.
+//! Sends unary requests to a partition's current leader. Follows route updates and redirects, and avoids known
+//! non-leaders.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -28,16 +29,16 @@ pub(crate) struct LeaderPath {
     pub(crate) partition: PartitionNo,
     target: Target,
     jitter: Jitter,
-    /// Broken attempts in a row.
+    /// Number of consecutive interrupted attempts.
     broken: u32,
     pub(crate) trouble: Option<Refusal>,
 }
 
-/// Why a question got no answer.
+/// Why a request failed.
 pub(crate) enum Unanswered {
-    /// Asking again cannot help.
+    /// A permanent refusal.
     Refused(Refusal),
-    /// No leader answered in time; what stood in the way last.
+    /// No leader responded in time. Holds the latest failure.
     Late(Refusal),
 }
 
@@ -49,7 +50,7 @@ impl Unanswered {
     }
 }
 
-/// A leader to ask.
+/// A partition leader and the connection to it.
 pub(crate) struct Leader {
     pub(crate) node: NodeId,
     pub(crate) channel: Channel,
@@ -62,7 +63,7 @@ impl LeaderPath {
                 Reason::InvalidArgument,
                 "the topic has no such partition",
                 format!("{}/{}: it has {} partitions", topic.name, partition.get(), topic.partitions.len()),
-                "use a partition below that number",
+                "use a partition number below the partition count",
             )
         })?;
         let target = Target::new(*route);
@@ -73,7 +74,7 @@ impl LeaderPath {
         Ok(Self { inner, channels, routes, topic, partition, target, jitter, broken: 0, trouble: None })
     }
 
-    /// Over these connections, not the client's.
+    /// Uses these connections instead of the client's shared ones.
     pub(crate) fn over(mut self, channels: &Arc<Channels>) -> Self {
         self.channels = Arc::clone(channels);
         self
@@ -99,14 +100,14 @@ impl LeaderPath {
         self.inner.table().cluster.to_string()
     }
 
-    /// Takes the newest routes in; true if the way has changed.
+    /// Applies the latest routes. Returns true if this partition's route changed.
     fn refresh(&mut self) -> bool {
         let state = self.routes.borrow_and_update();
         let route = state.table.topics.get(&self.topic.id).and_then(|topic| topic.partitions.get(&self.partition));
         route.copied().is_some_and(|route| self.target.on_route(route))
     }
 
-    /// Waits until there is a leader to ask. Cancellation: safe.
+    /// Waits until a leader can be contacted. Cancellation: safe.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC` if the topic was deleted.
@@ -115,7 +116,8 @@ impl LeaderPath {
             self.refresh();
             if self.is_deleted() {
                 let what = "the topic was deleted";
-                let action = "see `quorate topic list`; a new topic of that name has records of its own";
+                let action =
+                    "see `quorate topic list`; a new topic with the same name does not contain the old records";
                 return Err(Refusal::new(Reason::UnknownTopic, what, self.subject(), action));
             }
             let now = self.inner.now();
@@ -125,7 +127,7 @@ impl LeaderPath {
                 match address.map(|address| self.channels.get(Purpose::Consume, &address)) {
                     Some(Ok(channel)) => return Ok(Leader { node, channel }),
                     Some(Err(why)) => self.unreachable(node, &why),
-                    None => self.unreachable(node, "the observers give no address for it"),
+                    None => self.unreachable(node, "the routes have no address for this node"),
                 }
             }
             let wake = self.target.deadline(self.inner.now()).map(|at| self.inner.instant(at));
@@ -138,14 +140,14 @@ impl LeaderPath {
             tokio::select! {
                 () = sleep => {}
                 changed = self.routes.changed() => {
-                    // The client is gone only when its last clone is; this path holds one.
+                    // The sender lives as long as the client context, which `self` holds.
                     let _ = changed;
                 }
             }
         }
     }
 
-    /// Completes when the route has changed since [`Self::leader`] answered. Cancellation: safe.
+    /// Completes when the route changes after [`Self::leader`] has returned. Cancellation: safe.
     pub(crate) async fn moved(&mut self) {
         loop {
             if self.routes.changed().await.is_err() {
@@ -162,7 +164,7 @@ impl LeaderPath {
         self.refused(node, refusal);
     }
 
-    /// Learns from a refusal. `Err` if asking again cannot help.
+    /// Handles a failed call. Returns an error if the refusal is permanent.
     pub(crate) fn failed(&mut self, node: NodeId, status: &tonic::Status) -> Result<(), Refusal> {
         let address = self.address_of(node).unwrap_or_default();
         let refusal = status::refusal(status, &format!("{}, {node} at {address}", self.subject()));
@@ -173,13 +175,13 @@ impl LeaderPath {
         Ok(())
     }
 
-    /// The observers know topics, and not this one. (If they know none at all they may have lost their directory.)
+    /// Returns true if the routes list other topics but not this one. An empty list may mean a lost directory instead.
     fn is_deleted(&self) -> bool {
         let topics = &self.routes.borrow().table.topics;
         !topics.is_empty() && !topics.contains_key(&self.topic.id)
     }
 
-    /// The observers do not know the topic either: it was deleted.
+    /// Returns true if neither the node nor the routes know the topic, which means that it was deleted.
     fn is_gone(&self, refusal: &Refusal) -> bool {
         let known = self.routes.borrow().table.topics.contains_key(&self.topic.id);
         !known && matches!(refusal.reason, Reason::UnknownTopic | Reason::StaleIncarnation)
@@ -202,7 +204,8 @@ impl LeaderPath {
         self.target.on_success();
     }
 
-    /// Asks the leader, whoever it is by then, until one answers or `limit` is over. A push of a new leader ends an attempt.
+    /// Calls the current leader, with retries, until one responds or the timeout expires. A route update cancels the
+    /// attempt in progress.
     pub(crate) async fn ask<T, F, Fut>(&mut self, limit: Duration, call: F) -> Result<T, Unanswered>
     where
         F: Fn(LogClient<Channel>, v1::Partition) -> Fut,
@@ -228,12 +231,12 @@ impl LeaderPath {
         }
     }
 
-    /// Asks the leader, whoever it is by then, within `limit`.
+    /// Looks up the offset for a position.
     pub(crate) async fn list_offset(&mut self, at: StartAt, limit: Duration) -> Result<Offset, Refusal> {
         self.offset(at, limit).await.map_err(Unanswered::refusal)
     }
 
-    /// The same, telling who was late from who refused.
+    /// Like [`Self::list_offset`], but distinguishes a timeout from a refusal.
     pub(crate) async fn offset(&mut self, at: StartAt, limit: Duration) -> Result<Offset, Unanswered> {
         use v1::list_offsets_request::At;
         let at = match at {
@@ -254,10 +257,12 @@ impl LeaderPath {
 
     fn out_of_time(&self, limit: Duration) -> Refusal {
         match &self.trouble {
-            Some(last) => Refusal { what: format!("no answer within {limit:?}; last: {}", last.what), ..last.clone() },
+            Some(last) => {
+                Refusal { what: format!("no response within {limit:?}; last: {}", last.what), ..last.clone() }
+            }
             None => Refusal::new(
                 Reason::NoLeader,
-                format!("no leader is known since {limit:?}"),
+                format!("no leader became known within {limit:?}"),
                 self.subject(),
                 "see `quorate partition describe` and `quorate node list`",
             ),

@@ -1,4 +1,4 @@
-//! One `Publish` stream to one node, from connecting to its end, as a stream of events.
+//! One `Publish` stream to one node, exposed as a stream of events from connecting to closing.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -16,10 +16,10 @@ use tonic::{Status, Streaming};
 
 use super::status::describe;
 
-/// The stream must be accepted within this, else the node counts as unreachable.
+/// The node counts as unreachable if it does not accept the stream within this time.
 const OPEN_LIMIT: Duration = Duration::from_secs(2);
 
-/// Takes batches for the link. Unbounded, but never more than the producer's slots are in it: 4 batches a partition.
+/// Sends batches on a link. The channel is unbounded, but the producer limits the batches in flight per partition.
 pub(crate) type LinkSender = mpsc::UnboundedSender<v1::PublishRequest>;
 
 pub(crate) enum LinkEvent {
@@ -41,7 +41,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Begins to open a stream; the sender may be used as soon as the link is up.
+    /// Starts opening a stream. The sender can be used once the link is up.
     pub(crate) fn open(node: NodeId, address: String, log: Result<LogClient<Channel>, String>) -> (Self, LinkSender) {
         let (sender, requests) = mpsc::unbounded_channel();
         let open = async move {
@@ -50,7 +50,7 @@ impl Link {
             match tokio::time::timeout(OPEN_LIMIT, open).await {
                 Ok(Ok(answers)) => Ok(answers.into_inner()),
                 Ok(Err(status)) => Err(format!("{address}: {}", describe(&status))),
-                Err(_) => Err(format!("{address}: it did not accept a stream within {OPEN_LIMIT:?}")),
+                Err(_) => Err(format!("{address}: the stream was not accepted within {OPEN_LIMIT:?}")),
             }
         };
         (Self { node, state: State::Opening(Box::pin(open)) }, sender)

@@ -1,8 +1,9 @@
-//! Records without idempotency key: found in the log, or proven absent, by their place in their producer's order (protocol I4).
+//! Resolves a record that has no idempotency key by searching the log for its producer ID, epoch and sequence (protocol
+//! I4).
 //!
-//! It is looked for from the last record on that was acknowledged before it. If it is not there, a *fence* follows: a batch of the
-//! next epoch, which the producer leaves free. Behind that nothing of the record's epoch is added to the log any more, so what stands
-//! before it is the answer.
+//! The scan starts at the last record acknowledged before it. If the record is not found, the client publishes a
+//! *fence*: a batch of the next epoch, which the producer leaves unused. No batch of the record's epoch can be appended
+//! after the fence, so a scan up to the fence gives the final outcome.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,12 +26,12 @@ use crate::core::fate::KeyOutcome;
 use crate::core::routes::TopicRoutes;
 use crate::core::takeover::{fence, Answer, Question};
 
-/// Until what is on its way into the log is there.
+/// Delay before retrying a fence while a later epoch's batch is uncommitted.
 const AGAIN: Duration = Duration::from_millis(20);
-/// No producer is forgotten within ten minutes of its last record (I5), by the log's clock, which may step by five.
+/// How long producer state is certain to exist. It is kept for ten minutes of log time (I5), which can jump by five.
 const REMEMBERED: Duration = Duration::from_secs(4 * 60);
 
-/// Where records of a topic are looked for.
+/// Searches a topic's log for unresolved records.
 #[derive(Clone, Debug)]
 pub(super) struct Place {
     inner: Arc<Inner>,
@@ -42,7 +43,7 @@ impl Place {
         Self { inner: Arc::clone(inner), topic: Arc::clone(topic) }
     }
 
-    /// Decides what became of `record`. Cancellation: safe.
+    /// Makes the outcome of `record` final. Cancellation: safe.
     pub(super) async fn resolve(&self, record: &Unresolved, limit: Duration) -> Result<KeyOutcome, Refusal> {
         let partition = record.partition;
         match self.decide(record, Instant::now() + limit).await {
@@ -52,7 +53,7 @@ impl Place {
             }
             Ok(None) => Ok(KeyOutcome::Voided { partition }),
             Err(Unanswered::Late(why)) => Ok(KeyOutcome::Indeterminate { partition, why }),
-            // Whoever reads that part of the log finds nothing any more, whatever was there.
+            // Retention has deleted that part of the log, so the outcome cannot be determined.
             Err(Unanswered::Refused(why)) if why.reason == Reason::OffsetOutOfRange => {
                 Ok(KeyOutcome::Indeterminate { partition, why })
             }
@@ -69,7 +70,7 @@ impl Place {
         let mut path = path.map_err(Unanswered::Refused)?;
         let earliest = path.offset(StartAt::Earliest, left(until)).await?;
         let mut from = record.after.unwrap_or(earliest);
-        // Retention has deleted nothing of where the record may stand. (What it deletes from here on, nobody can read.)
+        // Whether the scan covers every offset that the record can have. A later deletion makes the fetch fail.
         let whole = record.after.is_some() || earliest == Offset::ZERO;
         let mut fenced = false;
         loop {
@@ -91,7 +92,7 @@ impl Place {
                 return if whole { Ok(None) } else { self.was_never_there(&mut path, record, until).await };
             }
             if record.named {
-                let action = "start the producer anew by its name: `resume` tells";
+                let action = "restart the producer with the same name and call `resume`";
                 return Err(Unanswered::Late(undecided(&path, "the record is not in the log yet", action)));
             }
             self.fence(&mut path, record, until).await?;
@@ -99,7 +100,7 @@ impl Place {
         }
     }
 
-    /// Nothing of the record's epoch is added to the log any more, and all that was is committed.
+    /// Fences the record's epoch. On return, all its appended batches are committed and no more can be appended.
     async fn fence(&self, path: &mut LeaderPath, record: &Unresolved, until: Instant) -> Result<(), Unanswered> {
         let me = &self.inner.client_id;
         let batch = fence(record.producer, ProducerEpoch(record.epoch.0.saturating_add(1)));
@@ -107,7 +108,7 @@ impl Place {
             if let Answer::Fenced(_) = ask(path, me, Question::Fence(batch.clone()), until).await? {
                 return Ok(());
             }
-            // A later epoch is on its way into the log, behind whatever there is of this one. It may not get there.
+            // A batch of a later epoch has been appended after this epoch's batches, but it may not commit.
             if let Answer::Known(known) = ask(path, me, Question::Known(record.producer), until).await? {
                 if known.producer_epoch > record.epoch.0 {
                     return Ok(());
@@ -117,7 +118,7 @@ impl Place {
         }
     }
 
-    /// The log was read from its beginning, which is not the first one any more: what the partition remembers must do.
+    /// Decides from the partition's producer state, because retention has deleted the start of the log.
     async fn was_never_there<T>(
         &self,
         path: &mut LeaderPath,
@@ -136,8 +137,8 @@ impl Place {
 }
 
 fn deleted(path: &LeaderPath) -> Unanswered {
-    let what = "retention has deleted the part of the log where the record would stand";
-    Unanswered::Late(undecided(path, what, "publish with idempotency keys what must be decided later"))
+    let what = "retention has deleted the part of the log that could contain the record";
+    Unanswered::Late(undecided(path, what, "use idempotency keys for records that must be resolvable later"))
 }
 
 fn undecided(path: &LeaderPath, what: &str, action: &str) -> Refusal {
@@ -176,13 +177,13 @@ async fn read(
     Ok((batches, Offset(answer.next_offset)))
 }
 
-/// What a batch says of a record.
+/// The result of checking one batch for the record.
 #[derive(Debug, PartialEq, Eq)]
 enum Found {
     Here(Offset),
-    /// It holds the record, which was refused.
+    /// The batch contains the record, but the partition refused it.
     Refused,
-    /// Nothing of the record's epoch follows.
+    /// The batch is from a later epoch, so the record cannot follow.
     Later,
     GoOn,
 }
@@ -197,7 +198,7 @@ impl Found {
             let later = identity.producer == record.producer && identity.epoch > record.epoch;
             return if later { Self::Later } else { Self::GoOn };
         }
-        let at = u32::try_from(record.sequence.0 - first).expect("a batch has fewer records");
+        let at = u32::try_from(record.sequence.0 - first).expect("the index is within a batch");
         if batch.is_suppressed(at) {
             return Self::Refused;
         }

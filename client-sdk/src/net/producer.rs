@@ -1,4 +1,4 @@
-//! Publishing.
+//! [`Producer`], its builder and [`DeliveryFuture`]: the application's handles to the driver task.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -27,7 +27,7 @@ use crate::core::receipt::{CloseReport, Receipt};
 use crate::core::record::Record;
 use crate::core::takeover::Identity;
 
-/// Collects the settings of a [`Producer`].
+/// Configures a [`Producer`]. Created by [`super::Client::producer`].
 #[derive(Clone, Debug)]
 pub struct ProducerBuilder {
     inner: Arc<Inner>,
@@ -43,58 +43,60 @@ impl ProducerBuilder {
         Self { inner, topic, config: ProducerConfig::default(), name: None, on_gap: None, codec: Codec::None }
     }
 
-    /// Names the producer, so that the next run of the application can go on where this one stops ([`Producer::resume`]). One
-    /// process at a time has the name: the latest. Any other one's records end `PRODUCER_FENCED`.
+    /// Gives the producer a stable name, similar to Kafka's `transactional.id`, so that a restarted application can
+    /// continue where it stopped ([`Producer::resume`]). Only the newest process with the name can publish. Records of
+    /// older ones fail with `PRODUCER_FENCED`.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`: the name is empty, or longer than 256 bytes.
+    /// `INVALID_ARGUMENT` if the name is empty or longer than 256 bytes.
     pub fn name(mut self, name: impl Into<String>) -> Result<Self, Refusal> {
         let name = name.into();
         if name.is_empty() || name.len() > NAME_MAX {
-            let what = format!("a producer's name has 1 to {NAME_MAX} bytes; this one has {}", name.len());
+            let what = format!("a producer name must be 1 to {NAME_MAX} bytes long, not {}", name.len());
             return Err(Refusal::new(Reason::InvalidArgument, what, self.topic, "choose another name"));
         }
         self.name = Some(name);
         Ok(self)
     }
 
-    /// From `send` to the outcome. 15 s.
+    /// Sets the maximum time from `send` to a record's outcome, including retries. Default 15 s; range 10 ms to 5 min.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.config.deadline = deadline;
         self
     }
 
-    /// Records admitted and not yet resolved. 65 536.
+    /// Sets the maximum number of records that are queued or in flight. Default 65 536.
     #[must_use]
     pub fn max_in_flight(mut self, records: u32) -> Self {
         self.config.max_in_flight = records;
         self
     }
 
-    /// Bytes of the records admitted and not yet resolved. 32 MiB.
+    /// Sets the maximum total size of the records that are queued or in flight. Default 32 MiB; range 1.25 MiB to
+    /// 1 GiB.
     #[must_use]
     pub fn max_bytes(mut self, bytes: u32) -> Self {
         self.config.max_bytes = bytes;
         self
     }
 
-    /// What a given-up record means for later ones. [`OnGap::HaltKey`]; for a named producer always [`OnGap::HaltProducer`]: whoever
-    /// resumes it goes by its last record, so none may pass a gap.
+    /// Sets what happens to later records after one is abandoned. Default [`OnGap::HaltKey`]. A named producer must use
+    /// [`OnGap::HaltProducer`], because it resumes after its last record and would otherwise skip the gap.
     #[must_use]
     pub fn on_gap(mut self, policy: OnGap) -> Self {
         self.on_gap = Some(policy);
         self
     }
 
-    /// How batches are compressed. Not at all.
+    /// Sets the compression codec for batches. Default: no compression.
     #[must_use]
     pub fn compression(mut self, codec: Codec) -> Self {
         self.codec = codec;
         self
     }
 
-    /// All settings at once. `on_gap` is not looked at if the producer has a name.
+    /// Replaces all settings. A named producer ignores `config.on_gap`.
     #[must_use]
     pub fn config(mut self, config: ProducerConfig) -> Self {
         self.on_gap = None;
@@ -102,21 +104,23 @@ impl ProducerBuilder {
         self
     }
 
-    /// Waits until the topic is known (≤ 5 s) and starts the producer: with a fresh producer id (protocol I1), or, if it has a
-    /// name, in place of its older self, which is fenced in every partition (within the producer's deadline).
+    /// Waits for the topic's routes (at most 5 s) and starts the producer. An unnamed producer gets a new producer ID
+    /// (protocol I1). A named one first fences its earlier sessions in every partition, within the delivery timeout.
     ///
-    /// Cancellation: safe; an older self may be fenced by then.
+    /// Cancellation: safe, but earlier sessions may already be fenced.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, or `INVALID_ARGUMENT` for a setting out of bounds, or a name with another [`Self::on_gap`] than its own. With a name also `PRODUCER_FENCED`, if a process
-    /// that started later was faster, and what a partition without leader is refused with.
+    /// - `UNKNOWN_TOPIC`.
+    /// - `INVALID_ARGUMENT`: a setting is out of range, or a named producer has another [`Self::on_gap`] policy.
+    /// - `PRODUCER_FENCED`: a newer process has taken over the name.
+    /// - For a named producer, the latest refusal from a partition that has no leader.
     pub async fn build(mut self) -> Result<Producer, Refusal> {
         self.config.on_gap = match (&self.name, self.on_gap) {
             (None, chosen) => chosen.unwrap_or(self.config.on_gap),
             (Some(_), None | Some(OnGap::HaltProducer)) => OnGap::HaltProducer,
             (Some(name), Some(other)) => {
-                let what = format!("a named producer halts at a record that is given up, and {other:?} was asked for");
-                let action = "leave `on_gap` out, or the name";
+                let what = format!("a named producer must halt when a record is abandoned, but {other:?} was set");
+                let action = "remove either `on_gap` or the name";
                 return Err(Refusal::new(Reason::InvalidArgument, what, format!("producer {name}"), action));
             }
         };
@@ -139,45 +143,45 @@ impl ProducerBuilder {
     }
 }
 
-/// `try_send` had no room: the record comes back.
+/// The error of [`Producer::try_send`]. It returns the record to the caller.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rejected {
     /// The record, unchanged.
     pub record: Record,
-    /// Why: `BUSY` (buffer full), `TOO_LARGE`, or `INVALID_ARGUMENT` (producer closed).
+    /// `BUSY` (the buffer is full), `TOO_LARGE`, or `INVALID_ARGUMENT` (for example, the producer is closed).
     pub refusal: Refusal,
 }
 
-/// Publishes to one topic, pipelined, in order per partition, over any number of failovers. Share it by reference or
-/// in an `Arc`.
+/// An idempotent producer for one topic. It batches and pipelines records, and retries across failovers without
+/// duplicating or reordering them within a partition. Share it by reference or in an `Arc`.
 ///
-/// Dropped without [`Producer::close`], it gives up whatever has no outcome yet and logs their number once.
+/// Dropping it without [`Producer::close`] abandons all buffered records and logs their number.
 #[derive(Debug)]
 pub struct Producer {
     mailbox: Arc<Mailbox>,
     topic: Arc<str>,
     id: ProducerId,
-    /// What a named one took over.
+    /// The takeover results, if the producer is named.
     former: Option<Former>,
     inner: Arc<Inner>,
     pub(super) warned: Once,
 }
 
-/// Microseconds since the Unix epoch, by this host's clock.
+/// Returns this host's wall-clock time in microseconds since the Unix epoch.
 fn wall_micros() -> i64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
 }
 
 impl Producer {
-    /// Its identity in the log.
+    /// Returns the producer ID.
     #[must_use]
     pub fn id(&self) -> ProducerId {
         self.id
     }
 
-    /// How far the older runs of a named producer got. They are fenced since this one was built: what they have in the log is
-    /// final, and nothing else of theirs will ever be there.
+    /// Returns what earlier sessions of a named producer committed. They were fenced when this producer was built, so
+    /// the result is final.
     ///
     /// ```no_run
     /// # use quorate_client::{Client, Record};
@@ -187,7 +191,7 @@ impl Producer {
     /// let mut pending = Vec::new();
     /// for (line, (account, order)) in (1..).zip(orders) {
     ///     let record = Record::new(order).key(account).position(line);
-    ///     if !before.has(&record)? {
+    ///     if !before.contains(&record)? {
     ///         pending.push(producer.send(record).await?);
     ///     }
     /// }
@@ -195,44 +199,45 @@ impl Producer {
     /// # }
     /// ```
     ///
-    /// An application that ends with any error, and is started again, publishes each record once in this way, without keys and
-    /// without storing anything: also what was of unknown fate is decided then.
+    /// An application that exits on any error and restarts this way publishes each record exactly once. It needs no
+    /// idempotency keys and no local state. The restart also settles records whose outcome was unknown.
     ///
     /// Cancellation: safe.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` if the producer has no name; else what reading the last records is refused with.
+    /// `INVALID_ARGUMENT` if the producer has no name, or the error from reading the last records.
     pub async fn resume(&self) -> Result<Resumed, Refusal> {
         match &self.former {
             Some(former) => former.resume(&self.inner).await,
             None => {
-                let (what, action) = ("a producer without a name has no older run", "name it when you build it");
+                let (what, action) = ("only a named producer can resume", "set a name on the builder");
                 Err(Refusal::new(Reason::InvalidArgument, what, &*self.topic, action))
             }
         }
     }
 
-    /// Records that were sent to a leader more than once so far, each repeat counted: after a refusal, a lost connection
-    /// or an unplanned change of the leader.
+    /// Returns the number of record retries so far, caused by refusals, lost connections or unplanned leader changes.
     #[must_use]
     pub fn resent(&self) -> u64 {
         self.mailbox.resent.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Those among [`Self::resent`] that had been sent after a planned handoff's release: to the old leader, which only named its successor, or to
-    /// the successor before it could serve. A handoff causes no others (H1).
+    /// Returns how many of the [`Self::retries`] were for records sent after the release in a planned handoff: to the
+    /// old leader, which redirected them, or to its successor before it could serve. A handoff causes no other retries
+    /// (protocol H1).
     #[must_use]
     pub fn resent_late(&self) -> u64 {
         self.mailbox.resent_late.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Admits a record; waits while the buffer is full (back-pressure is felt here). Records of one task enter each
-    /// partition in the order in which their `send`s were awaited.
+    /// Buffers a record and returns a future for its outcome. Waits while the buffer is full, which provides
+    /// backpressure. Records from one task enter each partition in the order in which their `send` calls completed.
     ///
-    /// Cancellation: dropped before it is ready, the record was not admitted and will not be sent.
+    /// Cancellation: if the future is dropped before it completes, the record is not sent.
     ///
     /// # Errors
-    /// Decisive refusals only: `TOO_LARGE`, or `INVALID_ARGUMENT` when the producer is closed.
+    /// Only definite errors: `TOO_LARGE`, or `INVALID_ARGUMENT` if the idempotency key is empty or the producer is
+    /// closed.
     pub async fn send(&self, record: Record) -> Result<Pending, SendError> {
         let size = self.check(&record).map_err(SendError::refused)?;
         let room = self.mailbox.records.acquire().await;
@@ -245,10 +250,10 @@ impl Producer {
         self.push(record).map_err(|rejected| SendError::refused(rejected.refusal))
     }
 
-    /// Admits a record if there is room; never waits.
+    /// Like [`Self::send`], but fails instead of waiting when the buffer is full.
     ///
     /// # Errors
-    /// [`Rejected`] with the record.
+    /// [`TrySendError`], which contains the record.
     pub fn try_send(&self, record: Record) -> Result<Pending, Rejected> {
         let size = match self.check(&record) {
             Ok(size) => size,
@@ -268,7 +273,7 @@ impl Producer {
     fn check(&self, record: &Record) -> Result<u32, Refusal> {
         record.content.check().map_err(|bad| bad.refusal(&*self.topic))?;
         if record.content.idempotency_key.as_ref().is_some_and(bytes::Bytes::is_empty) {
-            let action = "give the record a key of its own, or call no `idempotency_key` at all";
+            let action = "use a non-empty idempotency key, or do not set one";
             return Err(Refusal::new(Reason::InvalidArgument, "the idempotency key is empty", &*self.topic, action));
         }
         Ok(u32::try_from(record.size()).expect("a checked record is at most 1 MiB"))
@@ -286,7 +291,7 @@ impl Producer {
         }
     }
 
-    /// Once. It is not refused: the wrong clock may be this host's, and that stops no payment (W5).
+    /// Warns once. The record is still sent, because this host's clock may be the wrong one (W5).
     fn warn_of_future(&self, made: LogTime) {
         if made == LogTime::ZERO {
             return;
@@ -294,22 +299,27 @@ impl Producer {
         let ahead = made.since(LogTime(wall_micros()));
         if ahead > TIME_LEAP {
             self.warned.call_once(|| {
-                let what = "`key_created_at` lies in the future: a repeat would pass for new that long after its key is forgotten";
+                let what = "`key_created_at` is in the future, so a late retry may not be detected as a duplicate";
                 tracing::warn!(topic = %self.topic, ?ahead, "{what}; check clocks and time zones");
             });
         }
     }
 
     fn closed(&self) -> Refusal {
-        Refusal::new(Reason::InvalidArgument, "the producer is closed", &*self.topic, "use a producer that is open")
+        Refusal::new(Reason::InvalidArgument, "the producer is closed", &*self.topic, "create a new producer")
     }
 
     fn busy(&self) -> Refusal {
         let what = "the producer's buffer is full";
-        Refusal::new(Reason::Busy, what, &*self.topic, "wait for outcomes, then send again; or use send, which waits")
+        Refusal::new(
+            Reason::Busy,
+            what,
+            &*self.topic,
+            "retry when buffered records have completed, or use `send`, which waits",
+        )
     }
 
-    /// Waits until every record admitted before this call has its outcome. `false` if `limit` ran out first.
+    /// Waits until every record sent before this call has an outcome. Returns false if the timeout expires first.
     ///
     /// Cancellation: safe, nothing is lost.
     pub async fn flush(&self, limit: Duration) -> bool {
@@ -320,7 +330,8 @@ impl Producer {
         matches!(tokio::time::timeout(limit, waiting).await, Ok(Ok(())))
     }
 
-    /// What became of a message of this topic, whoever published it? Only looks. [`super::Client::key`] has more to say.
+    /// Looks up the outcome of any producer's record in this topic by its idempotency key, without changing anything.
+    /// [`super::Client::key_lookup`] offers more options.
     ///
     /// Cancellation: safe.
     ///
@@ -330,9 +341,9 @@ impl Producer {
         self.key(record_key, key.into()).outcome().await
     }
 
-    /// Decides what became of a message of this topic: committed, or void from here on.
+    /// Makes the outcome of a record in this topic final: it is committed, or its idempotency key is voided.
     ///
-    /// Cancellation: safe; the next call tells what was decided.
+    /// Cancellation: safe. The next call reports what was decided.
     ///
     /// # Errors
     /// As [`KeyLookup::resolve`].
@@ -348,33 +359,33 @@ impl Producer {
         }
     }
 
-    /// Lets later records of this record key through again after a gap ([`OnGap::HaltKey`]).
+    /// Accepts records with this record key again after a gap ([`OnGap::HaltKey`]).
     pub fn release(&self, key: &Bytes) {
         // A closed producer sends nothing, so there is nothing to release.
         let _ = self.mailbox.push(Item::Release(key.clone()));
     }
 
-    /// Lets all later records through again after a gap.
+    /// Accepts all records again after a gap.
     pub fn release_all(&self) {
         let _ = self.mailbox.push(Item::ReleaseAll);
     }
 
-    /// Totals so far.
+    /// Returns the outcome counts so far.
     #[must_use]
     pub fn report(&self) -> CloseReport {
         *self.mailbox.totals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Admits nothing more, waits for the outcomes at most `limit`, then gives the rest up (their [`Pending`]s resolve
-    /// as not sent or unresolved) and reports.
+    /// Flushes for at most `timeout`, abandons the remaining records and returns the final counts. The
+    /// [`DeliveryFuture`] of an abandoned record completes as refused or unresolved.
     ///
-    /// Cancellation: gives the rest up at once, like dropping the producer.
+    /// Cancellation: abandons the remaining records immediately, like dropping the producer.
     pub async fn close(self, limit: Duration) -> CloseReport {
         self.flush(limit).await;
         let (report, reported) = oneshot::channel();
-        let what = format!("the producer was closed, and {limit:?} were not enough");
-        let why = Refusal::new(Reason::Deadline, what, &*self.topic, "close with a longer limit");
-        // It was open: only `close` and `drop` end it, and both own it.
+        let what = format!("the producer was closed, and the record did not complete within {limit:?}");
+        let why = Refusal::new(Reason::Deadline, what, &*self.topic, "close with a longer timeout");
+        // The mailbox is still open: only `close` and `drop` end the producer, and both own it.
         let _ = self.mailbox.push(Item::End(why, Some(report)));
         match reported.await {
             Ok(report) => report,
@@ -385,25 +396,25 @@ impl Producer {
 
 impl Drop for Producer {
     fn drop(&mut self) {
-        let what = "the producer was dropped before this record had its outcome";
+        let what = "the producer was dropped before the record completed";
         let why = Refusal::new(Reason::Deadline, what, &*self.topic, "close the producer before dropping it");
         // After `close` the driver is gone already.
         let _ = self.mailbox.push(Item::End(why, None));
     }
 }
 
-/// The outcome of one record, to be awaited. Dropping it does not take the record back.
+/// A future for the outcome of one record. Dropping it does not cancel the send.
 #[derive(Debug)]
-#[must_use = "without awaiting it nobody learns whether the record is committed"]
+#[must_use = "await this to learn whether the record was committed"]
 pub struct Pending {
     outcome: oneshot::Receiver<Outcome>,
 }
 
 impl Pending {
-    /// Blocks the thread until the outcome is known. Not within a runtime: it panics there.
+    /// Blocks the thread until the outcome is known. Panics if called inside an async runtime.
     ///
     /// # Errors
-    /// As awaiting it.
+    /// [`SendError`], as when awaiting the future.
     pub fn wait(self) -> Result<Receipt, SendError> {
         self.outcome.blocking_recv().unwrap_or_else(|_| Err(abandoned()))
     }
@@ -412,16 +423,16 @@ impl Pending {
 impl Future for Pending {
     type Output = Result<Receipt, SendError>;
 
-    /// Cancellation: safe; the record goes its way all the same.
+    /// Cancellation: safe. The record is still delivered.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.outcome).poll(context).map(|outcome| outcome.unwrap_or_else(|_| Err(abandoned())))
     }
 }
 
-/// The runtime ended under the producer.
+/// Builds the error for a record whose runtime was shut down before the producer.
 fn abandoned() -> SendError {
-    let what = "the client's runtime was shut down while the record was on its way";
-    let refusal = Refusal::new(Reason::Unreachable, what, "", "close the producer before its runtime ends");
+    let what = "the client's runtime was shut down while the record was in flight";
+    let refusal = Refusal::new(Reason::Unreachable, what, "", "close the producer before shutting down its runtime");
     let record = error::Unresolved {
         refusal: refusal.of_unknown_fate(),
         partition: PartitionNo::ZERO,

@@ -1,4 +1,4 @@
-//! One DNS name for several observers: each of its addresses is a candidate.
+//! Resolves a DNS name that stands for several observers, and connects to each of its addresses.
 //!
 //! A connection to the name alone is not enough. It goes to the first address that accepts TCP, and the kernel accepts
 //! connections for a process that is frozen.

@@ -1,4 +1,4 @@
-//! Named producers: taken over when they are built, and how far their older selves got.
+//! Named producers: the takeover when one is built, and reading what its earlier sessions committed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::core::record::{read_position, Record};
 use crate::core::routes::TopicRoutes;
 use crate::core::takeover::{Answer, Identity, Question, TakeOver, Taken};
 
-/// Every partition of a topic, taken over.
+/// The takeover results for every partition of a topic.
 #[derive(Debug)]
 pub(crate) struct Former {
     topic: Arc<TopicRoutes>,
@@ -32,9 +32,9 @@ pub(crate) struct Former {
     limit: Duration,
 }
 
-/// Takes a named producer over in every partition, the lowest one first: it numbers the runs.
+/// Takes over a named producer in every partition. The lowest partition goes first and allocates the session number.
 ///
-/// Cancellation: safe; the older self may be fenced by then.
+/// Cancellation: safe, but earlier sessions may already be fenced.
 pub(crate) async fn take_over(
     inner: &Arc<Inner>,
     topic: &Arc<TopicRoutes>,
@@ -67,7 +67,7 @@ async fn take(
     }
 }
 
-/// Asks the leader of a partition, whoever that is by then.
+/// Sends a takeover request to the partition's current leader.
 pub(super) async fn ask(
     path: &mut LeaderPath,
     me: &str,
@@ -103,12 +103,12 @@ pub(super) async fn ask(
     }
 }
 
-/// That somebody else was faster is an answer, not a fault of the way to the leader.
+/// Converts the result of publishing a fence. `PRODUCER_FENCED` is a valid response here, not a failure to retry.
 fn fenced(answer: Result<Response<v1::PublishResponse>, Status>) -> Result<Response<Answer>, Status> {
     match answer {
         Ok(response) => match response.into_inner().result {
             Some(publish_response::Result::Receipt(receipt)) => Ok(Response::new(Answer::Fenced(receipt))),
-            _ => Err(Status::unavailable("an answer without receipt")),
+            _ => Err(Status::unavailable("the response has no receipt")),
         },
         Err(status) if status::refusal(&status, "").reason == Reason::ProducerFenced => {
             Ok(Response::new(Answer::TakenOver))
@@ -117,20 +117,21 @@ fn fenced(answer: Result<Response<v1::PublishResponse>, Status>) -> Result<Respo
     }
 }
 
-/// The newest record that older runs of a named producer have in a partition.
+/// The last record that earlier sessions of a named producer committed to a partition.
 #[derive(Clone, Debug)]
 pub struct LastCommitted {
-    /// Where and when it was committed (`durable_on` is not kept).
+    /// The record's receipt. `durable_on` is empty.
     pub receipt: Receipt,
-    /// Epoch of the producer that published it …
+    /// The producer epoch of the record.
     pub producer_epoch: ProducerEpoch,
-    /// … and its sequence there.
+    /// The sequence number of the record.
     pub sequence: Sequence,
-    /// The record itself; `None`: retention has deleted it.
+    /// The record; `None` if retention has deleted it.
     pub record: Option<ConsumedRecord>,
 }
 
-/// What the older runs of a named producer have in the log. Final: they are fenced.
+/// What earlier sessions of a named producer committed. Final, because they are fenced. Returned by
+/// [`super::Producer::resume`].
 #[derive(Clone, Debug)]
 pub struct Resumed {
     last: BTreeMap<PartitionNo, LastCommitted>,
@@ -139,39 +140,43 @@ pub struct Resumed {
 }
 
 impl Resumed {
-    /// True if an older run settled this record: it is in the log, or was refused for good. All others are to be sent now, in
-    /// their order: none of them is in the log.
+    /// Returns true if an earlier session settled this record: it is in the log or was permanently refused. No other
+    /// record is in the log; send those now, in order.
     ///
-    /// The records must come from the same source as then, with the same positions ([`Record::position`]) and record keys.
+    /// The records must come from the same source as before, with the same positions ([`Record::position`]) and record
+    /// keys.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`: it cannot be told, or the source is another one.
+    /// `INVALID_ARGUMENT` if this cannot be determined, or if the source has changed.
     pub fn has(&self, record: &Record) -> Result<bool, Refusal> {
         self.progress.has(record)
     }
 
-    /// Nobody published under this name before. Partitions forget producers that rest for a week; once one has forgotten any, and
-    /// knows nothing of this one, [`Self::has`] refuses to guess until it is told.
+    /// Declares that this producer name has never published before.
+    ///
+    /// Partitions evict producers that are idle for a week. If a partition has evicted any producer and has no state
+    /// for this one, [`Self::contains`] fails unless this method was called.
     #[must_use]
     pub fn first_run(mut self) -> Self {
         self.progress.nothing_forgotten();
         self
     }
 
-    /// The highest position in the log; `None`: no older run published anything.
+    /// Returns the highest committed source position; `None` if no earlier session published a record with one.
     #[must_use]
     pub fn position(&self) -> Option<u64> {
         self.progress.position()
     }
 
-    /// The newest record of a partition.
+    /// Returns the last record that earlier sessions committed to a partition.
     #[must_use]
     pub fn last(&self, partition: PartitionNo) -> Option<&LastCommitted> {
         self.last.get(&partition)
     }
 
-    /// Runs that published later than this, by the log's clock, are all remembered; zero: all that ever were. A producer is
-    /// forgotten after a week without a record, or after ten minutes where 100 000 others publish to one partition.
+    /// Returns the log time after which all sessions are still tracked; zero if no producer was ever evicted. A
+    /// producer is evicted after a week without a record, or after ten minutes if the partition has 100 000 other
+    /// producers.
     #[must_use]
     pub fn remembers_since(&self) -> LogTime {
         self.remembers_since
@@ -179,13 +184,13 @@ impl Resumed {
 }
 
 impl Former {
-    /// Reads the last records back.
+    /// Reads each partition's last record back from the log.
     pub(crate) async fn resume(&self, inner: &Arc<Inner>) -> Result<Resumed, Refusal> {
         let last = self.taken.iter().filter_map(|(no, taken)| Some((*no, taken.last?)));
         let last = last.map(|(no, last)| async move {
             let read = self.read(inner, no, last);
             let late =
-                |_| Refusal::new(Reason::Deadline, "a record was not read in time", self.subject(no), "try again");
+                |_| Refusal::new(Reason::Deadline, "timed out reading the last record", self.subject(no), "try again");
             Ok::<_, Refusal>((no, tokio::time::timeout(self.limit, read).await.map_err(late)??))
         });
         let last: BTreeMap<PartitionNo, LastCommitted> = try_join_all(last).await?.into_iter().collect();

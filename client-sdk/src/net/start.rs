@@ -1,24 +1,24 @@
-//! Where reading begins.
+//! Positions at which a consumer can start.
 
 use std::time::Duration;
 
 use quorate_proto::ids::Offset;
 use quorate_proto::time::LogTime;
 
-/// How long the start positions are looked for.
+/// Timeout for looking up start offsets.
 pub(crate) const START_LIMIT: Duration = Duration::from_secs(15);
 
-/// A position to start from.
+/// A position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartAt {
-    /// The oldest record still kept.
+    /// The oldest retained record.
     Earliest,
     /// After the newest committed record.
     Latest,
-    /// This offset (in each partition that is read).
+    /// This offset, in each partition that is read.
     Offset(Offset),
     /// The first record appended at this log time or later.
     Time(LogTime),
-    /// Approximately the first record of the newest so many stored bytes (in each partition).
+    /// About this many stored bytes before the end of each partition.
     LastBytes(u64),
 }

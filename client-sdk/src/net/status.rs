@@ -1,9 +1,9 @@
-//! From a gRPC status to a refusal.
+//! Converts a gRPC status into a [`Refusal`].
 
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
 
-/// `google.rpc.Status`, as it travels in `grpc-status-details-bin`.
+/// `google.rpc.Status`, as carried in `grpc-status-details-bin`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RpcStatus {
     #[prost(int32, tag = "1")]
@@ -23,34 +23,36 @@ struct AnyMessage {
     value: Vec<u8>,
 }
 
-/// The refusal in the details, or the best that the code alone says.
+/// Returns the refusal in the status details, or derives one from the status code.
 pub(crate) fn refusal(status: &tonic::Status, subject: &str) -> Refusal {
     if let Some(error) = details(status.details()) {
         return Refusal::from(error);
     }
     let (reason, action) = match status.code() {
         tonic::Code::Unavailable | tonic::Code::Unknown | tonic::Code::Internal | tonic::Code::Cancelled => {
-            (Reason::Unreachable, "check that the process runs and that its address is right; then try again")
+            (Reason::Unreachable, "check that the process is running and the address is correct, then retry")
         }
         tonic::Code::DeadlineExceeded => (Reason::Deadline, "try again"),
         tonic::Code::ResourceExhausted => (Reason::Busy, "try again later"),
-        tonic::Code::Unimplemented => (Reason::UnsupportedVersion, "use a node that offers this call, or a newer one"),
-        tonic::Code::Unauthenticated => (Reason::Unauthenticated, "give valid credentials"),
-        tonic::Code::PermissionDenied => (Reason::Forbidden, "ask an operator for the right"),
+        tonic::Code::Unimplemented => {
+            (Reason::UnsupportedVersion, "use a node that supports this call, or upgrade the node")
+        }
+        tonic::Code::Unauthenticated => (Reason::Unauthenticated, "provide valid credentials"),
+        tonic::Code::PermissionDenied => (Reason::Forbidden, "ask an operator for permission"),
         tonic::Code::DataLoss => (Reason::Corrupt, "see the node's log"),
         _ => (Reason::InvalidArgument, "correct the request"),
     };
     Refusal::new(reason, describe(status), subject, action)
 }
 
-/// Message of a status and what lies behind it, in one line.
+/// Formats a status and its chain of causes as one line.
 pub(crate) fn describe(status: &tonic::Status) -> String {
-    // A refusal of Quorate names its stable reason.
+    // Prefer a Quorate refusal, which includes its stable error code.
     if let Some(refusal) = details(status.details()) {
         return Refusal::from(refusal).to_string();
     }
     if status.code() == tonic::Code::Unimplemented {
-        return "this address does not offer the call; is it a data node? name the observers' addresses".to_owned();
+        return "this address does not offer the call; is it a data node? use the observers' addresses".to_owned();
     }
     let mut text = if status.message().is_empty() { status.code().to_string() } else { status.message().to_owned() };
     let mut source = std::error::Error::source(status);
@@ -79,7 +81,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// A refusal as a server puts it into a status.
+    /// Encodes a refusal in a status, as a server does.
     pub(crate) fn status_of(refusal: Refusal) -> tonic::Status {
         let any = AnyMessage {
             type_url: "type.googleapis.com/quorate.v1.Error".into(),
@@ -90,7 +92,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_refusal_comes_back_out_of_the_status_details() {
+    fn a_refusal_is_decoded_from_the_status_details() {
         let refused = Refusal::new(Reason::OffsetOutOfRange, "no such offset", "default/orders/0, offset 7", "read on");
         assert_eq!(refusal(&status_of(refused.clone()), "ignored"), refused);
     }

@@ -1,11 +1,11 @@
-//! Metrics and log lines of a producer: per batch and per incident, never per message.
+//! A producer's metrics and log lines. They are emitted per batch or per stall, never per record.
 
 use metrics::{counter, gauge, histogram, Counter, Gauge, Histogram};
 
 use crate::core::effect::Incident;
 use crate::core::receipt::CloseReport;
 
-/// Handles, registered once per producer.
+/// Metric handles, registered once per producer.
 pub(crate) struct Telemetry {
     topic: String,
     pub(crate) batches: Counter,
@@ -18,7 +18,7 @@ pub(crate) struct Telemetry {
     duplicates: Counter,
     refused: Counter,
     unresolved: Counter,
-    /// What these were told already: other producers of the topic count, too.
+    /// Totals already added to the counters. Only differences are added, because producers of a topic share counters.
     told: CloseReport,
 }
 
@@ -54,15 +54,15 @@ impl Telemetry {
         let topic = &self.topic;
         match incident {
             Incident::Began { partition, cause } => {
-                tracing::warn!(%topic, %partition, reason = cause.reason.as_str_name(), "publishing is held up: {}", cause.what);
+                tracing::warn!(%topic, %partition, reason = cause.reason.as_str_name(), "publishing is stalled: {}", cause.what);
             }
             Incident::Continues { lasted, partitions, waiting, cause } => {
                 tracing::warn!(
                     %topic, ?lasted, partitions, waiting, reason = cause.reason.as_str_name(),
-                    "publishing is still held up: {} ({})", cause.what, cause.subject
+                    "publishing is still stalled: {} ({})", cause.what, cause.subject
                 );
             }
-            Incident::Ended { lasted } => tracing::info!(%topic, ?lasted, "publishing goes on"),
+            Incident::Ended { lasted } => tracing::info!(%topic, ?lasted, "publishing has resumed"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Administration of topics.
+//! [`Admin`] calls that manage topics.
 
 use bytes::Bytes;
 use quorate_proto::control::{Retention, RetentionChange};
@@ -11,21 +11,21 @@ use super::admin::{directory, operation, Admin};
 use super::inner::full_name;
 
 impl Admin {
-    /// Creates a topic whose records are kept for ever. Harmless when repeated by the retry inside; a namesake is refused
-    /// `ALREADY_EXISTS`.
+    /// Creates a topic with unlimited retention. The client's internal retries are idempotent.
     ///
     /// # Errors
-    /// The observers' refusal, or `UNREACHABLE` naming each address tried.
+    /// `ALREADY_EXISTS` if the name is taken, another refusal from the observers, or `UNREACHABLE` with each address
+    /// tried.
     pub async fn create_topic(&self, topic: &str, partitions: u32) -> Result<v1::TopicDescription, Refusal> {
         self.create_topic_keeping(topic, partitions, Retention::default()).await
     }
 
-    /// Creates a topic whose records are deleted once one of the bounds is passed, and whose partitions remember another number of
-    /// idempotency keys than a million.
+    /// Creates a topic with retention limits by age or size, or with a key window other than the default of a million
+    /// idempotency keys per partition.
     ///
     /// # Errors
-    /// As [`Self::create_topic`]; `INVALID_ARGUMENT` for a bound below a minute or 1 MiB, and if the nodes cannot remember so many
-    /// keys.
+    /// As [`Self::create_topic`]; `INVALID_ARGUMENT` if a limit is below one minute or 1 MiB, or if the nodes lack the
+    /// capacity for that many keys.
     pub async fn create_topic_keeping(
         &self,
         topic: &str,
@@ -47,13 +47,13 @@ impl Admin {
         .await
     }
 
-    /// Changes how long a topic's records are kept, or how many keys it remembers. Nothing is restarted; records that are too old by the new bounds are deleted
-    /// within seconds, for good.
+    /// Changes a topic's retention limits or key window, without a restart. Records outside the new limits are
+    /// permanently deleted within seconds.
     ///
     /// # Errors
-    /// As [`Self::create_topic_keeping`]; `UNKNOWN_TOPIC`.
+    /// As [`Self::create_topic_with_retention`]; `UNKNOWN_TOPIC`.
     pub async fn alter_topic(&self, topic: &str, change: RetentionChange) -> Result<v1::TopicDescription, Refusal> {
-        // What the change does not name is not sent.
+        // Send only the settings that change.
         let bounds = change.of(Retention::default());
         let request = v1::AlterTopicRequest {
             topic: full_name(topic)?,
@@ -69,10 +69,11 @@ impl Admin {
         .await
     }
 
-    /// Deletes a topic: without a plan only the effect and a token are told. The data stay for 72 h, see [`Self::restore_topic`].
+    /// Deletes a topic. Without `plan` this is a dry run that returns the effect and a plan token. The data is kept for
+    /// 72 h; see [`Self::restore_topic`].
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`; `PLAN_STALE` if the plan was made for another topic of this name, or more than 10 minutes ago.
+    /// `UNKNOWN_TOPIC`; `PLAN_STALE` if the plan is for another topic with this name or is more than 10 minutes old.
     pub async fn delete_topic(&self, topic: &str, plan: Option<&str>) -> Result<v1::DeleteTopicResponse, Refusal> {
         let request = v1::DeleteTopicRequest {
             topic: full_name(topic)?,
@@ -86,7 +87,8 @@ impl Admin {
         .await
     }
 
-    /// Brings a deleted topic back, with all its records, keys and positions. `id`: which one, where several had that name.
+    /// Restores a deleted topic with its records, keys and positions. `id` selects among deleted topics with the same
+    /// name.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC` if none can be restored; `ALREADY_EXISTS` while another topic has its name.
@@ -103,7 +105,7 @@ impl Admin {
         .await
     }
 
-    /// All topics.
+    /// Lists all topics.
     ///
     /// # Errors
     /// As [`Self::create_topic`].
@@ -111,7 +113,7 @@ impl Admin {
         self.topics(false).await
     }
 
-    /// Topics that are deleted and can be restored.
+    /// Lists the deleted topics that can still be restored.
     ///
     /// # Errors
     /// As [`Self::create_topic`].
@@ -124,7 +126,7 @@ impl Admin {
             .await
     }
 
-    /// One topic with its partitions.
+    /// Describes a topic and its partitions.
     ///
     /// # Errors
     /// As [`Self::create_topic`]; `UNKNOWN_TOPIC`.

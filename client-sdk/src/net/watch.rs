@@ -1,4 +1,4 @@
-//! Routes: pushed by every observer at once, so that losing one costs nothing.
+//! Watches the routes on all observers at once, so that losing one observer causes no delay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,16 +13,16 @@ use super::status;
 use crate::core::backoff::Jitter;
 use crate::core::routes::RouteTable;
 
-/// A `WatchRoutes` call that brings no first picture for so long has failed.
+/// A `WatchRoutes` call fails if its first snapshot does not arrive within this time.
 const FIRST_PICTURE: Duration = Duration::from_secs(2);
 
-/// The routes as known now.
+/// The client's current routing state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RouteState {
     pub(crate) table: Arc<RouteTable>,
-    /// Observers whose stream is connected.
+    /// Number of observers whose stream is connected.
     pub(crate) live: usize,
-    /// A full picture came.
+    /// Whether a full snapshot has arrived.
     pub(crate) known: bool,
     /// The addresses of each observer name that has several.
     pub(crate) resolved: BTreeMap<String, BTreeSet<String>>,
@@ -39,7 +39,7 @@ impl RouteState {
     }
 }
 
-/// What all watchers share.
+/// State shared by the tasks that watch the observers.
 #[derive(Debug)]
 pub(crate) struct Watchers {
     pub(crate) state: watch::Sender<RouteState>,
@@ -53,7 +53,7 @@ impl Watchers {
     }
 }
 
-/// Follows one observer for as long as the client lives.
+/// Watches one observer for the lifetime of the client, reconnecting with backoff.
 pub(crate) async fn follow(
     watchers: Arc<Watchers>,
     channels: Arc<Channels>,
@@ -68,7 +68,7 @@ pub(crate) async fn follow(
         let ended = stream(&mut connected, &channels, &address, request.clone()).await;
         if connected.counted {
             failures = 0;
-            tracing::info!(observer = %address, reason = %ended, "the route stream ended; connecting again");
+            tracing::info!(observer = %address, reason = %ended, "route stream ended; reconnecting");
         }
         drop(connected);
         watchers.note(&address, ended);
@@ -77,7 +77,7 @@ pub(crate) async fn follow(
     }
 }
 
-/// Counts a stream as live while it is.
+/// Counts a stream as connected until this guard is dropped.
 struct Connected<'a> {
     watchers: &'a Watchers,
     counted: bool,
@@ -91,7 +91,7 @@ impl Drop for Connected<'_> {
     }
 }
 
-/// One stream from its first picture to its end; returns why it ended.
+/// Reads one route stream to its end and returns why it ended.
 async fn stream(
     connected: &mut Connected<'_>,
     channels: &Channels,

@@ -1,4 +1,5 @@
-//! Whatever refuses, breaks, moves or comes late: order is kept, nothing is there twice, and every outcome is true.
+//! Property test with random refusals, lost links, elections and delays: order is kept, no record is duplicated, and
+//! every outcome is correct.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,15 +29,15 @@ struct World {
     effects: Vec<Effect<u64>>,
     wires: BTreeMap<NodeId, Wire>,
     connecting: Vec<NodeId>,
-    /// Requests of broken connections that the node may still read.
+    /// Requests on lost connections that the node may still read.
     ghosts: Vec<Transmit>,
     partitions: Vec<Partition>,
     leader: u64,
     term: u64,
-    /// Pushes on their way.
+    /// Route updates in flight.
     pushes: VecDeque<Arc<TopicRoutes>>,
     outcomes: BTreeMap<u64, Outcome>,
-    /// Partition and order of submission.
+    /// Number of records submitted so far; also the next record's ID.
     submitted: u64,
 }
 
@@ -86,7 +87,7 @@ impl World {
         }
     }
 
-    /// What node `node` answers to a request that reached it.
+    /// Returns the response of `node` to a request.
     fn serve(&mut self, node: NodeId, request: &Transmit, calm: bool) -> Result<v1::Receipt, Refusal> {
         if node.get() != self.leader {
             let hint = (self.draw(2) == 0).then_some(NodeId(self.leader));
@@ -98,7 +99,7 @@ impl World {
             1 => Err(refusal(Reason::Fenced)),
             2 => Err(refusal(Reason::Fenced).of_unknown_fate()),
             3 => {
-                // Admitted; leadership ended before the answer.
+                // Appended, but leadership ended before the response.
                 let _ = partition.publish(&request.batch);
                 Err(refusal(Reason::NoLeader).of_unknown_fate())
             }
@@ -175,7 +176,7 @@ impl World {
         }
     }
 
-    /// The leader reads a request of a connection that the client has given up.
+    /// The leader reads a request from a connection that the client has abandoned.
     fn ghost(&mut self) {
         if self.ghosts.is_empty() {
             return;
@@ -203,7 +204,7 @@ impl World {
         }
     }
 
-    /// Faults stop; everything must end.
+    /// Stops injecting faults and runs until every record has an outcome.
     fn heal(&mut self) {
         self.core.release_all();
         for _ in 0..20_000 {
@@ -227,7 +228,7 @@ impl World {
                 return;
             }
             if self.wires.values().all(|wire| wire.requests.is_empty()) && self.connecting.is_empty() {
-                let at = self.core.next_deadline().expect("something is waited for");
+                let at = self.core.next_deadline().expect("a timer is pending");
                 assert!(at > self.now || self.core.waiting() == 0, "a deadline in the past would spin");
                 self.now = self.now.max(at);
                 self.settle();
@@ -237,7 +238,7 @@ impl World {
     }
 
     fn check(&mut self) {
-        // Late requests of dead connections change nothing.
+        // Late requests from lost connections must not change the result.
         while !self.ghosts.is_empty() {
             self.ghost();
         }
@@ -246,14 +247,14 @@ impl World {
         for (no, partition) in self.partitions.iter().enumerate() {
             assert!(partition.log.windows(2).all(|pair| pair[0] < pair[1]), "order or uniqueness: {:?}", partition.log);
             for (offset, id) in partition.log.iter().enumerate() {
-                assert!(found.insert(*id, (no as u32, offset as u64)).is_none(), "record {id} is there twice");
+                assert!(found.insert(*id, (no as u32, offset as u64)).is_none(), "record {id} is duplicated");
             }
         }
         for (id, outcome) in &self.outcomes {
             match outcome {
                 Ok(receipt) => {
                     let place = (receipt.partition.get(), receipt.offset.expect("known").get());
-                    assert_eq!(found.get(id), Some(&place), "record {id} was acknowledged there");
+                    assert_eq!(found.get(id), Some(&place), "record {id} is not at its acknowledged offset");
                 }
                 Err(error) if error.decisive() => {
                     assert_eq!(found.get(id), None, "record {id} was refused: {error}");
@@ -284,7 +285,7 @@ proptest! {
 }
 
 #[test]
-fn chaos_is_not_vacuous() {
+fn random_faults_produce_every_kind_of_outcome() {
     let worlds: Vec<World> = (0..60).map(|seed| run(seed, 600, OnGap::Continue)).collect();
     let count = |pick: fn(&Outcome) -> bool| -> usize {
         worlds.iter().flat_map(|world| world.outcomes.values()).filter(|outcome| pick(outcome)).count()
@@ -296,7 +297,7 @@ fn chaos_is_not_vacuous() {
 }
 
 #[test]
-fn a_seed_repeats_its_run() {
+fn a_seed_reproduces_its_run() {
     let trace = |world: World| (world.now, format!("{:?}", world.outcomes));
     assert_eq!(trace(run(42, 600, OnGap::HaltKey)), trace(run(42, 600, OnGap::HaltKey)));
 }

@@ -1,4 +1,4 @@
-//! What a given-up record means for later ones.
+//! Tests of the `OnGap` policies.
 
 use super::super::OnGap;
 use super::*;
@@ -7,7 +7,7 @@ fn with(on_gap: OnGap) -> Bench {
     Bench::established(ProducerConfig { on_gap, ..ProducerConfig::default() })
 }
 
-/// Gives up one record of key "k" in flight, with records of "k" and "other" behind it.
+/// Abandons an in-flight record with key "k", then sends records with keys "k" and "other".
 fn gap(bench: &mut Bench) -> (u64, u64) {
     bench.send("k", "lost");
     bench.pump();
@@ -64,7 +64,7 @@ fn records_without_a_record_key_go_on_after_a_gap() {
 }
 
 #[test]
-fn a_batch_refused_for_good_ends_its_records_and_those_behind_it_go_on_in_a_new_epoch() {
+fn a_permanently_refused_batch_fails_and_later_batches_continue_in_a_new_epoch() {
     let mut bench = with(OnGap::HaltKey);
     let bad = bench.send("bad", "a");
     bench.pump();
@@ -83,7 +83,7 @@ fn a_batch_refused_for_good_ends_its_records_and_those_behind_it_go_on_in_a_new_
     assert!(bench.outcome(behind).expect("resolved").is_ok());
 }
 
-/// A record of key "k" runs out of time while a younger one, of `key`, is in flight: their tokens.
+/// Lets a record with key "k" time out while a newer one with `key` is in flight. Returns both tokens.
 fn gap_before(bench: &mut Bench, key: &str) -> (u64, u64) {
     let lost = bench.send("k", "lost");
     bench.pump();
@@ -106,19 +106,19 @@ fn a_key_is_halted_as_soon_as_its_record_is_unresolved_and_stays_released() {
     assert_eq!(bench.outcome(next).expect("ended").expect_err("not sent").reason(), Reason::RefusedUnsafe);
     bench.core.release(&"k".into());
     bench.pass(ms(5_000));
-    assert!(bench.outcome(younger).is_some(), "both are given up");
+    assert!(bench.outcome(younger).is_some(), "both are abandoned");
     bench.send("k", "released");
     bench.pump();
     assert_eq!(values(&bench.sent()[0]), ["released"]);
 }
 
-/// The application may declare the first one void now.
+/// The application may void the first record at this point.
 #[test]
-fn a_record_in_flight_is_not_sent_again_past_a_gap_that_halts_it() {
+fn an_in_flight_record_is_not_retried_past_a_gap_that_halts_it() {
     for (on_gap, key) in [(OnGap::HaltKey, "k"), (OnGap::HaltProducer, "other")] {
         let mut bench = with(on_gap);
         let (_, younger) = gap_before(&mut bench, key);
-        assert!(bench.outcome(younger).expect("given up with it").expect_err("no answer").maybe_applied());
+        assert!(bench.outcome(younger).expect("abandoned too").expect_err("no answer").maybe_applied());
         bench.route(2, 9);
         bench.up(2);
         assert!(bench.sent().is_empty());
@@ -126,7 +126,7 @@ fn a_record_in_flight_is_not_sent_again_past_a_gap_that_halts_it() {
 }
 
 #[test]
-fn a_record_given_up_as_unreachable_halts_its_key() {
+fn a_record_abandoned_as_unreachable_halts_its_key() {
     let mut bench = with(OnGap::HaltKey);
     let lost = bench.send("k", "lost");
     bench.pump();

@@ -1,4 +1,4 @@
-//! Behaviour of the producer core, rule by rule, and under chaos against a model of the cluster.
+//! Tests of the producer core: individual rules, and random faults against a model of the cluster.
 
 mod chaos;
 mod gaps;
@@ -56,7 +56,7 @@ fn values(batch: &Transmit) -> Vec<String> {
     records.map(|record| String::from_utf8(record.expect("valid").value.to_vec()).expect("text")).collect()
 }
 
-/// A producer core in a test's hands: time stands still unless it is moved.
+/// A producer core with a manually advanced clock.
 struct Bench {
     core: ProducerCore<u64>,
     now: BootTime,
@@ -71,7 +71,7 @@ impl Bench {
         Self { core, now: BootTime(1_000_000_000), effects: Vec::new(), outcomes: BTreeMap::new(), next: 0 }
     }
 
-    /// With the link to node 1 up and the first batch of the epoch answered.
+    /// Creates a harness whose link to node 1 is up and whose first batch is acknowledged.
     fn established(config: ProducerConfig) -> Self {
         let mut bench = Self::new(config);
         bench.send("k", "first");
@@ -113,7 +113,7 @@ impl Bench {
         self.pump();
     }
 
-    /// A planned handoff has ended.
+    /// Pushes the route that follows a planned handoff.
     fn handed_over(&mut self, leader: u64, epoch: u64) {
         let mut routes = TopicRoutes::clone(&routes(1, leader, epoch));
         routes.partitions.values_mut().for_each(|route| route.handed_over = true);
@@ -139,7 +139,7 @@ impl Bench {
         true
     }
 
-    /// Batches sent since the last call; outcomes are collected aside.
+    /// Returns the batches sent since the last call, and collects outcomes in `outcomes`.
     fn sent(&mut self) -> Vec<Transmit> {
         let mut sent = Vec::new();
         for effect in self.effects.drain(..) {

@@ -1,4 +1,4 @@
-//! A model of one partition as the protocol defines it (I3–I5), with a leader that moves.
+//! A model of one partition's producer state and log (protocol I3–I5).
 
 use std::collections::BTreeMap;
 
@@ -11,17 +11,17 @@ use quorate_proto::v1;
 
 #[derive(Default)]
 struct ProducerState {
-    /// Run and epoch: a later run fences the older ones.
+    /// Session and epoch. A later session fences earlier ones.
     epoch: (u32, u32),
     next: u64,
     floor: u64,
     /// Base sequence → (base offset, count).
     results: BTreeMap<u64, (u64, u32)>,
-    /// Newest record of any run.
+    /// Newest record of any session.
     newest: Option<v1::ProducedRecord>,
 }
 
-/// The replicated log and its producers' states. What it accepted is committed.
+/// The replicated log and its producer states. Accepted batches commit immediately.
 #[derive(Default)]
 pub(crate) struct Partition {
     pub(crate) log: Vec<u64>,
@@ -31,7 +31,7 @@ pub(crate) struct Partition {
 }
 
 impl Partition {
-    /// What the leader answers.
+    /// Returns the leader's response to a publish.
     pub(crate) fn publish(&mut self, bytes: &Bytes) -> Result<v1::Receipt, Refusal> {
         let view = BatchView::parse(bytes.clone()).expect("the client sends valid batches");
         let header = *view.header();
@@ -54,15 +54,15 @@ impl Partition {
             return Err(out_of_sequence(state.next));
         }
         let first = if base < state.next {
-            let (offset, count) = *state.results.get(&base).expect("a batch is repeated as it was");
-            assert_eq!(count, header.count, "a batch is repeated as it was");
+            let (offset, count) = *state.results.get(&base).expect("a retried batch is unchanged");
+            assert_eq!(count, header.count, "a retried batch is unchanged");
             return Ok(receipt(offset, count, true));
         } else {
             self.log.len() as u64
         };
         state.results.insert(base, (first, header.count));
         state.next = base + u64::from(header.count);
-        // What a new run begins with: it says nothing to readers.
+        // A fence batch is invisible to consumers.
         if view.descriptors().all(|record| record.not_after == LogTime(1)) {
             return Ok(receipt(first, header.count, false));
         }
@@ -91,7 +91,7 @@ impl Partition {
         Ok(receipt(first, header.count, false))
     }
 
-    /// What the leader knows of a producer.
+    /// Returns the leader's response to `DescribeProducer`.
     pub(crate) fn describe(&self, producer: ProducerId) -> v1::DescribeProducerResponse {
         let Some(state) = self.producers.get(&producer.any_run()) else { return Default::default() };
         let (run, epoch) = state.epoch;

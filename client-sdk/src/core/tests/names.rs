@@ -1,4 +1,4 @@
-//! Named producers: who takes one over, and how its older self ends.
+//! Tests of named producers: takeover, and fencing of earlier sessions.
 
 use quorate_proto::hash::named_producer;
 
@@ -45,7 +45,7 @@ fn number(n: u64) -> Record {
 }
 
 #[test]
-fn the_next_run_learns_the_last_record_and_what_the_dead_one_had_sent_is_refused() {
+fn a_new_session_learns_the_last_record_and_fences_the_previous_one() {
     let mut partition = Partition::default();
     let first = take_over(&mut partition, TakeOver::begin(name())).expect("alone");
     assert_eq!(first.last, None);
@@ -64,14 +64,14 @@ fn the_next_run_learns_the_last_record_and_what_the_dead_one_had_sent_is_refused
     let last = second.last.expect("one record");
     assert_eq!((last.offset.0, last.producer, last.sequence.0), (0, first.producer, 0));
     assert_eq!(partition.publish(&late[0].batch).expect_err("late").reason, Reason::ProducerFenced);
-    assert_eq!(partition.log, [1], "the fence says nothing to readers");
-    // Nor does a run without records hide what the one before had.
+    assert_eq!(partition.log, [1], "the fence is invisible to consumers");
+    // A session without records does not hide the last record of the one before.
     let third = take_over(&mut partition, TakeOver::begin(name())).expect("alone");
     assert_eq!(third.last, Some(last));
 }
 
 #[test]
-fn a_producer_whose_name_is_taken_ends_at_once_and_says_so() {
+fn a_producer_fails_with_producer_fenced_once_its_name_is_taken_over() {
     let mut partition = Partition::default();
     let first = take_over(&mut partition, TakeOver::begin(name())).expect("alone");
     let mut bench = named(&first);
@@ -95,12 +95,12 @@ fn a_producer_whose_name_is_taken_ends_at_once_and_says_so() {
     }
     let closed = bench.core.send(bench.now, number(4), 9, &mut Vec::new()).expect_err("ended");
     assert_eq!(closed.refusal.reason, Reason::ProducerFenced);
-    assert_eq!(bench.core.next_deadline(), None, "nothing is tried again");
+    assert_eq!(bench.core.next_deadline(), None, "nothing is retried");
 }
 
-/// Every order in which the questions of two processes can reach the partitions.
+/// Tries every order in which the requests of two processes can reach the partitions.
 #[test]
-fn of_two_processes_that_start_under_one_name_exactly_one_goes_on() {
+fn exactly_one_of_two_processes_with_the_same_name_wins() {
     let (mut refused, mut chose_again) = (0, 0);
     for order in 0..1_u32 << 12 {
         let mut partitions = [Partition::default(), Partition::default()];
@@ -131,7 +131,7 @@ fn of_two_processes_that_start_under_one_name_exactly_one_goes_on() {
             }
         }
         chose_again += u32::from(questions > 10);
-        // Whoever was not refused publishes to both partitions now.
+        // Every process that was not refused now publishes to both partitions.
         let mut goes_on = taken.iter().filter(|all| all.len() == 2).map(|all| {
             let batch = |taken: &Taken| {
                 let mut bench = named(taken);

@@ -1,9 +1,9 @@
-//! Batching, slots, receipts.
+//! Tests of batching, pipelining and receipts.
 
 use super::*;
 
 #[test]
-fn only_one_batch_is_in_flight_until_the_first_of_an_epoch_is_answered() {
+fn only_one_batch_is_in_flight_until_the_first_of_an_epoch_is_acknowledged() {
     let mut bench = Bench::new(ProducerConfig::default());
     bench.send("k", "a");
     bench.pump();
@@ -19,12 +19,12 @@ fn only_one_batch_is_in_flight_until_the_first_of_an_epoch_is_answered() {
     bench.answer(&sent[0], Ok(receipt(0)));
     let second = bench.sent();
     assert_eq!(second.len(), 1);
-    assert_eq!(values(&second[0]), ["b", "c"], "what waited goes together");
+    assert_eq!(values(&second[0]), ["b", "c"], "queued records share a batch");
     assert_eq!(identity(&second[0]).base_sequence.0, 1);
 }
 
 #[test]
-fn four_batches_are_in_flight_at_most_and_a_freed_slot_takes_all_that_waits() {
+fn at_most_four_batches_are_in_flight_and_the_next_takes_all_queued_records() {
     let mut bench = Bench::established(ProducerConfig::default());
     for n in 0..6 {
         bench.send("k", &n.to_string());
@@ -39,7 +39,7 @@ fn four_batches_are_in_flight_at_most_and_a_freed_slot_takes_all_that_waits() {
 }
 
 #[test]
-fn a_batch_closes_at_its_size() {
+fn batches_respect_the_size_limit() {
     let config = ProducerConfig { batch_bytes: 4_096, ..ProducerConfig::default() };
     let mut bench = Bench::established(config);
     for _ in 0..10 {
@@ -64,7 +64,7 @@ fn a_batch_holds_records_of_one_priority_only() {
 }
 
 #[test]
-fn receipts_give_each_record_its_own_offset_and_repeats_the_first_one() {
+fn each_record_gets_its_own_offset_and_a_duplicate_gets_the_original_offset() {
     let mut bench = Bench::established(ProducerConfig::default());
     let tokens: Vec<u64> = ["a", "b", "c", "d"].iter().map(|value| bench.send("k", value)).collect();
     bench.pump();
@@ -90,7 +90,7 @@ fn receipts_give_each_record_its_own_offset_and_repeats_the_first_one() {
 }
 
 #[test]
-fn a_repeated_batch_whose_offsets_are_forgotten_is_committed_without_offset() {
+fn a_retried_batch_whose_offsets_were_evicted_is_committed_without_an_offset() {
     let mut bench = Bench::established(ProducerConfig::default());
     let token = bench.send("k", "a");
     bench.pump();
@@ -101,7 +101,7 @@ fn a_repeated_batch_whose_offsets_are_forgotten_is_committed_without_offset() {
 }
 
 #[test]
-fn of_a_repeated_batch_whose_results_are_forgotten_a_record_that_could_be_refused_is_of_unknown_fate() {
+fn a_refusable_record_is_unresolved_if_its_batch_results_were_evicted() {
     let mut bench = Bench::established(ProducerConfig::default());
     let paid = Record::new("a").idempotency_key("paid");
     bench.core.send(bench.now, paid, 98, &mut bench.effects).expect("admitted");
@@ -113,7 +113,7 @@ fn of_a_repeated_batch_whose_results_are_forgotten_a_record_that_could_be_refuse
 }
 
 #[test]
-fn a_full_buffer_refuses_and_takes_again_when_something_is_resolved() {
+fn a_full_buffer_refuses_records_until_one_completes() {
     let config = ProducerConfig { max_in_flight: 2, ..ProducerConfig::default() };
     let mut bench = Bench::established(config);
     bench.send("k", "a");
@@ -127,7 +127,7 @@ fn a_full_buffer_refuses_and_takes_again_when_something_is_resolved() {
 }
 
 #[test]
-fn a_record_over_the_limit_is_refused_before_it_is_admitted() {
+fn an_oversized_record_is_refused_before_it_is_buffered() {
     let mut bench = Bench::established(ProducerConfig::default());
     let huge = Record::new(vec![0; 2 << 20]);
     let refused = bench.core.send(bench.now, huge, 9, &mut Vec::new()).expect_err("too large");

@@ -1,4 +1,4 @@
-//! Retries, routes, deadlines.
+//! Tests of retries, route updates and timeouts.
 
 use quorate_proto::ids::Offset;
 
@@ -36,13 +36,13 @@ fn a_late_receipt_from_the_old_leader_counts_and_a_late_refusal_does_not() {
     bench.up(2);
     bench.answer(&sent[0], Ok(receipt(1)));
     bench.answer(&sent[1], Err(refusal(Reason::NotLeader)));
-    assert_eq!(bench.sent().len(), 4, "the refusal caused no repetition");
+    assert_eq!(bench.sent().len(), 4, "the refusal caused no retry");
     assert!(bench.outcome(tokens[0]).expect("resolved").is_ok());
     assert!(bench.outcome(tokens[1]).is_none());
 }
 
 #[test]
-fn only_what_was_sent_after_the_release_counts_as_late() {
+fn only_batches_sent_after_the_release_are_flagged() {
     let late = |released: Option<u64>| {
         let mut bench = Bench::established(ProducerConfig::default());
         bench.send("k", "a");
@@ -60,7 +60,7 @@ fn only_what_was_sent_after_the_release_counts_as_late() {
 }
 
 #[test]
-fn what_a_successor_refuses_was_sent_after_the_release() {
+fn a_batch_refused_by_the_successor_counts_as_sent_after_the_release() {
     let late = |handed_over: bool| {
         let mut bench = Bench::established(ProducerConfig::default());
         if handed_over {
@@ -75,7 +75,7 @@ fn what_a_successor_refuses_was_sent_after_the_release() {
         assert_eq!(sent[0].node, NodeId(2));
         bench.answer(&sent[0], Err(refusal(Reason::Fenced).retry_after(ms(5))));
         while bench.effects.iter().all(|effect| !matches!(effect, Effect::Transmit(_))) {
-            assert!(bench.step(), "it goes again after the delay");
+            assert!(bench.step(), "it is retried after the delay");
         }
         let again = bench.sent();
         assert!(again[0].again);
@@ -85,7 +85,7 @@ fn what_a_successor_refuses_was_sent_after_the_release() {
 }
 
 #[test]
-fn waiting_refusals_use_no_retry() {
+fn redirects_and_backoff_refusals_do_not_count_as_retries() {
     let mut bench = Bench::established(ProducerConfig::default());
     let token = bench.send("k", "a");
     bench.pump();
@@ -124,7 +124,7 @@ fn no_batch_goes_twice_to_a_node_known_not_to_lead() {
 }
 
 #[test]
-fn a_lost_connection_is_tried_five_times_while_the_observers_name_that_node() {
+fn a_lost_connection_is_retried_five_times_while_the_route_names_that_node() {
     let mut bench = Bench::established(ProducerConfig::default());
     let token = bench.send("k", "a");
     bench.pump();
@@ -142,8 +142,8 @@ fn a_lost_connection_is_tried_five_times_while_the_observers_name_that_node() {
         bench.up(1);
         attempts += bench.sent().len();
     }
-    let error = bench.outcome(token).expect("given up").expect_err("without an answer");
-    assert_eq!(attempts, 6, "once and five times again");
+    let error = bench.outcome(token).expect("abandoned").expect_err("without an answer");
+    assert_eq!(attempts, 6, "one attempt and five retries");
     assert_eq!(error.reason(), Reason::Unreachable);
     assert!(error.maybe_applied());
     let waited = bench.now.since(begun);
@@ -167,7 +167,7 @@ fn a_lost_connection_uses_no_retry_while_no_leader_is_named() {
 }
 
 #[test]
-fn what_became_of_earlier_leaders_is_not_held_against_a_new_one() {
+fn failures_of_earlier_leaders_do_not_count_against_a_new_one() {
     let mut bench = Bench::established(ProducerConfig::default());
     let token = bench.send("k", "a");
     bench.pump();
@@ -175,9 +175,9 @@ fn what_became_of_earlier_leaders_is_not_held_against_a_new_one() {
     for epoch in 2..12 {
         bench.lose(1);
         bench.route(0, epoch - 1);
-        assert_eq!(bench.connects(), 0, "nobody leads");
+        assert_eq!(bench.connects(), 0, "there is no leader");
         bench.route(1, epoch);
-        assert_eq!(bench.connects(), 1, "the new leader is asked at once, also on a node that died just now");
+        assert_eq!(bench.connects(), 1, "the new leader is dialled immediately, even on a node that just failed");
         bench.up(1);
         sent = bench.sent();
         assert_eq!(sent.len(), 1);
@@ -187,7 +187,7 @@ fn what_became_of_earlier_leaders_is_not_held_against_a_new_one() {
 }
 
 #[test]
-fn a_record_that_was_never_sent_ends_decisively_at_its_deadline() {
+fn a_record_that_was_never_sent_fails_definitely_at_its_deadline() {
     let mut bench = Bench::new(ProducerConfig::default());
     bench.route(0, 2);
     let token = bench.send("k", "a");
@@ -201,7 +201,7 @@ fn a_record_that_was_never_sent_ends_decisively_at_its_deadline() {
 }
 
 #[test]
-fn a_record_whose_every_attempt_was_refused_ends_decisively_at_its_deadline() {
+fn a_record_whose_every_attempt_was_refused_fails_definitely_at_its_deadline() {
     let mut bench = Bench::established(ProducerConfig::default());
     let token = bench.send("k", "a");
     bench.pump();
@@ -214,7 +214,7 @@ fn a_record_whose_every_attempt_was_refused_ends_decisively_at_its_deadline() {
 }
 
 #[test]
-fn a_record_in_flight_ends_unresolved_at_its_deadline_and_the_epoch_is_raised() {
+fn an_in_flight_record_is_unresolved_at_its_deadline_and_the_epoch_is_bumped() {
     let mut bench = Bench::established(ProducerConfig { on_gap: super::super::OnGap::Continue, ..Default::default() });
     let token = bench.send("k", "a");
     bench.pump();
@@ -231,7 +231,7 @@ fn a_record_in_flight_ends_unresolved_at_its_deadline_and_the_epoch_is_raised() 
 }
 
 #[test]
-fn a_batch_goes_on_for_the_sake_of_its_younger_records() {
+fn an_expired_batch_stays_in_flight_for_newer_records() {
     let mut bench = Bench::established(ProducerConfig::default());
     let old = bench.send("a", "old");
     bench.pump();
@@ -248,7 +248,7 @@ fn a_batch_goes_on_for_the_sake_of_its_younger_records() {
 }
 
 #[test]
-fn batches_behind_a_refused_one_go_again_after_it_in_order() {
+fn batches_after_a_refused_one_are_retried_in_order() {
     let mut bench = Bench::established(ProducerConfig::default());
     let (_, sent) = four(&mut bench);
     bench.answer(&sent[0], Err(refusal(Reason::Busy).retry_after(ms(100))));
@@ -262,7 +262,7 @@ fn batches_behind_a_refused_one_go_again_after_it_in_order() {
 }
 
 #[test]
-fn a_sequence_error_at_the_head_raises_the_epoch_and_nothing_is_lost() {
+fn a_sequence_error_on_the_first_batch_bumps_the_epoch_without_losing_records() {
     let mut bench = Bench::established(ProducerConfig::default());
     let token = bench.send("k", "a");
     bench.pump();
@@ -289,7 +289,7 @@ fn a_fenced_producer_passes_any_epoch_in_a_few_steps() {
 }
 
 #[test]
-fn all_batches_of_a_fenced_epoch_raise_it_once() {
+fn a_fenced_epoch_is_bumped_once_for_all_its_batches() {
     let mut bench = Bench::established(ProducerConfig { slots: 5, ..ProducerConfig::default() });
     for n in 0..5 {
         bench.send("k", &n.to_string());
@@ -304,7 +304,7 @@ fn all_batches_of_a_fenced_epoch_raise_it_once() {
 }
 
 #[test]
-fn a_node_that_goes_away_gets_nothing_more_and_may_still_answer() {
+fn a_node_that_is_shutting_down_gets_no_new_batches_but_may_still_respond() {
     let mut bench = Bench::established(ProducerConfig::default());
     let first = bench.send("k", "a");
     bench.pump();
@@ -321,7 +321,7 @@ fn a_node_that_goes_away_gets_nothing_more_and_may_still_answer() {
 }
 
 #[test]
-fn closing_ends_what_was_sent_as_unresolved_and_the_rest_as_not_sent() {
+fn closing_leaves_sent_records_unresolved_and_refuses_queued_ones() {
     let mut bench = Bench::new(ProducerConfig::default());
     let sent = bench.send("k", "a");
     bench.pump();

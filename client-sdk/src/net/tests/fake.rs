@@ -1,4 +1,4 @@
-//! A cluster in this process: data nodes and observers on loopback, one partition, the log as the protocol defines it.
+//! An in-process fake cluster: data nodes and observers on loopback, serving one modelled partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::core::tests::model::Partition;
 
 pub(super) const CLUSTER: ClusterId = ClusterId(77);
-/// What the cluster takes the time to be: far from what any host's clock shows.
+/// The fake cluster time, deliberately far from any host's clock.
 pub(super) const NOW: LogTime = LogTime(1_000_000_000_000_000);
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -34,33 +34,33 @@ pub(super) struct State {
     pub(super) term: u64,
     pub(super) partition: Partition,
     pub(super) created: Vec<String>,
-    /// Keys declared void.
+    /// Voided idempotency keys.
     pub(super) voids: BTreeSet<Bytes>,
-    /// When the key that was resolved last is said to be made.
+    /// The `key_created_at` of the latest resolve request.
     pub(super) made: LogTime,
-    /// What becomes of publishes whose answers are lost.
+    /// If set, publishes get no response.
     pub(super) silence: Option<Silence>,
     addresses: BTreeMap<u64, SocketAddr>,
 }
 
-/// A publish that gets no answer.
+/// What happens to a publish that gets no response.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Silence {
     Committed,
     Lost,
 }
 
-/// Handle of the whole cluster; its servers end with it.
+/// Handle to the cluster. Dropping it stops the servers.
 pub(super) struct Fake {
     state: Arc<Mutex<State>>,
     changed: watch::Sender<u64>,
-    /// A runtime for each, so that killing one closes its connections too.
+    /// One runtime per server, so that killing a server also closes its connections.
     servers: BTreeMap<String, Runtime>,
     pub(super) observers: Vec<String>,
 }
 
 impl Fake {
-    /// Two data nodes (1 leads) and `observers` observers, of which the last leads.
+    /// Starts two data nodes, with node 1 as leader, and `observers` observers, with the last one as leader.
     pub(super) async fn start(observers: u64) -> Self {
         let state = State { leader: 1, term: 1, ..State::default() };
         let (changed, _) = watch::channel(1);
@@ -94,12 +94,12 @@ impl Fake {
         self.state.lock().expect("no test panics while it holds it")
     }
 
-    /// The process dies: its listener and connections are gone.
+    /// Kills a server, closing its listener and connections.
     pub(super) fn kill(&mut self, server: &str) {
         self.servers.remove(server).expect("it runs").shutdown_background();
     }
 
-    /// Another leader, at once known to all observers.
+    /// Changes the leader and notifies all observers immediately.
     pub(super) fn elect(&self, leader: u64) {
         let mut state = self.state();
         state.leader = leader;
@@ -157,7 +157,7 @@ impl Node {
 }
 
 impl State {
-    /// What became of a key.
+    /// Returns the outcome for an idempotency key.
     fn fate(&self, key: &Bytes) -> v1::OutcomeResponse {
         let mut response = v1::OutcomeResponse { epoch: self.term, as_of_us: NOW.0, ..v1::OutcomeResponse::default() };
         let batches =
@@ -188,7 +188,7 @@ fn answer(node: &Node, request: v1::PublishRequest) -> v1::PublishResponse {
     v1::PublishResponse { tag: request.tag, result: Some(result) }
 }
 
-/// A refusal as unary calls carry it.
+/// Encodes a refusal for a unary call.
 fn status(refusal: Refusal) -> Status {
     crate::net::status::tests::status_of(refusal)
 }

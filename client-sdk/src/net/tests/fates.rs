@@ -1,4 +1,4 @@
-//! What became of a message: asked and decided, with and without a leader.
+//! Tests of looking up and resolving record outcomes, with and without a leader.
 
 use quorate_proto::refusal::Refusal;
 
@@ -17,7 +17,7 @@ fn keyed(n: u64, key: &'static str) -> Record {
 }
 
 #[tokio::test]
-async fn a_message_is_committed_or_not_seen_yet_or_void_and_stays_so_under_the_next_leader() {
+async fn key_outcomes_are_reported_and_survive_a_failover() {
     let mut fake = Fake::start(2).await;
     let client = client(&fake).await;
     let producer = client.producer("orders").build().await.expect("known");
@@ -29,7 +29,7 @@ async fn a_message_is_committed_or_not_seen_yet_or_void_and_stays_so_under_the_n
     let void = Ok(KeyOutcome::Voided { partition: PartitionNo(0) });
     assert_eq!(producer.resolve(None, "lost").await, void);
     assert!(committed(producer.resolve(None, "paid").await));
-    // The leader dies; what is asked meanwhile waits for the push.
+    // The leader dies. Lookups wait for the route update.
     fake.kill("node 1");
     let (lookup, other) = (client.key("orders", "lost"), client.key("orders", "paid"));
     let (outcome, paid, ()) = tokio::join!(lookup.outcome(), other.resolve(), async {
@@ -41,7 +41,7 @@ async fn a_message_is_committed_or_not_seen_yet_or_void_and_stays_so_under_the_n
 }
 
 #[tokio::test]
-async fn without_a_leader_nothing_is_known_and_the_answer_says_so() {
+async fn the_outcome_is_indeterminate_without_a_leader() {
     let fake = Fake::start(1).await;
     let client = client(&fake).await;
     fake.elect(0);
@@ -54,14 +54,14 @@ async fn without_a_leader_nothing_is_known_and_the_answer_says_so() {
 }
 
 #[tokio::test]
-async fn a_record_that_got_no_answer_is_resolved_by_its_handle() {
+async fn a_record_without_a_response_is_resolved_through_its_error() {
     let fake = Fake::start(1).await;
     let client = client(&fake).await;
     let silent = [(Silence::Committed, "committed"), (Silence::Lost, "lost")];
     for (n, (silence, key)) in (0..).zip(silent) {
         fake.state().silence = Some(silence);
         let producer = client.producer("orders").deadline(SHORT).build().await.expect("known");
-        // The application's clock is ahead, or it says nothing.
+        // The application's clock is ahead, or it gives no creation time.
         let ahead = if n == 0 { NOW.after(LIMIT) } else { LogTime::ZERO };
         let keyed = keyed(n, key).key_created_at(ahead);
         let error = producer.send(keyed).await.expect("admitted").await.expect_err("nobody answers");
@@ -70,12 +70,12 @@ async fn a_record_that_got_no_answer_is_resolved_by_its_handle() {
         let fate = open.resolve(LIMIT).await.expect("a leader answers");
         assert_eq!(matches!(fate, KeyOutcome::Committed { .. }), silence == Silence::Committed, "{fate:?}");
         assert!(fate.is_final());
-        // By the cluster's time: a partition that forgot a copy must not be told, by a clock that is ahead, that the key is younger.
+        // The creation time is in cluster time. A fast client clock must not make an evicted key look recent.
         let made = fake.state().made;
         assert!(made > LogTime::ZERO && made.after(TIME_LEAP) <= NOW, "{made:?}");
         let error = producer.send(record(20 + n)).await.expect("admitted").await.expect_err("nobody answers");
         let SendError::Unresolved(open) = &error else { panic!("{error}") };
-        let fate = open.resolve(LIMIT).await.expect("its place in the log tells");
+        let fate = open.resolve(LIMIT).await.expect("the log scan decides");
         let there = fake.state().partition.log.iter().position(|value| *value == 20 + n);
         let found = |fate: &KeyOutcome| match fate {
             KeyOutcome::Committed { offset, .. } => Some(offset.get() as usize),
@@ -83,11 +83,11 @@ async fn a_record_that_got_no_answer_is_resolved_by_its_handle() {
         };
         assert_eq!((found(&fate), fate.is_final()), (there, true), "{fate:?}");
         assert_eq!(there.is_some(), silence == Silence::Committed);
-        assert_eq!(open.resolve(LIMIT).await.as_ref(), Ok(&fate), "it stays so");
+        assert_eq!(open.resolve(LIMIT).await.as_ref(), Ok(&fate), "the outcome is stable");
         fake.state().silence = None;
-        let later = producer.send(record(30 + n)).await.expect("admitted").await.expect("the producer goes on");
+        let later = producer.send(record(30 + n)).await.expect("admitted").await.expect("the producer continues");
         assert_eq!(later.offset, Some(Offset(fake.state().partition.log.len() as u64 - 1)));
-        assert_eq!(open.resolve(LIMIT).await, Ok(fate), "also behind later records");
+        assert_eq!(open.resolve(LIMIT).await, Ok(fate), "stable after later records");
     }
 }
 
@@ -109,7 +109,7 @@ async fn a_record_whose_key_has_another_payload_is_not_resolved_as_committed() {
 }
 
 #[tokio::test]
-async fn a_key_made_in_the_future_is_warned_of_and_sent_all_the_same() {
+async fn a_key_created_in_the_future_is_sent_with_a_warning() {
     let fake = Fake::start(1).await;
     let client = client(&fake).await;
     let producer = client.producer("orders").build().await.expect("known");

@@ -1,4 +1,4 @@
-//! The client against a cluster in this process.
+//! Tests of the client against an in-process fake cluster.
 
 mod fake;
 mod fates;
@@ -43,7 +43,7 @@ async fn read(consumer: &mut Consumer, count: usize) -> Vec<(u64, u64)> {
 }
 
 #[tokio::test]
-async fn what_is_published_is_read_back_in_order() {
+async fn published_records_are_read_back_in_order() {
     let fake = Fake::start(1).await;
     let client = client(&fake).await;
     assert_eq!(client.cluster_id(), CLUSTER);
@@ -87,7 +87,7 @@ async fn order_and_outcomes_survive_failovers_with_many_in_flight() {
 }
 
 #[tokio::test]
-async fn losing_an_observer_costs_nothing_and_the_other_pushes_the_new_leader() {
+async fn routes_keep_arriving_after_one_observer_is_lost() {
     let mut fake = Fake::start(2).await;
     let client = client(&fake).await;
     let producer = client.producer("orders").build().await.expect("known");
@@ -99,7 +99,7 @@ async fn losing_an_observer_costs_nothing_and_the_other_pushes_the_new_leader() 
 }
 
 #[tokio::test]
-async fn what_any_observer_may_answer_is_answered_by_the_leader_while_there_is_one() {
+async fn queries_prefer_the_observer_leader_and_fall_back_to_followers() {
     let mut fake = Fake::start(3).await;
     let client = client(&fake).await;
     assert!(client.admin().list_nodes().await.expect("answered").authoritative, "the last one leads");
@@ -109,7 +109,7 @@ async fn what_any_observer_may_answer_is_answered_by_the_leader_while_there_is_o
 }
 
 #[tokio::test]
-async fn connecting_to_nobody_says_why_for_each_observer() {
+async fn a_connect_error_lists_the_failure_of_each_observer() {
     let tried = ["127.0.0.1:1", "127.0.0.1:2"];
     let builder = Client::builder().observers(tried).connect_timeout(Duration::from_millis(300));
     let error = builder.build().await.expect_err("nobody listens there");
@@ -118,7 +118,7 @@ async fn connecting_to_nobody_says_why_for_each_observer() {
 }
 
 #[tokio::test]
-async fn another_cluster_than_the_one_asked_for_is_refused() {
+async fn an_unexpected_cluster_id_is_refused() {
     let fake = Fake::start(1).await;
     let builder = Client::builder().observers(fake.observers.clone()).cluster(ClusterId(1));
     let error = builder.connect_timeout(Duration::from_millis(500)).build().await.expect_err("another cluster");
@@ -145,8 +145,8 @@ async fn a_full_buffer_rejects_at_once_or_waits() {
     let client = client(&fake).await;
     fake.elect(0);
     let producer = client.producer("orders").max_in_flight(2).build().await.expect("known");
-    let first = producer.try_send(record(0)).expect("room");
-    let second = producer.try_send(record(1)).expect("room");
+    let first = producer.try_send(record(0)).expect("buffer space");
+    let second = producer.try_send(record(1)).expect("buffer space");
     let rejected = producer.try_send(record(2)).expect_err("full");
     assert_eq!((rejected.record.value(), rejected.refusal.reason), (record(2).value(), Reason::Busy));
     let third = async { producer.send(record(2)).await.expect("admitted").await };
@@ -158,7 +158,7 @@ async fn a_full_buffer_rejects_at_once_or_waits() {
 }
 
 #[tokio::test]
-async fn closing_in_time_reports_what_was_not_sent() {
+async fn a_close_timeout_reports_the_undelivered_records() {
     let fake = Fake::start(1).await;
     let client = client(&fake).await;
     fake.elect(0);
@@ -173,18 +173,18 @@ async fn closing_in_time_reports_what_was_not_sent() {
 }
 
 #[tokio::test]
-async fn a_dropped_producer_gives_up_what_is_open() {
+async fn dropping_a_producer_abandons_its_buffered_records() {
     let fake = Fake::start(1).await;
     let client = client(&fake).await;
     fake.elect(0);
     let producer = client.producer("orders").build().await.expect("known");
     let pending = send(&producer, 0..1).await.remove(0);
     drop(producer);
-    pending.await.expect_err("given up");
+    pending.await.expect_err("abandoned");
 }
 
 #[tokio::test]
-async fn admin_calls_find_the_observer_that_may_answer() {
+async fn admin_calls_find_the_observer_leader() {
     let fake = Fake::start(3).await;
     let client = client(&fake).await;
     let topic = client.admin().create_topic("payments", 3).await.expect("created");
@@ -195,7 +195,7 @@ async fn admin_calls_find_the_observer_that_may_answer() {
 }
 
 #[test]
-fn the_blocking_form_publishes_and_reads() {
+fn the_blocking_client_publishes_and_consumes() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
     let fake = runtime.block_on(Fake::start(1));

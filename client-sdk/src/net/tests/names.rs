@@ -1,10 +1,10 @@
-//! An application that is killed and goes on by its producer's name.
+//! Tests of a named producer that is killed and resumes.
 
 use super::*;
 use crate::core::config::{OnGap, ProducerConfig};
 use crate::net::SendError;
 
-/// Publishes the source from wherever an earlier run stopped; the outcomes are awaited.
+/// Publishes the source from where the previous session stopped, and awaits the outcomes.
 async fn publish(client: &Client, numbers: std::ops::Range<u64>) -> Vec<Result<u64, SendError>> {
     let producer = client.producer("orders").name("gw-3").expect("a name").build().await.expect("taken over");
     let before = producer.resume().await.expect("read");
@@ -23,14 +23,14 @@ async fn publish(client: &Client, numbers: std::ops::Range<u64>) -> Vec<Result<u
 }
 
 #[tokio::test]
-async fn a_run_goes_on_where_the_one_before_was_killed() {
+async fn a_new_session_resumes_where_the_killed_one_stopped() {
     let fake = Fake::start(1).await;
     let first = client(&fake).await;
     let nothing = first.producer("orders").name("gw-3").expect("a name").build().await.expect("taken over");
     let resumed = nothing.resume().await.expect("read");
     assert_eq!((resumed.position(), resumed.last(PartitionNo(0)).is_none()), (None, true));
     assert_eq!(publish(&first, 1..101).await.len(), 100);
-    // What the killed one had in flight: it is committed or not, and nobody heard of it.
+    // The killed session's in-flight records get no response, whether or not they commit.
     for silence in [fake::Silence::Committed, fake::Silence::Lost] {
         fake.state().silence = Some(silence);
         let end = fake.state().partition.log.len() as u64 + 50;
@@ -47,7 +47,7 @@ async fn a_run_goes_on_where_the_one_before_was_killed() {
 }
 
 #[tokio::test]
-async fn the_older_of_two_processes_with_one_name_is_told_that_it_is_over() {
+async fn the_older_of_two_processes_with_the_same_name_is_fenced() {
     let fake = Fake::start(1).await;
     let client = client(&fake).await;
     let build = || async { client.producer("orders").name("gw-3").expect("a name").build().await.expect("taken over") };
@@ -66,7 +66,7 @@ async fn the_older_of_two_processes_with_one_name_is_told_that_it_is_over() {
     let named = || client.producer("orders").name("gw-3").expect("a name");
     let refused = named().on_gap(OnGap::Continue).build().await.expect_err("a record would be lost at resume");
     assert_eq!(refused.reason, Reason::InvalidArgument);
-    named().config(ProducerConfig::default()).build().await.expect("all settings at once are no choice of that one");
+    named().config(ProducerConfig::default()).build().await.expect("`config` does not count as choosing `on_gap`");
     let unnamed = client.producer("orders").build().await.expect("known");
     assert_eq!(unnamed.resume().await.expect_err("no name").reason, Reason::InvalidArgument);
 }
