@@ -15,7 +15,7 @@ pub mod net;
 pub use crate::core::config::OnGap;
 #[cfg(not(feature = "net"))]
 pub use crate::core::error::{SendError, Unresolved};
-pub use crate::core::fate::KeyOutcome;
+pub use crate::core::key_outcome::KeyOutcome;
 pub use crate::core::receipt::{CloseReport, Receipt};
 pub use crate::core::record::{Priority, Record};
 #[cfg(feature = "net")]

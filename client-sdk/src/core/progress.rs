@@ -94,7 +94,7 @@ impl Progress {
             };
             if self.forgetful.get(&partition).is_some_and(|since| !behind(*since)) {
                 let what = format!("{partition} has no state for this producer, and evicts producers idle for a week");
-                return refuse(what, "if the producer has never published there, declare this its first session");
+                return refuse(what, "if the producer has never published there, declare this its first run");
             }
             return Ok(false);
         };

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use super::{
     Client, ConnectError, ConsumedRecord, Consumer, KeyLookup, Pending, Producer, Resumed, SendError, StartAt,
 };
-use crate::core::fate::KeyOutcome;
+use crate::core::key_outcome::KeyOutcome;
 use crate::core::receipt::CloseReport;
 use crate::core::record::Record;
 

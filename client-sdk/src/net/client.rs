@@ -11,11 +11,11 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
 use tokio::sync::watch;
 
-use super::channels::Channels;
-use super::inner::{full_name, Inner, Tasks};
-use super::leader::LeaderPath;
-use super::resolve::follow_addresses;
-use super::watch::{follow, RouteState, Watchers};
+use super::context::{full_name, Inner, Tasks};
+use super::routing::dns::follow_addresses;
+use super::routing::leader_client::LeaderPath;
+use super::routing::route_watch::{follow, RouteState, Watchers};
+use super::transport::channels::Channels;
 use super::{Admin, ConsumerBuilder, KeyLookup, ProducerBuilder, StartAt};
 use crate::core::routes::RouteTable;
 

@@ -1,35 +1,27 @@
-//! The client on tokio and tonic.
+//! The async client, built on tokio and tonic.
+//!
+//! - `client`, `context`: the entry point, and the state that all its handles share.
+//! - `producer`, `consumer`, `admin`, `outcome`: the four APIs. [`blocking`] wraps them for synchronous programs.
+//! - `routing`, `transport`: finding leaders, and gRPC connections.
 
 mod admin;
 pub mod blocking;
-mod channels;
 mod client;
 mod consumer;
-mod driver;
-mod fetch;
-mod fetcher;
-mod inner;
-mod key;
-mod leader;
-mod link;
-mod outage;
-mod place;
+mod context;
+mod outcome;
 mod producer;
-mod resolve;
-mod resume;
-mod start;
-mod status;
-mod telemetry;
+mod routing;
+mod start_at;
 #[cfg(test)]
 mod tests;
-mod topics;
-mod watch;
+mod transport;
 
-pub use admin::Admin;
+pub use admin::cluster::Admin;
 pub use client::{Client, ClientBuilder, ConnectError};
-pub use consumer::{ConsumedRecord, Consumer, ConsumerBuilder};
-pub use key::{KeyLookup, SendError, Unresolved};
-pub use outage::Outage;
-pub use producer::{Pending, Producer, ProducerBuilder, Rejected};
-pub use resume::{LastCommitted, Resumed};
-pub use start::StartAt;
+pub use consumer::outage::Outage;
+pub use consumer::stream::{ConsumedRecord, Consumer, ConsumerBuilder};
+pub use outcome::key_lookup::{KeyLookup, SendError, Unresolved};
+pub use producer::handle::{Pending, Producer, ProducerBuilder, Rejected};
+pub use producer::resume::{LastCommitted, Resumed};
+pub use start_at::StartAt;

@@ -1,10 +1,10 @@
 //! Tests of the producer core: individual rules, and random faults against a model of the cluster.
 
-mod chaos;
 mod gaps;
 pub(crate) mod model;
-mod names;
+mod named_producers;
 mod pipeline;
+mod random_faults;
 mod retry;
 
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
 //! Tests of the client against an in-process fake cluster.
 
-mod fake;
-mod fates;
-mod names;
+mod fake_cluster;
+mod named_producers;
+mod outcomes;
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use quorate_proto::refusal::Reason;
 use super::blocking::BlockingClient;
 use super::{Client, Consumer, Pending, Producer, StartAt};
 use crate::core::record::Record;
-use fake::{Fake, CLUSTER};
+use fake_cluster::{Fake, CLUSTER};
 
 const LIMIT: Duration = Duration::from_secs(60);
 

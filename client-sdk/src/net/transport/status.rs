@@ -76,7 +76,7 @@ fn details(bytes: &[u8]) -> Option<v1::Error> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use prost::Message;
 
     use super::*;

@@ -15,14 +15,15 @@ use quorate_proto::v1::{self, publish_request::Payload, publish_response};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use super::inner::Inner;
-use super::leader::{LeaderPath, Unanswered};
-use super::{status, ConsumedRecord, ConsumerBuilder, StartAt};
 use crate::core::progress::{Progress, POSITION};
 use crate::core::receipt::Receipt;
 use crate::core::record::{read_position, Record};
 use crate::core::routes::TopicRoutes;
 use crate::core::takeover::{Answer, Identity, Question, TakeOver, Taken};
+use crate::net::context::Inner;
+use crate::net::routing::leader_client::{LeaderPath, Unanswered};
+use crate::net::transport::status;
+use crate::net::{ConsumedRecord, ConsumerBuilder, StartAt};
 
 /// The takeover results for every partition of a topic.
 #[derive(Debug)]
@@ -68,7 +69,7 @@ async fn take(
 }
 
 /// Sends a takeover request to the partition's current leader.
-pub(super) async fn ask(
+pub(crate) async fn ask(
     path: &mut LeaderPath,
     me: &str,
     question: Question,
@@ -131,7 +132,7 @@ pub struct LastCommitted {
 }
 
 /// What earlier sessions of a named producer committed. Final, because they are fenced. Returned by
-/// [`super::Producer::resume`].
+/// [`crate::net::Producer::resume`].
 #[derive(Clone, Debug)]
 pub struct Resumed {
     last: BTreeMap<PartitionNo, LastCommitted>,

@@ -10,10 +10,10 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
 use tokio::sync::mpsc;
 
-use super::fetch::{fetch, Fetched};
-use super::leader::{Leader, LeaderPath};
+use super::fetch_call::{fetch, Fetched};
 use super::outage::Outages;
-use super::start::{StartAt, START_LIMIT};
+use crate::net::routing::leader_client::{Leader, LeaderPath};
+use crate::net::start_at::{StartAt, START_LIMIT};
 
 /// Long-poll timeout. The server responds as soon as a record is available.
 const MAX_WAIT_MS: u32 = 10_000;

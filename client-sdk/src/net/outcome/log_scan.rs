@@ -14,17 +14,17 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::{self, fetch_response::Payload};
 use tokio::time::Instant;
 
-use super::consumer::FETCH_BYTES;
-use super::fetch::{batches, NO_BATCHES};
-use super::fetcher::corrupt;
-use super::inner::Inner;
-use super::leader::{LeaderPath, Unanswered};
-use super::resume::ask;
-use super::start::StartAt;
 use crate::core::error::Unresolved;
-use crate::core::fate::KeyOutcome;
+use crate::core::key_outcome::KeyOutcome;
 use crate::core::routes::TopicRoutes;
 use crate::core::takeover::{fence, Answer, Question};
+use crate::net::consumer::fetch_call::{batches, NO_BATCHES};
+use crate::net::consumer::fetcher::corrupt;
+use crate::net::consumer::stream::FETCH_BYTES;
+use crate::net::context::Inner;
+use crate::net::producer::resume::ask;
+use crate::net::routing::leader_client::{LeaderPath, Unanswered};
+use crate::net::start_at::StartAt;
 
 /// Delay before retrying a fence while a later epoch's batch is uncommitted.
 const AGAIN: Duration = Duration::from_millis(20);
@@ -33,18 +33,18 @@ const REMEMBERED: Duration = Duration::from_secs(4 * 60);
 
 /// Searches a topic's log for unresolved records.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(crate) struct Place {
     inner: Arc<Inner>,
     topic: Arc<TopicRoutes>,
 }
 
 impl Place {
-    pub(super) fn new(inner: &Arc<Inner>, topic: &Arc<TopicRoutes>) -> Self {
+    pub(crate) fn new(inner: &Arc<Inner>, topic: &Arc<TopicRoutes>) -> Self {
         Self { inner: Arc::clone(inner), topic: Arc::clone(topic) }
     }
 
     /// Makes the outcome of `record` final. Cancellation: safe.
-    pub(super) async fn resolve(&self, record: &Unresolved, limit: Duration) -> Result<KeyOutcome, Refusal> {
+    pub(crate) async fn resolve(&self, record: &Unresolved, limit: Duration) -> Result<KeyOutcome, Refusal> {
         let partition = record.partition;
         match self.decide(record, Instant::now() + limit).await {
             Ok(Some((offset, batch))) => {

@@ -190,7 +190,7 @@ fn answer(node: &Node, request: v1::PublishRequest) -> v1::PublishResponse {
 
 /// Encodes a refusal for a unary call.
 fn status(refusal: Refusal) -> Status {
-    crate::net::status::tests::status_of(refusal)
+    crate::net::transport::status::tests::status_of(refusal)
 }
 
 #[tonic::async_trait]

@@ -10,17 +10,17 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 
-use super::backoff::Jitter;
-use super::config::ProducerConfig;
-use super::effect::{Effect, Tag};
-use super::error::SendError;
-use super::lane::{Lane, Queued};
 use super::links::Links;
-use super::receipt::CloseReport;
-use super::record::Record;
-use super::routes::{PartitionRoute, TopicRoutes};
+use super::partition_queue::{Lane, Queued};
 use super::shared::{Halted, Shared};
-use super::takeover::{taken_over, Identity};
+use crate::core::backoff::Jitter;
+use crate::core::config::ProducerConfig;
+use crate::core::effect::{Effect, Tag};
+use crate::core::error::SendError;
+use crate::core::receipt::CloseReport;
+use crate::core::record::Record;
+use crate::core::routes::{PartitionRoute, TopicRoutes};
+use crate::core::takeover::{taken_over, Identity};
 
 /// A record that `send` did not accept, returned with its token.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ pub struct ProducerCore<T> {
 
 impl<T> ProducerCore<T> {
     /// Creates a producer for the topic of `routes`. `identity` is a new ID of 128 random bits (protocol I1) or comes
-    /// from a takeover ([`super::TakeoverResult::identity`]). `seed` seeds the retry jitter.
+    /// from a takeover ([`crate::core::TakeoverResult::identity`]). `seed` seeds the retry jitter.
     #[must_use]
     pub fn new(
         config: ProducerConfig,

@@ -5,9 +5,9 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::limits::TIME_LEAP;
 use quorate_proto::time::LogTime;
 
-use super::fake::{Silence, NOW};
+use super::fake_cluster::{Silence, NOW};
 use super::*;
-use crate::core::fate::KeyOutcome;
+use crate::core::key_outcome::KeyOutcome;
 use crate::net::SendError;
 
 const SHORT: Duration = Duration::from_millis(300);

@@ -7,8 +7,8 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
 use quorate_proto::v1::admin_client::AdminClient;
 
-use super::admin::{directory, operation, Admin};
-use super::inner::full_name;
+use super::cluster::{directory, operation, Admin};
+use crate::net::context::full_name;
 
 impl Admin {
     /// Creates a topic with unlimited retention. The client's internal retries are idempotent.

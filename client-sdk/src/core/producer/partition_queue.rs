@@ -17,11 +17,11 @@ use quorate_proto::limits::BATCH_RECORDS_MAX;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 
-use super::effect::{Effect, Tag, Transmit};
-use super::record::Record;
-use super::routes::PartitionRoute;
 use super::shared::Shared;
-use super::target::Target;
+use crate::core::effect::{Effect, Tag, Transmit};
+use crate::core::leader_tracker::Target;
+use crate::core::record::Record;
+use crate::core::routes::PartitionRoute;
 
 /// Start a new epoch after this much idle time, because the partition may soon evict the producer's state (I5).
 const IDLE: Duration = Duration::from_secs(8 * 60);

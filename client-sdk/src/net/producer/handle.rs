@@ -16,18 +16,18 @@ use quorate_proto::time::{BootTime, LogTime};
 use tokio::sync::oneshot;
 
 use super::driver::{Driver, Item, Mailbox, Outcome};
-use super::inner::Inner;
-use super::key::{KeyLookup, SendError};
 use super::resume::{take_over, Former, Resumed};
 use crate::core::config::{OnGap, ProducerConfig};
 use crate::core::error;
-use crate::core::fate::KeyOutcome;
+use crate::core::key_outcome::KeyOutcome;
 use crate::core::producer::ProducerCore;
 use crate::core::receipt::{CloseReport, Receipt};
 use crate::core::record::Record;
 use crate::core::takeover::Identity;
+use crate::net::context::Inner;
+use crate::net::outcome::key_lookup::{KeyLookup, SendError};
 
-/// Configures a [`Producer`]. Created by [`super::Client::producer`].
+/// Configures a [`Producer`]. Created by [`crate::net::Client::producer`].
 #[derive(Clone, Debug)]
 pub struct ProducerBuilder {
     inner: Arc<Inner>,
@@ -164,7 +164,7 @@ pub struct Producer {
     /// The takeover results, if the producer is named.
     former: Option<Former>,
     inner: Arc<Inner>,
-    pub(super) warned: Once,
+    pub(crate) warned: Once,
 }
 
 /// Returns this host's wall-clock time in microseconds since the Unix epoch.
@@ -331,7 +331,7 @@ impl Producer {
     }
 
     /// Looks up the outcome of any producer's record in this topic by its idempotency key, without changing anything.
-    /// [`super::Client::key_lookup`] offers more options.
+    /// [`crate::net::Client::key_lookup`] offers more options.
     ///
     /// Cancellation: safe.
     ///

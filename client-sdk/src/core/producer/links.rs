@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_proto::ids::{NodeId, PartitionNo};
 use quorate_proto::time::BootTime;
 
-use super::backoff::Jitter;
-use super::effect::Effect;
+use crate::core::backoff::Jitter;
+use crate::core::effect::Effect;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::watch::Watchers;
+use super::route_watch::Watchers;
 
 /// Resolve a name again after this time, because observers can move.
 const REFRESH: Duration = Duration::from_secs(30);
@@ -21,7 +21,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const ADDRESSES_MAX: usize = 16;
 
 /// Runs `follow` for every address of `name` while the name has more than one. Runs until it is dropped.
-pub(super) async fn follow_addresses<F, Fut>(watchers: Arc<Watchers>, name: String, follow: F)
+pub(crate) async fn follow_addresses<F, Fut>(watchers: Arc<Watchers>, name: String, follow: F)
 where
     F: Fn(String) -> Fut,
     Fut: Future<Output = ()> + Send + 'static,

@@ -8,10 +8,10 @@ use quorate_proto::v1;
 use quorate_proto::v1::directory_client::DirectoryClient;
 use tokio::sync::watch;
 
-use super::channels::{Channels, Purpose, MESSAGE_MAX};
-use super::status;
 use crate::core::backoff::Jitter;
 use crate::core::routes::RouteTable;
+use crate::net::transport::channels::{Channels, Purpose, MESSAGE_MAX};
+use crate::net::transport::status;
 
 /// A `WatchRoutes` call fails if its first snapshot does not arrive within this time.
 const FIRST_PICTURE: Duration = Duration::from_secs(2);

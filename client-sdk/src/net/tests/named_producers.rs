@@ -31,7 +31,7 @@ async fn a_new_session_resumes_where_the_killed_one_stopped() {
     assert_eq!((resumed.position(), resumed.last(PartitionNo(0)).is_none()), (None, true));
     assert_eq!(publish(&first, 1..101).await.len(), 100);
     // The killed session's in-flight records get no response, whether or not they commit.
-    for silence in [fake::Silence::Committed, fake::Silence::Lost] {
+    for silence in [fake_cluster::Silence::Committed, fake_cluster::Silence::Lost] {
         fake.state().silence = Some(silence);
         let end = fake.state().partition.log.len() as u64 + 50;
         let killed = client(&fake).await;

@@ -13,17 +13,17 @@ use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1;
 use tokio::time::Instant;
 
-use super::inner::Inner;
-use super::leader::{LeaderPath, Unanswered};
-use super::place::Place;
+use super::log_scan::Place;
 use crate::core::error;
-use crate::core::fate::KeyOutcome;
+use crate::core::key_outcome::KeyOutcome;
 use crate::core::routes::TopicRoutes;
+use crate::net::context::Inner;
+use crate::net::routing::leader_client::{LeaderPath, Unanswered};
 
 /// Default timeout of a lookup.
 const LIMIT: Duration = Duration::from_secs(15);
 
-/// A query for the record with a given idempotency key. Created by [`super::Client::key_lookup`].
+/// A query for the record with a given idempotency key. Created by [`crate::net::Client::key_lookup`].
 ///
 /// [`Self::outcome`] and [`Self::resolve`] follow the leader through failovers. Both can be retried or cancelled at any
 /// time.
@@ -268,7 +268,7 @@ impl Unresolved {
     /// Without an idempotency key, the client scans the log from the last acknowledged record, which can take a while
     /// on a busy partition. The result is `Indeterminate` if retention may have deleted the record. It is also
     /// `Indeterminate` if a named producer's record is not in the log yet: the next session decides that, and
-    /// [`super::Producer::resume`] reports it. Records that the producer is still retrying in the same batch may become
+    /// [`crate::net::Producer::resume`] reports it. Records that the producer is still retrying in the same batch may become
     /// unresolved too.
     ///
     /// Cancellation: safe. The next call reports what was decided.

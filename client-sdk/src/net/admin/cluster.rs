@@ -14,10 +14,10 @@ use quorate_proto::v1::directory_client::DirectoryClient;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::channels::{Purpose, MESSAGE_MAX};
-use super::inner::{full_name, Inner};
-use super::status;
 use crate::core::backoff::Jitter;
+use crate::net::context::{full_name, Inner};
+use crate::net::transport::channels::{Purpose, MESSAGE_MAX};
+use crate::net::transport::status;
 
 /// Default timeout of a call, across all observers and retries.
 const CALL_LIMIT: Duration = Duration::from_secs(10);
@@ -27,11 +27,11 @@ const ATTEMPT_LIMIT: Duration = Duration::from_secs(3);
 const LEADER_LIMIT: Duration = Duration::from_millis(300);
 
 /// Returns a random operation ID. All attempts of a call share it, which makes retries idempotent.
-pub(super) fn operation() -> Bytes {
+pub(crate) fn operation() -> Bytes {
     Bytes::copy_from_slice(&rand::random::<[u8; 16]>())
 }
 
-/// Administers the cluster, like Kafka's `AdminClient`. Created by [`super::Client::admin`].
+/// Administers the cluster, like Kafka's `AdminClient`. Created by [`crate::net::Client::admin`].
 ///
 /// Calls go to the observer leader first, because only it has current reports from the nodes, and then to the other
 /// observers. Each call retries for at most 10 s by default. All futures are cancellation-safe, but a cancelled change
@@ -326,7 +326,7 @@ impl Admin {
     }
 
     /// Tries the observers in order, leader first, until one responds or the timeout expires.
-    pub(super) async fn call<R, F, Fut>(&self, ask: F) -> Result<R, Refusal>
+    pub(crate) async fn call<R, F, Fut>(&self, ask: F) -> Result<R, Refusal>
     where
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,
@@ -407,7 +407,7 @@ impl Admin {
     }
 
     /// Returns true if the observer leader reports that the topic does not exist. Other observers may lag.
-    pub(super) async fn leader_denies_topic(&self, topic: &str) -> bool {
+    pub(crate) async fn leader_denies_topic(&self, topic: &str) -> bool {
         let leader = self.inner.table().observer_leader.clone();
         let ask = |channel| async move {
             directory(channel).describe_topic(v1::DescribeTopicRequest { topic: topic.to_owned() }).await
@@ -455,6 +455,6 @@ fn elsewhere(reason: Reason) -> bool {
     )
 }
 
-pub(super) fn directory(channel: Channel) -> DirectoryClient<Channel> {
+pub(crate) fn directory(channel: Channel) -> DirectoryClient<Channel> {
     DirectoryClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
 }

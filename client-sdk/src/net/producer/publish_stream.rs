@@ -14,7 +14,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::status::describe;
+use crate::net::transport::status::describe;
 
 /// The node counts as unreachable if it does not accept the stream within this time.
 const OPEN_LIMIT: Duration = Duration::from_secs(2);

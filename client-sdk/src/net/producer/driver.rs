@@ -14,17 +14,17 @@ use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 use tokio::sync::{oneshot, watch, Notify, Semaphore};
 
-use super::channels::Purpose;
-use super::inner::Inner;
-use super::key::{SendError, Unresolved};
-use super::link::{Link, LinkEvent, LinkSender};
+use super::publish_stream::{Link, LinkEvent, LinkSender};
 use super::telemetry::Telemetry;
-use super::watch::RouteState;
 use crate::core::effect::{self, Effect, Tag, Transmit};
 use crate::core::producer::ProducerCore;
 use crate::core::receipt::{CloseReport, Receipt};
 use crate::core::record::Record;
 use crate::core::routes::TopicRoutes;
+use crate::net::context::Inner;
+use crate::net::outcome::key_lookup::{SendError, Unresolved};
+use crate::net::routing::route_watch::RouteState;
+use crate::net::transport::channels::Purpose;
 
 /// A record's outcome, as the application sees it.
 pub(crate) type Outcome = Result<Receipt, SendError>;

@@ -7,10 +7,10 @@ use quorate_proto::ids::Sequence;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 
-use super::effect::Effect;
-use super::error::{SendError, Unresolved};
-use super::lane::{Batch, Lane, Queued};
+use super::partition_queue::{Batch, Lane, Queued};
 use super::shared::Shared;
+use crate::core::effect::Effect;
+use crate::core::error::{SendError, Unresolved};
 
 impl<T> Lane<T> {
     /// Fails the records whose deadline has passed.

@@ -15,19 +15,19 @@ use quorate_proto::time::LogTime;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
-use super::channels::Channels;
 use super::fetcher::{corrupt, Chunk, Fetcher};
-use super::inner::Inner;
-use super::leader::LeaderPath;
 use super::outage::{Outage, Outages};
-use super::start::{StartAt, START_LIMIT};
+use crate::net::context::Inner;
+use crate::net::routing::leader_client::LeaderPath;
+use crate::net::start_at::{StartAt, START_LIMIT};
+use crate::net::transport::channels::Channels;
 
 /// Lower bound for the `max_bytes` of a fetch.
 pub(crate) const FETCH_BYTES: u32 = 1 << 20;
 /// Upper bound for the `max_bytes` of a fetch.
 const FETCH_BYTES_MAX: u32 = 4 << 20;
 
-/// Configures a [`Consumer`]. Created by [`super::Client::consumer`].
+/// Configures a [`Consumer`]. Created by [`crate::net::Client::consumer`].
 #[derive(Clone, Debug)]
 pub struct ConsumerBuilder {
     inner: Arc<Inner>,

@@ -13,13 +13,14 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::channels::{log, Channels, Purpose};
-use super::inner::Inner;
-use super::watch::RouteState;
-use super::{status, StartAt};
+use super::route_watch::RouteState;
 use crate::core::backoff::Jitter;
+use crate::core::leader_tracker::{Class, Target};
 use crate::core::routes::TopicRoutes;
-use crate::core::target::{Class, Target};
+use crate::net::context::Inner;
+use crate::net::transport::channels::{log, Channels, Purpose};
+use crate::net::transport::status;
+use crate::net::StartAt;
 
 pub(crate) struct LeaderPath {
     inner: Arc<Inner>,

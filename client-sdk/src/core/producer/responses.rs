@@ -7,13 +7,13 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1;
 
-use super::effect::{Effect, Tag};
-use super::error::SendError;
-use super::lane::{Lane, EPOCHS};
-use super::receipt::Receipt;
-use super::routes::PartitionRoute;
+use super::partition_queue::{Lane, EPOCHS};
 use super::shared::Shared;
-use super::target::Class;
+use crate::core::effect::{Effect, Tag};
+use crate::core::error::SendError;
+use crate::core::leader_tracker::Class;
+use crate::core::receipt::Receipt;
+use crate::core::routes::PartitionRoute;
 
 /// Maximum number of retries after attempts with an unknown outcome.
 const RETRIES: u32 = 5;
@@ -90,7 +90,8 @@ impl<T> Lane<T> {
         shared: &mut Shared,
         out: &mut Vec<Effect<T>>,
     ) {
-        let found = |batch: &super::lane::Batch<T>| batch.serial == tag.serial() && batch.attempt == tag.attempt();
+        let found =
+            |batch: &super::partition_queue::Batch<T>| batch.serial == tag.serial() && batch.attempt == tag.attempt();
         let Some(index) = self.window.iter().position(found) else { return };
         let batch = &mut self.window[index];
         let Some(node) = batch.sent_to.take() else { return };

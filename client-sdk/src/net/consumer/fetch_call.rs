@@ -12,7 +12,7 @@ use tonic::codegen::http;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::channels::MESSAGE_MAX;
+use crate::net::transport::channels::MESSAGE_MAX;
 
 const METHOD: &str = "/quorate.v1.Log/Fetch";
 /// The field `batches` of a `FetchResponse`.
@@ -20,11 +20,11 @@ const BATCHES: u32 = 1;
 /// Length of the gRPC message prefix: the compression flag and the message length.
 const PREFIX: usize = 5;
 /// Error text for a response that carries decoded records.
-pub(super) const NO_BATCHES: &str = "the response contains records instead of batches";
+pub(crate) const NO_BATCHES: &str = "the response contains records instead of batches";
 
 /// A fetch response with verified batches.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Fetched {
+pub(crate) struct Fetched {
     pub batches: Vec<StoredBatchView>,
     /// All other fields of the response.
     pub rest: v1::FetchResponse,
@@ -34,7 +34,7 @@ pub(super) struct Fetched {
 ///
 /// # Errors
 /// The gRPC status of a failed call, as the generated client would return it.
-pub(super) async fn fetch(mut channel: Channel, asked: &v1::FetchRequest) -> Result<Result<Fetched, String>, Status> {
+pub(crate) async fn fetch(mut channel: Channel, asked: &v1::FetchRequest) -> Result<Result<Fetched, String>, Status> {
     let failed = |error| Status::from_error(Box::new(error));
     std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(failed)?;
     let (head, body) = channel.call(request(asked)).await.map_err(failed)?.into_parts();
@@ -96,7 +96,7 @@ fn decode(mut message: impl Buf) -> Result<Fetched, String> {
 }
 
 /// Parses and verifies stored batches. Only a batch that spans HTTP/2 frames is copied.
-pub(super) fn batches(mut stored: impl Buf) -> Result<Vec<StoredBatchView>, String> {
+pub(crate) fn batches(mut stored: impl Buf) -> Result<Vec<StoredBatchView>, String> {
     let mut batches = Vec::new();
     while stored.has_remaining() {
         // If a frame ends inside a batch's length prefix, copy all remaining bytes at once.

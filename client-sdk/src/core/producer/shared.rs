@@ -11,12 +11,12 @@ use quorate_proto::ids::PartitionNo;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 
-use super::backoff::Jitter;
-use super::config::{OnGap, ProducerConfig};
-use super::effect::{Effect, Incident, Outcome};
 use super::links::Links;
-use super::receipt::CloseReport;
-use super::takeover::Identity;
+use crate::core::backoff::Jitter;
+use crate::core::config::{OnGap, ProducerConfig};
+use crate::core::effect::{Effect, Incident, Outcome};
+use crate::core::receipt::CloseReport;
+use crate::core::takeover::Identity;
 
 /// Above this many halted keys the whole producer halts, which bounds memory without missing a gap. At a million
 /// distinct keys per minute, that takes four minutes without a leader.
