@@ -12,22 +12,14 @@
 //! `docs/internals/testing.md` describes what the simulator does not cover.
 
 pub mod checker;
-pub mod client;
 pub mod coverage;
-pub mod damage;
-pub mod data_node;
-pub mod disk;
-mod flaw;
 mod hosts;
+pub mod model;
 pub mod mutant;
-pub mod net;
-pub mod observer_node;
 pub mod plan;
 pub mod regressions;
 pub mod rng;
 pub mod runner;
-pub mod storage;
-pub mod stream;
 pub mod time;
 pub mod trace;
 pub mod world;

@@ -10,10 +10,14 @@ use std::sync::Mutex;
 
 use quorate_consensus::policy::{Policy, Rule};
 
-use crate::checker::{
-    ageing, completeness, copies, directory, durable, fates, fenced, fit, held, leases, linear, liveness, majority,
-    offsets, once, order, permits, renewals, serving, slow_links, sound, whole,
+use crate::checker::delivery::{duplicates, key_outcomes, linearizability, ordering};
+use crate::checker::durability::{acknowledged, corrupt_replicas, expiry, majority};
+use crate::checker::leadership::{
+    fence_window, handoff_target, handoff_timeout, lease_renewals, leases, permits, single_leader,
 };
+use crate::checker::liveness::{availability, membership, slow_links};
+use crate::checker::observers::{admin_calls, directory_agreement};
+use crate::checker::replication::{leader_completeness, offsets};
 use crate::plan::Mode;
 use crate::trace::Lines;
 use crate::world::{Outcome, World};
@@ -46,7 +50,7 @@ pub struct Mutant {
 }
 
 /// The checkers that detect two concurrent leaders.
-const TWO: &[&str] = &[serving::NAME, fenced::NAME];
+const TWO: &[&str] = &[single_leader::NAME, fence_window::NAME];
 
 const fn mutant(name: &'static str, rule: Rule, mode: Mode, caught_by: &'static [&'static str]) -> Mutant {
     Mutant { name, rule, mode, caught_by }
@@ -61,72 +65,72 @@ pub const MUTANTS: &[Mutant] = &[
         "replica with a suspect log votes (V1d, B2)",
         Rule::SuspectVeto,
         Mode::Tail,
-        &[completeness::NAME, durable::NAME, offsets::NAME],
+        &[leader_completeness::NAME, acknowledged::NAME, offsets::NAME],
     ),
     mutant(
         "replica rolled back to a disk snapshot votes (B2)",
         Rule::PutBack,
         Mode::PutBack,
-        &[completeness::NAME, durable::NAME, offsets::NAME],
+        &[leader_completeness::NAME, acknowledged::NAME, offsets::NAME],
     ),
     mutant(
         "wiped replica keeps its ID (M1)",
         Rule::NewIdAfterLoss,
         Mode::Repair,
-        &[completeness::NAME, durable::NAME, offsets::NAME],
+        &[leader_completeness::NAME, acknowledged::NAME, offsets::NAME],
     ),
     mutant(
         "observer that lost data votes (B2)",
         Rule::Forgetful,
         Mode::Forget,
-        &[directory::NAME, permits::NAME, leases::NAME],
+        &[directory_agreement::NAME, permits::NAME, leases::NAME],
     ),
     mutant("contact counted from the time of receipt (C1)", Rule::ContactStamp, Mode::Amnesia, TWO),
-    mutant("first contact counted from the election (C2)", Rule::FirstContact, Mode::Winner, &[fenced::NAME]),
-    mutant("a vote does not count as contact (V2)", Rule::VoteAcknowledges, Mode::Winner, &[fenced::NAME]),
+    mutant("first contact counted from the election (C2)", Rule::FirstContact, Mode::Winner, &[fence_window::NAME]),
+    mutant("a vote does not count as contact (V2)", Rule::VoteAcknowledges, Mode::Winner, &[fence_window::NAME]),
     mutant("clock read once per iteration (V2)", Rule::FreshClock, Mode::Pause, TWO),
     mutant("a newer incarnation is taken as proof of death (S2)", Rule::DeathProof, Mode::Copied, TWO),
     mutant("a clone's exit is taken as the original's (S2)", Rule::DeathOfOne, Mode::Copied, TWO),
     mutant("release not final (H1)", Rule::ReleaseFinal, Mode::Generic, TWO),
     mutant("contact with one half of a joint configuration is enough (C2)", Rule::BothHalves, Mode::Joint, TWO),
-    mutant("acknowledge before flush (W1)", Rule::FlushBeforeAck, Mode::Generic, &[majority::NAME, durable::NAME]),
+    mutant("acknowledge before flush (W1)", Rule::FlushBeforeAck, Mode::Generic, &[majority::NAME, acknowledged::NAME]),
     mutant(
         "key recorded before commit (W3)",
         Rule::KeysAtApply,
         Mode::Generic,
-        &[copies::NAME, durable::NAME, fates::NAME],
+        &[duplicates::NAME, acknowledged::NAME, key_outcomes::NAME],
     ),
     mutant(
         "old keys not looked up (I7)",
         Rule::OldKeysAsked,
         Mode::Generic,
-        &[fates::NAME, offsets::NAME, copies::NAME],
+        &[key_outcomes::NAME, offsets::NAME, duplicates::NAME],
     ),
-    mutant("voided key not recorded (I8)", Rule::VoidsRemembered, Mode::Generic, &[fates::NAME]),
+    mutant("voided key not recorded (I8)", Rule::VoidsRemembered, Mode::Generic, &[key_outcomes::NAME]),
     mutant(
         "an earlier producer session is not fenced (I4)",
         Rule::LaterRunFences,
         Mode::Resume,
-        &[copies::NAME, order::NAME],
+        &[duplicates::NAME, ordering::NAME],
     ),
-    mutant("sequence gap accepted (I3)", Rule::NoSequenceGap, Mode::Generic, &[order::NAME, durable::NAME]),
-    mutant("log time follows a clock jump (W5)", Rule::OldTimeGoesOn, Mode::Leap, &[ageing::NAME]),
-    mutant("existing data expires right after a clock jump (W5)", Rule::AgesAnew, Mode::Leap, &[ageing::NAME]),
+    mutant("sequence gap accepted (I3)", Rule::NoSequenceGap, Mode::Generic, &[ordering::NAME, acknowledged::NAME]),
+    mutant("log time follows a clock jump (W5)", Rule::OldTimeGoesOn, Mode::Leap, &[expiry::NAME]),
+    mutant("existing data expires right after a clock jump (W5)", Rule::AgesAnew, Mode::Leap, &[expiry::NAME]),
     mutant(
         "a partition that missed a clock jump expires data by it (W5)",
         Rule::MissedLeap,
         Mode::Leap,
-        &[ageing::NAME],
+        &[expiry::NAME],
     ),
-    mutant("lease renewed from memory (L3)", Rule::RenewalConfirmed, Mode::Observers, &[renewals::NAME]),
-    mutant("handoff to a paused node (H1)", Rule::FitTarget, Mode::Handoff, &[fit::NAME]),
-    mutant("handoff without a timeout (H2)", Rule::HandoffDeadline, Mode::Handoff, &[held::NAME]),
-    mutant("a duplicate admin call is executed", Rule::CallsOnce, Mode::Handoff, &[once::NAME]),
+    mutant("lease renewed from memory (L3)", Rule::RenewalConfirmed, Mode::Observers, &[lease_renewals::NAME]),
+    mutant("handoff to a paused node (H1)", Rule::FitTarget, Mode::Handoff, &[handoff_target::NAME]),
+    mutant("handoff without a timeout (H2)", Rule::HandoffDeadline, Mode::Handoff, &[handoff_timeout::NAME]),
+    mutant("a duplicate admin call is executed", Rule::CallsOnce, Mode::Handoff, &[admin_calls::NAME]),
     mutant("basis from an uncommitted permit (P1)", Rule::CommittedPermit, Mode::Observers, &[permits::NAME]),
-    mutant("read from applied state (R1, F1)", Rule::ReadsWait, Mode::Generic, &[linear::NAME]),
-    mutant("leader without quorum contact does not step down (F3)", Rule::Resign, Mode::Deaf, &[liveness::NAME]),
-    mutant("leader without a lease does not step down (F3)", Rule::LeaseResign, Mode::Deaf, &[liveness::NAME]),
-    mutant("a failed candidate is permitted forever (P2)", Rule::FailedLast, Mode::Deaf, &[liveness::NAME]),
+    mutant("read from applied state (R1, F1)", Rule::ReadsWait, Mode::Generic, &[linearizability::NAME]),
+    mutant("leader without quorum contact does not step down (F3)", Rule::Resign, Mode::Deaf, &[availability::NAME]),
+    mutant("leader without a lease does not step down (F3)", Rule::LeaseResign, Mode::Deaf, &[availability::NAME]),
+    mutant("a failed candidate is permitted forever (P2)", Rule::FailedLast, Mode::Deaf, &[availability::NAME]),
     mutant("a leader behind slow links stays (S4)", Rule::SlowLeaderMoves, Mode::SlowLinks, &[slow_links::MOVES]),
     mutant("a shared fault moves the leader (S4)", Rule::SlowLinkWitness, Mode::SlowLinks, &[slow_links::STAYS]),
     mutant("reusable permit (P1)", Rule::PermitOnce, Mode::Observers, &[permits::NAME]),
@@ -134,7 +138,7 @@ pub const MUTANTS: &[Mutant] = &[
         "only the leader that entered joint consensus leaves it (M1)",
         Rule::LeaveJoint,
         Mode::Joint,
-        &[whole::NAME],
+        &[membership::NAME],
     ),
     mutant(
         "rebuilt directory reuses the epochs after a node's cached copy (M5)",
@@ -142,7 +146,7 @@ pub const MUTANTS: &[Mutant] = &[
         Mode::Rebuild,
         &[permits::NAME],
     ),
-    mutant("corrupt replica keeps serving (B6)", Rule::DamagedAside, Mode::Damage, &[sound::NAME]),
+    mutant("corrupt replica keeps serving (B6)", Rule::DamagedAside, Mode::Damage, &[corrupt_replicas::NAME]),
     mutant("corrupt data is replicated (B6)", Rule::Checksums, Mode::Damage, &[offsets::NAME]),
 ];
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use quorate_consensus::policy::{Policy, Production};
 use rustix::time::{clock_gettime, ClockId};
 
-use crate::checker::floor;
+use crate::checker::min_coverage;
 use crate::coverage::Coverage;
 use crate::plan::quiet::{self, Burden};
 use crate::plan::Mode;
@@ -83,7 +83,7 @@ impl Summary {
     #[must_use]
     pub fn vacuous(&self) -> Vec<(Mode, &'static str)> {
         let missing = |(mode, (runs, coverage)): (&Mode, &(u64, Coverage))| {
-            floor::missing(*mode, *runs, coverage).into_iter().map(|what| (*mode, what)).collect::<Vec<_>>()
+            min_coverage::missing(*mode, *runs, coverage).into_iter().map(|what| (*mode, what)).collect::<Vec<_>>()
         };
         self.modes.iter().flat_map(missing).collect()
     }

@@ -18,7 +18,7 @@ use quorate_proto::ids::{GroupId, LogIndex, NodeId, PartitionNo, ProducerId, Ter
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::Receipt;
-use quorate_sim::storage::read;
+use quorate_sim::model::storage::read;
 
 const TERM: Term = Term(3);
 const MINUTE: Duration = Duration::from_secs(60);

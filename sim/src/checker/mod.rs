@@ -1,46 +1,22 @@
-//! Checkers: one file each, always on. The first violation ends the run.
+//! Invariant checkers, one per file and grouped by subject. They are always on, and the first violation ends the run.
+//!
+//! [`min_coverage`] checks the simulation itself: a run must exercise enough to prove something.
 
-pub mod ageing;
-pub mod answers;
-pub mod calm;
-pub mod caught_up;
-pub mod completeness;
-pub mod copies;
-pub mod digests;
-pub mod directory;
-pub mod durable;
-pub mod election;
-pub mod fates;
-pub mod fenced;
-pub mod fit;
-pub mod floor;
-pub mod gapless;
-pub mod held;
-pub mod kept;
-pub mod leases;
-pub mod linear;
+pub mod delivery;
+pub mod durability;
+pub mod leadership;
 pub mod liveness;
-pub mod log_matching;
-pub mod log_time;
-pub mod logs;
-pub mod low_watermarks;
-pub mod majority;
-pub mod namesakes;
-pub mod offsets;
-pub mod once;
-pub mod order;
-pub mod permits;
-pub mod rebuilt;
-pub mod renewals;
-pub mod rights;
-pub mod serving;
-pub mod slow_links;
-pub mod sound;
-pub mod stored;
-pub mod whole;
+pub mod min_coverage;
+pub mod observers;
+pub mod replication;
 
 use std::fmt;
 
+use self::delivery::{key_outcomes, linearizability};
+use self::durability::{acknowledged, corrupt_replicas};
+use self::leadership::{election_safety, fence_window, fenced_reads, lease_renewals, leases, permits, single_leader};
+use self::observers::directory_agreement;
+use self::replication::{digests, log_matching, log_time, low_watermarks, offsets, replica_logs};
 use crate::time::Instant;
 
 /// A violated invariant.
@@ -68,45 +44,46 @@ impl fmt::Display for Violation {
 }
 
 /// Checkers whose invariant assumes bounded clock drift. All others must hold under any clock (protocol W1).
-pub const NEEDS_BOUNDED_CLOCKS: &[&str] = &[serving::NAME, fenced::NAME, answers::NAME, linear::NAME];
+pub const NEEDS_BOUNDED_CLOCKS: &[&str] =
+    &[single_leader::NAME, fence_window::NAME, fenced_reads::NAME, linearizability::NAME];
 
 /// The checkers that keep state during a run.
 #[derive(Debug, Default)]
 pub struct Checkers {
     /// Serving intervals, including leases.
-    pub serving: serving::Serving,
+    pub serving: single_leader::Serving,
     /// Fence windows, ignoring leases.
-    pub fenced: fenced::Fenced,
+    pub fenced: fence_window::Fenced,
     /// Applied entries and their offsets.
     pub offsets: offsets::Offsets,
     /// Acknowledged records.
-    pub durable: durable::Durable,
+    pub durable: acknowledged::Durable,
     /// Every replica's log as its core wrote it.
-    pub logs: logs::Logs,
+    pub logs: replica_logs::Logs,
     /// Written entries by index and term.
     pub log_matching: log_matching::LogMatching,
     /// The leader of each term.
-    pub election: election::Election,
+    pub election: election_safety::Election,
     /// Permits and their winners.
     pub permits: permits::Permits,
     /// Lease holders.
     pub leases: leases::Leases,
     /// Lease renewals.
-    pub renewals: renewals::Renewals,
+    pub renewals: lease_renewals::Renewals,
     /// Actual quorum contact of each leader.
-    pub answers: answers::Answers,
+    pub answers: fenced_reads::Answers,
     /// State machine digests of the partitions.
     pub digests: digests::Digests,
     /// Directory hashes of the observers.
-    pub directory: directory::Directories,
+    pub directory: directory_agreement::Directories,
     /// Low watermarks.
     pub low_watermarks: low_watermarks::LowWatermarks,
     /// Log times.
     pub log_time: log_time::LogTimes,
     /// Replicas that are known to be corrupt.
-    pub sound: sound::Sound,
+    pub sound: corrupt_replicas::Sound,
     /// Reads of end offsets.
-    pub linear: linear::History,
+    pub linear: linearizability::History,
     /// Reported key outcomes.
-    pub fates: fates::Fates,
+    pub fates: key_outcomes::Fates,
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{at, Fault, Plan, Target, MS};
-use crate::net::Weather;
+use crate::model::network::Weather;
 use crate::rng::Chance;
 
 /// Coverage counters that a batch of runs must hit.

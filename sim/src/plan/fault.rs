@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::damage::Place;
-use crate::net::{Host, Impairment};
+use crate::model::corruption::Place;
+use crate::model::network::{Host, Impairment};
 
 /// The target of a fault. Roles are resolved when the fault is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Mode `generic`: random, overlapping faults.
 
 use super::{at, often, Fault, Plan, Target, MS};
-use crate::net::{Host, Weather};
+use crate::model::network::{Host, Weather};
 use crate::rng::Chance;
 
 /// Coverage counters that a batch of runs must hit.

@@ -2,7 +2,7 @@
 //! fails (protocol H1, H2). No record may be lost, and each partition must end up with exactly one leader.
 
 use super::{at, often, Fault, Plan, Target, MS};
-use crate::net::{Host, Weather};
+use crate::model::network::{Host, Weather};
 use crate::rng::Chance;
 
 /// Coverage counters that a batch of runs must hit.

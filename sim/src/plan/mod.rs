@@ -3,36 +3,36 @@
 //! Random faults alone rarely exercise some critical rules, so most modes target specific ones. To add a mode, add a
 //! file with `draw` and `REQUIRED_COVERAGE`, a variant of [`Mode`], and entries in [`Mode::ALL`] and `Mode::spec`.
 
-mod amnesia;
-mod blackout;
-mod copied;
-mod damage;
-mod deaf;
-mod drift;
+mod break_glass;
+mod clock_drift;
+mod clock_jump;
+mod cloned_disk;
+mod corruption;
+mod disk_full;
+mod disk_rollback;
 mod failovers;
 mod fault;
-mod forget;
-mod full;
 mod generic;
 mod handoff;
-mod joint;
-mod leap;
-mod moves;
-mod namesake;
+mod joint_consensus;
+mod late_winner;
+mod observer_data_loss;
 mod observers;
-mod operator;
+mod one_way_cut;
 mod pause;
-mod put_back;
+mod power_loss;
 pub mod quiet;
 mod read_index;
 mod rebuild;
+mod recreate_topic;
 mod repair;
+mod replica_move;
 mod resume;
-mod sleep;
 mod slow_links;
-mod survivor;
-mod tail;
-mod winner;
+mod sole_survivor;
+mod suspend;
+mod tail_loss;
+mod voter_restart;
 
 use std::fmt;
 use std::str::FromStr;
@@ -42,8 +42,8 @@ pub(crate) use failovers::IN_FLIGHT;
 pub use fault::{Fault, Hold, Target};
 use quorate_consensus::replica::ObserverLoss;
 
-use crate::data_node::KEYS_IN_MEMORY;
-use crate::net::Weather;
+use crate::model::data_node::KEYS_IN_MEMORY;
+use crate::model::network::Weather;
 use crate::rng::Chance;
 use crate::time::Instant;
 
@@ -149,38 +149,38 @@ impl Mode {
     fn parts(self) -> (&'static str, Draw, &'static [&'static str]) {
         match self {
             Self::Generic => ("generic", generic::draw, generic::EXERCISES),
-            Self::Amnesia => ("voter-restart", amnesia::draw, amnesia::EXERCISES),
-            Self::Blackout => ("power-loss", blackout::draw, blackout::EXERCISES),
-            Self::Deaf => ("one-way-cut", deaf::draw, deaf::EXERCISES),
+            Self::Amnesia => ("voter-restart", voter_restart::draw, voter_restart::EXERCISES),
+            Self::Blackout => ("power-loss", power_loss::draw, power_loss::EXERCISES),
+            Self::Deaf => ("one-way-cut", one_way_cut::draw, one_way_cut::EXERCISES),
             Self::Pause => ("pause", pause::draw, pause::EXERCISES),
             Self::Observers => ("observers", observers::draw, observers::EXERCISES),
-            Self::Winner => ("late-winner", winner::draw, winner::EXERCISES),
-            Self::Tail => ("tail-loss", tail::draw, tail::EXERCISES),
-            Self::PutBack => ("disk-rollback", put_back::draw, put_back::EXERCISES),
-            Self::Copied => ("cloned-disk", copied::draw, copied::EXERCISES),
+            Self::Winner => ("late-winner", late_winner::draw, late_winner::EXERCISES),
+            Self::Tail => ("tail-loss", tail_loss::draw, tail_loss::EXERCISES),
+            Self::PutBack => ("disk-rollback", disk_rollback::draw, disk_rollback::EXERCISES),
+            Self::Copied => ("cloned-disk", cloned_disk::draw, cloned_disk::EXERCISES),
             Self::Handoff => ("handoff", handoff::draw, handoff::EXERCISES),
             Self::Repair => ("repair", repair::draw, repair::EXERCISES),
-            Self::Joint => ("joint-consensus", joint::draw, joint::EXERCISES),
-            Self::Forget => ("observer-data-loss", forget::draw, forget::EXERCISES),
-            Self::Full => ("disk-full", full::draw, full::EXERCISES),
+            Self::Joint => ("joint-consensus", joint_consensus::draw, joint_consensus::EXERCISES),
+            Self::Forget => ("observer-data-loss", observer_data_loss::draw, observer_data_loss::EXERCISES),
+            Self::Full => ("disk-full", disk_full::draw, disk_full::EXERCISES),
             Self::ReadIndex => ("read-index", read_index::draw, read_index::EXERCISES),
-            Self::Damage => ("corruption", damage::draw, damage::EXERCISES),
-            Self::Move => ("move", moves::draw, moves::EXERCISES),
+            Self::Damage => ("corruption", corruption::draw, corruption::EXERCISES),
+            Self::Move => ("move", replica_move::draw, replica_move::EXERCISES),
             Self::Rebuild => ("rebuild", rebuild::draw, rebuild::EXERCISES),
-            Self::Operator => ("break-glass", operator::draw, operator::EXERCISES),
-            Self::Survivor => ("sole-survivor", survivor::draw, survivor::EXERCISES),
+            Self::Operator => ("break-glass", break_glass::draw, break_glass::EXERCISES),
+            Self::Survivor => ("sole-survivor", sole_survivor::draw, sole_survivor::EXERCISES),
             Self::Resume => ("resume", resume::draw, resume::EXERCISES),
             Self::Failovers => (
                 "failovers",
                 |chance| failovers::plan(12, failovers::FEW_IN_FLIGHT, false, chance),
                 failovers::EXERCISES,
             ),
-            Self::Namesake => ("recreate-topic", namesake::draw, namesake::EXERCISES),
-            Self::Leap => ("clock-jump", leap::draw, leap::EXERCISES),
-            Self::Sleep => ("suspend", sleep::draw, sleep::EXERCISES),
+            Self::Namesake => ("recreate-topic", recreate_topic::draw, recreate_topic::EXERCISES),
+            Self::Leap => ("clock-jump", clock_jump::draw, clock_jump::EXERCISES),
+            Self::Sleep => ("suspend", suspend::draw, suspend::EXERCISES),
             Self::SlowLinks => ("slow-links", slow_links::draw, slow_links::EXERCISES),
             Self::Quiet => ("quiet", |_| quiet::plan(Duration::from_secs(60), quiet::Burden::None), &[]),
-            Self::Drift => ("clock-drift", drift::draw, drift::EXERCISES),
+            Self::Drift => ("clock-drift", clock_drift::draw, clock_drift::EXERCISES),
         }
     }
 

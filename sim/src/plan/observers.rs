@@ -2,7 +2,7 @@
 //! a partition leader crashes at the same instant, or reaches only the old observer leader.
 
 use super::{at, often, Fault, Plan, Target, MS};
-use crate::net::{Host, Weather};
+use crate::model::network::{Host, Weather};
 use crate::rng::Chance;
 
 /// Coverage counters that a batch of runs must hit.

@@ -2,7 +2,7 @@
 //! observers and one follower. A resumed process must not act on a clock reading from before its pause (protocol V2).
 
 use super::{at, often, Fault, Plan, Target, MS};
-use crate::net::Weather;
+use crate::model::network::Weather;
 use crate::rng::Chance;
 use crate::time::Instant;
 

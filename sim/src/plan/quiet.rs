@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::{at, Plan, MS};
-use crate::net::Weather;
+use crate::model::network::Weather;
 
 /// Background load on healthy hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 use quorate_consensus::replica::ObserverLoss;
 
 use super::{at, often, Fault, Plan, Target, DRIFT_PPM, MS};
-use crate::net::{Host, Weather};
+use crate::model::network::{Host, Weather};
 use crate::rng::Chance;
 
 /// Coverage counters that a batch of runs must hit.

@@ -5,7 +5,7 @@
 use quorate_consensus::replica::ObserverLoss;
 
 use super::{at, Fault, Plan, Target, MS};
-use crate::net::{Host, Weather};
+use crate::model::network::{Host, Weather};
 use crate::rng::Chance;
 
 /// Coverage counters that a batch of runs must hit.

@@ -2,7 +2,7 @@
 //! step of the repair (protocol M1, M2). No acknowledged record may be lost, and all replicas must be restored.
 
 use super::{at, often, Fault, Plan, Target, MS};
-use crate::net::{Host, Weather};
+use crate::model::network::{Host, Weather};
 use crate::rng::Chance;
 
 /// Coverage counters that a batch of runs must hit.

@@ -2,7 +2,7 @@
 //! producer (protocol I4). Its last batches are sometimes delayed until after the next session has started.
 
 use super::{at, often, Fault, Plan, Target, MS};
-use crate::net::{Host, Weather};
+use crate::model::network::{Host, Weather};
 use crate::rng::Chance;
 
 /// Coverage counters that a batch of runs must hit.

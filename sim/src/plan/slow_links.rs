@@ -2,7 +2,7 @@
 //! the leader's links, leadership must move. If the cause is shared or affects one follower, it must stay.
 
 use super::{at, Fault, Plan, Target, MS, REST};
-use crate::net::{Host, Impairment, Weather};
+use crate::model::network::{Host, Impairment, Weather};
 use crate::rng::Chance;
 
 /// Coverage counters that a batch of runs must hit.

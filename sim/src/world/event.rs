@@ -15,13 +15,13 @@ use quorate_proto::ids::{GroupId, Incarnation, NodeId, Offset, PartitionNo, Term
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Receipt;
 
-use super::application::TakeQuestion;
-use super::fates::KeyQuestion;
+use super::workload::key_lookups::KeyQuestion;
+use super::workload::named_producer::TakeQuestion;
 use super::World;
-use crate::disk::Free;
-use crate::net::Host;
+use crate::model::disk::Free;
+use crate::model::network::Host;
+use crate::model::storage::Parcel;
 use crate::plan::Fault;
-use crate::storage::Parcel;
 
 /// A message on a stream.
 #[derive(Clone, Debug, PartialEq)]

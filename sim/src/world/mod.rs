@@ -7,27 +7,14 @@
 //! - `faults`: fault injection and the simulated operator.
 //! - `final_checks`: the invariants that are checked when the run ends.
 
-mod application;
-mod client;
-mod clocks;
-mod damage;
-mod disks;
-mod effects;
+mod connections;
 mod event;
-mod fates;
+mod event_queue;
 mod faults;
-mod members;
-mod namesake;
+mod final_checks;
 mod node;
-mod notices;
 mod observer;
-mod operator;
-mod queue;
-mod reads;
-mod retention;
-mod streams;
-mod turn;
-mod verdict;
+mod workload;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,17 +28,17 @@ use quorate_proto::ids::{GroupId, Incarnation, NodeId, ReplicaId, Term, Ticket};
 pub use crate::hosts::{NODES, OBSERVERS, SPARE};
 pub(crate) use event::{publish_event, Asked, Message, PublishMessage, What};
 
-use queue::Queue;
+use event_queue::Queue;
 
 use crate::checker::{Checkers, Violation, NEEDS_BOUNDED_CLOCKS};
-use crate::client::Client;
 use crate::coverage::Coverage;
-use crate::data_node::DataNode;
-use crate::net::{Host, Network, Weather};
-use crate::observer_node::ObserverNode;
+use crate::model::client::Client;
+use crate::model::data_node::DataNode;
+use crate::model::network::{Host, Network, Weather};
+use crate::model::observer_node::ObserverNode;
+use crate::model::stream::Stream;
 use crate::plan::{Hold, Mode, Plan};
 use crate::rng::Chance;
-use crate::stream::Stream;
 use crate::time::{HostClock, Instant};
 use crate::trace::{Lines, Trace};
 
@@ -104,11 +91,11 @@ pub struct World<P: Policy> {
     pub(crate) read_tickets: BTreeMap<(NodeId, Ticket), (u64, u64)>,
     pub(crate) reads: BTreeMap<u64, (GroupId, NodeId, Instant)>,
     /// Key lookups and resolves in flight.
-    pub(crate) questions: fates::Questions,
+    pub(crate) questions: workload::key_lookups::Questions,
     /// Clock jumps and suspends so far.
-    pub(crate) clocks: clocks::Clocks,
+    pub(crate) clocks: faults::clocks::Clocks,
     /// Startup state of the application with a named producer.
-    pub(crate) application: application::Application,
+    pub(crate) application: workload::named_producer::Application,
     /// Node of each replica.
     pub(crate) members: BTreeMap<ReplicaId, NodeId>,
     /// Replica that each node hosts of each group.
@@ -126,7 +113,7 @@ pub struct World<P: Policy> {
     /// Fail the next leader that enters joint consensus.
     pub(crate) hold_leave: Option<(Duration, Hold)>,
     /// The simulated operator, who follows the runbooks.
-    pub(crate) operator: Option<operator::Operator>,
+    pub(crate) operator: Option<faults::operator::Operator>,
     /// Elections won in the current iteration. They are checked after its writes.
     pub(crate) elected: Vec<(GroupId, NodeId, Term)>,
     pub(crate) checkers: Checkers,
@@ -210,9 +197,9 @@ impl<P: Policy> World<P> {
             newest_routes: None,
             read_tickets: BTreeMap::new(),
             reads: BTreeMap::new(),
-            questions: fates::Questions::default(),
-            clocks: clocks::Clocks::default(),
-            application: application::Application::default(),
+            questions: workload::key_lookups::Questions::default(),
+            clocks: faults::clocks::Clocks::default(),
+            application: workload::named_producer::Application::default(),
             members: BTreeMap::new(),
             hosted: BTreeMap::new(),
             groups: Vec::new(),

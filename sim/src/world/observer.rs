@@ -15,9 +15,10 @@ use quorate_proto::ids::{GroupId, Incarnation, NodeId, OperationId, PartitionNo,
 use quorate_proto::time::BootTime;
 
 use super::{Message, What, World, OBSERVERS, PARTITIONS, TOPIC};
-use crate::checker::{fit, once};
-use crate::disk::{Done, Job};
-use crate::net::Host;
+use crate::checker::leadership::handoff_target;
+use crate::checker::observers::admin_calls;
+use crate::model::disk::{Done, Job};
+use crate::model::network::Host;
 
 /// Retry delay of a lost admin call.
 const REPEATED: Duration = Duration::from_millis(100);
@@ -146,8 +147,8 @@ impl<P: Policy> World<P> {
         };
         self.checkers.renewals.leads(self.now, process.core.term());
         let judge = |(group, to, call)| {
-            fit::handed(self.now, group, to, self.nodes[&to].still_for(self.now))?;
-            once::executes(self.now, call, process.core.directory())
+            handoff_target::handed(self.now, group, to, self.nodes[&to].still_for(self.now))?;
+            admin_calls::executes(self.now, call, process.core.directory())
         };
         let result = process.core.handoffs(clock).try_for_each(judge);
         self.check(result);

@@ -1,0 +1,99 @@
+//! Invariant: an acknowledged record stays in the log at the acknowledged offset (protocol W1).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_proto::ids::{GroupId, Offset};
+
+use crate::checker::Violation;
+use crate::time::Instant;
+
+/// Checker name in violation reports.
+pub const NAME: &str = "no acknowledged record is lost";
+
+/// All acknowledged records, each with the time of its first acknowledgement.
+#[derive(Debug, Default)]
+pub struct Durable {
+    promised: BTreeMap<(GroupId, Offset), (Bytes, Instant)>,
+    /// Records that were acknowledged without an offset.
+    somewhere: BTreeMap<(GroupId, Bytes), Instant>,
+}
+
+impl Durable {
+    /// Records an acknowledgement. `offset` is `None` if the receipt had none.
+    ///
+    /// # Errors
+    /// The offset was acknowledged for another record.
+    pub fn acknowledged(
+        &mut self,
+        now: Instant,
+        group: GroupId,
+        offset: Option<Offset>,
+        value: &Bytes,
+    ) -> Result<(), Violation> {
+        let Some(offset) = offset else {
+            self.somewhere.entry((group, value.clone())).or_insert(now);
+            return Ok(());
+        };
+        let (first, _) = self.promised.entry((group, offset)).or_insert_with(|| (value.clone(), now));
+        if first == value {
+            return Ok(());
+        }
+        Err(Violation::new(NAME, now, format!("{group} {offset} was acknowledged for {first:?} and for {value:?}")))
+    }
+
+    /// Returns a partition's acknowledged records with their offsets.
+    pub fn promises(&self, group: GroupId) -> impl Iterator<Item = (Offset, &Bytes)> {
+        let range = (group, Offset::ZERO)..=(group, Offset(u64::MAX));
+        self.promised.range(range).map(|((_, offset), (value, _))| (*offset, value))
+    }
+
+    /// When the record at `offset` was first acknowledged.
+    #[must_use]
+    pub fn first(&self, group: GroupId, offset: Offset) -> Option<Instant> {
+        self.promised.get(&(group, offset)).map(|(_, at)| *at)
+    }
+
+    /// Compares the acknowledgements with a partition's final log.
+    ///
+    /// # Errors
+    /// An acknowledged record is missing or at another offset.
+    pub fn check(&self, now: Instant, group: GroupId, log: &BTreeMap<Offset, Bytes>) -> Result<(), Violation> {
+        for ((_, offset), (value, _)) in self.promised.iter().filter(|((of, _), _)| *of == group) {
+            match log.get(offset) {
+                Some(found) if found == value => {}
+                found => {
+                    let what = format!("{group} {offset}: {value:?} was acknowledged, the log holds {found:?}");
+                    return Err(Violation::new(NAME, now, what));
+                }
+            }
+        }
+        let mut missing = self.somewhere.keys().filter(|(of, value)| *of == group && !log.values().any(|v| v == value));
+        match missing.next() {
+            Some((_, value)) => {
+                Err(Violation::new(NAME, now, format!("{group}: {value:?} was acknowledged and is not in the log")))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const G: GroupId = GroupId(2);
+
+    #[test]
+    fn an_acknowledged_record_must_stay_at_its_offset() {
+        let (a, b) = (Bytes::from_static(b"k1/1"), Bytes::from_static(b"k1/2"));
+        let mut durable = Durable::default();
+        assert!(durable.acknowledged(Instant(1), G, Some(Offset(0)), &a).is_ok());
+        assert!(durable.acknowledged(Instant(2), G, Some(Offset(0)), &b).is_err());
+        assert!(durable.check(Instant(3), G, &BTreeMap::from([(Offset(0), a.clone())])).is_ok());
+        assert!(durable.check(Instant(3), G, &BTreeMap::from([(Offset(0), b.clone())])).is_err());
+        assert!(durable.acknowledged(Instant(4), G, None, &b).is_ok());
+        assert!(durable.check(Instant(5), G, &BTreeMap::from([(Offset(0), a.clone())])).is_err(), "b is missing");
+        assert!(durable.check(Instant(5), G, &BTreeMap::from([(Offset(0), a), (Offset(7), b)])).is_ok());
+    }
+}

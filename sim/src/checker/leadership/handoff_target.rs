@@ -1,0 +1,41 @@
+//! Invariant: a handoff never targets a node that has been paused or down for long enough to be detected (protocol H1).
+
+use std::time::Duration;
+
+use quorate_proto::ids::{GroupId, NodeId};
+
+use crate::checker::Violation;
+use crate::time::Instant;
+
+/// Checker name in violation reports.
+pub const NAME: &str = "a handoff target is running";
+
+/// Maximum detection time. A candidate's report may be 700 ms old, and may have been delayed in the network.
+const NOTICED: Duration = Duration::from_millis(2_500);
+
+/// Checks the start of a handoff to a node that has been paused or down for the given time.
+///
+/// # Errors
+/// The observers should have detected that.
+pub fn handed(now: Instant, group: GroupId, to: NodeId, still: Duration) -> Result<(), Violation> {
+    if still <= NOTICED {
+        return Ok(());
+    }
+    Err(Violation::new(
+        NAME,
+        now,
+        format!("{group} is handed off to {to}, which has been paused or down for {still:?}"),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_undetectable_pause_is_allowed() {
+        let judge = |still| handed(Instant(0), GroupId(2), NodeId(1), still);
+        assert!(judge(Duration::ZERO).is_ok() && judge(NOTICED).is_ok());
+        assert!(judge(NOTICED + Duration::from_millis(1)).is_err());
+    }
+}

@@ -1,0 +1,5 @@
+//! Invariants of the observers' directory and admin calls.
+
+pub mod admin_calls;
+pub mod directory_agreement;
+pub mod directory_rebuild;

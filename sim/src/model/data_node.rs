@@ -1,0 +1,385 @@
+//! A simulated data node: the production core, its disk, its segments, and its supervisor.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_consensus::node::{stored, NodeConfig, NodeCore, NodeEffect, NodeEvent, NodeLimits};
+use quorate_consensus::policy::Policy;
+use quorate_consensus::replica::ObserverLoss;
+use quorate_consensus::timing::Timing;
+use quorate_proto::control::{Hello, LockProof};
+use quorate_proto::ids::{ClusterId, DiskId, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Term};
+use quorate_proto::time::BootTime;
+
+use crate::model::bad_checksum::Flaw;
+use crate::model::disk::{Disk, GroupLog};
+use crate::model::storage::{decode_checkpoint, generation, KeyShelf, Parcel, Segments, CHECKPOINT};
+use crate::time::{HostClock, Instant};
+
+/// Publish queue limit of a leader in an overloaded run. Lower than what two producers have in flight.
+const TIGHT: usize = 5;
+
+/// Default number of idempotency keys in memory per partition. Older keys are looked up in the key index.
+pub const KEYS_IN_MEMORY: usize = 12;
+
+/// Returns the secret with which a node's supervisor authenticates.
+#[must_use]
+pub fn secret(node: NodeId) -> String {
+    format!("secret of {node}")
+}
+
+/// A running data node process.
+#[derive(Debug)]
+pub struct Process<P: Policy> {
+    /// The production core.
+    pub core: NodeCore<P>,
+    /// Events received but not yet handled.
+    pub mailbox: VecDeque<NodeEvent>,
+    /// An event-loop iteration is scheduled.
+    pub turn_due: bool,
+    /// Time of the earliest scheduled tick.
+    pub tick_due: Instant,
+    /// The latest `serve_until` time per group (F1), as reader threads see it.
+    pub serve_until: BTreeMap<GroupId, BootTime>,
+    /// The term in which that time was published.
+    pub terms: BTreeMap<GroupId, Term>,
+    /// An iteration that was paused partway through.
+    pub open_turn: Option<OpenTurn>,
+    /// SIGTERM was received.
+    pub closing: bool,
+}
+
+/// An event-loop iteration in progress.
+#[derive(Debug)]
+pub struct OpenTurn {
+    /// Clock reading at its start. Only a mutant uses it.
+    pub began: BootTime,
+    /// Number of events that it may still handle.
+    pub left: u64,
+    /// Effects so far, executed when the iteration ends.
+    pub out: Vec<NodeEffect>,
+}
+
+/// The on-disk data of a replica that is being replaced on the same node.
+#[derive(Debug)]
+pub struct Kept {
+    /// The replaced replica.
+    pub replica: ReplicaId,
+    log: GroupLog,
+    segments: Segments,
+}
+
+impl Kept {
+    /// Returns the corruption markers of its log and segments.
+    pub fn flaws(&self) -> [Option<Flaw>; 2] {
+        [self.log.flaw, self.segments.flaw]
+    }
+}
+
+/// A snapshot of a host's disk.
+#[derive(Debug)]
+pub struct Photo {
+    incarnation: Incarnation,
+    logs: BTreeMap<GroupId, GroupLog>,
+    segments: BTreeMap<GroupId, Segments>,
+    directory: Bytes,
+}
+
+/// One data node's host.
+#[derive(Debug)]
+pub struct DataNode<P: Policy> {
+    /// Node ID.
+    pub id: NodeId,
+    /// Its clock.
+    pub clock: HostClock,
+    /// Its WAL.
+    pub disk: Disk,
+    /// Its segments. The page cache preserves them across a process crash.
+    pub segments: BTreeMap<GroupId, Segments>,
+    /// Its key index, rebuilt at every start.
+    pub keys: BTreeMap<GroupId, KeyShelf>,
+    /// Snapshots received, not yet installed.
+    pub parcels: BTreeMap<(GroupId, LogIndex), Vec<Parcel>>,
+    /// Number of process starts.
+    pub incarnation: Incarnation,
+    /// The process, unless it is down.
+    pub process: Option<Process<P>>,
+    /// Paused (SIGSTOP) until this time.
+    pub paused_until: Option<Instant>,
+    /// When it was last paused or went down.
+    pub still_since: Instant,
+    /// Pause for this long in the middle of the next iteration.
+    pub stop_inside: Option<Duration>,
+    /// Use small queue limits, to provoke overload.
+    pub tight: bool,
+    /// Idempotency keys that each partition keeps in memory.
+    pub keys_in_memory: usize,
+    /// Its behaviour when the observers are unreachable.
+    pub loss: ObserverLoss,
+    /// Checkpoints made by this process. The log decides which of them survives a crash.
+    pub made: BTreeMap<GroupId, (LogIndex, Term, Bytes)>,
+    /// Number of host reboots.
+    pub boots: u64,
+    /// Term by index of logs that were deliberately destroyed. Everything before the first index was compacted.
+    pub former: BTreeMap<GroupId, BTreeMap<u64, u64>>,
+    /// Data of replaced replicas, kept on disk until the replacement is promoted (M1).
+    pub kept: BTreeMap<GroupId, Kept>,
+    /// Number of times that the disk was replaced by an empty one.
+    pub wipes: u64,
+    /// The log is suspect (B2), for example after a flush error (B3).
+    pub suspect: bool,
+    /// The last process exited during a partial write.
+    pub torn: bool,
+    /// A scrub found the WAL corrupt (B6), so the next start treats it as suspect.
+    pub log_damaged: bool,
+    /// Its cached copy of the directory (M5).
+    pub directory: Bytes,
+    /// The host is permanently lost.
+    pub gone: bool,
+    /// The disk snapshot that the host can be rolled back to.
+    pub photo: Option<Photo>,
+}
+
+impl<P: Policy> DataNode<P> {
+    /// Creates a host with an empty disk.
+    #[must_use]
+    pub fn new(id: NodeId, clock: HostClock) -> Self {
+        Self {
+            id,
+            clock,
+            disk: Disk::default(),
+            segments: BTreeMap::new(),
+            keys: BTreeMap::new(),
+            parcels: BTreeMap::new(),
+            incarnation: Incarnation::ZERO,
+            process: None,
+            paused_until: None,
+            still_since: Instant::default(),
+            stop_inside: None,
+            tight: false,
+            keys_in_memory: KEYS_IN_MEMORY,
+            loss: ObserverLoss::default(),
+            made: BTreeMap::new(),
+            boots: 0,
+            wipes: 0,
+            former: BTreeMap::new(),
+            kept: BTreeMap::new(),
+            suspect: false,
+            torn: false,
+            log_damaged: false,
+            directory: Bytes::new(),
+            gone: false,
+            photo: None,
+        }
+    }
+
+    /// Takes a snapshot of the disk.
+    pub fn photograph(&mut self) {
+        let logs = self.disk.groups().map(|(group, log)| (*group, log.clone())).collect();
+        let (segments, directory) = (self.segments.clone(), self.directory.clone());
+        self.photo = Some(Photo { incarnation: self.incarnation, logs, segments, directory });
+    }
+
+    /// Returns true if the process is running and a disk snapshot exists.
+    #[must_use]
+    pub fn is_photographed(&self) -> bool {
+        self.process.is_some() && self.photo.is_some()
+    }
+
+    /// Rolls the host back to its disk snapshot, with a new boot ID.
+    pub fn put_back(&mut self) {
+        let Some(photo) = self.photo.take() else { return };
+        let groups: Vec<GroupId> = self.disk.groups().map(|(group, _)| *group).collect();
+        groups.into_iter().for_each(|group| self.lose(group));
+        for (group, log) in photo.logs {
+            self.disk.put_back(group, log);
+        }
+        (self.segments, self.directory) = (photo.segments, photo.directory);
+        self.incarnation = photo.incarnation;
+        self.boots += 1;
+    }
+
+    /// Starts the process: recovers the log, replays from the checkpoints.
+    pub fn start(&mut self, now: Instant, observers: &[NodeId], timing: &Timing, seed: u64) -> Vec<NodeEffect> {
+        self.incarnation = self.incarnation.next();
+        let clock = self.clock.read(now);
+        let config = NodeConfig {
+            hello: self.hello(),
+            observers: observers.to_vec(),
+            timing: timing.clone(),
+            // Small, so that checkpoints, compaction and snapshots happen within a run.
+            limits: NodeLimits {
+                checkpoint_bytes: 8 * 1024,
+                retain_bytes: 4 * 1024,
+                node_cache_bytes: 12 * 1024,
+                survey_every: Duration::from_millis(500),
+                partition_keys_in_memory: self.keys_in_memory,
+                partition_pending_requests: if self.tight { TIGHT } else { 65_536 },
+                node_unflushed_bytes: if self.tight { 1 } else { NodeLimits::default().node_unflushed_bytes },
+                ..NodeLimits::default()
+            },
+            seed,
+            suspect_log: self.suspect,
+            lost_groups: std::collections::BTreeSet::new(),
+            directory: self.directory.clone(),
+            log_lost: false,
+            observer_loss: self.loss,
+            lease_reads: false,
+        };
+        let mut core = NodeCore::new(config, clock);
+        for (group, kept) in &self.kept {
+            core.keep(*group, kept.replica);
+        }
+        let mut out = Vec::new();
+        let groups: Vec<GroupId> = self.disk.groups().map(|(group, _)| *group).collect();
+        for group in groups {
+            self.open(&mut core, group, clock, &mut out);
+        }
+        self.process = Some(Process {
+            core,
+            mailbox: VecDeque::new(),
+            turn_due: false,
+            tick_due: Instant(u64::MAX),
+            serve_until: BTreeMap::new(),
+            terms: BTreeMap::new(),
+            open_turn: None,
+            closing: false,
+        });
+        out
+    }
+
+    fn open(&mut self, core: &mut NodeCore<P>, group: GroupId, clock: BootTime, out: &mut Vec<NodeEffect>) {
+        let log = self.disk.group(group).expect("listed");
+        let Some(restored) = log.restored() else { return };
+        let restored = restored.expect("a simulated disk keeps what it acknowledged");
+        let Some(assignment) = log.pairs.get(stored::ASSIGNMENT) else { return };
+        let assignment = stored::decode_assignment(assignment.clone()).expect("the core wrote it");
+        if let Some(damage) = self.known_damage(group) {
+            core.open_aside(assignment, damage, out);
+            return;
+        }
+        let segments = self.segments.entry(group).or_default();
+        let image = log.pairs.get(CHECKPOINT).map(|value| {
+            let (index, _, state) = decode_checkpoint(value);
+            *segments = std::mem::take(segments).named(generation(value)).up_to(index);
+            let (image, keys) = segments.image(index, state, core.config().seed);
+            self.keys.insert(group, keys);
+            image
+        });
+        if image.is_none() {
+            self.keys.remove(&group);
+            *segments = Segments::default();
+        }
+        core.open(assignment, restored, image, clock, out);
+    }
+
+    /// Returns the disk ID, which changes with every wipe.
+    #[must_use]
+    pub fn disk_id(&self) -> DiskId {
+        DiskId(u128::from(self.id.0) + 1_000 + 1_000_000 * u128::from(self.wipes))
+    }
+
+    /// Moves a replica's data aside, because another replica replaces it on this node.
+    pub fn keep(&mut self, group: GroupId, replica: ReplicaId) {
+        let (log, segments) = (self.disk.group(group).cloned(), self.segments.get(&group).cloned());
+        self.lose(group);
+        if let (Some(log), Some(segments)) = (log, segments) {
+            self.kept.insert(group, Kept { replica, log, segments });
+        }
+    }
+
+    /// Deletes a retired replica's data. If it is the hosted replica and was replacing another, the next start finds
+    /// the replaced replica's data again.
+    pub fn retire(&mut self, group: GroupId, replica: ReplicaId, hosted: bool) {
+        if hosted {
+            self.lose(group);
+            if let Some(kept) = self.kept.remove(&group) {
+                self.former.remove(&group);
+                self.segments.insert(group, kept.segments);
+                self.disk.put_back(group, kept.log);
+            }
+        } else if self.kept.get(&group).is_some_and(|kept| kept.replica == replica) {
+            self.kept.remove(&group);
+        }
+    }
+
+    /// Destroys a group's data. Earlier acknowledgements based on it remain valid.
+    pub fn lose(&mut self, group: GroupId) {
+        self.remember(group);
+        self.made.remove(&group);
+        self.disk.forget(group);
+        self.segments.remove(&group);
+        self.keys.remove(&group);
+    }
+
+    /// Notes which entries of a group were flushed, for the majority checker, before they are destroyed.
+    pub fn remember(&mut self, group: GroupId) {
+        if let Some(log) = self.disk.group(group) {
+            let held = log.entries.values().map(|entry| (entry.index, entry.term)).collect();
+            self.former.insert(group, held);
+        }
+    }
+
+    /// Returns true if a destroyed log contained this entry.
+    #[must_use]
+    pub fn held(&self, group: GroupId, index: u64, term: u64) -> bool {
+        self.former.get(&group).is_some_and(|held| match held.get(&index) {
+            Some(of) => *of == term,
+            None => held.first_key_value().is_some_and(|(first, _)| *first > index),
+        })
+    }
+
+    /// Returns the group's newest checkpoint in storage, which the log may not reference yet.
+    #[must_use]
+    pub fn checkpoint(&self, group: GroupId) -> Option<(LogIndex, Term, Bytes)> {
+        let durable = self.disk.group(group).and_then(|log| log.pairs.get(CHECKPOINT)).map(decode_checkpoint);
+        durable.into_iter().chain(self.made.get(&group).cloned()).max_by_key(|(index, ..)| *index)
+    }
+
+    /// Returns its registration message.
+    #[must_use]
+    pub fn hello(&self) -> Hello {
+        Hello {
+            cluster: ClusterId(7),
+            node: self.id,
+            name: format!("node-{}", self.id.0),
+            incarnation: self.incarnation,
+            disk: self.disk_id(),
+            address: format!("node-{}:9000", self.id.0),
+            peer_address: format!("node-{}:9001", self.id.0),
+            fault_domain: format!("rack-{}", self.id.0),
+            lock: LockProof { boot_id: format!("boot-{}-{}", self.id.0, self.boots), dev: 1, ino: self.id.0 },
+            supervisor_hash: blake3::hash(secret(self.id).as_bytes()).to_hex().to_string(),
+            version: "sim".into(),
+            pid: 1,
+            fresh: self.disk.groups().next().is_none(),
+            knows: quorate_proto::ids::DirectoryVersion::ZERO,
+            knows_born: quorate_proto::time::LogTime::ZERO,
+            level: quorate_proto::entry::FEATURE_LEVEL,
+        }
+    }
+
+    /// Notes the time at which it stops running, unless it is already paused or down.
+    pub fn stands_still(&mut self, now: Instant) {
+        if self.awake(now) {
+            self.still_since = now;
+        }
+    }
+
+    /// Returns how long it has been paused or down.
+    #[must_use]
+    pub fn still_for(&self, now: Instant) -> Duration {
+        if self.awake(now) {
+            Duration::ZERO
+        } else {
+            now.since(self.still_since)
+        }
+    }
+
+    /// Returns true if the process is running and not paused.
+    #[must_use]
+    pub fn awake(&self, now: Instant) -> bool {
+        self.process.is_some() && self.paused_until.is_none_or(|until| until <= now)
+    }
+}

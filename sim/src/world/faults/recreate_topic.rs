@@ -1,0 +1,73 @@
+//! Deletes the topic and re-creates it with the same name.
+
+use std::time::Duration;
+
+use quorate_client::core::routes::TopicRoutes;
+use quorate_consensus::observer::event::AdminRequest;
+use quorate_consensus::policy::Policy;
+use quorate_proto::ids::{GroupId, OperationId};
+
+use crate::checker::delivery::topic_isolation;
+use crate::plan::Fault;
+use crate::world::{What, World, TOPIC};
+
+/// Retry delay while no observer can produce a deletion plan.
+const AGAIN: Duration = Duration::from_millis(100);
+
+impl<P: Policy> World<P> {
+    /// Adopts the topic's groups from an observer's directory if they are newer. Group IDs increase with creation time.
+    pub(crate) fn learn_groups(&mut self, groups: &[GroupId]) {
+        if groups.first() <= self.groups.first() {
+            return;
+        }
+        if !self.groups.is_empty() {
+            self.coverage.count("topics re-created");
+            self.coverage.count("effective faults");
+        }
+        self.say(format_args!("the topic's partitions are {groups:?}"));
+        self.groups = groups.to_vec();
+        self.topics += 1;
+    }
+
+    /// The operator gets a deletion plan and applies it.
+    pub(crate) fn delete_topic(&mut self) {
+        let plan = self.observers.values().find_map(|observer| {
+            let core = &observer.process.as_ref()?.core;
+            core.deletion_plan(observer.clock.read(self.now), TOPIC).ok()
+        });
+        let Some(plan) = plan else {
+            if self.healed.is_none() {
+                self.after(AGAIN, What::Fault(Fault::DeleteTopic));
+            }
+            return;
+        };
+        let operation = OperationId(u128::from(self.fresh_id()) << 64);
+        let (name, plan, principal) = (TOPIC.to_owned(), plan.token, "operator@sim".to_owned());
+        self.ask_observers(&AdminRequest::DeleteTopic { name, plan, operation, principal });
+    }
+
+    /// Aborts the client's producer if the routes show a new topic with the same name.
+    pub(crate) fn leave_replaced_topic(&mut self, routes: &TopicRoutes) {
+        if self.client.topics.last().is_none_or(|(id, _)| *id == routes.id) {
+            return;
+        }
+        self.orphan_streams();
+        let mut out = Vec::new();
+        self.client.leave_topic(&mut out);
+        self.client_effects([out, Vec::new()]);
+    }
+
+    /// Checks at the end of a run that each topic has only its own records.
+    pub(crate) fn check_namesakes(&mut self) {
+        for (number, (topic, groups)) in self.client.topics.clone().into_iter().enumerate() {
+            for group in groups {
+                let log = self.checkers.offsets.log(group);
+                if number + 1 < self.client.topics.len() {
+                    self.coverage.add("records of deleted topics", log.len() as u64);
+                }
+                let result = topic_isolation::check(self.now, topic, group, &log, &self.client.sent_to);
+                self.check(result);
+            }
+        }
+    }
+}

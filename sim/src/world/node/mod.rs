@@ -1,0 +1,8 @@
+//! The shell of a data node: process lifecycle, event loop, effects, WAL, retention and membership changes.
+
+mod effects;
+mod event_loop;
+mod lifecycle;
+mod membership;
+mod retention;
+mod wal;
