@@ -42,7 +42,7 @@ timelines:       ## every fault of the design's timelines, often, audited: table
 	@.ci/timelines
 
 failovers:       ## one producer gives records up and decides them: 1 000 failovers simulated, 100 with real processes
-	@$(CARGO) run --quiet -p quorate-sim -- --failovers 1000 --impatient --seed $(or $(SEED),$$(date +%s))
+	@$(CARGO) run --quiet -p quorate-sim -- --failovers 1000 --short-timeout --seed $(or $(SEED),$$(date +%s))
 	@FAILOVERS=100 $(CARGO) test --quiet --workspace --test timing abandoned_records -- --nocapture
 
 sim:             ## simulate a cluster: many seeds, or one with its trace: make sim SEED=42 MODE=voter-restart

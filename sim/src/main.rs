@@ -41,7 +41,7 @@ struct Arguments {
     failovers: Option<u64>,
     /// Use a delivery timeout shorter than many failovers, and resolve every abandoned record.
     #[arg(long, requires = "failovers")]
-    impatient: bool,
+    short_timeout: bool,
     /// Run the mutation tests.
     #[arg(long)]
     mutants: bool,
@@ -60,7 +60,7 @@ fn main() -> ExitCode {
     } else if let Some(hours) = arguments.quiet {
         quiet(arguments.seed.unwrap_or(1), hours)
     } else if let Some(count) = arguments.failovers {
-        failovers(arguments.seed.unwrap_or(1), count, arguments.impatient)
+        failovers(arguments.seed.unwrap_or(1), count, arguments.short_timeout)
     } else if let Some(seed) = arguments.seed {
         trace(seed, mode_of(seed, &modes))
     } else {
@@ -117,8 +117,8 @@ fn quiet(seed: u64, hours: f64) -> bool {
     clean
 }
 
-fn failovers(seed: u64, count: u64, impatient: bool) -> bool {
-    let outcome = play_failovers(seed, count, impatient);
+fn failovers(seed: u64, count: u64, short_timeout: bool) -> bool {
+    let outcome = play_failovers(seed, count, short_timeout);
     println!("seed {seed}: {count} consecutive failovers: {}", outcome.coverage);
     let given_up = outcome.coverage.get("unresolved");
     let [committed, void] = ["abandoned and committed", "abandoned and voided"].map(|fate| outcome.coverage.get(fate));
@@ -126,7 +126,7 @@ fn failovers(seed: u64, count: u64, impatient: bool) -> bool {
         Some(violation) => println!("  {violation}"),
         None => println!("  no violation, {given_up} records abandoned: {committed} committed, {void} voided"),
     }
-    outcome.violation.is_none() && (given_up > 0) == impatient
+    outcome.violation.is_none() && (given_up > 0) == short_timeout
 }
 
 fn mutants(seeds: &Range<u64>) -> bool {

@@ -74,8 +74,7 @@ impl Record {
 
     /// Sets the record's position in the application's source, such as a line or row number. Positions must increase in
     /// send order. A restarted named producer uses them to skip committed records
-    /// ([`Progress::contains`](super::Progress::contains)). Consumers see the position in the `quorate-position`
-    /// header.
+    /// ([`super::SourceProgress::contains`]). Consumers see the position in the `quorate-position` header.
     #[must_use]
     pub fn position(mut self, position: u64) -> Self {
         self.content.headers.retain(|header| header.name != POSITION);

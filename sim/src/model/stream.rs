@@ -9,7 +9,7 @@ use crate::time::Instant;
 /// A cut of this length breaks a connection (HTTP/2 keep-alive 500 ms + 1 s).
 pub const KEEP_ALIVE: Duration = Duration::from_millis(1_500);
 
-/// One connection, from the side that opened it (`a`) to the other (`b`).
+/// One connection, from the side that opened it to the side that accepted it.
 #[derive(Debug)]
 pub struct Stream<M> {
     /// Connection ID.
@@ -27,7 +27,7 @@ pub struct Stream<M> {
 pub enum Upkeep<M> {
     /// Nothing to do.
     Fine,
-    /// The cut has healed. Send these messages now, in order; `true` means from `a` to `b`.
+    /// The cut has healed. Send these messages now, in order; `true` means from the dialer to the acceptor.
     Flows(Vec<(bool, M)>),
     /// The connection timed out. Notify both sides.
     Broken,

@@ -14,7 +14,7 @@ pub struct Outage {
     pub partition: PartitionNo,
     /// Time of the first failure since the last successful fetch.
     pub since: Instant,
-    /// Address of the node that was asked last; `None` if no leader has been known.
+    /// Address of the node that was contacted last; `None` if no leader has been known.
     pub address: Option<String>,
     /// The latest failure.
     pub cause: Refusal,

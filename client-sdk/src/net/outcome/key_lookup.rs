@@ -268,8 +268,8 @@ impl Unresolved {
     /// Without an idempotency key, the client scans the log from the last acknowledged record, which can take a while
     /// on a busy partition. The result is `Indeterminate` if retention may have deleted the record. It is also
     /// `Indeterminate` if a named producer's record is not in the log yet: the next session decides that, and
-    /// [`crate::net::Producer::resume`] reports it. Records that the producer is still retrying in the same batch may become
-    /// unresolved too.
+    /// [`crate::net::Producer::resume`] reports it. Records that the producer is still retrying in the same batch may
+    /// become unresolved too.
     ///
     /// Cancellation: safe. The next call reports what was decided.
     ///

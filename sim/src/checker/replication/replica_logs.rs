@@ -1,5 +1,5 @@
 //! Every replica's log as its core wrote it, flushed or not. Input for [`super::log_matching`] and
-//! [`crate::checker::leader_completeness`].
+//! [`super::leader_completeness`].
 
 use std::collections::BTreeMap;
 
