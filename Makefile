@@ -3,7 +3,7 @@
 CARGO ?= cargo
 # `make sim SEED=…` runs this one seed and prints its trace.
 SEED ?=
-# Its mode: generic, amnesia, blackout, deaf, pause, observers, winner, tail, put-back, copied, handoff, repair, joint, forget, full, read-index, damage, move, rebuild, operator, survivor, drift, resume, failovers, namesake, leap, sleep, slow-links; all in turn if left out.
+# Its mode: generic, voter-restart, power-loss, one-way-cut, pause, observers, late-winner, tail-loss, disk-rollback, cloned-disk, handoff, repair, joint-consensus, observer-data-loss, disk-full, read-index, corruption, move, rebuild, break-glass, sole-survivor, clock-drift, resume, failovers, recreate-topic, clock-jump, suspend, slow-links; all in turn if left out.
 MODE ?=
 # The number of seeds for `make sim`, and the duration of `make sim-long`.
 SEEDS ?= 10000
@@ -39,10 +39,10 @@ bench:           ## measure this machine: throughput, latency, failover gaps, ca
 	@.ci/bench
 
 failovers:       ## one producer gives records up and decides them: 1 000 failovers simulated, 100 with real processes
-	@$(CARGO) run --quiet -p quorate-sim -- --failovers 1000 --impatient --seed $(or $(SEED),$$(date +%s))
+	@$(CARGO) run --quiet -p quorate-sim -- --failovers 1000 --short-timeout --seed $(or $(SEED),$$(date +%s))
 	@FAILOVERS=100 $(CARGO) test --quiet --workspace --test timing abandoned_records -- --nocapture
 
-sim:             ## simulate a cluster: many seeds, or one with its trace: make sim SEED=42 MODE=amnesia
+sim:             ## simulate a cluster: many seeds, or one with its trace: make sim SEED=42 MODE=voter-restart
 	@$(CARGO) run --quiet $(if $(SEED),,--release) -p quorate-sim -- \
 		$(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(MODE),--mode $(MODE))
 

@@ -1,30 +1,30 @@
-//! The pure part of the client: no sockets, no clock, no tasks. It takes `(now, event)` and returns effects, so the
-//! simulator drives the very same code that applications run.
+//! The sans-IO part of the client: no sockets, clock or tasks. It takes `(now, event)` and returns effects, so the
+//! simulator runs the same code as applications.
+//!
+//! - [`producer`]: the producer state machine, with its [`config`], [`effect`]s and [`error`]s.
+//! - [`record`], [`receipt`], [`key_outcome`]: what applications send and get back.
+//! - [`routes`], [`leader_tracker`], [`backoff`]: which node to contact, and when.
+//! - [`takeover`], [`progress`]: fencing and resuming named producers.
 
 pub mod backoff;
 pub mod config;
 pub mod effect;
 pub mod error;
-pub mod fate;
-mod lane;
-mod lane_answer;
-mod lane_end;
-mod links;
+pub mod key_outcome;
+pub mod leader_tracker;
 pub mod producer;
 pub mod progress;
 pub mod receipt;
 pub mod record;
 pub mod routes;
-mod shared;
 pub mod takeover;
-pub mod target;
 #[cfg(test)]
 pub(crate) mod tests;
 
 pub use config::{OnGap, ProducerConfig};
 pub use effect::{Effect, Incident, Outcome, Tag, Transmit};
 pub use error::{SendError, Unresolved};
-pub use fate::KeyOutcome;
+pub use key_outcome::KeyOutcome;
 pub use producer::{NotAdmitted, ProducerCore};
 pub use progress::Progress;
 pub use receipt::{CloseReport, Receipt};

@@ -1,0 +1,460 @@
+//! [`Admin`]: calls to the observers' Directory and Admin services, with retries across observers.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::select_ok;
+use quorate_proto::ids::PartitionNo;
+use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::v1;
+use quorate_proto::v1::admin_client::AdminClient;
+use quorate_proto::v1::directory_client::DirectoryClient;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+
+use crate::core::backoff::Jitter;
+use crate::net::context::{full_name, Inner};
+use crate::net::transport::channels::{Purpose, MESSAGE_MAX};
+use crate::net::transport::status;
+
+/// Default timeout of a call, across all observers and retries.
+const CALL_LIMIT: Duration = Duration::from_secs(10);
+/// Timeout of one attempt on one observer.
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(3);
+/// How long to wait for the observer leader once another observer has responded.
+const LEADER_LIMIT: Duration = Duration::from_millis(300);
+
+/// Returns a random operation ID. All attempts of a call share it, which makes retries idempotent.
+pub(crate) fn operation() -> Bytes {
+    Bytes::copy_from_slice(&rand::random::<[u8; 16]>())
+}
+
+/// Administers the cluster, like Kafka's `AdminClient`. Created by [`crate::net::Client::admin`].
+///
+/// Calls go to the observer leader first, because only it has current reports from the nodes, and then to the other
+/// observers. Each call retries for at most 10 s by default. All futures are cancellation-safe, but a cancelled change
+/// may still have been applied.
+#[derive(Clone, Debug)]
+pub struct Admin {
+    inner: Arc<Inner>,
+    limit: Duration,
+}
+
+impl Admin {
+    pub(crate) fn new(inner: Arc<Inner>) -> Self {
+        Self { inner, limit: CALL_LIMIT }
+    }
+
+    /// Sets the timeout of each call, including retries. Default 10 s.
+    #[must_use]
+    pub fn timeout(mut self, limit: Duration) -> Self {
+        self.limit = limit;
+        self
+    }
+
+    /// Moves a partition's leadership to the node with this name or ID, without failing any request. With `pin`, the
+    /// node remains the preferred leader until [`Self::unpin_leader`]. Returns once the target is the leader.
+    ///
+    /// # Errors
+    /// `LAGGING`; `REFUSED_UNSAFE` if the target is draining, unhealthy, or had a fault in the last 30 s; `HANDOFF` if
+    /// it did not take over; `BUSY`; `NO_LEADER`; `INVALID_ARGUMENT`.
+    pub async fn handoff(
+        &self,
+        topic: &str,
+        partition: PartitionNo,
+        to_node: &str,
+        pin: bool,
+    ) -> Result<v1::PartitionDescription, Refusal> {
+        let request = v1::HandoffRequest {
+            topic: full_name(topic)?,
+            partition: partition.get(),
+            to_node: to_node.to_owned(),
+            pin,
+            operation_id: operation(),
+        };
+        let answer = self
+            .call(|channel| {
+                let request = request.clone();
+                async move { AdminClient::new(channel).handoff(request).await }
+            })
+            .await?;
+        Ok(answer.partition.unwrap_or_default())
+    }
+
+    /// Starts or stops draining a node. A draining node hands off its leaderships and receives no new ones. Returns
+    /// once the request is recorded; the handoffs follow.
+    ///
+    /// # Errors
+    /// As [`Self::create_topic`]; `INVALID_ARGUMENT` if there is no such node.
+    pub async fn drain_node(&self, node: &str, drain: bool) -> Result<v1::NodeDescription, Refusal> {
+        let request = v1::DrainNodeRequest { node: node.to_owned(), drain, operation_id: operation() };
+        let answer = self
+            .call(|channel| {
+                let request = request.clone();
+                async move { AdminClient::new(channel).drain_node(request).await }
+            })
+            .await?;
+        Ok(answer.node.unwrap_or_default())
+    }
+
+    /// Removes a leader pin, so that the cluster chooses the partition's leader again.
+    ///
+    /// # Errors
+    /// As [`Self::describe_partition`].
+    pub async fn unpin_leader(&self, topic: &str, partition: PartitionNo) -> Result<v1::PartitionDescription, Refusal> {
+        let topic = full_name(topic)?;
+        let request = v1::UnpinLeaderRequest { topic, partition: partition.get(), operation_id: operation() };
+        let answer = self
+            .call(|channel| {
+                let request = request.clone();
+                async move { AdminClient::new(channel).unpin_leader(request).await }
+            })
+            .await?;
+        Ok(answer.partition.unwrap_or_default())
+    }
+
+    /// Starts replacing the replica on `from_node` with a new one on `to_node`, which may be the same node. Returns
+    /// once the task is recorded.
+    ///
+    /// # Errors
+    /// `REFUSED_UNSAFE` if another replica is unhealthy or the target node is unsuitable; `INVALID_ARGUMENT`;
+    /// `UNKNOWN_TOPIC`.
+    pub async fn replace_replica(
+        &self,
+        topic: &str,
+        partition: PartitionNo,
+        from_node: &str,
+        to_node: &str,
+    ) -> Result<v1::TaskDescription, Refusal> {
+        let request = v1::ReplaceReplicaRequest {
+            topic: full_name(topic)?,
+            partition: partition.get(),
+            from_node: from_node.to_owned(),
+            to_node: to_node.to_owned(),
+            operation_id: operation(),
+        };
+        self.call(|channel| {
+            let request = request.clone();
+            async move { AdminClient::new(channel).replace_replica(request).await }
+        })
+        .await
+    }
+
+    /// Lists the most recent tasks, newest last.
+    ///
+    /// # Errors
+    /// As [`Self::create_topic`].
+    pub async fn list_tasks(&self, limit: u32) -> Result<v1::ListTasksResponse, Refusal> {
+        self.look(|channel| async move { directory(channel).list_tasks(v1::ListTasksRequest { limit }).await }).await
+    }
+
+    /// Describes one task.
+    ///
+    /// # Errors
+    /// As [`Self::create_topic`]; `INVALID_ARGUMENT` if the task does not exist.
+    pub async fn describe_task(&self, task: u64) -> Result<v1::TaskDescription, Refusal> {
+        self.call(|channel| async move { directory(channel).describe_task(v1::DescribeTaskRequest { task }).await })
+            .await
+    }
+
+    /// Issues a break-glass permit (`docs/runbooks/needs-operator.md`). Without `plan` this is a dry run that returns
+    /// the effect and a plan token. Pass the token to apply it.
+    ///
+    /// # Errors
+    /// `REFUSED_UNSAFE` unless the partition needs an operator; `PLAN_STALE` if the state changed since the dry run.
+    pub async fn break_glass(
+        &self,
+        topic: &str,
+        partition: PartitionNo,
+        node: &str,
+        plan: Option<&str>,
+    ) -> Result<v1::BreakGlassResponse, Refusal> {
+        let request = v1::BreakGlassRequest {
+            topic: full_name(topic)?,
+            partition: partition.get(),
+            node: node.to_owned(),
+            plan: plan.unwrap_or_default().to_owned(),
+        };
+        self.call_unnumbered(|channel| {
+            let request = request.clone();
+            async move { AdminClient::new(channel).break_glass(request).await }
+        })
+        .await
+    }
+
+    /// Rebuilds the observers' directory from the data nodes (`docs/runbooks/observers-rebuild.md`). Without `plan`
+    /// this is a dry run that returns the effect and a plan token.
+    ///
+    /// # Errors
+    /// `REFUSED_UNSAFE` if the observers have a directory, a lease may still be valid, or too few nodes respond;
+    /// `PLAN_STALE` if the state changed since the dry run.
+    pub async fn rebuild_directory(&self, plan: Option<&str>) -> Result<v1::RebuildDirectoryResponse, Refusal> {
+        let request = v1::RebuildDirectoryRequest { plan: plan.unwrap_or_default().to_owned() };
+        self.call_unnumbered(|channel| {
+            let request = request.clone();
+            async move { AdminClient::new(channel).rebuild_directory(request).await }
+        })
+        .await
+    }
+
+    /// Finalizes an upgrade: enables the highest feature level that all nodes and observers support, and returns it.
+    /// The cluster cannot be downgraded afterwards.
+    ///
+    /// # Errors
+    /// `REFUSED_UNSAFE`, listing the nodes that still run an older version.
+    pub async fn finalize(&self) -> Result<u32, Refusal> {
+        let answer = self
+            .call(|channel| async move { AdminClient::new(channel).finalize(v1::FinalizeRequest {}).await })
+            .await?;
+        Ok(answer.feature_level)
+    }
+
+    /// Accepts a jump of cluster time and resumes expiry. Without `plan` this is a dry run that returns the current
+    /// cluster time and a plan token.
+    ///
+    /// # Errors
+    /// As [`Self::create_topic`]; `PLAN_STALE` if the clock jumped again or the plan is more than 10 minutes old.
+    pub async fn accept_time(&self, plan: Option<&str>) -> Result<v1::AcceptTimeResponse, Refusal> {
+        let request = v1::AcceptTimeRequest { plan: plan.unwrap_or_default().to_owned() };
+        self.call(|channel| {
+            let request = request.clone();
+            async move { AdminClient::new(channel).accept_time(request).await }
+        })
+        .await
+    }
+
+    /// Lists the audit log of dangerous operator actions, newest last.
+    ///
+    /// # Errors
+    /// As [`Self::create_topic`].
+    pub async fn list_audit(&self, limit: u32) -> Result<Vec<v1::AuditRecord>, Refusal> {
+        let answer = self
+            .call(|channel| async move { directory(channel).list_audit(v1::ListAuditRequest { limit }).await })
+            .await?;
+        Ok(answer.records)
+    }
+
+    /// Cancels a membership change while the new replica is still a learner.
+    ///
+    /// # Errors
+    /// As [`Self::describe_task`]; `REFUSED_UNSAFE` if the replica is being promoted or the task has finished.
+    pub async fn cancel_task(&self, task: u64) -> Result<v1::TaskDescription, Refusal> {
+        let request = v1::CancelTaskRequest { task, operation_id: operation() };
+        self.call(|channel| {
+            let request = request.clone();
+            async move { AdminClient::new(channel).cancel_task(request).await }
+        })
+        .await
+    }
+
+    /// Describes a partition and its replicas.
+    ///
+    /// # Errors
+    /// As [`Self::describe_topic`].
+    pub async fn describe_partition(
+        &self,
+        topic: &str,
+        partition: PartitionNo,
+    ) -> Result<v1::PartitionDescription, Refusal> {
+        let topic = full_name(topic)?;
+        self.look(|channel| {
+            let request = v1::DescribePartitionRequest { topic: topic.clone(), partition: partition.get() };
+            async move { directory(channel).describe_partition(request).await }
+        })
+        .await
+    }
+
+    /// Lists all data nodes and observers.
+    ///
+    /// # Errors
+    /// As [`Self::create_topic`].
+    pub async fn list_nodes(&self) -> Result<v1::ListNodesResponse, Refusal> {
+        self.look(|channel| async move { directory(channel).list_nodes(v1::ListNodesRequest {}).await }).await
+    }
+
+    /// Explains the state of a partition in words. Without `partition`, covers every partition of the topic that is not
+    /// serving normally; without `topic`, those of the whole cluster. Any observer can respond, even without a quorum.
+    /// `authoritative` is set if the observer leader did.
+    ///
+    /// # Errors
+    /// As [`Self::describe_topic`].
+    pub async fn explain(
+        &self,
+        topic: Option<&str>,
+        partition: Option<PartitionNo>,
+    ) -> Result<v1::ExplainResponse, Refusal> {
+        let topic = topic.map(full_name).transpose()?.unwrap_or_default();
+        let request = v1::ExplainRequest { topic, partition: partition.map(PartitionNo::get) };
+        self.look(|channel| {
+            let request = request.clone();
+            async move { directory(channel).explain(request).await }
+        })
+        .await
+    }
+
+    /// Lists the most recent failovers with their phases, newest last.
+    ///
+    /// # Errors
+    /// As [`Self::create_topic`].
+    pub async fn list_failovers(&self, limit: u32) -> Result<v1::ListFailoversResponse, Refusal> {
+        self.call(|channel| async move { directory(channel).list_failovers(v1::ListFailoversRequest { limit }).await })
+            .await
+    }
+
+    /// Runs a query that any observer can serve. Prefers the leader's response if it arrives promptly, and otherwise
+    /// returns another observer's. Just after an election or a restart, that observer's view may be incomplete.
+    async fn look<R, F, Fut>(&self, ask: F) -> Result<R, Refusal>
+    where
+        R: Sourced,
+        F: Fn(Channel) -> Fut,
+        Fut: Future<Output = Result<Response<R>, Status>>,
+    {
+        let first = self.call(&ask).await?;
+        if first.is_authoritative() {
+            return Ok(first);
+        }
+        let ask = &ask;
+        let all = self.addresses().into_iter().map(|address| {
+            Box::pin(async move { self.attempt(&address, ask).await.ok().filter(Sourced::is_authoritative).ok_or(()) })
+        });
+        match tokio::time::timeout(LEADER_LIMIT, select_ok(all)).await {
+            Ok(Ok((answer, _))) => Ok(answer),
+            _ => Ok(first),
+        }
+    }
+
+    /// Tries the observers in order, leader first, until one responds or the timeout expires.
+    pub(crate) async fn call<R, F, Fut>(&self, ask: F) -> Result<R, Refusal>
+    where
+        F: Fn(Channel) -> Fut,
+        Fut: Future<Output = Result<Response<R>, Status>>,
+    {
+        self.ask_in_turn(ask, &mut false).await
+    }
+
+    /// Like [`Self::call`], for changes without an operation ID. If an earlier attempt got no response, it may have
+    /// been applied, so a later refusal is reported with an unknown outcome.
+    async fn call_unnumbered<R, F, Fut>(&self, ask: F) -> Result<R, Refusal>
+    where
+        F: Fn(Channel) -> Fut,
+        Fut: Future<Output = Result<Response<R>, Status>>,
+    {
+        let mut unanswered = false;
+        let answer = self.ask_in_turn(ask, &mut unanswered).await;
+        answer.map_err(|refusal| if unanswered { refusal.of_unknown_fate() } else { refusal })
+    }
+
+    /// Sets `unanswered` if an observer may have received the request without responding.
+    async fn ask_in_turn<R, F, Fut>(&self, ask: F, unanswered: &mut bool) -> Result<R, Refusal>
+    where
+        F: Fn(Channel) -> Fut,
+        Fut: Future<Output = Result<Response<R>, Status>>,
+    {
+        let mut jitter = Jitter::new(rand::random());
+        let mut tried: Vec<(String, String)> = Vec::new();
+        let rounds = async {
+            for round in 0.. {
+                for address in self.addresses() {
+                    let refusal = match self.attempt(&address, &ask).await {
+                        Ok(answer) => return Ok(answer),
+                        Err(refusal) => refusal,
+                    };
+                    if !elsewhere(refusal.reason) {
+                        return Err(refusal);
+                    }
+                    *unanswered |= refusal.maybe_applied;
+                    tried.retain(|(known, _)| *known != address);
+                    tried.push((address, format!("{} ({})", refusal.what, refusal.reason.as_str_name())));
+                }
+                tokio::time::sleep(jitter.delay(round)).await;
+            }
+            unreachable!("the loop is infinite")
+        };
+        match tokio::time::timeout(self.limit, rounds).await {
+            Ok(answer) => answer,
+            Err(_) => Err(Refusal::new(
+                Reason::Unreachable,
+                format!("no observer responded within {:?}", self.limit),
+                tried.iter().map(|(address, why)| format!("{address}: {why}")).collect::<Vec<_>>().join("; "),
+                "check that a majority of the observers is running (quorate node list)",
+            )
+            .of_unknown_fate()),
+        }
+    }
+
+    async fn attempt<R, F, Fut>(&self, address: &str, ask: &F) -> Result<R, Refusal>
+    where
+        F: Fn(Channel) -> Fut,
+        Fut: Future<Output = Result<Response<R>, Status>>,
+    {
+        let broken = |why: String| Refusal::new(Reason::Unreachable, why, address, "try again");
+        let channel = self.inner.channels.get(Purpose::Observe, address).map_err(broken)?;
+        match tokio::time::timeout(ATTEMPT_LIMIT, ask(channel)).await {
+            Ok(Ok(answer)) => Ok(answer.into_inner()),
+            Ok(Err(status)) => {
+                let refusal = status::refusal(&status, address);
+                // Only a failure to connect proves that the request was not received.
+                let source = std::error::Error::source(&status);
+                let unheard =
+                    std::iter::successors(source, |error| error.source()).any(|e| e.is::<tonic::ConnectError>());
+                let arrived = refusal.reason == Reason::Unreachable && !unheard;
+                Err(if arrived { refusal.of_unknown_fate() } else { refusal })
+            }
+            Err(_) => Err(broken(format!("no response within {ATTEMPT_LIMIT:?}")).of_unknown_fate()),
+        }
+    }
+
+    /// Returns true if the observer leader reports that the topic does not exist. Other observers may lag.
+    pub(crate) async fn leader_denies_topic(&self, topic: &str) -> bool {
+        let leader = self.inner.table().observer_leader.clone();
+        let ask = |channel| async move {
+            directory(channel).describe_topic(v1::DescribeTopicRequest { topic: topic.to_owned() }).await
+        };
+        !leader.is_empty() && self.attempt(&leader, &ask).await.is_err_and(|why| why.reason == Reason::UnknownTopic)
+    }
+
+    /// Returns the observer addresses, leader first.
+    fn addresses(&self) -> Vec<String> {
+        let leader = self.inner.table().observer_leader.clone();
+        let candidates = self.inner.routes.borrow().candidates(&self.inner.observers);
+        let others = candidates.into_iter().filter(|address| *address != leader);
+        (!leader.is_empty()).then(|| leader.clone()).into_iter().chain(others).collect()
+    }
+}
+
+/// A response that states whether it came from the observer leader.
+trait Sourced {
+    fn is_authoritative(&self) -> bool;
+}
+
+macro_rules! sourced {
+    ($($answer:ident),+) => {
+        $(impl Sourced for v1::$answer {
+            fn is_authoritative(&self) -> bool {
+                self.authoritative
+            }
+        })+
+    };
+}
+
+sourced!(PartitionDescription, ListNodesResponse, ListTasksResponse, ExplainResponse);
+
+/// Returns true if another observer, or the same one later, may serve the request.
+fn elsewhere(reason: Reason) -> bool {
+    matches!(
+        reason,
+        Reason::NotLeader
+            | Reason::NoLeader
+            | Reason::Unreachable
+            | Reason::Busy
+            | Reason::Deadline
+            | Reason::Fenced
+            | Reason::Handoff
+    )
+}
+
+pub(crate) fn directory(channel: Channel) -> DirectoryClient<Channel> {
+    DirectoryClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
+}

@@ -1,0 +1,306 @@
+//! [`Consumer`] and its builder: decodes prefetched batches into a stream of records.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures::Stream;
+use quorate_proto::batch::{StoredBatchView, StoredRecords};
+use quorate_proto::ids::{Offset, PartitionNo, Term};
+use quorate_proto::refusal::Refusal;
+use quorate_proto::time::LogTime;
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+
+use super::fetcher::{corrupt, Chunk, Fetcher};
+use super::outage::{Outage, Outages};
+use crate::net::context::Inner;
+use crate::net::routing::leader_client::LeaderPath;
+use crate::net::start_at::{StartAt, START_LIMIT};
+use crate::net::transport::channels::Channels;
+
+/// Lower bound for the `max_bytes` of a fetch.
+pub(crate) const FETCH_BYTES: u32 = 1 << 20;
+/// Upper bound for the `max_bytes` of a fetch.
+const FETCH_BYTES_MAX: u32 = 4 << 20;
+
+/// Configures a [`Consumer`]. Created by [`crate::net::Client::consumer`].
+#[derive(Clone, Debug)]
+pub struct ConsumerBuilder {
+    inner: Arc<Inner>,
+    topic: String,
+    start: StartAt,
+    starts: BTreeMap<PartitionNo, StartAt>,
+    partitions: Option<BTreeSet<PartitionNo>>,
+    prefetch_bytes: u32,
+}
+
+impl ConsumerBuilder {
+    pub(crate) fn new(inner: Arc<Inner>, topic: String) -> Self {
+        Self {
+            inner,
+            topic,
+            start: StartAt::Earliest,
+            starts: BTreeMap::new(),
+            partitions: None,
+            prefetch_bytes: 4 << 20,
+        }
+    }
+
+    /// Sets the start position in all partitions. Default [`StartAt::Earliest`].
+    #[must_use]
+    pub fn from(mut self, start: StartAt) -> Self {
+        self.start = start;
+        self
+    }
+
+    /// Overrides the start position for one partition.
+    #[must_use]
+    pub fn from_in(mut self, partition: PartitionNo, start: StartAt) -> Self {
+        self.starts.insert(partition, start);
+        self
+    }
+
+    /// Reads only these partitions, like Kafka's `assign`. Default: all partitions.
+    #[must_use]
+    pub fn partitions(mut self, partitions: impl IntoIterator<Item = PartitionNo>) -> Self {
+        self.partitions = Some(partitions.into_iter().collect());
+        self
+    }
+
+    /// Sets how many bytes to prefetch per partition. Default 4 MiB; values below 1 MiB count as 1 MiB.
+    #[must_use]
+    pub fn prefetch_bytes(mut self, bytes: u32) -> Self {
+        self.prefetch_bytes = bytes;
+        self
+    }
+
+    /// Waits for the topic's routes (at most 5 s), looks up the start offsets (at most 15 s) and starts fetching.
+    ///
+    /// Cancellation: safe; nothing is left behind.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `INVALID_ARGUMENT`, or a leader's refusal of the offset lookup.
+    pub async fn build(self) -> Result<Consumer, Refusal> {
+        let topic = self.inner.topic(&self.topic).await?;
+        let partitions = self.partitions.unwrap_or_else(|| topic.partitions.keys().copied().collect());
+        let mut starts = Vec::new();
+        // Nodes limit reads per connection, so each consumer gets its own connections.
+        let channels = Arc::new(Channels::default());
+        for partition in partitions {
+            let mut path = LeaderPath::new(Arc::clone(&self.inner), &topic, partition)?.over(&channels);
+            let start = self.starts.get(&partition).copied().unwrap_or(self.start);
+            starts.push(async move { path.list_offset(start, START_LIMIT).await.map(|offset| (path, offset, start)) });
+        }
+        let starts = futures::future::try_join_all(starts).await?;
+        // Fetch one half of the prefetch buffer while the application reads the other.
+        let bytes = (self.prefetch_bytes / 2).clamp(FETCH_BYTES, FETCH_BYTES_MAX);
+        let ahead = (self.prefetch_bytes / bytes).max(1) as usize;
+        let (chunks, fetched) = mpsc::channel(ahead * starts.len().max(1));
+        let mut tasks = BTreeMap::new();
+        let mut high_watermarks = BTreeMap::new();
+        let start_offsets = starts.iter().map(|(path, offset, _)| (path.partition, *offset)).collect();
+        let outages = Outages::default();
+        for (path, offset, start) in starts {
+            let mark = Arc::new(AtomicU64::new(offset.get()));
+            high_watermarks.insert(path.partition, Arc::clone(&mark));
+            let partition = path.partition;
+            let fetcher =
+                Fetcher::new(path, offset, bytes, chunks.clone(), mark, start == StartAt::Earliest, outages.clone());
+            tasks.insert(partition, tokio::spawn(fetcher.run()).abort_handle());
+        }
+        Ok(Consumer { fetched, current: None, ended: BTreeSet::new(), high_watermarks, start_offsets, outages, tasks })
+    }
+}
+
+/// A committed record read from a partition.
+///
+/// Its bytes share the buffer of the fetch response, which can be several MiB. To keep a few records for a long time,
+/// copy them with [`detached`](Self::detached).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConsumedRecord {
+    /// The record's partition.
+    pub partition: PartitionNo,
+    /// The record's offset.
+    pub offset: Offset,
+    /// Record key.
+    pub key: Option<Bytes>,
+    /// Record value.
+    pub value: Bytes,
+    /// Headers, in the order in which the producer added them.
+    pub headers: Vec<(String, Bytes)>,
+    /// Idempotency key.
+    pub idempotency_key: Option<Bytes>,
+    /// The producer's timestamp, like Kafka's `CreateTime`.
+    pub timestamp: LogTime,
+    /// When the idempotency key was created, if the producer gave a time.
+    pub key_created_at: Option<LogTime>,
+    /// The expiry time, if the producer gave one.
+    pub not_after: Option<LogTime>,
+    /// Log time at which the record was appended, like Kafka's `LogAppendTime`.
+    pub log_time: LogTime,
+    /// Leader epoch (Raft term) in which the record was committed.
+    pub epoch: Term,
+}
+
+impl ConsumedRecord {
+    /// Returns a copy that owns its bytes and does not keep the fetch response in memory.
+    #[must_use]
+    pub fn detached(&self) -> Self {
+        let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
+        Self {
+            key: self.key.as_ref().map(own),
+            value: own(&self.value),
+            headers: self.headers.iter().map(|(name, value)| (name.clone(), own(value))).collect(),
+            idempotency_key: self.idempotency_key.as_ref().map(own),
+            ..self.clone()
+        }
+    }
+}
+
+/// A [`Stream`] of the committed records of a topic. It delivers each record once, in offset order per partition, and
+/// follows leader changes. It does not join a consumer group or commit offsets.
+///
+/// An error, such as `OFFSET_OUT_OF_RANGE`, ends its partition while the others continue. The stream ends when every
+/// partition has ended.
+#[derive(Debug)]
+pub struct Consumer {
+    fetched: mpsc::Receiver<Chunk>,
+    current: Option<Open>,
+    /// Partitions that failed to decode or that the application stopped.
+    ended: BTreeSet<PartitionNo>,
+    high_watermarks: BTreeMap<PartitionNo, Arc<AtomicU64>>,
+    start_offsets: BTreeMap<PartitionNo, Offset>,
+    outages: Outages,
+    tasks: BTreeMap<PartitionNo, AbortHandle>,
+}
+
+/// Read position within a fetched chunk.
+#[derive(Debug)]
+struct Open {
+    partition: PartitionNo,
+    /// Records below this offset were already delivered or were not requested.
+    from: Offset,
+    /// Batches not yet decoded, in reverse order.
+    batches: Vec<StoredBatchView>,
+    records: Option<(StoredRecords, LogTime, Term)>,
+}
+
+impl Consumer {
+    /// Waits for the next record. Returns `None` when every partition has ended with an error.
+    ///
+    /// Cancellation: safe, no record is lost.
+    pub async fn next(&mut self) -> Option<Result<ConsumedRecord, Refusal>> {
+        std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+
+    /// Returns the offset after the partition's last committed record, as of the latest fetch.
+    #[must_use]
+    pub fn high_watermark(&self, partition: PartitionNo) -> Option<Offset> {
+        self.high_watermarks.get(&partition).map(|mark| Offset(mark.load(Ordering::Relaxed)))
+    }
+
+    /// Returns the start offset of each partition that this consumer reads.
+    #[must_use]
+    pub fn start_offsets(&self) -> &BTreeMap<PartitionNo, Offset> {
+        &self.start_offsets
+    }
+
+    /// The partitions that cannot be read at the moment. [`Self::next`] does not report these: it waits while they are
+    /// retried, so an outage looks like an idle topic there.
+    #[must_use]
+    pub fn outages(&self) -> Vec<Outage> {
+        let mut outages = self.outages.list();
+        outages.retain(|outage| !self.ended.contains(&outage.partition));
+        outages
+    }
+
+    /// Stops reading a partition and discards what was prefetched from it.
+    pub fn stop(&mut self, partition: PartitionNo) {
+        self.ended.insert(partition);
+        self.tasks.remove(&partition).inspect(AbortHandle::abort);
+        self.current.take_if(|open| open.partition == partition);
+    }
+
+    /// Returns the next record of the current chunk.
+    fn next_of_current(&mut self) -> Option<Result<ConsumedRecord, Refusal>> {
+        let open = self.current.as_mut()?;
+        let next = open.next();
+        match &next {
+            None => self.current = None,
+            Some(Err(_)) => {
+                let partition = open.partition;
+                self.stop(partition);
+            }
+            Some(Ok(_)) => {}
+        }
+        next
+    }
+}
+
+impl Open {
+    fn next(&mut self) -> Option<Result<ConsumedRecord, Refusal>> {
+        loop {
+            if let Some((records, log_time, epoch)) = &mut self.records {
+                for read in records.by_ref() {
+                    let (offset, record) = match read {
+                        Ok(read) => read,
+                        Err(bad) => return Some(Err(corrupt(self.partition, &bad.to_string()))),
+                    };
+                    if offset < self.from {
+                        continue;
+                    }
+                    return Some(Ok(ConsumedRecord {
+                        partition: self.partition,
+                        offset,
+                        key: record.key,
+                        value: record.value,
+                        headers: record.headers.into_iter().map(|header| (header.name, header.value)).collect(),
+                        idempotency_key: record.idempotency_key,
+                        timestamp: LogTime(record.timestamp.0),
+                        key_created_at: Some(record.key_created_at).filter(|at| *at != LogTime::ZERO),
+                        not_after: Some(record.not_after).filter(|at| *at != LogTime::ZERO),
+                        log_time: *log_time,
+                        epoch: *epoch,
+                    }));
+                }
+            }
+            let batch = self.batches.pop()?;
+            match batch.records() {
+                Ok(records) => self.records = Some((records, batch.prefix().log_time, batch.prefix().epoch)),
+                Err(bad) => return Some(Err(corrupt(self.partition, &bad.to_string()))),
+            }
+        }
+    }
+}
+
+impl Stream for Consumer {
+    type Item = Result<ConsumedRecord, Refusal>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        loop {
+            if let Some(read) = self.next_of_current() {
+                return Poll::Ready(Some(read));
+            }
+            match self.fetched.poll_recv(context) {
+                Poll::Pending => return Poll::Pending,
+                Poll::Ready(None) => return Poll::Ready(None),
+                Poll::Ready(Some(chunk)) if self.ended.contains(&chunk.partition) => {}
+                Poll::Ready(Some(Chunk { partition, content: Ok((from, mut batches)) })) => {
+                    batches.reverse();
+                    self.current = Some(Open { partition, from, batches, records: None });
+                }
+                Poll::Ready(Some(Chunk { content: Err(refusal), .. })) => return Poll::Ready(Some(Err(refusal))),
+            }
+        }
+    }
+}
+
+impl Drop for Consumer {
+    fn drop(&mut self) {
+        self.tasks.values().for_each(AbortHandle::abort);
+    }
+}

@@ -1,0 +1,344 @@
+//! Looks up or resolves the outcome of a record by its idempotency key (protocol I8).
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_proto::ids::PartitionNo;
+use quorate_proto::limits::TIME_LEAP;
+use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::time::{BootTime, LogTime};
+use quorate_proto::v1;
+use tokio::time::Instant;
+
+use super::log_scan::Place;
+use crate::core::error;
+use crate::core::key_outcome::KeyOutcome;
+use crate::core::routes::TopicRoutes;
+use crate::net::context::Inner;
+use crate::net::routing::leader_client::{LeaderPath, Unanswered};
+
+/// Default timeout of a lookup.
+const LIMIT: Duration = Duration::from_secs(15);
+
+/// A query for the record with a given idempotency key. Created by [`crate::net::Client::key_lookup`].
+///
+/// [`Self::outcome`] and [`Self::resolve`] follow the leader through failovers. Both can be retried or cancelled at any
+/// time.
+#[derive(Clone, Debug)]
+pub struct KeyLookup {
+    inner: Arc<Inner>,
+    topic: String,
+    /// The topic that the record was sent to, if known. A re-created topic with the same name must not be queried.
+    sent_to: Option<Arc<TopicRoutes>>,
+    key: Bytes,
+    record_key: Option<Bytes>,
+    partition: Option<PartitionNo>,
+    made: Made,
+    limit: Duration,
+}
+
+/// When the key was created. The earlier of the two times is used, because the application's clock may be ahead.
+#[derive(Clone, Copy, Debug, Default)]
+struct Made {
+    /// The time given by the application; zero if none.
+    at: LogTime,
+    /// A time on the client's monotonic clock before the record was first sent, if known.
+    here: Option<BootTime>,
+}
+
+impl KeyLookup {
+    pub(crate) fn new(inner: Arc<Inner>, topic: String, key: Bytes) -> Self {
+        let made = Made::default();
+        Self { inner, topic, sent_to: None, key, record_key: None, partition: None, made, limit: LIMIT }
+    }
+
+    /// Sets the record key, which determines the partition. If the record had a key and it is not set here, the lookup
+    /// may query the wrong partition.
+    #[must_use]
+    pub fn record_key(mut self, key: impl Into<Bytes>) -> Self {
+        self.record_key = Some(key.into());
+        self
+    }
+
+    /// Queries this partition, regardless of the keys.
+    #[must_use]
+    pub fn partition(mut self, partition: PartitionNo) -> Self {
+        self.partition = Some(partition);
+        self
+    }
+
+    /// Sets when the idempotency key was created, or any time before the record was first sent. A partition that has
+    /// evicted keys needs this to tell whether the key is inside its window. A time more than 5 minutes in the future
+    /// is ignored.
+    #[must_use]
+    pub fn created_at(mut self, at: LogTime) -> Self {
+        self.made.at = at;
+        self
+    }
+
+    /// Sets the timeout, including the wait for a leader. Default 15 s.
+    #[must_use]
+    pub fn within(mut self, limit: Duration) -> Self {
+        self.limit = limit;
+        self
+    }
+
+    /// Looks up the record's outcome. This is a linearizable read and changes nothing. A timeout gives
+    /// [`KeyOutcome::Indeterminate`].
+    ///
+    /// Cancellation: safe.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `INVALID_ARGUMENT`, or another permanent refusal.
+    pub async fn outcome(&self) -> Result<KeyOutcome, Refusal> {
+        let mut path = self.path().await?;
+        let until = Instant::now() + self.limit;
+        let answer = match self.made(&mut path, until).await {
+            Ok(made) => self.look(&mut path, made, until).await,
+            Err(why) => Err(why),
+        };
+        told(path.partition, answer)
+    }
+
+    async fn look(
+        &self,
+        path: &mut LeaderPath,
+        made: LogTime,
+        until: Instant,
+    ) -> Result<v1::OutcomeResponse, Unanswered> {
+        let request = v1::OutcomeRequest {
+            partition: None,
+            idempotency_key: self.key.clone(),
+            key_created_at_us: made.0,
+            cluster_id: path.cluster_id(),
+        };
+        let answer = path.ask(until.saturating_duration_since(Instant::now()), |mut log, partition| {
+            let request = v1::OutcomeRequest { partition: Some(partition), ..request.clone() };
+            async move { log.outcome(request).await }
+        });
+        answer.await
+    }
+
+    /// Returns a lower bound for the key's creation time, in cluster time. It must not be too late: a partition that
+    /// has evicted a copy would then treat the key as inside its window.
+    ///
+    /// The bound is the leader's current time, minus the locally elapsed time, minus the largest undetected clock jump
+    /// (W5). The local wall-clock time is used if it is earlier, because a paused host may not count the pause.
+    async fn made(&self, path: &mut LeaderPath, until: Instant) -> Result<LogTime, Unanswered> {
+        let Made { at, here: Some(since) } = self.made else { return Ok(self.made.at) };
+        let now = self.look(path, LogTime::ZERO, until).await?.as_of_us;
+        let passed = self.inner.now().since(since) + TIME_LEAP;
+        let made = LogTime(now.saturating_sub(i64::try_from(passed.as_micros()).unwrap_or(i64::MAX)).max(0));
+        let made = made.min(self.inner.wall(since));
+        Ok(if at == LogTime::ZERO { made } else { made.min(at) })
+    }
+
+    /// Makes the record's outcome final. If the record is not committed, its key is voided and late copies are refused
+    /// with `KEY_VOID`. Never returns [`KeyOutcome::NotSeenYet`].
+    ///
+    /// Cancellation: safe. The key may still have been voided; the next call reports that.
+    ///
+    /// # Errors
+    /// As [`Self::outcome`].
+    pub async fn resolve(&self) -> Result<KeyOutcome, Refusal> {
+        let (answer, partition) = self.decide().await?;
+        told(partition, answer)
+    }
+
+    async fn decide(&self) -> Result<(Result<v1::OutcomeResponse, Unanswered>, PartitionNo), Refusal> {
+        let mut path = self.path().await?;
+        let until = Instant::now() + self.limit;
+        let made = match self.made(&mut path, until).await {
+            Ok(made) => made,
+            Err(why) => return Ok((Err(why), path.partition)),
+        };
+        let request = v1::ResolveRequest {
+            partition: None,
+            idempotency_key: self.key.clone(),
+            key_created_at_us: made.0,
+            cluster_id: path.cluster_id(),
+            deadline_ms: 0,
+            client_id: self.inner.client_id.clone(),
+        };
+        let answer = path.ask(until.saturating_duration_since(Instant::now()), |mut log, partition| {
+            let left = until.saturating_duration_since(Instant::now()).as_millis();
+            let deadline_ms = u32::try_from(left).unwrap_or(u32::MAX).max(1);
+            let request = v1::ResolveRequest { partition: Some(partition), deadline_ms, ..request.clone() };
+            async move { log.resolve(request).await }
+        });
+        let answer = answer.await;
+        Ok((answer, path.partition))
+    }
+
+    /// Runs [`Self::outcome`] concurrently on all other partitions of the topic. Use it if the record key is unknown.
+    ///
+    /// Cancellation: safe.
+    ///
+    /// # Errors
+    /// As [`Self::outcome`].
+    pub async fn elsewhere(&self) -> Result<Vec<KeyOutcome>, Refusal> {
+        let asked = self.others().await?.into_iter().map(|lookup| async move { lookup.outcome().await });
+        futures::future::try_join_all(asked).await
+    }
+
+    /// Runs [`Self::resolve`] on all other partitions of the topic. Use it if the record key is unknown and no copy may
+    /// commit in any partition.
+    ///
+    /// Cancellation: as [`Self::resolve`].
+    ///
+    /// # Errors
+    /// As [`Self::resolve`].
+    pub async fn resolve_elsewhere(&self) -> Result<Vec<KeyOutcome>, Refusal> {
+        let asked = self.others().await?.into_iter().map(|lookup| async move { lookup.resolve().await });
+        futures::future::try_join_all(asked).await
+    }
+
+    async fn others(&self) -> Result<Vec<Self>, Refusal> {
+        let (topic, own) = self.place().await?;
+        let others = topic.partitions.keys().filter(|partition| **partition != own);
+        Ok(others.map(|partition| self.clone().partition(*partition)).collect())
+    }
+
+    async fn path(&self) -> Result<LeaderPath, Refusal> {
+        let (topic, partition) = self.place().await?;
+        LeaderPath::new(Arc::clone(&self.inner), &topic, partition)
+    }
+
+    /// Returns the topic and the partition to query.
+    async fn place(&self) -> Result<(Arc<TopicRoutes>, PartitionNo), Refusal> {
+        if self.key.is_empty() {
+            let action = "pass the idempotency key that the record was published with";
+            return Err(Refusal::new(Reason::InvalidArgument, "the idempotency key is empty", &*self.topic, action));
+        }
+        let topic = match &self.sent_to {
+            Some(topic) => Arc::clone(topic),
+            None => self.inner.topic_within(&self.topic, self.limit).await?,
+        };
+        let by_keys = topic.partition_of(self.record_key.as_deref(), Some(&self.key));
+        Ok((topic, self.partition.or(by_keys).unwrap_or_default()))
+    }
+}
+
+fn told(partition: PartitionNo, answer: Result<v1::OutcomeResponse, Unanswered>) -> Result<KeyOutcome, Refusal> {
+    match answer {
+        Ok(answer) => Ok(KeyOutcome::read(partition, &answer)),
+        Err(Unanswered::Late(why)) => Ok(KeyOutcome::Indeterminate { partition, why: why.of_unknown_fate() }),
+        Err(Unanswered::Refused(refusal)) => Err(refusal),
+    }
+}
+
+/// Why a record was not acknowledged. If its outcome is unknown, [`Unresolved::resolve`] determines it.
+pub type SendError = error::SendError<Unresolved>;
+
+/// A record whose outcome is unknown, with the means to resolve it. Dereferences to [`error::Unresolved`].
+#[derive(Clone, Debug)]
+pub struct Unresolved {
+    record: Arc<error::Unresolved>,
+    way: Option<Way>,
+}
+
+/// How an unresolved record is looked up.
+#[derive(Clone, Debug)]
+enum Way {
+    Key(Box<KeyLookup>),
+    Place(Place),
+}
+
+impl Unresolved {
+    pub(crate) fn new(record: Arc<error::Unresolved>, inner: &Arc<Inner>, topic: &Arc<TopicRoutes>) -> Self {
+        let Some(key) = record.idempotency_key.clone() else {
+            let way = Some(Way::Place(Place::new(inner, topic)));
+            return Self { record, way };
+        };
+        let mut lookup = KeyLookup::new(Arc::clone(inner), topic.name.to_string(), key).partition(record.partition);
+        lookup.sent_to = Some(Arc::clone(topic));
+        // No copy from this send can be older than the time at which it was buffered.
+        lookup.made = Made { at: record.key_created_at, here: Some(record.admitted) };
+        Self { record, way: Some(Way::Key(Box::new(lookup))) }
+    }
+
+    /// Makes the record's outcome final: committed, or never to be committed. Never returns `NotSeenYet`.
+    ///
+    /// Returns `OutsideWindow`, which decides nothing, if the partition has evicted keys from the 5 minutes before the
+    /// record. A much earlier send with the same idempotency key is considered only if `key_created_at` is set.
+    ///
+    /// Without an idempotency key, the client scans the log from the last acknowledged record, which can take a while
+    /// on a busy partition. The result is `Indeterminate` if retention may have deleted the record. It is also
+    /// `Indeterminate` if a named producer's record is not in the log yet: the next session decides that, and
+    /// [`crate::net::Producer::resume`] reports it. Records that the producer is still retrying in the same batch may
+    /// become unresolved too.
+    ///
+    /// Cancellation: safe. The next call reports what was decided.
+    ///
+    /// # Errors
+    /// - `KEY_CONFLICT`: a different record has this idempotency key, so this one will never be in the log.
+    /// - `INVALID_ARGUMENT`: the client's runtime was shut down.
+    /// - `UNKNOWN_TOPIC`: the topic was deleted, even if another topic now has its name.
+    /// - Any error of [`KeyLookup::resolve`].
+    pub async fn resolve(&self, limit: Duration) -> Result<KeyOutcome, Refusal> {
+        match &self.way {
+            Some(Way::Key(lookup)) => {
+                let (answer, partition) = lookup.as_ref().clone().within(limit).decide().await?;
+                self.is_own(partition, &answer)?;
+                told(partition, answer)
+            }
+            Some(Way::Place(place)) => place.resolve(&self.record, limit).await,
+            None => Err(Refusal::new(
+                Reason::InvalidArgument,
+                "the client was shut down before or while the record was sent",
+                self.partition.to_string(),
+                "look up the record's idempotency key with a new client",
+            )),
+        }
+    }
+
+    /// Fails with `KEY_CONFLICT` if the committed record with this idempotency key has a different payload.
+    fn is_own(&self, partition: PartitionNo, answer: &Result<v1::OutcomeResponse, Unanswered>) -> Result<(), Refusal> {
+        let Ok(answer) = answer else { return Ok(()) };
+        if answer.outcome() != v1::KeyOutcome::Committed || [0, self.record.payload.0].contains(&answer.payload_hash) {
+            return Ok(());
+        }
+        let what = "the idempotency key was already used with a different payload; this record is not in the log";
+        let action = "compare the two records; a new record needs a new idempotency key";
+        Err(Refusal::new(Reason::KeyConflict, what, format!("{partition}, offset {}", answer.offset), action))
+    }
+
+    /// Returns the lookup for the record's idempotency key; `None` if it has no such key.
+    #[must_use]
+    pub fn key(&self) -> Option<&KeyLookup> {
+        match &self.way {
+            Some(Way::Key(lookup)) => Some(lookup),
+            _ => None,
+        }
+    }
+}
+
+impl From<error::Unresolved> for Unresolved {
+    /// Wraps a record that has no client and therefore cannot be resolved.
+    fn from(record: error::Unresolved) -> Self {
+        Self { record: Arc::new(record), way: None }
+    }
+}
+
+impl Deref for Unresolved {
+    type Target = error::Unresolved;
+
+    fn deref(&self) -> &error::Unresolved {
+        &self.record
+    }
+}
+
+impl AsRef<Refusal> for Unresolved {
+    fn as_ref(&self) -> &Refusal {
+        &self.record.refusal
+    }
+}
+
+impl fmt::Display for Unresolved {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.record, f)
+    }
+}

@@ -1,0 +1,450 @@
+//! [`Producer`], its builder and [`DeliveryFuture`]: the application's handles to the driver task.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Once, PoisonError};
+use std::task::{Context, Poll};
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use quorate_proto::batch::{BatchOptions, ClientTime, Codec};
+use quorate_proto::hash::PayloadHash;
+use quorate_proto::ids::{PartitionNo, ProducerEpoch, ProducerId, Sequence};
+use quorate_proto::limits::{NAME_MAX, TIME_LEAP};
+use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::time::{BootTime, LogTime};
+use tokio::sync::oneshot;
+
+use super::driver::{Driver, Item, Mailbox, Outcome};
+use super::resume::{take_over, Former, Resumed};
+use crate::core::config::{OnGap, ProducerConfig};
+use crate::core::error;
+use crate::core::key_outcome::KeyOutcome;
+use crate::core::producer::ProducerCore;
+use crate::core::receipt::{CloseReport, Receipt};
+use crate::core::record::Record;
+use crate::core::takeover::Identity;
+use crate::net::context::Inner;
+use crate::net::outcome::key_lookup::{KeyLookup, SendError};
+
+/// Configures a [`Producer`]. Created by [`crate::net::Client::producer`].
+#[derive(Clone, Debug)]
+pub struct ProducerBuilder {
+    inner: Arc<Inner>,
+    topic: String,
+    config: ProducerConfig,
+    name: Option<String>,
+    on_gap: Option<OnGap>,
+    codec: Codec,
+}
+
+impl ProducerBuilder {
+    pub(crate) fn new(inner: Arc<Inner>, topic: String) -> Self {
+        Self { inner, topic, config: ProducerConfig::default(), name: None, on_gap: None, codec: Codec::None }
+    }
+
+    /// Gives the producer a stable name, similar to Kafka's `transactional.id`, so that a restarted application can
+    /// continue where it stopped ([`Producer::resume`]). Only the newest process with the name can publish. Records of
+    /// older ones fail with `PRODUCER_FENCED`.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the name is empty or longer than 256 bytes.
+    pub fn name(mut self, name: impl Into<String>) -> Result<Self, Refusal> {
+        let name = name.into();
+        if name.is_empty() || name.len() > NAME_MAX {
+            let what = format!("a producer name must be 1 to {NAME_MAX} bytes long, not {}", name.len());
+            return Err(Refusal::new(Reason::InvalidArgument, what, self.topic, "choose another name"));
+        }
+        self.name = Some(name);
+        Ok(self)
+    }
+
+    /// Sets the maximum time from `send` to a record's outcome, including retries. Default 15 s; range 10 ms to 5 min.
+    #[must_use]
+    pub fn deadline(mut self, deadline: Duration) -> Self {
+        self.config.deadline = deadline;
+        self
+    }
+
+    /// Sets the maximum number of records that are queued or in flight. Default 65 536.
+    #[must_use]
+    pub fn max_in_flight(mut self, records: u32) -> Self {
+        self.config.max_in_flight = records;
+        self
+    }
+
+    /// Sets the maximum total size of the records that are queued or in flight. Default 32 MiB; range 1.25 MiB to
+    /// 1 GiB.
+    #[must_use]
+    pub fn max_bytes(mut self, bytes: u32) -> Self {
+        self.config.max_bytes = bytes;
+        self
+    }
+
+    /// Sets what happens to later records after one is abandoned. Default [`OnGap::HaltKey`]. A named producer must use
+    /// [`OnGap::HaltProducer`], because it resumes after its last record and would otherwise skip the gap.
+    #[must_use]
+    pub fn on_gap(mut self, policy: OnGap) -> Self {
+        self.on_gap = Some(policy);
+        self
+    }
+
+    /// Sets the compression codec for batches. Default: no compression.
+    #[must_use]
+    pub fn compression(mut self, codec: Codec) -> Self {
+        self.codec = codec;
+        self
+    }
+
+    /// Replaces all settings. A named producer ignores `config.on_gap`.
+    #[must_use]
+    pub fn config(mut self, config: ProducerConfig) -> Self {
+        self.on_gap = None;
+        self.config = config;
+        self
+    }
+
+    /// Waits for the topic's routes (at most 5 s) and starts the producer. An unnamed producer gets a new producer ID
+    /// (protocol I1). A named one first fences its earlier sessions in every partition, within the delivery timeout.
+    ///
+    /// Cancellation: safe, but earlier sessions may already be fenced.
+    ///
+    /// # Errors
+    /// - `UNKNOWN_TOPIC`.
+    /// - `INVALID_ARGUMENT`: a setting is out of range, or a named producer has another [`Self::on_gap`] policy.
+    /// - `PRODUCER_FENCED`: a newer process has taken over the name.
+    /// - For a named producer, the latest refusal from a partition that has no leader.
+    pub async fn build(mut self) -> Result<Producer, Refusal> {
+        self.config.on_gap = match (&self.name, self.on_gap) {
+            (None, chosen) => chosen.unwrap_or(self.config.on_gap),
+            (Some(_), None | Some(OnGap::HaltProducer)) => OnGap::HaltProducer,
+            (Some(name), Some(other)) => {
+                let what = format!("a named producer must halt when a record is abandoned, but {other:?} was set");
+                let action = "remove either `on_gap` or the name";
+                return Err(Refusal::new(Reason::InvalidArgument, what, format!("producer {name}"), action));
+            }
+        };
+        self.config.validate()?;
+        let topic = self.inner.topic(&self.topic).await?;
+        let (identity, former) = match &self.name {
+            Some(name) => {
+                let (identity, former) = take_over(&self.inner, &topic, name, self.config.deadline).await?;
+                (identity, Some(former))
+            }
+            None => (Identity::from(ProducerId(rand::random())), None),
+        };
+        let mailbox = Arc::new(Mailbox::new(self.config.max_in_flight, self.config.max_bytes));
+        let options = BatchOptions { codec: self.codec, ..BatchOptions::default() };
+        let core = ProducerCore::new(self.config, options, Arc::clone(&topic), identity, rand::random());
+        let name = Arc::clone(&topic.name);
+        let driver = Driver::new(Arc::clone(&self.inner), Arc::clone(&mailbox), topic, core);
+        tokio::spawn(driver.run());
+        Ok(Producer { mailbox, topic: name, id: identity.id(), former, inner: self.inner, warned: Once::new() })
+    }
+}
+
+/// The error of [`Producer::try_send`]. It returns the record to the caller.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Rejected {
+    /// The record, unchanged.
+    pub record: Record,
+    /// `BUSY` (the buffer is full), `TOO_LARGE`, or `INVALID_ARGUMENT` (for example, the producer is closed).
+    pub refusal: Refusal,
+}
+
+/// An idempotent producer for one topic. It batches and pipelines records, and retries across failovers without
+/// duplicating or reordering them within a partition. Share it by reference or in an `Arc`.
+///
+/// Dropping it without [`Producer::close`] abandons all buffered records and logs their number.
+#[derive(Debug)]
+pub struct Producer {
+    mailbox: Arc<Mailbox>,
+    topic: Arc<str>,
+    id: ProducerId,
+    /// The takeover results, if the producer is named.
+    former: Option<Former>,
+    inner: Arc<Inner>,
+    pub(crate) warned: Once,
+}
+
+/// Returns this host's wall-clock time in microseconds since the Unix epoch.
+fn wall_micros() -> i64 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
+}
+
+impl Producer {
+    /// Returns the producer ID.
+    #[must_use]
+    pub fn id(&self) -> ProducerId {
+        self.id
+    }
+
+    /// Returns what earlier sessions of a named producer committed. They were fenced when this producer was built, so
+    /// the result is final.
+    ///
+    /// ```no_run
+    /// # use quorate_client::{Client, Record};
+    /// # async fn run(client: Client, orders: Vec<(String, String)>) -> Result<(), Box<dyn std::error::Error>> {
+    /// let producer = client.producer("orders").name("gw-3")?.build().await?;
+    /// let before = producer.resume().await?;
+    /// let mut pending = Vec::new();
+    /// for (line, (account, order)) in (1..).zip(orders) {
+    ///     let record = Record::new(order).key(account).position(line);
+    ///     if !before.contains(&record)? {
+    ///         pending.push(producer.send(record).await?);
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// An application that exits on any error and restarts this way publishes each record exactly once. It needs no
+    /// idempotency keys and no local state. The restart also settles records whose outcome was unknown.
+    ///
+    /// Cancellation: safe.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the producer has no name, or the error from reading the last records.
+    pub async fn resume(&self) -> Result<Resumed, Refusal> {
+        match &self.former {
+            Some(former) => former.resume(&self.inner).await,
+            None => {
+                let (what, action) = ("only a named producer can resume", "set a name on the builder");
+                Err(Refusal::new(Reason::InvalidArgument, what, &*self.topic, action))
+            }
+        }
+    }
+
+    /// Returns the number of record retries so far, caused by refusals, lost connections or unplanned leader changes.
+    #[must_use]
+    pub fn resent(&self) -> u64 {
+        self.mailbox.resent.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Returns how many of the [`Self::retries`] were for records sent after the release in a planned handoff: to the
+    /// old leader, which redirected them, or to its successor before it could serve. A handoff causes no other retries
+    /// (protocol H1).
+    #[must_use]
+    pub fn resent_late(&self) -> u64 {
+        self.mailbox.resent_late.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Buffers a record and returns a future for its outcome. Waits while the buffer is full, which provides
+    /// backpressure. Records from one task enter each partition in the order in which their `send` calls completed.
+    ///
+    /// Cancellation: if the future is dropped before it completes, the record is not sent.
+    ///
+    /// # Errors
+    /// Only definite errors: `TOO_LARGE`, or `INVALID_ARGUMENT` if the idempotency key is empty or the producer is
+    /// closed.
+    pub async fn send(&self, record: Record) -> Result<Pending, SendError> {
+        let size = self.check(&record).map_err(SendError::refused)?;
+        let room = self.mailbox.records.acquire().await;
+        let bytes = self.mailbox.bytes.acquire_many(size).await;
+        let (Ok(room), Ok(bytes)) = (room, bytes) else {
+            return Err(SendError::refused(self.closed()));
+        };
+        room.forget();
+        bytes.forget();
+        self.push(record).map_err(|rejected| SendError::refused(rejected.refusal))
+    }
+
+    /// Like [`Self::send`], but fails instead of waiting when the buffer is full.
+    ///
+    /// # Errors
+    /// [`TrySendError`], which contains the record.
+    pub fn try_send(&self, record: Record) -> Result<Pending, Rejected> {
+        let size = match self.check(&record) {
+            Ok(size) => size,
+            Err(refusal) => return Err(Rejected { record, refusal }),
+        };
+        let room = self.mailbox.records.try_acquire();
+        let bytes = self.mailbox.bytes.try_acquire_many(size);
+        let (Ok(room), Ok(bytes)) = (room, bytes) else {
+            let refusal = if self.mailbox.records.is_closed() { self.closed() } else { self.busy() };
+            return Err(Rejected { record, refusal });
+        };
+        room.forget();
+        bytes.forget();
+        self.push(record)
+    }
+
+    fn check(&self, record: &Record) -> Result<u32, Refusal> {
+        record.content.check().map_err(|bad| bad.refusal(&*self.topic))?;
+        if record.content.idempotency_key.as_ref().is_some_and(bytes::Bytes::is_empty) {
+            let action = "use a non-empty idempotency key, or do not set one";
+            return Err(Refusal::new(Reason::InvalidArgument, "the idempotency key is empty", &*self.topic, action));
+        }
+        Ok(u32::try_from(record.size()).expect("a checked record is at most 1 MiB"))
+    }
+
+    fn push(&self, mut record: Record) -> Result<Pending, Rejected> {
+        if record.content.timestamp == ClientTime::NONE {
+            record.content.timestamp = ClientTime(wall_micros());
+        }
+        self.warn_of_future(record.content.key_created_at);
+        let (slot, outcome) = oneshot::channel();
+        match self.mailbox.push(Item::Send(record, slot)) {
+            Err(Item::Send(record, _)) => Err(Rejected { record, refusal: self.closed() }),
+            _ => Ok(Pending { outcome }),
+        }
+    }
+
+    /// Warns once. The record is still sent, because this host's clock may be the wrong one (W5).
+    fn warn_of_future(&self, made: LogTime) {
+        if made == LogTime::ZERO {
+            return;
+        }
+        let ahead = made.since(LogTime(wall_micros()));
+        if ahead > TIME_LEAP {
+            self.warned.call_once(|| {
+                let what = "`key_created_at` is in the future, so a late retry may not be detected as a duplicate";
+                tracing::warn!(topic = %self.topic, ?ahead, "{what}; check clocks and time zones");
+            });
+        }
+    }
+
+    fn closed(&self) -> Refusal {
+        Refusal::new(Reason::InvalidArgument, "the producer is closed", &*self.topic, "create a new producer")
+    }
+
+    fn busy(&self) -> Refusal {
+        let what = "the producer's buffer is full";
+        Refusal::new(
+            Reason::Busy,
+            what,
+            &*self.topic,
+            "retry when buffered records have completed, or use `send`, which waits",
+        )
+    }
+
+    /// Waits until every record sent before this call has an outcome. Returns false if the timeout expires first.
+    ///
+    /// Cancellation: safe, nothing is lost.
+    pub async fn flush(&self, limit: Duration) -> bool {
+        let (done, waiting) = oneshot::channel();
+        if self.mailbox.push(Item::Flush(done)).is_err() {
+            return true;
+        }
+        matches!(tokio::time::timeout(limit, waiting).await, Ok(Ok(())))
+    }
+
+    /// Looks up the outcome of any producer's record in this topic by its idempotency key, without changing anything.
+    /// [`crate::net::Client::key_lookup`] offers more options.
+    ///
+    /// Cancellation: safe.
+    ///
+    /// # Errors
+    /// As [`KeyLookup::outcome`].
+    pub async fn outcome(&self, record_key: Option<Bytes>, key: impl Into<Bytes>) -> Result<KeyOutcome, Refusal> {
+        self.key(record_key, key.into()).outcome().await
+    }
+
+    /// Makes the outcome of a record in this topic final: it is committed, or its idempotency key is voided.
+    ///
+    /// Cancellation: safe. The next call reports what was decided.
+    ///
+    /// # Errors
+    /// As [`KeyLookup::resolve`].
+    pub async fn resolve(&self, record_key: Option<Bytes>, key: impl Into<Bytes>) -> Result<KeyOutcome, Refusal> {
+        self.key(record_key, key.into()).resolve().await
+    }
+
+    fn key(&self, record_key: Option<Bytes>, key: Bytes) -> KeyLookup {
+        let lookup = KeyLookup::new(Arc::clone(&self.inner), self.topic.to_string(), key);
+        match record_key {
+            Some(key) => lookup.record_key(key),
+            None => lookup,
+        }
+    }
+
+    /// Accepts records with this record key again after a gap ([`OnGap::HaltKey`]).
+    pub fn release(&self, key: &Bytes) {
+        // A closed producer sends nothing, so there is nothing to release.
+        let _ = self.mailbox.push(Item::Release(key.clone()));
+    }
+
+    /// Accepts all records again after a gap.
+    pub fn release_all(&self) {
+        let _ = self.mailbox.push(Item::ReleaseAll);
+    }
+
+    /// Returns the outcome counts so far.
+    #[must_use]
+    pub fn report(&self) -> CloseReport {
+        *self.mailbox.totals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Flushes for at most `timeout`, abandons the remaining records and returns the final counts. The
+    /// [`DeliveryFuture`] of an abandoned record completes as refused or unresolved.
+    ///
+    /// Cancellation: abandons the remaining records immediately, like dropping the producer.
+    pub async fn close(self, limit: Duration) -> CloseReport {
+        self.flush(limit).await;
+        let (report, reported) = oneshot::channel();
+        let what = format!("the producer was closed, and the record did not complete within {limit:?}");
+        let why = Refusal::new(Reason::Deadline, what, &*self.topic, "close with a longer timeout");
+        // The mailbox is still open: only `close` and `drop` end the producer, and both own it.
+        let _ = self.mailbox.push(Item::End(why, Some(report)));
+        match reported.await {
+            Ok(report) => report,
+            Err(_) => self.report(),
+        }
+    }
+}
+
+impl Drop for Producer {
+    fn drop(&mut self) {
+        let what = "the producer was dropped before the record completed";
+        let why = Refusal::new(Reason::Deadline, what, &*self.topic, "close the producer before dropping it");
+        // After `close` the driver is gone already.
+        let _ = self.mailbox.push(Item::End(why, None));
+    }
+}
+
+/// A future for the outcome of one record. Dropping it does not cancel the send.
+#[derive(Debug)]
+#[must_use = "await this to learn whether the record was committed"]
+pub struct Pending {
+    outcome: oneshot::Receiver<Outcome>,
+}
+
+impl Pending {
+    /// Blocks the thread until the outcome is known. Panics if called inside an async runtime.
+    ///
+    /// # Errors
+    /// [`SendError`], as when awaiting the future.
+    pub fn wait(self) -> Result<Receipt, SendError> {
+        self.outcome.blocking_recv().unwrap_or_else(|_| Err(abandoned()))
+    }
+}
+
+impl Future for Pending {
+    type Output = Result<Receipt, SendError>;
+
+    /// Cancellation: safe. The record is still delivered.
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.outcome).poll(context).map(|outcome| outcome.unwrap_or_else(|_| Err(abandoned())))
+    }
+}
+
+/// Builds the error for a record whose runtime was shut down before the producer.
+fn abandoned() -> SendError {
+    let what = "the client's runtime was shut down while the record was in flight";
+    let refusal = Refusal::new(Reason::Unreachable, what, "", "close the producer before shutting down its runtime");
+    let record = error::Unresolved {
+        refusal: refusal.of_unknown_fate(),
+        partition: PartitionNo::ZERO,
+        producer: ProducerId::NONE,
+        epoch: ProducerEpoch::ZERO,
+        sequence: Sequence::ZERO,
+        idempotency_key: None,
+        key_created_at: LogTime::ZERO,
+        admitted: BootTime::ZERO,
+        after: None,
+        named: false,
+        payload: PayloadHash::NONE,
+    };
+    SendError::Unresolved(Arc::new(record.into()))
+}

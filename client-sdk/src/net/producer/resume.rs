@@ -1,0 +1,238 @@
+//! Named producers: the takeover when one is built, and reading what its earlier sessions committed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use quorate_proto::hash::named_producer;
+use quorate_proto::ids::{PartitionNo, ProducerEpoch, Sequence};
+use quorate_proto::produced::ProducedRecord;
+use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::time::LogTime;
+use quorate_proto::v1::{self, publish_request::Payload, publish_response};
+use tokio::time::Instant;
+use tonic::{Response, Status};
+
+use crate::core::progress::{Progress, POSITION};
+use crate::core::receipt::Receipt;
+use crate::core::record::{read_position, Record};
+use crate::core::routes::TopicRoutes;
+use crate::core::takeover::{Answer, Identity, Question, TakeOver, Taken};
+use crate::net::context::Inner;
+use crate::net::routing::leader_client::{LeaderPath, Unanswered};
+use crate::net::transport::status;
+use crate::net::{ConsumedRecord, ConsumerBuilder, StartAt};
+
+/// The takeover results for every partition of a topic.
+#[derive(Debug)]
+pub(crate) struct Former {
+    topic: Arc<TopicRoutes>,
+    taken: BTreeMap<PartitionNo, Taken>,
+    limit: Duration,
+}
+
+/// Takes over a named producer in every partition. The lowest partition goes first and allocates the session number.
+///
+/// Cancellation: safe, but earlier sessions may already be fenced.
+pub(crate) async fn take_over(
+    inner: &Arc<Inner>,
+    topic: &Arc<TopicRoutes>,
+    name: &str,
+    limit: Duration,
+) -> Result<(Identity, Former), Refusal> {
+    let until = Instant::now() + limit;
+    let mut partitions = topic.partitions.keys().copied();
+    let lowest = partitions.next().unwrap_or_default();
+    let begun = TakeOver::begin(named_producer(topic.id, name));
+    let first = take(inner, topic, lowest, begun, until).await?;
+    let others = partitions.map(|no| take(inner, topic, no, TakeOver::go_on(first.1.producer), until));
+    let taken = try_join_all(others).await?.into_iter().chain([first]).collect();
+    Ok((first.1.identity(), Former { topic: Arc::clone(topic), taken, limit }))
+}
+
+async fn take(
+    inner: &Arc<Inner>,
+    topic: &Arc<TopicRoutes>,
+    partition: PartitionNo,
+    mut one: TakeOver,
+    until: Instant,
+) -> Result<(PartitionNo, Taken), Refusal> {
+    let mut path = LeaderPath::new(Arc::clone(inner), topic, partition)?;
+    loop {
+        let answer = ask(&mut path, &inner.client_id, one.question(), until).await.map_err(Unanswered::refusal)?;
+        if let Some(taken) = one.answered(&answer)? {
+            return Ok((partition, taken));
+        }
+    }
+}
+
+/// Sends a takeover request to the partition's current leader.
+pub(crate) async fn ask(
+    path: &mut LeaderPath,
+    me: &str,
+    question: Question,
+    until: Instant,
+) -> Result<Answer, Unanswered> {
+    let left = until.saturating_duration_since(Instant::now());
+    let cluster_id = path.cluster_id();
+    match question {
+        Question::Known(producer) => {
+            let producer_id = Bytes::copy_from_slice(&producer.to_bytes());
+            let request = v1::DescribeProducerRequest { partition: None, producer_id, cluster_id };
+            let known = path.ask(left, |mut log, partition| {
+                let request = v1::DescribeProducerRequest { partition: Some(partition), ..request.clone() };
+                async move { log.describe_producer(request).await }
+            });
+            known.await.map(Answer::Known)
+        }
+        Question::Fence(batch) => {
+            let request = v1::PublishRequest {
+                payload: Some(Payload::Batch(batch)),
+                deadline_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1),
+                cluster_id,
+                client_id: me.to_owned(),
+                ..v1::PublishRequest::default()
+            };
+            let fenced = path.ask(left, |mut log, partition| {
+                let request = v1::PublishRequest { partition: Some(partition), ..request.clone() };
+                async move { fenced(log.publish_once(request).await) }
+            });
+            fenced.await
+        }
+    }
+}
+
+/// Converts the result of publishing a fence. `PRODUCER_FENCED` is a valid response here, not a failure to retry.
+fn fenced(answer: Result<Response<v1::PublishResponse>, Status>) -> Result<Response<Answer>, Status> {
+    match answer {
+        Ok(response) => match response.into_inner().result {
+            Some(publish_response::Result::Receipt(receipt)) => Ok(Response::new(Answer::Fenced(receipt))),
+            _ => Err(Status::unavailable("the response has no receipt")),
+        },
+        Err(status) if status::refusal(&status, "").reason == Reason::ProducerFenced => {
+            Ok(Response::new(Answer::TakenOver))
+        }
+        Err(status) => Err(status),
+    }
+}
+
+/// The last record that earlier sessions of a named producer committed to a partition.
+#[derive(Clone, Debug)]
+pub struct LastCommitted {
+    /// The record's receipt. `durable_on` is empty.
+    pub receipt: Receipt,
+    /// The producer epoch of the record.
+    pub producer_epoch: ProducerEpoch,
+    /// The sequence number of the record.
+    pub sequence: Sequence,
+    /// The record; `None` if retention has deleted it.
+    pub record: Option<ConsumedRecord>,
+}
+
+/// What earlier sessions of a named producer committed. Final, because they are fenced. Returned by
+/// [`crate::net::Producer::resume`].
+#[derive(Clone, Debug)]
+pub struct Resumed {
+    last: BTreeMap<PartitionNo, LastCommitted>,
+    progress: Progress,
+    remembers_since: LogTime,
+}
+
+impl Resumed {
+    /// Returns true if an earlier session settled this record: it is in the log or was permanently refused. No other
+    /// record is in the log; send those now, in order.
+    ///
+    /// The records must come from the same source as before, with the same positions ([`Record::position`]) and record
+    /// keys.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if this cannot be determined, or if the source has changed.
+    pub fn has(&self, record: &Record) -> Result<bool, Refusal> {
+        self.progress.has(record)
+    }
+
+    /// Declares that this producer name has never published before.
+    ///
+    /// Partitions evict producers that are idle for a week. If a partition has evicted any producer and has no state
+    /// for this one, [`Self::contains`] fails unless this method was called.
+    #[must_use]
+    pub fn first_run(mut self) -> Self {
+        self.progress.nothing_forgotten();
+        self
+    }
+
+    /// Returns the highest committed source position; `None` if no earlier session published a record with one.
+    #[must_use]
+    pub fn position(&self) -> Option<u64> {
+        self.progress.position()
+    }
+
+    /// Returns the last record that earlier sessions committed to a partition.
+    #[must_use]
+    pub fn last(&self, partition: PartitionNo) -> Option<&LastCommitted> {
+        self.last.get(&partition)
+    }
+
+    /// Returns the log time after which all sessions are still tracked; zero if no producer was ever evicted. A
+    /// producer is evicted after a week without a record, or after ten minutes if the partition has 100 000 other
+    /// producers.
+    #[must_use]
+    pub fn remembers_since(&self) -> LogTime {
+        self.remembers_since
+    }
+}
+
+impl Former {
+    /// Reads each partition's last record back from the log.
+    pub(crate) async fn resume(&self, inner: &Arc<Inner>) -> Result<Resumed, Refusal> {
+        let last = self.taken.iter().filter_map(|(no, taken)| Some((*no, taken.last?)));
+        let last = last.map(|(no, last)| async move {
+            let read = self.read(inner, no, last);
+            let late =
+                |_| Refusal::new(Reason::Deadline, "timed out reading the last record", self.subject(no), "try again");
+            Ok::<_, Refusal>((no, tokio::time::timeout(self.limit, read).await.map_err(late)??))
+        });
+        let last: BTreeMap<PartitionNo, LastCommitted> = try_join_all(last).await?.into_iter().collect();
+        let mut progress = Progress::new(Arc::clone(&self.topic));
+        for (no, LastCommitted { receipt, record, .. }) in &last {
+            let content = record.as_ref().and_then(|record| {
+                let (_, position) = record.headers.iter().find(|(name, _)| name == POSITION)?;
+                Some((read_position(position)?, record.key.as_ref(), &record.value))
+            });
+            progress.reach(*no, (receipt.offset.unwrap_or_default(), receipt.log_time), content);
+        }
+        for (no, taken) in &self.taken {
+            if taken.remembers_since > LogTime::ZERO {
+                progress.forgets(*no, taken.remembers_since);
+            }
+        }
+        let remembers_since = self.taken.values().map(|taken| taken.remembers_since).max().unwrap_or_default();
+        Ok(Resumed { last, progress, remembers_since })
+    }
+
+    async fn read(&self, inner: &Arc<Inner>, no: PartitionNo, last: ProducedRecord) -> Result<LastCommitted, Refusal> {
+        let builder = ConsumerBuilder::new(Arc::clone(inner), self.topic.name.to_string());
+        let mut consumer =
+            builder.partitions([no]).from(StartAt::Offset(last.offset)).prefetch_bytes(1).build().await?;
+        let record = match consumer.next().await.transpose() {
+            Ok(record) => record,
+            Err(refusal) if refusal.reason == Reason::OffsetOutOfRange => None,
+            Err(refusal) => return Err(refusal),
+        };
+        let receipt = Receipt {
+            partition: no,
+            offset: Some(last.offset),
+            epoch: last.epoch,
+            log_time: last.log_time,
+            durable_on: Arc::new([]),
+            duplicate: None,
+        };
+        Ok(LastCommitted { receipt, producer_epoch: last.producer_epoch, sequence: last.sequence, record })
+    }
+
+    fn subject(&self, no: PartitionNo) -> String {
+        format!("{}/{}", self.topic.name, no.get())
+    }
+}

@@ -1,0 +1,272 @@
+//! Sends unary requests to a partition's current leader. Follows route updates and redirects, and avoids known
+//! non-leaders.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::ids::{NodeId, Offset, PartitionNo};
+use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::v1;
+use quorate_proto::v1::log_client::LogClient;
+use tokio::sync::watch;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+
+use super::route_watch::RouteState;
+use crate::core::backoff::Jitter;
+use crate::core::leader_tracker::{Class, Target};
+use crate::core::routes::TopicRoutes;
+use crate::net::context::Inner;
+use crate::net::transport::channels::{log, Channels, Purpose};
+use crate::net::transport::status;
+use crate::net::StartAt;
+
+pub(crate) struct LeaderPath {
+    inner: Arc<Inner>,
+    channels: Arc<Channels>,
+    routes: watch::Receiver<RouteState>,
+    topic: Arc<TopicRoutes>,
+    pub(crate) partition: PartitionNo,
+    target: Target,
+    jitter: Jitter,
+    /// Number of consecutive interrupted attempts.
+    broken: u32,
+    pub(crate) trouble: Option<Refusal>,
+}
+
+/// Why a request failed.
+pub(crate) enum Unanswered {
+    /// A permanent refusal.
+    Refused(Refusal),
+    /// No leader responded in time. Holds the latest failure.
+    Late(Refusal),
+}
+
+impl Unanswered {
+    pub(crate) fn refusal(self) -> Refusal {
+        match self {
+            Self::Refused(refusal) | Self::Late(refusal) => refusal,
+        }
+    }
+}
+
+/// A partition leader and the connection to it.
+pub(crate) struct Leader {
+    pub(crate) node: NodeId,
+    pub(crate) channel: Channel,
+}
+
+impl LeaderPath {
+    pub(crate) fn new(inner: Arc<Inner>, topic: &Arc<TopicRoutes>, partition: PartitionNo) -> Result<Self, Refusal> {
+        let route = topic.partitions.get(&partition).ok_or_else(|| {
+            Refusal::new(
+                Reason::InvalidArgument,
+                "the topic has no such partition",
+                format!("{}/{}: it has {} partitions", topic.name, partition.get(), topic.partitions.len()),
+                "use a partition number below the partition count",
+            )
+        })?;
+        let target = Target::new(*route);
+        let jitter = Jitter::new(rand::random());
+        let routes = inner.routes.clone();
+        let topic = Arc::clone(topic);
+        let channels = Arc::clone(&inner.channels);
+        Ok(Self { inner, channels, routes, topic, partition, target, jitter, broken: 0, trouble: None })
+    }
+
+    /// Uses these connections instead of the client's shared ones.
+    pub(crate) fn over(mut self, channels: &Arc<Channels>) -> Self {
+        self.channels = Arc::clone(channels);
+        self
+    }
+
+    pub(crate) fn wire_partition(&self) -> v1::Partition {
+        v1::Partition {
+            topic: self.topic.name.to_string(),
+            partition: self.partition.get(),
+            group_id: self.target.route().group.get(),
+        }
+    }
+
+    pub(crate) fn subject(&self) -> String {
+        format!("{}/{}", self.topic.name, self.partition.get())
+    }
+
+    pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
+        self.inner.table().nodes.get(&node).map(|info| info.address.clone())
+    }
+
+    pub(crate) fn cluster_id(&self) -> String {
+        self.inner.table().cluster.to_string()
+    }
+
+    /// Applies the latest routes. Returns true if this partition's route changed.
+    fn refresh(&mut self) -> bool {
+        let state = self.routes.borrow_and_update();
+        let route = state.table.topics.get(&self.topic.id).and_then(|topic| topic.partitions.get(&self.partition));
+        route.copied().is_some_and(|route| self.target.on_route(route))
+    }
+
+    /// Waits until a leader can be contacted. Cancellation: safe.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC` if the topic was deleted.
+    pub(crate) async fn leader(&mut self) -> Result<Leader, Refusal> {
+        loop {
+            self.refresh();
+            if self.is_deleted() {
+                let what = "the topic was deleted";
+                let action =
+                    "see `quorate topic list`; a new topic with the same name does not contain the old records";
+                return Err(Refusal::new(Reason::UnknownTopic, what, self.subject(), action));
+            }
+            let now = self.inner.now();
+            if let Some(node) = self.target.choose(now) {
+                let table = self.inner.table();
+                let address = table.nodes.get(&node).map(|info| info.address.clone());
+                match address.map(|address| self.channels.get(Purpose::Consume, &address)) {
+                    Some(Ok(channel)) => return Ok(Leader { node, channel }),
+                    Some(Err(why)) => self.unreachable(node, &why),
+                    None => self.unreachable(node, "the routes have no address for this node"),
+                }
+            }
+            let wake = self.target.deadline(self.inner.now()).map(|at| self.inner.instant(at));
+            let sleep = async {
+                match wake {
+                    Some(at) => tokio::time::sleep_until(at.into()).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                () = sleep => {}
+                changed = self.routes.changed() => {
+                    // The sender lives as long as the client context, which `self` holds.
+                    let _ = changed;
+                }
+            }
+        }
+    }
+
+    /// Completes when the route changes after [`Self::leader`] has returned. Cancellation: safe.
+    pub(crate) async fn moved(&mut self) {
+        loop {
+            if self.routes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+            if self.refresh() {
+                return;
+            }
+        }
+    }
+
+    fn unreachable(&mut self, node: NodeId, why: &str) {
+        let refusal = Refusal::new(Reason::Unreachable, why, format!("{}, {node}", self.subject()), "try again");
+        self.refused(node, refusal);
+    }
+
+    /// Handles a failed call. Returns an error if the refusal is permanent.
+    pub(crate) fn failed(&mut self, node: NodeId, status: &tonic::Status) -> Result<(), Refusal> {
+        let address = self.address_of(node).unwrap_or_default();
+        let refusal = status::refusal(status, &format!("{}, {node} at {address}", self.subject()));
+        if Class::of(&refusal) == Class::Final || self.is_gone(&refusal) {
+            return Err(refusal);
+        }
+        self.refused(node, refusal);
+        Ok(())
+    }
+
+    /// Returns true if the routes list other topics but not this one. An empty list may mean a lost directory instead.
+    fn is_deleted(&self) -> bool {
+        let topics = &self.routes.borrow().table.topics;
+        !topics.is_empty() && !topics.contains_key(&self.topic.id)
+    }
+
+    /// Returns true if neither the node nor the routes know the topic, which means that it was deleted.
+    fn is_gone(&self, refusal: &Refusal) -> bool {
+        let known = self.routes.borrow().table.topics.contains_key(&self.topic.id);
+        !known && matches!(refusal.reason, Reason::UnknownTopic | Reason::StaleIncarnation)
+    }
+
+    pub(crate) fn refused(&mut self, node: NodeId, refusal: Refusal) {
+        let now = self.inner.now();
+        if Class::of(&refusal) == Class::Broken {
+            self.target.wait_until(now + self.jitter.delay(self.broken));
+            self.broken = self.broken.saturating_add(1);
+        } else {
+            self.target.on_refusal(now, node, &refusal, &mut self.jitter);
+        }
+        self.trouble = Some(refusal);
+    }
+
+    pub(crate) fn succeeded(&mut self) {
+        self.broken = 0;
+        self.trouble = None;
+        self.target.on_success();
+    }
+
+    /// Calls the current leader, with retries, until one responds or the timeout expires. A route update cancels the
+    /// attempt in progress.
+    pub(crate) async fn ask<T, F, Fut>(&mut self, limit: Duration, call: F) -> Result<T, Unanswered>
+    where
+        F: Fn(LogClient<Channel>, v1::Partition) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        let ask = async {
+            loop {
+                let leader = self.leader().await.map_err(Unanswered::Refused)?;
+                let attempt = call(log(leader.channel), self.wire_partition());
+                let answer = tokio::select! {
+                    answer = attempt => answer,
+                    () = self.moved() => continue,
+                };
+                match answer {
+                    Ok(answer) => return Ok(answer.into_inner()),
+                    Err(status) => self.failed(leader.node, &status).map_err(Unanswered::Refused)?,
+                }
+            }
+        };
+        match tokio::time::timeout(limit, ask).await {
+            Ok(answer) => answer,
+            Err(_) => Err(Unanswered::Late(self.out_of_time(limit))),
+        }
+    }
+
+    /// Looks up the offset for a position.
+    pub(crate) async fn list_offset(&mut self, at: StartAt, limit: Duration) -> Result<Offset, Refusal> {
+        self.offset(at, limit).await.map_err(Unanswered::refusal)
+    }
+
+    /// Like [`Self::list_offset`], but distinguishes a timeout from a refusal.
+    pub(crate) async fn offset(&mut self, at: StartAt, limit: Duration) -> Result<Offset, Unanswered> {
+        use v1::list_offsets_request::At;
+        let at = match at {
+            StartAt::Offset(offset) => return Ok(offset),
+            StartAt::Earliest => At::Earliest(true),
+            StartAt::Latest => At::Latest(true),
+            StartAt::Time(time) => At::LogTimeUs(time.0),
+            StartAt::LastBytes(bytes) => At::LastBytes(bytes),
+        };
+        let cluster_id = self.cluster_id();
+        let answer = self.ask(limit, |mut log, partition| {
+            let request =
+                v1::ListOffsetsRequest { partition: Some(partition), at: Some(at), cluster_id: cluster_id.clone() };
+            async move { log.list_offsets(request).await }
+        });
+        Ok(Offset(answer.await?.offset))
+    }
+
+    fn out_of_time(&self, limit: Duration) -> Refusal {
+        match &self.trouble {
+            Some(last) => {
+                Refusal { what: format!("no response within {limit:?}; last: {}", last.what), ..last.clone() }
+            }
+            None => Refusal::new(
+                Reason::NoLeader,
+                format!("no leader became known within {limit:?}"),
+                self.subject(),
+                "see `quorate partition describe` and `quorate node list`",
+            ),
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! HTTP/2 connections, one per purpose and address, so that a slow consumer cannot delay publish receipts.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use quorate_proto::v1::log_client::LogClient;
+use tonic::transport::{Channel, Endpoint};
+
+/// Send a keep-alive ping after this much silence.
+const KEEP_ALIVE: Duration = Duration::from_millis(500);
+/// Close the connection if the ping is not acknowledged within this time.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for establishing a TCP connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Flow-control windows. A batch is at most 3 MiB, so a single batch never waits for a window update.
+const STREAM_WINDOW: u32 = 8 << 20;
+const CONNECTION_WINDOW: u32 = 16 << 20;
+/// Largest HTTP/2 frame that the client accepts. A large response then takes a few frames instead of hundreds.
+const FRAME: u32 = 1 << 20;
+/// Largest message of the public API, in bytes.
+pub(crate) const MESSAGE_MAX: usize = 5 << 20;
+
+/// The kind of traffic that a connection carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Purpose {
+    Publish,
+    Consume,
+    Observe,
+}
+
+/// Connections by purpose and address. A lost connection reconnects on its next use.
+#[derive(Debug, Default)]
+pub(crate) struct Channels {
+    open: Mutex<BTreeMap<(Purpose, String), Channel>>,
+}
+
+impl Channels {
+    /// Returns the connection to `address`. Fails if the address is not of the form `host:port`.
+    pub(crate) fn get(&self, purpose: Purpose, address: &str) -> Result<Channel, String> {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(channel) = open.get(&(purpose, address.to_owned())) {
+            return Ok(channel.clone());
+        }
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))
+            .map_err(|error| format!("`{address}` is not an address of the form host:port: {error}"))?;
+        let channel = endpoint
+            .connect_timeout(CONNECT_TIMEOUT)
+            .tcp_nodelay(true)
+            .http2_keep_alive_interval(KEEP_ALIVE)
+            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+            .keep_alive_while_idle(true)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_frame_size(FRAME)
+            .connect_lazy();
+        open.insert((purpose, address.to_owned()), channel.clone());
+        Ok(channel)
+    }
+
+    /// Returns a client for a data node's Log service.
+    pub(crate) fn log(&self, purpose: Purpose, address: &str) -> Result<LogClient<Channel>, String> {
+        self.get(purpose, address).map(log)
+    }
+}
+
+/// Wraps a connection in a client for the Log service.
+pub(crate) fn log(channel: Channel) -> LogClient<Channel> {
+    LogClient::new(channel).max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX)
+}

@@ -1,0 +1,190 @@
+//! The simulated network: ordered connections with random delay and one-way cuts. Raft messages are treated as
+//! datagrams and can also be lost, duplicated or reordered.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::rng::Chance;
+use crate::time::Instant;
+
+/// A network endpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Host {
+    /// A data node (its supervisor shares the host).
+    Node(u64),
+    /// An observer.
+    Observer(u64),
+    /// The application that publishes.
+    Client,
+    /// An application that reads end offsets and looks up keys.
+    Reader,
+}
+
+impl std::fmt::Display for Host {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Node(id) => write!(f, "node-{id}"),
+            Self::Observer(id) => write!(f, "obs-{id}"),
+            Self::Client => f.write_str("client"),
+            Self::Reader => f.write_str("reader"),
+        }
+    }
+}
+
+/// Delay and error rates of all links.
+#[derive(Clone, Copy, Debug)]
+pub struct Weather {
+    /// Minimum delay.
+    pub delay_min: Duration,
+    /// Maximum normal delay.
+    pub delay_max: Duration,
+    /// Share of lost messages, per mille.
+    pub loss: u64,
+    /// Share of duplicated messages, per mille.
+    pub duplicate: u64,
+    /// Share of messages with a long delay, per mille.
+    pub straggle: u64,
+    /// Maximum long delay.
+    pub straggle_max: Duration,
+}
+
+impl Weather {
+    /// A healthy local network.
+    pub const CALM: Self = Self {
+        delay_min: Duration::from_micros(80),
+        delay_max: Duration::from_micros(400),
+        loss: 0,
+        duplicate: 0,
+        straggle: 0,
+        straggle_max: Duration::ZERO,
+    };
+    /// No loss, but many late or repeated messages. Counting contact from the time of receipt would be wrong here (C1).
+    pub const STRAGGLING: Self = Self { straggle: 150, straggle_max: Duration::from_millis(3_000), ..Self::CALM };
+    /// Loss, duplicates and long delays.
+    pub const ROUGH: Self =
+        Self { loss: 20, duplicate: 10, straggle: 10, straggle_max: Duration::from_millis(3_000), ..Self::CALM };
+}
+
+/// A degradation of a link that still delivers everything in order, as TCP does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Impairment {
+    /// Packet loss, per mille. Lost packets are retransmitted with exponential backoff.
+    Loss(u64),
+    /// Extra delay for every message.
+    Delay(Duration),
+    /// The bulk connection carries this many bytes per second.
+    Bandwidth(u64),
+}
+
+/// Linux's shortest retransmission timeout.
+const RETRANSMISSION: Duration = Duration::from_millis(200);
+/// A packet is lost at most this many times in a row.
+const LOSSES_MAX: u32 = 3;
+
+/// All links.
+#[derive(Debug)]
+pub struct Network {
+    /// Current conditions of all links.
+    pub weather: Weather,
+    cut: BTreeSet<(Host, Host)>,
+    impaired: BTreeMap<(Host, Host), Impairment>,
+    /// Time of the last delivery per connection. A message never overtakes an earlier one of its traffic class.
+    last: BTreeMap<(Host, Host, u8), Instant>,
+    /// Number of messages dropped or delayed by a cut, for the minimum-coverage checker.
+    pub dropped_by_cut: u64,
+}
+
+impl Network {
+    /// Creates a fully connected network.
+    #[must_use]
+    pub fn new(weather: Weather) -> Self {
+        Self { weather, cut: BTreeSet::new(), impaired: BTreeMap::new(), last: BTreeMap::new(), dropped_by_cut: 0 }
+    }
+
+    /// Drops all messages from `from` to `to` until the cut is healed.
+    pub fn cut(&mut self, from: Host, to: Host) {
+        self.cut.insert((from, to));
+    }
+
+    /// Impairs one direction for the rest of the run.
+    pub fn impair(&mut self, from: Host, to: Host, impairment: Impairment) {
+        self.impaired.insert((from, to), impairment);
+    }
+
+    /// Accounts for the size of the next message. On a bandwidth-limited link, it delays that message and all later
+    /// ones.
+    pub fn occupy(&mut self, now: Instant, (from, to, lane): (Host, Host, u8), bytes: u64) {
+        if let Some(Impairment::Bandwidth(rate)) = self.impaired.get(&(from, to)) {
+            let last = self.last.entry((from, to, lane)).or_default();
+            *last = now.max(*last) + Duration::from_micros(bytes * 1_000_000 / rate);
+        }
+    }
+
+    /// Connects `from` to `to` again.
+    pub fn heal(&mut self, from: Host, to: Host) {
+        self.cut.remove(&(from, to));
+    }
+
+    /// Removes all cuts.
+    pub fn heal_all(&mut self) {
+        self.cut.clear();
+    }
+
+    /// Returns true if this direction is cut.
+    #[must_use]
+    pub fn is_cut(&self, from: Host, to: Host) -> bool {
+        self.cut.contains(&(from, to))
+    }
+
+    /// Returns the arrival times of a datagram: none if it is lost, several if it is duplicated. Messages of one
+    /// traffic class stay in order, except for those with a long delay.
+    pub fn datagram(&mut self, chance: &mut Chance, now: Instant, from: Host, to: Host, lane: u8) -> Vec<Instant> {
+        if self.is_cut(from, to) {
+            self.dropped_by_cut += 1;
+            return Vec::new();
+        }
+        if chance.one_in(self.weather.loss) {
+            return Vec::new();
+        }
+        let first = self.ordered(chance, now, from, to, lane);
+        let mut arrivals = vec![first];
+        if chance.one_in(self.weather.duplicate) {
+            arrivals.push(first + chance.span(Duration::ZERO, Duration::from_millis(50)));
+        }
+        if chance.one_in(self.weather.straggle) {
+            // A late, out-of-order delivery.
+            let late = chance.span(Duration::from_millis(10), self.weather.straggle_max);
+            if chance.one_in(500) {
+                arrivals[0] = now + late;
+            } else {
+                arrivals.push(now + late);
+            }
+        }
+        arrivals
+    }
+
+    /// Returns the arrival time of a message on a reliable stream; `None` if the link is cut.
+    pub fn stream(&mut self, chance: &mut Chance, now: Instant, from: Host, to: Host, lane: u8) -> Option<Instant> {
+        if self.is_cut(from, to) {
+            self.dropped_by_cut += 1;
+            return None;
+        }
+        Some(self.ordered(chance, now, from, to, lane))
+    }
+
+    fn ordered(&mut self, chance: &mut Chance, now: Instant, from: Host, to: Host, lane: u8) -> Instant {
+        let mut delay = chance.span(self.weather.delay_min, self.weather.delay_max);
+        match self.impaired.get(&(from, to)) {
+            Some(Impairment::Delay(extra)) => delay += *extra,
+            Some(Impairment::Loss(per_mille)) => {
+                let losses = (0..LOSSES_MAX).take_while(|_| chance.one_in(*per_mille));
+                delay += losses.map(|earlier| RETRANSMISSION * (1 << earlier)).sum::<Duration>();
+            }
+            Some(Impairment::Bandwidth(_)) | None => {}
+        }
+        let last = self.last.entry((from, to, lane)).or_default();
+        let at = (now + delay).max(Instant(last.0 + 1));
+        *last = at;
+        at
+    }
+}
