@@ -1,11 +1,8 @@
 //! Truncated BLAKE3 hashes that stand in a batch's table, outside the compressed part.
 
-mod many;
-
 use std::fmt;
 
 use crate::ids::{ProducerId, TopicId};
-use many::{one, Many};
 
 macro_rules! hash {
     ($(#[$doc:meta])* $name:ident($inner:ty), $width:literal) => {
@@ -59,60 +56,31 @@ hash! {
 /// Hash of an idempotency key. Never [`KeyHash::NONE`].
 #[must_use]
 pub fn key_hash(idempotency_key: &[u8]) -> KeyHash {
-    KeyHash::cut(one(&[idempotency_key]))
+    KeyHash::cut(blake3_128(&[idempotency_key]))
 }
 
 /// Hash of a record key. Never [`RecordKeyHash::NONE`].
 #[must_use]
 pub fn record_key_hash(record_key: &[u8]) -> RecordKeyHash {
-    RecordKeyHash::cut(one(&[record_key]))
+    RecordKeyHash::cut(blake3_128(&[record_key]))
 }
 
 /// Hash over record key and payload, never headers, times or codec (I7). Never [`PayloadHash::NONE`].
 /// Input: the key's length as u64 little-endian (all ones = no key), the key, the payload.
 #[must_use]
 pub fn payload_hash(record_key: Option<&[u8]>, payload: &[u8]) -> PayloadHash {
-    PayloadHash::cut(of_payload(record_key, payload, one))
-}
-
-fn of_payload<T>(record_key: Option<&[u8]>, payload: &[u8], hash: impl FnOnce(&[&[u8]]) -> T) -> T {
     let length = record_key.map_or(u64::MAX, |key| key.len() as u64);
-    hash(&[&length.to_le_bytes(), record_key.unwrap_or_default(), payload])
+    PayloadHash::cut(blake3_128(&[&length.to_le_bytes(), record_key.unwrap_or_default(), payload]))
 }
 
-/// The three hashes of many records, in less time than one after the other.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct RecordHashes {
-    /// Whether each has an idempotency key, and a record key.
-    has: Vec<(bool, bool)>,
-    keys: Many,
-    record_keys: Many,
-    payloads: Many,
-}
-
-impl RecordHashes {
-    /// One more record.
-    pub(crate) fn push(&mut self, idempotency_key: Option<&[u8]>, record_key: Option<&[u8]>, payload: &[u8]) {
-        self.has.push((idempotency_key.is_some(), record_key.is_some()));
-        if let Some(key) = record_key {
-            self.record_keys.push(&[key]);
-        }
-        if let Some(key) = idempotency_key {
-            self.keys.push(&[key]);
-            // Only needed to tell a repeated key from a conflict.
-            of_payload(record_key, payload, |parts| self.payloads.push(parts));
-        }
-    }
-
-    /// In the order given; "none" for what a record does not have.
-    pub(crate) fn finish(self) -> impl Iterator<Item = (KeyHash, RecordKeyHash, PayloadHash)> {
-        let mut keyed = self.keys.finish().map(KeyHash::cut).zip(self.payloads.finish().map(PayloadHash::cut));
-        let mut record_keys = self.record_keys.finish().map(RecordKeyHash::cut);
-        self.has.into_iter().map(move |(has_key, has_record_key)| {
-            let (key, payload) = if has_key { keyed.next() } else { None }.unwrap_or_default();
-            (key, if has_record_key { record_keys.next() } else { None }.unwrap_or_default(), payload)
-        })
-    }
+/// The first 16 bytes of the BLAKE3 hash of the concatenated `parts`, as a little-endian number.
+fn blake3_128(parts: &[&[u8]]) -> u128 {
+    let hash = match parts {
+        // The one-shot function is faster than a `Hasher` for short keys.
+        [part] => blake3::hash(part),
+        _ => parts.iter().fold(&mut blake3::Hasher::new(), |hasher, part| hasher.update(part)).finalize(),
+    };
+    crate::le::u128_at(hash.as_bytes(), 0)
 }
 
 /// Id of a topic's producer with this name, in no run yet. Input: `quorate.producer`, the topic's id, the name.

@@ -9,7 +9,7 @@ use super::header::{
     HEADER_LEN,
 };
 use super::record::Record;
-use crate::hash::RecordHashes;
+use crate::hash::{key_hash, payload_hash, record_key_hash};
 use crate::le::len_u32;
 use crate::limits::{BATCH_MAX, BATCH_RECORDS_MAX, COMPRESSION_RATIO_MAX, UNCOMPRESSED_MAX};
 
@@ -36,10 +36,7 @@ pub struct BatchOptions {
 pub struct BatchBuilder {
     options: BatchOptions,
     base_time: ClientTime,
-    /// Without their hashes, …
     table: Vec<Descriptor>,
-    /// … which are these.
-    hashes: RecordHashes,
     section: Vec<u8>,
 }
 
@@ -93,8 +90,12 @@ impl BatchBuilder {
         record.encode(self.base_time, &mut self.section);
         let Record { key_created_at, not_after, .. } = *record;
         let size = len_u32(self.section.len() - start);
-        self.table.push(Descriptor { key_created_at, not_after, size, ..Descriptor::default() });
-        self.hashes.push(record.idempotency_key().map(Bytes::as_ref), record.key.as_deref(), &record.value);
+        let record_key = record.key.as_deref().map(record_key_hash).unwrap_or_default();
+        // The payload hash only serves to tell a duplicate of an idempotency key from a conflict.
+        let hashes =
+            record.idempotency_key().map(|key| (key_hash(key), payload_hash(record.key.as_deref(), &record.value)));
+        let (key, payload) = hashes.unwrap_or_default();
+        self.table.push(Descriptor { key, record_key, payload, key_created_at, not_after, size });
         Ok(())
     }
 
@@ -125,8 +126,8 @@ impl BatchBuilder {
         let mut out = Vec::with_capacity(header.length as usize);
         out.resize(HEADER_LEN, 0);
         header.write(&mut out);
-        for (rest, (key, record_key, payload)) in self.table.into_iter().zip(self.hashes.finish()) {
-            out.extend_from_slice(&Descriptor { key, record_key, payload, ..rest }.encode());
+        for descriptor in &self.table {
+            out.extend_from_slice(&descriptor.encode());
         }
         out.extend_from_slice(section);
         seal(&mut out);
