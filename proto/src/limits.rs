@@ -23,9 +23,6 @@ pub const COMPRESSION_RATIO_MAX: usize = 16;
 /// Records in a batch: bounds the table, the bitmap and the answer to one publish.
 pub const BATCH_RECORDS_MAX: usize = 32_768;
 
-/// An SDK closes a batch at this size (`3-architecture`, "A publish").
-pub const SDK_BATCH: usize = 256 << 10;
-
 /// Batches gathered into one Raft entry; a larger batch is an entry of its own.
 pub const ENTRY_GATHER: usize = 512 << 10;
 

@@ -115,8 +115,7 @@ pub(super) fn read_identity(dir: &Path) -> Result<Option<Identity>, DataDirError
         disk: DiskId(id("disk")?),
         incarnation: Incarnation(number("incarnation")?),
         boot_id: field("boot")?.to_owned(),
-        // Versions up to 0.1 did not write it.
-        judged: field("judged").or_else(|_| field("boot"))?.to_owned(),
+        judged: field("judged")?.to_owned(),
     }))
 }
 

@@ -21,8 +21,8 @@ pub use builder::{with_identity, BatchBuilder, BatchOptions};
 pub use descriptor::{Descriptor, DESCRIPTOR_LEN};
 pub use error::{BadBatch, BadRecord};
 pub use header::{
-    BatchHeader, BatchIdentity, ClientTime, Codec, EncryptionKeyId, Priority, SchemaId, TraceParent, BATCH_MAGIC,
-    BATCH_VERSION, HEADER_LEN,
+    BatchHeader, BatchIdentity, ClientTime, Codec, Priority, SchemaId, TraceParent, BATCH_MAGIC, BATCH_VERSION,
+    HEADER_LEN,
 };
 pub use record::Record;
 pub use stored::{
