@@ -5,15 +5,13 @@
 //! Units are in the keys' names. An unknown key is an error that names the nearest known one. An unknown
 //! environment variable is an error only if it is a near miss of a key: Kubernetes injects others with the same prefix.
 
-mod layers;
-mod nearest;
+mod load;
 
 use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-pub use layers::load;
-pub use nearest::nearest;
+pub use load::load;
 
 /// Prefix of environment variables that set configuration keys.
 pub const ENV_PREFIX: &str = "QUORATE_";
