@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_consensus::envelope::{Envelope, Lane};
+use quorate_host::event_loop::{mailbox, Mailbox, Post};
 use quorate_host::listen;
 use quorate_host::transport::{
     peer_server, server, Envelopes, InMemorySnapshots, PeerSink, Transport, TransportConfig,
 };
-use quorate_host::turn::{mailbox, Mailbox, Post};
 use quorate_proto::ids::{ClusterId, GroupId, Incarnation, NodeId};
 use raft::eraftpb::{Entry, Message};
 

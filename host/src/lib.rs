@@ -15,17 +15,17 @@
 
 pub mod clock;
 pub mod config;
-pub mod copies;
+pub mod copy_throttle;
 pub mod data_dir;
-pub mod listen;
-mod mount;
-pub mod remover;
-mod repeats;
+pub mod event_loop;
+pub mod file_deleter;
+pub mod net;
 pub mod signals;
 pub mod space;
 pub mod telemetry;
+pub mod thread_io;
 pub mod transport;
-pub mod turn;
-pub mod usage;
 pub mod wal;
 pub mod write_back;
+
+pub use net::accept as listen;

@@ -22,7 +22,7 @@ pub mod key_run;
 mod le;
 pub mod limits;
 pub mod names;
-pub mod produced;
+pub mod produced_record;
 pub mod reasons;
 pub mod refusal;
 pub mod slot;

@@ -16,7 +16,7 @@
 use bytes::Bytes;
 use quorate_proto::batch::{self, BatchBuilder, BatchIdentity, BatchOptions};
 use quorate_proto::ids::{ProducerEpoch, ProducerId, ProducerRun, Sequence};
-use quorate_proto::produced::ProducedRecord;
+use quorate_proto::produced_record::ProducedRecord;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use quorate_proto::hash::named_producer;
 use quorate_proto::ids::{PartitionNo, ProducerEpoch, Sequence};
-use quorate_proto::produced::ProducedRecord;
+use quorate_proto::produced_record::ProducedRecord;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{self, publish_request::Payload, publish_response};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_proto::batch::{BatchHeader, BatchIdentity};
 use quorate_proto::ids::{Offset, ProducerEpoch, Sequence, Term};
-use quorate_proto::produced::ProducedRecord;
+use quorate_proto::produced_record::ProducedRecord;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{record_exception, Receipt, RecordException};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use quorate_proto::batch::BatchIdentity;
 use quorate_proto::ids::{ProducerEpoch, ProducerId, ProducerRun, Sequence};
 use quorate_proto::limits::{PARTITION_RESULTS, PRODUCER_IDLE, PRODUCER_OUTCOME_RUNS, PRODUCER_RESULTS, PRODUCER_SAFE};
-use quorate_proto::produced::ProducedRecord;
+use quorate_proto::produced_record::ProducedRecord;
 use quorate_proto::time::LogTime;
 
 use super::ageing::Ageing;

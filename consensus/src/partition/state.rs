@@ -11,7 +11,7 @@ use quorate_proto::internal::{
     RecordOutcome as StoredOutcome,
 };
 use quorate_proto::key_run::KeyRun;
-use quorate_proto::produced::ProducedRecord;
+use quorate_proto::produced_record::ProducedRecord;
 use quorate_proto::time::LogTime;
 
 use super::ageing::Ageing;

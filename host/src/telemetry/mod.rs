@@ -1,6 +1,7 @@
 //! Logs and metrics.
 
 mod endpoint;
+mod rate_limit;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -15,7 +16,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 use tracing_subscriber::EnvFilter;
 
 use crate::listen::{self, ListenError};
-use crate::repeats::LimitedLines;
+use rate_limit::LimitedLines;
 
 pub use endpoint::PartitionSeries;
 

@@ -18,7 +18,7 @@ use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 use raft::eraftpb::Message;
 
-use super::scan::{check_message, ScanError};
+use super::validate::{check_message, ScanError};
 
 /// Bytes of a Raft message without entries, at most: heartbeats, acknowledgements, votes.
 const SHORT: usize = 128;

@@ -22,9 +22,9 @@ use tokio::task::JoinHandle;
 use tokio_stream::Stream;
 use tonic::transport::{Channel, Endpoint};
 
-use super::socket::Socket;
 use super::{codec, LaneStatus, PeerSink, TransportConfig};
 use super::{FRAME_BYTES, MESSAGE_LIMIT};
+use crate::net::ack_gate::Socket;
 
 /// The peer's answer to our hello must come within this.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);

@@ -17,10 +17,9 @@
 mod codec;
 mod link;
 mod peer;
-mod scan;
 mod service;
 mod snapshot;
-mod socket;
+mod validate;
 
 #[cfg(test)]
 mod tests;
@@ -35,7 +34,7 @@ use quorate_consensus::envelope::{Envelope, Lane};
 use quorate_proto::control::LastHeard;
 use quorate_proto::ids::{ClusterId, GroupId, Incarnation, NodeId, ReplicaId};
 
-use crate::copies::Copies;
+use crate::copy_throttle::Copies;
 
 pub use codec::{decode, encode, CodecError};
 pub use service::{peer_server, PeerService};

@@ -22,17 +22,18 @@
 
 mod exit;
 mod fault;
-mod files;
+mod file_system;
+mod flush_counter;
+mod format;
+mod inspect;
 mod locate;
-mod look;
-mod mark;
+mod mount;
 mod purge;
 mod queue;
-mod readback;
 mod recover;
 mod recycle;
-mod tail;
-mod watch;
+mod verify;
+mod watchdog;
 mod writer;
 
 #[cfg(test)]
@@ -55,10 +56,10 @@ use crate::clock::Clock;
 use crate::space;
 pub use exit::{exit_on_hang, exit_on_poison, install_abort_hook, EXIT_DISK, EXIT_GRACE, EXIT_HUNG};
 pub use fault::{Fault, FaultPolicy, NoFaults, ScriptedFaults, WriteAs};
-pub use files::set_aside;
-pub use look::look;
+pub use file_system::set_aside;
+pub use inspect::look;
 use queue::Shared;
-pub use readback::{log_files, read_back, LogDamage};
+pub use verify::{log_files, read_back, LogDamage};
 
 /// Sizes of the log's files (`3-architecture`, storage).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

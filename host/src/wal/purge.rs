@@ -12,7 +12,7 @@ use std::time::Instant;
 use raft_engine::internals::LogQueue;
 use raft_engine::{Engine, Error};
 
-use super::files::Files;
+use super::file_system::Files;
 use super::queue::Shared;
 
 /// The groups that hold old files in place; `None` if the purge was stopped before it knew.

@@ -14,18 +14,18 @@ use quorate_proto::ids::GroupId;
 use quorate_proto::time::BootTime;
 use raft_engine::{Command, Config, Engine, Error, LogBatch, ReadableSize, RecoveryMode};
 
-use super::files::{cut_torn, distrust_cache, flush_all, Files};
-use super::mark::Mark;
+use super::file_system::{cut_torn, distrust_cache, flush_all, Files};
+use super::flush_counter::Mark;
+use super::mount::discards;
 use super::purge::Purger;
 use super::queue::{weight, Shared};
-use super::readback::log_files;
 use super::recover::{self, RaftEntry, CANARY_GROUP, FLUSHES, HARD_STATE};
 use super::recycle;
-use super::watch::watch;
+use super::verify::log_files;
+use super::watchdog::watch;
 use super::{FaultPolicy, Recovered, Wal, WalConfig, WalError, WalNotice, WalNotices, WalProfile, WalRequest};
 use crate::clock::Clock;
-use crate::mount::discards;
-use crate::remover::Remover;
+use crate::file_deleter::Remover;
 use crate::space;
 
 /// A group commit consists of records of about this many bytes. To copy one entry out of an old file, or to fetch it for a follower,

@@ -11,11 +11,11 @@ mod story;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::event_loop;
 use quorate_host::listen;
 use quorate_host::signals;
 use quorate_host::space::allow_open_files;
 use quorate_host::telemetry::{self, LogTarget};
-use quorate_host::turn;
 use quorate_host::wal::install_abort_hook;
 use tokio::sync::watch;
 
@@ -88,7 +88,7 @@ async fn run(config: Arc<ObserverConfig>) -> Result<Ended, ObserverError> {
         observer = config.node_id, name = %config.name, incarnation = %data_dir.incarnation(),
         clients = %config.listen, peers = %config.peer_listen, "started"
     );
-    turn::run(&mailbox, TICK, &mut shell).await;
+    event_loop::run(&mailbox, TICK, &mut shell).await;
     let again = shell.again;
     stop(shell, files, &config).await?;
     let Some(above) = again else { return Ok(Ended::Stopped) };

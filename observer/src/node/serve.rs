@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::event_loop::Post;
 use quorate_host::listen::Incoming;
 use quorate_host::transport::{peer_server, server, InMemorySnapshots, PeerSink, TransportConfig};
-use quorate_host::turn::Post;
 use quorate_proto::v1::admin_server::AdminServer;
 use quorate_proto::v1::directory_server::DirectoryServer;
 use quorate_proto::DESCRIPTORS;

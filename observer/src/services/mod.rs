@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_consensus::observer::ObserverCore;
-use quorate_host::turn::Post;
+use quorate_host::event_loop::Post;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 use tokio::sync::oneshot;

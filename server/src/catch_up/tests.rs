@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_consensus::node::effect::{AppliedEntry, StoredBatch};
 use quorate_host::clock::{ManualClock, SystemClock};
-use quorate_host::usage::fetched_bytes;
+use quorate_host::thread_io::fetched_bytes;
 use quorate_proto::ids::{GroupId, LogIndex, Offset, Term};
 use quorate_proto::time::{BootTime, LogTime};
 

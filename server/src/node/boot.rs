@@ -13,9 +13,9 @@ use quorate_consensus::node::{first_members, NodeConfig, NodeCore, NodeEffect, N
 use quorate_consensus::replica::{bootstrap, ObserverLoss};
 use quorate_host::clock::{Clock, SystemClock};
 use quorate_host::data_dir::{DataDir, DataDirError, NodeKind, SinceJudged, UNJUDGED};
+use quorate_host::event_loop::{mailbox, Mailbox};
 use quorate_host::space::Gauge;
 use quorate_host::transport::{PeerSink, Transport, TransportConfig};
-use quorate_host::turn::{mailbox, Mailbox};
 use quorate_host::wal::{self, NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalProfile};
 use quorate_proto::control::{Assignment, Hello};
 use quorate_proto::ids::{DirectoryVersion, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Ticket};

@@ -5,8 +5,8 @@ use std::sync::Weak;
 
 use quorate_consensus::envelope::Lane;
 use quorate_consensus::node::NodeEvent;
+use quorate_host::event_loop::Post;
 use quorate_host::transport::{Envelopes, PeerSink};
-use quorate_host::turn::Post;
 use quorate_host::wal::{exit_on_hang, exit_on_poison, Wal, WalNotice, WalNotices};
 use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
 

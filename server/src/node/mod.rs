@@ -17,11 +17,11 @@ pub use inlets::ShellEvent;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::event_loop;
 use quorate_host::listen;
 use quorate_host::signals;
 use quorate_host::space::allow_open_files;
 use quorate_host::telemetry::{self, LogTarget};
-use quorate_host::turn;
 use quorate_host::wal::install_abort_hook;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -115,7 +115,7 @@ async fn run(config: ServerConfig, catch_up: Handle) -> Result<(), ServerError> 
         node = config.node_id, name = %config.name, incarnation = %data_dir.incarnation(),
         clients = %config.client_address(), peers = %config.peer_address(), "started"
     );
-    turn::run(&mailbox, TICK, &mut shell).await;
+    event_loop::run(&mailbox, TICK, &mut shell).await;
     let raise_above = shell.raise_above;
     stop(shell, storage_thread).await?;
     if let Some(above) = raise_above {

@@ -4,9 +4,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::event_loop::Post;
 use quorate_host::listen::Incoming;
 use quorate_host::transport::{peer_server, server, PeerSink, TransportConfig};
-use quorate_host::turn::Post;
 use quorate_proto::ids::DiskId;
 use quorate_proto::v1::log_server::LogServer;
 use quorate_proto::v1::replica_server::ReplicaServer;

@@ -14,10 +14,10 @@ use quorate_consensus::node::effect::{KeyReport, ProducerReport};
 use quorate_consensus::node::event::Publish;
 use quorate_consensus::node::{NodeCore, NodeEffect, NodeEvent};
 use quorate_host::clock::Clock;
-use quorate_host::copies::Copies;
+use quorate_host::copy_throttle::Copies;
+use quorate_host::event_loop::Turn;
 use quorate_host::space::Gauge;
 use quorate_host::transport::Transport;
-use quorate_host::turn::Turn;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
 use quorate_proto::batch::{BatchView, Priority};
 use quorate_proto::control::SessionDown;
@@ -133,7 +133,7 @@ pub(super) struct Shell {
     /// Events that effects gave rise to within the turn.
     pub echoes: Vec<NodeEvent>,
     pub wal_requests: Vec<WalRequest>,
-    pub post: quorate_host::turn::Post<ShellEvent>,
+    pub post: quorate_host::event_loop::Post<ShellEvent>,
     /// Why the process must end, beside an order to.
     pub fatal: Option<String>,
     /// The next incarnation must be greater than this: the process ends so that its supervisor starts it again.

@@ -26,7 +26,7 @@ use std::time::Duration;
 use quorate_consensus::node::effect::{KeyReport, ProducerReport};
 use quorate_consensus::node::event::{Publish, Resolve};
 use quorate_host::clock::Clock;
-use quorate_host::turn::Post;
+use quorate_host::event_loop::Post;
 use quorate_proto::control::Role;
 use quorate_proto::entry::KeyToResolve;
 use quorate_proto::ids::{ClusterId, GroupId, NodeId, Offset, ProducerId, Term};

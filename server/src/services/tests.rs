@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_consensus::node::effect::{AppliedEntry, StoredBatch, View};
 use quorate_host::clock::{Clock, ManualClock};
-use quorate_host::turn::{mailbox, Mailbox};
+use quorate_host::event_loop::{mailbox, Mailbox};
 use quorate_proto::batch::{BatchView, StoredPrefix, Suppressed};
 use quorate_proto::control::{Assignment, Role};
 use quorate_proto::ids::{

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::OnceLock;
 
-use quorate_host::usage::fetched_bytes;
+use quorate_host::thread_io::fetched_bytes;
 use rustix::fs::{fadvise, Advice};
 
 /// Pages go back so many bytes at a time, from one multiple of it to another: the system keeps them in pieces of up to 2 MiB, and

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use quorate_host::remover::{last_name, Remover};
+use quorate_host::file_deleter::{last_name, Remover};
 use quorate_proto::control::Room;
 use rustix::fs::{flock, FlockOperation};
 

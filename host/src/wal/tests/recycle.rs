@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use raft_engine::env::Permission;
 
-use super::super::readback::number_of;
 use super::super::recycle::room_to_prefill;
+use super::super::verify::number_of;
 use super::*;
 
 /// Files that a log of [`WalProfile::SmallProduction`] has in all.
@@ -215,7 +215,7 @@ fn writing_over_a_file_does_not_read_it_nor_make_it_longer() {
     let dir = dir();
     let path = dir.path().join("0000000000000001.raftlog");
     fs::write(&path, vec![0xab; OLD]).unwrap();
-    super::super::files::distrust_cache(dir.path()).unwrap();
+    super::super::file_system::distrust_cache(dir.path()).unwrap();
     let files = files_in(dir.path());
     let mut writer = files.new_writer(Arc::new(files.open(&path, Permission::ReadWrite).unwrap())).unwrap();
 

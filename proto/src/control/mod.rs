@@ -1,12 +1,12 @@
 //! What data nodes, observers and voters tell each other: permits and the facts they rest on,
 //! leases, reports, assignments. Plain data; the rules live in `consensus`.
 
+mod disk_space;
 mod members;
 mod observers;
+mod overload;
 mod retention;
-mod room;
 mod stall;
-mod strain;
 
 use bytes::Bytes;
 
@@ -16,12 +16,12 @@ use crate::ids::{
 };
 use crate::time::{BootTime, LogTime};
 
+pub use disk_space::Room;
 pub use members::{Assignment, Assignments, Change, ChangePhase, ChangeReport, PeerInfo};
 pub use observers::{Attendance, LastHeard, Life, Memory, ObserverInfo};
+pub use overload::Strain;
 pub use retention::{KeysKept, Retention, RetentionChange};
-pub use room::Room;
 pub use stall::{Stall, StallCause};
-pub use strain::Strain;
 
 /// A fact that ended the leadership of a replica (P1). Voters take it only from a committed permit, or from
 /// the leader's own release, received from it or relayed with the vote request.

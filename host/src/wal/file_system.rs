@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
+use super::format::{from_before, lost_records, written};
 use super::locate::before_seek;
 use super::queue::Shared;
-use super::readback::{self, file_header, has_header, number_of, torn};
 use super::recycle::{spare_name, step, Step, PAGE};
-use super::tail::{from_before, lost_records, written};
+use super::verify::{self, file_header, has_header, number_of, torn};
 use super::{FaultPolicy, TailCut, WriteAs};
-use crate::remover::Remover;
+use crate::file_deleter::Remover;
 use crate::space::passes;
 
 type Fd = <DefaultFileSystem as FileSystem>::Handle;
@@ -384,7 +384,7 @@ fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
 /// # Errors
 /// It cannot be read or cut.
 pub(super) fn cut_torn(dir: &Path, recycled: bool) -> io::Result<Option<TailCut>> {
-    let Some(newest) = readback::log_files(dir)?.pop() else { return Ok(None) };
+    let Some(newest) = verify::log_files(dir)?.pop() else { return Ok(None) };
     if !has_header(&newest)? {
         let cut = tail_cut(&newest, 0, recycled)?;
         let mut file = fs::File::create(&newest)?;

@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{fadvise, Advice};
 
+use super::format::{header, record_behind, sound, whole_record, written_into, HEADER};
 use super::recover::FLUSHES;
-use super::tail::{header, record_behind, sound, whole_record, written_into, HEADER};
 
 /// What every file begins with, and the length of that beginning: magic, version, alignment.
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";

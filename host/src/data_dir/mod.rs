@@ -17,10 +17,10 @@ use rustix::fs::{flock, FlockOperation};
 use crate::{clock, space};
 
 mod identity;
-mod idle;
+mod offline;
 
 pub use identity::{Identity, NodeKind, IDENTITY_FORMAT};
-pub use idle::Idle;
+pub use offline::Idle;
 
 use identity::{read_identity, write_identity, IDENTITY};
 

@@ -2,8 +2,8 @@
 
 mod damage;
 mod faults;
+mod inspect;
 mod locate;
-mod look;
 mod purge;
 mod recycle;
 
@@ -19,11 +19,11 @@ use raft::eraftpb::ConfState;
 use raft_engine::env::FileSystem;
 use tempfile::TempDir;
 
-use super::files::Files;
+use super::file_system::Files;
 use super::queue::Shared;
 use super::*;
 use crate::clock::SystemClock;
-use crate::remover::Remover;
+use crate::file_deleter::Remover;
 
 /// Long enough for any disk; only a broken log reaches it.
 const PATIENCE: Duration = Duration::from_secs(120);

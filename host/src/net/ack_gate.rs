@@ -28,7 +28,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 const PROBE_EVERY: Duration = Duration::from_millis(100);
 
 /// The sending end of a lane.
-pub(super) struct Socket {
+pub(crate) struct Socket {
     stream: TcpStream,
     /// When writing was last found to be in order.
     looked: Instant,
@@ -41,7 +41,7 @@ pub(super) struct Socket {
 
 impl Socket {
     /// Connects to `host:port`, without Nagle's delay. Each address of the host gets an equal part of `timeout`.
-    pub(super) async fn connect(address: &str, timeout: Duration) -> io::Result<Self> {
+    pub(crate) async fn connect(address: &str, timeout: Duration) -> io::Result<Self> {
         let addresses: Vec<_> = tokio::net::lookup_host(address).await?.collect();
         let mut failure = io::Error::other(format!("{address} has no address"));
         for one in &addresses {

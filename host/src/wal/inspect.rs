@@ -13,12 +13,12 @@ use std::thread;
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 use raft_engine::{Config, Engine, RecoveryMode};
 
-use super::files::tail_cut;
+use super::file_system::tail_cut;
+use super::flush_counter::Mark;
 use super::locate::before_seek;
-use super::mark::Mark;
-use super::readback::{self, torn};
 use super::recover::{flushes, groups};
 use super::recycle::was_recycled;
+use super::verify::{self, torn};
 use super::{Recovered, TailCut, WalError};
 
 type Fd = <DefaultFileSystem as FileSystem>::Handle;
@@ -46,7 +46,7 @@ pub fn look(dir: &Path, mark: &Path) -> Result<Recovered, WalError> {
 
 /// The number of flushes that the log knows of stands in `flushes_missing`.
 fn read(dir: &Path, recycled: bool) -> Result<Recovered, String> {
-    let torn = match readback::log_files(dir).map_err(|error| error.to_string())?.pop() {
+    let torn = match verify::log_files(dir).map_err(|error| error.to_string())?.pop() {
         Some(newest) => torn(&newest).map_err(|error| error.to_string())?.map(|position| (newest, position)),
         None => None,
     };

@@ -1,0 +1,4 @@
+//! TCP connections.
+
+pub mod accept;
+pub(crate) mod ack_gate;
