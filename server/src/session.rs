@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_host::net::dial;
 use quorate_proto::control::SessionDown;
 use quorate_proto::ids::NodeId;
 use quorate_proto::internal;
 use quorate_proto::internal::session_client::SessionClient;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Endpoint;
 
 /// Messages that wait for an observer's connection: some minutes of beats. A fuller queue is a broken session.
 const QUEUE: usize = 1_024;
@@ -41,21 +41,6 @@ pub enum SessionEvent {
     },
 }
 
-/// An endpoint with the time-outs that all connections to observers have: a half-open one is noticed after
-/// 500 ms + 1 s. `None` if the address is none.
-#[must_use]
-pub fn endpoint(address: &str) -> Option<Endpoint> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
-    Some(
-        endpoint
-            .connect_timeout(Duration::from_secs(1))
-            .tcp_nodelay(true)
-            .http2_keep_alive_interval(Duration::from_millis(500))
-            .keep_alive_timeout(Duration::from_secs(1))
-            .keep_alive_while_idle(true),
-    )
-}
-
 /// Keeps a session with one observer for ever.
 pub async fn keep(observer: NodeId, address: String, tell: impl Fn(SessionEvent)) {
     let mut delay = RECONNECT_FIRST;
@@ -77,8 +62,7 @@ pub async fn keep(observer: NodeId, address: String, tell: impl Fn(SessionEvent)
 
 /// One session from its opening to its end. An error: it never opened.
 async fn hold(observer: NodeId, address: &str, tell: &impl Fn(SessionEvent)) -> Result<(), String> {
-    let endpoint = endpoint(address).ok_or("not an address")?;
-    let channel = endpoint.connect().await.map_err(|e| e.to_string())?;
+    let channel = dial::observer(address).await.map_err(|e| e.to_string())?;
     let (queue, outgoing) = mpsc::channel(QUEUE);
     // The core says hello as soon as it hears of the session; the observer may wait for that before it answers.
     tell(SessionEvent::Opened { observer, queue });

@@ -137,6 +137,39 @@ fn pure_code_takes_time_chance_and_storage_from_its_caller() {
     }
 }
 
+#[test]
+fn only_the_net_module_accepts_or_dials_connections() {
+    const FORBIDDEN: &[&str] = &[
+        "TcpListener",
+        "TcpSocket",
+        "TcpStream::connect",
+        "Endpoint::",
+        "Channel::builder",
+        "Channel::from_",
+        "Channel::balance",
+        "Client::connect(",
+        ".serve_with_shutdown(",
+    ];
+    let net = root().join("host/src/net");
+    let mut files = Vec::new();
+    for folder in ["host/src", "server/src", "observer/src"] {
+        collect(&root().join(folder), &mut files);
+    }
+    assert!(files.contains(&net.join("dial.rs")), "the net module has moved");
+    for path in files.iter().filter(|path| !path.starts_with(&net)) {
+        let text = std::fs::read_to_string(path).expect("readable");
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        // On a tonic router, `serve` binds a listener of its own.
+        let serve = code.contains(".add_service(").then_some(&".serve(");
+        for (number, line) in code.lines().enumerate() {
+            let line = line.split("//").next().unwrap_or_default();
+            for word in FORBIDDEN.iter().chain(serve) {
+                assert!(!line.contains(word), "{}:{}: `{word}` belongs in host/src/net", path.display(), number + 1);
+            }
+        }
+    }
+}
+
 fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(folder).unwrap_or_else(|e| panic!("{}: {e}", folder.display())).flatten() {
         let path = entry.path();

@@ -28,7 +28,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 const PROBE_EVERY: Duration = Duration::from_millis(100);
 
 /// The sending end of a lane.
-pub(crate) struct Socket {
+pub(super) struct AckGate {
     stream: TcpStream,
     /// When writing was last found to be in order.
     looked: Instant,
@@ -39,24 +39,10 @@ pub(crate) struct Socket {
     held: Option<Pin<Box<Sleep>>>,
 }
 
-impl Socket {
-    /// Connects to `host:port`, without Nagle's delay. Each address of the host gets an equal part of `timeout`.
-    pub(crate) async fn connect(address: &str, timeout: Duration) -> io::Result<Self> {
-        let addresses: Vec<_> = tokio::net::lookup_host(address).await?.collect();
-        let mut failure = io::Error::other(format!("{address} has no address"));
-        for one in &addresses {
-            let part = timeout / u32::try_from(addresses.len()).unwrap_or(u32::MAX);
-            match tokio::time::timeout(part, TcpStream::connect(one)).await {
-                Ok(Ok(stream)) => {
-                    stream.set_nodelay(true)?;
-                    let now = Instant::now();
-                    return Ok(Self { stream, looked: now, idle: now, probed: now, held: None });
-                }
-                Ok(Err(error)) => failure = error,
-                Err(elapsed) => failure = elapsed.into(),
-            }
-        }
-        Err(failure)
+impl AckGate {
+    pub(super) fn new(stream: TcpStream) -> Self {
+        let now = Instant::now();
+        Self { stream, looked: now, idle: now, probed: now, held: None }
     }
 
     /// Waits until something may be written: true if anything, false if one byte.
@@ -97,13 +83,13 @@ fn unacknowledged_for(stream: &TcpStream) -> Option<Duration> {
     (result == 0 && info.tcpi_unacked > 0).then(|| Duration::from_millis(info.tcpi_last_ack_recv.into()))
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for AckGate {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, into)
     }
 }
 
-impl AsyncWrite for Socket {
+impl AsyncWrite for AckGate {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
@@ -142,15 +128,15 @@ mod tests {
 
     use super::*;
 
-    async fn pair() -> (Socket, TcpStream) {
+    async fn pair() -> (AckGate, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = format!("localhost:{}", listener.local_addr().unwrap().port());
-        let socket = Socket::connect(&address, Duration::from_secs(60)).await.unwrap();
+        let socket = AckGate::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+        socket.stream.set_nodelay(true).unwrap();
         (socket, listener.accept().await.unwrap().0)
     }
 
     /// The kernel drops every packet for it: the filter is `ret #0`.
-    fn deafen(socket: &Socket) {
+    fn deafen(socket: &AckGate) {
         SockRef::from(&socket.stream).attach_filter(&[SockFilter::new(0x06, 0, 0, 0)]).unwrap();
     }
 

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use futures::task::AtomicWaker;
-use hyper_util::rt::TokioIo;
 use prost::Message as _;
 use quorate_consensus::envelope::{Envelope, Lane};
 use quorate_proto::control::LastHeard;
@@ -20,20 +19,14 @@ use quorate_proto::internal::{self, Frame, PeerHello};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_stream::Stream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::{codec, LaneStatus, PeerSink, TransportConfig};
 use super::{FRAME_BYTES, MESSAGE_LIMIT};
-use crate::net::ack_gate::Socket;
+use crate::net::dial;
 
 /// The peer's answer to our hello must come within this.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
-/// A silent connection is pinged after this, and given up after `KEEP_ALIVE_TIMEOUT` more.
-pub(super) const KEEP_ALIVE: Duration = Duration::from_millis(500);
-/// See [`KEEP_ALIVE`].
-pub(super) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// HTTP/2 windows, sized for bulk.
-pub(super) const WINDOW: u32 = 8 << 20;
 /// While a lane is not connected its queue keeps only this part of its bound: what is older is of no use.
 const DISCONNECTED_SHARE: usize = 16;
 
@@ -214,21 +207,8 @@ impl Link {
 
     /// A new connection of our own settings.
     pub(super) async fn connect(&self) -> Result<PeerClient<Channel>, String> {
-        let endpoint = Endpoint::from_shared(format!("http://{}", self.address)).map_err(|error| error.to_string())?;
-        let (address, timeout) = (self.address.clone(), self.config.connect_timeout);
-        let connector = tower::service_fn(move |_| {
-            let address = address.clone();
-            async move { Socket::connect(&address, timeout).await.map(TokioIo::new) }
-        });
-        let channel = endpoint
-            .initial_stream_window_size(WINDOW)
-            .initial_connection_window_size(WINDOW)
-            .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-            .keep_alive_while_idle(true)
-            .connect_with_connector(connector)
-            .await
-            .map_err(|error| chain(&error))?;
+        let channel =
+            dial::peer(&self.address, self.config.connect_timeout).await.map_err(|error| error.to_string())?;
         Ok(PeerClient::new(channel).max_encoding_message_size(MESSAGE_LIMIT).max_decoding_message_size(MESSAGE_LIMIT))
     }
 }
@@ -290,15 +270,4 @@ async fn converse(link: &Link, lane: Lane, queue: &Arc<LaneQueue>) -> Result<(),
     // Nothing else is ever sent back; this waits for the end.
     while acks.message().await.map_err(|status| status.to_string())?.is_some() {}
     Ok(())
-}
-
-/// An error with its causes: tonic's own text is only "transport error".
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        text = format!("{text}: {inner}");
-        cause = inner.source();
-    }
-    text
 }

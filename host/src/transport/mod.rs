@@ -35,6 +35,7 @@ use quorate_proto::control::LastHeard;
 use quorate_proto::ids::{ClusterId, GroupId, Incarnation, NodeId, ReplicaId};
 
 use crate::copy_throttle::Copies;
+use crate::net::dial;
 
 pub use codec::{decode, encode, CodecError};
 pub use service::{peer_server, PeerService};
@@ -177,11 +178,11 @@ impl PartSource {
 #[must_use]
 pub fn server() -> tonic::transport::Server {
     tonic::transport::Server::builder()
-        .initial_stream_window_size(link::WINDOW)
-        .initial_connection_window_size(link::WINDOW)
+        .initial_stream_window_size(dial::PEER_WINDOW)
+        .initial_connection_window_size(dial::PEER_WINDOW)
         .max_frame_size(Some(1 << 20))
-        .http2_keepalive_interval(Some(link::KEEP_ALIVE))
-        .http2_keepalive_timeout(Some(link::KEEP_ALIVE_TIMEOUT))
+        .http2_keepalive_interval(Some(dial::KEEP_ALIVE))
+        .http2_keepalive_timeout(Some(dial::KEEP_ALIVE_TIMEOUT))
 }
 
 /// State of a lane, for operators and metrics.

@@ -10,7 +10,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::StreamExt;
 
 use crate::config::ServerConfig;
-use crate::session::endpoint;
 
 /// A notice is repeated this often until it is acknowledged.
 const REPEAT: Duration = Duration::from_millis(100);
@@ -102,7 +101,7 @@ impl Warm {
 
     /// Holds one stream until it breaks; `None` if it never opened.
     async fn connect(&mut self) -> Option<()> {
-        let channel = endpoint(&self.address)?.connect().await.ok()?;
+        let channel = quorate_host::net::dial::observer(&self.address).await.ok()?;
         let (requests, outgoing) = mpsc::channel(16);
         requests.try_send(self.hello.clone()).ok()?;
         let mut client = SessionClient::new(channel);
