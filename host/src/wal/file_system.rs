@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
-use super::format::{from_before, lost_records, written};
+use super::format::{from_before, lost_records, number_of, written};
 use super::locate::before_seek;
 use super::queue::Shared;
 use super::recycle::{spare_name, step, Step, PAGE};
-use super::verify::{self, file_header, has_header, number_of, torn};
+use super::verify::{self, file_header, has_header, torn};
 use super::{FaultPolicy, TailCut, WriteAs};
 use crate::file_deleter::Remover;
 use crate::space::passes;

@@ -9,6 +9,8 @@
 //! A record of raft-engine 0.4 (`log_batch.rs`): u64 big endian (length << 8 | compression), u64 big endian offset of the
 //! footer, entries, footer, and the CRC32 of the footer, little endian, XOR the file's number.
 
+use std::path::Path;
+
 /// Header of a record.
 pub(super) const HEADER: usize = 16;
 /// Its checksum.
@@ -18,6 +20,17 @@ pub(super) const CHECKSUM: usize = 4;
 const RECORD_MAX: u64 = 512 << 20;
 /// While records are looked for in what was cut off, so many times its length is read at most.
 const READ_TIMES: usize = 16;
+
+/// A log file's number, by which its records are signed: `0000000000000003.raftlog` is 3.
+pub(super) fn number_of(file: &Path) -> u32 {
+    let stem = file.file_stem().and_then(|stem| stem.to_str());
+    let number: u64 = stem.and_then(|stem| stem.parse().ok()).unwrap_or_default();
+    // As raft-engine does it: the lower half.
+    #[allow(clippy::cast_possible_truncation)]
+    {
+        number as u32
+    }
+}
 
 /// A record's length and the offset of its footer, if the bytes can be its header.
 pub(super) fn header(bytes: &[u8]) -> Option<(usize, usize)> {

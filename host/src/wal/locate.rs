@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::io::{self, SeekFrom};
 use std::path::Path;
 
-use super::verify::number_of;
+use super::format::number_of;
 
 /// A record of the log. They are ordered as they lie in the files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

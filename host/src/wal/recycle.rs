@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::statvfs;
 
-use super::verify::{log_files, number_of, signature, Signature};
+use super::format::number_of;
+use super::verify::{log_files, signature, Signature};
 
 /// Extension of a purged file, behind its name in the log. raft-engine does not know it.
 const SPARE: &str = "spare";

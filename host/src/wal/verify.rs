@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{fadvise, Advice};
 
-use super::format::{header, record_behind, sound, whole_record, written_into, HEADER};
+use super::format::{header, number_of, record_behind, sound, whole_record, written_into, HEADER};
 use super::recover::FLUSHES;
 
 /// What every file begins with, and the length of that beginning: magic, version, alignment.
@@ -47,17 +47,6 @@ pub fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     }
     files.sort();
     Ok(files)
-}
-
-/// A log file's number, by which its records are signed: `0000000000000003.raftlog` is 3.
-pub(super) fn number_of(file: &Path) -> u32 {
-    let stem = file.file_stem().and_then(|stem| stem.to_str());
-    let number: u64 = stem.and_then(|stem| stem.parse().ok()).unwrap_or_default();
-    // As raft-engine does it: the lower half.
-    #[allow(clippy::cast_possible_truncation)]
-    {
-        number as u32
-    }
 }
 
 /// The beginning of a file whose records are signed with its number (version 2), and not aligned.

@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use raft_engine::env::Permission;
 
+use super::super::format::number_of;
 use super::super::recycle::room_to_prefill;
-use super::super::verify::number_of;
 use super::*;
 
 /// Files that a log of [`WalProfile::SmallProduction`] has in all.
