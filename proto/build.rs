@@ -1,4 +1,4 @@
-//! Compiles the `.proto` files with protox: no system `protoc` is needed.
+//! Compiles the `.proto` files with protox, so that no `protoc` needs to be installed.
 
 use std::path::PathBuf;
 
@@ -21,7 +21,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // For server reflection.
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     let grpc = std::env::var_os("CARGO_FEATURE_GRPC").is_some();
-    // Hardly any envelope has one, and a node with a thousand partitions moves ten thousand of them a second.
+    // Permits are rare, and boxing them keeps envelopes small: a node with 1 000 partitions sends 10 000 per second.
     let configured = tonic_prost_build::configure().bytes(".").boxed(".quorate.internal.v1.Envelope.permit");
     configured.build_client(grpc).build_server(grpc).compile_fds(descriptors)?;
     Ok(())

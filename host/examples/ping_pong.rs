@@ -1,4 +1,4 @@
-//! Round trip of a small envelope between two nodes over loopback, both on one thread: prints the percentiles.
+//! Measures the round-trip time of an envelope between two nodes on one thread, over loopback, and prints percentiles.
 //!
 //! ```text
 //! cargo run --release -p quorate-host --example ping_pong
@@ -89,7 +89,7 @@ async fn measure() -> Result<(), Box<dyn Error>> {
         }
         times.sort_unstable();
         let at = |part: usize| times[(ROUNDS - 1) * part / 1_000];
-        println!("{bytes:>6} B there, 10 B back: p50 {:?}, p99 {:?}, p99.9 {:?}", at(500), at(990), at(999));
+        println!("{bytes:>6} B request, 10 B response: p50 {:?}, p99 {:?}, p99.9 {:?}", at(500), at(990), at(999));
     }
     Ok(())
 }

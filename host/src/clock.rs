@@ -1,4 +1,4 @@
-//! Clocks of one node, and the identity of the host's boot.
+//! The clocks of a node, and the host's boot ID.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,11 +8,11 @@ use std::time::Duration;
 use quorate_proto::time::{BootTime, LogTime};
 use rustix::time::{clock_gettime, ClockId};
 
-/// The clocks of a node. Read anew for every event, never cached over several (protocol V2).
+/// The clocks of a node. Read them again for every event; never reuse a reading (protocol V2).
 pub trait Clock: Send + Sync + 'static {
-    /// Leases, fences, time-outs: `CLOCK_BOOTTIME`, which counts suspend and never steps.
+    /// Monotonic time for leases, fences and timeouts: `CLOCK_BOOTTIME`, which includes suspend and never steps.
     fn now(&self) -> BootTime;
-    /// Wall clock; only observers use it, for the median that becomes cluster time (W5).
+    /// Wall-clock time. Only observers read it; the median of their readings is cluster time (W5).
     fn wall(&self) -> LogTime;
 }
 
@@ -23,7 +23,7 @@ pub struct SystemClock;
 impl Clock for SystemClock {
     fn now(&self) -> BootTime {
         let at = clock_gettime(ClockId::Boottime);
-        // Since boot, hence never negative and far from the end of u64.
+        // Time since boot is never negative and cannot overflow a `u64`.
         let seconds = u64::try_from(at.tv_sec).unwrap_or(0);
         let nanos = u64::try_from(at.tv_nsec).unwrap_or(0);
         BootTime(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
@@ -35,15 +35,15 @@ impl Clock for SystemClock {
     }
 }
 
-/// The kernel's clocks, with a wall clock that is off by what a file says: for drills in which clocks are set, on hosts whose own
-/// clock must not be touched.
+/// The kernel's clocks, with an offset from a file added to the wall clock. Drills use it to simulate a clock jump
+/// without changing the host's clock.
 #[derive(Clone, Debug)]
 pub struct MisledClock {
     file: PathBuf,
 }
 
 impl MisledClock {
-    /// `file` holds a number of seconds, read anew each time; without it, or without a number in it, the clock is right.
+    /// `file` holds the offset in seconds and is read on every call. A missing or invalid file means no offset.
     #[must_use]
     pub fn new(file: PathBuf) -> Self {
         Self { file }
@@ -62,7 +62,7 @@ impl Clock for MisledClock {
     }
 }
 
-/// A clock that stands still until told otherwise, for tests.
+/// A clock for tests that advances only through [`Self::advance`].
 #[derive(Debug)]
 pub struct ManualClock {
     now: AtomicU64,
@@ -93,21 +93,21 @@ impl Clock for ManualClock {
     }
 }
 
-/// Where Linux tells the id of the current boot.
+/// The file in which Linux exposes the ID of the current boot.
 pub const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
-/// Id of this boot of the host: a page cache survives a process, not a boot (B2, S2).
+/// The ID of the host's current boot. The page cache survives a process restart, but not a reboot (B2, S2).
 ///
 /// # Errors
-/// If the kernel's file can't be read.
+/// [`BOOT_ID_FILE`] cannot be read.
 pub fn boot_id() -> io::Result<String> {
     boot_id_from(Path::new(BOOT_ID_FILE))
 }
 
-/// The same from another file, so that a power-cut drill can pretend another boot (B2).
+/// Reads a boot ID from `file`, so that a power-loss drill can simulate a reboot (B2).
 ///
 /// # Errors
-/// If the file can't be read.
+/// The file cannot be read.
 pub fn boot_id_from(file: &Path) -> io::Result<String> {
     Ok(std::fs::read_to_string(file)?.trim().to_owned())
 }
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manual_clock_moves_only_when_told() {
+    fn a_manual_clock_moves_only_when_advanced() {
         let clock = ManualClock::new(BootTime(5), LogTime(7));
         assert_eq!(clock.now(), BootTime(5));
         clock.advance(Duration::from_micros(3));

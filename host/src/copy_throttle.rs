@@ -1,4 +1,4 @@
-//! Copies for other nodes are the first to yield when publishing needs the machine (mission, Q29).
+//! Rate limit for re-replication. Snapshot transfers are the first traffic to be slowed when publishing falls behind.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How much was copied, and how fast it may go on. Shared by all who copy, and by whoever sets their pace.
+/// Counts and rate-limits the bytes of all snapshot transfers of a node. The shell adjusts the rate.
 #[derive(Debug)]
 pub struct Copies {
     moved: AtomicU64,
-    /// Bytes a second of all together.
+    /// Combined limit of all transfers, in bytes per second.
     pace: AtomicU64,
-    /// When what went out so far has had its time.
+    /// The time at which the bytes sent so far will have been paid for at that rate.
     paid: Mutex<Instant>,
 }
 
@@ -29,12 +29,13 @@ impl Copies {
         self.moved.load(Ordering::Relaxed)
     }
 
-    /// So many bytes a second from now on, all copies together; `u64::MAX` = no bound but each copy's own.
+    /// Sets the combined limit of all transfers. `u64::MAX` leaves only the per-transfer limit.
     pub fn set_pace(&self, bytes_per_second: u64) {
         self.pace.store(bytes_per_second.max(1), Ordering::Relaxed);
     }
 
-    /// One copy sends so much now: how long until it may go on. `most` is its own bound, bytes a second.
+    /// Accounts for `bytes` that one transfer sends now, and returns how long it must wait before sending more.
+    /// `max_rate` is that transfer's own limit, in bytes per second.
     pub fn spend(&self, bytes: u64, most: u64) -> Duration {
         self.moved.fetch_add(bytes, Ordering::Relaxed);
         let time_at = |pace: u64| Duration::from_secs_f64(bytes as f64 / pace.max(1) as f64);
@@ -50,14 +51,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slower_of_both_bounds_holds_and_one_of_them_is_shared() {
+    fn the_lower_of_the_shared_and_per_transfer_limits_applies() {
         let copies = Copies::default();
         let spend = |bytes| copies.spend(bytes, 1_000).as_secs_f64().round();
         assert_eq!(spend(10_000), 10.0);
-        assert_eq!(spend(10_000), 10.0, "another one");
+        assert_eq!(spend(10_000), 10.0, "the per-transfer limit is not shared");
         copies.set_pace(100);
         assert_eq!(spend(10_000), 100.0);
-        assert_eq!(spend(10_000), 200.0, "behind the first");
+        assert_eq!(spend(10_000), 200.0, "the combined limit is shared");
         assert_eq!(copies.moved(), 40_000);
     }
 }

@@ -1,8 +1,7 @@
-//! The event loop of a node: a bounded mailbox, drained in turns by the one thread that owns the cores.
+//! The event loop of a node: a bounded mailbox, drained by the one thread that owns the core.
 //!
-//! On ≤ 2 cores the same current-thread runtime does the sockets and runs the turns, so a message is handled
-//! without a thread switch. Other threads (WAL, storage) post into the mailbox; the loop is woken once however
-//! much was posted.
+//! On up to two CPUs, the same current-thread runtime serves the sockets and runs the loop, so a message is handled
+//! without a thread switch. The WAL and storage threads post to the mailbox. Any number of posts cause one wake-up.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -12,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Events handled before the sockets get the thread again: about 2 ms of work.
+/// Maximum number of events per iteration, about 2 ms of work. The sockets are served between iterations.
 pub const EVENTS_PER_TURN: usize = 512;
 
 #[derive(Debug)]
@@ -24,12 +23,12 @@ struct Inner<T> {
 
 impl<T> Inner<T> {
     fn queue(&self) -> MutexGuard<'_, VecDeque<T>> {
-        // A poster that panicked left the queue whole: every critical section is one push or drain.
+        // Each critical section is a single push or drain, so a poisoned lock still guards a consistent queue.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The end that posts. Cheap to clone, usable from every thread.
+/// The sending end of a mailbox. It is cheap to clone and usable from any thread.
 #[derive(Debug)]
 pub struct Post<T>(Arc<Inner<T>>);
 
@@ -39,11 +38,11 @@ impl<T> Clone for Post<T> {
     }
 }
 
-/// The end that the loop drains.
+/// The receiving end of a mailbox.
 #[derive(Debug)]
 pub struct Mailbox<T>(Arc<Inner<T>>);
 
-/// Makes a mailbox that [`Post::offer`] fills up to `limit` events.
+/// Creates a mailbox that [`MailboxSender::offer`] fills up to `limit` events.
 #[must_use]
 pub fn mailbox<T>(limit: usize) -> (Post<T>, Mailbox<T>) {
     let inner = Arc::new(Inner { queue: Mutex::new(VecDeque::new()), limit, posted: Notify::new() });
@@ -51,10 +50,10 @@ pub fn mailbox<T>(limit: usize) -> (Post<T>, Mailbox<T>) {
 }
 
 impl<T> Post<T> {
-    /// For what comes from outside: refused (and given back) when the mailbox is full.
+    /// Posts an external event, subject to the limit.
     ///
     /// # Errors
-    /// The event, if there is no room.
+    /// Returns the event if the mailbox is full.
     pub fn offer(&self, event: T) -> Result<(), T> {
         {
             let mut queue = self.0.queue();
@@ -67,31 +66,32 @@ impl<T> Post<T> {
         Ok(())
     }
 
-    /// For answers to what the loop itself asked for: never refused, bounded by the requests.
+    /// Posts an event regardless of the limit. Use it for completions of the loop's own requests, which bound their
+    /// number.
     pub fn push(&self, event: T) {
         self.0.queue().push_back(event);
         self.0.posted.notify_one();
     }
 
-    /// The same for many: one wake-up.
+    /// Like [`Self::push`] for several events, with one wake-up.
     pub fn push_all(&self, events: impl IntoIterator<Item = T>) {
         self.0.queue().extend(events);
         self.0.posted.notify_one();
     }
 
-    /// Whether [`Self::offer`] would take an event now.
+    /// Whether [`Self::offer`] would accept an event now.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.0.queue().len() < self.0.limit
     }
 
-    /// Events waiting.
+    /// The number of queued events.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.queue().len()
     }
 
-    /// Nothing waits.
+    /// Whether no event is queued.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -99,7 +99,7 @@ impl<T> Post<T> {
 }
 
 impl<T> Mailbox<T> {
-    /// Moves up to `max` events into `into`, in order; tells whether more wait.
+    /// Moves up to `max` events into `into`, in order. Returns whether more are queued.
     pub fn drain(&self, into: &mut Vec<T>, max: usize) -> bool {
         let mut queue = self.0.queue();
         let count = queue.len().min(max);
@@ -107,45 +107,46 @@ impl<T> Mailbox<T> {
         !queue.is_empty()
     }
 
-    /// Waits until something was posted since the last wait. May return without events.
+    /// Waits until an event has been posted since the last wait. Spurious wake-ups are possible.
     pub async fn posted(&self) {
         self.0.posted.notified().await;
     }
 
-    /// A poster for this mailbox.
+    /// Creates another sender for this mailbox.
     #[must_use]
     pub fn post(&self) -> Post<T> {
         Post(Arc::clone(&self.0))
     }
 }
 
-/// What a node does in a turn.
+/// The callbacks through which [`run`] drives a node.
 pub trait Turn {
-    /// What its mailbox holds.
+    /// The type of the events in its mailbox.
     type Event;
 
-    /// One event. Reads the clock itself: every event has its own `now` (V2).
+    /// Handles one event. The implementation reads the clock again for each event (protocol V2).
     fn handle(&mut self, event: Self::Event);
 
-    /// Called once per tick of [`run`], between events, but not while the node rests.
+    /// Called once per tick interval, between events, unless the node is quiescent.
     fn tick(&mut self);
 
-    /// For so long from now time alone gives it nothing to do.
+    /// For how long from now the node needs no ticks.
     fn rest(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// It wants another turn after so long at the latest, with or without events and a tick.
+    /// Requests another iteration within this time, even if no event arrives and no tick is due.
     fn next_turn(&self) -> Option<Duration> {
         None
     }
 
-    /// The turn ends: flush the cores, execute effects, hand frames and log requests over. `Break` ends the loop.
+    /// Ends an iteration: flush the core, execute its effects, and submit frames and WAL requests. `Break` stops the
+    /// loop.
     fn end(&mut self) -> ControlFlow<()>;
 }
 
-/// Runs turns until one breaks. A turn is at most [`EVENTS_PER_TURN`] events, then a tick if it is due, then `end`;
-/// between turns the runtime serves the sockets.
+/// Runs the loop until the node returns `Break`. Each iteration handles up to [`EVENTS_PER_ITERATION`] events, ticks if
+/// a tick is due, and calls [`EventHandler::end_iteration`].
 pub async fn run<H: Turn>(mailbox: &Mailbox<H::Event>, tick: Duration, node: &mut H) {
     let mut events = Vec::with_capacity(EVENTS_PER_TURN);
     let mut last_tick = Instant::now();
@@ -158,7 +159,7 @@ pub async fn run<H: Turn>(mailbox: &Mailbox<H::Event>, tick: Duration, node: &mu
         let now = Instant::now();
         if now >= next_tick {
             node.tick();
-            // After a pause there is no point in catching up tick by tick.
+            // Missed ticks are not replayed.
             last_tick = now;
         }
         if node.end().is_break() {
@@ -212,13 +213,13 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_that_is_asked_for_comes_without_an_event_or_a_tick() {
+    fn a_requested_wakeup_happens_without_an_event_or_a_tick() {
         struct Impatient(u32);
         impl Turn for Impatient {
             type Event = ();
             fn handle(&mut self, (): ()) {}
             fn tick(&mut self) {
-                panic!("it waited for the tick");
+                panic!("the loop waited for the tick");
             }
             fn next_turn(&self) -> Option<Duration> {
                 Some(Duration::from_millis(1))
@@ -236,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn events_of_other_threads_are_handled_in_order_and_in_few_turns() {
+    fn events_from_other_threads_are_handled_in_order_and_in_batches() {
         let (post, mailbox) = mailbox(10);
         let count = 2_000;
         let poster = std::thread::spawn(move || post.push_all(0..count));
@@ -244,11 +245,11 @@ mod tests {
         let mut node = Recorder { seen: Vec::new(), turns: 0, ticks: 0, stop_at: count - 1 };
         runtime().block_on(run(&mailbox, Duration::from_secs(3_600), &mut node));
         assert_eq!(node.seen, (0..count).collect::<Vec<_>>());
-        assert_eq!(node.turns, 4, "512 events per turn");
+        assert_eq!(node.turns, 4, "512 events per iteration");
     }
 
     #[test]
-    fn a_full_mailbox_refuses_the_outside_but_takes_answers() {
+    fn a_full_mailbox_refuses_offers_but_accepts_pushes() {
         let (post, mailbox) = mailbox(2);
         assert_eq!(post.offer(1), Ok(()));
         assert_eq!(post.offer(2), Ok(()));
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_rests_is_left_alone() {
+    fn a_quiescent_node_gets_no_ticks() {
         struct Resting(u32, usize);
         impl Turn for Resting {
             type Event = u32;
@@ -286,7 +287,7 @@ mod tests {
         post.push_all(0..2_000);
         let mut node = Resting(0, 0);
         runtime().block_on(run(&mailbox, Duration::ZERO, &mut node));
-        assert_eq!(node.1, 1, "it says only at the end of the first turn that it rests");
+        assert_eq!(node.1, 1, "quiescence takes effect after the first iteration");
     }
 
     #[test]

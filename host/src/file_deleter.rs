@@ -1,8 +1,8 @@
-//! Deletes large files without making anybody wait.
+//! Deletes large files without stalling flushes.
 //!
-//! A file system frees all blocks of a deleted file at once: its journal, and the device where it is told of every freed
-//! block (mount option `discard`), are busy with them, and every flush on that disk waits meanwhile. So a file is renamed
-//! here, which is quick, and a thread takes it down step by step.
+//! Unlinking a file frees all its blocks at once. That occupies the file system's journal and, with the `discard` mount
+//! option, the device, and every flush on the disk waits meanwhile. This module instead renames the file, which is
+//! fast, and a background thread truncates it in small steps.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -17,31 +17,31 @@ use std::time::Duration;
 
 use rustix::fs::statvfs;
 
-/// Extension of a file that waits for its end.
+/// Extension of a file that awaits deletion.
 const EXTENSION: &str = "removed";
-/// Freed at once.
+/// Bytes freed per step.
 const STEP: u64 = 1 << 20;
-/// From one step to the next: 50 MB a second.
+/// Pause between steps, which gives about 50 MB/s.
 const PAUSE: Duration = Duration::from_millis(20);
-/// With more files than these waiting, room counts more than quiet: no pauses.
+/// Above this many pending files, stop pausing: freeing space matters more than flush latency.
 const PATIENCE: usize = 16;
 
-/// A file that nobody needs any more.
+/// A file that awaits deletion.
 struct Leftover {
     path: PathBuf,
-    /// It has its last name.
+    /// Whether it has been renamed to its tombstone path.
     named: bool,
-    /// Nobody reads it any more. Nobody opens it again: its name is gone.
+    /// Whether all readers have closed it. It cannot be reopened after the rename.
     unused: Box<dyn Fn() -> bool + Send>,
 }
 
 enum Task {
     TakeDown(Leftover),
-    /// To be answered once every file that was given before has its last name.
+    /// Replies once every file submitted earlier has been renamed.
     AllNamed(Sender<()>),
 }
 
-/// The files that wait for their end, and the thread.
+/// Handle of the thread that deletes files.
 #[derive(Debug)]
 pub struct Remover {
     tasks: Sender<Task>,
@@ -49,17 +49,17 @@ pub struct Remover {
 }
 
 impl Remover {
-    /// Starts the thread. What an earlier process left half removed in `dir` is taken down first. It ends some time after
-    /// the remover is dropped; what is left by then, the next one finds.
+    /// Starts the thread, which first deletes the tombstones that an earlier process left in `dir`. After the handle is
+    /// dropped, the thread finishes the pending files; a later start handles any that remain.
     ///
     /// # Errors
-    /// `dir` cannot be listed, or there is no thread.
+    /// `dir` cannot be listed, or the thread cannot be spawned.
     pub fn start(dir: &Path) -> io::Result<Self> {
         let place = dir.to_owned();
         Self::start_while(dir, move |waiting| waiting <= PATIENCE && has_room(&place))
     }
 
-    /// The same; there are pauses while `patient` says so, which is told how many files wait.
+    /// Like [`Self::start`], but pauses between steps only while `throttled(pending_files)` returns true.
     ///
     /// # Errors
     /// As [`Self::start`].
@@ -67,7 +67,7 @@ impl Remover {
         let (tasks, inbox) = channel();
         let waiting = Arc::<AtomicUsize>::default();
         let counted = Arc::clone(&waiting);
-        thread::Builder::new().name("remover".into()).spawn(move || run(&inbox, &counted, &patient))?;
+        thread::Builder::new().name("file-deleter".into()).spawn(move || run(&inbox, &counted, &patient))?;
         let remover = Self { tasks, waiting };
         for entry in fs::read_dir(dir)? {
             let path = entry?.path();
@@ -78,11 +78,11 @@ impl Remover {
         Ok(remover)
     }
 
-    /// The file is gone under its name when this returns; its space comes back soon after `unused` says so of those who
-    /// have it open: until then its content stays.
+    /// Renames `file` now and deletes it in the background. Its content stays intact until `unused` reports that all
+    /// readers have closed it.
     ///
     /// # Errors
-    /// It is not there, or can neither be renamed nor deleted.
+    /// The file does not exist, or can be neither renamed nor unlinked.
     pub fn remove(&self, file: &Path, unused: impl Fn() -> bool + Send + 'static) -> io::Result<()> {
         if let Some(renamed) = rename_last(file)? {
             self.hand_over(renamed, true, unused);
@@ -90,21 +90,22 @@ impl Remover {
         Ok(())
     }
 
-    /// The same without touching the disk here. The file keeps its name for a moment; after a crash it may still be there, with
-    /// all its content. Files go in the order in which they are given.
+    /// Like [`Self::remove`], but also renames in the background, so the caller does no I/O. After a crash the file may
+    /// still exist, complete and under its old name. Files are renamed in submission order.
     pub fn remove_soon(&self, file: &Path, unused: impl Fn() -> bool + Send + 'static) {
         self.hand_over(file.to_owned(), false, unused);
     }
 
     fn hand_over(&self, path: PathBuf, named: bool, unused: impl Fn() -> bool + Send + 'static) {
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        // The thread ends only after this sender.
+        // The thread outlives this sender.
         let _ = self.tasks.send(Task::TakeDown(Leftover { path, named, unused: Box::new(unused) }));
     }
 }
 
 impl Drop for Remover {
-    /// Whoever opens the folder next in this process must not find a file that is then taken down under him.
+    /// Waits for pending renames, so that whatever opens the directory next cannot pick up a file that is about to be
+    /// truncated.
     fn drop(&mut self) {
         let (tell, told) = channel();
         if self.tasks.send(Task::AllNamed(tell)).is_ok() {
@@ -113,7 +114,7 @@ impl Drop for Remover {
     }
 }
 
-/// The name under which a file is taken down.
+/// The path that `file` has while it awaits deletion.
 #[must_use]
 pub fn last_name(file: &Path) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
@@ -122,19 +123,19 @@ pub fn last_name(file: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Gives a file its last name. `None`: it is gone already.
+/// Renames a file to its tombstone path. Returns `None` if it had to be unlinked instead.
 fn rename_last(file: &Path) -> io::Result<Option<PathBuf>> {
     let renamed = last_name(file);
     match fs::rename(file, &renamed) {
         Ok(()) => Ok(Some(renamed)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(error),
-        // A full disk may have no room for a name: then room counts more than quiet.
+        // A rename can fail on a full disk. Freeing the space then matters more than flush latency.
         Err(_) => fs::remove_file(file).map(|()| None),
     }
 }
 
-/// There is more free than waits to be freed: twice as much. On a small disk, or on one so slow that every step waits, what
-/// waits would else fill it. What cannot be asked is no reason to hurry.
+/// Whether free space is at least twice the size of the pending files. Without this check, they could fill a small or
+/// very slow disk. Returns true if either cannot be measured.
 fn has_room(dir: &Path) -> bool {
     let Ok(entries) = fs::read_dir(dir) else { return true };
     let ours =
@@ -145,9 +146,9 @@ fn has_room(dir: &Path) -> bool {
 
 fn run(inbox: &Receiver<Task>, waiting: &AtomicUsize, patient: &dyn Fn(usize) -> bool) {
     let done = |file: &Path, result: io::Result<()>| {
-        // Nobody reads it any more: what is lost is its room, which the next start gets back.
+        // A failure only leaks disk space, and the next start retries.
         if let Some(error) = result.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
-            tracing::warn!(file = %file.display(), %error, "a file that is not needed any more cannot be removed");
+            tracing::warn!(file = %file.display(), %error, "cannot delete an obsolete file");
         }
         waiting.fetch_sub(1, Ordering::Relaxed);
     };
@@ -174,19 +175,19 @@ fn run(inbox: &Receiver<Task>, waiting: &AtomicUsize, patient: &dyn Fn(usize) ->
     while let Some(first) = files.pop_front().map_or_else(|| inbox.recv().ok().map(named), |file| Some(Some(file))) {
         let Some(file) = first else { continue };
         if fs::metadata(&file.path).is_ok_and(|found| found.nlink() > 1) {
-            // It has another name, under which it is needed and read.
+            // Another hard link still needs the content, so do not truncate it.
             done(&file.path, fs::remove_file(&file.path));
             continue;
         }
         if !(file.unused)() {
-            // Some reader may take hours: the others' room comes back meanwhile.
+            // A reader may take hours. Delete the other files meanwhile.
             files.push_back(file);
             files.extend(inbox.try_iter().filter_map(named));
             thread::sleep(PAUSE);
             continue;
         }
         let pause = || {
-            // Others do not wait for their last names until this one is gone.
+            // Rename newly submitted files without waiting for this one to finish.
             files.extend(inbox.try_iter().filter_map(named));
             if patient(waiting.load(Ordering::Relaxed)) {
                 thread::sleep(PAUSE);
@@ -197,9 +198,9 @@ fn run(inbox: &Receiver<Task>, waiting: &AtomicUsize, patient: &dyn Fn(usize) ->
     }
 }
 
-/// `pause` is called from one step to the next.
+/// Truncates the file step by step, calling `pause` after each step, and then unlinks it.
 fn take_down(path: &Path, mut pause: impl FnMut()) -> io::Result<()> {
-    // Its old name must not come back, after a crash, with a part of its content.
+    // Make the rename durable first. Otherwise a crash could restore the old name with truncated content.
     if let Some(dir) = path.parent() {
         File::open(dir)?.sync_all()?;
     }
@@ -219,7 +220,7 @@ mod tests {
 
     use super::*;
 
-    /// Waits until the folder holds nothing but these.
+    /// Waits until the directory contains exactly these files.
     fn until_only(dir: &Path, names: &[&str]) {
         let began = Instant::now();
         loop {
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_gone_under_its_name_at_once_and_entirely_soon() {
+    fn a_file_is_renamed_immediately_and_deleted_in_the_background() {
         let dir = tempfile::tempdir().unwrap();
         let remover = Remover::start(dir.path()).unwrap();
         for name in ["a.log", "b.log", "kept.log"] {
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn files_get_their_last_names_in_order_while_the_first_is_still_read() {
+    fn files_are_renamed_in_order_while_the_first_is_still_open() {
         let dir = tempfile::tempdir().unwrap();
         let remover = Remover::start(dir.path()).unwrap();
         let (asked, asks) = channel();
@@ -267,14 +268,14 @@ mod tests {
             remover.remove_soon(&dir.path().join(name), unused);
         }
         assert_eq!(asks.recv().unwrap(), "a.log");
-        assert!(!dir.path().join("a.log").exists(), "the first one has its last name");
+        assert!(!dir.path().join("a.log").exists(), "the first file is renamed");
         until_only(dir.path(), &["a.log.removed", "b.log.removed"]);
         drop(read);
         until_only(dir.path(), &[]);
     }
 
     #[test]
-    fn what_an_earlier_process_left_half_removed_is_taken_down_at_the_start() {
+    fn leftover_tombstones_are_deleted_at_start() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("a.log.removed"), b"half").unwrap();
         fs::write(dir.path().join("b.log"), b"whole").unwrap();
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_still_read_keeps_its_content() {
+    fn an_open_file_is_not_truncated() {
         let dir = tempfile::tempdir().unwrap();
         let remover = Remover::start(dir.path()).unwrap();
         let path = dir.path().join("a.log");
@@ -296,7 +297,7 @@ mod tests {
             held.strong_count() == 0
         };
         remover.remove(&path, unused).unwrap();
-        // Asked twice: the first answer was heeded.
+        // A second call shows that the first answer was respected.
         (0..2).for_each(|_| asks.recv().unwrap());
         let mut content = Vec::new();
         io::Read::read_to_end(&mut &*reader, &mut content).unwrap();
@@ -306,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_another_name_keeps_its_content() {
+    fn a_hard_linked_file_is_not_truncated() {
         let dir = tempfile::tempdir().unwrap();
         let remover = Remover::start(dir.path()).unwrap();
         let (old, new) = (dir.path().join("a.log"), dir.path().join("b.log"));
@@ -318,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_still_read_holds_nobody_up() {
+    fn an_open_file_does_not_block_other_deletions() {
         let dir = tempfile::tempdir().unwrap();
         let remover = Remover::start(dir.path()).unwrap();
         for name in ["a.log", "b.log"] {
@@ -330,21 +331,21 @@ mod tests {
     }
 
     #[test]
-    fn there_is_no_patience_where_what_waits_is_half_of_what_is_free() {
+    fn throttling_stops_when_pending_files_exceed_half_the_free_space() {
         let dir = tempfile::tempdir().unwrap();
         let waits = File::create(dir.path().join("a.log.removed")).unwrap();
-        assert!(has_room(dir.path()), "nothing is in it");
+        assert!(has_room(dir.path()), "the pending file is empty");
         let system = statvfs(dir.path()).unwrap();
         let free = system.f_bavail * system.f_frsize;
-        // Sparse: it takes no room, but says that it would give some back.
+        // A sparse file: it uses no space, but its length counts as pending.
         waits.set_len(free / 4 * 3).unwrap();
         assert!(!has_room(dir.path()));
         fs::rename(dir.path().join("a.log.removed"), dir.path().join("a.log")).unwrap();
-        assert!(has_room(dir.path()), "that is not to go");
+        assert!(has_room(dir.path()), "only pending files count");
     }
 
     #[test]
-    fn many_at_once_are_all_removed() {
+    fn a_backlog_of_files_is_deleted_completely() {
         let dir = tempfile::tempdir().unwrap();
         let remover = Remover::start(dir.path()).unwrap();
         for n in 0..3 * PATIENCE {

@@ -1,17 +1,17 @@
-//! The shell that hosts Raft groups for either kind of node. It knows nothing of partitions or directories:
-//! it executes effects of the pure cores (`quorate-consensus`) and reports what came of them.
+//! The runtime that data nodes and observers share. It executes the effects of the pure cores in `quorate-consensus`
+//! and reports the results. It knows Raft groups, but not partitions or the directory.
 //!
-//! - [`wal`]: one raft-engine and one writer thread per node; group commit; disk faults (W1, B1, B3, B4).
-//! - [`transport`]: frames between nodes of one kind, on lanes of their own; snapshots.
-//! - [`turn`]: the bounded mailbox and the event loop that both kinds of node run.
-//! - [`clock`]: `CLOCK_BOOTTIME` behind a trait, and the boot id.
-//! - [`data_dir`]: exclusive lock, identity, incarnation (B1).
-//! - [`copies`]: how fast data may be copied to other nodes.
-//! - [`remover`]: deletes large files without making anybody wait.
-//! - [`space`]: free bytes and inodes, the ballast (B5).
-//! - [`usage`]: what a thread had fetched from disks.
-//! - [`write_back`]: starts writing a part of a file without waiting for it.
-//! - [`config`], [`telemetry`], [`listen`], [`signals`]: what every process of Quorate needs at its start.
+//! - [`wal`]: the write-ahead log, with group commit and disk-fault handling (protocol W1, B1, B3, B4).
+//! - [`net`]: the only place where TCP connections are accepted and dialled.
+//! - [`transport`]: Raft messages and snapshots between peers.
+//! - [`event_loop`]: the bounded mailbox and the loop that drives a core.
+//! - [`clock`]: `CLOCK_BOOTTIME` behind a trait, and the boot ID.
+//! - [`data_dir`]: the exclusive lock, identity and incarnation of a node (B1).
+//! - [`copy_throttle`]: the rate limit for snapshot transfers.
+//! - [`file_deleter`]: deletes large files without stalling flushes.
+//! - [`space`]: free disk space and the ballast file (B5).
+//! - [`thread_io`], [`write_back`]: wrappers of Linux I/O calls.
+//! - [`config`], [`telemetry`], [`signals`]: process start-up.
 
 pub mod clock;
 pub mod config;

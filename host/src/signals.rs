@@ -1,18 +1,19 @@
-//! What ends a process in order, and what does not.
+//! Signal handling: graceful shutdown on SIGTERM and SIGINT. SIGHUP is ignored.
 
 use std::io;
 use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{signal, SignalKind};
 
-/// Ctrl-C, and systemd, tell a node and its supervisor at once, and the supervisor passes it on: that is one request.
+/// Signals within this time count as one. Ctrl-C and systemd signal both a node and its supervisor, and the supervisor
+/// forwards its signal.
 const SAME: Duration = Duration::from_secs(1);
 
-/// Calls `end` at the first SIGTERM or SIGINT; one that comes later ends the process at once. SIGHUP does nothing: whoever started a node
-/// may log out. Call it within the runtime.
+/// Calls `shutdown` on the first SIGTERM or SIGINT. Another one at least 1 s later exits immediately with status 1.
+/// Also ignores SIGHUP. Call it within a tokio runtime.
 ///
 /// # Errors
-/// The system refuses.
+/// A signal handler cannot be installed.
 pub fn listen(end: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     ignore_hangup()?;
@@ -29,7 +30,7 @@ pub fn listen(end: impl FnOnce() + Send + 'static) -> io::Result<()> {
         loop {
             next(&mut terminate, &mut interrupt).await;
             if asked.elapsed() >= SAME {
-                tracing::warn!("asked to stop a second time: stopping at once");
+                tracing::warn!("second shutdown signal received; exiting immediately");
                 std::process::exit(1);
             }
         }
@@ -37,11 +38,11 @@ pub fn listen(end: impl FnOnce() + Send + 'static) -> io::Result<()> {
     Ok(())
 }
 
-/// From now on the process outlives its terminal.
+/// Ignores SIGHUP, so that the process outlives its terminal. Call it within a tokio runtime.
 ///
 /// # Errors
-/// The system refuses.
+/// The signal handler cannot be installed.
 pub fn ignore_hangup() -> io::Result<()> {
-    // The handler stays when this is dropped, and does nothing.
+    // tokio keeps the handler installed after the stream is dropped.
     signal(SignalKind::hangup()).map(drop)
 }

@@ -1,11 +1,12 @@
-//! Measuring what is free on a node's disks, and the ballast (B5). What follows from it the core decides.
+//! Measures free disk space and manages the ballast (protocol B5). The core decides how to react.
 //!
 //! ```text
-//! <dir>/ballast/bytes      allocated, not sparse: its removal gives its size back
-//! <dir>/ballast/inode-00…  empty: their removal gives inodes back
+//! <dir>/ballast/bytes      allocated, not sparse; deleting it frees its size
+//! <dir>/ballast/inode-00…  empty files; deleting them frees inodes
 //! ```
-//! One ballast per file system. It is made while there is ample room, and removed when the core says so, or at a start that
-//! would otherwise find no room to write to.
+//!
+//! Each file system has one ballast. It is created while space is sufficient. It is deleted when the core requests it,
+//! or at start-up if the node could not write otherwise.
 
 use std::fs::{self, File};
 use std::io;
@@ -20,60 +21,60 @@ use rustix::fs::{fallocate, statvfs, FallocateFlags};
 use rustix::io::Errno;
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 
-/// Folder of the ballast.
+/// Name of the ballast's directory.
 const FOLDER: &str = "ballast";
-/// File that holds its bytes.
+/// Name of the file that reserves bytes.
 const BYTES: &str = "bytes";
-/// Empty files that hold inodes.
+/// Number of empty files that reserve inodes.
 const INODES: u32 = 16;
-/// With fewer open files than this a thousand partitions and their clients come to an end of them.
-const FEW_FILES: u64 = 8_192;
-/// How often is measured.
+/// Warn below this open-file limit, which is too low for 1 000 partitions and their clients.
+const MIN_OPEN_FILES: u64 = 8_192;
+/// Interval between measurements.
 const EVERY: Duration = Duration::from_secs(1);
-/// A ballast that cannot be made is tried again after so many measurements.
+/// After failing to create the ballast, skip this many requests before retrying.
 const PAUSE: u32 = 60;
 
-/// The system lacks what may come back: room, also where a quota bounds it, or files that a process may have open. Nothing was done, and
-/// the disk is none the worse for it.
+/// Whether `error` means that disk space, a disk quota or file descriptors are exhausted. Such an operation had no
+/// effect and can be retried.
 #[must_use]
 pub fn passes(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) || too_many_files(error)
 }
 
-/// This process, or the system, has as many files open as it may.
+/// Whether `error` is `EMFILE` or `ENFILE`.
 #[must_use]
 pub fn too_many_files(error: &io::Error) -> bool {
     error.raw_os_error().map(Errno::from_raw_os_error).is_some_and(|errno| matches!(errno, Errno::MFILE | Errno::NFILE))
 }
 
-/// Lets this process have as many files open as the system allows it: two for each partition, one for each connection. Warns if
-/// those are few. Children inherit it.
+/// Raises the soft limit on open files to the hard limit, and warns if that is below 8 192. A node needs two per
+/// partition and one per connection. Child processes inherit the limit.
 pub fn allow_open_files() {
     let allowed = getrlimit(Resource::Nofile);
     if allowed.current != allowed.maximum {
         let all = Rlimit { current: allowed.maximum, maximum: allowed.maximum };
         if let Err(error) = setrlimit(Resource::Nofile, all) {
-            tracing::warn!(%error, "cannot raise the number of files that may be open");
+            tracing::warn!(%error, "cannot raise the limit on open files");
         }
     }
-    if let Some(files) = getrlimit(Resource::Nofile).current.filter(|files| *files < FEW_FILES) {
+    if let Some(files) = getrlimit(Resource::Nofile).current.filter(|files| *files < MIN_OPEN_FILES) {
         tracing::warn!(
             files,
-            "few files may be open: raise the limit (`ulimit -Hn`, systemd: LimitNOFILE) to {FEW_FILES} or more"
+            "the limit on open files is low; raise it (`ulimit -Hn`, systemd: LimitNOFILE) to {MIN_OPEN_FILES} or more"
         );
     }
 }
 
-/// Bytes that may still be written to the file system of `dir`.
+/// Bytes available to unprivileged users on the file system of `dir`.
 ///
 /// # Errors
-/// It cannot be examined.
+/// `statvfs` fails.
 pub fn free_bytes(dir: &Path) -> io::Result<u64> {
     let system = statvfs(dir)?;
     Ok(system.f_bavail.saturating_mul(system.f_frsize))
 }
 
-/// The directories of a node that must have room, one per file system.
+/// The directories whose free space a node monitors, one per file system.
 #[derive(Clone, Debug)]
 pub struct Disks {
     dirs: Vec<PathBuf>,
@@ -81,10 +82,10 @@ pub struct Disks {
 }
 
 impl Disks {
-    /// Those of `dirs` that are there and lie on file systems of their own.
+    /// Keeps the first existing directory of each file system in `dirs`.
     ///
     /// # Errors
-    /// If one cannot be examined.
+    /// The metadata of an existing directory cannot be read.
     pub fn new(dirs: impl IntoIterator<Item = PathBuf>, marks: Marks) -> io::Result<Self> {
         use std::os::unix::fs::MetadataExt;
         let (mut kept, mut devices) = (Vec::new(), Vec::new());
@@ -102,16 +103,17 @@ impl Disks {
         Ok(Self { dirs: kept, marks })
     }
 
-    /// What is free, in the order of the directories. One that cannot be examined counts as full.
+    /// Free space per directory, in order. A directory that cannot be measured counts as full.
     #[must_use]
     pub fn measure(&self) -> Vec<Free> {
         self.dirs.iter().map(|dir| free(dir).unwrap_or(Free { bytes: 0, inodes: Some(0), ballast: 0 })).collect()
     }
 
-    /// At a start, before anything is written: removes the ballast if there is no room otherwise. True if it did.
+    /// Deletes the ballast if the disk is full, and returns whether it did. Call it at start-up, before the first
+    /// write.
     ///
     /// # Errors
-    /// It cannot be removed.
+    /// The ballast cannot be deleted.
     pub fn make_room(&self) -> io::Result<bool> {
         let (disks, mut space) = (self.measure(), Space::default());
         space.measured(BootTime::ZERO, &disks, &self.marks);
@@ -146,7 +148,7 @@ impl Disks {
         Ok(())
     }
 
-    /// Whole or not at all.
+    /// Creates the ballast, leaving no partial one behind on failure.
     fn restore(&self) -> io::Result<()> {
         for dir in &self.dirs {
             if let Err(error) = make(&dir.join(FOLDER), self.marks.ballast_bytes) {
@@ -161,7 +163,7 @@ impl Disks {
 fn free(dir: &Path) -> io::Result<Free> {
     let system = statvfs(dir)?;
     let ballast = fs::metadata(dir.join(FOLDER).join(BYTES)).map_or(0, |file| file.len());
-    // Some file systems make inodes as they are needed and say 0 of 0.
+    // File systems that allocate inodes on demand report a total of 0.
     let inodes = (system.f_files != 0).then_some(system.f_favail);
     Ok(Free { bytes: system.f_bavail.saturating_mul(system.f_frsize), inodes, ballast })
 }
@@ -178,13 +180,13 @@ fn make(folder: &Path, bytes: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// The measuring thread; it ends when this is dropped.
+/// Handle of the thread that measures free space. The thread exits when the handle is dropped.
 #[derive(Debug)]
 pub struct Gauge {
     orders: mpsc::Sender<Order>,
 }
 
-/// What the thread is asked for beside its own measurements.
+/// A request to the monitor thread.
 #[derive(Clone, Copy, Debug)]
 enum Order {
     Ballast(Ballast),
@@ -192,10 +194,10 @@ enum Order {
 }
 
 impl Gauge {
-    /// Starts it. `tell` gets a measurement every second, the first one at once; it must not block.
+    /// Starts the thread. It calls `report` immediately and then every second; `report` must not block.
     ///
     /// # Errors
-    /// When the system gives no thread.
+    /// The thread cannot be spawned.
     pub fn start(disks: Disks, tell: impl Fn(Vec<Free>) + Send + 'static) -> io::Result<Self> {
         let (orders, inbox) = mpsc::channel();
         let run = move || {
@@ -211,14 +213,14 @@ impl Gauge {
                     Ok(Order::Measure) => measure(),
                     Ok(Order::Ballast(Ballast::Release)) => {
                         let done = disks.release();
-                        tracing::warn!(?done, "the disk is full: the ballast is released");
+                        tracing::warn!(?done, "disk is full; releasing the ballast");
                     }
                     Ok(Order::Ballast(Ballast::Restore)) if patience > 0 => patience -= 1,
                     Ok(Order::Ballast(Ballast::Restore)) => match disks.restore() {
-                        Ok(()) => tracing::info!(bytes = disks.marks.ballast_bytes, "ballast in place"),
+                        Ok(()) => tracing::info!(bytes = disks.marks.ballast_bytes, "ballast created"),
                         Err(error) => {
                             patience = PAUSE;
-                            tracing::warn!(%error, "the ballast cannot be made: the disk may fill up entirely");
+                            tracing::warn!(%error, "cannot create the ballast; the disk may fill up completely");
                         }
                     },
                     Err(RecvTimeoutError::Timeout) => measure(),
@@ -226,17 +228,17 @@ impl Gauge {
                 }
             }
         };
-        thread::Builder::new().name("space".into()).spawn(run)?;
+        thread::Builder::new().name("disk-monitor".into()).spawn(run)?;
         Ok(Self { orders })
     }
 
-    /// Hands an order of the core to the thread.
+    /// Asks the thread to create or delete the ballast.
     pub fn order(&self, order: Ballast) {
-        // It lives as long as this.
+        // The thread outlives this sender.
         let _ = self.orders.send(Order::Ballast(order));
     }
 
-    /// Somebody found no room: measures at once.
+    /// Requests an immediate measurement, typically after a write failed with `ENOSPC`.
     pub fn measure(&self) {
         let _ = self.orders.send(Order::Measure);
     }
@@ -257,7 +259,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disks = disks(dir.path(), 1 << 20);
         let before = disks.measure();
-        assert_eq!(before.len(), 1, "both directories lie on one file system");
+        assert_eq!(before.len(), 1, "both directories are on one file system");
         assert!(before[0].bytes > 0 && before[0].ballast == 0);
         disks.restore().unwrap();
         assert_eq!(disks.measure()[0].ballast, 1 << 20);
@@ -269,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_with_room_keeps_the_ballast_and_one_without_releases_it() {
+    fn startup_releases_the_ballast_only_if_the_disk_is_full() {
         let dir = tempfile::tempdir().unwrap();
         let disks = disks(dir.path(), 4_096);
         disks.restore().unwrap();
@@ -279,7 +281,7 @@ mod tests {
         let full = Disks { marks, ..disks };
         assert!(full.make_room().unwrap());
         assert_eq!(full.measure()[0].ballast, 0);
-        assert!(!full.make_room().unwrap(), "there is none any more");
+        assert!(!full.make_room().unwrap(), "already released");
     }
 
     #[test]

@@ -1,11 +1,11 @@
-//! What the system has done for the calling thread.
+//! Disk I/O statistics of the calling thread.
 
-/// Bytes that were fetched from a disk for this thread since it began, also those that the system reads ahead of it (`ru_inblock`,
-/// getrusage(2)). Stays 0 where the kernel does not count them.
+/// Bytes that the calling thread has caused to be read from disk, including kernel read-ahead (`ru_inblock`,
+/// getrusage(2)). Always 0 if the kernel does not count them.
 #[must_use]
 #[allow(unsafe_code, reason = "neither the standard library nor rustix has getrusage")]
 pub fn fetched_bytes() -> u64 {
-    // SAFETY: `rusage` consists of integers, so any bytes are a value of it; the kernel writes one, or nothing.
+    // SAFETY: `rusage` consists of integers, so any bit pattern is valid. The kernel writes one `rusage` or nothing.
     let usage = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
         libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage);

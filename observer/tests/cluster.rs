@@ -255,7 +255,7 @@ fn a_start_that_fails_says_why_in_one_line() {
     std::fs::create_dir_all(&config.data_dir).expect("makes it");
     std::fs::write(config.data_dir.join("letter.txt"), "mine").expect("writes");
     let text = run_observer(config.clone()).expect_err("foreign").to_string();
-    assert!(text.contains("no Quorate data directory") && !text.contains('\n'), "{text}");
+    assert!(text.contains("not a Quorate data directory") && !text.contains('\n'), "{text}");
     let mut unknown = config;
     unknown.node_id = 8;
     assert!(run_observer(unknown).expect_err("no member").to_string().contains("node_id 8"));

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 const EXPECTED: &str = "expected host:port, such as n1.example.com:7301, 10.0.0.5:7301 or [fd00::5]:7301";
-/// Longest DNS name and longest label, in bytes (RFC 1035).
+/// Maximum length of a DNS name and of a label, in bytes (RFC 1035).
 const NAME_MAX: usize = 253;
 const LABEL_MAX: usize = 63;
 

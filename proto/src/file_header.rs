@@ -1,18 +1,18 @@
-//! The first 32 bytes of every file and snapshot: what it is, which format version, which features.
+//! The 32-byte header of every data file and snapshot: its kind, format version and required features.
 
 use crate::le::{array, u32_at, u64_at};
 
-/// Length of an encoded [`FileHeader`].
+/// Length of an encoded [`FileHeader`], in bytes.
 pub const FILE_HEADER_LEN: usize = 32;
 
-/// What a file is. Its magic is the first eight bytes.
+/// The kind of a file, identified by its first eight bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FileKind {
     /// Segment of a partition.
     Segment,
-    /// Run of keys of a partition's key window.
+    /// Key runs of a partition's key window.
     KeyRun,
-    /// Snapshot of a partition, as it travels to a replica.
+    /// Snapshot of a partition, as it is sent to a replica.
     PartitionSnapshot,
     /// Snapshot of the observers' directory.
     DirectorySnapshot,
@@ -46,13 +46,13 @@ impl FileKind {
         }
     }
 
-    /// Newest format version of this kind that this software reads and writes.
+    /// The highest format version of this kind that this build reads and writes.
     #[must_use]
     pub const fn version(self) -> u32 {
         1
     }
 
-    /// Feature bits that this software knows in such a file.
+    /// The feature bits that this build supports for this kind.
     #[must_use]
     pub const fn features(self) -> u64 {
         0
@@ -67,7 +67,7 @@ impl std::fmt::Display for FileKind {
             Self::PartitionSnapshot => "partition snapshot",
             Self::DirectorySnapshot => "directory snapshot",
             Self::Identity => "identity file",
-            Self::SegmentIndex => "index of a segment",
+            Self::SegmentIndex => "segment index",
         })
     }
 }
@@ -75,61 +75,61 @@ impl std::fmt::Display for FileKind {
 /// Header of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileHeader {
-    /// What it is.
+    /// The file's kind.
     pub kind: FileKind,
     /// Format version.
     pub version: u32,
-    /// Features without which the file cannot be understood.
+    /// Feature bits that a reader must support.
     pub features: u64,
 }
 
-/// Why a file's header is refused.
+/// A file header is invalid or unsupported.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFileHeader {
-    /// Fewer bytes than a header has.
+    /// The input is shorter than a header.
     #[error("{kind}: {found} bytes are too few for a header of {FILE_HEADER_LEN}")]
     Truncated {
-        /// What was expected.
+        /// The expected kind.
         kind: FileKind,
-        /// Bytes there are.
+        /// The actual length, in bytes.
         found: usize,
     },
-    /// Another kind of file, or none of ours.
-    #[error("not a {expected} of Quorate: the file begins with {found:02x?}")]
+    /// The file is of another kind, or is not a Quorate file.
+    #[error("not a Quorate {expected}: the file starts with {found:02x?}")]
     Magic {
-        /// What was expected.
+        /// The expected kind.
         expected: FileKind,
-        /// What stands there.
+        /// The first eight bytes.
         found: [u8; 8],
     },
     /// The header is damaged.
     #[error("{kind}: the header's checksum does not match")]
     Checksum {
-        /// What was expected.
+        /// The expected kind.
         kind: FileKind,
     },
     /// Written by a newer version.
-    #[error("{kind} has format version {found}; this software reads versions up to {supported}: use a newer version")]
+    #[error("{kind} has format version {found}; this version reads only up to {supported}; use a newer version")]
     Newer {
-        /// What it is.
+        /// The file's kind.
         kind: FileKind,
         /// Its version.
         found: u32,
-        /// Newest version known here.
+        /// The highest version that this build reads.
         supported: u32,
     },
-    /// Uses features that this version does not know.
-    #[error("{kind} needs features {unknown:#x} that this software does not know: use a newer version")]
+    /// The file needs features that this build does not support.
+    #[error("{kind} needs features {unknown:#x} that this version does not support; use a newer version")]
     Features {
-        /// What it is.
+        /// The file's kind.
         kind: FileKind,
         /// The unknown bits.
         unknown: u64,
     },
-    /// Version 0 or bytes that must be zero are not.
+    /// The version is 0, or a reserved field is not zero.
     #[error("{kind}: the header is malformed")]
     Malformed {
-        /// What was expected.
+        /// The expected kind.
         kind: FileKind,
     },
 }
@@ -141,7 +141,8 @@ impl FileHeader {
         Self { kind, version: kind.version(), features: 0 }
     }
 
-    /// magic 8 · version u32 · crc32c u32 over bytes 16..32 and 0..12 · features u64 · reserved 8.
+    /// Encodes the header: magic (8 bytes), version (u32), CRC-32C of bytes 16..32 and then 0..12 (u32), features
+    /// (u64), and 8 reserved bytes.
     #[must_use]
     pub fn encode(&self) -> [u8; FILE_HEADER_LEN] {
         let mut out = [0; FILE_HEADER_LEN];
@@ -153,10 +154,10 @@ impl FileHeader {
         out
     }
 
-    /// Reads the header at the start of `bytes` and checks that a file of `kind` can be read.
+    /// Decodes the header at the start of `bytes`, and checks that it is a supported file of this `kind`.
     ///
     /// # Errors
-    /// Everything that is not a readable file of that kind, by name; a newer version names the version.
+    /// The header is truncated or corrupt, is of another kind, or needs a newer version.
     pub fn parse(kind: FileKind, bytes: &[u8]) -> Result<Self, BadFileHeader> {
         if bytes.len() < FILE_HEADER_LEN {
             return Err(BadFileHeader::Truncated { kind, found: bytes.len() });
@@ -192,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_come_back() {
+    fn headers_round_trip() {
         for kind in FileKind::ALL {
             let header = FileHeader::current(kind);
             assert_eq!(FileHeader::parse(kind, &header.encode()), Ok(header));

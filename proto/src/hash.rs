@@ -1,4 +1,4 @@
-//! Truncated BLAKE3 hashes that stand in a batch's table, outside the compressed part.
+//! The truncated BLAKE3 hashes in a batch's descriptor table, and the IDs of named producers.
 
 use std::fmt;
 
@@ -11,10 +11,10 @@ macro_rules! hash {
         pub struct $name(pub $inner);
 
         impl $name {
-            /// "None".
+            /// The value for an absent key. No input hashes to it.
             pub const NONE: Self = Self(0);
 
-            /// The first of a hash's first 16 bytes.
+            /// Truncates a hash, mapping 0 to 1.
             fn cut(hash: u128) -> Self {
                 Self((hash as $inner).max(1))
             }
@@ -41,15 +41,16 @@ macro_rules! hash {
 }
 
 hash! {
-    /// Idempotency key: the first 16 bytes of its BLAKE3 hash, little-endian. Identity in the key window (I7).
+    /// The first 16 bytes of an idempotency key's BLAKE3 hash, little-endian. It identifies the key in the key window
+    /// (protocol I7).
     KeyHash(u128), "32"
 }
 hash! {
-    /// Record key: the first 8 bytes of its BLAKE3 hash, little-endian.
+    /// The first 8 bytes of a record key's BLAKE3 hash, little-endian.
     RecordKeyHash(u64), "16"
 }
 hash! {
-    /// Record key and payload: tells a repetition from a conflict (I7).
+    /// Hash of a record's key and payload. It distinguishes a duplicate from a conflict (I7).
     PayloadHash(u64), "16"
 }
 
@@ -65,8 +66,9 @@ pub fn record_key_hash(record_key: &[u8]) -> RecordKeyHash {
     RecordKeyHash::cut(blake3_128(&[record_key]))
 }
 
-/// Hash over record key and payload, never headers, times or codec (I7). Never [`PayloadHash::NONE`].
-/// Input: the key's length as u64 little-endian (all ones = no key), the key, the payload.
+/// Hash of the record key and payload, excluding headers and timestamps (I7). Never [`PayloadHash::NONE`].
+///
+/// The input is the key's length as a little-endian u64 (`u64::MAX` if there is no key), the key and the payload.
 #[must_use]
 pub fn payload_hash(record_key: Option<&[u8]>, payload: &[u8]) -> PayloadHash {
     let length = record_key.map_or(u64::MAX, |key| key.len() as u64);
@@ -83,8 +85,9 @@ fn blake3_128(parts: &[&[u8]]) -> u128 {
     crate::le::u128_at(hash.as_bytes(), 0)
 }
 
-/// Id of a topic's producer with this name, in no run yet. Input: `quorate.producer`, the topic's id, the name.
-/// The last 12 of the hash's first 16 bytes, big-endian. Never [`ProducerId::NONE`].
+/// The ID of the producer with this name in a topic, with session number 0. Never [`ProducerId::NONE`].
+///
+/// It consists of bytes 4..16, big-endian, of the BLAKE3 hash of `quorate.producer`, the topic ID and the name.
 #[must_use]
 pub fn named_producer(topic: TopicId, name: &str) -> ProducerId {
     let mut hasher = blake3::Hasher::new();
@@ -98,13 +101,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_the_key_ends_is_part_of_the_payload_hash() {
+    fn the_payload_hash_covers_the_key_boundary() {
         assert_ne!(payload_hash(Some(b"ab"), b"c"), payload_hash(Some(b"a"), b"bc"));
         assert_ne!(payload_hash(None, b"x"), payload_hash(Some(b""), b"x"));
     }
 
     #[test]
-    fn a_name_stands_for_one_producer_of_one_topic() {
+    fn a_named_producer_id_depends_on_topic_and_name() {
         let id = named_producer(TopicId(9), "gw-3");
         assert_eq!(id, named_producer(TopicId(9), "gw-3"));
         assert_eq!(id, id.any_run());
@@ -112,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_are_what_the_documentation_says() {
+    fn hashes_match_the_documented_format() {
         // BLAKE3 of the empty input begins af1349b9f5f9a1a6a0404dea36dcc949.
         assert_eq!(
             key_hash(b"").0,

@@ -1,5 +1,5 @@
-//! Key runs: the keys that one entry added to a partition's key window. Storage appends them to a file beside the
-//! segments; together with the machine's state they restore the window. Byte by byte: `docs/reference/formats.md`.
+//! Key runs. A run holds the idempotency keys that one entry added to a partition's key window. Runs are appended to
+//! files beside the segments, and restore the window at start-up. `docs/reference/formats.md` specifies the encoding.
 
 use bytes::Bytes;
 
@@ -13,49 +13,49 @@ use crate::time::LogTime;
 pub const KEY_RUN_MAGIC: [u8; 4] = *b"QKRN";
 /// Format version.
 pub const KEY_RUN_VERSION: u16 = 1;
-/// Bytes before the items.
+/// Length of the header, in bytes.
 pub const KEY_RUN_HEADER_LEN: usize = 40;
-/// Bytes of one key.
+/// Length of one item, in bytes.
 pub const KEY_ITEM_LEN: usize = 32;
 
 const COVERED: usize = 12;
-/// No entry adds more keys: bounds what a damaged count can ask for.
+/// The most keys that an entry can add. It bounds the effect of a corrupt count.
 const ITEMS_MAX: usize = BATCH_RECORDS_MAX * ENTRY_BATCHES_MAX;
 
-/// Stands for "void" in place of an offset (I8); no record has it.
+/// The offset stored for a void key (protocol I8). No record has this offset.
 pub const VOID: Offset = Offset(u64::MAX);
 
-/// One key as first applied.
+/// An idempotency key with the record that first used it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyItem {
-    /// The idempotency key.
+    /// The hash of the idempotency key.
     pub key: KeyHash,
-    /// What it was applied with.
+    /// The hash of that record's key and payload.
     pub payload: PayloadHash,
-    /// Offset of the record; [`VOID`]: it has none and never will (I8).
+    /// The record's offset, or [`VOID`] (I8).
     pub offset: Offset,
 }
 
-/// Why bytes are no key run.
+/// A key run is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadKeyRun {
-    /// Cut off.
+    /// The input is too short.
     #[error("key run truncated: {found} bytes of {needed}")]
     Truncated {
-        /// Bytes needed at least.
+        /// The minimum length, in bytes.
         needed: usize,
-        /// Bytes there are.
+        /// The actual length, in bytes.
         found: usize,
     },
-    /// Damaged, or no key run.
+    /// The input is corrupt, or is not a key run.
     #[error("key run damaged: {0}")]
     Damaged(&'static str),
-    /// Newer format version.
-    #[error("key run format version {0} is unknown to this software: use a newer version")]
+    /// The format version is unknown.
+    #[error("key run format version {0} is not supported; use a newer version")]
     Version(u16),
 }
 
-/// Writes the run of one entry; empty if there are no keys.
+/// Encodes the run of one entry. Returns no bytes if `items` is empty.
 #[must_use]
 pub fn encode(index: LogIndex, log_time: LogTime, items: &[KeyItem]) -> Bytes {
     if items.is_empty() {
@@ -79,7 +79,7 @@ pub fn encode(index: LogIndex, log_time: LogTime, items: &[KeyItem]) -> Bytes {
     Bytes::from(out)
 }
 
-/// The run of one entry, checked; items are read in place.
+/// A validated key run. Its items are decoded on demand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRun {
     /// Raft index of the entry.
@@ -90,10 +90,10 @@ pub struct KeyRun {
 }
 
 impl KeyRun {
-    /// Checks the run at the start of `bytes`; returns it and what follows it.
+    /// Validates the run at the start of `bytes`. Returns it and the remaining bytes.
     ///
     /// # Errors
-    /// What is wrong, by name.
+    /// The run is truncated or corrupt, or has an unknown version.
     pub fn parse(bytes: &Bytes) -> Result<(Self, Bytes), BadKeyRun> {
         let need = |needed: usize| match bytes.len() < needed {
             true => Err(BadKeyRun::Truncated { needed, found: bytes.len() }),
@@ -101,7 +101,7 @@ impl KeyRun {
         };
         need(KEY_RUN_HEADER_LEN)?;
         if array::<4>(bytes, 0) != KEY_RUN_MAGIC {
-            return Err(BadKeyRun::Damaged("magic"));
+            return Err(BadKeyRun::Damaged("wrong magic"));
         }
         let version = u16_at(bytes, 4);
         if version != KEY_RUN_VERSION {
@@ -109,12 +109,12 @@ impl KeyRun {
         }
         let count = u32_at(bytes, 12) as usize;
         if count == 0 || count > ITEMS_MAX {
-            return Err(BadKeyRun::Damaged("number of keys"));
+            return Err(BadKeyRun::Damaged("invalid number of keys"));
         }
         let end = KEY_RUN_HEADER_LEN + count * KEY_ITEM_LEN;
         need(end)?;
         if crc32c::crc32c(&bytes[COVERED..end]) != u32_at(bytes, 8) {
-            return Err(BadKeyRun::Damaged("checksum"));
+            return Err(BadKeyRun::Damaged("checksum mismatch"));
         }
         if u16_at(bytes, 6) != 0 || u64_at(bytes, 32) != 0 {
             return Err(BadKeyRun::Damaged("a reserved field is not zero"));

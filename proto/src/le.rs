@@ -1,9 +1,9 @@
-//! Reading and writing little-endian fields at fixed places. Callers check lengths first.
+//! Little-endian fields at fixed offsets. Callers check the input's length first.
 
 /// The `N` bytes at `at`.
 ///
 /// # Panics
-/// If they are not there: callers check the length of a fixed part once, before they read its fields.
+/// If they are out of bounds.
 pub(crate) fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes[at..at + N].try_into().expect("a slice of N bytes converts to an array of N bytes")
 }
@@ -28,10 +28,10 @@ pub(crate) fn u128_at(bytes: &[u8], at: usize) -> u128 {
     u128::from_le_bytes(array(bytes, at))
 }
 
-/// A length as a `u32` of the format.
+/// Converts a length to the `u32` that the formats use.
 ///
 /// # Panics
-/// Above `u32::MAX`, which the limits exclude for everything that is written.
+/// Above `u32::MAX`, which the size limits rule out.
 pub(crate) fn len_u32(len: usize) -> u32 {
     u32::try_from(len).expect("limits keep every length far below 4 GiB")
 }

@@ -1,14 +1,14 @@
-//! The wire contract of Quorate, its shared vocabulary, and its record batch and Raft entry formats.
+//! Quorate's wire protocol, shared types and binary formats.
 //!
-//! - [`ids`], [`time`]: one newtype for every id, term, epoch, offset, index and clock.
-//! - [`control`]: what data nodes, observers and voters tell each other (permits, facts, leases, reports).
-//! - [`batch`]: record batches, on the wire, in the log and as stored; [`entry`]: payloads of Raft entries.
-//! - [`key_run`]: what the key window gained by an entry; [`produced`]: the newest record of a producer.
-//! - [`file_header`], [`hash`], [`slot`], [`names`], [`limits`], [`varint`]: the rest of the formats.
-//! - [`convert`]: control vocabulary ↔ protobuf.
-//! - [`v1`], [`internal`]: generated protobuf messages; with feature `grpc` the services too.
+//! - [`v1`], [`internal`]: the generated protobuf messages and, with the `grpc` feature, the services.
+//! - [`ids`], [`time`]: a newtype for every ID, term, epoch, offset, index and clock.
+//! - [`control`]: control-plane messages such as permits, leases and reports. [`convert`] maps them to protobuf.
+//! - [`refusal`], [`reasons`]: the errors that clients receive.
+//! - [`batch`], [`entry`], [`key_run`], [`file_header`]: the binary formats, which use [`hash`] and [`varint`].
+//! - [`names`], [`address`], [`slot`], [`limits`]: validation, partitioning and size limits.
+//! - [`produced_record`]: a producer's latest record.
 //!
-//! The formats are documented byte by byte in `docs/reference/formats.md`.
+//! `docs/reference/formats.md` specifies the binary formats.
 
 pub mod address;
 pub mod batch;

@@ -1,92 +1,92 @@
-//! Upper bounds of everything that is written or accepted, each with its reason.
+//! Size limits and time windows that all components agree on. Sizes are in bytes.
 
 use std::time::Duration;
 
-/// One record as encoded: key, idempotency key, headers and payload with their lengths.
+/// Maximum size of an encoded record, including its keys and headers.
 pub const RECORD_MAX: usize = 1 << 20;
 
-/// A record key, and also an idempotency key.
+/// Maximum length of a record key or an idempotency key.
 pub const KEY_MAX: usize = 64 << 10;
 
-/// Headers of one record.
+/// Maximum number of headers per record.
 pub const HEADERS_MAX: usize = 256;
 
-/// A whole record batch as encoded: a stock gRPC client's 4 MiB receive limit holds with room for its frame.
+/// Maximum size of an encoded batch. It fits within the default 4 MiB receive limit of gRPC clients.
 pub const BATCH_MAX: usize = 3 << 20;
 
-/// Records section after decompression: a batch that is opened for a client without a decoder fits the same limit.
+/// Maximum size of a records section after decompression, so that a decoded batch fits within the same limit.
 pub const UNCOMPRESSED_MAX: usize = 3 << 20;
 
-/// Uncompressed size ÷ compressed size: more than this is a decompression bomb.
+/// Maximum ratio of uncompressed to compressed size. It guards against decompression bombs.
 pub const COMPRESSION_RATIO_MAX: usize = 16;
 
-/// Records in a batch: bounds the table, the bitmap and the answer to one publish.
+/// Maximum number of records per batch. It bounds the descriptor table, the bitmap and the receipt.
 pub const BATCH_RECORDS_MAX: usize = 32_768;
 
-/// Batches gathered into one Raft entry; a larger batch is an entry of its own.
+/// A leader combines batches into one Raft entry up to this size. A larger batch gets an entry of its own.
 pub const ENTRY_GATHER: usize = 512 << 10;
 
-/// Batches in one Raft entry: bounds the metadata.
+/// Maximum number of batches per Raft entry. It bounds the metadata.
 pub const ENTRY_BATCHES_MAX: usize = 4_096;
 
-/// A Raft entry's payload: the largest batch, or a full gathering, with its metadata.
+/// Maximum size of a Raft entry's payload, including its metadata.
 pub const ENTRY_MAX: usize = 4 << 20;
 
-/// A principal or client id in an entry; longer ones are cut by whoever makes the entry.
+/// Maximum length of a principal or client ID in an entry. Longer ones are truncated.
 pub const NAME_MAX: usize = 256;
 
-/// Topic name and namespace, each.
+/// Maximum length of a topic name, and of a namespace.
 pub const TOPIC_NAME_MAX: usize = 200;
 
-/// Remembered results of a producer (I2).
+/// The number of batch results retained per producer, for answering retries (protocol I2).
 pub const PRODUCER_RESULTS: usize = 64;
 
-/// Runs of exceptional outcomes that one producer's remembered results may hold; older results go first. Bounds
-/// what a producer of many refused or repeated records can occupy.
+/// Maximum number of runs of duplicate or refused records in one producer's retained results. The oldest results are
+/// evicted first.
 pub const PRODUCER_OUTCOME_RUNS: usize = 4_096;
 
-/// Remembered results of all producers of a partition, each run of exceptional outcomes counted like one more. Beyond it the
-/// longest idle producers' results go. They stand in the machine's state, which is written as a whole again and again.
+/// Maximum number of retained results per partition, counting each run of duplicate or refused records as one more. The
+/// results of the longest-idle producers are evicted first. This bounds the size of every checkpoint.
 pub const PARTITION_RESULTS: usize = 200_000;
 
-/// Producers of a partition (I5).
+/// Maximum number of producers per partition (I5).
 pub const PRODUCERS_MAX: usize = 100_000;
 
-/// Idle producer state is forgotten after this much log time (I5).
+/// The state of an idle producer expires after this much log time (I5).
 pub const PRODUCER_IDLE: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Producer state younger than this is never evicted (I5). The SDK raises its epoch after 8 min of idleness.
+/// Producer state younger than this is never evicted (I5). The SDK increases its epoch after 8 minutes of idleness.
 pub const PRODUCER_SAFE: Duration = Duration::from_secs(600);
 
-/// Age of the key window in log time (I7).
+/// How long idempotency keys are retained, in log time (I7).
 pub const KEY_WINDOW: Duration = Duration::from_secs(24 * 3600);
 
-/// The window never shrinks below this many keys, whatever their age, unless its topic says another number.
+/// The default minimum size of a key window, in keys. These are retained regardless of their age.
 pub const KEYS_MIN: usize = 1_000_000;
 
-/// The window never grows beyond this many keys, however young they are.
+/// The maximum size of a key window, in keys.
 pub const KEYS_MAX: usize = 10_000_000;
 
-/// Fewest keys that a topic may have its partitions remember: a producer that sends again has some thousand in flight.
+/// The lowest minimum that a topic may configure. A retrying producer has a few thousand keys in flight.
 pub const KEYS_FEWEST: u32 = 10_000;
 
-/// Keys that all partitions of one node remember together, unless its configuration says otherwise.
+/// The default limit on the keys of all partitions of a node.
 pub const NODE_KEYS_MAX: u64 = 200_000_000;
 
-/// Keys that a partition keeps whole in memory, unless its node's configuration says otherwise; older ones are in the key index.
+/// The default number of keys that a partition holds fully in memory. Older keys are in the key index.
 pub const KEYS_IN_MEMORY: usize = 3 << 19;
 
-/// So many partitions of a node may do so at once; more share that.
+/// A node's memory budget for keys is this many times [`KEYS_IN_MEMORY`], shared by all its partitions.
 pub const PARTITIONS_WITH_ALL_KEYS: usize = 3;
 
-/// Shortest age for which a topic may keep its records. A number without its unit would else delete nearly everything.
+/// The lowest retention age that a topic may configure. It guards against a value in the wrong unit.
 pub const RETENTION_AGE_MIN: Duration = Duration::from_secs(60);
 
-/// Smallest size to which a topic may bound a partition.
+/// The lowest retention size that a topic may configure.
 pub const RETENTION_BYTES_MIN: u64 = 1 << 20;
 
-/// A deleted topic can be restored for so long.
+/// How long a deleted topic can be restored, by default.
 pub const DELETED_KEPT: Duration = Duration::from_secs(72 * 3600);
 
-/// Cluster time that leaps by more than this stops ageing until an operator accepts it (W5).
+/// A larger jump of cluster time pauses expiry until an operator accepts it (W5).
 pub const TIME_LEAP: Duration = Duration::from_secs(300);

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use crate::limits::TOPIC_NAME_MAX;
 
-/// Namespace of a name that gives none.
+/// The namespace of a topic name that does not specify one.
 pub const DEFAULT_NAMESPACE: &str = "default";
 
 /// A topic's full name. Parts are `[A-Za-z0-9._-]{1,200}`, but not `.` or `..`.
@@ -15,7 +15,7 @@ pub struct TopicName {
     name: String,
 }
 
-/// Why a text is no topic name.
+/// A topic name is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadTopicName {
     /// A part is empty.
@@ -25,7 +25,7 @@ pub enum BadTopicName {
     #[error("a part of the topic name has {0} characters; at most {TOPIC_NAME_MAX} are allowed")]
     TooLong(usize),
     /// A character that is not allowed.
-    #[error("topic name `{text}` contains {found:?}; allowed are letters, digits, `.`, `_` and `-`")]
+    #[error("topic name `{text}` contains {found:?}; only letters, digits, `.`, `_` and `-` are allowed")]
     Character {
         /// The whole name.
         text: String,
@@ -50,7 +50,7 @@ impl TopicName {
         &self.name
     }
 
-    /// As people write it: without the default namespace.
+    /// The name for display, without the namespace if it is the default one.
     #[must_use]
     pub fn short(&self) -> String {
         if self.namespace == DEFAULT_NAMESPACE {
@@ -73,7 +73,7 @@ impl FromStr for TopicName {
 }
 
 fn check(part: &str, text: &str) -> Result<(), BadTopicName> {
-    // The text may be anything from outside: only a bounded part of it goes into an error.
+    // The text is untrusted, so quote only a bounded part of it.
     let shown = || text.chars().take(2 * TOPIC_NAME_MAX).collect::<String>();
     if part.is_empty() {
         return Err(BadTopicName::Empty(shown()));
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_refused_by_kind() {
+    fn invalid_names_have_distinct_errors() {
         let parse = |text: &str| text.parse::<TopicName>().unwrap_err();
         assert!(matches!(parse(""), BadTopicName::Empty(_)));
         assert!(matches!(parse("/x"), BadTopicName::Empty(_)));

@@ -1,4 +1,4 @@
-//! The newest record of a producer (protocol I2, I4), as a partition remembers it and as applications are told.
+//! A producer's latest record in a partition, as `DescribeProducer` returns it (protocol I2, I4).
 
 use bytes::Bytes;
 
@@ -6,20 +6,20 @@ use crate::ids::{Offset, ProducerEpoch, ProducerId, Sequence, Term};
 use crate::time::LogTime;
 use crate::v1;
 
-/// A committed record with an offset, and who published it.
+/// A committed record, with the producer that published it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducedRecord {
-    /// Where it stands.
+    /// The record's offset.
     pub offset: Offset,
     /// Leader epoch (Raft term) in which it was committed.
     pub epoch: Term,
-    /// When it was appended, by the log's own clock.
+    /// The log time at which it was appended.
     pub log_time: LogTime,
-    /// Run and …
+    /// The producer's ID, including its session number.
     pub producer: ProducerId,
-    /// … epoch of the producer that published it …
+    /// The producer's epoch.
     pub producer_epoch: ProducerEpoch,
-    /// … and its sequence there.
+    /// The record's sequence number.
     pub sequence: Sequence,
 }
 
@@ -37,7 +37,7 @@ impl From<ProducedRecord> for v1::ProducedRecord {
 }
 
 impl From<&v1::ProducedRecord> for ProducedRecord {
-    /// A malformed producer id becomes the zero id: nobody publishes with that one.
+    /// A malformed producer ID becomes [`ProducerId::NONE`], which matches no producer.
     fn from(record: &v1::ProducedRecord) -> Self {
         Self {
             offset: Offset(record.offset),

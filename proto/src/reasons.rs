@@ -1,21 +1,20 @@
-//! What each stable reason says about the fate of what was refused. `docs/errors/` has a page for each reason; a test
-//! compares.
+//! What each refusal reason implies about the outcome of the request. A test checks this against `docs/errors/`.
 
 use crate::refusal::{Reason, Refusal};
 
-/// May a refusal for this reason have been applied?
+/// Whether a request that is refused for a given reason may have been applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UsualFate {
-    /// Never: the refusal is decisive.
+    /// It was not applied.
     NotApplied,
-    /// It may have been: whoever refuses cannot know.
+    /// It may have been applied.
     Unknown,
-    /// Both occur; `maybe_applied` of the refusal says which.
+    /// Either is possible, and the refusal's `maybe_applied` says which.
     Either,
 }
 
 impl UsualFate {
-    /// True if a refusal with this `maybe_applied` agrees with it.
+    /// Whether a refusal may have this value of `maybe_applied`.
     #[must_use]
     pub const fn allows(self, maybe_applied: bool) -> bool {
         match self {
@@ -28,21 +27,22 @@ impl UsualFate {
 
 /// All reasons, in the order of their numbers.
 pub fn all() -> impl Iterator<Item = Reason> {
-    // The numbers are dense from 1: the first gap is the end.
+    // The numbers are consecutive from 1, so the first gap is the end.
     (1..).map_while(|number| Reason::try_from(number).ok())
 }
 
-/// What a refusal for this reason says about fate.
+/// The outcome that a refusal for this reason implies.
 #[must_use]
 pub const fn usual_fate(reason: Reason) -> UsualFate {
     match reason {
-        // Refused on arrival, or admitted when leadership, connection or time ended (W4).
+        // The request was refused on arrival, or was in flight when the leadership, connection or deadline ended (W4).
         Reason::NotLeader | Reason::NoLeader | Reason::Handoff | Reason::Deadline | Reason::Unreachable => {
             UsualFate::Either
         }
-        // Below what is expected or remembered, an earlier copy may have been applied (I3, I5, I7).
+        // If the sequence or key is older than the retained state, an earlier attempt may have been applied (I3, I5,
+        // I7).
         Reason::OutOfSequence | Reason::KeyTooOld => UsualFate::Either,
-        // What an older epoch applied is not kept (I4).
+        // The results of earlier epochs are not retained (I4).
         Reason::ProducerFenced => UsualFate::Unknown,
         Reason::Unspecified => UsualFate::Either,
         _ => UsualFate::NotApplied,

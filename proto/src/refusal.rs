@@ -1,4 +1,4 @@
-//! Refusals: why a request was not done, in four parts (what, to what, applied or not, what to do now).
+//! Refusals, the errors that clients receive. Each says what happened, to what, whether it was applied, and what to do.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,33 +6,33 @@ use std::time::Duration;
 use crate::ids::{NodeId, PartitionNo, Sequence};
 pub use crate::v1::Reason;
 
-/// One refusal. `reason` is stable; the texts are for people.
+/// A refused request. `reason` is stable, and the texts are for humans.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// Stable reason; its page is `docs/errors/<REASON>.md`.
+    /// The reason code, documented in `docs/errors/<REASON>.md`.
     pub reason: Reason,
     /// What happened.
     pub what: String,
-    /// To what: topic/partition, node, offset, numbers.
+    /// What the error refers to, such as a partition, a node or an offset.
     pub subject: String,
-    /// The record may have been applied: its fate is unknown.
+    /// The outcome is unknown: the request may have been applied.
     pub maybe_applied: bool,
-    /// What to do now.
+    /// What to do next.
     pub action: String,
-    /// When a retry makes sense.
+    /// How long to wait before retrying.
     pub retry_after: Option<Duration>,
-    /// Who leads now, if known.
+    /// The current leader's node, if known.
     pub leader: Option<NodeId>,
-    /// `OUT_OF_SEQUENCE`: what the partition expects next.
+    /// For `OUT_OF_SEQUENCE`: the sequence number that the partition expects next.
     pub expected: Option<Sequence>,
-    /// Who refuses led until so long ago (H1, F3): what was sent since then met a former leader.
+    /// How long ago the refusing node stopped leading the partition (protocol H1, F3).
     pub released: Option<Duration>,
-    /// `WRONG_PARTITION`: the partition that the record belongs to.
+    /// For `WRONG_PARTITION`: the partition that the record belongs to.
     pub right_partition: Option<PartitionNo>,
 }
 
 impl Refusal {
-    /// A refusal of something that was not applied.
+    /// A refusal of a request that was not applied.
     pub fn new(reason: Reason, what: impl Into<String>, subject: impl Into<String>, action: impl Into<String>) -> Self {
         Self {
             reason,
@@ -48,35 +48,35 @@ impl Refusal {
         }
     }
 
-    /// The same, of unknown fate.
+    /// Marks the outcome as unknown.
     #[must_use]
     pub fn of_unknown_fate(mut self) -> Self {
         self.maybe_applied = true;
         self
     }
 
-    /// With advice when to try again.
+    /// Sets the delay before a retry.
     #[must_use]
     pub fn retry_after(mut self, delay: Duration) -> Self {
         self.retry_after = Some(delay);
         self
     }
 
-    /// With the node that leads.
+    /// Sets the current leader's node.
     #[must_use]
     pub fn led_by(mut self, leader: Option<NodeId>) -> Self {
         self.leader = leader;
         self
     }
 
-    /// By one that led until so long ago.
+    /// Sets how long ago the refusing node stopped leading.
     #[must_use]
     pub fn released(mut self, ago: Option<Duration>) -> Self {
         self.released = ago;
         self
     }
 
-    /// Never applied and never will be by this attempt: the opposite of [`Self::maybe_applied`].
+    /// Whether this attempt was not applied and never will be. The opposite of [`Self::maybe_applied`].
     #[must_use]
     pub fn decisive(&self) -> bool {
         !self.maybe_applied

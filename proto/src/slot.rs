@@ -1,10 +1,10 @@
-//! Slots: which partition a record belongs to. The directory maps slots to partitions.
+//! Partitioning. A key hashes to a slot, and the directory maps slots to partitions.
 
 use std::fmt;
 
 use crate::ids::PartitionNo;
 
-/// Number of slots of every topic. Part of the route message; a change would be a new format.
+/// The number of slots per topic. Changing it would change the partition of existing keys.
 pub const SLOT_COUNT: u16 = 4_096;
 
 /// Name of the hash in route messages.
@@ -26,8 +26,8 @@ pub fn slot_of(key: &[u8]) -> Slot {
     Slot((xxhash_rust::xxh3::xxh3_64(key) % u64::from(SLOT_COUNT)) as u16)
 }
 
-/// Slot of a record: by its record key, else by its idempotency key. `None` = it has neither and sticks to the
-/// partition of its batch.
+/// The slot of a record, by its record key or else its idempotency key. `None` if it has neither and may go to any
+/// partition.
 #[must_use]
 pub fn slot_of_record(record_key: Option<&[u8]>, idempotency_key: Option<&[u8]>) -> Option<Slot> {
     record_key.or(idempotency_key.filter(|key| !key.is_empty())).map(slot_of)

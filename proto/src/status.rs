@@ -1,4 +1,4 @@
-//! Refusals of unary calls: a gRPC status whose details hold `google.rpc.Status` with a `quorate.v1.Error`.
+//! Carries the refusal of a unary call in a gRPC status, as a `quorate.v1.Error` in the `google.rpc.Status` details.
 
 use bytes::Bytes;
 use prost::Message;
@@ -30,7 +30,7 @@ struct Any {
     value: Bytes,
 }
 
-/// The gRPC code that fits a reason best, for clients that know only those.
+/// The closest gRPC status code for a reason, for clients that do not decode the details.
 #[must_use]
 pub fn code(reason: Reason) -> Code {
     match reason {
@@ -54,7 +54,7 @@ pub fn code(reason: Reason) -> Code {
     }
 }
 
-/// The refusal as a status.
+/// Encodes a refusal as a status.
 #[must_use]
 pub fn status(refusal: Refusal) -> Status {
     let code = code(refusal.reason);
@@ -68,7 +68,7 @@ pub fn status(refusal: Refusal) -> Status {
     Status::with_details(code, message, details.encode_to_vec().into())
 }
 
-/// The refusal in a status made by [`status`].
+/// Decodes the refusal in a status. Returns `None` if the status was not made by [`status`].
 #[must_use]
 pub fn refusal(status: &Status) -> Option<Refusal> {
     let details = RpcStatus::decode(status.details()).ok()?.details;
@@ -82,8 +82,8 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_refusal_comes_back_from_its_status() {
-        let sent = Refusal::new(Reason::NoLeader, "nobody leads", "default/t/0", "try again")
+    fn a_refusal_round_trips_through_a_status() {
+        let sent = Refusal::new(Reason::NoLeader, "no leader", "default/t/0", "try again")
             .retry_after(Duration::from_millis(100))
             .of_unknown_fate();
         let status = status(sent.clone());
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_s_status_holds_no_refusal() {
+    fn a_plain_status_holds_no_refusal() {
         assert_eq!(refusal(&Status::internal("x")), None);
     }
 }

@@ -1,5 +1,5 @@
-//! Clocks. Two kinds never mix: [`BootTime`] (leases, fences, time-outs; `CLOCK_BOOTTIME`) and
-//! [`LogTime`] (everything that ages; agreed by the log, protocol W5).
+//! The two kinds of time, which cannot be mixed. [`BootTime`] is for leases, fences and timeouts. [`LogTime`] is for
+//! retention and expiry (protocol W5).
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use crate::limits::TIME_LEAP;
 
-/// An instant on one node's `CLOCK_BOOTTIME`, nanoseconds since boot. Counts suspend, never steps.
-/// Meaningless on another node, except when echoed back to its owner (C1).
+/// An instant on one node's `CLOCK_BOOTTIME`, in nanoseconds since boot. It includes suspend and never steps. Other
+/// nodes can only echo it back (C1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootTime(pub u64);
 
 impl BootTime {
-    /// Before every other instant; "never".
+    /// The earliest instant. It also means "never".
     pub const ZERO: Self = Self(0);
-    /// After every other instant.
+    /// The latest instant.
     pub const MAX: Self = Self(u64::MAX);
 
     /// Time since `earlier`; zero if `earlier` is later.
@@ -24,14 +24,14 @@ impl BootTime {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// Microseconds after `other`; negative: before it.
+    /// Microseconds after `other`, or negative if before it.
     #[must_use]
     pub fn micros_after(self, other: Self) -> i64 {
         let micros = |span: Duration| i64::try_from(span.as_micros()).unwrap_or(i64::MAX);
         micros(self.since(other)) - micros(other.since(self))
     }
 
-    /// Later by so many microseconds; earlier if negative.
+    /// Adds a signed number of microseconds, saturating.
     #[must_use]
     pub fn shifted_us(self, micros: i64) -> Self {
         let span = Duration::from_micros(micros.unsigned_abs());
@@ -69,16 +69,16 @@ impl fmt::Display for BootTime {
     }
 }
 
-/// Microseconds since the Unix epoch as agreed by the log (W5) or, as *cluster time*, by the observers' median
-/// wall clock. Never a node's own wall clock.
+/// Microseconds since the Unix epoch, either as stored in the log (W5) or as *cluster time*, the median of the
+/// observers' wall clocks. Data nodes never use their own wall clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogTime(pub i64);
 
 impl LogTime {
-    /// "None" where a field says so.
+    /// Means "none" in fields that say so.
     pub const ZERO: Self = Self(0);
 
-    /// Later by `span`.
+    /// Adds a duration, saturating.
     #[must_use]
     pub fn after(self, span: Duration) -> Self {
         Self(self.0.saturating_add(i64::try_from(span.as_micros()).unwrap_or(i64::MAX)))
@@ -90,13 +90,13 @@ impl LogTime {
         Duration::from_micros(u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0))
     }
 
-    /// More than [`TIME_LEAP`] before or after `other` (W5).
+    /// Whether this is more than [`CLOCK_JUMP_THRESHOLD`] before or after `other` (W5).
     #[must_use]
     pub fn is_leap_from(self, other: Self) -> bool {
         self.since(other).max(other.since(self)) > TIME_LEAP
     }
 
-    /// Less than [`TIME_LEAP`] after `earlier`, which is not [`Self::ZERO`]: no leap lies between them.
+    /// Whether this is less than [`CLOCK_JUMP_THRESHOLD`] after `earlier`. False if `earlier` is [`Self::ZERO`].
     #[must_use]
     pub fn is_just_after(self, earlier: Self) -> bool {
         earlier != Self::ZERO && self >= earlier && self.since(earlier) < TIME_LEAP
@@ -108,16 +108,7 @@ impl fmt::Display for LogTime {
         write!(f, "{} µs", self.0)
     }
 }
-/// A duration as people say it: `240 ms`, `3.2 s`, `45 s`, `12 min`, `3.5 h`, `2.0 d`.
-///
-/// ```
-/// # use quorate_proto::time::spoken;
-/// # use std::time::Duration;
-/// assert_eq!(spoken(Duration::from_millis(240)), "240 ms");
-/// assert_eq!(spoken(Duration::from_millis(3_240)), "3.2 s");
-/// assert_eq!(spoken(Duration::from_secs(45)), "45 s");
-/// assert_eq!(spoken(Duration::from_secs(12_600)), "3.5 h");
-/// ```
+/// Formats a duration for humans: `240 ms`, `3.2 s`, `45 s`, `12 min`, `3.5 h`, `2.0 d`.
 #[must_use]
 pub fn spoken(span: Duration) -> String {
     let seconds = span.as_secs_f64();
@@ -128,5 +119,17 @@ pub fn spoken(span: Duration) -> String {
         120..7_200 => format!("{} min", span.as_secs() / 60),
         7_200..172_800 => format!("{:.1} h", seconds / 3_600.0),
         _ => format!("{:.1} d", seconds / 86_400.0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_formatted_in_a_suitable_unit() {
+        for (millis, text) in [(240, "240 ms"), (3_240, "3.2 s"), (45_000, "45 s"), (12_600_000, "3.5 h")] {
+            assert_eq!(spoken(Duration::from_millis(millis)), text);
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Numbers of variable length: unsigned LEB128, as in records and in what a partition keeps of its keys.
+//! Variable-length integers (unsigned LEB128), as used in records and in the key window.
 
 /// Appends a number.
 pub fn put(out: &mut Vec<u8>, mut value: u64) {
@@ -9,14 +9,14 @@ pub fn put(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Bytes that [`put`] takes for `value`.
+/// The encoded length of `value`, in bytes.
 #[must_use]
 pub fn len(value: u64) -> usize {
     let bits = 64 - (value | 1).leading_zeros() as usize;
     bits.div_ceil(7)
 }
 
-/// Reads the number at `*at` and moves past it; `None` if it is cut off or does not fit 64 bits.
+/// Decodes the number at `*at` and advances `at`. Returns `None` if it is truncated or exceeds 64 bits.
 #[inline]
 #[must_use]
 pub fn get(bytes: &[u8], at: &mut usize) -> Option<u64> {
@@ -36,13 +36,13 @@ pub fn get(bytes: &[u8], at: &mut usize) -> Option<u64> {
     None
 }
 
-/// Signed to unsigned, small magnitudes first.
+/// Maps a signed number to an unsigned one, so that small magnitudes have short encodings.
 #[must_use]
 pub fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)) as u64
 }
 
-/// Back from [`zigzag`].
+/// The inverse of [`zigzag`].
 #[must_use]
 pub fn unzigzag(value: u64) -> i64 {
     (value >> 1) as i64 ^ -((value & 1) as i64)
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn varints_come_back_and_have_the_announced_length() {
+    fn varints_round_trip_and_have_the_predicted_length() {
         for value in [0, 1, 0x7f, 0x80, 0x3fff, 0x4000, u64::from(u32::MAX), u64::MAX >> 1, u64::MAX] {
             let mut out = Vec::new();
             put(&mut out, value);
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_overlong_varint_is_refused() {
+    fn a_truncated_or_overlong_varint_is_refused() {
         assert_eq!(get(&[0x80, 0x80], &mut 0), None);
         assert_eq!(get(&[0xff; 11], &mut 0), None);
         assert_eq!(get(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02], &mut 0), None);

@@ -27,7 +27,7 @@ fn every_reason_has_a_page_in_five_parts() {
             UsualFate::Unknown => "**Applied?** Unknown. `maybe_applied` is true",
             UsualFate::Either => "**Applied?** `maybe_applied` says",
         };
-        assert!(text.contains(fate), "{name}: the page disagrees with the code about fate");
+        assert!(text.contains(fate), "{name}: the page disagrees with the code about the outcome");
     }
 }
 
@@ -36,13 +36,13 @@ fn every_page_belongs_to_a_reason() {
     for entry in std::fs::read_dir(pages()).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
-        assert!(name == "README" || Reason::from_str_name(&name).is_some(), "{name} is no reason");
+        assert!(name == "README" || Reason::from_str_name(&name).is_some(), "{name} is not a reason");
     }
     assert_eq!(all().count(), 35, "new reasons go at the end, without a gap");
 }
 
 #[test]
-fn decisive_is_the_opposite_of_maybe_applied_for_each_reason() {
+fn is_definite_is_the_opposite_of_maybe_applied() {
     for reason in all() {
         let refusal = Refusal::new(reason, "what", "topic/0", "action");
         let unknown = refusal.clone().of_unknown_fate();

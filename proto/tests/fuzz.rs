@@ -1,6 +1,5 @@
-//! A small deterministic fuzzer over everything that parses bytes from outside. Damaged, cut, spliced and random
-//! inputs must be refused or read, never panic, hang, or allocate without bound. Checksums are made right again in
-//! half of the cases, so that the checks behind them are reached.
+//! A deterministic fuzzer for every parser of untrusted bytes. Corrupt, truncated, spliced and random inputs must never
+//! cause a panic, a hang or an unbounded allocation. Half of the cases get valid checksums, to reach the later checks.
 
 #![allow(clippy::unwrap_used)] // A panic is how a test fails.
 
@@ -141,7 +140,7 @@ fn damage(random: &mut Random, input: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Stores the CRC32C that a reader will compute, as far as the bytes are there.
+/// Stores a valid CRC-32C, if the input is long enough.
 fn reseal(out: &mut [u8], field: usize, covered: std::ops::Range<usize>, before: std::ops::Range<usize>) {
     if covered.start <= covered.end && covered.end <= out.len() && out.len() >= field + 4 {
         let crc = crc32c::crc32c_append(crc32c::crc32c(&out[before]), &out[covered]);
@@ -234,7 +233,7 @@ fn no_input_makes_a_parser_panic_and_damage_does_not_pass_a_checksum() {
             _ => read_run(&input),
         };
         *(if passed { &mut accepted } else { &mut refused }) += 1;
-        // An entry's batches have checksums of their own, and what follows a stored batch or run is another one.
+        // An entry's batches have their own checksums, and bytes after a stored batch or run belong to the next one.
         let self_contained = kind == 0 || (kind != 2 && input.len() <= whole.len());
         if changed && !sealed && self_contained && input[..] != whole[..input.len().min(whole.len())] {
             assert!(!passed, "case {case}: damage passed unnoticed");
@@ -260,7 +259,7 @@ fn random_bytes_are_refused_everywhere() {
         for kind in FileKind::ALL {
             assert!(FileHeader::parse(kind, &bytes).is_err());
         }
-        // No claim about names, only that they do not panic and come back as they went in.
+        // Parsing must not panic, and a valid name must round-trip.
         if let Ok(name) = String::from_utf8_lossy(&bytes).parse::<TopicName>() {
             assert_eq!(name.to_string().parse(), Ok(name));
         }

@@ -1,4 +1,4 @@
-//! Bytes as version 1 wrote them: a change of a format cannot pass unnoticed, and what was written stays readable.
+//! Golden tests: the encoders still write the bytes of format version 1, and the decoders still read them.
 
 #![allow(clippy::unwrap_used)] // A panic is how a test fails.
 

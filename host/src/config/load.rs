@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stronger_layer_wins_and_is_named_as_the_source() {
+    fn higher_layer_wins_and_is_reported_as_the_source() {
         let file = file("data_dir = 'from-file'\nobservers = ['a:1', 'b:2']\n[timing]\nfence_ms = 900\n");
         let layers = Layers {
             file: Some(file.path()),
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_read_elsewhere_are_let_be() {
+    fn ignored_variables_are_not_treated_as_keys() {
         let env = vec![pair("QUORATE_SUPERVISOR_SECRET", "x")];
         let layers = Layers { env, other_env: &["QUORATE_SUPERVISOR_SECRET"], ..Layers::default() };
         assert!(load::<Config>(&layers).is_ok());
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_word_is_found_and_nonsense_has_none() {
+    fn the_nearest_key_is_suggested_only_if_similar() {
         let known = ["timing.fence_ms", "timing.lease_ms", "data_dir"];
         assert_eq!(nearest("timing.fense_ms", known), Some("timing.fence_ms"));
         assert_eq!(nearest("datadir", known), Some("data_dir"));

@@ -1,9 +1,10 @@
-//! Layered configuration: flags > environment (`QUORATE_…`) > TOML file > default.
+//! Layered configuration. Precedence: flags > environment (`QUORATE_…`) > TOML file > defaults.
 //!
-//! A configuration is a plain serde struct whose `Default` holds every default. Keys are dotted paths
-//! (`timing.fence_ms`); the environment variable of a key is `QUORATE_` and the key in capitals with `_` for `.`.
-//! Units are in the keys' names. An unknown key is an error that names the nearest known one. An unknown
-//! environment variable is an error only if it is a near miss of a key: Kubernetes injects others with the same prefix.
+//! A configuration is a serde struct whose `Default` holds every default. Keys are dotted paths (`timing.fence_ms`) and
+//! include their unit. The environment variable for a key is `QUORATE_` plus the key in upper case, with `_` for `.`.
+//!
+//! An unknown key is an error that suggests the nearest valid key. An unknown environment variable is an error only if
+//! it looks like a misspelled key, because Kubernetes injects unrelated variables with the same prefix.
 
 mod load;
 
@@ -16,16 +17,16 @@ pub use load::load;
 /// Prefix of environment variables that set configuration keys.
 pub const ENV_PREFIX: &str = "QUORATE_";
 
-/// Where an effective value came from; later variants win.
+/// The origin of a value. Later variants take precedence.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
-    /// Built in.
+    /// The built-in default.
     Default,
-    /// A file.
+    /// The configuration file at this path.
     File(PathBuf),
-    /// An environment variable.
+    /// The environment variable of this name.
     Env(String),
-    /// The command line.
+    /// The command-line flag of this name.
     Flag(String),
 }
 
@@ -40,7 +41,7 @@ impl fmt::Display for Source {
     }
 }
 
-/// One key as it takes effect, for `config show`.
+/// The effective value of one key, as `quorate config show` prints it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Setting {
     /// Dotted key.
@@ -56,32 +57,32 @@ pub struct Setting {
 /// A loaded configuration.
 #[derive(Clone, Debug)]
 pub struct Effective<T> {
-    /// The values.
+    /// The deserialized configuration.
     pub value: T,
-    /// Every known key, in order.
+    /// Every valid key, sorted.
     pub settings: Vec<Setting>,
 }
 
-/// What to load from. Values of environment and flags are text; they take the type of the key's default.
+/// The inputs of [`load()`]. Variables and flags are text, parsed according to the type of the key's default.
 #[derive(Clone, Debug, Default)]
 pub struct Layers<'a> {
-    /// TOML file; an absent file is an error.
+    /// The TOML file, if any. It must exist.
     pub file: Option<&'a Path>,
-    /// Environment variables; only those that start with [`ENV_PREFIX`] are looked at.
+    /// Environment variables as (name, value). Names without [`ENV_PREFIX`] are ignored.
     pub env: Vec<(String, String)>,
-    /// Variables with the prefix that are no configuration keys (read elsewhere).
+    /// Variables that have the prefix but are not configuration keys.
     pub other_env: &'a [&'a str],
-    /// Dotted key and text of each flag given.
+    /// Command-line flags as (dotted key, value).
     pub flags: Vec<(String, String)>,
-    /// Keys without a default (`Option` fields), which the default value can't show.
+    /// Keys of `Option` fields. They must be listed because they are absent from the serialized defaults.
     pub optional_keys: &'a [&'a str],
 }
 
 impl Layers<'_> {
-    /// With the process's own environment.
+    /// Replaces `env` with the environment of this process.
     #[must_use]
     pub fn with_process_env(mut self) -> Self {
-        // `vars` panics if anybody's variable is no UTF-8.
+        // `std::env::vars` would panic on any variable that is not UTF-8.
         let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value));
         let own = std::env::vars_os().filter_map(text).filter(|(name, _)| name.starts_with(ENV_PREFIX));
         self.env = own.map(|(name, value)| (name, value.to_string_lossy().into_owned())).collect();
@@ -89,33 +90,33 @@ impl Layers<'_> {
     }
 }
 
-/// Why a configuration can't be loaded.
+/// A configuration could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file can't be read.
+    /// The file cannot be read.
     #[error("configuration file {}: {source}", path.display())]
     Read {
         /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The file is no TOML.
+    /// The file is not valid TOML.
     #[error("configuration file {}: {reason}", path.display())]
     Syntax {
         /// The file.
         path: PathBuf,
-        /// Where and why.
+        /// The parser's message, with line and column.
         reason: String,
     },
     /// A key that does not exist.
     #[error("unknown key `{key}` ({source_text}); {}", advice(nearest))]
     UnknownKey {
-        /// As written.
+        /// The key as it was given.
         key: String,
-        /// Where.
+        /// The layer that set it.
         source_text: String,
-        /// The known key most like it.
+        /// The most similar valid key, if any is close.
         nearest: Option<String>,
     },
     /// A value of the wrong type or out of range.
@@ -123,7 +124,7 @@ pub enum ConfigError {
     BadValue {
         /// The key.
         key: String,
-        /// Where it was set.
+        /// The layer that set it.
         source_text: String,
         /// What is wrong.
         reason: String,

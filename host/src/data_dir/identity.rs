@@ -1,4 +1,4 @@
-//! `IDENTITY`: whose a data directory is, and on which boots of the host it was used.
+//! The `IDENTITY` file: which node owns a data directory, and on which boot of the host it was last used.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -9,7 +9,7 @@ use quorate_proto::ids::{ClusterId, DiskId, Incarnation, NodeId};
 
 use super::{at, DataDirError};
 
-/// Newest identity format that this software reads and writes.
+/// The highest identity file format that this build reads and writes.
 pub const IDENTITY_FORMAT: u32 = 1;
 const MAGIC: &str = "quorate-identity";
 pub(super) const IDENTITY: &str = "IDENTITY";
@@ -35,7 +35,7 @@ impl NodeKind {
     }
 }
 
-/// What the identity file says.
+/// The contents of the identity file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// Kind of node.
@@ -44,13 +44,14 @@ pub struct Identity {
     pub cluster: ClusterId,
     /// The node it was formatted for.
     pub node: NodeId,
-    /// Drawn when it was formatted.
+    /// A random ID, generated when the directory was formatted.
     pub disk: DiskId,
-    /// Newest incarnation that started on it.
+    /// The latest incarnation that started on this directory.
     pub incarnation: Incarnation,
-    /// Host boot of that incarnation; empty before the first.
+    /// The boot ID of that incarnation; empty before the first start.
     pub boot_id: String,
-    /// Host boot of the newest incarnation that judged its log (B2); empty before the first.
+    /// The boot ID of the latest incarnation that completed the log's integrity check (B2); empty before the first
+    /// check.
     pub judged: String,
 }
 
@@ -68,7 +69,7 @@ pub(super) fn write_identity(dir: &Path, identity: &Identity) -> Result<(), Data
     replace_file(dir, IDENTITY, text.as_bytes())
 }
 
-/// Writes beside, flushes, renames, flushes the directory: after a power cut the old or the new file is there.
+/// Replaces a file atomically and durably: write a temporary file, fsync, rename, fsync the directory.
 fn replace_file(dir: &Path, name: &str, content: &[u8]) -> Result<(), DataDirError> {
     let beside = dir.join(format!("{name}.new"));
     let target = dir.join(name);
@@ -89,7 +90,7 @@ pub(super) fn read_identity(dir: &Path) -> Result<Option<Identity>, DataDirError
     let damaged = |reason: &str| DataDirError::Damaged { file: file.clone(), reason: reason.into() };
     let mut first = text.lines().next().unwrap_or_default().split(' ');
     if first.next() != Some(MAGIC) {
-        return Err(damaged("no identity file of Quorate"));
+        return Err(damaged("not a Quorate identity file"));
     }
     let format: u32 = first.next().and_then(|v| v.parse().ok()).ok_or_else(|| damaged("no format version"))?;
     if format > IDENTITY_FORMAT {
@@ -106,8 +107,8 @@ pub(super) fn read_identity(dir: &Path) -> Result<Option<Identity>, DataDirError
             .map(|(_, value)| value)
             .ok_or_else(|| damaged(&format!("no field `{name}`")))
     };
-    let number = |name: &str| field(name)?.parse().map_err(|_| damaged(&format!("field `{name}` is no number")));
-    let id = |name: &str| field(name).map(u128_of)?.ok_or_else(|| damaged(&format!("field `{name}` is no id")));
+    let number = |name: &str| field(name)?.parse().map_err(|_| damaged(&format!("field `{name}` is not a number")));
+    let id = |name: &str| field(name).map(u128_of)?.ok_or_else(|| damaged(&format!("field `{name}` is not an ID")));
     Ok(Some(Identity {
         kind: NodeKind::parse(field("kind")?).ok_or_else(|| damaged("unknown kind of node"))?,
         cluster: ClusterId(id("cluster")?),

@@ -1,8 +1,8 @@
-//! The data directory of a node: exclusive lock, identity, incarnation (B1, S2).
+//! The data directory of a node: its exclusive lock, identity and incarnation (protocol B1, S2).
 //!
 //! ```text
-//! <dir>/LOCK      flock, exclusive, for the life of the process; holds the owner's pid for error texts
-//! <dir>/IDENTITY  text: magic line, key = value lines, crc32c over all before; replaced beside, flushed, renamed
+//! <dir>/LOCK      exclusive flock for the lifetime of the process; contains the holder's PID for error messages
+//! <dir>/IDENTITY  text: a magic line, `key = value` lines and a CRC-32C; replaced atomically
 //! ```
 
 use std::fs::{self, File, OpenOptions};
@@ -26,66 +26,66 @@ use identity::{read_identity, write_identity, IDENTITY};
 
 const LOCK: &str = "LOCK";
 
-/// Why a data directory can't be used. One clear line each.
+/// A data directory cannot be used. Each message is one line for the operator.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error("data directory {} is in use by process {holder}; stop it, or choose another directory", dir.display())]
     Locked {
         /// The directory.
         dir: PathBuf,
-        /// Process id of the holder, or `?`.
+        /// PID of the holder, or `?`.
         holder: String,
     },
-    /// There is something else in it.
-    #[error("{} is no Quorate data directory (there is no file IDENTITY); choose another one, or an empty one for a new node", dir.display())]
+    /// The directory contains unrelated files and no identity file.
+    #[error("{} is not a Quorate data directory (no IDENTITY file); a new node needs an empty one", dir.display())]
     Foreign {
         /// The directory.
         dir: PathBuf,
     },
-    /// It belongs to another cluster, node, or kind of node.
+    /// The directory belongs to another cluster, node or kind of node.
     #[error("data directory {} belongs to {found}, not to {expected}; choose another directory", dir.display())]
     Mismatch {
         /// The directory.
         dir: PathBuf,
-        /// Whose it is.
+        /// The owner according to the identity file.
         found: String,
-        /// Who asked.
+        /// The node that tried to open it.
         expected: String,
     },
-    /// It was written by newer software.
-    #[error("data directory {} has format {found}, this software reads up to {supported}; use the newer software", dir.display())]
+    /// The directory was written by a newer version.
+    #[error("data directory {} has format {found}, newer than {supported}; use a newer version", dir.display())]
     TooNew {
         /// The directory.
         dir: PathBuf,
-        /// Its format.
+        /// The format version found.
         found: u32,
-        /// Newest known.
+        /// The highest format version that this build reads.
         supported: u32,
     },
     /// The identity file is damaged.
-    #[error("{}: {reason}; restore this file or set the directory aside", file.display())]
+    #[error("{}: {reason}; restore this file or move the directory away", file.display())]
     Damaged {
         /// The file.
         file: PathBuf,
         /// What is wrong.
         reason: String,
     },
-    /// The operating system refused.
+    /// A file operation failed.
     #[error("data directory: {what} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// On what.
+        /// The path that it was applied to.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 impl DataDirError {
-    /// The next start may succeed without anybody's doing: a process that is ending still has the directory, or the system lacks
-    /// room or files.
+    /// Whether a restart may succeed without operator action: an exiting process still holds the lock, or disk space or
+    /// file descriptors are exhausted.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         match self {
@@ -96,7 +96,7 @@ impl DataDirError {
     }
 }
 
-/// A locked data directory of this very node. The lock is held until it is dropped.
+/// The data directory of this node, locked until this value is dropped.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -105,24 +105,26 @@ pub struct DataDir {
     since_judged: SinceJudged,
 }
 
-/// What the host went through since a process last judged the log in this directory (B2).
+/// What happened to the host since a process last completed the integrity check of the log (B2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SinceJudged {
-    /// Nothing: it is on the same boot, and its page cache lost nothing.
+    /// The host has not rebooted, so the page cache lost nothing.
     SameBoot,
-    /// It started again: what was not flushed may be gone. Also before the first judgement.
+    /// The host rebooted, so unflushed writes may be lost. Also the value before the first check.
     Restarted,
-    /// It started again, and a process that opened the log since ended before it had judged it: what that one cut off is not known.
+    /// The host rebooted, and a process opened the log but exited before completing the check. It is unknown what that
+    /// process truncated.
     Interrupted,
 }
 
-/// Why a log is not trusted that was opened by a process which was [`SinceJudged::Interrupted`].
-pub const UNJUDGED: &str = "the host started again, and the first process since ended before it had judged the log: what it cut off is not known";
+/// The reason given for distrusting a log after [`SinceLogCheck::Interrupted`].
+pub const UNJUDGED: &str =
+    "the host rebooted, and a process exited before it had checked the log; it is unknown what that process truncated";
 
 impl SinceJudged {
     fn of(identity: &Identity, boot_id: &str) -> Self {
         if identity.judged.is_empty() {
-            // Nothing was ever written to the log.
+            // No check has ever completed, so nothing was written to the log.
             Self::Restarted
         } else if identity.boot_id != identity.judged {
             Self::Interrupted
@@ -135,11 +137,11 @@ impl SinceJudged {
 }
 
 impl DataDir {
-    /// Makes the directory if needed, locks it, checks or draws its identity, and raises the incarnation durably.
-    /// Returns before any message may be sent (B1).
+    /// Creates the directory if necessary, locks it, verifies or creates its identity, and durably increments the
+    /// incarnation. Call it before sending any message (B1).
     ///
     /// # Errors
-    /// [`DataDirError`], with a text for operators.
+    /// See [`DataDirError`].
     pub fn open(dir: &Path, kind: NodeKind, cluster: ClusterId, node: NodeId) -> Result<Self, DataDirError> {
         let boot = clock::boot_id().map_err(|source| DataDirError::Io {
             what: "read",
@@ -149,7 +151,7 @@ impl DataDir {
         Self::open_on_boot(dir, kind, cluster, node, boot)
     }
 
-    /// The same with a given boot id, for drills that pretend a power cut (B2).
+    /// Like [`Self::open`], with an explicit boot ID. Drills use it to simulate a power loss (B2).
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -161,7 +163,7 @@ impl DataDir {
         boot_id: String,
     ) -> Result<Self, DataDirError> {
         fs::create_dir_all(dir).map_err(at("create", dir))?;
-        // Looked at before the lock file makes it non-empty.
+        // Check before the lock file is created, so that a foreign directory is left untouched.
         let foreign = !dir.join(IDENTITY).exists() && is_foreign(dir).map_err(at("list", dir))?;
         if foreign {
             return Err(DataDirError::Foreign { dir: dir.into() });
@@ -193,23 +195,23 @@ impl DataDir {
         &self.path
     }
 
-    /// Who it belongs to, with the incarnation raised for this start.
+    /// The directory's identity, with the incarnation of this process.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// This start's incarnation.
+    /// The incarnation of this process.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.identity.incarnation
     }
 
-    /// Makes the next start's incarnation greater than `above`, durably (M1: the directory knows greater ones of this
-    /// node, of a disk that is gone).
+    /// Durably ensures that the next start uses an incarnation greater than `above`. Needed after a disk replacement,
+    /// when the observers know higher incarnations of this node (M1).
     ///
     /// # Errors
-    /// If the identity file can't be replaced.
+    /// The identity file cannot be replaced.
     pub fn raise_above(&mut self, above: Incarnation) -> Result<(), DataDirError> {
         self.identity.incarnation = self.identity.incarnation.max(above);
         write_identity(&self.path, &self.identity)
@@ -221,10 +223,10 @@ impl DataDir {
         self.since_judged
     }
 
-    /// The log was judged, and the verdict is durable. Call it before anything is written to the log.
+    /// Records that the log's integrity check is complete and its result is durable. Call it before writing to the log.
     ///
     /// # Errors
-    /// If the identity file can't be replaced.
+    /// The identity file cannot be replaced.
     pub fn judged(&mut self) -> Result<(), DataDirError> {
         if self.identity.judged == self.identity.boot_id {
             return Ok(());
@@ -233,10 +235,10 @@ impl DataDir {
         write_identity(&self.path, &self.identity)
     }
 
-    /// Proof that this process holds the lock that the last incarnation held (S2).
+    /// Identifies the held lock. An equal proof from a newer incarnation shows that the older process has exited (S2).
     ///
     /// # Errors
-    /// If the lock file can't be looked at.
+    /// The lock file's metadata cannot be read.
     pub fn lock_proof(&self) -> io::Result<LockProof> {
         let meta = self.lock.metadata()?;
         Ok(LockProof { boot_id: self.identity.boot_id.clone(), dev: meta.dev(), ino: meta.ino() })
@@ -248,7 +250,7 @@ fn at(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError
     move |source| DataDirError::Io { what, path, source }
 }
 
-/// Something that is not ours lies in a directory without identity. A lock file and supervisor files may precede it.
+/// Whether a directory without an identity file contains anything that Quorate does not create before that file.
 fn is_foreign(dir: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
@@ -276,14 +278,14 @@ fn lock(dir: &Path) -> Result<File, DataDirError> {
         .open(&path)
         .map_err(at("open", &path))?;
     take(dir, &path, &file)?;
-    // Only for error texts; the lock itself is the kernel's.
+    // The PID is only for error messages; the kernel enforces the lock.
     file.set_len(0).map_err(at("write", &path))?;
     file.rewind().map_err(at("write", &path))?;
     writeln!(file, "{}", std::process::id()).map_err(at("write", &path))?;
     Ok(file)
 }
 
-/// The kernel's lock on the lock file, or who has it.
+/// Takes the exclusive `flock` without blocking. The error names the current holder.
 fn take(dir: &Path, path: &Path, mut file: &File) -> Result<(), DataDirError> {
     match flock(file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(()),
@@ -328,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn each_start_raises_the_incarnation_and_keeps_the_disk_id() {
+    fn each_start_increments_the_incarnation_and_keeps_the_disk_id() {
         let dir = tempfile::tempdir().unwrap();
         let first = open(dir.path()).unwrap();
         assert_eq!(first.incarnation(), Incarnation(1));
@@ -342,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_instance_is_refused_and_told_the_pid_of_the_first() {
+    fn a_second_instance_is_refused_with_the_pid_of_the_first() {
         let dir = tempfile::tempdir().unwrap();
         let _first = open(dir.path()).unwrap();
         let error = open(dir.path()).unwrap_err().to_string();
@@ -359,7 +361,7 @@ mod tests {
         assert!(other.to_string().contains("belongs to server node 1 of cluster"), "{other}");
         let other = DataDir::open(dir.path(), NodeKind::Observer, CLUSTER, NodeId(1)).unwrap_err();
         assert!(matches!(other, DataDirError::Mismatch { .. }), "{other}");
-        // A refused start is no start.
+        // A refused start does not increment the incarnation.
         assert_eq!(open(dir.path()).unwrap().incarnation(), Incarnation(2));
     }
 
@@ -384,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_lost_its_end_is_judged_even_if_the_first_start_afterwards_ends_early() {
+    fn an_interrupted_log_check_is_detected_at_the_next_start() {
         let dir = tempfile::tempdir().unwrap();
         let start = |boot: &str, judges: bool| {
             let mut dir = DataDir::open_on_boot(dir.path(), NodeKind::Server, CLUSTER, NodeId(1), boot.into()).unwrap();
@@ -393,13 +395,13 @@ mod tests {
             }
             dir.since_judged()
         };
-        assert_eq!(start("a", false), SinceJudged::Restarted, "it is new");
+        assert_eq!(start("a", false), SinceJudged::Restarted, "new directory");
         assert_eq!(start("a", true), SinceJudged::Restarted, "nothing was ever written");
         assert_eq!(start("a", false), SinceJudged::SameBoot);
-        assert_eq!(start("a", true), SinceJudged::SameBoot, "nothing was lost meanwhile");
+        assert_eq!(start("a", true), SinceJudged::SameBoot, "no reboot in between");
         assert_eq!(start("b", false), SinceJudged::Restarted);
         assert_eq!(start("b", false), SinceJudged::Interrupted, "killed");
-        assert_eq!(start("c", true), SinceJudged::Interrupted, "or a second power cut");
+        assert_eq!(start("c", true), SinceJudged::Interrupted, "second power loss");
         assert_eq!(start("c", true), SinceJudged::SameBoot);
         assert_eq!(start("d", true), SinceJudged::Restarted);
     }

@@ -1,4 +1,4 @@
-//! Looking at the data directory of a node that does not run.
+//! Read-only access to the data directory of a stopped node.
 
 use std::fs::File;
 use std::io;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::{at, read_identity, take, DataDirError, Identity, LOCK};
 
-/// A data directory that nobody uses, to be looked at: nothing in it is changed. No node can start on it until this is dropped.
+/// The data directory of a stopped node, opened for inspection. No node can start on it until this value is dropped.
 #[derive(Debug)]
 pub struct Idle {
     _lock: Option<File>,
@@ -14,16 +14,17 @@ pub struct Idle {
 }
 
 impl Idle {
-    /// Locks a directory that a node has used, whichever it was.
+    /// Locks the data directory of any node, without modifying it.
     ///
     /// # Errors
-    /// `Locked` while a node runs on it; `Foreign` if none ever did; `Damaged`, `TooNew`; `Io`, also if it does not exist.
+    /// `Locked` if a node is running on it, `Foreign` if it has no identity file, `Damaged` or `TooNew` if that file is
+    /// unusable, and `Io` otherwise, including when the directory does not exist.
     pub fn open(dir: &Path) -> Result<Self, DataDirError> {
         std::fs::read_dir(dir).map_err(at("open", dir))?;
         let path = dir.join(LOCK);
         let lock = match File::open(&path) {
             Ok(file) => Some(file),
-            // A copy that was made without it: nobody runs on it, and nothing keeps one from starting.
+            // A copy without the lock file. No node is running on it, but nothing prevents one from starting.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(at("open", &path)(error)),
         };
@@ -34,7 +35,7 @@ impl Idle {
         Ok(Self { _lock: lock, identity })
     }
 
-    /// Who the directory belongs to.
+    /// The directory's identity.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
@@ -49,16 +50,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_looked_at_only_while_no_node_runs_on_it_and_none_can_start_meanwhile() {
+    fn offline_access_and_a_running_node_exclude_each_other() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(matches!(Idle::open(dir.path()), Err(DataDirError::Foreign { .. })), "nobody used it");
+        assert!(matches!(Idle::open(dir.path()), Err(DataDirError::Foreign { .. })), "never used");
         assert!(matches!(Idle::open(&dir.path().join("missing")), Err(DataDirError::Io { .. })));
         let start = || DataDir::open_on_boot(dir.path(), NodeKind::Server, ClusterId(1), NodeId(2), "boot".to_owned());
         let running = start().unwrap();
         assert!(matches!(Idle::open(dir.path()), Err(DataDirError::Locked { .. })));
         drop(running);
         let seen = Idle::open(dir.path()).unwrap();
-        assert_eq!((seen.identity().node, seen.identity().incarnation), (NodeId(2), Incarnation(1)), "not raised");
+        assert_eq!((seen.identity().node, seen.identity().incarnation), (NodeId(2), Incarnation(1)), "not incremented");
         assert!(matches!(start(), Err(DataDirError::Locked { .. })));
         drop(seen);
         assert_eq!(start().unwrap().incarnation(), Incarnation(2));

@@ -1,11 +1,13 @@
-//! A connection that says nothing new while its peer's kernel acknowledges nothing.
+//! A TCP stream that holds back writes while the peer's kernel acknowledges nothing.
 //!
-//! Voters protect a leader for F + D after its last message (V1b). One that hears nobody is meant to end that by its release (F3), but
-//! TCP stops sending at its first retransmission time-out (RFC 6298), so the release never leaves. Each heartbeat that leaves before
-//! that time-out only prolongs the outage, and the time-out is anything from 0.2 s to seconds. Here it has a bound, [`PATIENCE`].
+//! Voters refuse to replace a leader for a fixed time after its last message (protocol V1b). A leader that can send but
+//! not receive should end that period by releasing its term (F3). However, TCP stops sending new data at its first
+//! retransmission timeout (RFC 6298), so the release is never sent. Every heartbeat sent before that timeout prolongs
+//! the outage, and the timeout varies from 0.2 s to several seconds. This gate bounds it at [`ACK_TIMEOUT`].
 //!
-//! From then on single bytes leave. They make no message, but after a short cut they draw the acknowledgement that lets TCP recover
-//! without waiting for its time-out. Nothing is dropped, and a peer whose process is slow or stopped is not concerned: its kernel acknowledges.
+//! A closed gate lets single bytes through. They do not complete a message, but after a brief interruption they trigger
+//! the acknowledgement that lets TCP recover early. No data is dropped. A slow or stopped peer process does not close
+//! the gate, because its kernel still acknowledges.
 
 use std::future::Future;
 use std::io::{self, IoSlice};
@@ -18,23 +20,23 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, Instant, Sleep};
 
-/// Writes wait once bytes were under way for so long without any acknowledgement. More than Linux delays one (200 ms), less than two
-/// heartbeats.
+/// The gate closes after bytes have been in flight for this long without any acknowledgement. This is longer than
+/// Linux's delayed ACK (200 ms) and shorter than two heartbeat intervals.
 const PATIENCE: Duration = Duration::from_millis(300);
-/// The kernel is asked at most so often.
+/// Minimum interval between `TCP_INFO` queries.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// From one single byte to the next. The connection is given up after 1.5 s, long before a heartbeat is whole.
+/// Interval between single bytes. Keep-alive closes the connection after 1.5 s, long before a heartbeat is complete.
 const PROBE_EVERY: Duration = Duration::from_millis(100);
 
-/// The sending end of a lane.
+/// The socket of an outgoing peer connection.
 pub(super) struct AckGate {
     stream: TcpStream,
-    /// When writing was last found to be in order.
+    /// When the gate was last found to be open.
     looked: Instant,
-    /// When nothing was last found to be under way: an idle connection gets no acknowledgements either.
+    /// When nothing was last found in flight. Idle time does not count as time without acknowledgements.
     idle: Instant,
-    /// When the last single byte left.
+    /// When the last single byte was written.
     probed: Instant,
     held: Option<Pin<Box<Sleep>>>,
 }
@@ -45,7 +47,7 @@ impl AckGate {
         Self { stream, looked: now, idle: now, probed: now, held: None }
     }
 
-    /// Waits until something may be written: true if anything, false if one byte.
+    /// Waits until writing is allowed. Returns true if the gate is open, and false if only one byte may be written.
     fn poll_acknowledged(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         loop {
             if let Some(held) = &mut self.held {
@@ -69,12 +71,12 @@ impl AckGate {
     }
 }
 
-/// Time since the last acknowledgement, if segments are under way (`TCP_INFO`, tcp(7)). `None` also where the kernel does not tell.
+/// Time since the last acknowledgement, if segments are in flight (`TCP_INFO`, tcp(7)). `None` if the query fails.
 #[allow(unsafe_code, reason = "neither the standard library, rustix nor socket2 reads TCP_INFO")]
 fn unacknowledged_for(stream: &TcpStream) -> Option<Duration> {
     let mut length = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
-    // SAFETY: `tcp_info` consists of integers, so any bytes are a value of it; the kernel writes at most `length` of them; the
-    // descriptor is open while `stream` is borrowed.
+    // SAFETY: `tcp_info` consists of integers, so any bit pattern is valid. The kernel writes at most `length` bytes.
+    // The descriptor is open while `stream` is borrowed.
     let (result, info) = unsafe {
         let mut info: libc::tcp_info = std::mem::zeroed();
         let to = (&raw mut info).cast();
@@ -135,17 +137,17 @@ mod tests {
         (socket, listener.accept().await.unwrap().0)
     }
 
-    /// The kernel drops every packet for it: the filter is `ret #0`.
+    /// Makes the kernel drop all incoming packets of the socket, with the BPF filter `ret #0`.
     fn deafen(socket: &AckGate) {
         SockRef::from(&socket.stream).attach_filter(&[SockFilter::new(0x06, 0, 0, 0)]).unwrap();
     }
 
     #[tokio::test]
-    async fn one_that_hears_nothing_falls_silent_and_goes_on_where_it_was_when_it_hears_again() {
+    async fn writes_are_held_without_acknowledgements_and_resume_in_order() {
         let (mut socket, mut peer) = pair().await;
         deafen(&socket);
         socket.write_all(b"a").await.unwrap();
-        assert_eq!(peer.read_u8().await.unwrap(), b'a', "it is heard");
+        assert_eq!(peer.read_u8().await.unwrap(), b'a', "sending still works");
         sleep(PATIENCE + LOOK_EVERY).await;
         let held = Instant::now();
         assert_eq!(socket.write(b"bx").await.unwrap(), 1);
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn idleness_holds_no_write() {
+    async fn idle_time_does_not_close_the_gate() {
         let (mut socket, _peer) = pair().await;
         socket.write_all(b"a").await.unwrap();
         while unacknowledged_for(&socket.stream).is_some() {
@@ -173,6 +175,6 @@ mod tests {
         assert!(socket.write_all(b"bb").now_or_never().is_some());
         sleep(LOOK_EVERY).await;
         let held = socket.write_all(b"cc").now_or_never().is_none();
-        assert!(!held || first.elapsed() >= PATIENCE, "patience counts from the first byte under way");
+        assert!(!held || first.elapsed() >= PATIENCE, "the timeout starts with the first byte in flight");
     }
 }

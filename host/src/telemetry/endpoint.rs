@@ -15,7 +15,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 
 use crate::listen::Incoming;
 
-/// A scrape must be over within this time.
+/// A scrape must finish within this time.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which histogram samples are folded into buckets, which bounds their memory.
 const UPKEEP: Duration = Duration::from_secs(5);
@@ -27,8 +27,8 @@ fn exported() -> MutexGuard<'static, BTreeMap<String, usize>> {
     EXPORTED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A series whose first two labels are `topic` and `partition` is exported only while such a guard exists for them.
-/// The recorder itself cannot forget a series.
+/// Guard that keeps a partition's metrics visible. A series whose first two labels are `topic` and `partition` is
+/// exported only while such a guard exists, because the recorder cannot remove a series.
 #[derive(Debug)]
 pub struct PartitionSeries(String);
 
@@ -72,7 +72,8 @@ pub(super) async fn serve(mut incoming: Incoming, recorder: PrometheusHandle) {
             Some(Ok(connection)) = incoming.next() => {
                 let recorder = recorder.clone();
                 let service = service_fn(move |_| respond(recorder.clone()));
-                let scrape = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(connection), service);
+                let io = TokioIo::new(connection);
+                let scrape = http1::Builder::new().keep_alive(false).serve_connection(io, service);
                 tokio::spawn(tokio::time::timeout(SCRAPE_TIMEOUT, scrape));
             }
         }
@@ -80,7 +81,7 @@ pub(super) async fn serve(mut incoming: Incoming, recorder: PrometheusHandle) {
 }
 
 async fn respond(recorder: PrometheusHandle) -> Result<Response<String>, Infallible> {
-    // With many partitions this takes too long for the thread that also handles publishes.
+    // With many partitions, rendering is too slow for the thread that handles publishes.
     let page = tokio::task::spawn_blocking(move || without_removed_partitions(&recorder.render())).await;
     let mut response = Response::new(page.unwrap_or_default());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; version=0.0.4"));
@@ -92,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_series_of_a_partition_go_with_its_last_guard() {
+    fn partition_series_disappear_with_the_last_guard() {
         let page = "# TYPE a gauge\na{topic=\"t\",partition=\"1\",le=\"2\"} 1\nb{phase=\"x\"} 2\n";
         let (old, recreated) = (PartitionSeries::export("t", 1), PartitionSeries::export("t", 1));
         drop(old);

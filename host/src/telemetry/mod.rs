@@ -1,4 +1,4 @@
-//! Logs and metrics.
+//! Logging and Prometheus metrics. `endpoint.rs` serves the metrics, and `rate_limit.rs` limits repeated log lines.
 
 mod endpoint;
 mod rate_limit;
@@ -30,45 +30,46 @@ pub enum LogTarget {
     File(PathBuf),
 }
 
-/// Why telemetry can't start.
+/// Logging or metrics could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    /// The filter is no filter.
+    /// The log filter is invalid.
     #[error("log filter `{filter}`: {reason}")]
     Filter {
-        /// As given.
+        /// The filter as it was given.
         filter: String,
         /// What is wrong.
         reason: String,
     },
-    /// The log file can't be opened.
+    /// The log file cannot be opened.
     #[error("log file {}: {source}", path.display())]
     File {
         /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The metrics' port.
+    /// The metrics listener cannot be bound.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// The exporter refused.
+    /// The Prometheus recorder cannot be installed.
     #[error("metrics: {0}")]
     Metrics(String),
 }
 
-/// Installs the process-wide log subscriber: one line per event, UTC, to `target`, filtered by `filter`
-/// (`info`, `quorate_server=debug,info` …), repeated lines limited to 20 of one kind in 10 s. A second call in one process changes nothing.
+/// Installs the process-wide log subscriber: one line per event, with UTC timestamps. `filter` uses the `EnvFilter`
+/// syntax, such as `info` or `quorate_server=debug,info`. Each call site is limited to 20 lines in 10 s. A second call
+/// has no effect.
 ///
 /// # Errors
-/// If the filter can't be parsed or the file not opened.
+/// The filter is invalid, or the file cannot be opened.
 pub fn init_logs(target: &LogTarget, filter: &str) -> Result<(), TelemetryError> {
     let filter = EnvFilter::try_new(filter)
         .map_err(|error| TelemetryError::Filter { filter: filter.into(), reason: error.to_string() })?;
     let format = tracing_subscriber::fmt::format().with_target(false);
-    // A line that cannot be written is lost. The default tells standard error of it, and panics if that is what fails.
+    // Drop lines that cannot be written. The default reports the failure on stderr, and panics if that fails too.
     let lines = tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false);
-    // `try_init` fails only if one is installed already, which tests of many nodes in one process do.
+    // `try_init` fails only if a subscriber is already installed, as in tests that run several nodes in one process.
     let _ = match target {
         LogTarget::Stderr => lines.event_format(LimitedLines::new(format)).with_writer(io::stderr).try_init(),
         LogTarget::File(path) => {
@@ -80,14 +81,14 @@ pub fn init_logs(target: &LogTarget, filter: &str) -> Result<(), TelemetryError>
     Ok(())
 }
 
-/// A log file that may be renamed or deleted under its writer, as `logrotate` does: the next line goes into a new one.
+/// A log file that is reopened within a second after `logrotate` has renamed or deleted it.
 struct LogFile {
     path: PathBuf,
     file: File,
     looked: Instant,
 }
 
-/// How often a log file is looked for under its name.
+/// Interval between checks for rotation.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 impl LogFile {
@@ -107,7 +108,7 @@ impl Write for LogFile {
         if self.looked.elapsed() >= LOOK_EVERY {
             self.looked = Instant::now();
             if self.is_elsewhere() {
-                // Where no new one can be made, the old one is better than none.
+                // Keep the old file if a new one cannot be created.
                 if let Ok(new) = Self::open(&self.path) {
                     *self = new;
                 }
@@ -125,7 +126,7 @@ impl Write for LogFile {
 const SECONDS: [f64; 17] =
     [0.00005, 0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0];
 
-/// Histogram bounds for sizes in bytes: 1 KiB to 4 MiB, the longest write.
+/// Histogram bounds for sizes in bytes: 1 KiB to 4 MiB, the largest group commit.
 const BYTES: [f64; 13] = [
     1_024.0,
     2_048.0,
@@ -142,11 +143,11 @@ const BYTES: [f64; 13] = [
     4_194_304.0,
 ];
 
-/// Installs the process-wide metrics recorder and serves it for Prometheus at `http://<address>/metrics`, on a
-/// listener of its own. Call it within a runtime; gives the bound address back.
+/// Installs the process-wide metrics recorder and serves it at `http://<address>/metrics`. Returns the bound address.
+/// Call it within a tokio runtime.
 ///
 /// # Errors
-/// If the port is taken or a recorder is installed already.
+/// The address cannot be bound, or a recorder is already installed.
 pub fn serve_metrics(address: SocketAddr) -> Result<SocketAddr, TelemetryError> {
     let (bound, incoming) = listen::incoming(listen::Purpose::Metrics, address)?;
     let failed = |error: &dyn std::fmt::Display| TelemetryError::Metrics(error.to_string());
@@ -161,31 +162,31 @@ pub fn serve_metrics(address: SocketAddr) -> Result<SocketAddr, TelemetryError> 
     Ok(bound)
 }
 
-/// What kind of metric one is.
+/// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetricKind {
-    /// Only grows.
+    /// A value that only increases.
     Counter,
-    /// Goes up and down.
+    /// A value that can increase and decrease.
     Gauge,
-    /// Distribution.
+    /// A distribution of samples.
     Histogram,
 }
 
 /// A metric with its unit and meaning.
 #[derive(Clone, Copy, Debug)]
 pub struct Metric {
-    /// `quorate_…`, ending in its unit.
+    /// The name: `quorate_…`, ending in the unit.
     pub name: &'static str,
     /// Kind.
     pub kind: MetricKind,
     /// Unit.
     pub unit: Unit,
-    /// One sentence.
+    /// One sentence for the `# HELP` line.
     pub help: &'static str,
 }
 
-/// What this crate itself measures, on either kind of node.
+/// The metrics that data nodes and observers have in common.
 const HOST: [Metric; 8] = [
     Metric {
         name: "quorate_connections",
@@ -197,7 +198,7 @@ const HOST: [Metric; 8] = [
         name: "quorate_connections_limit",
         kind: MetricKind::Gauge,
         unit: Unit::Count,
-        help: "Connections that a listener may have: its share of the limit on open files",
+        help: "Maximum connections, by listener; a share of the limit on open files",
     },
     Metric {
         name: "quorate_connections_refused_total",
@@ -209,25 +210,25 @@ const HOST: [Metric; 8] = [
         name: "quorate_implausible_messages_total",
         kind: MetricKind::Counter,
         unit: Unit::Count,
-        help: "Messages from peers that were refused because they cannot be true",
+        help: "Peer messages that were rejected because they contain impossible values",
     },
     Metric {
         name: "quorate_wal_flush_seconds",
         kind: MetricKind::Histogram,
         unit: Unit::Seconds,
-        help: "One append and flush of the write-ahead log",
+        help: "Duration of one group commit of the write-ahead log, including its flush",
     },
     Metric {
         name: "quorate_wal_flush_bytes",
         kind: MetricKind::Histogram,
         unit: Unit::Bytes,
-        help: "Payload of one flush",
+        help: "Size of one group commit of the write-ahead log",
     },
     Metric {
         name: "quorate_wal_purge_seconds",
         kind: MetricKind::Histogram,
         unit: Unit::Seconds,
-        help: "One purge of old files of the write-ahead log, between two flushes",
+        help: "Duration of one purge of old write-ahead log files",
     },
     Metric {
         name: "quorate_peer_frames_dropped_total",
@@ -237,7 +238,7 @@ const HOST: [Metric; 8] = [
     },
 ];
 
-/// Describes metrics to the exporter, those of this crate among them; call it after [`serve_metrics`].
+/// Registers the units and help texts of `metrics` and of this crate's own metrics. Call it after [`serve_metrics`].
 pub fn describe(metrics: &[Metric]) {
     for metric in HOST.iter().chain(metrics) {
         match metric.kind {
@@ -253,13 +254,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bad_filter_is_named() {
+    fn an_invalid_filter_is_quoted_in_the_error() {
         let error = init_logs(&LogTarget::Stderr, "quorate=loud").unwrap_err().to_string();
         assert!(error.contains("`quorate=loud`"), "{error}");
     }
 
     #[test]
-    fn a_log_that_was_renamed_goes_on_under_its_name() {
+    fn a_rotated_log_file_is_reopened() {
         let dir = tempfile::tempdir().unwrap();
         let (path, old) = (dir.path().join("node.log"), dir.path().join("node.log.1"));
         let mut log = LogFile::open(&path).unwrap();
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn metrics_are_served_with_their_meaning() {
+    fn metrics_are_served_with_help_text() {
         use std::io::Read;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let address = {

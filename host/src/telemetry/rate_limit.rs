@@ -1,4 +1,4 @@
-//! The limit on repeated log lines: one failing thing may not drown the line that explains it.
+//! Rate limit for log lines, so that one repeating failure cannot bury the line that explains it.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -11,12 +11,12 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// A place in the code writes at most this many lines …
+/// Maximum number of lines per call site and window.
 const LINES: u32 = 20;
-/// … in this span.
+/// Length of a window.
 const SPAN: Duration = Duration::from_secs(10);
 
-/// Lines of one place in the code.
+/// The current window of one call site.
 #[derive(Clone, Copy, Debug)]
 struct Window {
     since: Instant,
@@ -24,7 +24,7 @@ struct Window {
     left_out: u64,
 }
 
-/// Whether a line may be written, and how many were left out before it.
+/// Whether to write a line, and how many lines were suppressed before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Write { left_out: u64 },
@@ -51,8 +51,8 @@ impl Window {
     }
 }
 
-/// Formats log lines with `inner`, at most [`LINES`] of one place in the code per [`SPAN`]. The first line after such
-/// a span is followed by the number of those left out.
+/// Formats log lines with `inner`, at most [`MAX_LINES`] per call site and [`WINDOW`]. The first line of the next
+/// window is followed by the number of suppressed lines.
 #[derive(Debug)]
 pub(crate) struct LimitedLines<F> {
     inner: F,
@@ -60,7 +60,6 @@ pub(crate) struct LimitedLines<F> {
 }
 
 impl<F> LimitedLines<F> {
-    /// Around another format.
     pub(crate) fn new(inner: F) -> Self {
         Self { inner, windows: Mutex::default() }
     }
@@ -79,12 +78,12 @@ where
             windows.entry(event.metadata().callsite()).or_insert_with(|| Window::new(now)).line(now)
         };
         match verdict {
-            // An empty line is nothing: the writer gets no bytes.
+            // Formatting nothing suppresses the line entirely.
             Verdict::LeaveOut => Ok(()),
             Verdict::Write { left_out } => {
                 self.inner.format_event(ctx, writer.by_ref(), event)?;
                 if left_out > 0 {
-                    writeln!(writer, "    ({left_out} lines like this one were left out before it)")?;
+                    writeln!(writer, "    ({left_out} similar lines were suppressed)")?;
                 }
                 Ok(())
             }
@@ -112,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_repeats_itself_is_cut_short_and_others_are_not() {
+    fn only_the_repeating_call_site_is_limited() {
         let page = Page::default();
         let writer = page.clone();
         let lines = tracing_subscriber::fmt()
@@ -131,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_span_tells_how_many_were_left_out() {
+    fn the_next_window_reports_the_suppressed_count() {
         let start = Instant::now();
         let mut window = Window::new(start);
         let said: Vec<Verdict> = (0..30).map(|_| window.line(start)).collect();

@@ -1,5 +1,5 @@
-//! [`Envelope`] ↔ its protobuf form. The Raft message travels as opaque bytes; on arrival its entries share the
-//! frame's buffer instead of being copied.
+//! Converts an [`Envelope`] to and from protobuf. The Raft message travels as opaque bytes. Decoded entries share the
+//! frame's buffer and are not copied.
 
 use std::time::Duration;
 
@@ -20,19 +20,20 @@ use raft::eraftpb::Message;
 
 use super::validate::{check_message, ScanError};
 
-/// Bytes of a Raft message without entries, at most: heartbeats, acknowledgements, votes.
+/// Raft messages up to this many bytes are encoded into a shared buffer. This covers heartbeats, acknowledgements and
+/// votes.
 const SHORT: usize = 128;
 
-/// Why a received envelope can't be taken.
+/// A received envelope is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     /// The Raft message is malformed.
     #[error("raft message: {0}")]
     Scan(#[from] ScanError),
-    /// The Raft message can't be parsed.
+    /// The Raft message cannot be parsed.
     #[error("raft message: {0}")]
     Parse(#[from] protobuf::ProtobufError),
-    /// A permit or a fact in it is malformed.
+    /// A permit or its evidence is malformed.
     #[error("envelope: {0}")]
     Control(#[from] ConvertError),
     /// A field is missing or contradicts another one.
@@ -40,13 +41,13 @@ pub enum CodecError {
     Field(&'static str),
 }
 
-/// To the wire. The entries' bytes are copied once, here.
+/// Encodes an envelope. This copies the entries' bytes once.
 #[must_use]
 pub fn encode(envelope: &Envelope) -> internal::Envelope {
     encode_in(envelope, &mut BytesMut::new())
 }
 
-/// The same; a short Raft message is cut from `room`, which saves it two allocations of its own.
+/// Like [`encode`], but encodes a small Raft message into `scratch`, which saves two allocations.
 pub(super) fn encode_in(envelope: &Envelope, room: &mut BytesMut) -> internal::Envelope {
     let message = message_in(&envelope.message, room);
     let (publishes, answers) = envelope.forwarded.as_deref().map(forwarded_to_wire).unwrap_or_default();
@@ -60,7 +61,7 @@ pub(super) fn encode_in(envelope: &Envelope, room: &mut BytesMut) -> internal::E
         won_epoch: envelope.won_epoch.get(),
         permit: envelope.permit.clone().map(|permit| Box::new((*permit).into())),
         ended: envelope.ended.iter().copied().map(Into::into).collect(),
-        // At least 1: zero stands for "no veto".
+        // At least 1, because 0 means "no veto".
         veto_wait_us: envelope.veto_wait.map_or(0, |wait| micros(wait).max(1)),
         message,
         publishes,
@@ -74,7 +75,7 @@ pub(super) fn encode_in(envelope: &Envelope, room: &mut BytesMut) -> internal::E
 }
 
 fn message_in(message: &Message, room: &mut BytesMut) -> Bytes {
-    const COMPLETE: &str = "a message without required fields is always complete, and as long as was computed";
+    const COMPLETE: &str = "the message has no required fields, and the buffer has its computed size";
     let length = message.compute_size() as usize;
     if length > SHORT {
         return message.write_to_bytes().expect(COMPLETE).into();
@@ -99,18 +100,18 @@ fn probe_to_wire(probe: &Probe) -> internal::Probe {
 
 fn probe_from_wire(wire: &internal::Probe) -> Result<Probe, CodecError> {
     let padding = u32::try_from(wire.padding.len()).ok().filter(|bytes| *bytes <= PROBE_PADDING_MAX);
-    let (sequence, padding) = (wire.sequence, padding.ok_or(CodecError::Field("padding of a probe"))?);
+    let (sequence, padding) = (wire.sequence, padding.ok_or(CodecError::Field("probe padding is too long"))?);
     let kind = match wire.kind {
         0 => ProbeKind::Alert { followers: wire.followers.iter().copied().map(NodeId).collect() },
         1 => ProbeKind::Ping { sequence, padding },
         2 => ProbeKind::Pong { sequence, padding },
-        _ => return Err(CodecError::Field("kind of a probe")),
+        _ => return Err(CodecError::Field("unknown probe kind")),
     };
     Ok(Probe { kind, lag: Duration::from_micros(wire.lag_us) })
 }
 
 fn forwarded_to_wire(forwarded: &Forwarded) -> (Vec<internal::ForwardedPublish>, Vec<internal::ForwardedAnswer>) {
-    use internal::forwarded_answer::Result as Fate;
+    use internal::forwarded_answer::Result as Outcome;
     let publish = |publish: &ForwardedPublish| internal::ForwardedPublish {
         ticket: publish.ticket.0,
         batch: publish.batch.clone(),
@@ -118,14 +119,14 @@ fn forwarded_to_wire(forwarded: &Forwarded) -> (Vec<internal::ForwardedPublish>,
         client_id: publish.client_id.clone(),
         connection: publish.connection,
         operation_id: Bytes::copy_from_slice(&publish.operation.to_bytes()),
-        // At least 1: zero stands for "no deadline".
+        // At least 1, because 0 means "no deadline".
         deadline_us: publish.deadline.map_or(0, |left| micros(left).max(1)),
     };
     let answer = |answer: &ForwardedAnswer| internal::ForwardedAnswer {
         ticket: answer.ticket.0,
         result: Some(match &answer.result {
-            Ok(receipt) => Fate::Receipt(receipt.encode_to_vec().into()),
-            Err(refusal) => Fate::Refusal(v1::Error::from(refusal.clone()).encode_to_vec().into()),
+            Ok(receipt) => Outcome::Receipt(receipt.encode_to_vec().into()),
+            Err(refusal) => Outcome::Refusal(v1::Error::from(refusal.clone()).encode_to_vec().into()),
         }),
     };
     (forwarded.publishes.iter().map(publish).collect(), forwarded.answers.iter().map(answer).collect())
@@ -135,7 +136,7 @@ fn forwarded_from_wire(
     publishes: Vec<internal::ForwardedPublish>,
     answers: Vec<internal::ForwardedAnswer>,
 ) -> Result<Option<Box<Forwarded>>, CodecError> {
-    use internal::forwarded_answer::Result as Fate;
+    use internal::forwarded_answer::Result as Outcome;
     if publishes.is_empty() && answers.is_empty() {
         return Ok(None);
     }
@@ -147,17 +148,17 @@ fn forwarded_from_wire(
             client_id: raw.client_id,
             connection: raw.connection,
             operation: OperationId::from_slice(&raw.operation_id)
-                .ok_or(CodecError::Field("operation id of a forwarded publish"))?,
+                .ok_or(CodecError::Field("invalid operation ID in a forwarded publish"))?,
             deadline: (raw.deadline_us != 0).then(|| Duration::from_micros(raw.deadline_us)),
         })
     };
     let answer = |raw: internal::ForwardedAnswer| {
-        let result = match raw.result.ok_or(CodecError::Field("an answer without result"))? {
-            Fate::Receipt(bytes) => {
-                Ok(v1::Receipt::decode(bytes).map_err(|_| CodecError::Field("a forwarded receipt"))?)
+        let result = match raw.result.ok_or(CodecError::Field("forwarded response has no result"))? {
+            Outcome::Receipt(bytes) => {
+                Ok(v1::Receipt::decode(bytes).map_err(|_| CodecError::Field("invalid forwarded receipt"))?)
             }
-            Fate::Refusal(bytes) => {
-                let error = v1::Error::decode(bytes).map_err(|_| CodecError::Field("a forwarded refusal"))?;
+            Outcome::Refusal(bytes) => {
+                let error = v1::Error::decode(bytes).map_err(|_| CodecError::Field("invalid forwarded refusal"))?;
                 Err(Refusal::from(error))
             }
         };
@@ -169,10 +170,10 @@ fn forwarded_from_wire(
     })))
 }
 
-/// From the wire.
+/// Validates and decodes an envelope.
 ///
 /// # Errors
-/// [`CodecError`] if anything in it is malformed or contradictory; nothing of it is used then.
+/// Any part of it is malformed or inconsistent.
 pub fn decode(wire: internal::Envelope) -> Result<Envelope, CodecError> {
     if let Some(probe) = wire.probe {
         return Ok(Envelope::of_probe(Incarnation(wire.from_incarnation), probe_from_wire(&probe)?));

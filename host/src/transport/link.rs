@@ -1,4 +1,4 @@
-//! The link to one peer: its lanes' queues on the turn's side, and the tasks that keep the connections.
+//! The outgoing connections to one peer: a bounded frame queue and a reconnecting task per traffic class.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -25,19 +25,20 @@ use super::{codec, LaneStatus, PeerSink, TransportConfig};
 use super::{FRAME_BYTES, MESSAGE_LIMIT};
 use crate::net::dial;
 
-/// The peer's answer to our hello must come within this.
+/// The peer must answer the hello within this time.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
-/// While a lane is not connected its queue keeps only this part of its bound: what is older is of no use.
+/// While disconnected, a queue holds only 1/16 of its limit, because the frames will be stale by the time they are
+/// sent.
 const DISCONNECTED_SHARE: usize = 16;
 
-/// What the turn's thread and a lane's task share.
+/// The frame queue between the event loop and the task of one connection.
 pub(super) struct LaneQueue {
     frames: Mutex<VecDeque<(Frame, usize)>>,
     limit: usize,
     bytes: AtomicUsize,
     waker: AtomicWaker,
     connected: AtomicBool,
-    /// Counts connections: the stream of an earlier one, not yet dropped, must not take frames any more.
+    /// Generation of the current connection. The stream of an older one must stop taking frames.
     connection: AtomicU64,
     dropped: AtomicU64,
     last_error: Mutex<Option<String>>,
@@ -58,11 +59,11 @@ impl LaneQueue {
     }
 
     fn frames(&self) -> MutexGuard<'_, VecDeque<(Frame, usize)>> {
-        // Critical sections are single queue operations.
+        // Each critical section is a single queue operation, so a poisoned lock still guards a consistent state.
         self.frames.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// False: the frame was dropped though the lane is connected.
+    /// Returns false if the frame was dropped while connected.
     fn push(&self, frame: Frame, bytes: usize) -> bool {
         let connected = self.connected.load(Ordering::Relaxed);
         let limit = if connected { self.limit } else { self.limit / DISCONNECTED_SHARE };
@@ -97,7 +98,7 @@ impl LaneQueue {
     }
 }
 
-/// The frames of one connection: hello first, the rest once the peer accepted it.
+/// The frames of one connection: the hello, and then the queue once the peer has accepted it.
 struct Outbound {
     queue: Arc<LaneQueue>,
     connection: u64,
@@ -122,13 +123,13 @@ impl Stream for Outbound {
     }
 }
 
-/// One lane on the turn's side.
+/// The event loop's end of one connection. It collects envelopes into a frame until the next flush.
 pub(super) struct LaneOut {
     lane: Lane,
     queue: Arc<LaneQueue>,
     pending: Frame,
     pending_bytes: usize,
-    /// Short messages are cut from it.
+    /// Shared buffer for encoding small messages.
     room: BytesMut,
     task: JoinHandle<()>,
 }
@@ -140,7 +141,7 @@ impl LaneOut {
         Self { lane, queue, pending: Frame::default(), pending_bytes: 0, room: BytesMut::new(), task }
     }
 
-    /// Whether all went into the queue.
+    /// Adds an envelope to the pending frame. Returns false if the previous frame filled up and was dropped.
     pub(super) fn push(&mut self, envelope: &Envelope) -> bool {
         let envelope = codec::encode_in(envelope, &mut self.room);
         let bytes = envelope.encoded_len() + 8;
@@ -161,7 +162,7 @@ impl LaneOut {
             return true;
         }
         let bytes = std::mem::take(&mut self.pending_bytes);
-        // The next frame is likely to be as long.
+        // The next frame is likely to have a similar size.
         let next = Frame { envelopes: Vec::with_capacity(self.pending.envelopes.len()), ..Frame::default() };
         self.queue.push(std::mem::replace(&mut self.pending, next), bytes)
     }
@@ -184,13 +185,13 @@ impl Drop for LaneOut {
     }
 }
 
-/// What every task of a peer needs.
+/// State shared by all tasks that send to one peer.
 pub(super) struct Link {
     pub(super) config: Arc<TransportConfig>,
     pub(super) sink: Arc<dyn PeerSink>,
     pub(super) peer: NodeId,
     pub(super) address: String,
-    /// One snapshot at a time.
+    /// Allows one snapshot transfer at a time.
     pub(super) snapshots: Semaphore,
 }
 
@@ -205,7 +206,7 @@ impl Link {
         }
     }
 
-    /// A new connection of our own settings.
+    /// Dials a new connection to the peer.
     pub(super) async fn connect(&self) -> Result<PeerClient<Channel>, String> {
         let channel =
             dial::peer(&self.address, self.config.connect_timeout).await.map_err(|error| error.to_string())?;
@@ -213,7 +214,7 @@ impl Link {
     }
 }
 
-/// Connects, serves, connects again, for ever.
+/// Runs one connection after another, with exponential backoff, until the task is aborted.
 async fn keep_connected(link: Arc<Link>, lane: Lane, queue: Arc<LaneQueue>) {
     let mut pause = link.config.reconnect_min;
     loop {
@@ -229,13 +230,13 @@ async fn keep_connected(link: Arc<Link>, lane: Lane, queue: Arc<LaneQueue>) {
             tracing::debug!(%peer, ?lane, reason = %ended, "peer not reachable");
         }
         queue.set_error(Some(ended));
-        // Jitter, so that peers started together do not knock together.
+        // Add jitter, so that peers that started together do not reconnect in step.
         tokio::time::sleep(pause.mul_f64(rand::random_range(0.75..1.25))).await;
         pause = (pause * 2).min(link.config.reconnect_max);
     }
 }
 
-/// One connection from hello to its end; says why it ended.
+/// Runs one connection until it closes, and returns the reason.
 async fn serve(link: &Link, lane: Lane, queue: &Arc<LaneQueue>) -> String {
     match converse(link, lane, queue).await {
         Ok(()) => "closed by the peer".into(),
@@ -255,11 +256,11 @@ async fn converse(link: &Link, lane: Lane, queue: &Arc<LaneQueue>) -> Result<(),
         };
         let mut acks = response.map_err(|status| status.to_string())?.into_inner();
         let ack =
-            acks.message().await.map_err(|status| status.to_string())?.ok_or("closed before the hello's answer")?;
+            acks.message().await.map_err(|status| status.to_string())?.ok_or("closed before the hello was answered")?;
         Ok::<_, String>((acks, ack))
     };
     let opened = tokio::time::timeout(HELLO_TIMEOUT, opening).await;
-    let (mut acks, ack) = opened.map_err(|_| "no answer to our hello")??;
+    let (mut acks, ack) = opened.map_err(|_| "the hello timed out")??;
     if !ack.error.is_empty() {
         return Err(format!("refused by the peer: {}", ack.error));
     }
@@ -267,7 +268,7 @@ async fn converse(link: &Link, lane: Lane, queue: &Arc<LaneQueue>) -> Result<(),
     queue.set_error(None);
     queue.connected.store(true, Ordering::Relaxed);
     queue.waker.wake();
-    // Nothing else is ever sent back; this waits for the end.
+    // The peer sends nothing more. This only waits for the stream to end.
     while acks.message().await.map_err(|status| status.to_string())?.is_some() {}
     Ok(())
 }

@@ -1,18 +1,20 @@
-//! Frames between nodes of one kind (data nodes among themselves, observers among themselves).
+//! Carries Raft messages and snapshots between peers: among data nodes, or among observers.
 //!
 //! ```text
-//!  turn:  send(node, lane, envelope)*  flush()       one frame per lane and peer and turn
+//!  event loop:  send(node, class, envelope)*  flush()     one frame per class, peer and iteration
 //!            │                            │
 //!            ▼                            ▼
 //!  per peer: control ─ bounded queue ─ task ─ HTTP/2 connection 1 ─▶ Peer.Control   ┐
 //!            bulk    ─ bounded queue ─ task ─ HTTP/2 connection 2 ─▶ Peer.Bulk      ├─▶ PeerService ─▶ PeerSink
-//!            snapshot (when needed)  ─ task ─ HTTP/2 connection 3 ─▶ Peer.Snapshot  ┘
+//!            snapshot (on demand)    ─ task ─ HTTP/2 connection 3 ─▶ Peer.Snapshot  ┘
 //! ```
 //!
-//! A connection carries frames one way only; the other side opens its own for what it sends. Nothing here blocks:
-//! a lane whose queue is full drops the frame and reports the peer lost, which Raft repairs. Order is kept within
-//! a lane. A connection that is silent for 500 ms is pinged and given up 1 s later, so a half-open one is noticed.
-//! One whose bytes nobody acknowledges takes no more of them after 300 ms (`socket`).
+//! Each connection carries one traffic class in one direction, in order. Sending never blocks. If a queue is full, the
+//! frame is dropped and the peer is reported as lost; Raft retransmits. [`crate::net::dial`] opens the connections and
+//! detects half-open ones.
+//!
+//! Sending is in `peer.rs` and `link.rs`, receiving in `service.rs`, and both sides of a snapshot transfer in
+//! `snapshot.rs`. `codec.rs` and `validate.rs` handle the wire format.
 
 mod codec;
 mod link;
@@ -41,41 +43,41 @@ pub use codec::{decode, encode, CodecError};
 pub use service::{peer_server, PeerService};
 pub use snapshot::{InMemorySnapshots, SnapshotStaging, Staged, StagedSnapshot, BUSY, NOT_NOW};
 
-/// Largest message of the peer service. A frame holds whole envelopes up to [`FRAME_BYTES`], one at least: the observers' may be a
-/// whole directory.
+/// Maximum size of a gRPC message between peers, in bytes. It exceeds [`FRAME_BYTES`] because a single envelope between
+/// observers may hold the entire directory.
 pub const MESSAGE_LIMIT: usize = 64 << 20;
-/// Envelopes are gathered into a frame up to this size.
+/// Envelopes are collected into a frame up to this many bytes. A larger envelope gets a frame of its own.
 pub const FRAME_BYTES: usize = 3 << 20;
-/// Largest chunk of a snapshot.
+/// Maximum size of a snapshot chunk, in bytes.
 pub const SNAPSHOT_CHUNK: usize = 256 << 10;
 
-/// Who we are, and the bounds.
+/// The local node's identity and the transport's limits.
 #[derive(Clone, Debug)]
 pub struct TransportConfig {
     /// Peers of another cluster are refused.
     pub cluster: ClusterId,
     /// This node.
     pub node: NodeId,
-    /// Its incarnation.
+    /// The incarnation of this process.
     pub incarnation: Incarnation,
-    /// Queue of a control lane in bytes; 1 MiB is thousands of small messages.
+    /// Queue limit per control connection, in bytes.
     pub control_queue_bytes: usize,
-    /// Queue of a bulk lane in bytes; what a follower may lag in flight before frames are dropped.
+    /// Queue limit per bulk connection, in bytes. Frames beyond it are dropped.
     pub bulk_queue_bytes: usize,
-    /// Snapshot pace in bytes per second, so that publishing does not suffer (M2).
+    /// Rate limit per snapshot transfer, which protects publish latency (M2).
     pub snapshot_bytes_per_second: u64,
-    /// Counts them, and slows them down.
+    /// The combined rate limit of all snapshot transfers.
     pub copies: Arc<Copies>,
-    /// Give a connection attempt up after this.
+    /// Timeout of one connection attempt.
     pub connect_timeout: Duration,
-    /// First pause before connecting again; doubles up to `reconnect_max`.
+    /// Initial reconnect backoff. It doubles up to `reconnect_max`.
     pub reconnect_min: Duration,
-    /// Longest pause.
+    /// Maximum reconnect backoff.
     pub reconnect_max: Duration,
 }
 
 impl TransportConfig {
-    /// The defaults.
+    /// The default limits.
     #[must_use]
     pub fn new(cluster: ClusterId, node: NodeId, incarnation: Incarnation) -> Self {
         Self {
@@ -88,78 +90,79 @@ impl TransportConfig {
             copies: Arc::default(),
             connect_timeout: Duration::from_secs(1),
             reconnect_min: Duration::from_millis(50),
-            // A peer that is back must be reached before the next leader dies: its vote or its flush may be the majority.
+            // Reconnect quickly: a restarted peer may be needed for a quorum if another node fails next.
             reconnect_max: Duration::from_millis(100),
         }
     }
 }
 
-/// Those of one frame. Each is large, and stays where it was decoded until it is handled.
+/// The envelopes of one frame. They are large, so they are boxed to avoid moving them.
 pub type Envelopes = Vec<Box<Envelope>>;
 
-/// Receives what comes in. Called on the runtime's threads; must not block: post into a mailbox.
+/// Receives incoming messages and transport events. The methods run on runtime threads and must not block; they should
+/// post to a mailbox.
 pub trait PeerSink: Send + Sync + 'static {
     /// The envelopes of one frame, in order.
     fn deliver(&self, from: NodeId, lane: Lane, envelopes: Envelopes);
 
-    /// An observer's last-heard table.
+    /// Another observer gossiped its last-heard table.
     fn last_heard(&self, from: NodeId, heard: LastHeard) {
         let _ = (from, heard);
     }
 
-    /// Our connection to the peer broke, or frames to it had to be dropped (S2: suspicion, not proof).
+    /// The connection to `peer` broke, or frames for it were dropped. This is a suspicion, not proof of a failure (S2).
     fn lost(&self, peer: NodeId);
 
-    /// A snapshot that was sent ended. `ok`: it arrived whole and was taken.
+    /// An outgoing snapshot transfer ended. `ok` means that the peer received and accepted all of it.
     fn snapshot_sent(&self, peer: NodeId, group: GroupId, to: ReplicaId, ok: bool) {
         let _ = (peer, group, to, ok);
     }
 
-    /// The receiver did not take a snapshot, or it could not be read: its files may be damaged here (B6).
+    /// The peer rejected a snapshot, or it could not be read. The local files may be damaged (B6).
     fn snapshot_refused(&self, peer: NodeId, group: GroupId) {
         let _ = (peer, group);
     }
 
-    /// A snapshot that broke off goes on: this many bytes were there already.
+    /// A snapshot transfer skips `bytes` that the peer already has.
     fn snapshot_resumed(&self, peer: NodeId, bytes: u64) {
         let _ = (peer, bytes);
     }
 
-    /// While false, incoming bulk streams are not read: HTTP/2 windows fill and the senders' queues take over.
+    /// Backpressure: while this returns false, bulk streams are not read, so HTTP/2 flow control stops the senders.
     fn has_room(&self) -> bool {
         true
     }
 }
 
-/// A part of a snapshot beside the Raft message.
+/// A named part of a snapshot, sent in addition to the Raft message.
 #[derive(Debug)]
 pub struct SnapshotPart {
-    /// "machine", "segment/<base offset>", "keys" …
+    /// The name, such as `machine`, `segment/<base offset>` or `keys`.
     pub name: String,
-    /// Its bytes.
+    /// The content.
     pub source: PartSource,
-    /// Whoever has a part of this name with this proof has the same bytes; empty: that cannot be told.
+    /// Identifies the content: parts with equal names and fingerprints are identical. Empty if unknown.
     pub proof: Bytes,
 }
 
 impl SnapshotPart {
-    /// One that always travels.
+    /// A part without a fingerprint, which is always transferred.
     #[must_use]
     pub fn new(name: impl Into<String>, source: PartSource) -> Self {
         Self { name: name.into(), source, proof: Bytes::new() }
     }
 }
 
-/// Where a part's bytes are.
+/// The content of a snapshot part.
 #[derive(Debug)]
 pub enum PartSource {
     /// In memory.
     Bytes(Bytes),
-    /// In a file, from its beginning, this many bytes.
+    /// The first `len` bytes of a file.
     File {
         /// Opened for reading.
         file: File,
-        /// How many bytes.
+        /// Length in bytes.
         len: u64,
     },
 }
@@ -173,8 +176,8 @@ impl PartSource {
     }
 }
 
-/// A gRPC server with the settings that peers rely on: windows of 8 MiB, frames of 1 MiB, keep-alive. Serve it on
-/// [`crate::listen::incoming`], which sets `tcp_nodelay`.
+/// A gRPC server builder with the settings that peers expect: 8 MiB windows, 1 MiB HTTP/2 frames and keep-alive. Serve
+/// it on [`crate::net::accept::incoming`].
 #[must_use]
 pub fn server() -> tonic::transport::Server {
     tonic::transport::Server::builder()
@@ -185,24 +188,24 @@ pub fn server() -> tonic::transport::Server {
         .http2_keepalive_timeout(Some(dial::KEEP_ALIVE_TIMEOUT))
 }
 
-/// State of a lane, for operators and metrics.
+/// The state of one outgoing connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LaneStatus {
     /// The peer.
     pub peer: NodeId,
-    /// Which lane.
+    /// The traffic class.
     pub lane: Lane,
-    /// Connected, and the peer took our hello.
+    /// Whether the connection is open and the peer has accepted the hello.
     pub connected: bool,
-    /// Bytes waiting.
+    /// Bytes in the queue.
     pub queued_bytes: usize,
     /// Frames dropped since the start.
     pub dropped: u64,
-    /// Why it is not connected.
+    /// The reason for the last failure, while disconnected.
     pub last_error: Option<String>,
 }
 
-/// The sending side of a node. Owned by the thread that runs the turns; needs a tokio runtime around it.
+/// The sending side of the peer transport. The event loop owns it and must run within a tokio runtime.
 pub struct Transport {
     config: Arc<TransportConfig>,
     sink: Arc<dyn PeerSink>,
@@ -210,14 +213,14 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Without peers.
+    /// A transport without peers; see [`Self::set_peers`].
     #[must_use]
     pub fn new(config: TransportConfig, sink: Arc<dyn PeerSink>) -> Self {
         Self { config: Arc::new(config), sink, peers: BTreeMap::new() }
     }
 
-    /// Sets the peers (`host:port`), this node itself left out. Connections to peers that stay at their address
-    /// are kept. Call it within the runtime.
+    /// Replaces the set of peers, given with their `host:port`. The local node is ignored. Connections to unchanged
+    /// peers are kept. Call it within the runtime.
     pub fn set_peers(&mut self, peers: impl IntoIterator<Item = (NodeId, String)>) {
         let wanted: BTreeMap<NodeId, String> = peers.into_iter().filter(|(id, _)| *id != self.config.node).collect();
         self.peers.retain(|id, peer| wanted.get(id).is_some_and(|address| *address == *peer.address()));
@@ -229,8 +232,8 @@ impl Transport {
         }
     }
 
-    /// Adds an envelope to the turn's frame. Unknown peers and full lanes lose it. A `MsgSnapshot` (lane
-    /// [`Lane::Snapshot`]) starts a transfer whose data are those of the message itself.
+    /// Adds an envelope to the pending frame for `node`. It is dropped if the peer is unknown or the queue is full. An
+    /// envelope of the snapshot class starts a transfer without additional parts.
     pub fn send(&mut self, node: NodeId, lane: Lane, envelope: Box<Envelope>) {
         if lane == Lane::Snapshot {
             self.send_snapshot(node, *envelope, || Ok(Vec::new()));
@@ -239,22 +242,22 @@ impl Transport {
         }
     }
 
-    /// Sends a last-heard table to every peer with the turn's control frame.
+    /// Adds a last-heard table to the pending control frame of every peer.
     pub fn gossip(&mut self, heard: &LastHeard) {
         for peer in self.peers.values_mut() {
             peer.gossip(heard);
         }
     }
 
-    /// End of the turn: hands every lane its frame.
+    /// Queues all pending frames. Call it at the end of each event-loop iteration.
     pub fn flush(&mut self) {
         for peer in self.peers.values_mut() {
             peer.flush();
         }
     }
 
-    /// Sends a snapshot with further parts, paced. Ends in [`PeerSink::snapshot_sent`]. `parts` is called at once, on a thread that may
-    /// wait for the disk: there may be thousands of files.
+    /// Starts a rate-limited snapshot transfer and reports its outcome to [`PeerSink::snapshot_sent`]. `parts` runs
+    /// immediately on a blocking thread, because it may open thousands of files.
     pub fn send_snapshot(
         &mut self,
         node: NodeId,
@@ -267,7 +270,7 @@ impl Transport {
         }
     }
 
-    /// State of all lanes.
+    /// The state of every control and bulk connection.
     #[must_use]
     pub fn status(&self) -> Vec<LaneStatus> {
         self.peers.values().flat_map(peer::Peer::status).collect()

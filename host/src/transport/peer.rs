@@ -1,4 +1,4 @@
-//! One peer on the turn's side: its two lanes, and the snapshots on their way to it.
+//! The event loop's view of one peer: its control and bulk connections and its snapshot transfers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use tokio::task::AbortHandle;
 use super::link::{LaneOut, Link};
 use super::{snapshot, LaneStatus, PeerSink, SnapshotPart, TransportConfig};
 
-/// A peer as the turn's thread sees it.
+/// The senders for one peer.
 pub(super) struct Peer {
     link: Arc<Link>,
     control: LaneOut,
     bulk: LaneOut,
-    /// The newest snapshot for each replica.
+    /// The latest transfer to each replica.
     snapshots: BTreeMap<(GroupId, ReplicaId), AbortHandle>,
-    /// Overflow is reported once until the next flush that fits.
+    /// Whether the last push or flush overflowed a queue.
     overflowed: bool,
 }
 
@@ -64,7 +64,7 @@ impl Peer {
         if !fits && !self.overflowed {
             self.link.sink.lost(self.link.peer);
         }
-        // Reported again once it fitted in between.
+        // Report an overflow again only after a frame has fitted in between.
         self.overflowed = !fits;
     }
 
@@ -76,7 +76,7 @@ impl Peer {
         self.snapshots.retain(|_, transfer| !transfer.is_finished());
         let (parts, replica) = (snapshot::blocking(parts), (envelope.group, envelope.to));
         let transfer = tokio::spawn(snapshot::send(Arc::clone(&self.link), envelope, parts));
-        // An earlier one is of a term that is over: nobody would take it, and for hours it would let no other one through.
+        // Cancel an earlier transfer to this replica. It is from a past term, and could block the new one for hours.
         if let Some(earlier) = self.snapshots.insert(replica, transfer.abort_handle()) {
             earlier.abort();
         }

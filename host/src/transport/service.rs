@@ -1,4 +1,4 @@
-//! The receiving side: hello check, frames to envelopes, snapshots to their staging.
+//! The receiving side of the transport: checks each peer's hello, decodes frames and stages snapshots.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -17,11 +17,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{codec, snapshot, Envelopes, PeerSink, SnapshotStaging, TransportConfig, MESSAGE_LIMIT};
 
-/// Pause before the sink is asked again whether it has room.
+/// Interval at which a backpressured bulk stream polls the sink.
 const ROOM_PAUSE: Duration = Duration::from_millis(1);
-/// After so many bytes the turns get the thread: only what they have handled counts against the room.
+/// Yield to the event loop after this many bytes. The sink's backpressure reflects only what the loop has handled.
 const UNSEEN_BYTES: usize = 1 << 20;
-/// A peer must say hello within this.
+/// A peer must send its hello within this time.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Acks = Pin<Box<dyn Stream<Item = Result<FrameAck, Status>> + Send>>;
@@ -38,8 +38,8 @@ struct Inner {
     incarnation: Incarnation,
     sink: Arc<dyn PeerSink>,
     staging: Arc<dyn SnapshotStaging>,
-    /// The open streams of each incarnation of each peer. An older incarnation is refused only while a newer one is
-    /// connected, so that a wrong hello locks no peer out for good.
+    /// The number of open streams per peer incarnation. An older incarnation is refused only while a newer one is
+    /// connected, so that a bogus hello cannot lock a peer out permanently.
     streams: Mutex<BTreeMap<(NodeId, Incarnation), usize>>,
 }
 
@@ -62,7 +62,7 @@ impl Drop for OpenStream<'_> {
     }
 }
 
-/// The service with its limits set, ready for `Server::add_service`.
+/// Builds the peer service with its message size limits, for `Server::add_service`.
 #[must_use]
 pub fn peer_server(
     config: &TransportConfig,
@@ -83,12 +83,14 @@ pub fn peer_server(
 }
 
 impl Inner {
-    /// Who says hello, or why it is refused. One line for the operator of the other side.
+    /// Returns the peer's identity, or a one-line refusal that the peer will log.
     fn check_hello(&self, hello: Option<&PeerHello>) -> Result<(NodeId, Incarnation), String> {
         let hello = hello.ok_or("the first frame carries no hello")?;
         if hello.protocol_version != PROTOCOL_VERSION {
             let theirs = hello.protocol_version;
-            return Err(format!("UNSUPPORTED_VERSION: peer protocol {theirs}, this node speaks {PROTOCOL_VERSION}"));
+            return Err(format!(
+                "UNSUPPORTED_VERSION: the peer uses protocol {theirs}, this node uses {PROTOCOL_VERSION}"
+            ));
         }
         if ClusterId::from_hex(&hello.cluster_id) != Some(self.cluster) {
             return Err(format!("CLUSTER_MISMATCH: this node belongs to cluster {}", self.cluster));
@@ -98,14 +100,14 @@ impl Inner {
         }
         let (node, incarnation) = (NodeId(hello.node), Incarnation(hello.incarnation));
         if node == self.node || node == NodeId::ZERO {
-            return Err(format!("CLUSTER_MISMATCH: a peer can't be {node}"));
+            return Err(format!("CLUSTER_MISMATCH: {node} is not a valid peer"));
         }
         if incarnation > INCARNATION_MAX {
             metrics::counter!("quorate_implausible_messages_total").increment(1);
             return Err(format!("INVALID_ARGUMENT: {incarnation} of {node} is implausible"));
         }
         if let Some(newest) = self.newer(node, incarnation) {
-            return Err(format!("STALE_INCARNATION: {incarnation} of {node} is over, {newest} has said hello"));
+            return Err(format!("STALE_INCARNATION: {incarnation} of {node} is superseded by {newest}"));
         }
         Ok((node, incarnation))
     }
@@ -126,7 +128,7 @@ impl Inner {
         for wire in frame.envelopes {
             let envelope = Box::new(codec::decode(wire).map_err(|error| Status::invalid_argument(error.to_string()))?);
             if envelope.from_incarnation != incarnation {
-                return Err(Status::invalid_argument("an envelope of another incarnation than the hello's"));
+                return Err(Status::invalid_argument("the envelope's incarnation differs from the hello's"));
             }
             envelopes.push(envelope);
         }
@@ -155,9 +157,10 @@ impl Inner {
         let mut unseen = 0;
         while let Some(mut frame) = frames.message().await? {
             if self.newer(peer, incarnation).is_some() {
-                return Err(Status::failed_precondition("STALE_INCARNATION: a newer incarnation said hello"));
+                return Err(Status::failed_precondition("STALE_INCARNATION: a newer incarnation has connected"));
             }
-            // Votes and heartbeats must get through also while appends wait for the disk.
+            // Backpressure applies only to bulk traffic. Votes and heartbeats must pass while appends wait for the
+            // disk.
             while lane == Lane::Bulk && !self.sink.has_room() {
                 tokio::time::sleep(ROOM_PAUSE).await;
             }
@@ -222,12 +225,12 @@ impl Peer for PeerService {
         let mut chunks = request.into_inner();
         let first = tokio::time::timeout(HELLO_TIMEOUT, chunks.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no hello"))??;
-        let first = first.ok_or_else(|| Status::invalid_argument("an empty snapshot"))?;
+        let first = first.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
         let done = match self.inner.check_hello(first.hello.as_ref()) {
             Err(reason) => Err(reason),
             Ok((peer, incarnation)) => {
                 let inner = Arc::clone(&self.inner);
-                // A task of its own: what arrived whole is put in place and told also if the sender goes meanwhile.
+                // Use a separate task, so that a complete snapshot is still delivered if the sender disconnects.
                 let receiving = tokio::spawn(async move {
                     let staged = snapshot::receive(&inner.staging, peer, incarnation, first, chunks).await;
                     staged.map(|envelope| inner.sink.deliver(peer, Lane::Snapshot, vec![Box::new(envelope)]))

@@ -1,11 +1,11 @@
-//! Snapshots between peers: a connection of their own, chunks of at most 256 KiB with a checksum each, paced.
+//! Snapshot transfer between peers: rate-limited, on its own connection, in checksummed chunks of up to 256 KiB.
 //!
-//! Order on the wire: hello + envelope (its `MsgSnapshot` without data); chunks of [`RAFT_DATA`], the data taken
-//! out of the message; chunks of the other parts in the order given; a last, empty chunk.
+//! The stream carries, in order: the hello with the `MsgSnapshot` envelope (without its data), that data as the part
+//! [`RAFT_DATA`], the other parts, and an empty final chunk.
 //!
-//! A transfer whose connection breaks is taken up again by its sender, with the same snapshot: it asks first how much of each
-//! part is there, and sends the rest. (The Raft data, which is gathered in memory, is sent again.) Only when it gives up, or the
-//! receiver refuses, Raft hears of it, and builds another snapshot.
+//! If the connection breaks, the sender asks how much of each part has arrived and sends the rest. The Raft data is
+//! buffered in memory and is always sent again. Raft learns of a failure only when the sender stops retrying or the
+//! receiver refuses; it then builds a new snapshot.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -28,34 +28,33 @@ use super::{codec, PartSource, SnapshotPart, TransportConfig, SNAPSHOT_CHUNK};
 
 /// Name of the part that holds the Raft snapshot's own data.
 pub const RAFT_DATA: &str = "raft";
-/// Bound of that part, which is gathered in memory.
+/// Maximum size of that part, which the receiver buffers in memory.
 const RAFT_DATA_LIMIT: usize = 256 << 20;
 /// Chunks read ahead of the connection.
 const READ_AHEAD: usize = 4;
-/// A broken transfer is taken up again after this time …
+/// Delay before resuming an interrupted transfer.
 const RESUME_AFTER: Duration = Duration::from_secs(1);
-/// … so often, counted anew whenever more of it arrived: a receiver that restarts needs some seconds.
+/// Maximum number of retries without progress. A restarting receiver needs several seconds.
 const RESUMES: u32 = 30;
-/// A peer that can take nothing now is asked again after so long.
+/// Delay before reporting a [`NOT_READY`] refusal.
 const NOT_NOW_PAUSE: Duration = Duration::from_secs(2);
-/// Whoever does not get his turn within this time reports that nothing was sent, and is asked again: his leader keeps its log for the
-/// snapshot meanwhile.
+/// A transfer that is queued behind others for this long fails, and Raft requests it again. The leader cannot compact
+/// its log while the transfer is pending.
 const TURN_WITHIN: Duration = Duration::from_secs(30);
-/// Beginning of a refusal after which the sender tries again.
+/// Prefix of a refusal after which the sender retries the same snapshot.
 pub const BUSY: &str = "BUSY";
-/// Beginning of a refusal that says nothing of the snapshot: the replica is not hosted, yet or any more, or there is no room for it.
-pub const NOT_NOW: &str = "NOT_NOW";
+/// Prefix of a refusal that is not the snapshot's fault: the receiver does not host the replica, or lacks disk space.
+pub const NOT_NOW: &str = "NOT_READY";
 
-/// Where received snapshots go before they are whole. Its calls may block: they run off the event loop.
+/// Stores incoming snapshots until they are complete. The methods run on blocking threads.
 pub trait SnapshotStaging: Send + Sync + 'static {
-    /// A transfer begins. `envelope` carries the `MsgSnapshot` (metadata, no data).
+    /// Begins or resumes a transfer. `envelope` carries the `MsgSnapshot` with its metadata and without its data.
     ///
     /// # Errors
-    /// Why it is not wanted; told to the sender. One that begins with [`BUSY`] lets it try again, one that begins with [`NOT_NOW`] says
-    /// nothing of the snapshot.
+    /// A refusal for the sender. See [`BUSY`] and [`NOT_READY`] for prefixes with a special meaning.
     fn begin(&self, from: NodeId, envelope: &Envelope) -> Result<Box<dyn StagedSnapshot>, String>;
 
-    /// What need not travel.
+    /// Returns the content that the sender can skip.
     ///
     /// # Errors
     /// As [`Self::begin`].
@@ -65,35 +64,35 @@ pub trait SnapshotStaging: Send + Sync + 'static {
     }
 }
 
-/// What a receiver has already.
+/// Snapshot content that the receiver already has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Staged {
-    /// Parts of this very snapshot that an earlier transfer left, with the length of their checked beginning:
-    /// [`SnapshotStaging::begin`] goes on behind them.
+    /// Parts of this snapshot from an earlier transfer, each with the length of its verified prefix in bytes. The
+    /// transfer resumes after these prefixes.
     pub there: Vec<(String, u64)>,
-    /// Parts that it has of its own, with their proofs. Those that the sender has alike never come, and
-    /// [`StagedSnapshot::finish`] takes them from there.
+    /// Parts in the receiver's existing data, each with its fingerprint. The sender skips matching parts, and
+    /// [`StagedSnapshot::finish`] uses the local copies.
     pub known: Vec<(String, Bytes)>,
 }
 
-/// One snapshot being received. Dropped before [`Self::finish`]: it did not arrive whole; what is there may be kept for
-/// [`SnapshotStaging::staged`].
+/// One incoming snapshot. If it is dropped before [`Self::finish`], the transfer was interrupted, and the received
+/// content may be kept for [`SnapshotStaging::staged`].
 pub trait StagedSnapshot: Send {
-    /// More bytes of a part from this offset on, checked, in order; parts come one after the other.
+    /// Writes checksum-verified bytes of `part` at `offset`. Parts arrive one after another, each in order.
     ///
     /// # Errors
-    /// Why it can't be taken; ends the transfer.
+    /// A refusal, which ends the transfer.
     fn write(&mut self, part: &str, offset: u64, data: Bytes) -> Result<(), String>;
 
-    /// All parts are here: make them durable where the installation finds them. The message, its data now in
-    /// place, is delivered to the replica after this returned.
+    /// Makes the complete snapshot durable and available for installation. The message, now with its data, is delivered
+    /// to the replica after this returns.
     ///
     /// # Errors
-    /// Why it can't be taken; ends the transfer.
+    /// A refusal, which ends the transfer.
     fn finish(self: Box<Self>, envelope: &Envelope) -> Result<(), String>;
 }
 
-/// For groups whose snapshot is the Raft message alone (the observers' directory).
+/// Staging for groups whose snapshot consists only of the Raft message, such as the observers' directory.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct InMemorySnapshots;
 
@@ -113,17 +112,17 @@ impl StagedSnapshot for InMemorySnapshots {
     }
 }
 
-/// Why a transfer ended.
+/// Why a transfer failed.
 enum Ended {
-    /// The connection broke, or the receiver is busy: it may go on where it stopped.
+    /// The connection broke or the receiver is busy. The transfer can resume.
     Broken(String),
-    /// Nobody can take it now.
+    /// The receiver cannot accept a snapshot at present.
     NotNow(String),
-    /// For good.
+    /// The snapshot was rejected or could not be read.
     Refused(String),
 }
 
-/// Sends a snapshot and reports how it ended.
+/// Sends a snapshot and reports the outcome to the sink.
 pub(super) async fn send(
     link: Arc<Link>,
     mut envelope: Envelope,
@@ -146,7 +145,7 @@ pub(super) async fn send(
         };
         tracing::warn!(peer = %link.peer, %group, %reason, "snapshot not sent");
         if matches!(ended, Ended::NotNow(_)) {
-            // It is sent again as soon as this is told.
+            // Raft sends another snapshot as soon as the failure is reported.
             tokio::time::sleep(NOT_NOW_PAUSE).await;
         }
         if refused {
@@ -156,11 +155,12 @@ pub(super) async fn send(
     link.sink.snapshot_sent(link.peer, group, to, result.is_ok());
 }
 
-/// Tries until it arrived, is refused, or nothing more arrives.
+/// Retries until the transfer succeeds, is refused, or stops making progress.
 async fn persist(link: &Arc<Link>, envelope: &Envelope, parts: &Arc<Vec<SnapshotPart>>) -> Result<(), Ended> {
-    let gone = |_| Ended::Broken("the peer is gone".to_owned());
+    let gone = |_| Ended::Broken("the peer was removed".to_owned());
     let turn = tokio::time::timeout(TURN_WITHIN, link.snapshots.acquire()).await;
-    let _turn = turn.map_err(|_| Ended::Broken("the peer takes others first".to_owned()))?.map_err(gone)?;
+    let _turn =
+        turn.map_err(|_| Ended::Broken("timed out behind other transfers to this peer".to_owned()))?.map_err(gone)?;
     let (mut tries, mut most) = (0, 0);
     loop {
         let (there, ended) = transfer(link, envelope, parts).await;
@@ -176,12 +176,12 @@ async fn persist(link: &Arc<Link>, envelope: &Envelope, parts: &Arc<Vec<Snapshot
         if tries > RESUMES {
             return Err(Ended::Broken(reason));
         }
-        tracing::info!(peer = %link.peer, group = %envelope.group, reason, "snapshot broke off: taking it up again");
+        tracing::info!(peer = %link.peer, group = %envelope.group, reason, "snapshot transfer interrupted; resuming");
         tokio::time::sleep(RESUME_AFTER).await;
     }
 }
 
-/// One attempt. Says how many bytes were there before it.
+/// Makes one attempt. Also returns the number of bytes that the receiver had before it.
 async fn transfer(link: &Arc<Link>, envelope: &Envelope, parts: &Arc<Vec<SnapshotPart>>) -> (u64, Result<(), Ended>) {
     let first = SnapshotChunk {
         hello: Some(link.hello()),
@@ -206,19 +206,19 @@ async fn transfer(link: &Arc<Link>, envelope: &Envelope, parts: &Arc<Vec<Snapsho
     let bytes: u64 = there.values().sum();
     if bytes > 0 {
         let (peer, group) = (link.peer, envelope.group);
-        tracing::info!(%peer, %group, parts = there.len(), bytes, "snapshot goes on behind what is there");
+        tracing::info!(%peer, %group, parts = there.len(), bytes, "snapshot transfer skips existing data");
         link.sink.snapshot_resumed(peer, bytes);
     }
     let (chunks, stream) = mpsc::channel(READ_AHEAD);
     let (pacer, parts) = (Pacer { config: Arc::clone(&link.config), next: Instant::now() }, Arc::clone(parts));
     let feeder = tokio::spawn(async move {
         let result = feed(&chunks, first, &parts, &there, pacer).await;
-        // Dropping the channel without the last chunk tells the receiver that the rest is missing.
+        // Closing the channel without a final chunk tells the receiver that the snapshot is incomplete.
         drop(chunks);
         result
     });
     let answer = client.snapshot(ReceiverStream::new(stream)).await;
-    // A receiver that refused stopped reading, so the feeder has ended or ends now.
+    // A receiver that refused has stopped reading, so the feeder may still be blocked.
     feeder.abort();
     if let Ok(Err(reason)) = feeder.await {
         return (bytes, Err(Ended::Refused(reason)));
@@ -250,7 +250,7 @@ async fn feed(
     there: &BTreeMap<String, u64>,
     mut pacer: Pacer,
 ) -> Result<(), String> {
-    // The receiver is gone: its answer says why.
+    // If the receiver has closed the stream, its response gives the reason.
     if chunks.send(first).await.is_err() {
         return Ok(());
     }
@@ -270,7 +270,7 @@ async fn feed(
     Ok(())
 }
 
-/// Bytes of a part from `offset` on; `None` at its end.
+/// Reads the chunk of part `at` that starts at `offset`. Returns `None` at the end of the part.
 async fn next_chunk(parts: &Arc<Vec<SnapshotPart>>, at: usize, offset: u64) -> Result<Option<Bytes>, String> {
     match &parts[at].source {
         PartSource::Bytes(bytes) => {
@@ -298,10 +298,10 @@ fn read_chunk(source: &PartSource, offset: u64) -> std::io::Result<Bytes> {
     Ok(chunk.into())
 }
 
-/// What a sleep was too long is made good, but no more than this.
+/// Maximum oversleep that the next wait compensates for.
 const MADE_GOOD: Duration = Duration::from_millis(20);
 
-/// Keeps a transfer below its pace.
+/// Enforces the rate limits on one transfer.
 struct Pacer {
     config: Arc<TransportConfig>,
     next: Instant,
@@ -316,13 +316,13 @@ impl Pacer {
     }
 }
 
-/// What of a snapshot is there already.
+/// Answers the sender's query for the content that it can skip.
 pub(super) async fn staged(
     staging: &Arc<dyn SnapshotStaging>,
     peer: NodeId,
     first: SnapshotChunk,
 ) -> Result<StagedParts, String> {
-    let envelope = first.envelope.ok_or("the question carries no envelope")?;
+    let envelope = first.envelope.ok_or("the request carries no envelope")?;
     let envelope = codec::decode(envelope).map_err(|error| error.to_string())?;
     let stager = Arc::clone(staging);
     let Staged { there, known } = blocking(move || stager.staged(peer, &envelope)).await?;
@@ -331,7 +331,7 @@ pub(super) async fn staged(
     Ok(StagedParts { error: String::new(), parts, known })
 }
 
-/// Receives one snapshot; gives the complete message back once it is staged.
+/// Receives one snapshot, and returns the complete message once it is staged.
 pub(super) async fn receive(
     staging: &Arc<dyn SnapshotStaging>,
     peer: NodeId,
@@ -354,11 +354,11 @@ pub(super) async fn receive(
             break;
         }
         if crc32c::crc32c(&chunk.data) != chunk.crc32c {
-            return Err(format!("CORRUPT: checksum of a chunk of part `{}`", chunk.part));
+            return Err(format!("CORRUPT: checksum mismatch in a chunk of part `{}`", chunk.part));
         }
         if chunk.part == RAFT_DATA {
             if data.len() + chunk.data.len() > RAFT_DATA_LIMIT {
-                return Err(format!("TOO_LARGE: snapshot data beyond {RAFT_DATA_LIMIT} bytes"));
+                return Err(format!("TOO_LARGE: snapshot data exceeds {RAFT_DATA_LIMIT} bytes"));
             }
             data.extend_from_slice(&chunk.data);
         } else {
@@ -373,7 +373,7 @@ pub(super) async fn receive(
     blocking(move || staged.finish(&envelope).map(|()| envelope)).await
 }
 
-/// Begins at once, on a thread that may wait.
+/// Starts `work` immediately on a blocking thread.
 pub(super) fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> impl Future<Output = Result<T, String>> {

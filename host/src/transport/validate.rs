@@ -1,21 +1,21 @@
-//! A look over the bytes of a Raft message before protobuf parses them (RUSTSEC-2024-0437): no groups, no length
-//! beyond its frame, no deeper nesting than the message has. Payloads are skipped, not read.
+//! Validates the encoding of a Raft message before `protobuf` parses it (RUSTSEC-2024-0437). It rejects protobuf groups
+//! and lengths that exceed the enclosing message, which bounds the parser's recursion. Payloads are skipped.
 
-/// Why bytes are no acceptable Raft message.
+/// The bytes are not an acceptable encoding of a Raft message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScanError {
     /// A varint or fixed field runs past the end.
     #[error("truncated field")]
     Truncated,
-    /// A length reaches beyond what contains it.
-    #[error("length beyond the message")]
+    /// A length exceeds the enclosing message.
+    #[error("length exceeds the enclosing message")]
     TooLong,
-    /// Wire types 3, 4 (groups) or none at all.
+    /// A group (wire type 3 or 4) or an undefined wire type.
     #[error("wire type {0} is not accepted")]
     WireType(u8),
 }
 
-/// Message kinds of `eraftpb` that nest others; everything else is payload.
+/// The `eraftpb` message types that can be nested in a `Message`.
 #[derive(Clone, Copy)]
 enum Kind {
     Message,
@@ -26,7 +26,7 @@ enum Kind {
 }
 
 impl Kind {
-    /// What a length-delimited field holds; `None` = payload.
+    /// The message type of a length-delimited field, or `None` for a payload.
     const fn nested(self, field: u64) -> Option<Self> {
         match (self, field) {
             (Self::Message, 7) => Some(Self::Entry),
@@ -55,7 +55,7 @@ fn check(mut bytes: &[u8], kind: Kind) -> Result<(), ScanError> {
             2 => {
                 let len = usize::try_from(varint(&mut bytes)?).map_err(|_| ScanError::TooLong)?;
                 let (inner, rest) = bytes.split_at_checked(len).ok_or(ScanError::TooLong)?;
-                // The depth is bounded by the kinds: four levels.
+                // The schema limits this recursion to four levels.
                 if let Some(nested) = kind.nested(tag >> 3) {
                     check(inner, nested)?;
                 }
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn lengths_beyond_the_frame_are_refused() {
-        // Field 7 (entries), length 1 GiB, nothing behind it.
+        // Field 7 (entries) with a length of 1 GiB and no content.
         assert_eq!(check_message(&[0x3a, 0x80, 0x80, 0x80, 0x80, 0x04]), Err(ScanError::TooLong));
         assert_eq!(
             check_message(&[0x3a, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01]),

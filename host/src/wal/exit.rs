@@ -1,23 +1,23 @@
-//! Leaving the process when the log can't be trusted any more.
+//! Exits the process when the write-ahead log has failed or hangs.
 
 use std::process::{abort, exit};
 use std::thread;
 use std::time::Duration;
 
-/// Exit status after a failed append or flush: the supervisor must not restart the node, and its log is suspect
-/// afterwards, whatever it looks like (B2, B3, S2).
+/// Exit status after a failed append or flush. The supervisor must not restart the node, and its log is suspect
+/// afterwards even if it looks intact (protocol B2, B3, S2).
 pub const EXIT_DISK: i32 = 74;
 
-/// Exit status after a flush that hung for too long (B4). Nothing is known to be lost: the supervisor starts the node
-/// again.
+/// Exit status after a flush has hung for too long (B4). No data is known to be lost, so the supervisor restarts the
+/// node.
 pub const EXIT_HUNG: i32 = 75;
 
-/// Time between the poisoning and the exit: enough to close fences and to tell observers and peers, on a path that
-/// touches no disk. The whole must end within 200 ms (B3).
+/// Delay between poisoning and exit. It lets the node stop serving and notify observers and peers without touching the
+/// disk. The process must exit within 200 ms in total (B3).
 pub const EXIT_GRACE: Duration = Duration::from_millis(150);
 
-/// Ends the process with [`EXIT_DISK`] after [`EXIT_GRACE`], from a thread of its own: the event loop may hang.
-/// Call it from [`super::WalNotices::poisoned`].
+/// Exits with [`EXIT_DISK`] after [`EXIT_GRACE`]. It uses a separate thread, because the event loop may be blocked.
+/// Call it from [`super::WalListener::poisoned`].
 pub fn exit_on_poison() {
     let spawned = thread::Builder::new().name("exit".into()).spawn(|| {
         thread::sleep(EXIT_GRACE);
@@ -28,14 +28,14 @@ pub fn exit_on_poison() {
     }
 }
 
-/// Ends the process with [`EXIT_HUNG`]. The thread that waits for the disk keeps the process from ending entirely until
-/// the disk lets go of it; it serves nobody from here on. Call it from [`super::WalNotices::hung`].
+/// Exits with [`EXIT_HUNG`]. The process stops serving at once, but the kernel cannot reap it until the blocked I/O
+/// returns. Call it from [`super::WalListener::hung`].
 pub fn exit_on_hang() -> ! {
     exit(EXIT_HUNG)
 }
 
-/// Makes every panic of every thread end the process, after the usual message. First line of `main` of every
-/// process that holds a log: a thread that unwinds out of a failed write group would let others take it for done.
+/// Makes a panic on any thread abort the process after printing its message. Call it first in `main` of every process
+/// that has a log: if a thread unwound out of a failed write group, others would consider the write successful.
 pub fn install_abort_hook() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

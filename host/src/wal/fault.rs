@@ -1,61 +1,60 @@
-//! Injected disk faults. Production uses [`NoFaults`]; tests and drills script theirs. A policy is given when a log is
-//! opened: nothing of it is a build feature, and a process that was given none has none.
+//! Disk fault injection. Production uses [`NoFaults`]; tests and drills script faults. The policy is passed to
+//! [`super::Wal::open`], so no build feature is involved.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::{Condvar, Mutex, PoisonError};
 
-/// What becomes of a write that does not fail.
+/// How a write that does not fail is carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteAs {
-    /// As asked.
+    /// Normally.
     Whole,
-    /// Only so many bytes are taken, at least one: the writer has to go on with the rest.
+    /// Only this many bytes are written, at least one. The caller must write the rest.
     Short(usize),
-    /// Taken whole, with one bit changed on the way to the disk, and success reported.
+    /// One bit is flipped, and success is reported.
     Flipped {
-        /// Which byte of this write.
+        /// Index of the byte within the write.
         byte: usize,
-        /// Which bit of it, 0–7.
+        /// Index of the bit, 0 to 7.
         bit: u8,
     },
 }
 
-/// Asked about each disk operation of the log. May return an error instead of the operation's own result, or
-/// block, which is what a stalled disk does.
+/// A hook that is called for each disk operation of the log. It can fail the operation, or block to simulate a stall.
 pub trait FaultPolicy: Send + Sync + 'static {
-    /// Before bytes are appended.
+    /// Called before bytes are appended.
     ///
     /// # Errors
-    /// The error that the write shall fail with.
+    /// The error to inject.
     fn before_write(&self, file: &Path, bytes: usize) -> io::Result<WriteAs> {
         let _ = (file, bytes);
         Ok(WriteAs::Whole)
     }
 
-    /// Before a file is flushed.
+    /// Called before a file is flushed.
     ///
     /// # Errors
-    /// The error that the flush shall fail with.
+    /// The error to inject.
     fn before_flush(&self, file: &Path) -> io::Result<()> {
         let _ = file;
         Ok(())
     }
 
-    /// Before a file is made or room in it is set aside.
+    /// Called before a file is created or preallocated.
     ///
     /// # Errors
-    /// The error that this shall fail with.
+    /// The error to inject.
     fn before_room(&self, file: &Path) -> io::Result<()> {
         let _ = file;
         Ok(())
     }
 
-    /// After bytes were read: they may be changed, as a disk does that returns something else than was written.
+    /// Called after a read. It may modify `bytes` to simulate corruption.
     ///
     /// # Errors
-    /// The error that the read shall fail with.
+    /// The error to inject.
     fn after_read(&self, file: &Path, bytes: &mut [u8]) -> io::Result<()> {
         let _ = (file, bytes);
         Ok(())
@@ -67,24 +66,24 @@ pub trait FaultPolicy: Send + Sync + 'static {
 pub struct NoFaults;
 impl FaultPolicy for NoFaults {}
 
-/// One kind of fault; it lasts from [`ScriptedFaults::inject`] to [`ScriptedFaults::lift`].
+/// A fault that is active from [`ScriptedFaults::inject`] until [`ScriptedFaults::clear`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// Flushes fail with `EIO`.
     FlushError,
     /// Writes fail with `EIO`.
     WriteError,
-    /// Writes take a few bytes at a time, without an error.
+    /// Writes are short: a few bytes at a time, without an error.
     ShortWrites,
-    /// Writes fail with `ENOSPC`, and so does every attempt to get room for more.
+    /// Writes, file creation and preallocation fail with `ENOSPC`.
     DiskFull,
-    /// Only the setting aside of room fails with `ENOSPC`; what there is takes writes.
+    /// File creation and preallocation fail with `ENOSPC`, but writes succeed.
     NoRoom,
     /// Flushes hang.
     Stall,
-    /// One bit in the middle of every write changes on its way to the disk.
+    /// One bit in the middle of every write is flipped.
     FlipWritten,
-    /// One bit in the middle of everything that is read is not what was written.
+    /// One bit in the middle of every read is flipped.
     FlipRead,
 }
 
@@ -101,7 +100,7 @@ pub struct ScriptedFaults {
     changed: Condvar,
 }
 
-/// Bytes that a short write takes.
+/// Length of a short write, in bytes.
 const SHORT: usize = 7;
 
 impl ScriptedFaults {
@@ -112,17 +111,17 @@ impl ScriptedFaults {
         result
     }
 
-    /// From now on.
+    /// Activates a fault.
     pub fn inject(&self, fault: Fault) {
         self.with(|script| script.active.insert(fault));
     }
 
-    /// No more; what hangs goes on.
+    /// Deactivates a fault and resumes any operation that it blocked.
     pub fn lift(&self, fault: Fault) {
         self.with(|script| script.active.remove(&fault));
     }
 
-    /// Flushes begun so far.
+    /// The number of flushes started so far.
     #[must_use]
     pub fn flushes(&self) -> u64 {
         self.with(|script| script.flushes)

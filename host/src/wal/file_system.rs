@@ -1,4 +1,5 @@
-//! raft-engine's file system, wrapped: a failed flush never returns, a cut tail is noticed, faults can be injected.
+//! A wrapper around raft-engine's file system. It poisons the log on I/O errors, retries on a full disk, records tail
+//! truncation, deletes files in the background and injects faults.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,29 +25,29 @@ type Fd = <DefaultFileSystem as FileSystem>::Handle;
 type RawWriter = <DefaultFileSystem as FileSystem>::Writer;
 type RawReader = <DefaultFileSystem as FileSystem>::Reader;
 
-/// A write that found no room is tried again after this long.
+/// Retry interval for a write that failed because the disk is full.
 const ROOM_RETRY: Duration = Duration::from_millis(50);
 
 /// State that all files of a log share.
 pub(super) struct Disk {
     shared: Arc<Shared>,
     faults: Arc<dyn FaultPolicy>,
-    /// Recovery: errors are returned (the open fails) instead of poisoning, and truncations are cut tails.
+    /// True during recovery. Errors then fail the open instead of poisoning the log, and truncations are recorded.
     opening: AtomicBool,
     tail_cut: Mutex<Option<TailCut>>,
-    /// Files are used again: old records may stand behind the end.
+    /// Whether files are recycled, so that stale records may follow the end of the log.
     recycled: bool,
     remover: Remover,
-    /// The open files by name: one that is deleted is only taken down when nobody reads it any more.
+    /// Open handles by path. A deleted file is truncated only after all of them are closed.
     open: Mutex<BTreeMap<PathBuf, Vec<Weak<Fd>>>>,
-    /// The thread that copies out of old files.
+    /// The purge thread, which rewrites live entries out of old files.
     copier: OnceLock<ThreadId>,
-    /// It is to stop.
+    /// Set to interrupt that rewrite.
     stop_copying: AtomicBool,
 }
 
 impl Disk {
-    /// After an append or flush error nothing of this log may run any more (B3), unless it is just being opened.
+    /// Poisons the log after an append or flush error (B3). During recovery it returns the error instead.
     fn failed(&self, what: &str, file: &Path, error: io::Error) -> io::Error {
         if self.opening.load(Ordering::SeqCst) {
             return error;
@@ -54,15 +55,15 @@ impl Disk {
         self.shared.poison(&format!("{what} of {} failed: {error}", file.display()))
     }
 
-    /// B5: a full disk is no failed one. Nothing was written, so nothing is lost by trying again: it is a stall (B4) that ends
-    /// with room. Its owner is told, so that the ballast goes.
+    /// Retries `write` while the disk is full (B5). Nothing was written, so this is a stall (B4) and not a failure. The
+    /// listener is notified, so that the ballast can be released.
     fn when_there_is_room<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         let mut told = false;
         loop {
             match write() {
                 Err(error) if passes(&error) && !self.opening.load(Ordering::SeqCst) => {
                     if !std::mem::replace(&mut told, true) {
-                        tracing::error!(%error, "write-ahead log: a write waits for room");
+                        tracing::error!(%error, "write-ahead log: the disk is full; retrying the write");
                     }
                     self.shared.full(ROOM_RETRY);
                 }
@@ -71,23 +72,23 @@ impl Disk {
         }
     }
 
-    /// Recovery cuts `file` at `offset`.
+    /// Records that recovery truncates `file` at `offset`.
     fn note_cut(&self, file: &Path, offset: usize) -> io::Result<()> {
         if let Some(cut) = tail_cut(file, offset as u64, self.recycled)? {
             let (file, kept, dropped, lost) = (file.display(), cut.kept, cut.dropped, cut.lost);
-            tracing::warn!(%file, kept, dropped, lost, "write-ahead log: tail cut");
+            tracing::warn!(%file, kept, dropped, lost, "write-ahead log: tail truncated");
             *self.tail_cut.lock().unwrap_or_else(PoisonError::into_inner) = Some(cut);
         }
         Ok(())
     }
 }
 
-/// What goes when `file` is cut at `offset`. Preallocated zeros after the last record are no loss, nor is what a file held before it was
-/// used again.
+/// Describes what truncating `file` at `offset` would drop. Returns `None` for preallocated zeros and for the stale
+/// content of a recycled file.
 pub(super) fn tail_cut(file: &Path, offset: u64, recycled: bool) -> io::Result<Option<TailCut>> {
     let mut content = fs::File::open(file)?;
     content.seek(SeekFrom::Start(offset))?;
-    // At most one file: 128 MiB, once, at a start after a crash.
+    // This reads at most one file (128 MiB), during recovery.
     let mut rest = Vec::new();
     content.read_to_end(&mut rest)?;
     let cut = written(&rest);
@@ -120,37 +121,37 @@ impl Files {
         }))
     }
 
-    /// Writes beside the log as to the log itself: a full disk is waited for.
+    /// Retries a write outside the log while the disk is full, as for the log's own writes.
     pub(super) fn when_there_is_room(&self, write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
         self.0.when_there_is_room(write)
     }
 
-    /// Recovery is over: from now on errors poison. Returns what recovery cut off.
+    /// Marks the end of recovery, after which I/O errors poison the log. Returns what recovery truncated.
     pub(super) fn opened(&self) -> Option<TailCut> {
         self.0.opening.store(false, Ordering::SeqCst);
         self.0.tail_cut.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// This thread, and no other, has raft-engine copy what it needs out of old files.
+    /// Registers the calling thread as the only one that purges.
     pub(super) fn copied_here(&self) {
         let _ = self.0.copier.set(thread::current().id());
     }
 
-    /// While this is so, a purge ends with an error where it would read the next record to copy from. What it copied stays copied. Copies of
-    /// copies are not stopped: raft-engine makes those of a group in one step, of which a start must find all or nothing.
+    /// While set, a purge fails at its next read from an append file, and keeps what it has already rewritten.
+    /// Compaction of rewrite files is not interrupted, because raft-engine needs it to be atomic per group.
     pub(super) fn stop_copying(&self, stop: bool) {
         self.0.stop_copying.store(stop, Ordering::SeqCst);
     }
 
-    /// A purge that failed was told to.
+    /// Whether the purge has been asked to stop.
     pub(super) fn copying_stopped(&self) -> bool {
         self.0.stop_copying.load(Ordering::SeqCst)
     }
 
-    /// Files before `first` are purged. Those that raft-engine keeps to use them again leave the log, the oldest first.
+    /// Renames the purged files before `first`, which raft-engine keeps for recycling, to spare files, oldest first.
     ///
     /// # Errors
-    /// One cannot be renamed: it stays, with those after it, until the next call.
+    /// A rename failed. That file and the later ones keep their names until the next call.
     pub(super) fn purged_before(&self, first: &Path) -> io::Result<()> {
         let is_purged = |path: &Path| path.extension() == first.extension() && path.file_name() < first.file_name();
         let open = self.0.open.lock().unwrap_or_else(PoisonError::into_inner);
@@ -159,7 +160,7 @@ impl Files {
         drop(open);
         for path in kept {
             match self.rename(&path, &spare_name(&path)) {
-                // Its turn has come meanwhile.
+                // The file has been recycled in the meantime.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 done => done?,
             }
@@ -176,7 +177,7 @@ impl Files {
         LogFile { fd, path: path.into(), disk: Arc::clone(&self.0) }
     }
 
-    /// The file goes away under its name: says from then on whether nobody has it open any more.
+    /// Stops tracking `path`, and returns a predicate that is true once all its handles are closed.
     pub(super) fn unused(&self, path: &Path) -> impl Fn() -> bool + Send + 'static {
         let handles = self.0.open.lock().unwrap_or_else(PoisonError::into_inner).remove(path).unwrap_or_default();
         move || handles.iter().all(|handle| handle.strong_count() == 0)
@@ -197,7 +198,7 @@ impl FileSystem for Files {
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, perm: Permission) -> io::Result<LogFile> {
-        // Also files that are used again are opened, when the table of open files may be full.
+        // Recycled files are opened at run time, when file descriptors may be exhausted.
         let fd = self.0.when_there_is_room(|| DefaultFileSystem.open(&path, perm))?;
         Ok(self.wrap(path.as_ref(), fd))
     }
@@ -208,11 +209,12 @@ impl FileSystem for Files {
             return self.0.remover.remove(path, self.unused(path));
         }
         if self.0.recycled && path.extension().is_some_and(|ext| ext == "raftlog") {
-            // A start forgets the files before a gap, and they would stay for ever. What fails here is told when the purge ends.
+            // Recovery ignores files before a gap, so they would leak. A failure here is logged at the end of the
+            // purge.
             let _ = self.purged_before(path);
         }
-        // Writes wait on this thread, and on a slow disk a name takes as long as a flush. A crash before the file is gone is one
-        // before the purge: the oldest go first.
+        // Rename in the background: writes wait for this thread, and a rename can be as slow as a flush. Files go
+        // oldest first, so a crash in between looks like a crash before the purge.
         self.0.remover.remove_soon(path, self.unused(path));
         Ok(())
     }
@@ -225,7 +227,7 @@ impl FileSystem for Files {
 
     fn reuse<P: AsRef<Path>>(&self, from: P, to: P) -> io::Result<()> {
         let (from, to) = (from.as_ref(), to.as_ref());
-        // In this order: a purge may be renaming it just now.
+        // Try the original name first, because a purge may be renaming the file concurrently.
         match self.rename(from, to) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => fs::rename(spare_name(from), to),
             done => done,
@@ -235,7 +237,7 @@ impl FileSystem for Files {
     fn new_reader(&self, handle: Arc<LogFile>) -> io::Result<LogReader> {
         let copies = || self.0.copier.get() == Some(&thread::current().id());
         if self.copying_stopped() && handle.path.extension().is_some_and(|ext| ext == "raftlog") && copies() {
-            return Err(io::Error::other("stopped: a write that replaces entries waits"));
+            return Err(io::Error::other("purge interrupted by a write that replaces entries"));
         }
         let raw = DefaultFileSystem.new_reader(Arc::clone(&handle.fd))?;
         Ok(LogReader { raw, path: handle.path.clone(), disk: Arc::clone(&handle.disk) })
@@ -279,7 +281,7 @@ impl Handle for LogFile {
 /// Writes to one file.
 pub(super) struct LogWriter {
     raw: RawWriter,
-    /// So many of the file's bytes were there before this writer.
+    /// The file's length when this writer was created.
     old: u64,
     path: PathBuf,
     disk: Arc<Disk>,
@@ -335,7 +337,7 @@ impl WriteExt for LogWriter {
     }
 }
 
-/// A copy with one bit changed.
+/// A copy of `bytes` with one bit flipped.
 fn flipped(bytes: &[u8], byte: usize, bit: u8) -> Vec<u8> {
     let mut changed = bytes.to_vec();
     if let Some(byte) = changed.get_mut(byte) {
@@ -366,7 +368,7 @@ impl Seek for LogReader {
     }
 }
 
-/// Files of a log in its directory.
+/// The append and rewrite files in `dir`, in no particular order.
 fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -378,11 +380,12 @@ fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Cuts the newest file where the entries of a record are not whole ([`torn`]), and begins one anew that has no header: raft-engine would
-/// give it that of version 1, whose records are not signed, and nobody here could tell them from damage.
+/// Repairs the newest file before raft-engine opens it: truncates it at a torn record (see [`find_torn_record`]), or
+/// rewrites it if it has no header. raft-engine would write a version 1 header, whose records are not signed and would
+/// look like damage.
 ///
 /// # Errors
-/// It cannot be read or cut.
+/// The file cannot be read or written.
 pub(super) fn cut_torn(dir: &Path, recycled: bool) -> io::Result<Option<TailCut>> {
     let Some(newest) = verify::log_files(dir)?.pop() else { return Ok(None) };
     if !has_header(&newest)? {
@@ -390,7 +393,7 @@ pub(super) fn cut_torn(dir: &Path, recycled: bool) -> io::Result<Option<TailCut>
         let mut file = fs::File::create(&newest)?;
         file.write_all(&file_header())?;
         file.sync_all()?;
-        tracing::warn!(?cut, "write-ahead log: the newest file has no header, and is begun anew");
+        tracing::warn!(?cut, "write-ahead log: the newest file has no header; rewriting it");
         return Ok(cut);
     }
     let Some(position) = torn(&newest)? else { return Ok(None) };
@@ -398,14 +401,15 @@ pub(super) fn cut_torn(dir: &Path, recycled: bool) -> io::Result<Option<TailCut>
     let file = fs::OpenOptions::new().write(true).open(&newest)?;
     file.set_len(position)?;
     file.sync_all()?;
-    tracing::warn!(?cut, "write-ahead log: a record was not written whole, and is cut off with what follows it");
+    tracing::warn!(?cut, "write-ahead log: truncated at a torn record");
     Ok(cut)
 }
 
-/// Moves the files of a log that cannot be opened into the folder `name` beside them: damaged data are kept (B2). Returns where.
+/// Moves the files of a log that cannot be opened into the subdirectory `name`, and returns its path. Damaged data is
+/// kept for analysis (B2).
 ///
 /// # Errors
-/// They cannot be moved.
+/// The files cannot be moved.
 pub fn set_aside(dir: &Path, name: &str) -> io::Result<PathBuf> {
     let aside = dir.join(name);
     fs::create_dir_all(&aside)?;
@@ -419,9 +423,8 @@ pub fn set_aside(dir: &Path, name: &str) -> io::Result<PathBuf> {
     Ok(aside)
 }
 
-/// Flushes what the system still holds back, then makes it forget what it holds, so that recovery reads the disk. Pages whose
-/// write-back failed count as clean and would be read as if they were there; and of the last process' last flush nobody may know
-/// how it ended.
+/// Flushes the log's files and evicts them from the page cache, so that recovery reads the disk. Linux marks pages
+/// clean after a failed write-back, and the outcome of the previous process's last flush may be unknown.
 pub(super) fn distrust_cache(dir: &Path) -> io::Result<()> {
     for path in log_files(dir)? {
         let file = fs::File::open(&path)?;
@@ -431,8 +434,8 @@ pub(super) fn distrust_cache(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Flushes every file of the log and the directory (B1): raft-engine does not flush an intact tail at open, so what
-/// a killed process had appended but not flushed would be taken for durable. Returns how many files.
+/// Flushes every file of the log and its directory, and returns the number of files (B1). raft-engine does not flush an
+/// intact tail at open, so unflushed appends of a killed process would be treated as durable.
 pub(super) fn flush_all(dir: &Path) -> io::Result<usize> {
     let files = log_files(dir)?;
     for path in &files {

@@ -1,12 +1,13 @@
-//! How many flushes the log has made, kept beside it: evidence against a log that lost some (B2).
+//! A counter of flushes, stored outside the log to detect that the log has lost flushed writes (protocol B2).
 //!
 //! ```text
-//!  every write batch   carries its number, as a pair of the log's own region
-//!  after its flush     the number goes into the mark, before anybody hears of the flush
-//!  at the next start   the log's newest number below the mark's: flushed writes are missing
+//!  each group commit   stores its sequence number in the log, as a key of group 0
+//!  after its flush     the number is written to the counter file, before the flush is reported
+//!  at the next start   a lower number in the log than in the file means that flushed writes are missing
 //! ```
-//! The mark is not flushed: the system keeps it when a process is killed, and after a power loss an older mark accuses
-//! nobody. So it says nothing false, and misses only what the page cache lost together with it.
+//!
+//! The file is not flushed. It survives a process kill, and after a power loss it can only be too low. So it never
+//! raises a false alarm, and misses a loss only if its own update was lost too.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -16,14 +17,14 @@ use std::path::Path;
 /// `count u64 BE | crc32c u32 BE`.
 const LENGTH: usize = 12;
 
-/// The file.
+/// The counter file. It does nothing if no path is configured.
 #[derive(Debug)]
 pub(super) struct Mark {
     file: Option<File>,
 }
 
 impl Mark {
-    /// Opens or makes it, and tells what it says: `None` if it is new or means nothing. Without a path nothing is kept.
+    /// Opens or creates the file. Also returns its count, or `None` if it is new or invalid.
     pub(super) fn open(path: Option<&Path>) -> io::Result<(Self, Option<u64>)> {
         let Some(path) = path else { return Ok((Self { file: None }, None)) };
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
@@ -36,12 +37,12 @@ impl Mark {
         Ok((Self { file: Some(file) }, count))
     }
 
-    /// What the one at `path` says; `None` if there is none or it means nothing. Changes nothing.
+    /// Reads the count without modifying the file. Returns `None` if it is missing or invalid.
     pub(super) fn read(path: &Path) -> Option<u64> {
         decode(std::fs::read(path).ok()?.first_chunk()?)
     }
 
-    /// The flush of this number is done.
+    /// Records that flush number `count` has completed.
     pub(super) fn set(&self, count: u64) -> io::Result<()> {
         match &self.file {
             Some(file) => file.write_all_at(&encode(count), 0),
@@ -60,8 +61,8 @@ fn encode(count: u64) -> [u8; LENGTH] {
 
 fn decode(bytes: &[u8; LENGTH]) -> Option<u64> {
     let (count, sum) = bytes.split_at(8);
-    let sum = u32::from_be_bytes(sum.try_into().expect("four bytes are left"));
-    (crc32c::crc32c(count) == sum).then(|| u64::from_be_bytes(count.try_into().expect("eight bytes were taken")))
+    let sum = u32::from_be_bytes(sum.try_into().expect("the checksum has 4 bytes"));
+    (crc32c::crc32c(count) == sum).then(|| u64::from_be_bytes(count.try_into().expect("the count has 8 bytes")))
 }
 
 #[cfg(test)]
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_is_found_again_and_damage_says_nothing() {
+    fn the_count_survives_reopening_and_a_corrupt_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("FLUSHES");
         let (mark, found) = Mark::open(Some(&path)).unwrap();
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_path_nothing_is_kept() {
+    fn without_a_path_the_counter_is_disabled() {
         let (mark, found) = Mark::open(None).unwrap();
         mark.set(3).unwrap();
         assert_eq!(found, None);

@@ -1,38 +1,36 @@
-//! What recovery cut off the end of a log file: a write that a dying process left half done, or records that were
-//! flushed (B2)?
+//! Parses raft-engine's record format, to decide whether a truncated tail contained flushed records (protocol B2).
 //!
-//! A process dies between or within writes. On the same boot of the host the page cache loses nothing, so what is left
-//! of its last write is a *beginning* of it, and that write was never acknowledged. Everything else was damaged: a record
-//! of this file stands behind the cut, or (where files are not recycled) what was cut off does not begin as a record does
-//! or is a whole one.
+//! If a process dies without a reboot, the page cache loses nothing. The tail is then a *prefix* of its last write,
+//! which was never acknowledged. Anything else is damage: a record of this file follows the invalid bytes or, without
+//! recycling, the tail has no valid record header or has the length of a complete record.
 //!
-//! A record of raft-engine 0.4 (`log_batch.rs`): u64 big endian (length << 8 | compression), u64 big endian offset of the
-//! footer, entries, footer, and the CRC32 of the footer, little endian, XOR the file's number.
+//! A record of raft-engine 0.4 (`log_batch.rs`) consists of `length << 8 | compression` (u64, big-endian), the footer's
+//! offset (u64, big-endian), the entries, the footer, and the footer's CRC-32 XOR the file number (little-endian).
 
 use std::path::Path;
 
-/// Header of a record.
+/// Length of a record header, in bytes.
 pub(super) const HEADER: usize = 16;
-/// Its checksum.
+/// Length of a checksum, in bytes.
 pub(super) const CHECKSUM: usize = 4;
-/// No record is longer: a flush takes 4 MiB of payload, or one larger write, such as a machine's whole state, which snapshots bound
-/// to 256 MiB.
+/// Upper bound of a record's length. A group commit holds 4 MiB or one larger write, such as a snapshot of up to
+/// 256 MiB.
 const RECORD_MAX: u64 = 512 << 20;
-/// While records are looked for in what was cut off, so many times its length is read at most.
+/// A search for records checksums at most this multiple of the searched length.
 const READ_TIMES: usize = 16;
 
-/// A log file's number, by which its records are signed: `0000000000000003.raftlog` is 3.
+/// The sequence number of a log file, which signs its records. For `0000000000000003.raftlog` it is 3.
 pub(super) fn number_of(file: &Path) -> u32 {
     let stem = file.file_stem().and_then(|stem| stem.to_str());
     let number: u64 = stem.and_then(|stem| stem.parse().ok()).unwrap_or_default();
-    // As raft-engine does it: the lower half.
+    // raft-engine also uses only the low 32 bits.
     #[allow(clippy::cast_possible_truncation)]
     {
         number as u32
     }
 }
 
-/// A record's length and the offset of its footer, if the bytes can be its header.
+/// Parses a plausible record header into the record's length and its footer's offset.
 pub(super) fn header(bytes: &[u8]) -> Option<(usize, usize)> {
     let head: &[u8; HEADER] = bytes.first_chunk()?;
     let (length, footer) = head.split_at(8);
@@ -44,8 +42,7 @@ pub(super) fn header(bytes: &[u8]) -> Option<(usize, usize)> {
     plausible.then_some((usize::try_from(length).ok()?, usize::try_from(footer).ok()?))
 }
 
-/// The number of the file into which the whole record was written with which the bytes begin. Bytes that are no whole record yield
-/// some number or other.
+/// The number of the file that the leading record was written to. The result is arbitrary if its footer is corrupt.
 pub(super) fn written_into(bytes: &[u8]) -> Option<u32> {
     let (length, footer) = header(bytes)?;
     let footer = bytes.get(footer..length)?;
@@ -53,17 +50,17 @@ pub(super) fn written_into(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_le_bytes(checksum.try_into().ok()?) ^ crc32fast::hash(content))
 }
 
-/// The bytes begin with a whole record that was written into the file of this number.
+/// Whether `bytes` starts with a record whose footer is valid and signed with `file`.
 pub(super) fn whole_record(bytes: &[u8], file: u32) -> bool {
     written_into(bytes) == Some(file)
 }
 
-/// What stands behind the end of a file that is used again is from before: the end of some old record, or whole old ones.
+/// Whether the tail of a recycled file is stale content: the remainder of an old record, or complete old records.
 pub(super) fn from_before(rest: &[u8], file: u32) -> bool {
     header(rest).is_none() || written_into(rest).is_some_and(|older| (1..file).contains(&older))
 }
 
-/// A footer can begin like this: the number of its items, not zero, then the first one's group and kind.
+/// Whether the bytes can start a footer: a non-zero item count, then the first item's group and type.
 fn names_items(footer: &[u8]) -> bool {
     let mut rest = footer;
     let count = prost::encoding::decode_varint(&mut rest);
@@ -71,7 +68,7 @@ fn names_items(footer: &[u8]) -> bool {
     count.is_ok_and(|count| count > 0) && group.is_ok() && matches!(rest.first(), Some(1..=3))
 }
 
-/// Both checksums of a record, which is as long as its header says.
+/// Verifies both checksums of a record. `record` must have the length that its header states.
 pub(super) fn sound(record: &[u8], file: u32) -> bool {
     let Some((_, footer)) = header(record) else { return false };
     let entries = &record[HEADER..footer];
@@ -85,8 +82,8 @@ pub(super) fn sound(record: &[u8], file: u32) -> bool {
     entries_sound && whole_record(record, file)
 }
 
-/// Whether a record of the file of this number stands somewhere behind the first byte. Payloads can be full of what looks like a header, and
-/// each costs a checksum: `None` if it takes too long to tell.
+/// Whether a record signed with `file` starts anywhere after the first byte. Payloads can contain many false headers,
+/// and each costs a checksum. Returns `None` if the search exceeds its budget.
 pub(super) fn record_behind(cut: &[u8], file: u32) -> Option<bool> {
     let (mut at, mut left) = (0, cut.len().saturating_mul(READ_TIMES));
     while at < cut.len() {
@@ -96,7 +93,7 @@ pub(super) fn record_behind(cut: &[u8], file: u32) -> Option<bool> {
             left = left.checked_sub(length - footer)?;
             match written_into(rest) {
                 Some(number) if number == file && at > 0 => return Some(true),
-                // Nothing was written into an old record that is whole: its payloads need no look.
+                // An intact old record was not overwritten, so skip its payloads.
                 Some(older) if (1..file).contains(&older) => {
                     left = left.checked_sub(length)?;
                     if sound(&rest[..length], older) {
@@ -112,12 +109,12 @@ pub(super) fn record_behind(cut: &[u8], file: u32) -> Option<bool> {
     Some(false)
 }
 
-/// The bytes up to the last one that is not zero.
+/// Strips trailing zeros.
 pub(super) fn written(bytes: &[u8]) -> &[u8] {
     &bytes[..bytes.iter().rposition(|&byte| byte != 0).map_or(0, |at| at + 1)]
 }
 
-/// True if flushed records were lost with `rest`, the bytes from the end of the valid part to the end of the file.
+/// Whether truncating `rest`, the bytes after the valid prefix of a file, loses flushed records.
 pub(super) fn lost_records(rest: &[u8], file: u32, recycled: bool) -> bool {
     let cut = written(rest);
     if !recycled {
@@ -135,7 +132,7 @@ pub(super) fn lost_records(rest: &[u8], file: u32, recycled: bool) -> bool {
 mod tests {
     use super::*;
 
-    /// One, of group 7, a pair.
+    /// A footer with one item: a key-value pair of group 7.
     const ITEMS: &[u8] = b"\x01\x07\x03 and so on";
 
     fn record(entries: usize, items: &[u8], file: u32) -> Vec<u8> {
@@ -149,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn the_beginning_of_a_write_is_no_loss() {
+    fn a_prefix_of_the_last_write_is_not_a_loss() {
         let last = record(100, ITEMS, 3);
         assert!(whole_record(&last, 3) && !whole_record(&last, 2));
         for length in [1, 15, 16, 17, 60, last.len() - CHECKSUM - 1] {
@@ -159,24 +156,24 @@ mod tests {
     }
 
     #[test]
-    fn a_record_behind_the_cut_was_flushed() {
+    fn a_valid_record_after_the_damage_is_a_loss() {
         let mut two = record(100, ITEMS, 3);
         two.extend(record(9, ITEMS, 3));
         two[2] ^= 0xff;
         assert!(lost_records(&two, 3, true));
         assert!(lost_records(&two, 3, false));
-        assert!(!lost_records(&two, 4, true), "what a recycled file held before is no loss");
+        assert!(!lost_records(&two, 4, true), "stale records of a recycled file are not a loss");
     }
 
     #[test]
-    fn so_was_one_whose_checksum_ends_in_zeros() {
+    fn a_later_record_is_found_even_if_its_checksum_ends_in_zeros() {
         let file = crc32fast::hash(ITEMS) ^ 1;
         let rest = [vec![0xff; 50], record(9, ITEMS, file), vec![0; 100]].concat();
         assert!(lost_records(&rest, file, true));
     }
 
     #[test]
-    fn where_files_are_not_recycled_a_damaged_last_record_is_a_loss_too() {
+    fn without_recycling_a_damaged_last_record_is_a_loss() {
         let mut last = record(100, ITEMS, 3);
         last[118] ^= 1;
         assert!(lost_records(&last, 3, false));
@@ -186,28 +183,29 @@ mod tests {
     }
 
     #[test]
-    fn what_a_file_held_before_it_was_used_again_is_no_torn_write() {
+    fn stale_content_of_a_recycled_file_is_not_a_torn_write() {
         let old = [record(100, ITEMS, 3), record(9, ITEMS, 3)].concat();
-        assert!(from_before(&old, 8), "it ends where an old record begins");
-        assert!(from_before(&old[50..], 8), "or within one");
-        assert!(!from_before(&record(100, ITEMS, 8)[..60], 8), "the beginning of a new one");
+        assert!(from_before(&old, 8), "starts at an old record");
+        assert!(from_before(&old[50..], 8), "starts within an old record");
+        assert!(!from_before(&record(100, ITEMS, 8)[..60], 8), "prefix of a new record");
         assert!(!from_before(&record(100, ITEMS, 8), 8));
     }
 
     #[test]
     fn payloads_that_look_like_headers_do_not_keep_a_node_from_starting() {
-        // Each announces a record of 198 401 bytes whose footer begins with three items, the first one of group 7.
+        // Each 16 bytes look like the header of a 198 401-byte record whose footer has three items, the first of group
+        // 7.
         let announced = [0x0000_0000_0307_0100_u64, 20].map(u64::to_be_bytes).concat();
         assert_eq!(header(&announced), Some((0x0003_0701, 20)));
         let payload = announced.repeat(1 << 16);
-        assert_eq!(record_behind(&payload, 3), None, "nobody would wait for the answer");
+        assert_eq!(record_behind(&payload, 3), None, "the search budget is exceeded");
         assert!(lost_records(&payload, 3, true));
         assert_eq!(record_behind(&announced.repeat(1 << 12), 3), Some(false), "none of them fits");
 
         let mut old = record(payload.len() + CHECKSUM, ITEMS, 3);
         let entries = [&payload[..], &crc32fast::hash(&payload).to_le_bytes()].concat();
         old[HEADER..][..entries.len()].copy_from_slice(&entries);
-        assert_eq!(record_behind(&old, 8), Some(false), "nor do they make it suspect when their file is used again");
+        assert_eq!(record_behind(&old, 8), Some(false), "payloads of intact old records are skipped");
         assert_eq!(record_behind(&[old, record(9, ITEMS, 8)].concat(), 8), Some(true));
     }
 }

@@ -1,7 +1,8 @@
-//! Reads the log of a node that does not run, as its next start would, and changes nothing.
+//! Reads the log of a stopped node as recovery would, without modifying it.
 //!
-//! Opening a log writes: its torn tail is cut off, a new file is begun. So raft-engine is shown a folder of its own with links to the
-//! files: it reads them through, cuts only what it sees of them, and what it begins anew lies in that folder, which goes again.
+//! Opening a log writes to it: a torn tail is truncated, and a new file is created. So raft-engine is given a temporary
+//! directory of symbolic links to the files. Truncation is only simulated, and new files are deleted with the
+//! directory.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::symlink;
@@ -24,27 +25,27 @@ use super::{Recovered, TailCut, WalError};
 type Fd = <DefaultFileSystem as FileSystem>::Handle;
 type Raw = <DefaultFileSystem as FileSystem>::Reader;
 
-/// What the log in `dir` holds. `mark`: where the number of its flushes stands beside it.
+/// Returns the contents of the log in `dir`. `flush_counter` is the path of its flush counter file.
 ///
 /// # Errors
-/// As at a start: the directory cannot be used, or the log is damaged before its tail.
+/// As [`super::Wal::open`]: the directory is unusable, or the log is damaged before its tail.
 pub fn look(dir: &Path, mark: &Path) -> Result<Recovered, WalError> {
     let io = |what| {
         let dir = dir.to_owned();
         move |source| WalError::Io { dir, what, source }
     };
-    let shown = Shown::make(dir).map_err(io("show it"))?;
+    let shown = Shown::make(dir).map_err(io("link its files for inspection"))?;
     let (place, recycled) = (shown.path.clone(), was_recycled(dir).map_err(io("list its files"))?);
-    // raft-engine caches what it read per thread, by file position alone.
-    let thread = thread::Builder::new().name("wal-look".into()).spawn(move || read(&place, recycled));
+    // Use a new thread, because raft-engine's per-thread read cache is keyed by file position only.
+    let thread = thread::Builder::new().name("wal-inspect".into()).spawn(move || read(&place, recycled));
     let read = thread.map_err(io("start a thread"))?.join();
     let failed = |reason| WalError::Engine { dir: dir.to_owned(), reason };
-    let mut recovered = read.map_err(|_| failed("reading it panicked".to_owned()))?.map_err(failed)?;
+    let mut recovered = read.map_err(|_| failed("inspection panicked".to_owned()))?.map_err(failed)?;
     recovered.flushes_missing = Mark::read(mark).unwrap_or(0).saturating_sub(recovered.flushes_missing);
     Ok(recovered)
 }
 
-/// The number of flushes that the log knows of stands in `flushes_missing`.
+/// Returns the log's own flush count in `flushes_missing`. The caller computes the difference.
 fn read(dir: &Path, recycled: bool) -> Result<Recovered, String> {
     let torn = match verify::log_files(dir).map_err(|error| error.to_string())?.pop() {
         Some(newest) => torn(&newest).map_err(|error| error.to_string())?.map(|position| (newest, position)),
@@ -63,7 +64,7 @@ fn read(dir: &Path, recycled: bool) -> Result<Recovered, String> {
     Ok(Recovered { groups: groups(&engine)?, tail_cut, files_flushed: 0, flushes_missing: flushes(&engine) })
 }
 
-/// A folder of links, for as long as this lives.
+/// A temporary directory of symbolic links to the log's files, deleted on drop.
 struct Shown {
     path: PathBuf,
 }
@@ -71,7 +72,7 @@ struct Shown {
 impl Shown {
     fn make(log: &Path) -> io::Result<Self> {
         let log = log.canonicalize()?;
-        let path = std::env::temp_dir().join(format!("quorate-look-{:032x}", rand::random::<u128>()));
+        let path = std::env::temp_dir().join(format!("quorate-inspect-{:032x}", rand::random::<u128>()));
         std::fs::create_dir(&path)?;
         let shown = Self { path };
         for entry in std::fs::read_dir(&log)? {
@@ -88,19 +89,19 @@ impl Shown {
 
 impl Drop for Shown {
     fn drop(&mut self) {
-        // Links and two new files: whatever stays is in the system's folder for what may go.
+        // On failure, only links and two small files remain in the system's temporary directory.
         let _ = std::fs::remove_dir_all(&self.path);
     }
 }
 
-/// What recovery would cut off the log.
+/// What recovery would truncate.
 type Cut = Arc<Mutex<Option<TailCut>>>;
 
-/// A file system that never writes to what was there before.
+/// A file system that never writes to existing files.
 struct Seen {
     recycled: bool,
     cut: Cut,
-    /// The start would cut this file here before raft-engine sees it.
+    /// The file and position at which recovery would truncate a torn record.
     torn: Option<(PathBuf, u64)>,
 }
 
@@ -131,7 +132,7 @@ impl FileSystem for Seen {
         Ok(file)
     }
 
-    // Of links and new files only.
+    // Deleting and renaming affect only links and new files.
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
         DefaultFileSystem.delete(path)
     }
@@ -154,9 +155,9 @@ impl FileSystem for Seen {
 struct SeenFile {
     fd: Arc<Fd>,
     path: PathBuf,
-    /// It was there before.
+    /// Whether the file belongs to the inspected log.
     kept: bool,
-    /// Where it ends for whoever looks.
+    /// The file's length after simulated truncation.
     end: AtomicUsize,
     recycled: bool,
     cut: Cut,
@@ -202,7 +203,7 @@ impl Seek for SeenReader {
     }
 }
 
-/// Writes to a new file, or nowhere.
+/// Writes to a new file, and discards writes to an existing one.
 struct Unwritten(Option<Raw>);
 
 impl Write for Unwritten {

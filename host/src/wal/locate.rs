@@ -1,6 +1,7 @@
-//! Where raft-engine would read an entry.
+//! Finds the file position of an entry.
 //!
-//! It tells nobody, but it tells its file system: a read is begun, and refused at its first seek, which names the place.
+//! raft-engine has no API for this. So a read is started and aborted at its first seek, which reveals the position to
+//! the file system wrapper.
 
 use std::cell::Cell;
 use std::io::{self, SeekFrom};
@@ -8,10 +9,10 @@ use std::path::Path;
 
 use super::format::number_of;
 
-/// A record of the log. They are ordered as they lie in the files.
+/// The position of a record. Positions sort in file order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
-    /// Not among the copies out of old files.
+    /// True for an append file, false for a rewrite file.
     appended: bool,
     file: u32,
     position: u64,
@@ -28,10 +29,10 @@ thread_local! {
     static ASKING: Cell<Asking> = const { Cell::new(Asking::No) };
 }
 
-/// What `read` yields if it needs no file: raft-engine keeps the record that this thread read last.
+/// Runs `read` only if it needs no I/O. raft-engine caches the last record that each thread has read.
 ///
 /// # Errors
-/// The place that it needs.
+/// The position that `read` would have to load.
 pub(super) fn at_hand<T>(read: impl FnOnce() -> T) -> Result<T, Place> {
     ASKING.set(Asking::Yes);
     let found = read();
@@ -41,10 +42,10 @@ pub(super) fn at_hand<T>(read: impl FnOnce() -> T) -> Result<T, Place> {
     }
 }
 
-/// A reader is about to go there.
+/// Hook for readers, called before each seek.
 ///
 /// # Errors
-/// Within [`at_hand`].
+/// Always fails inside [`read_if_cached`].
 pub(super) fn before_seek(file: &Path, position: SeekFrom) -> io::Result<()> {
     let (Asking::Yes, SeekFrom::Start(position)) = (ASKING.get(), position) else { return Ok(()) };
     let appended = file.extension().is_some_and(|ext| ext == "raftlog");

@@ -1,24 +1,33 @@
-//! The write-ahead log of a node: one raft-engine for all groups, written by one thread.
+//! The write-ahead log of a node: one raft-engine for all Raft groups, written by one thread.
 //!
 //! ```text
-//!  shell ──submit──▶ queue ──▶ writer thread: takes all that waits (≤ 4 MiB), one append, one fdatasync,
-//!    ▲                          one notice batch; never waits for more (natural group commit)
-//!    └──── WalNotices ◀─────────┘
+//!  shell ──submit──▶ queue ──▶ writer thread: takes all queued requests (≤ 4 MiB), appends them, calls
+//!    ▲                          fdatasync once and reports once; it never waits for more (group commit)
+//!    └──── WalListener ◀────────┘
 //! ```
 //!
-//! - **W1** `Persisted` is reported only after the flush that covers the write returned without error.
-//! - **B1** every file recovered at open is flushed before [`Wal::open`] returns.
-//! - **B3** an append or flush error *poisons* the log: the writer parks for ever (so raft-engine can neither
-//!   return `Ok` to anybody nor unwind), [`WalNotices::poisoned`] is called once, nothing is retried; the process
-//!   must exit with [`EXIT_DISK`] (see [`exit_on_poison`]).
-//! - **B5** a write or a new file that finds no room is tried again: a full disk is a stall, not an error.
-//! - **B4** tokens pass through the queue; [`Wal::flush_age`] tells how long the flush in flight has taken. One that
-//!   hangs for [`WalConfig::hang_after`] is told once by a watching thread ([`WalNotices::hung`]): the event loop may
-//!   hang with the disk.
+//! The log implements these protocol rules:
 //!
-//! Facts of raft-engine 0.4.2 that this module is built around: `Engine::sync()` does nothing, a write is durable
-//! only as `write(non-empty batch, sync = true)`; followers of a failed write group get `Ok`, hence one writer;
-//! appending with a gap or below the first index panics, hence [`PersistWrite::clear`] before a snapshot's place.
+//! - **W1** `Persisted` is reported only after the flush that covers the write has succeeded.
+//! - **B1** Every recovered file is flushed before [`Wal::open`] returns.
+//! - **B3** An append or flush error *poisons* the log. Nothing is retried, the writer parks forever, and
+//!   [`WalListener::poisoned`] is called once. The process must then exit; see [`exit_on_poison`].
+//! - **B4** Tokens pass through the queue to prove that it moves, and [`Wal::flush_age`] exposes a slow flush. A
+//!   watchdog thread reports a flush that exceeds [`WalConfig::hang_timeout`].
+//! - **B5** A write that fails because the disk is full is retried. This is a stall, not an error.
+//!
+//! Three properties of raft-engine 0.4.2 shape this module:
+//!
+//! - `Engine::sync()` does nothing. Only `write(non-empty batch, sync = true)` is durable.
+//! - Followers of a failed write group get `Ok`, so there is only one writer.
+//! - An append after a gap or below the first index panics, so installing a snapshot uses [`PersistWrite::clear`].
+//!
+//! | files | role |
+//! |---|---|
+//! | `queue`, `writer`, `purge`, `watchdog`, `exit` | the threads and their shared state |
+//! | `recover`, `locate`, `flush_counter` | recovery at start-up |
+//! | `file_system`, `recycle`, `mount`, `fault` | the layer beneath raft-engine |
+//! | `format`, `verify`, `inspect` | checking files without modifying them |
 
 mod exit;
 mod fault;
@@ -61,37 +70,38 @@ pub use inspect::look;
 use queue::Shared;
 pub use verify::{log_files, read_back, LogDamage};
 
-/// Sizes of the log's files (`3-architecture`, storage).
+/// The file size and purge threshold of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalProfile {
-    /// Data nodes: 2 GB in files of 128 MB, recycled and prefilled (zero-writes 3 GB at the first open).
+    /// Data nodes: 2 GiB in files of 128 MiB, recycled and prefilled. The first open writes 3 GiB of zeros.
     Production,
-    /// `quorate dev` and tests: 64 MB in files of 16 MB.
+    /// `quorate dev` and tests: 64 MiB in files of 16 MiB.
     Dev,
-    /// Observers: 64 MB in files of 16 MB.
+    /// Observers: 64 MiB in files of 16 MiB.
     Observer,
-    /// As `Production`, with 4 MB in files of 1 MB.
+    /// Like `Production`, with 4 MiB in files of 1 MiB.
     #[cfg(test)]
     SmallProduction,
 }
 
-/// How to open a log.
+/// The settings of a log.
 #[derive(Clone, Debug)]
 pub struct WalConfig {
-    /// Directory; made if missing.
+    /// The log's directory. It is created if necessary.
     pub dir: PathBuf,
     /// File sizes.
     pub profile: WalProfile,
-    /// Most bytes of payload in one flush. 4 MiB: about what a flush interval brings in at full load.
+    /// Maximum payload of one group commit, in bytes. The default of 4 MiB is about what arrives during one flush at
+    /// full load.
     pub batch_bytes: usize,
-    /// Queued bytes at which [`Wal::has_room`] turns false. The queue never refuses a write that a core has
-    /// decided on; the shell stops reading appends instead. Short: votes and heartbeat tokens wait in it, too (B4).
+    /// [`Wal::has_capacity`] turns false at this many queued bytes. The queue never refuses a write; the shell stops
+    /// reading appends instead. Keep it small, because votes and heartbeat tokens wait in the same queue (B4).
     pub queue_bytes: u64,
-    /// Purge of obsolete files at most this often, when nothing waits.
+    /// Interval between purges of obsolete files. It doubles while the log is busy.
     pub purge_every: Duration,
-    /// A flush that hangs for so long is told to [`WalNotices::hung`] (B4).
+    /// A flush that takes this long is reported to [`WalListener::hung`] (B4).
     pub hang_after: Duration,
-    /// Where the number of flushes is kept beside the log (B2); `None` = nowhere. Best on another disk than the log's.
+    /// Path of the flush counter file, or `None` to disable it (B2). Ideally it is on a different disk than the log.
     pub mark: Option<PathBuf>,
 }
 
@@ -111,53 +121,53 @@ impl WalConfig {
     }
 }
 
-/// What the log is asked for. Requests are done in order (fetches apart).
+/// A request to the log. All requests except `Fetch` complete in submission order.
 #[derive(Debug)]
 pub enum WalRequest {
-    /// Write and flush; then [`WalNotice::Persisted`].
+    /// Writes and flushes. Completes with [`WalNotice::Persisted`].
     Persist(PersistWrite),
-    /// Pass through the queue; then [`WalNotice::Token`] (B4).
+    /// Passes through the queue without writing. Completes with [`WalNotice::Token`] (B4).
     Token {
-        /// Given back.
+        /// Echoed in the notice.
         seq: u64,
     },
-    /// Write and flush something small; then [`WalNotice::Canary`] (L4).
+    /// Forces a flush to prove that the disk is writable. Completes with [`WalNotice::Canary`] (L4).
     Canary,
-    /// Delete everything of a group, pairs included: it is hosted no more. Nothing is told of it.
+    /// Deletes all entries and keys of a group that is no longer hosted. There is no notice.
     Forget {
         /// The group.
         group: GroupId,
     },
-    /// Read entries `from..to` on another thread; then [`WalNotice::Fetched`].
+    /// Reads entries `from..to` on a separate thread. Completes with [`WalNotice::Fetched`].
     Fetch {
         /// The group.
         group: GroupId,
         /// First index.
         from: LogIndex,
-        /// One past the last.
+        /// One past the last index.
         to: LogIndex,
-        /// Bytes at most, but at least one entry.
+        /// Size limit of the result. At least one entry is returned regardless.
         max_bytes: u64,
     },
 }
 
-/// What became of requests.
+/// The completion of a request, or a request from the log to its owner.
 #[derive(Debug)]
 pub enum WalNotice {
     /// The write is flushed (W1).
     Persisted {
         /// The group.
         group: GroupId,
-        /// Which write.
+        /// The ID of the write.
         id: PersistId,
         /// When its flush ended.
         at: BootTime,
     },
-    /// A token came through the queue.
+    /// A token has passed through the queue.
     Token {
-        /// Which.
+        /// The `seq` of the request.
         seq: u64,
-        /// How long the flush took that it had to wait for; zero if it met none (B4).
+        /// Duration of the flush that it waited for, or zero if there was none (B4).
         age: Duration,
     },
     /// The canary is flushed.
@@ -165,55 +175,57 @@ pub enum WalNotice {
         /// When its flush ended.
         at: BootTime,
     },
-    /// Entries read.
+    /// The result of a fetch.
     Fetched {
         /// The group.
         group: GroupId,
-        /// First index asked for.
+        /// The first index requested.
         from: LogIndex,
-        /// The entries; `None` if the first is compacted away or not there.
+        /// The entries, or `None` if the range is compacted, missing or unreadable.
         entries: Option<Vec<Entry>>,
     },
-    /// Entries of these groups hold old files in place: compact them soon. Told again until it is done.
+    /// Entries of these groups prevent old files from being purged, so the groups should compact. Repeated until they
+    /// do.
     CompactWanted(Vec<GroupId>),
 }
 
-/// Who is told. Called on the log's threads: put the notices into a mailbox, wake the loop once, return.
+/// Receives the log's notices and failures. The methods run on the log's threads; they should post to a mailbox and
+/// return.
 pub trait WalNotices: Send + Sync + 'static {
     /// One batch of notices in the order of the requests.
     fn completed(&self, notices: Vec<WalNotice>);
-    /// An append or flush failed (B3). Called once, from the failing thread, which never runs again.
-    /// The receiver stops serving, releases what it can, and exits with [`EXIT_DISK`] within [`EXIT_GRACE`].
+    /// An append or flush failed (B3). Called once, on the failing thread, which then parks forever. The listener must
+    /// stop serving, release its leaderships, and exit with [`EXIT_DISK`] within [`EXIT_GRACE`].
     fn poisoned(&self, reason: &str);
-    /// A write found no room and is tried again until there is some (B5). Called for each try, on the writer's thread: have
-    /// the disk measured, so that the ballast goes.
+    /// A write failed because the disk is full, and will be retried (B5). Called for each attempt. The listener should
+    /// trigger a disk measurement, so that the ballast is released.
     fn full(&self);
-    /// Something in an old file is not as it was written, so that no old file goes any more (B6). Called on a thread of its own, which may
-    /// wait for the disk; again only after a purge went well.
+    /// An old file is corrupt, so no file can be purged (B6). Called on the purge thread, and may block. It is called
+    /// again only after a successful purge.
     fn damaged(&self, what: &str);
-    /// A flush hangs for [`WalConfig::hang_after`] (B4). Called once, from the watching thread. The receiver ends the
-    /// process with [`EXIT_HUNG`]: whatever the flush returns one day, nobody waits for it any more.
+    /// A flush has exceeded [`WalConfig::hang_timeout`] (B4). Called once, on the watchdog thread. The listener must
+    /// exit with [`EXIT_HUNG`].
     fn hung(&self, since: Duration);
 }
 
-/// What the log held of one group.
+/// The recovered state of one Raft group.
 #[derive(Clone, Debug, Default)]
 pub struct RecoveredGroup {
-    /// Term, vote, commit, if they were ever written.
+    /// Term, vote and commit index, if they were ever written.
     pub hard_state: Option<HardState>,
-    /// Entries, contiguous. The first ones may be compacted already: compaction is lazy.
+    /// Contiguous entries. The first ones may precede the compaction point, because compaction is lazy.
     pub entries: Vec<Entry>,
-    /// Key–value pairs, the replica's own [`META_KEY`] included.
+    /// The group's key-value pairs, including the replica's [`META_KEY`].
     pub kv: BTreeMap<String, Bytes>,
-    /// Its entries cannot be read: what is wrong with them. None of them is handed out.
+    /// Set if the entries are corrupt, with a description. `entries` is then empty.
     pub damage: Option<String>,
 }
 
 impl RecoveredGroup {
-    /// What the replica of this group starts from; `None` if it never wrote, so that it starts from its bootstrap.
+    /// The state from which the replica restarts, or `None` if it never wrote anything and must bootstrap.
     ///
     /// # Errors
-    /// [`Quarantine`] if the parts do not fit together.
+    /// [`Quarantine`] if the entries are corrupt, have a gap, or lack their metadata.
     pub fn restored(self) -> Result<Option<Restored>, Quarantine> {
         if let Some(reason) = self.damage {
             return Err(Quarantine { reason });
@@ -228,7 +240,7 @@ impl RecoveredGroup {
         for entry in &restored.entries {
             if entry.index != expected.get() {
                 let reason =
-                    format!("the log goes on with entry {} where {} was expected", entry.index, expected.get());
+                    format!("the log continues with entry {} where {} was expected", entry.index, expected.get());
                 return Err(Quarantine { reason });
             }
             expected = expected.next();
@@ -237,82 +249,82 @@ impl RecoveredGroup {
     }
 }
 
-/// Bytes that recovery cut off the end of a log file because they were no valid record (B2).
+/// Invalid bytes that recovery truncated from the end of a log file (B2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TailCut {
     /// The file.
     pub file: PathBuf,
-    /// Where its valid part ends.
+    /// Length of the valid prefix, in bytes.
     pub kept: u64,
-    /// Bytes cut off, up to the last one that is not zero. In a recycled file they may be stale, not torn.
+    /// Bytes dropped, up to the last non-zero one. In a recycled file they may include stale content.
     pub dropped: u64,
-    /// Flushed records were lost with them: it was no mere beginning of a last write (`tail.rs`).
+    /// Whether flushed records were lost, as opposed to only an unfinished last write. See `format.rs`.
     pub lost: bool,
 }
 
-/// What the log held when it was opened.
+/// The contents of the log when it was opened.
 #[derive(Debug, Default)]
 pub struct Recovered {
-    /// By group.
+    /// The state of each group.
     pub groups: BTreeMap<GroupId, RecoveredGroup>,
-    /// Whether a tail was cut. Preallocated zeros don't count.
+    /// What was truncated, if anything. Preallocated zeros do not count.
     pub tail_cut: Option<TailCut>,
-    /// Files flushed at open (B1).
+    /// The number of files flushed at open (B1).
     pub files_flushed: usize,
-    /// Flushes that the mark counted and the log does not know: an older log was put in place, its end or all of it is
-    /// gone (B2).
+    /// Flushes that the flush counter recorded but the log does not contain. If this is not zero, the log was rolled
+    /// back, truncated or deleted (B2).
     pub flushes_missing: u64,
 }
 
-/// Why a log can't be opened.
+/// A log could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// The directory or a file can't be used.
+    /// A file operation failed.
     #[error("write-ahead log {}: {what}: {source}", dir.display())]
     Io {
         /// The log's directory.
         dir: PathBuf,
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// Why not.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// What lies there is not what was written, and not at the end of the newest file only.
+    /// The log is corrupt before the tail of its newest file.
     #[error("write-ahead log {}: {reason}", dir.display())]
     Damaged {
         /// The log's directory.
         dir: PathBuf,
-        /// What raft-engine found.
+        /// raft-engine's message.
         reason: String,
     },
-    /// raft-engine refused.
+    /// raft-engine failed for another reason.
     #[error("write-ahead log {}: {reason}", dir.display())]
     Engine {
         /// The log's directory.
         dir: PathBuf,
-        /// Why.
+        /// raft-engine's message.
         reason: String,
     },
 }
 
 impl WalError {
-    /// The next start may succeed without anybody's doing: the system lacks room or files.
+    /// Whether a restart may succeed without operator action, because disk space or file descriptors were exhausted.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         matches!(self, Self::Io { source, .. } if space::passes(source))
     }
 }
 
-/// Flushes, summed up.
+/// Cumulative flush statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flushes {
-    /// How many.
+    /// The number of flushes.
     pub count: u64,
-    /// How long they took together.
+    /// Their total duration.
     pub total: Duration,
 }
 
-/// Handle of an open log. Cheap calls that never block on the disk; share it in an `Arc` between threads.
+/// Handle of an open log. Only opening and closing block on the disk. Share it between threads in an `Arc`.
 #[derive(Debug)]
 pub struct Wal {
     shared: Arc<Shared>,
@@ -320,11 +332,11 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Opens the log, recovers what it holds, flushes every recovered file (B1) and starts the writer thread.
-    /// Blocks for the whole recovery.
+    /// Opens the log, recovers its contents, flushes every recovered file (B1) and starts its threads. Blocks until
+    /// recovery is complete.
     ///
     /// # Errors
-    /// If the directory can't be used, another process has it, or the log is damaged before its tail.
+    /// The directory is unusable or locked by another process, or the log is damaged before its tail.
     pub fn open(
         config: WalConfig,
         faults: Arc<dyn FaultPolicy>,
@@ -334,18 +346,19 @@ impl Wal {
         writer::open(config, faults, clock, notices)
     }
 
-    /// Queues requests; wakes the writer once. Hand over all requests of a turn together: they share a flush.
+    /// Queues requests and wakes the writer once. Submit all requests of an event-loop iteration together, so that they
+    /// share a flush.
     pub fn submit(&self, requests: impl IntoIterator<Item = WalRequest>) {
         self.shared.submit(requests);
     }
 
-    /// Whether the queue is below its bound. While it is not, take no new publishes and no new frames.
+    /// Whether the queue is below [`WalConfig::queue_bytes`]. While it is not, stop accepting publishes and appends.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.shared.has_room()
     }
 
-    /// Bytes that wait for their flush.
+    /// Bytes that are queued or being flushed.
     #[must_use]
     pub fn queued_bytes(&self) -> u64 {
         self.shared.queued_bytes()
@@ -363,19 +376,19 @@ impl Wal {
         self.shared.flushes()
     }
 
-    /// End of the last successful flush; [`BootTime::ZERO`] before the first (L4).
+    /// When the last successful flush ended, or [`BootTime::ZERO`] before the first (L4).
     #[must_use]
     pub fn last_flush(&self) -> BootTime {
         self.shared.last_flush()
     }
 
-    /// An append or flush failed: nothing will ever be persisted again.
+    /// Whether an append or flush has failed. A poisoned log persists nothing more.
     #[must_use]
     pub fn is_poisoned(&self) -> bool {
         self.shared.is_poisoned()
     }
 
-    /// Finishes what is queued and closes the files. Returns at once if the log is poisoned.
+    /// Completes the queued requests and closes the files. Returns immediately if the log is poisoned.
     pub fn close(mut self) {
         self.stop();
     }
@@ -383,7 +396,7 @@ impl Wal {
     fn stop(&mut self) {
         self.shared.stop();
         if let Some(writer) = self.writer.take() {
-            // A poisoned writer is parked for ever; joining it would hang the exit that must come now.
+            // A poisoned writer is parked forever, so joining it would block the exit.
             if !self.shared.wait_ended() {
                 return;
             }

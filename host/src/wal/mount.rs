@@ -1,27 +1,27 @@
-//! How the file system under a directory is mounted, as far as the write-ahead log is concerned.
+//! Detects mount options that slow down the write-ahead log.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Where the mounts of this process stand, see `proc_pid_mountinfo(5)`.
+/// The mount table of this process; see `proc_pid_mountinfo(5)`.
 const MOUNTS: &str = "/proc/self/mountinfo";
 
-/// The mount point under which `dir` lies, if that file system tells its device of every block as it is freed (`discard`):
-/// each commit of its journal then waits for the device, and flushes with it. `None` also where that cannot be known.
+/// The mount point that contains `dir`, if it is mounted with `discard`. Journal commits, and therefore flushes, then
+/// wait while the device discards freed blocks. Returns `None` if the mount table cannot be read.
 pub(crate) fn discards(dir: &Path) -> Option<PathBuf> {
     discards_in(&fs::read_to_string(MOUNTS).ok()?, &fs::canonicalize(dir).ok()?)
 }
 
 fn discards_in(mounts: &str, dir: &Path) -> Option<PathBuf> {
     let mounts = mounts.lines().filter_map(|line| {
-        // id, parent, device, root, mount point, options, optional fields, `-`, type, source, super options
+        // Fields: ID, parent, device, root, mount point, options, optional fields, `-`, type, source, super options.
         let mut fields = line.split(' ').skip(4);
         let (point, options) = (unescape(fields.next()?), fields.next()?);
         let of_super = fields.skip_while(|field| *field != "-").nth(3).unwrap_or_default();
         let discard = options.split(',').chain(of_super.split(',')).any(|option| option == "discard");
         dir.starts_with(&point).then_some((point, discard))
     });
-    // Of mounts over one another the last one counts.
+    // The deepest mount applies. Among mounts on the same path, the last one does.
     let under = mounts.reduce(|under, other| {
         let deeper = other.0.components().count() >= under.0.components().count();
         if deeper {
@@ -33,7 +33,7 @@ fn discards_in(mounts: &str, dir: &Path) -> Option<PathBuf> {
     under.filter(|(_, discard)| *discard).map(|(point, _)| point)
 }
 
-/// Blanks and the like are written as octal numbers.
+/// Decodes the octal escapes that the mount table uses for white space and backslashes.
 fn unescape(field: &str) -> PathBuf {
     let codes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
     codes.iter().fold(field.to_owned(), |text, (code, plain)| text.replace(code, plain)).into()
@@ -51,11 +51,11 @@ mod tests {
 ";
 
     #[test]
-    fn the_deepest_mount_above_a_directory_counts() {
+    fn the_deepest_enclosing_mount_applies() {
         let found = |dir: &str| discards_in(MOUNTS, Path::new(dir));
         assert_eq!(found("/home/somebody"), Some("/".into()));
         assert_eq!(found("/var/lib/quorate/wal"), None);
-        assert_eq!(found("/var/lib/quorate-2/wal"), Some("/".into()), "a name is no prefix");
+        assert_eq!(found("/var/lib/quorate-2/wal"), Some("/".into()), "paths match by component");
         assert_eq!(found("/srv/with blank/wal"), Some("/srv/with blank".into()));
         assert_eq!(found("/srv/nodiscard"), None);
         assert_eq!(discards_in("garbage\n\n1 2 3", Path::new("/")), None);

@@ -1,7 +1,7 @@
-//! Old files of the log are given up on a thread of their own, while the writer goes on to flush.
+//! Purges old log files on a separate thread, so that the writer can keep flushing.
 //!
-//! Of groups with few entries raft-engine copies what it still needs. With a thousand partitions that took two to four seconds, and a node
-//! whose log flushes nothing for one second leads nobody (B4).
+//! raft-engine rewrites the live entries of groups that have only a few. With 1 000 partitions that takes seconds, and
+//! a node whose log does not flush for one second loses its leaderships (protocol B4).
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::mpsc::{channel, Receiver, Sender};
@@ -15,23 +15,22 @@ use raft_engine::{Engine, Error};
 use super::file_system::Files;
 use super::queue::Shared;
 
-/// The groups that hold old files in place; `None` if the purge was stopped before it knew.
+/// The groups that pin old files, or `None` if the purge was interrupted.
 type Found = Option<Vec<u64>>;
 
-/// One purge at a time.
+/// Handle of the purge thread, which runs one purge at a time.
 pub(super) struct Purger {
     files: Arc<Files>,
     ask: Option<Sender<()>>,
     found: Receiver<Found>,
     thread: Option<JoinHandle<()>>,
     busy: bool,
-    /// What a purge found whose end was waited for.
+    /// The result of an interrupted purge that has not been collected yet.
     waited: Option<Found>,
 }
 
 impl Purger {
-    /// # Errors
-    /// The system gives no thread.
+    /// Spawns the purge thread.
     pub(super) fn start(engine: Arc<Engine<Files>>, files: Arc<Files>, shared: Arc<Shared>) -> std::io::Result<Self> {
         let (ask, asked) = channel::<()>();
         let (tell, found) = channel();
@@ -40,37 +39,38 @@ impl Purger {
             on.copied_here();
             let mut damaged = 0;
             for () in asked {
-                // raft-engine's own assertions: nothing that it holds can be trusted. (`main` aborts before this.)
+                // After a failed assertion in raft-engine, its state cannot be trusted. In production the panic hook
+                // aborts first.
                 let purged = catch_unwind(AssertUnwindSafe(|| purge(&engine, &on)));
                 let purged = purged.unwrap_or_else(|_| shared.poison("a purge panicked"));
                 damaged = if purged.is_err() { damaged + 1 } else { 0 };
                 let found = purged.unwrap_or_else(|damage| {
-                    // Once may be the memory or the way to it.
+                    // A single failure may be a transient memory or bus error.
                     if damaged == 2 {
                         shared.damaged(&damage);
                     }
                     Some(Vec::new())
                 });
-                // The writer may have ended meanwhile.
+                // The writer may have exited.
                 let _ = tell.send(found);
             }
         })?;
         Ok(Self { files, ask: Some(ask), found, thread: Some(thread), busy: false, waited: None })
     }
 
-    /// Begins a purge, unless one is under way.
+    /// Starts a purge unless one is running.
     pub(super) fn begin(&mut self) {
         let begun = !self.busy && self.ask.as_ref().is_some_and(|ask| ask.send(()).is_ok());
         self.busy |= begun;
     }
 
-    /// A purge is under way, and may copy entries.
+    /// Whether a purge is running and may be rewriting entries.
     pub(super) fn copies(&self) -> bool {
         self.busy && self.waited.is_none()
     }
 
-    /// Stops a purge that copies, and waits until it has ended. raft-engine copies the entries of a group piece by piece, and ends the process if
-    /// some that it copies next were replaced meanwhile (an assertion in its `MemTable::rewrite`).
+    /// Interrupts a running purge and waits for it to end. raft-engine rewrites a group's entries in pieces, and panics
+    /// in `MemTable::rewrite` if entries are replaced in between.
     pub(super) fn wait(&mut self) {
         if self.copies() {
             self.files.stop_copying(true);
@@ -79,7 +79,7 @@ impl Purger {
         }
     }
 
-    /// A purge ended.
+    /// Takes the result of a finished purge.
     pub(super) fn ended(&mut self) -> Option<Found> {
         let found = self.waited.take().or_else(|| self.found.try_recv().ok())?;
         self.busy = false;
@@ -90,7 +90,7 @@ impl Purger {
 impl Drop for Purger {
     fn drop(&mut self) {
         self.ask = None;
-        // Whoever closes the log waits for this thread.
+        // Interrupt the purge, because closing the log waits for this thread.
         self.files.stop_copying(true);
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -98,19 +98,21 @@ impl Drop for Purger {
     }
 }
 
+/// Runs one purge.
+///
 /// # Errors
-/// What is to be copied cannot be read as it was written: no old file goes any more.
+/// An entry that must be rewritten is corrupt, so no old file can be purged.
 fn purge(engine: &Engine<Files>, files: &Files) -> Result<Found, String> {
     let started = Instant::now();
     let laggards = engine.purge_expired_files();
     let first = format!("{:016}.raftlog", engine.file_span(LogQueue::Append).0);
     if let Err(error) = files.purged_before(first.as_ref()) {
-        tracing::warn!(%error, "write-ahead log: a purged file keeps its name");
+        tracing::warn!(%error, "write-ahead log: cannot rename a purged file");
     }
     metrics::histogram!("quorate_wal_purge_seconds").record(started.elapsed().as_secs_f64());
     match laggards {
         Ok(laggards) => Ok(Some(laggards)),
-        // Nothing was promised on it: the log stays as it is, and the next purge goes on.
+        // An interrupted purge leaves the log consistent, and the next one continues.
         Err(_) if files.copying_stopped() => Ok(None),
         Err(error) => {
             tracing::warn!(%error, "write-ahead log: purge failed");

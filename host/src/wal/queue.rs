@@ -1,4 +1,4 @@
-//! What the handle, the writer and the file system wrapper share.
+//! The request queue and the other state that the log's handle, threads and file system wrapper share.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,7 +13,7 @@ use quorate_proto::time::BootTime;
 use super::{WalNotices, WalRequest};
 use crate::clock::Clock;
 
-/// Fixed cost of a request in the queue's account: headers, keys, hard state.
+/// Bytes charged per request for headers, keys and hard state.
 const REQUEST_OVERHEAD: usize = 128;
 
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ struct State {
     waiting: VecDeque<WalRequest>,
     fetches: VecDeque<WalRequest>,
     stop: bool,
-    /// The writer left its loop, or will never leave it.
+    /// `Some(true)` once the writer has exited, and `Some(false)` once it is parked forever.
     ended: Option<bool>,
 }
 
@@ -34,10 +34,10 @@ pub(super) struct Shared {
     watch: Condvar,
     queued_bytes: AtomicU64,
     limit: u64,
-    /// Start of the flush in flight, nanoseconds of BOOTTIME; 0 = none.
+    /// Start of the flush in flight, in nanoseconds of `CLOCK_BOOTTIME`, or 0.
     flush_started: AtomicU64,
     last_flush: AtomicU64,
-    /// How many flushes there were, and how long all took, nanoseconds.
+    /// The number of flushes. The next field is their total duration in nanoseconds.
     flushes: AtomicU64,
     flushing: AtomicU64,
     poisoned: AtomicBool,
@@ -75,7 +75,7 @@ impl Shared {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Critical sections are single queue operations: a panic elsewhere leaves the state whole.
+        // Each critical section is a single queue operation, so a poisoned lock still guards a consistent state.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -103,8 +103,8 @@ impl Shared {
         }
     }
 
-    /// Takes what waits, up to about `max_bytes`, at least one request. Waits up to `patience` for the first one.
-    /// `None`: stop, and nothing waits any more. Empty: patience is over.
+    /// Takes queued requests up to about `max_bytes`, at least one. Returns an empty batch after `timeout`, and `None`
+    /// once the log is stopped and the queue is empty.
     pub(super) fn take(&self, max_bytes: usize, patience: Duration) -> Option<Vec<WalRequest>> {
         let mut state = self.state();
         if state.waiting.is_empty() && !state.stop {
@@ -125,12 +125,12 @@ impl Shared {
         Some(taken)
     }
 
-    /// The bytes of finished requests leave the account.
+    /// Subtracts completed requests from the queued bytes.
     pub(super) fn done(&self, bytes: usize) {
         self.queued_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Next fetch; `None`: stop.
+    /// Waits for the next fetch. Returns `None` once the log is stopped.
     pub(super) fn take_fetch(&self) -> Option<WalRequest> {
         let mut state = self.state();
         loop {
@@ -151,7 +151,7 @@ impl Shared {
         self.watch.notify_all();
     }
 
-    /// Waits for the end of the log for at most `patience`; whether it came.
+    /// Waits up to `timeout` for the log to stop, and returns whether it has.
     pub(super) fn stopped_within(&self, patience: Duration) -> bool {
         let state = self.state();
         let over = |state: &mut State| !state.stop && state.ended.is_none();
@@ -159,7 +159,7 @@ impl Shared {
         state.stop || state.ended.is_some()
     }
 
-    /// The writer left its loop (`true`) or is parked for ever (`false`).
+    /// Records that the writer has exited (`true`) or is parked forever (`false`).
     fn ended(&self, clean: bool) {
         self.state().ended.get_or_insert(clean);
         self.end.notify_all();
@@ -170,7 +170,7 @@ impl Shared {
         self.ended(true);
     }
 
-    /// Waits for the writer's end; whether it can be joined.
+    /// Waits until the writer has exited or parked. Returns whether it can be joined.
     pub(super) fn wait_ended(&self) -> bool {
         let mut state = self.state();
         loop {
@@ -181,8 +181,8 @@ impl Shared {
         }
     }
 
-    /// B3: tells the owner once, then parks the calling thread for ever, so that raft-engine can neither report
-    /// success to anybody nor unwind into code that would.
+    /// Notifies the listener once and parks the calling thread forever (B3). raft-engine can then neither report
+    /// success nor unwind into code that would.
     pub(super) fn poison(&self, reason: &str) -> ! {
         if !self.poisoned.swap(true, Ordering::SeqCst) {
             self.notices.poisoned(reason);
@@ -193,8 +193,8 @@ impl Shared {
         }
     }
 
-    /// B5: a write found no room. Tells the owner, then waits a little. A log that is being closed meanwhile ends here, as
-    /// after a kill: what was not flushed was never acknowledged.
+    /// Reports a full disk and waits before the retry (B5). If the log is closed meanwhile, the thread parks forever.
+    /// That is as safe as a kill, because unflushed writes were never acknowledged.
     pub(super) fn full(&self, patience: Duration) {
         self.notices.full();
         if self.stopped_within(patience) {
@@ -205,7 +205,7 @@ impl Shared {
         }
     }
 
-    /// B6: an old file is not as it was written.
+    /// Reports a corrupt old file (B6).
     pub(super) fn damaged(&self, what: &str) {
         self.notices.damaged(what);
     }
@@ -250,13 +250,13 @@ impl Shared {
         self.flush_in_flight().map(|started| self.clock.now().since(started))
     }
 
-    /// The flush in flight, by its beginning.
+    /// The start time of the flush in flight, which also identifies it.
     pub(super) fn flush_in_flight(&self) -> Option<BootTime> {
         let started = BootTime(self.flush_started.load(Ordering::Relaxed));
         (started != BootTime::ZERO).then_some(started)
     }
 
-    /// B4: it hangs.
+    /// Reports a hung flush (B4).
     pub(super) fn hung(&self, since: Duration) {
         self.notices.hung(since);
     }
@@ -272,7 +272,7 @@ impl Shared {
     }
 }
 
-/// Bytes of a request in the queue's account.
+/// The bytes that a request counts against the queue limit.
 pub(super) fn weight(request: &WalRequest) -> usize {
     match request {
         WalRequest::Persist(write) => payload(write) + REQUEST_OVERHEAD,

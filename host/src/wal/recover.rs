@@ -1,4 +1,4 @@
-//! Reading the whole log at open.
+//! Recovers the state of every group when the log is opened.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,14 +15,14 @@ use super::RecoveredGroup;
 
 /// Key of the hard state.
 pub(super) const HARD_STATE: &str = "hard_state";
-/// Group id of the canary's key–value; the directory never gives out 0.
+/// The group that holds the log's own keys. The directory never assigns ID 0.
 pub(super) const CANARY_GROUP: u64 = 0;
-/// Key of the number of flushes.
+/// Key of the flush number.
 pub(super) const FLUSHES: &str = "flushes";
-/// How often a fetch is tried when a purge moves the entries under it (fixed only in unreleased raft-engine).
+/// Attempts per fetch. In raft-engine 0.4.2, a fetch fails if a purge moves the entries concurrently.
 const FETCH_TRIES: usize = 3;
 
-/// Tells raft-engine where an entry's index is.
+/// Tells raft-engine how to get an entry's index.
 pub(super) struct RaftEntry;
 
 impl MessageExt for RaftEntry {
@@ -32,13 +32,13 @@ impl MessageExt for RaftEntry {
     }
 }
 
-/// Number of the newest flush that the log knows of; zero in a log of before such numbers, or in none.
+/// The number of the latest flush in the log, or 0 for an empty log.
 pub(super) fn flushes<F: FileSystem>(engine: &Engine<F>) -> u64 {
     let stored = engine.get(CANARY_GROUP, FLUSHES.as_bytes());
     stored.and_then(|value| Some(u64::from_be_bytes(value.try_into().ok()?))).unwrap_or(0)
 }
 
-/// Everything of every group.
+/// Reads the entries and keys of every group.
 pub(super) fn groups<F: FileSystem>(engine: &Engine<F>) -> Result<BTreeMap<GroupId, RecoveredGroup>, String> {
     let of = |id| move |reason| format!("{}: {reason}", GroupId(id));
     let mut ids = engine.raft_groups();
@@ -54,25 +54,26 @@ pub(super) fn groups<F: FileSystem>(engine: &Engine<F>) -> Result<BTreeMap<Group
     Ok(groups)
 }
 
-/// Where the group's log begins, by its own word.
+/// The group's compaction point, according to its metadata.
 fn start(group: &RecoveredGroup) -> (LogIndex, Term) {
     let meta = group.kv.get(META_KEY).and_then(|meta| restored(meta, None, Vec::new()).ok());
     meta.map_or((LogIndex(0), Term::ZERO), |restored| restored.compacted)
 }
 
-/// The index of the group's first entry that is not read yet, and that of its last.
+/// The first and last index of the group's entries that have not been read yet.
 fn unread<F: FileSystem>(engine: &Engine<F>, id: u64, group: &RecoveredGroup) -> Option<(u64, u64)> {
     let (next, last) = (engine.first_index(id)? + group.entries.len() as u64, engine.last_index(id)?);
     (next <= last).then_some((next, last))
 }
 
-/// One pass over the files for all groups (`3-architecture`, storage). raft-engine reads and checks a whole record for an entry of it,
-/// and keeps the last one only: group by group, a record would be read once for each group in it. A group ends before an entry that cannot be read.
+/// Reads the entries of all groups in one pass over the files. raft-engine reads and verifies a whole record for each
+/// entry and caches only the last one, so reading group by group would load each record once per group. A group stops
+/// at its first unreadable entry.
 fn read_in_file_order<F: FileSystem>(engine: &Engine<F>, groups: &mut BTreeMap<GroupId, RecoveredGroup>) {
-    // With the place of the next entry, once that is known.
+    // Groups, ordered by the position of their next entry. `None` means that it is not known yet.
     let mut waiting: BTreeSet<(Option<Place>, GroupId)> = groups.keys().map(|id| (None, *id)).collect();
     while let Some((mut due, id)) = waiting.pop_first() {
-        let group = groups.get_mut(&id).expect("it is one of them");
+        let group = groups.get_mut(&id).expect("only known groups are queued");
         while let Some((next, _)) = unread(engine, id.get(), group) {
             let read = || engine.get_entry::<RaftEntry>(id.get(), next);
             match if due.take().is_some() { Ok(read()) } else { at_hand(read) } {
@@ -98,8 +99,8 @@ fn without_entries<F: FileSystem>(engine: &Engine<F>, id: u64) -> Result<Recover
     if let Some(value) = group.kv.remove(HARD_STATE) {
         group.hard_state = Some(HardState::parse_from_bytes(&value).map_err(|error| format!("hard state: {error}"))?);
     }
-    // raft-engine copies entries out of old files, but no word of their compaction or replacement: once that is in no file any more,
-    // entries that were copied before it come back. The next one would be appended behind a gap, which ends the process.
+    // raft-engine rewrites entries but not the commands that compact or replace them. Once such a command has been
+    // purged, the rewritten entries reappear. The next append would then leave a gap, which panics.
     let (start, _) = start(&group);
     if engine.first_index(id).is_some_and(|first| LogIndex(first) <= start) {
         compact(engine, id, start.next().get())?;
@@ -107,12 +108,12 @@ fn without_entries<F: FileSystem>(engine: &Engine<F>, id: u64) -> Result<Recover
     Ok(group)
 }
 
-/// Reads what the pass over the files could not, or says why not.
+/// Reads the entries that the single pass could not, or records the damage.
 fn complete<F: FileSystem>(engine: &Engine<F>, id: u64, group: &mut RecoveredGroup) -> Result<(), String> {
     if let Some((first, last)) = unread(engine, id, group) {
         match fetch(engine, id, first, last + 1, None) {
             Ok(entries) => group.entries.extend(entries),
-            // This group's, and nobody else's: the others go on.
+            // Only this group is affected; the others recover.
             Err(error @ Error::Corruption(_)) => {
                 tracing::error!(group = id, %error, "write-ahead log: entries are damaged");
                 group.entries.clear();
@@ -121,7 +122,7 @@ fn complete<F: FileSystem>(engine: &Engine<F>, id: u64, group: &mut RecoveredGro
             Err(error) => return Err(error.to_string()),
         }
     }
-    // Terms never fall within a log: these were replaced before it came to its start.
+    // Terms never decrease within a log, so these entries were replaced before the compaction point was reached.
     if group.entries.first().is_some_and(|first| Term(first.term) < start(group).1) {
         compact(engine, id, u64::MAX)?;
         group.entries.clear();
@@ -129,14 +130,14 @@ fn complete<F: FileSystem>(engine: &Engine<F>, id: u64, group: &mut RecoveredGro
     Ok(())
 }
 
-/// Takes away what comes before `index`.
+/// Removes the group's entries before `index`.
 fn compact<F: FileSystem>(engine: &Engine<F>, id: u64, index: u64) -> Result<(), String> {
     let mut batch = LogBatch::default();
     batch.add_command(id, Command::Compact { index });
     engine.write(&mut batch, false).map(drop).map_err(|error| error.to_string())
 }
 
-/// Entries `from..to`, at most `max_bytes` but one at least.
+/// Reads entries `from..to`, up to `max_bytes` but at least one.
 pub(super) fn fetch<F: FileSystem>(
     engine: &Engine<F>,
     group: u64,

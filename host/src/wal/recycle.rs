@@ -1,11 +1,13 @@
-//! Files that are used again: their names, which of them may be, and how they are written over.
+//! Recycling of log files: their names, which ones are safe to reuse, and how they are overwritten.
 //!
 //! ```text
-//!  7.raftlog ── purged ──▶ 7.raftlog.spare ── its turn ──▶ 31.raftlog
-//!                                 └── a start, a close ──▶ 3.raftlog.reserved ──┘
+//!  7.raftlog ── purge ──▶ 7.raftlog.spare ── reuse ──▶ 31.raftlog
+//!                                └── open or close ──▶ 3.raftlog.reserved ──┘
 //! ```
-//! raft-engine leaves a purged file its name until it is used again. A start after a crash would read it, and damage in it would cost the
-//! whole log. So it is renamed here, when a log that does not recycle would delete it.
+//!
+//! raft-engine keeps a purged file under its name until it is reused. Recovery after a crash would read it, and damage
+//! in it would make the whole log unusable. So it is renamed at the point where a log without recycling would delete
+//! it.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -16,16 +18,16 @@ use rustix::fs::statvfs;
 use super::format::number_of;
 use super::verify::{log_files, signature, Signature};
 
-/// Extension of a purged file, behind its name in the log. raft-engine does not know it.
+/// Extension appended to a purged file. raft-engine ignores such files.
 const SPARE: &str = "spare";
-/// Extension by which raft-engine finds a file to use at its start. Their numbers must follow each other.
+/// Extension of the files that raft-engine picks up for reuse at open. Their numbers must be consecutive.
 const RESERVED: &str = "reserved";
-/// An empty file of this name says that old records may stand behind the end of the newest file.
+/// Name of an empty marker file. It means that stale records may follow the end of the newest file.
 const SIGN: &str = "RECYCLED";
-/// Bytes of a page and of a file system's block.
+/// Size of a page and of a file system block, in bytes.
 pub(super) const PAGE: usize = 4096;
 
-/// The name of a file of the log once it is purged.
+/// The name of a log file after it has been purged.
 pub(super) fn spare_name(file: &Path) -> PathBuf {
     file.with_extension(format!("raftlog.{SPARE}"))
 }
@@ -37,12 +39,13 @@ fn with_extension(dir: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Whoever wrote the log in `dir` last used files again. (Of a version that left no sign, only reserved files tell.)
+/// Whether the last process that wrote the log recycled files. Reserved files count too, because they are created
+/// before the marker.
 pub(super) fn was_recycled(dir: &Path) -> io::Result<bool> {
     Ok(dir.join(SIGN).try_exists()? || !with_extension(dir, RESERVED)?.is_empty())
 }
 
-/// Says whether files are used again from now on. The tail must have been judged before, and the directory is to be flushed.
+/// Creates or removes the marker. Check the tail before calling this, and flush the directory afterwards.
 pub(super) fn declare(dir: &Path, recycles: bool) -> io::Result<()> {
     let sign = dir.join(SIGN);
     match (recycles, sign.try_exists()?) {
@@ -52,14 +55,14 @@ pub(super) fn declare(dir: &Path, recycles: bool) -> io::Result<()> {
     }
 }
 
-/// Before raft-engine opens the log: gives it the files that may be used again, and deletes the others.
+/// Renames reusable files so that raft-engine picks them up, and deletes the others. Call it before opening the engine.
 ///
-/// Records are told from what a file held before by the file's number alone. A file that is left of another log (set aside, deleted, or
-/// newer than a copy that was put back) may get its old number again, and its records would be recovered as this log's.
+/// Only the file number distinguishes current records from stale ones. A file left over from another log (set aside,
+/// deleted or rolled back) could get its old number again, and its records would be recovered as part of this log.
 pub(super) fn reserve(dir: &Path) -> io::Result<()> {
     let newest = log_files(dir)?.last().map_or(0, |file| number_of(file));
     let (mut next, mut changed) = (1, false);
-    // Reserved ones first: their numbers only fall, so no name is taken.
+    // Handle reserved files first. Their numbers only decrease, so no rename overwrites a file.
     for file in [with_extension(dir, RESERVED)?, with_extension(dir, SPARE)?].concat() {
         let usable = match signature(&file) {
             Ok(Signature::Blank) => true,
@@ -73,7 +76,7 @@ pub(super) fn reserve(dir: &Path) -> io::Result<()> {
         }
         changed = true;
         match if usable { fs::rename(&file, name) } else { fs::remove_file(&file) } {
-            // A full disk may have no room for a name.
+            // A rename can fail on a full disk.
             Err(error) if usable && error.kind() == ErrorKind::StorageFull => {
                 fs::remove_file(&file)?;
                 next -= 1;
@@ -87,8 +90,8 @@ pub(super) fn reserve(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Bytes that the files which wait for their turn may have at a start, of those that are `wanted`: as many stay free as are wanted, so that
-/// a small disk is not filled with zeros.
+/// How many of the `wanted` bytes to prefill. At least `wanted` bytes stay free, so that a small disk is not filled
+/// with zeros.
 pub(super) fn room_to_prefill(dir: &Path, wanted: u64) -> io::Result<u64> {
     let system = statvfs(dir)?;
     let mut room = system.f_bavail.saturating_mul(system.f_frsize);
@@ -98,23 +101,24 @@ pub(super) fn room_to_prefill(dir: &Path, wanted: u64) -> io::Result<u64> {
     Ok(room.saturating_sub(wanted).min(wanted))
 }
 
-/// How to go on with a write to a file that holds something already.
+/// The next step of a write over existing content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// So many of its bytes, as they are.
+    /// Write this many bytes unchanged.
     Plain(usize),
-    /// All of them, and zeros up to the end of their page.
+    /// Write all bytes, padded with zeros to the end of the page.
     Page,
 }
 
-/// The next step of writing `length` bytes at `at`, where the file had `old` bytes when its turn came.
+/// Plans the next step of writing `length` bytes at `at`, in a file that had `old_len` bytes when it was reused.
 ///
-/// A page that is written in part is read first, and the flush waits for that read behind those of every reader. What it holds is of no use.
+/// To write part of a page, the kernel first reads it, and that read queues behind all other disk reads. Padding to a
+/// full page avoids the read.
 pub(super) fn step(at: u64, length: usize, old: u64) -> Step {
     let end = at + length as u64;
     let last_page = end - end % PAGE as u64;
-    // The header goes alone: until its flush a power cut may give the file its old name back, and its old records must be whole then.
-    // Nor may the file grow by zeros: raft-engine cuts off only what it knows of.
+    // Never pad the file header: until it is flushed, a power loss may restore the old name, and the old records must
+    // then be intact. Never grow the file by padding either, because raft-engine truncates only what it has written.
     if at == 0 || last_page < at || last_page == end || last_page + PAGE as u64 > old {
         return Step::Plain(length);
     }

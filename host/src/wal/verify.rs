@@ -1,11 +1,12 @@
-//! Reading the files of a log back from the disk while it runs (B6).
+//! Verifies the checksums of log files by reading them from disk, also while the log is in use (protocol B6).
 //!
 //! ```text
-//!  file header ─ record ─ record ─ … ─ record ─ end            closed file: records without a gap to its very end
-//!                                     └ zeros, or a write under way: newest file
+//!  closed file   file header ─ record ─ record ─ … ─ record ─ end of file
+//!  newest file   file header ─ record ─ record ─ … ─ zeros, or a write in progress
 //! ```
-//! Entries and footer of a record have a checksum each (`tail.rs` knows its form). Behind damage in the newest file a whole
-//! record stands; what is merely being written has none behind it.
+//!
+//! The entries and the footer of a record each have a checksum; see `format.rs`. In the newest file, invalid bytes are
+//! damage only if a complete record follows them. Otherwise they may be a write in progress.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -17,23 +18,23 @@ use rustix::fs::{fadvise, Advice};
 use super::format::{header, number_of, record_behind, sound, whole_record, written_into, HEADER};
 use super::recover::FLUSHES;
 
-/// What every file begins with, and the length of that beginning: magic, version, alignment.
+/// The magic of a file header. It is followed by the version and the alignment, 8 bytes each.
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 const FILE_HEADER: usize = MAGIC.len() + 16;
-/// Larger pieces than a flush are rare: one batch.
+/// How far to search for a record after invalid bytes: twice the size of a group commit.
 const WINDOW: usize = 8 << 20;
 
 /// Damage in a file of the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{} is damaged at byte {position}", file.display())]
 pub struct LogDamage {
-    /// Which file.
+    /// The damaged file.
     pub file: PathBuf,
-    /// Where the sound part ends.
+    /// Length of the intact prefix, in bytes.
     pub position: u64,
 }
 
-/// The log's files in `dir`, oldest first. Only those to which entries are appended: the others are rewritten from them.
+/// The append files in `dir`, oldest first. Rewrite files are not included.
 ///
 /// # Errors
 /// The directory cannot be listed.
@@ -49,15 +50,15 @@ pub fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// The beginning of a file whose records are signed with its number (version 2), and not aligned.
+/// A file header for format version 2 (signed records), without alignment.
 pub(super) fn file_header() -> Vec<u8> {
     [MAGIC, &2_u64.to_be_bytes(), &0_u64.to_be_bytes()].concat()
 }
 
-/// raft-engine will take what the file begins with for a header.
+/// Whether the file starts with a header that raft-engine accepts.
 ///
 /// # Errors
-/// It cannot be read.
+/// The file cannot be read.
 pub(super) fn has_header(path: &Path) -> io::Result<bool> {
     let mut head = [0; FILE_HEADER];
     match File::open(path)?.read_exact_at(&mut head, 0) {
@@ -68,19 +69,21 @@ pub(super) fn has_header(path: &Path) -> io::Result<bool> {
     Ok(matches!(version, Some(1 | 2)))
 }
 
-/// Whose records a file holds, whatever its name.
+/// The file number that a file's records were written under, regardless of its current name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Signature {
-    /// It was only prefilled.
+    /// The file is prefilled and has no records.
     Blank,
-    /// Its first record is signed with this number, if it is whole.
+    /// The signature of the first record. It is arbitrary if that record is incomplete.
     Of(u32),
-    /// It does not begin as a file of a log does.
+    /// The file does not start like a log file.
     Unknown,
 }
 
+/// Reads the signature of a file's first record.
+///
 /// # Errors
-/// The file cannot be read, or is shorter than a beginning.
+/// The file cannot be read, or is too short for a file header and a record header.
 pub(super) fn signature(path: &Path) -> io::Result<Signature> {
     let file = File::open(path)?;
     if is_blank(&file)? {
@@ -90,18 +93,18 @@ pub(super) fn signature(path: &Path) -> io::Result<Signature> {
     Ok(written_into(&record).map_or(Signature::Unknown, Signature::Of))
 }
 
-/// Zeros stand where the file's header and that of its first record belong.
+/// Whether the file header and the first record header are all zeros.
 fn is_blank(file: &File) -> io::Result<bool> {
     let mut beginning = [0; FILE_HEADER + HEADER];
     file.read_exact_at(&mut beginning, 0)?;
     Ok(beginning.iter().all(|&byte| byte == 0))
 }
 
-/// Reads one file back from the disk. `closed`: a newer one exists. `spend` is called with the bytes of each piece, and may
-/// take its time. `None`: well, or gone.
+/// Reads one log file from disk and verifies every record. `closed` means that a newer file exists. `throttle` is
+/// called with the size of each record and may block. Returns `None` if the file is intact or has been purged.
 ///
 /// # Errors
-/// It cannot be read for another reason than damage.
+/// An I/O error occurs.
 pub fn read_back(path: &Path, closed: bool, spend: &mut dyn FnMut(u64)) -> io::Result<Option<LogDamage>> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -118,7 +121,7 @@ pub fn read_back(path: &Path, closed: bool, spend: &mut dyn FnMut(u64)) -> io::R
     }
     file.read_exact_at(&mut head, 0)?;
     if !head.starts_with(MAGIC) {
-        // A prefilled file has its name before its header.
+        // A prefilled file is renamed before its header is written.
         let coming = !closed && is_blank(&file).unwrap_or(false) && !has_record_behind(&file, 0, length, number)?;
         return if coming { Ok(None) } else { damage(0) };
     }
@@ -129,7 +132,7 @@ pub fn read_back(path: &Path, closed: bool, spend: &mut dyn FnMut(u64)) -> io::R
     if !has_record_behind(&file, position, length, number)? {
         return Ok(None);
     }
-    // Records follow each other quickly: with a whole one behind it, the one that was being written is whole by now, too.
+    // Read it again: if it was being written, it is complete now, because a later record exists.
     let record = record_at(&file, position, file.metadata()?.len())?;
     if sound(&record, number) {
         return Ok(None);
@@ -137,15 +140,16 @@ pub fn read_back(path: &Path, closed: bool, spend: &mut dyn FnMut(u64)) -> io::R
     damage(position)
 }
 
-/// A whole record of this file follows what stands at `position`. Where old payloads leave that in doubt, the look at the closed file will tell.
+/// Whether a complete record of this file follows `position`. An inconclusive search returns false; the file is
+/// verified again once it is closed.
 fn has_record_behind(file: &File, position: u64, length: u64, number: u32) -> io::Result<bool> {
-    // Whatever it is, it ends within what one flush writes.
+    // The bytes at `position` belong to one group commit, which fits in the window.
     let mut behind = vec![0; usize::try_from(length - position).unwrap_or(usize::MAX).min(WINDOW)];
     file.read_exact_at(&mut behind, position)?;
     Ok(record_behind(&behind, number) == Some(true))
 }
 
-/// Where the sound records end, and the record that stands there, if it is one by its length.
+/// Returns the end of the intact records, and the bytes of the record there if its length is plausible.
 fn sound_part(file: &File, length: u64, number: u32, spend: &mut dyn FnMut(u64)) -> io::Result<(u64, Vec<u8>)> {
     let mut position = FILE_HEADER as u64;
     loop {
@@ -158,9 +162,10 @@ fn sound_part(file: &File, length: u64, number: u32, spend: &mut dyn FnMut(u64))
     }
 }
 
-/// Where the last flush was not written whole, if a record of it has damaged entries and a sound footer. What one flush covers is
-/// several records, of which a power cut may keep any part, and raft-engine looks at the entries of the last one only: it would take the
-/// others for whole. (Damage in what was flushed before concerns its group alone, and is found when the entries are read.)
+/// Finds a record of the last flush whose footer is valid but whose entries are corrupt.
+///
+/// A flush covers several records, and a power loss may keep any part of them. raft-engine checks the entries of only
+/// the last one. Damage in earlier flushes affects only its group, and is found when the entries are read.
 ///
 /// # Errors
 /// The file cannot be read.
@@ -170,7 +175,7 @@ pub(super) fn torn(path: &Path) -> io::Result<Option<u64>> {
     let (position, mut record) = sound_part(&file, length, number, &mut |_| {})?;
     let (mut flushes, mut next) = (0, position);
     while !record.is_empty() && whole_record(&record, number) {
-        // The last record of each flush has its number.
+        // The last record of each flush contains the flush number.
         flushes += usize::from(ends_flush(&record));
         next += record.len() as u64;
         record = record_at(&file, next, length)?;
@@ -178,15 +183,15 @@ pub(super) fn torn(path: &Path) -> io::Result<Option<u64>> {
     Ok((next > position && flushes < 2).then_some(position))
 }
 
-/// It holds the pair `flushes` of group 0, in raft-engine's form: group, kind (3, a pair), 1 (put), length of the key, key, length of
-/// the value.
+/// Whether the record puts the key `flushes` of group 0. raft-engine encodes that as: group, item type (3, key-value),
+/// operation (1, put), key length, key, value length.
 fn ends_flush(record: &[u8]) -> bool {
     let footer = header(record).and_then(|(_, footer)| record.get(footer..)).unwrap_or_default();
     let pair = [&[0, 3, 1, 7], FLUSHES.as_bytes(), &[8]].concat();
     footer.windows(pair.len()).any(|window| window == pair)
 }
 
-/// The bytes of the record at `position`, sound or not; none if there is none by its length.
+/// Reads the record at `position` without verifying it. Returns no bytes if its length is implausible.
 fn record_at(file: &File, position: u64, length: u64) -> io::Result<Vec<u8>> {
     let mut start = [0; HEADER];
     if position + HEADER as u64 >= length {

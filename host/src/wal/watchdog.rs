@@ -1,17 +1,18 @@
-//! Watches for a flush that hangs for too long (B4), on a thread of its own: the event loop may hang with the disk.
+//! Detects a hung flush (protocol B4). It runs on its own thread, because the event loop may be blocked on the disk
+//! too.
 //!
-//! It counts how often it found the same flush in flight instead of comparing times: a process that was stopped and goes
-//! on has an old flush too, and that is no fault of the disk.
+//! It counts consecutive samples of the same flush instead of comparing times. A process that was suspended and resumed
+//! also has an old flush in flight, although the disk is healthy.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::queue::Shared;
 
-/// The same flush in flight this often in a row: it hangs.
+/// A flush is hung if it is in flight in this many consecutive samples.
 const LOOKS: u32 = 30;
 
-/// Runs until the log is closed, or until it has told of a hanging flush.
+/// Runs until the log is closed or a hung flush has been reported.
 pub(super) fn watch(shared: &Arc<Shared>, hang_after: Duration) {
     let period = hang_after / LOOKS;
     let (mut seen, mut times) = (None, 0);

@@ -1,4 +1,5 @@
-//! The writer thread: one append and one flush for all that waits, then one notice batch.
+//! Opens the log and runs the writer thread. Each group commit appends all queued requests, flushes once, and reports
+//! once.
 
 use std::collections::BTreeSet;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -28,13 +29,13 @@ use crate::clock::Clock;
 use crate::file_deleter::Remover;
 use crate::space;
 
-/// A group commit consists of records of about this many bytes. To copy one entry out of an old file, or to fetch it for a follower,
-/// raft-engine reads and checks the whole record that holds it.
+/// A group commit is split into records of about this many bytes, because raft-engine reads and verifies a whole record
+/// to fetch or rewrite one entry.
 const RECORD_BYTES: usize = 256 << 10;
-/// While a purge is under way a group commit is one record, and no larger than this: raft-engine deletes a file once nothing in memory
-/// points into it any more, and what was only written, not flushed, must not have taken its place.
+/// During a purge, a group commit is a single record of at most this many bytes. raft-engine deletes a file once its
+/// index no longer points into it, so an unflushed record must not supersede data in that file.
 const COPYING_BYTES: usize = 1 << 20;
-/// With work waiting all the time, purge nevertheless after this many times `purge_every`.
+/// While the queue is never idle, purge at this multiple of `purge_interval`.
 const PURGE_PATIENCE: u32 = 2;
 
 impl WalProfile {
@@ -53,7 +54,7 @@ impl WalProfile {
             dir: dir.to_string_lossy().into_owned(),
             recovery_mode: RecoveryMode::TolerateTailCorruption,
             recovery_threads: 2,
-            // Payloads come compressed by their producers; LZ4 would run in the writer thread.
+            // Producers compress their payloads, and LZ4 would slow down the writer thread.
             batch_compression_threshold: ReadableSize(0),
             target_file_size: file,
             purge_threshold: limit,
@@ -64,8 +65,8 @@ impl WalProfile {
     }
 }
 
-/// See [`Wal::open`]. All of raft-engine runs on threads of this log: it caches read blocks per thread by file
-/// position alone, which two logs in one process would confuse.
+/// Implements [`Wal::open`]. raft-engine runs only on this log's own threads: its per-thread read cache is keyed by
+/// file position, so two logs must not share a thread.
 pub(super) fn open(
     config: WalConfig,
     faults: Arc<dyn FaultPolicy>,
@@ -94,7 +95,7 @@ pub(super) fn open(
                     writer.run();
                 }
                 Ok(Err(error)) => drop(opened.send(Err(error))),
-                // The channel closes without a word: see below.
+                // Dropping the sender reports the panic; see below.
                 Err(_panic) => {}
             }
         })
@@ -112,34 +113,42 @@ fn start_watch(shared: &Arc<Shared>, hang_after: Duration) {
     let watched = Arc::clone(shared);
     let run = move || watch(&watched, hang_after);
     if let Err(error) = thread::Builder::new().name("wal-watch".into()).spawn(run) {
-        // Stalls are still noticed by the tokens; only the exit after a long one is missing.
-        tracing::error!(%error, "write-ahead log: nobody watches for a flush that hangs");
+        // Tokens still detect stalls. Only the exit after a long stall is lost.
+        tracing::error!(%error, "write-ahead log: cannot start the watchdog for hung flushes");
     }
 }
 
 fn recover_log(config: &WalConfig, shared: &Arc<Shared>, faults: Arc<dyn FaultPolicy>) -> Result<Opened, WalError> {
     let engine_error = |reason: String| WalError::Engine { dir: config.dir.clone(), reason };
     let io = |what: &'static str| move |source| WalError::Io { dir: config.dir.clone(), what, source };
-    distrust_cache(&config.dir).map_err(io("flush files of the last process"))?;
-    let remover = Remover::start(&config.dir).map_err(io("start the remover of old files"))?;
+    distrust_cache(&config.dir).map_err(io("flush the previous process's files"))?;
+    let remover = Remover::start(&config.dir).map_err(io("start the file deleter"))?;
     let recycles = config.profile.recycles();
     if let Some(mount) = discards(&config.dir).filter(|_| recycles) {
         let (dir, mount) = (config.dir.display(), mount.display());
-        tracing::warn!(%dir, %mount, "the log's file system is mounted with `discard`: flushes wait while files are deleted; mount it without, and run fstrim at a quiet hour");
+        tracing::warn!(
+            %dir, %mount,
+            "the log's file system is mounted with `discard`: deleting files will stall flushes; \
+             remove the option and run fstrim off-peak"
+        );
     }
     let recycled = recycles || recycle::was_recycled(&config.dir).map_err(io("list its files"))?;
-    recycle::reserve(&config.dir).map_err(io("sort out the files that are used again"))?;
-    let torn = cut_torn(&config.dir, recycled).map_err(io("cut off a record that was not written whole"))?;
+    recycle::reserve(&config.dir).map_err(io("prepare recycled files"))?;
+    let torn = cut_torn(&config.dir, recycled).map_err(io("truncate a torn record"))?;
     let files = Arc::new(Files::new(Arc::clone(shared), faults, recycled, remover));
     let mut settings = config.profile.config(&config.dir);
     if recycles {
-        // raft-engine prefills one and a half times its limit.
+        // raft-engine prefills 1.5 times its limit.
         let wanted = settings.purge_threshold.0 / 2 * 3;
-        let room = recycle::room_to_prefill(&config.dir, wanted).map_err(io("measure the room on its disk"))?;
+        let room = recycle::room_to_prefill(&config.dir, wanted).map_err(io("measure free disk space"))?;
         let in_use = log_files(&config.dir).map_err(io("list its files"))?.len() as u64 * settings.target_file_size.0;
         if room + in_use < wanted {
             let dir = config.dir.display();
-            tracing::warn!(%dir, room, wanted, "the log's disk has too little room to prefill all of its files: give it more, or set wal_size = \"dev\"");
+            tracing::warn!(
+                %dir, available = room, wanted,
+                "too little disk space to prefill the write-ahead log; \
+                 add space or set wal_size = \"dev\""
+            );
         }
         settings.prefill_limit = Some(ReadableSize(room / 3 * 2));
     }
@@ -148,17 +157,17 @@ fn recover_log(config: &WalConfig, shared: &Arc<Shared>, faults: Arc<dyn FaultPo
         Error::Io(source) if space::passes(&source) => io("open it")(source),
         other => engine_error(other.to_string()),
     })?;
-    recycle::declare(&config.dir, recycles).map_err(io("note whether its files are used again"))?;
+    recycle::declare(&config.dir, recycles).map_err(io("update the recycling marker"))?;
     let files_flushed = flush_all(&config.dir).map_err(io("flush recovered files"))?;
     let groups = recover::groups(&engine).map_err(engine_error)?;
-    let (mark, counted) = Mark::open(config.mark.as_deref()).map_err(io("open the mark of flushes"))?;
+    let (mark, counted) = Mark::open(config.mark.as_deref()).map_err(io("open the flush counter"))?;
     let (found, counted) = (recover::flushes(&engine), counted.unwrap_or(0));
     let tail_cut = torn.or(files.opened());
     let recovered = Recovered { groups, tail_cut, files_flushed, flushes_missing: counted.saturating_sub(found) };
     Ok(Opened { engine, files, mark, flushes: found.max(counted), recovered })
 }
 
-/// What opening yields.
+/// The result of recovery.
 struct Opened {
     engine: Engine<Files>,
     files: Arc<Files>,
@@ -171,7 +180,7 @@ struct Writer {
     engine: Arc<Engine<Files>>,
     files: Arc<Files>,
     mark: Mark,
-    /// Number of the newest flush at the start.
+    /// The number of the latest flush at open.
     flushes: u64,
     config: WalConfig,
     shared: Arc<Shared>,
@@ -185,14 +194,15 @@ impl Writer {
         };
         let outcome = catch_unwind(AssertUnwindSafe(|| self.write_loop()));
         if outcome.is_err() {
-            // raft-engine's own assertions: nothing that it holds can be trusted. (`main` aborts before this.)
+            // After a failed assertion in raft-engine, its state cannot be trusted. In production the panic hook aborts
+            // first.
             self.shared.poison("the writer thread panicked");
         }
         if let Ok(fetcher) = fetcher {
             let _ = fetcher.join();
         }
         let shared = Arc::clone(&self.shared);
-        // Closes the files, which flushes them.
+        // Dropping the engine closes and flushes the files.
         drop(self);
         shared.ended_clean();
     }
@@ -202,10 +212,10 @@ impl Writer {
         let mut purger =
             match Purger::start(Arc::clone(&self.engine), Arc::clone(&self.files), Arc::clone(&self.shared)) {
                 Ok(purger) => purger,
-                Err(error) => self.shared.poison(&format!("nobody can look for its old files: {error}")),
+                Err(error) => self.shared.poison(&format!("cannot start the purge thread: {error}")),
             };
         let mut last_purge = Instant::now();
-        // Named by the last purge; their pairs were written anew since.
+        // Groups that pinned old files in the last purge, and whose keys have been rewritten since.
         let mut refreshed = BTreeSet::new();
         loop {
             let most = if purger.copies() { COPYING_BYTES } else { usize::MAX };
@@ -214,7 +224,7 @@ impl Writer {
             let idle = requests.is_empty();
             if !idle {
                 if purger.copies() && requests.iter().any(|request| self.replaces(request)) {
-                    // A flush that is asked for and does not come is a stall (B4), whatever it waits for.
+                    // Waiting for the purge counts as flush time, so that it is detected as a stall (B4).
                     self.shared.flush_begins();
                     purger.wait();
                 }
@@ -232,7 +242,7 @@ impl Writer {
         }
     }
 
-    /// It takes entries away that a purge may be copying.
+    /// Whether the request removes entries that a purge may be rewriting.
     fn replaces(&self, request: &WalRequest) -> bool {
         match request {
             WalRequest::Persist(write) => {
@@ -244,7 +254,7 @@ impl Writer {
         }
     }
 
-    /// One group commit, in one record or in `several`.
+    /// Performs one group commit. `split` allows it to span several records.
     fn write(&self, requests: Vec<WalRequest>, several: bool, flushes: &mut u64) {
         let bytes: usize = requests.iter().map(weight).sum();
         let mut batch = LogBatch::with_capacity(requests.len() * 4);
@@ -256,7 +266,7 @@ impl Writer {
                 WalRequest::Canary | WalRequest::Token { .. } | WalRequest::Fetch { .. } => {}
             }
             if several && batch.approximate_size() >= RECORD_BYTES {
-                // A power cut may keep any part of what one flush covers: see `torn` in `readback.rs`.
+                // A power loss may keep any part of these records; see `find_torn_record` in `verify.rs`.
                 began.get_or_insert_with(|| self.shared.flush_begins());
                 self.append(std::mem::take(&mut batch), false);
             }
@@ -265,7 +275,7 @@ impl Writer {
         let (at, took) = if !batch.is_empty() || began.is_some() || canary {
             self.flush(batch, began, flushes)
         } else {
-            // Only tokens: they met no flush. (A write of nothing has nothing to wait for either.)
+            // The batch holds only tokens or empty writes, so there is nothing to flush.
             (self.shared.now(), Duration::ZERO)
         };
         self.shared.done(bytes);
@@ -274,17 +284,17 @@ impl Writer {
         self.shared.notify(notices(requests, at, took));
     }
 
-    /// Appends and flushes `batch`; tells when that ended, and how long it took. Every flush has a number (B2); a canary is
-    /// a flush of nothing else. `began`: when the first record was written that it covers, if there are others.
+    /// Appends `batch` with the next flush number (B2) and flushes. Returns the end time and the duration. `began` is
+    /// the time at which earlier records of this group commit were appended, if there are any.
     fn flush(&self, mut batch: LogBatch, began: Option<BootTime>, flushes: &mut u64) -> (BootTime, Duration) {
         *flushes += 1;
         self.put(&mut batch, GroupId(CANARY_GROUP), FLUSHES, flushes.to_be_bytes().to_vec());
         let started = began.unwrap_or_else(|| self.shared.flush_begins());
         self.append(batch, true);
         let at = self.shared.flush_ended();
-        // Before anybody hears of the flush: what was ever acknowledged is counted.
+        // Update the counter before reporting the flush, so that it covers every acknowledged write.
         if let Err(error) = self.files.when_there_is_room(|| self.mark.set(*flushes)) {
-            self.shared.poison(&format!("the mark of flushes cannot be written: {error}"));
+            self.shared.poison(&format!("cannot write the flush counter: {error}"));
         }
         (at, at.since(started))
     }
@@ -295,24 +305,24 @@ impl Writer {
         }
     }
 
-    /// Adds one group's write, in the order of its contract: clear, entries, compaction, hard state, pairs.
+    /// Adds one group's write in the required order: clear, entries, compaction, hard state, keys.
     fn add(&self, batch: &mut LogBatch, write: &PersistWrite) {
         let group = write.group.get();
         if write.clear {
-            // Not `Command::Clean`: that would take the key–value pairs along. Also covers what this very batch
-            // appended before.
+            // `Command::Clean` would also delete the keys. This also removes entries appended earlier in the same
+            // batch.
             batch.add_command(group, Command::Compact { index: u64::MAX });
         }
         if !write.entries.is_empty() {
             if let Err(error) = batch.add_entries::<RaftEntry>(group, &write.entries) {
-                self.shared.poison(&format!("{} can't be appended: {error}", write.group));
+                self.shared.poison(&format!("{} cannot be appended: {error}", write.group));
             }
         }
         if let Some(through) = write.compact_through {
             batch.add_command(group, Command::Compact { index: through.get() + 1 });
         }
         if let Some(hard_state) = &write.hard_state {
-            let value = hard_state.write_to_bytes().expect("a message without required fields is always complete");
+            let value = hard_state.write_to_bytes().expect("the message has no required fields");
             self.put(batch, write.group, HARD_STATE, value);
         }
         for (key, value) in &write.puts {
@@ -322,22 +332,24 @@ impl Writer {
 
     fn put(&self, batch: &mut LogBatch, group: GroupId, key: &str, value: Vec<u8>) {
         if let Err(error) = batch.put(group.get(), key.as_bytes().to_vec(), value) {
-            self.shared.poison(&format!("{group}: key `{key}` can't be stored: {error}"));
+            self.shared.poison(&format!("{group}: key `{key}` cannot be stored: {error}"));
         }
     }
 
-    /// After ten purges in vain raft-engine copies all that a group has in old files, flushing every 128 KiB: minutes on a
-    /// disk with slow flushes, and nobody leads meanwhile (B4). It is not to come to that. What holds a file is either a
-    /// pair that was written once (an assignment): it is written anew, with the group's others. Or it is entries: a group
-    /// that is named again although its pairs are new is asked to compact.
+    /// Unpins old files, and returns the groups whose keys it rewrote.
+    ///
+    /// After ten unsuccessful purges, raft-engine rewrites everything that a group has in old files, flushing every
+    /// 128 KiB. On a slow disk that stalls the log for minutes (B4). To prevent it, the first time a group pins a file
+    /// its keys are rewritten, since a key such as its assignment may be old. If it still pins a file, it is asked to
+    /// compact.
     fn free_old_files(&self, laggards: Vec<u64>, refreshed: &BTreeSet<u64>, flushes: &mut u64) -> BTreeSet<u64> {
         let (held_by_entries, held_by_pairs): (Vec<u64>, Vec<u64>) =
             laggards.into_iter().filter(|&id| id != CANARY_GROUP).partition(|id| refreshed.contains(id));
-        // Pairs age again while entries hold a file: both are looked at in turn.
+        // Keys age again while entries pin a file, so the two remedies alternate.
         let mut fresh = BTreeSet::new();
         let mut batch = LogBatch::default();
         for id in held_by_pairs {
-            // The others are named again.
+            // The next purge reports the remaining groups again.
             if batch.approximate_size() > self.config.batch_bytes {
                 break;
             }
@@ -362,7 +374,7 @@ impl Writer {
         });
         let put = scanned.and_then(|()| pairs.into_iter().try_for_each(|(key, value)| batch.put(id, key, value)));
         if let Err(error) = put {
-            self.shared.poison(&format!("{}: its pairs can't be written anew: {error}", GroupId(id)));
+            self.shared.poison(&format!("{}: cannot rewrite its keys: {error}", GroupId(id)));
         }
     }
 }
@@ -379,7 +391,7 @@ fn notices(requests: Vec<WalRequest>, at: BootTime, took: Duration) -> Vec<WalNo
         .collect()
 }
 
-/// Reads for followers that are far behind, so that they never delay a flush.
+/// Serves reads for lagging followers on a separate thread, so that they never delay a flush.
 fn fetch_loop(engine: &Engine<Files>, shared: &Shared) {
     while let Some(request) = shared.take_fetch() {
         let WalRequest::Fetch { group, from, to, max_bytes } = request else { continue };
@@ -389,7 +401,7 @@ fn fetch_loop(engine: &Engine<Files>, shared: &Shared) {
             Ok(entries) => Some(entries),
             Err(Error::EntryCompacted | Error::EntryNotFound) => None,
             Err(error) => {
-                tracing::error!(%group, %from, %error, "write-ahead log: entries can't be read");
+                tracing::error!(%group, %from, %error, "write-ahead log: cannot read entries");
                 None
             }
         };

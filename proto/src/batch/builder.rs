@@ -1,4 +1,4 @@
-//! Makes a batch from records.
+//! Encodes records into a batch.
 
 use bytes::Bytes;
 
@@ -13,17 +13,18 @@ use crate::hash::{key_hash, payload_hash, record_key_hash};
 use crate::le::len_u32;
 use crate::limits::{BATCH_MAX, BATCH_RECORDS_MAX, COMPRESSION_RATIO_MAX, UNCOMPRESSED_MAX};
 
-/// Zstandard level: the fastest one; the network, not the ratio, is what it saves.
+/// The fastest Zstandard level. Higher levels cost more CPU time than they save on the network.
 const ZSTD_LEVEL: i32 = 1;
 
-/// What holds for a whole batch.
+/// Settings that apply to a whole batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchOptions {
-    /// How to compress. A section that does not shrink, or shrinks by more than 16×, is stored uncompressed.
+    /// The compression codec. The records are stored uncompressed if they do not shrink, or shrink by more than 16
+    /// times.
     pub codec: Codec,
-    /// Decides admission.
+    /// The admission priority.
     pub priority: Priority,
-    /// If one record is refused, store none.
+    /// If any record is refused, none is stored.
     pub all_or_nothing: bool,
     /// Schema of the payloads.
     pub schema: SchemaId,
@@ -31,7 +32,7 @@ pub struct BatchOptions {
     pub trace: TraceParent,
 }
 
-/// Gathers records; sizes are known at every moment.
+/// Accumulates records into a batch and tracks its size.
 #[derive(Clone, Debug, Default)]
 pub struct BatchBuilder {
     options: BatchOptions,
@@ -47,25 +48,25 @@ impl BatchBuilder {
         Self { options, ..Self::default() }
     }
 
-    /// Records so far.
+    /// The number of records added.
     #[must_use]
     pub fn count(&self) -> usize {
         self.table.len()
     }
 
-    /// No record yet.
+    /// Whether no record has been added.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.table.is_empty()
     }
 
-    /// Bytes of the batch if it were closed now, before compression.
+    /// The batch's current size in bytes, before compression.
     #[must_use]
     pub fn size(&self) -> usize {
         HEADER_LEN + self.count() * DESCRIPTOR_LEN + self.section.len()
     }
 
-    /// True if `record` fits below the format's limits.
+    /// Whether `record` can be added without exceeding a batch limit. Always true for an empty batch.
     #[must_use]
     pub fn has_room_for(&self, record: &Record) -> bool {
         self.is_empty()
@@ -74,10 +75,10 @@ impl BatchBuilder {
                 && self.section.len() + record.size_bound() <= UNCOMPRESSED_MAX)
     }
 
-    /// Adds a record: hashes its keys, copies its bytes.
+    /// Hashes the record's keys and copies it into the batch.
     ///
     /// # Errors
-    /// The record breaks a limit, or [`BadRecord::BatchFull`]; the batch is as it was before.
+    /// The record exceeds a limit, or [`BadRecord::BatchFull`]. The batch is unchanged.
     pub fn push(&mut self, record: &Record) -> Result<(), BadRecord> {
         record.check()?;
         if !self.has_room_for(record) {
@@ -99,10 +100,10 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Closes the batch: compresses, writes everything once into a buffer of exact size, adds the checksum.
+    /// Compresses the records and returns the encoded, checksummed batch.
     ///
     /// # Panics
-    /// If the batch is empty: there is nothing to send.
+    /// If the batch is empty.
     #[must_use]
     pub fn finish(self, identity: BatchIdentity) -> Bytes {
         assert!(!self.is_empty(), "a batch has at least one record");
@@ -135,7 +136,7 @@ impl BatchBuilder {
     }
 }
 
-/// `None` if the section is to be stored as it is.
+/// Returns `None` if the section should be stored uncompressed.
 fn compress(codec: Codec, section: &[u8]) -> Option<Vec<u8>> {
     let compressed = match codec {
         Codec::None => return None,
@@ -147,10 +148,10 @@ fn compress(codec: Codec, section: &[u8]) -> Option<Vec<u8>> {
     (shrinks && within_ratio).then_some(compressed)
 }
 
-/// The same records under another identity: what a producer sends after it raised its epoch (I4).
+/// Copies a batch with a new identity. A producer uses it to resend records after increasing its epoch (protocol I4).
 ///
 /// # Errors
-/// If `batch` is none.
+/// The header of `batch`, or the new identity, is invalid.
 pub fn with_identity(batch: &Bytes, identity: BatchIdentity) -> Result<Bytes, BadBatch> {
     BatchHeader::read(batch)?;
     let mut out = batch.to_vec();

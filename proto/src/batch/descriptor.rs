@@ -1,4 +1,4 @@
-//! The table beside the records: what the server must know of each record without decompressing it.
+//! The descriptor table: per-record metadata that the server reads without decompressing the batch.
 
 use super::error::BadBatch;
 use crate::hash::{KeyHash, PayloadHash, RecordKeyHash};
@@ -6,28 +6,28 @@ use crate::le::{array, i64_at, u128_at, u32_at, u64_at};
 use crate::limits::RECORD_MAX;
 use crate::time::LogTime;
 
-/// Bytes of one descriptor.
+/// Length of one descriptor, in bytes.
 pub const DESCRIPTOR_LEN: usize = 64;
 
-/// One record as the server sees it.
+/// The uncompressed metadata of one record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Descriptor {
-    /// Idempotency key; none = the record has none.
+    /// Hash of the idempotency key, or `NONE`.
     pub key: KeyHash,
-    /// Record key; none = the record has none.
+    /// Hash of the record key, or `NONE`.
     pub record_key: RecordKeyHash,
-    /// Record key and payload; may be none if there is no idempotency key.
+    /// Hash of the record key and payload. It may be `NONE` if there is no idempotency key.
     pub payload: PayloadHash,
-    /// When the application made the idempotency key; zero = not said (I7).
+    /// When the application created the idempotency key; zero = not given (I7).
     pub key_created_at: LogTime,
-    /// Refuse the record if its entry's log time is later; zero = never (I7).
+    /// The record is refused if its log time would be later than this; zero = no limit (I7).
     pub not_after: LogTime,
-    /// Bytes of the record in the uncompressed section.
+    /// The record's length in the uncompressed records section, in bytes.
     pub size: u32,
 }
 
 impl Descriptor {
-    /// As it stands in the table.
+    /// Encodes the descriptor for the table.
     #[must_use]
     pub fn encode(&self) -> [u8; DESCRIPTOR_LEN] {
         let mut out = [0; DESCRIPTOR_LEN];
@@ -40,7 +40,7 @@ impl Descriptor {
         out
     }
 
-    /// The descriptor at `at`; its place was checked.
+    /// Decodes the descriptor at byte `at`. The caller has checked the bounds.
     #[inline]
     pub(super) fn read(bytes: &[u8], at: usize) -> Self {
         Self {
@@ -53,7 +53,7 @@ impl Descriptor {
         }
     }
 
-    /// Checks the whole table of a batch whose records section has `uncompressed` bytes.
+    /// Validates the table of a batch whose records section has `uncompressed` bytes.
     pub(super) fn check_table(table: &[u8], uncompressed: u32) -> Result<(), BadBatch> {
         let mut sum = 0u64;
         for (index, at) in (0..table.len()).step_by(DESCRIPTOR_LEN).enumerate() {
@@ -62,10 +62,10 @@ impl Descriptor {
                 return Err(BadBatch::RecordTooLarge { index: index as u32, size: descriptor.size });
             }
             if descriptor.size == 0 {
-                return Err(BadBatch::Malformed("a record of no bytes"));
+                return Err(BadBatch::Malformed("a record has size 0"));
             }
             if !descriptor.key.is_none() && descriptor.payload.is_none() {
-                return Err(BadBatch::Malformed("an idempotency key without payload hash"));
+                return Err(BadBatch::Malformed("an idempotency key has no payload hash"));
             }
             if descriptor.key_created_at.0 < 0 || descriptor.not_after.0 < 0 {
                 return Err(BadBatch::Malformed("a time before 1970"));
@@ -77,7 +77,7 @@ impl Descriptor {
             sum += u64::from(descriptor.size);
         }
         if sum != u64::from(uncompressed) {
-            return Err(BadBatch::Malformed("sum of the records' sizes"));
+            return Err(BadBatch::Malformed("the record sizes do not add up to the uncompressed size"));
         }
         Ok(())
     }

@@ -1,70 +1,70 @@
-//! What can be wrong with a batch or a record.
+//! Validation errors for batches and records.
 
 use crate::limits::{
     BATCH_MAX, BATCH_RECORDS_MAX, COMPRESSION_RATIO_MAX, HEADERS_MAX, KEY_MAX, RECORD_MAX, UNCOMPRESSED_MAX,
 };
 use crate::refusal::{Reason, Refusal};
 
-/// Why bytes are refused as a (stored) batch. Nothing of such a batch is ever applied.
+/// A batch or stored batch is invalid. No part of it is applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadBatch {
-    /// Fewer bytes than the format needs.
+    /// The input is too short.
     #[error("truncated: {found} bytes of {needed}")]
     Truncated {
-        /// Bytes needed at least.
+        /// The minimum length, in bytes.
         needed: usize,
-        /// Bytes there are.
+        /// The actual length, in bytes.
         found: usize,
     },
-    /// Wrong magic.
-    #[error("not a record batch: it begins with {0:02x?}")]
+    /// The input does not start with the expected magic.
+    #[error("not a record batch: it starts with {0:02x?}")]
     Magic([u8; 4]),
-    /// Newer or unknown format version.
-    #[error("batch format version {0} is unknown to this software")]
+    /// The format version is unknown.
+    #[error("batch format version {0} is not supported")]
     Version(u16),
-    /// CRC32C does not match: damaged on the way or at rest.
-    #[error("checksum {computed:08x} is not the {stored:08x} of the header")]
+    /// The CRC-32C does not match: the batch was corrupted in transit or on disk.
+    #[error("checksum mismatch: computed {computed:08x}, stored {stored:08x}")]
     Checksum {
-        /// In the header.
+        /// The checksum in the header.
         stored: u32,
-        /// Over the bytes.
+        /// The checksum of the actual bytes.
         computed: u32,
     },
-    /// More bytes than a batch may have.
+    /// The batch exceeds [`BATCH_MAX`].
     #[error("{0} bytes; a batch has at most {BATCH_MAX}")]
     TooLarge(usize),
-    /// No record, or too many.
+    /// The batch has no records, or too many.
     #[error("{0} records; a batch has 1 to {BATCH_RECORDS_MAX}")]
     RecordCount(u32),
-    /// A record above the limit.
+    /// A record exceeds [`RECORD_MAX`].
     #[error("record {index} has {size} bytes; at most {RECORD_MAX} are allowed")]
     RecordTooLarge {
         /// Position in the batch.
         index: u32,
-        /// Its size.
+        /// Its size in bytes.
         size: u32,
     },
-    /// The header promises more than may be decompressed.
+    /// The declared uncompressed size exceeds the size limit or the compression ratio limit.
     #[error(
         "{uncompressed} bytes from {compressed}: at most {UNCOMPRESSED_MAX} bytes and a ratio of \
          {COMPRESSION_RATIO_MAX} are allowed"
     )]
     Bomb {
-        /// Bytes in the batch.
+        /// The compressed size, in bytes.
         compressed: usize,
-        /// Bytes promised.
+        /// The declared uncompressed size, in bytes.
         uncompressed: usize,
     },
-    /// A reserved feature that this version does not have.
+    /// The batch uses a reserved feature.
     #[error("{0} is reserved and not supported by this version")]
     Unsupported(&'static str),
-    /// Anything else that the format forbids.
+    /// Any other violation of the format.
     #[error("malformed: {0}")]
     Malformed(&'static str),
 }
 
 impl BadBatch {
-    /// The stable reason of a refusal.
+    /// The reason code for refusing the batch.
     #[must_use]
     pub const fn reason(&self) -> Reason {
         match self {
@@ -74,65 +74,63 @@ impl BadBatch {
         }
     }
 
-    /// As a refusal; `subject` names topic and partition. A batch that failed its check was never applied.
+    /// Converts the error into a refusal that is marked as not applied. `subject` names the topic and partition.
     #[must_use]
     pub fn refusal(&self, subject: impl Into<String>) -> Refusal {
         let action = match self {
-            Self::TooLarge(_) | Self::RecordTooLarge { .. } => "send less in one batch or smaller records",
-            Self::Version(_) | Self::Unsupported(_) => "use a client that speaks this cluster's batch format",
-            Self::Checksum { .. } | Self::Truncated { .. } => "send the batch again; it was damaged on the way",
-            _ => {
-                "correct the client's encoder (docs/reference/formats.md); sending the same bytes again cannot succeed"
-            }
+            Self::TooLarge(_) | Self::RecordTooLarge { .. } => "send smaller batches or smaller records",
+            Self::Version(_) | Self::Unsupported(_) => "use a client that supports this cluster's batch format",
+            Self::Checksum { .. } | Self::Truncated { .. } => "resend the batch; it was corrupted in transit",
+            _ => "fix the client's encoder (docs/reference/formats.md); resending the same bytes cannot succeed",
         };
         Refusal::new(self.reason(), self.to_string(), subject, action)
     }
 }
 
-/// Why a record does not go into a batch.
+/// A record cannot be added to a batch.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadRecord {
-    /// Record key or idempotency key too long.
+    /// The record key or the idempotency key is too long.
     #[error("the {which} has {length} bytes; at most {KEY_MAX} are allowed")]
     KeyTooLong {
         /// "record key" or "idempotency key".
         which: &'static str,
-        /// Its length.
+        /// Its length in bytes.
         length: usize,
     },
-    /// The record as encoded is too large.
+    /// The encoded record is too large.
     #[error("the record has {0} bytes with key and headers; at most {RECORD_MAX} are allowed")]
     TooLarge(usize),
     /// Too many headers.
     #[error("the record has {0} headers; at most {HEADERS_MAX} are allowed")]
     TooManyHeaders(usize),
     /// `key_created_at` or `not_after` is negative.
-    #[error("a time before 1970 is given")]
+    #[error("`key_created_at` or `not_after` is before 1970")]
     TimeBefore1970,
-    /// The record is fine, but this batch has no room for it: close the batch, start another.
+    /// The record is valid, but the batch is full. Finish the batch and start another.
     #[error(
         "the batch would have {records} records and {bytes} bytes; the limits are {} records and {} bytes",
         crate::limits::BATCH_RECORDS_MAX,
         crate::limits::BATCH_MAX
     )]
     BatchFull {
-        /// Records in the batch, with this one.
+        /// The record count, including this record.
         records: usize,
-        /// Bytes of the batch before compression, with this record.
+        /// The uncompressed batch size in bytes, including this record.
         bytes: usize,
     },
 }
 
 impl BadRecord {
-    /// As a refusal; `subject` names topic and partition.
+    /// Converts the error into a refusal. `subject` names the topic and partition.
     #[must_use]
     pub fn refusal(&self, subject: impl Into<String>) -> Refusal {
         let (reason, action) = match self {
             Self::BatchFull { .. } => (Reason::TooLarge, "send it in another batch"),
-            Self::TimeBefore1970 => (Reason::InvalidArgument, "give microseconds since 1970, or no time"),
+            Self::TimeBefore1970 => (Reason::InvalidArgument, "use microseconds since 1970, or 0 for none"),
             _ => (
                 Reason::TooLarge,
-                "make the record smaller; large payloads belong into an object store, their address into the record",
+                "make the record smaller; put large payloads in an object store and publish a reference",
             ),
         };
         Refusal::new(reason, self.to_string(), subject, action)

@@ -13,10 +13,10 @@ use crate::v1;
 pub const BATCH_MAGIC: [u8; 4] = *b"QBAT";
 /// Format version.
 pub const BATCH_VERSION: u16 = 1;
-/// Bytes before the table of descriptors.
+/// Length of the header, which precedes the descriptor table, in bytes.
 pub const HEADER_LEN: usize = 136;
 
-/// Where the fields stand; `docs/reference/formats.md` has the same table.
+/// Byte offsets of the header's fields, as in `docs/reference/formats.md`.
 mod at {
     pub const VERSION: usize = 4;
     pub const HEADER_LEN: usize = 6;
@@ -48,12 +48,12 @@ const PRIORITY_MASK: u16 = 0b11;
 const ALL_OR_NOTHING: u16 = 1 << 2;
 const TRANSACTION: u16 = 1 << 3;
 
-/// Microseconds since the Unix epoch on a client's clock; informs, decides nothing.
+/// Microseconds since the Unix epoch on a client's clock. The server never interprets it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientTime(pub i64);
 
 impl ClientTime {
-    /// "None".
+    /// No timestamp.
     pub const NONE: Self = Self(0);
 }
 
@@ -64,7 +64,7 @@ pub struct SchemaId(pub u32);
 /// How the records section is compressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Codec {
-    /// Not at all.
+    /// Uncompressed.
     #[default]
     None,
     /// LZ4 block.
@@ -102,20 +102,20 @@ impl fmt::Display for Codec {
     }
 }
 
-/// Decides admission under load, never order.
+/// The order in which publishes are shed under overload. It never affects the order of records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Priority {
-    /// First to be refused.
+    /// Shed first.
     Low,
     /// The default.
     #[default]
     Normal,
-    /// Last to be refused.
+    /// Shed last.
     Core,
 }
 
 impl Priority {
-    /// Its number in formats and on the wire.
+    /// The number in the binary formats and in protobuf.
     #[must_use]
     pub const fn number(self) -> u8 {
         match self {
@@ -125,7 +125,7 @@ impl Priority {
         }
     }
 
-    /// From its number.
+    /// The inverse of [`Self::number`].
     #[must_use]
     pub const fn from_number(number: u8) -> Option<Self> {
         match number {
@@ -136,7 +136,7 @@ impl Priority {
         }
     }
 
-    /// 0 = low, 1 = normal, 2 = core: order of importance.
+    /// The order of importance: 0 = low, 1 = normal, 2 = core.
     #[must_use]
     pub const fn rank(self) -> u8 {
         match self {
@@ -170,79 +170,79 @@ impl From<Priority> for v1::Priority {
 /// W3C trace parent of a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TraceParent {
-    /// Trace; 0 = none.
+    /// The trace ID; 0 = none.
     pub trace_id: u128,
-    /// Parent span.
+    /// The parent span's ID.
     pub span_id: u64,
     /// Trace flags.
     pub flags: u8,
 }
 
-/// Who sent a batch and where it stands in that producer's order (I1–I4).
+/// The producer of a batch, and the batch's position in that producer's sequence (protocol I1–I4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchIdentity {
-    /// The producer; [`ProducerId::NONE`] = anonymous: only idempotency keys protect such a batch from repetition,
-    /// epoch and sequence are 0.
+    /// The producer, or [`ProducerId::NONE`] for an anonymous batch. An anonymous batch has epoch and sequence 0, and
+    /// only idempotency keys deduplicate it.
     pub producer: ProducerId,
-    /// Its epoch.
+    /// The producer's epoch.
     pub epoch: ProducerEpoch,
-    /// Sequence of the first record; the others follow without gap.
+    /// The sequence number of the first record. The others follow without gaps.
     pub base_sequence: Sequence,
 }
 
 impl BatchIdentity {
-    /// Sequence after a batch of `count` records.
+    /// The sequence number after the batch's last record.
     #[must_use]
     pub const fn end(&self, count: u32) -> Sequence {
         Sequence(self.base_sequence.0.saturating_add(count as u64))
     }
 }
 
-/// The fixed part of a batch, decoded.
+/// The decoded header of a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// Bytes of the whole batch.
+    /// Length of the whole batch, in bytes.
     pub length: u32,
-    /// Records.
+    /// The number of records in the batch.
     pub count: u32,
-    /// Decides admission.
+    /// The admission priority.
     pub priority: Priority,
-    /// If one record is refused, none is stored.
+    /// If any record is refused, none is stored.
     pub all_or_nothing: bool,
     /// How the records are compressed.
     pub codec: Codec,
-    /// Client's clock; the records hold differences to it.
+    /// The timestamp that the records' timestamps are relative to.
     pub base_time: ClientTime,
-    /// Who sent it and where it stands in that producer's order.
+    /// The producer and sequence number.
     pub identity: BatchIdentity,
     /// Schema of the payloads.
     pub schema: SchemaId,
-    /// Bytes of the records section after decompression.
+    /// Length of the records section after decompression, in bytes.
     pub uncompressed: u32,
     /// Trace parent; all zero = none.
     pub trace: TraceParent,
 }
 
 impl BatchHeader {
-    /// Where the records section begins.
+    /// Byte offset of the records section.
     #[must_use]
     pub const fn records_at(&self) -> usize {
         HEADER_LEN + self.count as usize * DESCRIPTOR_LEN
     }
 
-    /// Bytes of the records section as it stands in the batch.
+    /// Stored length of the records section, in bytes.
     #[must_use]
     pub const fn section_len(&self) -> usize {
         self.length as usize - self.records_at()
     }
 
-    /// Sequence after the last record.
+    /// The sequence number after the batch's last record.
     #[must_use]
     pub const fn end_sequence(&self) -> Sequence {
         self.identity.end(self.count)
     }
 
-    /// Writes the header without its checksum over the first [`HEADER_LEN`] bytes, which must be zero.
+    /// Writes the header, except its checksum, into the first [`HEADER_LEN`] bytes of `out`, which must be zero.
     pub(super) fn write(&self, out: &mut [u8]) {
         let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
         let all_or_nothing = if self.all_or_nothing { ALL_OR_NOTHING } else { 0 };
@@ -264,7 +264,7 @@ impl BatchHeader {
         put(at::TRACE_FLAGS, &[self.trace.flags]);
     }
 
-    /// Reads and checks the header of the batch that `bytes` is; not its checksum.
+    /// Decodes and validates the header, but not the checksum. `bytes` must be exactly one batch.
     pub(super) fn read(bytes: &[u8]) -> Result<Self, BadBatch> {
         if bytes.len() < HEADER_LEN {
             return Err(BadBatch::Truncated { needed: HEADER_LEN, found: bytes.len() });
@@ -278,7 +278,7 @@ impl BatchHeader {
             return Err(BadBatch::Version(version));
         }
         if usize::from(u16_at(bytes, at::HEADER_LEN)) != HEADER_LEN {
-            return Err(BadBatch::Malformed("header length"));
+            return Err(BadBatch::Malformed("wrong header length"));
         }
         let length = u32_at(bytes, at::LENGTH);
         if length as usize > BATCH_MAX || bytes.len() > BATCH_MAX {
@@ -295,7 +295,7 @@ impl BatchHeader {
             length,
             count: u32_at(bytes, at::COUNT),
             priority: Priority::from_number((attributes & PRIORITY_MASK) as u8)
-                .ok_or(BadBatch::Malformed("priority"))?,
+                .ok_or(BadBatch::Malformed("unknown priority"))?,
             all_or_nothing: attributes & ALL_OR_NOTHING != 0,
             codec: Codec::from_number(bytes[at::CODEC])?,
             base_time: ClientTime(i64_at(bytes, at::BASE_TIME)),
@@ -330,11 +330,11 @@ impl BatchHeader {
             return Err(BadBatch::Bomb { compressed, uncompressed });
         }
         if self.codec == Codec::None && uncompressed != compressed {
-            return Err(BadBatch::Malformed("length of the records section"));
+            return Err(BadBatch::Malformed("wrong length of the records section"));
         }
         let id = &self.identity;
         if id.producer == ProducerId::NONE && (id.epoch.0 != 0 || id.base_sequence.0 != 0) {
-            return Err(BadBatch::Malformed("an anonymous batch has epoch and sequence 0"));
+            return Err(BadBatch::Malformed("an anonymous batch must have epoch and sequence 0"));
         }
         if id.base_sequence.0.checked_add(u64::from(self.count)).is_none() {
             return Err(BadBatch::Malformed("sequence overflow"));
@@ -343,7 +343,7 @@ impl BatchHeader {
     }
 }
 
-/// Unknown bits would change the meaning: nothing that this version does not know is accepted.
+/// Rejects reserved bits and fields that are set, because they could change the meaning of the batch.
 fn reserved(bytes: &[u8], attributes: u16) -> Result<(), BadBatch> {
     if attributes & TRANSACTION != 0 {
         return Err(BadBatch::Unsupported("a transaction"));
@@ -376,19 +376,19 @@ pub(super) fn checksum(batch: &[u8]) -> u32 {
     crc32c::crc32c(&batch[at::COVERED..])
 }
 
-/// The checksum that a batch carries.
+/// The checksum stored in the header.
 pub(super) fn stored_checksum(batch: &[u8]) -> u32 {
     u32_at(batch, at::CRC)
 }
 
-/// Overwrites who sent it; the checksum must be renewed.
+/// Overwrites the identity. The caller must update the checksum.
 pub(super) fn write_identity(batch: &mut [u8], identity: &BatchIdentity) {
     batch[at::PRODUCER..at::PRODUCER + 16].copy_from_slice(&identity.producer.to_bytes());
     batch[at::EPOCH..at::EPOCH + 4].copy_from_slice(&identity.epoch.0.to_le_bytes());
     batch[at::SEQUENCE..at::SEQUENCE + 8].copy_from_slice(&identity.base_sequence.0.to_le_bytes());
 }
 
-/// Length field of a batch that will have these parts.
+/// The length of a batch with `count` records and a records section of `section` bytes.
 pub(super) fn total_length(count: usize, section: usize) -> u32 {
     len_u32(HEADER_LEN + count * DESCRIPTOR_LEN + section)
 }

@@ -1,4 +1,4 @@
-//! Record batches: what a producer sends, the Raft log carries, segments keep and a consumer gets.
+//! Record batches. Producers send them, the Raft log and the segments store them, and consumers receive them unchanged.
 //!
 //! ```text
 //!   BatchBuilder ──finish──► batch bytes ──► BatchView (server: header, CRC, table; never decompressed)
@@ -7,7 +7,8 @@
 //!                                ▼
 //!                         StoredBatchView ──records──► (Offset, Record) (consumer)
 //! ```
-//! Byte by byte: `docs/reference/formats.md`. Limits: [`crate::limits`].
+//!
+//! `docs/reference/formats.md` specifies the encoding, and [`crate::limits`] has the limits.
 
 mod builder;
 mod descriptor;

@@ -1,4 +1,4 @@
-//! One record: what an application publishes and reads, and its bytes in the records section.
+//! A record and its encoding in the records section.
 
 use std::ops::Range;
 
@@ -15,10 +15,10 @@ use crate::varint::{self, unzigzag, zigzag};
 const HAS_KEY: u8 = 1;
 const HAS_IDEMPOTENCY_KEY: u8 = 2;
 
-/// One record in the clear. All byte fields are cheap to clone.
+/// A decoded record. Its byte fields are cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Record {
-    /// Record key: chooses the partition and the order.
+    /// The record key. Records with equal keys go to the same partition and stay in order.
     pub key: Option<Bytes>,
     /// Payload.
     pub value: Bytes,
@@ -26,26 +26,26 @@ pub struct Record {
     pub headers: Vec<Header>,
     /// Idempotency key. An empty one counts as none.
     pub idempotency_key: Option<Bytes>,
-    /// Client's clock.
+    /// The application's timestamp.
     pub timestamp: ClientTime,
-    /// When the application made the idempotency key (I7); zero = not said.
+    /// When the application created the idempotency key; zero = not given (I7).
     pub key_created_at: LogTime,
-    /// Refuse if log time is later (I7); zero = never.
+    /// The record is refused if its log time would be later than this; zero = no limit (I7).
     pub not_after: LogTime,
 }
 
 impl Record {
-    /// Bytes that the record takes in a batch at most, its descriptor included. Cheap: nothing is hashed.
+    /// An upper bound of the record's size in a batch, including its descriptor, in bytes.
     #[must_use]
     pub fn size_bound(&self) -> usize {
-        // Ten bytes are the longest timestamp difference.
+        // Replace the 1-byte timestamp delta by the longest possible one, 10 bytes.
         DESCRIPTOR_LEN + self.section_len(0) - 1 + 10
     }
 
-    /// Checks the limits of a single record.
+    /// Checks the limits for a single record.
     ///
     /// # Errors
-    /// Key or record too long, too many headers, a time before 1970.
+    /// A key or the record is too long, there are too many headers, or a time is before 1970.
     pub fn check(&self) -> Result<(), BadRecord> {
         let keys = [("record key", &self.key), ("idempotency key", &self.idempotency_key)];
         for (which, key) in keys {
@@ -100,15 +100,15 @@ impl Record {
         put_bytes(out, &self.value);
     }
 
-    /// Reads the record that begins `at` in a records section; slices share its memory.
+    /// Decodes the record at byte `at` of a records section, without copying its keys and values.
     pub(super) fn decode(
         section: &Bytes,
         mut at: usize,
         base: ClientTime,
         descriptor: &Descriptor,
     ) -> Result<Self, BadBatch> {
-        const CUT: BadBatch = BadBatch::Malformed("a record is cut off");
-        // The table's sizes add up to the section: its end is inside.
+        const CUT: BadBatch = BadBatch::Malformed("a record is truncated");
+        // The table's sizes were checked to add up to the section's length, so this is in bounds.
         let bytes = &section[..at + descriptor.size as usize];
         let take = |at: &mut usize| field(bytes, at).map(|field| section.slice(field)).ok_or(CUT);
         let flags = *bytes.get(at).ok_or(CUT)?;
@@ -151,7 +151,7 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Where the bytes lie that follow their length at `at`, which moves past them.
+/// Reads a length-prefixed field at `at`, advances `at`, and returns the range of the field's content.
 fn field(bytes: &[u8], at: &mut usize) -> Option<Range<usize>> {
     let length = usize::try_from(varint::get(bytes, at)?).ok()?;
     let end = at.checked_add(length).filter(|end| *end <= bytes.len())?;

@@ -1,5 +1,5 @@
-//! A batch as applied: the prefix that apply wrote (offsets, epoch, log time, suppressed records) and the batch
-//! as it came.
+//! Stored batches. When a batch is applied, it gets a prefix with its offsets, leader epoch, log time and suppressed
+//! records. The batch itself is unchanged.
 
 use bytes::Bytes;
 
@@ -15,12 +15,12 @@ use crate::time::LogTime;
 pub const STORED_MAGIC: [u8; 4] = *b"QSTB";
 /// Format version.
 pub const STORED_VERSION: u16 = 1;
-/// Bytes of the prefix before the bitmap.
+/// Length of the prefix without its bitmap, in bytes.
 pub const STORED_PREFIX_LEN: usize = 64;
 
 const COVERED: usize = 12;
 
-/// Which records of a batch got no offset.
+/// The records of a batch that were not assigned an offset, because they are duplicates or were refused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Suppressed {
     bits: Vec<u8>,
@@ -46,7 +46,7 @@ impl Suppressed {
         is_set(&self.bits, index)
     }
 
-    /// Marked records.
+    /// The number of marked records.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.count
@@ -57,20 +57,20 @@ fn is_set(bits: &[u8], index: u32) -> bool {
     bits.get(index as usize / 8).is_some_and(|byte| byte & (1 << (index % 8)) != 0)
 }
 
-/// What apply writes in front of a batch.
+/// The prefix of a stored batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredPrefix {
     /// Offset of the first record that is not suppressed.
     pub base_offset: Offset,
-    /// Leader epoch: term of the entry.
+    /// The leader epoch: the Raft term of the entry.
     pub epoch: Term,
     /// Log time of the entry.
     pub log_time: LogTime,
-    /// Records in the batch.
+    /// The number of records in the batch.
     pub count: u32,
-    /// Records that have an offset.
+    /// The number of records that have an offset.
     pub visible: u32,
-    /// Bytes of the batch that follows.
+    /// Length of the batch that follows, in bytes.
     pub body_len: u32,
 }
 
@@ -81,10 +81,10 @@ impl StoredPrefix {
         Offset(self.base_offset.0 + self.visible as u64)
     }
 
-    /// The prefix's bytes, with the bitmap if any record is suppressed.
+    /// Encodes the prefix, with a bitmap if any record is suppressed.
     ///
     /// # Panics
-    /// If `visible` is not the count less the suppressed ones.
+    /// If the visible and suppressed records do not add up to `count`.
     #[must_use]
     pub fn encode(&self, suppressed: &Suppressed) -> Bytes {
         assert_eq!(self.visible + suppressed.count, self.count, "every record is visible or suppressed");
@@ -109,7 +109,7 @@ impl StoredPrefix {
         Bytes::from(out)
     }
 
-    /// Reads and checks the prefix at the start of `bytes`; returns it with the bitmap.
+    /// Decodes and validates the prefix at the start of `bytes`, and returns it with its bitmap.
     fn parse(bytes: &Bytes) -> Result<(Self, Bytes), BadBatch> {
         let length = prefix_len(bytes)?;
         let (stored, computed) = (u32_at(bytes, 8), crc32c::crc32c(&bytes[COVERED..length]));
@@ -139,11 +139,11 @@ impl StoredPrefix {
         let expected = if self.visible == self.count { 0 } else { (self.count as usize).div_ceil(8) };
         let suppressed: u32 = bitmap.iter().map(|byte| byte.count_ones()).sum();
         if self.visible == 0 || bitmap.len() != expected || suppressed != self.count.saturating_sub(self.visible) {
-            return Err(BadBatch::Malformed("suppressed bitmap"));
+            return Err(BadBatch::Malformed("invalid bitmap of suppressed records"));
         }
         let spare = expected * 8 - if expected == 0 { 0 } else { self.count as usize };
         if spare > 0 && bitmap[expected - 1].leading_zeros() < spare as u32 {
-            return Err(BadBatch::Malformed("suppressed bitmap"));
+            return Err(BadBatch::Malformed("invalid bitmap of suppressed records"));
         }
         if self.base_offset.0.checked_add(u64::from(self.visible)).is_none() {
             return Err(BadBatch::Malformed("offset overflow"));
@@ -152,7 +152,7 @@ impl StoredPrefix {
     }
 }
 
-/// Length of the prefix at the start of `bytes`, which holds all of it.
+/// The length of the prefix at the start of `bytes`. Fails unless `bytes` contains all of it.
 fn prefix_len(bytes: &[u8]) -> Result<usize, BadBatch> {
     if bytes.len() < STORED_PREFIX_LEN {
         return Err(BadBatch::Truncated { needed: STORED_PREFIX_LEN, found: bytes.len() });
@@ -167,7 +167,7 @@ fn prefix_len(bytes: &[u8]) -> Result<usize, BadBatch> {
     }
     let length = u32_at(bytes, 12) as usize;
     if !(STORED_PREFIX_LEN..=STORED_PREFIX_LEN + BATCH_RECORDS_MAX / 8).contains(&length) {
-        return Err(BadBatch::Malformed("length of a stored batch's prefix"));
+        return Err(BadBatch::Malformed("invalid length of the stored batch's prefix"));
     }
     if bytes.len() < length {
         return Err(BadBatch::Truncated { needed: length, found: bytes.len() });
@@ -175,11 +175,11 @@ fn prefix_len(bytes: &[u8]) -> Result<usize, BadBatch> {
     Ok(length)
 }
 
-/// Bytes of the stored batch (prefix and body) that starts `bytes`, from the first [`STORED_PREFIX_LEN`] of them.
-/// Checks magic, version and limits only: for walking over batches that are checked elsewhere.
+/// The total length of the stored batch at the start of `bytes`, of which only the first [`STORED_PREFIX_LEN`] are
+/// needed. It verifies no checksum, so use it only to skip over batches that are validated elsewhere.
 ///
 /// # Errors
-/// No stored batch begins here.
+/// The magic, the version or a length is invalid.
 pub fn stored_len(bytes: &[u8]) -> Result<usize, BadBatch> {
     let prefix = match prefix_len(bytes) {
         Err(BadBatch::Truncated { needed, .. }) if needed > STORED_PREFIX_LEN => needed,
@@ -192,7 +192,7 @@ pub fn stored_len(bytes: &[u8]) -> Result<usize, BadBatch> {
     Ok(prefix + body)
 }
 
-/// A stored batch, checked but not opened.
+/// A validated stored batch whose records have not been decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredBatchView {
     prefix: StoredPrefix,
@@ -201,10 +201,11 @@ pub struct StoredBatchView {
 }
 
 impl StoredBatchView {
-    /// Checks the stored batch at the start of `bytes`, both checksums included; returns it and what follows it.
+    /// Validates the stored batch at the start of `bytes`, including both checksums. Returns it and the remaining
+    /// bytes.
     ///
     /// # Errors
-    /// What is wrong, by name.
+    /// The prefix or the batch is truncated, corrupt or unsupported.
     pub fn parse(bytes: &Bytes) -> Result<(Self, Bytes), BadBatch> {
         let (prefix, bitmap) = StoredPrefix::parse(bytes)?;
         let start = STORED_PREFIX_LEN + bitmap.len();
@@ -219,13 +220,13 @@ impl StoredBatchView {
         Ok((Self { prefix, bitmap, batch }, bytes.slice(end..)))
     }
 
-    /// What apply wrote.
+    /// The prefix.
     #[must_use]
     pub fn prefix(&self) -> &StoredPrefix {
         &self.prefix
     }
 
-    /// The batch as it came.
+    /// The batch as the producer sent it.
     #[must_use]
     pub fn batch(&self) -> &BatchView {
         &self.batch
@@ -249,10 +250,10 @@ impl StoredBatchView {
         is_set(&self.bitmap, index)
     }
 
-    /// Opens the batch; only visible records come out, each with its offset.
+    /// Decompresses the batch and iterates over its visible records with their offsets.
     ///
     /// # Errors
-    /// The section does not decompress to exactly the announced size.
+    /// The records section does not decompress to its declared size.
     pub fn records(&self) -> Result<StoredRecords, BadBatch> {
         Ok(StoredRecords {
             records: self.batch.records()?,

@@ -22,7 +22,7 @@ fn batch_of(records: &[Record], options: BatchOptions) -> Bytes {
     builder.finish(identity())
 }
 
-/// The batch with bytes changed and its checksum made right again: only the check of the field itself can notice.
+/// Overwrites a field and updates the checksum, so that only the field's own validation can fail.
 fn with_field(batch: &Bytes, at: usize, bytes: &[u8]) -> Bytes {
     let mut damaged = batch.to_vec();
     damaged[at..at + bytes.len()].copy_from_slice(bytes);
@@ -71,7 +71,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn what_goes_in_comes_out(records in prop::collection::vec(any_record(), 1..20), options in any_options()) {
+    fn records_round_trip(records in prop::collection::vec(any_record(), 1..20), options in any_options()) {
         let mut builder = BatchBuilder::new(options);
         let mut bound = HEADER_LEN;
         for record in &records {
@@ -79,7 +79,7 @@ proptest! {
             bound += record.size_bound();
         }
         let size = builder.size();
-        prop_assert!(size <= bound, "a record takes at most its announced size");
+        prop_assert!(size <= bound, "a record stays within its size bound");
         let view = BatchView::parse(builder.finish(identity())).unwrap();
         prop_assert!(view.bytes().len() <= size);
         let header = view.header();
@@ -97,7 +97,7 @@ proptest! {
     }
 
     #[test]
-    fn no_flipped_bit_and_no_cut_passes(
+    fn every_bit_flip_and_truncation_is_detected(
         records in prop::collection::vec(any_record(), 1..5),
         options in any_options(),
         place in any::<prop::sample::Index>(),
@@ -155,7 +155,7 @@ proptest! {
 }
 
 #[test]
-fn compressible_records_are_compressed_and_come_back() {
+fn compressed_records_round_trip() {
     let value = order_lines();
     let one = Record { value, ..Record::default() };
     for codec in [Codec::Lz4, Codec::Zstd] {
@@ -168,7 +168,7 @@ fn compressible_records_are_compressed_and_come_back() {
 }
 
 #[test]
-fn what_would_look_like_a_bomb_is_stored_uncompressed() {
+fn records_beyond_the_ratio_limit_are_stored_uncompressed() {
     let one = Record { value: Bytes::from(vec![0; 500_000]), ..Record::default() };
     for codec in [Codec::Lz4, Codec::Zstd] {
         let batch = batch_of(std::slice::from_ref(&one), BatchOptions { codec, ..BatchOptions::default() });
@@ -179,7 +179,7 @@ fn what_would_look_like_a_bomb_is_stored_uncompressed() {
 }
 
 #[test]
-fn a_bomb_is_refused_from_its_header() {
+fn a_decompression_bomb_is_refused_from_its_header() {
     let value = order_lines();
     let records = [Record { value, ..Record::default() }];
     let batch = batch_of(&records, BatchOptions { codec: Codec::Zstd, ..BatchOptions::default() });
@@ -188,13 +188,13 @@ fn a_bomb_is_refused_from_its_header() {
         let bomb = with_field(&batch, 64, &promised.to_le_bytes());
         assert!(matches!(BatchView::parse(bomb), Err(BadBatch::Bomb { .. })), "{promised}");
     }
-    // Within the ratio, but not what the table says.
+    // This size is within the ratio limit, but contradicts the descriptor table.
     let lie = with_field(&batch, 64, &(section + 1).to_le_bytes());
     assert!(matches!(BatchView::parse(lie), Err(BadBatch::Malformed(_))));
 }
 
 #[test]
-fn a_section_that_is_not_what_the_header_says_is_an_error_for_the_reader_only() {
+fn a_corrupt_compressed_section_fails_only_when_decoded() {
     let value = order_lines();
     let records = [Record { value, ..Record::default() }];
     for codec in [Codec::Lz4, Codec::Zstd] {
@@ -240,9 +240,9 @@ fn limits_of_a_record_are_checked_when_it_is_pushed() {
     let fits = Record { value: Bytes::from(vec![1; RECORD_MAX - 64]), ..Record::default() };
     builder.push(&fits).unwrap();
     builder.push(&fits).unwrap();
-    let full = builder.push(&fits).expect_err("three of them are more than a batch").to_string();
+    let full = builder.push(&fits).expect_err("three such records exceed the batch limit").to_string();
     assert!(full.contains("3 records") && full.contains(&format!("{} bytes", crate::limits::BATCH_MAX)), "{full}");
-    assert_eq!(builder.count(), 2, "a refused record leaves the batch as it was");
+    assert_eq!(builder.count(), 2, "a refused record leaves the batch unchanged");
     let batch = builder.finish(identity());
     assert!(batch.len() <= BATCH_MAX);
     assert!(BatchView::parse(batch).is_ok());
@@ -259,7 +259,7 @@ fn a_batch_takes_no_more_records_than_the_limit() {
 }
 
 #[test]
-fn a_record_above_the_limit_is_seen_without_opening_the_batch() {
+fn an_oversized_record_is_detected_without_decompression() {
     let batch = batch_of(&[record(b"abc")], BatchOptions::default());
     let large = with_field(&batch, HEADER_LEN + 48, &(RECORD_MAX as u32 + 1).to_le_bytes());
     let error = BatchView::parse(large).unwrap_err();
@@ -276,7 +276,7 @@ fn an_anonymous_batch_has_no_sequence() {
 }
 
 #[test]
-fn another_identity_keeps_the_records() {
+fn changing_the_identity_keeps_the_records() {
     let records = [record(b"abc"), record(b"d")];
     let batch = batch_of(&records, BatchOptions::default());
     let raised = BatchIdentity { epoch: ProducerEpoch(3), base_sequence: Sequence(0), ..identity() };
@@ -285,9 +285,9 @@ fn another_identity_keeps_the_records() {
     assert_eq!(view.records().unwrap().collect::<Result<Vec<_>, _>>().unwrap(), records);
 }
 
-/// The bytes of one small batch, so that a change of the format cannot pass unnoticed (`docs/reference/formats.md` explains it).
+/// A golden test that detects any change to the format in `docs/reference/formats.md`.
 #[test]
-fn the_format_is_what_was_released() {
+fn the_encoding_matches_format_version_1() {
     let one = Record {
         key: Some(Bytes::from_static(b"AAPL")),
         value: Bytes::from_static(b"buy 100"),
@@ -303,7 +303,7 @@ fn the_format_is_what_was_released() {
 
 proptest! {
     #[test]
-    fn a_record_has_the_same_hashes_in_whatever_batch(
+    fn descriptors_hold_the_hashes_of_their_records(
         shapes in prop::collection::vec((0_usize..3, prop::option::of(0_usize..90), 0_usize..1_200), 1..60),
     ) {
         use crate::hash::{key_hash, payload_hash, record_key_hash};

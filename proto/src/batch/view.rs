@@ -1,4 +1,4 @@
-//! A batch as it came, checked but not opened.
+//! Zero-copy access to an encoded batch.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use super::error::BadBatch;
 use super::header::{checksum, stored_checksum, BatchHeader, Codec, HEADER_LEN};
 use super::record::Record;
 
-/// A checked batch. Cheap to clone; descriptors are read in place.
+/// A validated batch whose records have not been decoded. It is cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchView {
     header: BatchHeader,
@@ -15,10 +15,10 @@ pub struct BatchView {
 }
 
 impl BatchView {
-    /// Checks header, checksum and table of the batch that `bytes` is. Decompresses nothing.
+    /// Validates the header, checksum and descriptor table without decompressing. `bytes` must be exactly one batch.
     ///
     /// # Errors
-    /// What is wrong, by name.
+    /// The batch is truncated, corrupt, too large or unsupported.
     pub fn parse(bytes: Bytes) -> Result<Self, BadBatch> {
         let header = BatchHeader::read(&bytes)?;
         let (stored, computed) = (stored_checksum(&bytes), checksum(&bytes));
@@ -28,10 +28,11 @@ impl BatchView {
         Self::checked(header, bytes)
     }
 
-    /// Like [`Self::parse`] without the checksum: for bytes that were checked in this process and stayed in memory.
+    /// Like [`Self::parse`], but skips the checksum. Use it for bytes that this process has verified and kept in
+    /// memory.
     ///
     /// # Errors
-    /// What is wrong, by name.
+    /// As [`Self::parse`].
     pub fn parse_verified(bytes: Bytes) -> Result<Self, BadBatch> {
         let header = BatchHeader::read(&bytes)?;
         Self::checked(header, bytes)
@@ -42,19 +43,19 @@ impl BatchView {
         Ok(Self { header, bytes })
     }
 
-    /// The fixed part.
+    /// The decoded header.
     #[must_use]
     pub fn header(&self) -> &BatchHeader {
         &self.header
     }
 
-    /// Records in the batch.
+    /// The number of records in the batch.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.header.count
     }
 
-    /// The whole batch.
+    /// The encoded batch.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
@@ -75,11 +76,11 @@ impl BatchView {
         self.bytes[HEADER_LEN..self.header.records_at()].chunks_exact(DESCRIPTOR_LEN).map(|d| Descriptor::read(d, 0))
     }
 
-    /// Opens the batch: decompresses at most what the header announced and [`crate::limits`] allow, then decodes
-    /// record by record. Payloads share the memory of the batch or of the decompressed section.
+    /// Decompresses the records section, up to its declared size, and iterates over the records. Payloads share the
+    /// memory of the batch or of the decompressed section.
     ///
     /// # Errors
-    /// The section does not decompress to exactly the announced size.
+    /// The section does not decompress to its declared size.
     pub fn records(&self) -> Result<Records, BadBatch> {
         let section = self.bytes.slice(self.header.records_at()..);
         let section = decompress(self.header.codec, section, self.header.uncompressed as usize)?;
@@ -100,7 +101,7 @@ fn decompress(codec: Codec, section: Bytes, size: usize) -> Result<Bytes, BadBat
             (out.len() == size).then(|| Bytes::from(out))
         }
     };
-    open().ok_or(BadBatch::Malformed("the records section does not decompress to its announced size"))
+    open().ok_or(BadBatch::Malformed("the records section does not decompress to its declared size"))
 }
 
 /// Decoding iterator over a batch's records. Ends after the first error.
@@ -119,7 +120,7 @@ impl Records {
         self.next
     }
 
-    /// Passes over the next record without decoding it.
+    /// Skips the next record without decoding it.
     pub fn skip_record(&mut self) {
         if self.next < self.batch.count() {
             self.at += self.batch.descriptor(self.next).size as usize;

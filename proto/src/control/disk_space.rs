@@ -1,21 +1,21 @@
-//! Room on the disks of a node.
+//! The free-space level of a node's disks.
 
 use std::fmt;
 
-/// How much room a node's disks have left (B5).
+/// How much free space a node's disks have (protocol B5).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Room {
-    /// Enough.
+    /// Above the soft threshold.
     #[default]
     Ample,
-    /// Below the soft mark: no publishes are taken, leaders go elsewhere.
+    /// Below the soft threshold. Publishes are refused, and leaderships move to other nodes.
     Scarce,
-    /// Below the hard mark: nothing that carries records is appended.
+    /// Below the hard threshold. No entry that contains records is appended.
     Full,
 }
 
 impl Room {
-    /// All of them, by number.
+    /// All values, in the order of their numbers.
     pub const ALL: [Self; 3] = [Self::Ample, Self::Scarce, Self::Full];
 
     /// Its number on the wire and in metrics.
@@ -28,7 +28,7 @@ impl Room {
         }
     }
 
-    /// The room of this number; what is not known is the worst.
+    /// The inverse of [`Self::number`]. An unknown number maps to `Full`.
     #[must_use]
     pub fn from_number(number: u32) -> Self {
         Self::ALL.into_iter().find(|room| room.number() == number).unwrap_or(Self::Full)
@@ -38,7 +38,7 @@ impl Room {
 impl fmt::Display for Room {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Ample => "ample",
+            Self::Ample => "sufficient",
             Self::Scarce => "nearly full",
             Self::Full => "full",
         })

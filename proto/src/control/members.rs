@@ -1,4 +1,4 @@
-//! Which replicas a node hosts, and how the members of a partition change (M1).
+//! Replica assignments and membership changes (protocol M1).
 
 use super::Retention;
 use crate::ids::{
@@ -6,54 +6,54 @@ use crate::ids::{
     TopicId,
 };
 
-/// How far the change of a partition's members is (M1).
+/// The phase of a membership change (M1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ChangePhase {
-    /// The new replica learns: snapshot, then the log. It may still be given up.
+    /// The new replica catches up as a learner. The change can still be cancelled.
     #[default]
     Learn,
-    /// It is promoted and the old one removed, by joint consensus: this is finished, not given up.
+    /// The new replica is promoted and the old one removed, by joint consensus. The change can no longer be cancelled.
     Promote,
-    /// The learner is being removed again.
+    /// The change was cancelled, and the learner is being removed.
     Cancel,
 }
 
-/// A replica takes the place of another one (M1). One at a time per partition.
+/// The replacement of one replica by another (M1). A partition has at most one at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Change {
-    /// The task that it is.
+    /// The task that tracks the change.
     pub task: TaskId,
-    /// The replica to be …
+    /// The new replica.
     pub add: ReplicaId,
-    /// … on this node.
+    /// The node that hosts the new replica.
     pub node: NodeId,
-    /// The replica whose place it takes.
+    /// The replica to remove.
     pub remove: ReplicaId,
-    /// How far it is.
+    /// The current phase.
     pub phase: ChangePhase,
 }
 
-/// What a leader that knows of a change says about it: membership as it applied it, and the learner's state.
+/// A leader's report on a membership change: the membership that it has applied, and the learner's progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangeReport {
-    /// The task that the leader knows of …
+    /// The task that tracks the change.
     pub task: TaskId,
-    /// … and its phase.
+    /// The phase that the leader knows of.
     pub phase: ChangePhase,
     /// Voters.
     pub voters: Vec<ReplicaId>,
-    /// Voters of the outgoing half; empty unless joint.
+    /// The voters of the outgoing configuration. Empty except during joint consensus.
     pub outgoing: Vec<ReplicaId>,
     /// Learners.
     pub learners: Vec<ReplicaId>,
-    /// The learner is as far as what was committed when this was written, but for what is in flight.
+    /// The learner has reached the commit index, apart from entries in flight.
     pub caught_up: bool,
 }
 
-/// A replica that a node hosts, by the directory.
+/// A replica that the directory assigns to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
-    /// The partition's incarnation.
+    /// The partition's Raft group.
     pub group: GroupId,
     /// The replica that this node hosts.
     pub replica: ReplicaId,
@@ -61,7 +61,7 @@ pub struct Assignment {
     pub topic: String,
     /// The topic's identity.
     pub topic_id: TopicId,
-    /// Which partition of it.
+    /// The partition's number within the topic.
     pub partition: PartitionNo,
     /// How many partitions the topic has.
     pub partition_count: u32,
@@ -69,40 +69,41 @@ pub struct Assignment {
     pub members: Vec<(ReplicaId, NodeId)>,
     /// Version of `members`.
     pub config_version: ConfigVersion,
-    /// The change that is under way; its new replica is among `members`.
+    /// The membership change in progress. Its new replica is included in `members`.
     pub change: Option<Change>,
     /// How long the topic's records are kept.
     pub retention: Retention,
-    /// The topic is deleted and may be restored: the replica goes on and serves no client.
+    /// The topic is deleted but restorable: the replica keeps running and serves no clients.
     pub deleted: bool,
 }
 
-/// How to reach a node, and which incarnation of it registered last.
+/// A node's addresses and its latest registered incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerInfo {
     /// The node.
     pub node: NodeId,
     /// Its name.
     pub name: String,
-    /// host:port for other nodes.
+    /// The `host:port` for peers.
     pub peer_address: String,
-    /// host:port for clients.
+    /// The `host:port` for clients.
     pub address: String,
     /// Registered incarnation.
     pub incarnation: Incarnation,
 }
 
-/// What the directory wants a node to host, and who its peers are.
+/// The replicas that a node must host, and its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assignments {
-    /// Older ones are ignored.
+    /// The directory version. Assignments with an older version are ignored.
     pub version: DirectoryVersion,
     /// All data nodes.
     pub peers: Vec<PeerInfo>,
     /// Replicas of the receiving node.
     pub replicas: Vec<Assignment>,
-    /// Replicas that the receiving node hosted and whose successors are promoted: their data may go (M1).
+    /// Replicas on the receiving node that have been replaced. Their data can be deleted (M1).
     pub retired: Vec<(GroupId, ReplicaId)>,
-    /// The cluster's finalized feature level: nothing above it goes into a log. Zero: the first.
+    /// The cluster's finalized feature level; zero means the first. Nothing that needs a higher level may be written to
+    /// a log.
     pub level: FeatureLevel,
 }

@@ -1,5 +1,8 @@
-//! What data nodes, observers and voters tell each other: permits and the facts they rest on,
-//! leases, reports, assignments. Plain data; the rules live in `consensus`.
+//! The control-plane messages between data nodes, observers and voters, as plain data. The rules that use them are in
+//! `quorate-consensus`, and [`crate::convert`] maps them to protobuf.
+//!
+//! This file has permits, replica reports, leases and session messages. The submodules have membership, observer
+//! gossip, retention settings, disk space, overload levels and stalls.
 
 mod disk_space;
 mod members;
@@ -23,102 +26,102 @@ pub use overload::Strain;
 pub use retention::{KeysKept, Retention, RetentionChange};
 pub use stall::{Stall, StallCause};
 
-/// A fact that ended the leadership of a replica (P1). Voters take it only from a committed permit, or from
-/// the leader's own release, received from it or relayed with the vote request.
+/// Evidence that a replica's leadership has ended (protocol P1). Voters accept it only from a committed permit, or from
+/// the leader's own release, which may be relayed in a vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ended {
-    /// The replica released this term and every older one: it never serves in them again (H1, F3).
+    /// The replica will never serve in this term or an older one (H1, F3).
     Released {
-        /// Who led.
+        /// The former leader.
         replica: ReplicaId,
-        /// The newest term released.
+        /// The latest released term.
         term: Term,
     },
-    /// This incarnation of the node that hosts the replica, and every older one, is dead (S2).
+    /// This incarnation of the replica's node, and every older one, has exited (S2).
     Dead {
-        /// Who led.
+        /// The former leader.
         replica: ReplicaId,
-        /// Newest incarnation known to be dead.
+        /// The latest incarnation that is known to have exited.
         incarnation: Incarnation,
     },
 }
 
-/// What an election under a permit may overlook.
+/// Which of the normal election rules a permit relaxes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PermitKind {
-    /// Nothing.
+    /// None.
     #[default]
     Normal,
-    /// All replicas' logs were reported; a suspect log may vote (B2).
+    /// Every replica has reported its log, so replicas with a suspect log may vote (B2).
     FullAttendance,
-    /// Issued by an operator, audited.
+    /// An operator forces the election. This is audited.
     BreakGlass,
-    /// An operator gave all other members up: the candidate is the whole membership (B2).
+    /// An operator has declared all other members lost, so the candidate is the only member (B2).
     Alone,
 }
 
-/// A permit for a planned handoff (H1): it counts only once this very term is released.
+/// The condition of a permit for a planned handoff (H1): it is valid only once `from` has released `term`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Planned {
-    /// The leader that is to hand over …
+    /// The outgoing leader.
     pub from: ReplicaId,
-    /// … and its term.
+    /// The outgoing leader's term.
     pub term: Term,
-    /// The winner's first lease counts from here: when the candidate sent the report that the permit rests on, on the
-    /// candidate's own clock.
+    /// Start of the new leader's first lease, on its own clock: when it sent the report on which the permit is based.
     pub lease_from: BootTime,
     /// The leader's links are slow (S4): it steps down even if the candidate does not catch up in time.
     pub forced: bool,
 }
 
-/// How far a replica's log was flushed: term and index of its last entry.
+/// The last flushed entry of a replica's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Flushed {
     /// The replica.
     pub replica: ReplicaId,
-    /// Term …
+    /// The entry's term.
     pub term: Term,
-    /// … and index.
+    /// The entry's index.
     pub index: LogIndex,
 }
 
-/// Consent of the observers to one election, committed in their log (P1).
+/// The observers' consent to one election, committed in their log (P1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permit {
     /// The partition.
     pub group: GroupId,
-    /// Grows per partition. Elects at most one leader.
+    /// Increases with each permit of the partition. At most one leader is elected per epoch.
     pub epoch: PermitEpoch,
-    /// The only replica that may campaign under it …
+    /// The only replica that may campaign under this permit.
     pub candidate: ReplicaId,
-    /// … in this incarnation of its node.
+    /// The incarnation of the candidate's node for which the permit is valid.
     pub candidate_incarnation: Incarnation,
-    /// Membership that the observers knew.
+    /// The membership version that the observers knew.
     pub config_version: ConfigVersion,
-    /// What ended each earlier leader, as far as known.
+    /// How the leadership of each earlier leader ended, as far as is known.
     pub basis: Vec<Ended>,
-    /// Every earlier permit holder of this partition is released or dead, or is this very process (V1c).
+    /// Every earlier permit holder has released its term, has exited, or is the candidate's own process (V1c).
     pub clear: bool,
-    /// If it is not `clear`: the holders in question, with their processes. A candidate whose memory is empty asks them (V1c).
+    /// Unless `predecessors_ended`: the earlier holders that may still be active. A candidate that has just started
+    /// must ask them (V1c).
     pub open: Vec<(ReplicaId, Incarnation)>,
-    /// What may be overlooked.
+    /// Which of the normal election rules a permit relaxes.
     pub kind: PermitKind,
     /// Set for a planned handoff.
     pub planned: Option<Planned>,
-    /// What each replica reported last, by the observer that hands the permit out: one whose log never reached so far was put
-    /// back from an old copy (B2). No part of what is committed.
+    /// The last flushed position that each replica reported to the sending observer. A replica whose log is shorter was
+    /// rolled back to a disk snapshot (B2). This field is not part of the committed permit.
     pub flushed: Vec<Flushed>,
 }
 
 impl Permit {
-    /// The replica that it names, and its process.
+    /// The candidate and its incarnation.
     #[must_use]
     pub fn holder(&self) -> (ReplicaId, Incarnation) {
         (self.candidate, self.candidate_incarnation)
     }
 }
 
-/// What a replica is doing.
+/// The Raft role of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// Follows, or waits for a leader.
@@ -126,9 +129,9 @@ pub enum Role {
     Follower,
     /// Campaigns under a permit.
     Candidate,
-    /// Raft leader; serves only under F1.
+    /// The Raft leader. It serves requests only while rule F1 holds.
     Leader,
-    /// Set aside because its data cannot be trusted (M3); takes no part.
+    /// Excluded from the group because its data cannot be trusted (M3).
     Quarantined,
 }
 
@@ -141,61 +144,61 @@ pub struct ReplicaReport {
     pub replica: ReplicaId,
     /// Its Raft term.
     pub term: Term,
-    /// What it is doing.
+    /// The Raft role of a replica.
     pub role: Role,
-    /// Leader it follows, itself included.
+    /// The leader that it knows of, which may be itself.
     pub leader: Option<ReplicaId>,
-    /// Epoch with which that leader won.
+    /// The permit epoch under which that leader was elected.
     pub won_epoch: PermitEpoch,
-    /// Last flushed position: term …
+    /// Term of the last flushed entry.
     pub last_term: Term,
-    /// … and index.
+    /// Index of the last flushed entry.
     pub last_index: LogIndex,
     /// Commit index.
     pub committed: LogIndex,
     /// Applied index.
     pub applied: LogIndex,
-    /// Frames came from a majority of the replicas' nodes within F, itself included.
+    /// It has heard from a majority of the replicas' nodes, counting its own, within the fence timeout.
     pub hears_quorum: bool,
-    /// A leader whose fence is closed for lack of contact.
+    /// It is a leader that has lost quorum contact.
     pub fence_lost: bool,
-    /// A follower that has not heard its leader for more than F.
+    /// It is a follower that has not heard from its leader for longer than the fence timeout.
     pub leader_silent: bool,
-    /// Its log may have lost flushed entries (B2): it only vetoes.
+    /// Its log may have lost flushed entries, so it can veto an election but not vote (B2).
     pub suspect_log: bool,
-    /// It resigned for a lost fence within the last 10 s.
+    /// It stepped down for lack of quorum contact within the last 10 s.
     pub resigned_for_fence: bool,
-    /// Newest permit epoch seen.
+    /// The latest permit epoch that it has seen.
     pub seen_epoch: PermitEpoch,
-    /// Epoch of the newest permit whose holder asked for this replica's vote with a shorter log than its own (P2).
+    /// The latest permit whose holder requested this replica's vote with a shorter log (P2).
     pub refused_epoch: PermitEpoch,
-    /// F1 holds now.
+    /// It is a leader that may serve requests (F1).
     pub serving: bool,
-    /// Rest of its lease.
+    /// Time left of its lease.
     pub lease_remaining: std::time::Duration,
     /// Offset after the last committed and applied record.
     pub high_watermark: Offset,
     /// Digest chain at `high_watermark`; empty if unknown.
     pub digest: Bytes,
-    /// It would campaign if it were permitted: its autonomous time-out ran out (V4).
+    /// Its election timeout has expired, and it would campaign if it had a permit (V4).
     pub wants_permit: bool,
-    /// Leader only: matched index by replica.
+    /// Leader only: the matched index of each replica.
     pub matched: Vec<(ReplicaId, LogIndex)>,
-    /// Membership it has applied.
+    /// The membership version that it has applied.
     pub config_version: ConfigVersion,
-    /// It is no voter of the membership that it applied: a learner, or removed.
+    /// It is not a voter in that membership: it is a learner, or has been removed.
     pub learner: bool,
-    /// Leader only, while a change is known to it.
+    /// Leader only: the state of the membership change in progress.
     pub change: Option<ChangeReport>,
-    /// First offset that may still be read (W6).
+    /// The first offset that can still be read (W6).
     pub low_watermark: Offset,
-    /// Log time of the oldest record; zero = none, or not known yet.
+    /// Log time of the oldest record; zero = none or unknown.
     pub oldest: LogTime,
     /// How far back its key window reaches (I7).
     pub keys: KeyHorizon,
-    /// Leader only: what it refuses because its log is behind.
+    /// Leader only: the priorities that it sheds because its log is behind.
     pub strain: Strain,
-    /// W5: cluster time leapt, and nothing of the partition ages until an operator has looked.
+    /// Expiry is paused until an operator accepts a clock jump (W5).
     pub ageing_stopped: bool,
     /// The current stall of this replica as a leader, or else its last one.
     pub stall: Option<Stall>,
@@ -206,40 +209,41 @@ pub struct ReplicaReport {
 /// How far back a key window reaches (I7).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyHorizon {
-    /// Keys applied later than this are all remembered; zero: all that ever were.
+    /// All keys applied after this time are retained; zero = none has been evicted.
     pub since: LogTime,
-    /// Keys younger than the 24 h that are promised had to go, because there were too many.
+    /// Keys younger than the guaranteed 24 h were evicted because the window was full.
     pub short: bool,
 }
 
-/// A data node's beat to every observer. Travels through shard and WAL queue as a token first (B4).
+/// A data node's heartbeat to every observer. It is sent only after a token has passed through the event loop and the
+/// WAL queue, which shows that both make progress (B4).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// Counts beats of this session.
+    /// The heartbeat's sequence number within the session.
     pub seq: u64,
-    /// Node's clock at sending.
+    /// The node's clock when it sent this.
     pub sent: BootTime,
-    /// Age of the oldest flush in flight when the token came through; zero = none in flight.
+    /// Duration of the flush that the token waited for; zero = none.
     pub wal_age: std::time::Duration,
-    /// No append or flush error, no stall.
+    /// The log has neither failed nor stalled.
     pub disk_ok: bool,
     /// The node is being drained.
     pub draining: bool,
-    /// Replicas of the node.
+    /// The node's replicas: all of them, unless `partial` or `delta` is set.
     pub reports: Vec<ReplicaReport>,
-    /// `reports` holds only those that changed; of the others this says nothing.
+    /// `reports` holds only changed replicas, and says nothing about the others.
     pub partial: bool,
-    /// `reports` holds only those that changed; the others are as this session said last.
+    /// `reports` holds only changed replicas, and earlier reports of this session still apply to the others.
     pub rest_as_before: bool,
-    /// Room on the node's disks (B5).
+    /// Free disk space (B5).
     pub room: Room,
-    /// Free bytes where its records and keys lie; 0 = not known.
+    /// Free bytes on the disk that holds records and keys; 0 = unknown.
     pub free_bytes: u64,
-    /// Idempotency keys that the node remembers at most; 0 = not known.
+    /// The node's capacity for idempotency keys; 0 = unknown.
     pub keys_max: u64,
-    /// So many of the keys that its topics promise are on its disk already.
+    /// How many of the keys that its topics guarantee are already on its disk.
     pub promised_keys_held: u64,
-    /// Snapshots that come in, with the bytes that are there.
+    /// Incoming snapshot transfers, each with the bytes received so far.
     pub receiving: Vec<(GroupId, u64)>,
     /// Peers whose links this node has found to be slow (S4).
     pub degraded_peers: Vec<NodeId>,
@@ -247,95 +251,95 @@ pub struct Heartbeat {
     pub connection_limit_reached: Option<u64>,
 }
 
-/// One lease wanted or renewed.
+/// A request to grant or renew one lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaseItem {
     /// The partition.
     pub group: GroupId,
-    /// The leader that asks.
+    /// The requesting leader.
     pub replica: ReplicaId,
     /// Its term.
     pub term: Term,
-    /// The epoch it won with.
+    /// The permit epoch under which it was elected.
     pub permit_epoch: PermitEpoch,
 }
 
-/// All renewals of a node in one message (L3).
+/// All lease requests of a node, in one message (L3).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseRequest {
-    /// Holder's clock when it sent this: the lease counts from here (L2).
+    /// The holder's clock when it sent this. The lease period starts at this instant (L2).
     pub sent: BootTime,
     /// A flush was completed within the last second (L4).
     pub write_proof: bool,
-    /// What is asked for.
+    /// One item per partition.
     pub items: Vec<LeaseItem>,
 }
 
-/// The observers' answer to one lease item.
+/// The observers' decision on one lease request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseVerdict {
     /// Valid for 8 s from `sent`.
     Granted,
-    /// Another leader superseded this one, or the term was released: final, resign (F3).
+    /// Another leader has superseded this one, or the term was released. The leader must step down (F3).
     Superseded,
-    /// Not now (no proof of life, no majority of observers …): ask again.
+    /// Not granted yet, for example for lack of a write proof or an observer quorum. The leader should retry.
     NotNow,
 }
 
-/// Answer to a [`LeaseRequest`].
+/// The response to a [`LeaseRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseAnswer {
-    /// `sent` of the request.
+    /// Echoes the request's `sent`.
     pub sent: BootTime,
     /// The observers' median wall clock (W5).
     pub cluster_time: LogTime,
-    /// What that would be without the leaps that nobody accepted; zero: not known.
+    /// Cluster time without the clock jumps that no operator has accepted; zero = unknown.
     pub steady_time: LogTime,
-    /// When an operator last accepted a leap forward; zero: never, or not known.
+    /// When an operator last accepted a forward clock jump; zero = never or unknown.
     pub leap_accepted: LogTime,
     /// One verdict per item.
     pub results: Vec<(GroupId, Term, LeaseVerdict)>,
 }
 
-/// Who a data node is; the first message of a session.
+/// Identifies a data node. It is the first message of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// Must equal the observers' own.
+    /// The node's cluster, which must be the observers' cluster.
     pub cluster: ClusterId,
     /// The node.
     pub node: NodeId,
     /// Its name.
     pub name: String,
-    /// Raised at every start.
+    /// Increases with every start.
     pub incarnation: Incarnation,
     /// Identity of its data directory.
     pub disk: DiskId,
-    /// host:port for clients.
+    /// The `host:port` for clients.
     pub address: String,
-    /// host:port for other nodes.
+    /// The `host:port` for peers.
     pub peer_address: String,
     /// Rack, host or zone.
     pub fault_domain: String,
-    /// Proof that this incarnation holds the lock that the last one held (S2).
+    /// Proof that this incarnation holds the lock that the previous one held (S2).
     pub lock: LockProof,
-    /// BLAKE3 of the supervisor's secret, hexadecimal; empty = no supervisor.
+    /// Hexadecimal BLAKE3 hash of the supervisor's secret; empty = no supervisor.
     pub supervisor_hash: String,
     /// Software version.
     pub version: String,
     /// Process id, for operators on the same host.
     pub pid: u32,
-    /// Its data directory holds no replica: it may take the place of a lost one (M1).
+    /// Its data directory holds no replicas, so it may replace a lost disk (M1).
     pub fresh: bool,
-    /// Version of the newest directory that it keeps (M5); zero = none. Left out in the directory.
+    /// Version of its cached directory; zero = none (M5). Not stored in the directory.
     pub knows: DirectoryVersion,
-    /// When that directory was begun, which tells it from another one. Left out in the directory.
+    /// Creation time of that directory, which distinguishes it from a rebuilt one. Not stored in the directory.
     pub knows_born: LogTime,
-    /// Highest feature level that it understands; zero: the first.
+    /// The highest feature level that it supports; zero means the first.
     pub level: FeatureLevel,
 }
 
-/// Names an exclusively locked data directory on one boot of one host. Equal proofs of two incarnations
-/// show that the older process is gone: the kernel gave its lock to the newer one (S2).
+/// Identifies the exclusive lock of a data directory on one boot of one host. If two incarnations present equal proofs,
+/// the older process has exited, because the kernel granted its lock to the newer one (S2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LockProof {
     /// Kernel's boot id.
@@ -346,105 +350,105 @@ pub struct LockProof {
     pub ino: u64,
 }
 
-/// The supervisor's word that a node process is gone (S2).
+/// A supervisor's report that a node process has exited (S2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExitNotice {
     /// The node.
     pub node: NodeId,
     /// The incarnation that exited.
     pub incarnation: Incarnation,
-    /// Shows that it comes from that very node's supervisor.
+    /// Authenticates the sender as that node's supervisor.
     pub secret: String,
-    /// Exit code (≥ 0) or minus the signal.
+    /// The exit code if it is not negative, otherwise the negated signal number.
     pub status: i32,
 }
 
-/// What a data node sends on its session, after [`Hello`].
+/// A message from a data node to an observer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionUp {
-    /// Who I am. First.
+    /// The first message of a session.
     Hello(Hello),
-    /// Beat with reports.
+    /// A heartbeat with replica reports.
     Heartbeat(Heartbeat),
-    /// Leases wanted.
+    /// Requests or renews leases.
     Lease(LeaseRequest),
-    /// A leader released its term (H1), for a lost fence or not (F3).
+    /// A leader has released its term, for a handoff (H1) or because it was fenced (F3).
     Release {
         /// The partition.
         group: GroupId,
-        /// Who led.
+        /// The former leader.
         replica: ReplicaId,
-        /// The term that is over.
+        /// The released term.
         term: Term,
-        /// For lack of contact.
+        /// The cause was a loss of quorum contact.
         for_fence: bool,
-        /// How long a flush of its log has hung, if one does; since then it acknowledged nothing (B4).
+        /// How long its current flush has been stalled; zero = no stall. It has acknowledged nothing in that time (B4).
         stood: std::time::Duration,
     },
-    /// The autonomous time-out ran out: please permit somebody (V4).
+    /// A replica's election timeout has expired, and it asks the observers to issue a permit (V4).
     AskPermit {
         /// The partition.
         group: GroupId,
-        /// Who asks.
+        /// The requesting replica.
         replica: ReplicaId,
     },
-    /// Marks of a failover, once the first acknowledgement is out.
+    /// The timings of a failover, sent after the first acknowledged publish.
     Phases(ElectionMarks),
-    /// The newest directory that this node keeps, encoded: for observers that have an older one, or none (M5).
+    /// The node's cached directory, encoded, for observers that have an older one or none (M5).
     Directory(Bytes),
 }
 
-/// What an observer sends on a data node's session.
+/// A message from an observer to a data node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionDown {
     /// The session is open.
     Welcome {
-        /// Who answers.
+        /// The observer that sends this.
         observer: NodeId,
-        /// The observer that leads, if known.
+        /// The observer leader, if known.
         observer_leader: Option<NodeId>,
-        /// Cluster time, for the log.
+        /// The current cluster time.
         cluster_time: LogTime,
     },
-    /// The session is refused; `fatal` = do not come back with this identity.
+    /// The session is refused.
     Refused {
-        /// Readable.
+        /// An explanation for the operator.
         reason: String,
-        /// Stop, do not restart.
+        /// The node must stop, and must not restart with this identity.
         fatal: bool,
-        /// The node's incarnation must be greater than this: raise it and start anew (a replaced disk, M1).
+        /// The node must restart with an incarnation above this one, because its disk was replaced (M1).
         raise_above: Option<Incarnation>,
     },
     /// Committed permits. Only the observer leader sends them, to every replica's node.
     Permits(Vec<Permit>),
-    /// Answer to a lease request.
+    /// The response to a lease request.
     Lease(LeaseAnswer),
-    /// What to host.
+    /// The replicas that the node must host.
     Assignments(Assignments),
-    /// The directory, encoded, for the node to keep; without content: tell what you keep (M5).
+    /// An encoded directory for the node to cache. If it is empty, it requests the node's cached copy (M5).
     Directory(Bytes),
-    /// Beat received.
+    /// Acknowledges a heartbeat.
     HeartbeatAck {
-        /// Which.
+        /// The heartbeat's `seq`.
         seq: u64,
-        /// Its `sent`.
+        /// The heartbeat's `sent`.
         sent: BootTime,
         /// Cluster time when it was received.
         cluster_time: LogTime,
-        /// The observer that leads, if known.
+        /// The observer leader, if known.
         observer_leader: Option<NodeId>,
-        /// By the observer leader to a draining node: no other node can take its leaders now.
+        /// From the observer leader to a draining node: no other node can take over its leaderships at present.
         nobody_else: bool,
-        /// Cluster time at which an operator last accepted it after a leap (W5); zero: never.
+        /// Cluster time at which an operator last accepted a clock jump (W5); zero = never.
         time_accepted: LogTime,
-        /// The same, of acceptances after a leap forward.
+        /// Like `time_accepted`, for forward jumps only.
         leap_accepted: LogTime,
-        /// The observer keeps what it was told: [`Heartbeat::rest_as_before`] is understood.
+        /// The observer supports [`Heartbeat::delta`].
         remembers: bool,
     },
 }
 
-/// When, on the new leader's clock after the permit's receipt, each step of its election was done.
+/// When each step of an election completed, measured on the new leader from its receipt of the permit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ElectionMarks {
     /// The partition.
@@ -453,24 +457,24 @@ pub struct ElectionMarks {
     pub term: Term,
     /// The permit used.
     pub permit_epoch: PermitEpoch,
-    /// Votes of a majority.
+    /// It had a majority of the votes.
     pub elected: std::time::Duration,
-    /// Its own no-op applied.
+    /// Its no-op entry was applied.
     pub noop_committed: std::time::Duration,
-    /// First lease in hand.
+    /// It received its first lease.
     pub lease: std::time::Duration,
-    /// First publish acknowledged.
+    /// It acknowledged its first publish.
     pub first_ack: std::time::Duration,
-    /// When the former leader last served, as far as it is known here.
+    /// When the previous leader last served, if known.
     pub served: Option<LastServed>,
 }
 
-/// When a former leader last served, as its successor saw it.
+/// When the previous leader last served, as seen by its successor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastServed {
-    /// Its last record was applied, or the first one began to wait, so many microseconds after the permit's receipt;
-    /// negative: before it.
+    /// When its last record was applied, or its first uncommitted record began to wait. In microseconds after the
+    /// receipt of the permit; negative if before.
     pub last_us: i64,
-    /// There were entries that it had not committed: publishes waited. Otherwise it may have had nothing to do.
+    /// It left uncommitted entries, so publishes were waiting. Otherwise it may simply have been idle.
     pub waited: bool,
 }

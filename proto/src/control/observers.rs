@@ -1,4 +1,4 @@
-//! What observers tell each other: whom they heard, and what they remember (S1, B2).
+//! The gossip between observers: when each last heard from the data nodes, and the state of its log (protocol S1, B2).
 
 use std::time::Duration;
 
@@ -6,49 +6,49 @@ use super::Room;
 use crate::ids::{DiskId, FeatureLevel, Incarnation, LogIndex, NodeId, Term};
 use crate::time::LogTime;
 
-/// An observer as operators see it; part of its last-heard table, so that every observer can list all of them.
+/// An observer's status. It is gossiped, so that every observer can list all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObserverInfo {
-    /// Number of the observer.
+    /// The observer's ID.
     pub node: NodeId,
     /// Its name.
     pub name: String,
-    /// host:port for clients and data nodes.
+    /// The `host:port` for clients and data nodes.
     pub address: String,
-    /// Raised at every start.
+    /// Increases with every start.
     pub incarnation: Incarnation,
     /// Process id, for operators on the same host.
     pub pid: u32,
     /// Software version.
     pub version: String,
-    /// Room on its disk (B5).
+    /// Free disk space (B5).
     pub room: Room,
-    /// Its flushes do not end in time (B4).
+    /// Its flushes are stalled (B4).
     pub stalled: bool,
-    /// An old file of its log cannot be read: the log is not compacted any more, and grows (B6).
+    /// An old log file is corrupt, so the log can no longer be purged (B6).
     pub log_damaged: bool,
-    /// What its log is worth (B2).
+    /// The integrity of its log (B2).
     pub memory: Memory,
-    /// Highest feature level that it understands; zero: the first.
+    /// The highest feature level that it supports; zero means the first.
     pub level: FeatureLevel,
 }
 
-/// What an observer's log is worth (B2, M1). Only a sound one may help to elect.
+/// The integrity of an observer's log (B2, M1). Only an observer with an intact log may vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Memory {
-    /// Everything that it ever flushed is there.
+    /// Every flushed entry is present.
     #[default]
     Sound,
-    /// Flushed entries may be missing: damaged, cut back, an older one.
+    /// Flushed entries may be missing, because the log was damaged, truncated or rolled back.
     Suspect,
-    /// It is gone, or cannot be read.
+    /// The log is missing or unreadable.
     Lost,
-    /// There never was one on this disk.
+    /// This disk never had a log.
     Empty,
 }
 
 impl Memory {
-    /// All of them, by number.
+    /// All values, in the order of their numbers.
     pub const ALL: [Self; 4] = [Self::Sound, Self::Suspect, Self::Lost, Self::Empty];
 
     /// Its number on the wire.
@@ -62,17 +62,17 @@ impl Memory {
         }
     }
 
-    /// The memory of this number; one that is not known proves nothing.
+    /// The inverse of [`Self::number`]. An unknown number maps to `Lost`.
     #[must_use]
     pub fn from_number(number: u32) -> Self {
         Self::ALL.into_iter().find(|memory| memory.number() == number).unwrap_or(Self::Lost)
     }
 
-    /// In one word, for files and people.
+    /// The name used in files and messages.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
-            Self::Sound => "sound",
+            Self::Sound => "intact",
             Self::Suspect => "suspect",
             Self::Lost => "lost",
             Self::Empty => "empty",
@@ -80,41 +80,41 @@ impl Memory {
     }
 }
 
-/// One life of an observer: a process on a disk.
+/// One incarnation of an observer on one disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Life {
-    /// Which observer.
+    /// The observer's ID.
     pub node: NodeId,
-    /// Raised at every start on a disk.
+    /// Increases with every start on this disk.
     pub incarnation: Incarnation,
-    /// Drawn when the data directory was made.
+    /// The ID of its data directory.
     pub disk: DiskId,
 }
 
-/// What an observer remembers, and whom it heard (B2, M1).
+/// An observer's state for the rejoin barrier (B2, M1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attendance {
-    /// Its disk; with node and incarnation it names its life.
+    /// The ID of its data directory.
     pub disk: DiskId,
-    /// Raft term of the directory's group.
+    /// Its Raft term in the directory's group.
     pub term: Term,
-    /// Newest flushed entry.
+    /// Term and index of its last flushed entry.
     pub last: (Term, LogIndex),
-    /// The newest life of each other observer that it heard.
+    /// The latest incarnation of each other observer that it has heard from.
     pub heard: Vec<Life>,
 }
 
-/// When an observer last heard each data node (S1) and what its wall clock says (W5).
+/// When an observer last heard from each data node (S1), and its wall clock (W5).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LastHeard {
-    /// Who heard.
+    /// The sender.
     pub observer: ObserverInfo,
     /// Its wall clock; the median over the observers is cluster time.
     pub wall: LogTime,
-    /// What it takes cluster time to be without the leaps that nobody accepted; zero: not known.
+    /// Cluster time without the clock jumps that no operator has accepted; zero = unknown.
     pub steady: LogTime,
-    /// Node, the incarnation heard, and how long ago.
+    /// For each data node: its ID, its incarnation, and the time since it was last heard.
     pub nodes: Vec<(NodeId, Incarnation, Duration)>,
-    /// What it remembers itself.
+    /// The sender's state for the rejoin barrier.
     pub attendance: Attendance,
 }

@@ -1,23 +1,23 @@
-//! Degraded mode, as a leader reports it.
+//! The load-shedding level that a leader reports.
 
 use crate::batch::Priority;
 
-/// How far a leader's log is behind, by what it therefore refuses (degraded mode).
+/// The highest priority that a leader sheds because its log is behind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Strain {
-    /// Nothing is refused.
+    /// Nothing is shed.
     #[default]
     None,
-    /// Low priority.
+    /// Low priority is shed.
     Low,
-    /// Low and normal priority.
+    /// Low and normal priority are shed.
     Normal,
-    /// Everything.
+    /// All priorities are shed.
     Core,
 }
 
 impl Strain {
-    /// All of them, by number.
+    /// All values, in the order of their numbers.
     pub const ALL: [Self; 4] = [Self::None, Self::Low, Self::Normal, Self::Core];
 
     /// Its number on the wire and in metrics.
@@ -26,19 +26,19 @@ impl Strain {
         self as u32
     }
 
-    /// From its number; an unknown one, of a newer version, is the highest.
+    /// The inverse of [`Self::number`]. An unknown number maps to `Core`.
     #[must_use]
     pub fn from_number(number: u32) -> Self {
         Self::ALL.get(number as usize).copied().unwrap_or(Self::Core)
     }
 
-    /// Publishes of this priority are refused.
+    /// Whether publishes of this priority are refused.
     #[must_use]
     pub const fn refuses(self, priority: Priority) -> bool {
         (priority.rank() as u32) < self.number()
     }
 
-    /// What is refused, in words; empty if nothing is.
+    /// Describes the shed priorities for humans. Empty if there are none.
     #[must_use]
     pub const fn refused(self) -> &'static str {
         match self {

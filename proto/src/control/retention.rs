@@ -1,4 +1,4 @@
-//! How long a topic's records are kept (W6), and how many idempotency keys its partitions remember (I7).
+//! A topic's retention settings for records (protocol W6) and for idempotency keys (I7).
 
 use std::fmt;
 use std::time::Duration;
@@ -7,55 +7,55 @@ use crate::limits::{
     KEYS_FEWEST, KEYS_IN_MEMORY, KEYS_MAX, KEYS_MIN, PARTITIONS_WITH_ALL_KEYS, RETENTION_AGE_MIN, RETENTION_BYTES_MIN,
 };
 
-/// Bounds per partition; records go only when one of them is passed, oldest first, in whole segments. By default there is
-/// none: nothing is deleted that nobody asked to delete.
+/// Retention limits per partition. Once a limit is exceeded, the oldest segments are deleted. By default there is no
+/// limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
-    /// Records older than this, in log time, go.
+    /// Records older than this, in log time, are deleted.
     pub age: Option<Duration>,
-    /// The oldest records go while more than this would be left of a partition.
+    /// The oldest records are deleted while the partition is larger than this many bytes.
     pub bytes: Option<u64>,
-    /// A partition remembers at least so many idempotency keys, whatever their age; `None`: [`KEYS_MIN`].
+    /// The minimum number of idempotency keys that a partition retains. `None` means [`KEYS_MIN`].
     pub keys: Option<u32>,
 }
 
-/// What an operator changes of a [`Retention`]; `None` leaves a bound as it is, `Some(None)` takes it away.
+/// An update to a [`Retention`]. `None` leaves a limit unchanged, and `Some(None)` removes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetentionChange {
-    /// Of the age.
+    /// The new age limit.
     pub age: Option<Option<Duration>>,
-    /// Of the bytes.
+    /// The new size limit.
     pub bytes: Option<Option<u64>>,
-    /// Of the keys.
+    /// The new minimum number of keys.
     pub keys: Option<u32>,
 }
 
-/// How many keys a partition remembers: those of the last 24 h of log time, but never fewer than `least` nor more than `most`.
+/// The size limits of a key window. It holds the keys of the last 24 h of log time, but between `min` and `max` keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeysKept {
-    /// Whatever their age.
+    /// This many keys are retained regardless of their age.
     pub least: u32,
-    /// However young they are.
+    /// Keys beyond this number are evicted regardless of their age.
     pub most: u32,
 }
 
 impl KeysKept {
-    /// At least so many: ten times as many at most, within what a partition ever holds.
+    /// The limits for a given minimum. The maximum is ten times that, capped at [`KEYS_MAX`].
     #[must_use]
     pub fn at_least(least: u32) -> Self {
         let most = u32::try_from(KEYS_MAX).unwrap_or(u32::MAX);
         Self { least, most: least.saturating_mul(10).min(most).max(least) }
     }
 
-    /// Bytes that so many keys take up on the disk of each replica: 32 a key in their runs, and what the key index was measured to
-    /// take.
+    /// Estimated disk usage of `keys` keys per replica, in bytes: 32 per key in the key runs, and the rest, as
+    /// measured, in the key index.
     #[must_use]
     pub fn disk_bytes(keys: u64) -> u64 {
         keys * 100
     }
 
-    /// Bytes of memory that so many keys of so many partitions take up on a node with the usual `keys_in_memory`: 9 for each, for the
-    /// filters and where it lies, and 36 more for the newest ones, which are kept whole.
+    /// Estimated memory usage of `keys` keys over `partitions` partitions, in bytes, with the default `keys_in_memory`.
+    /// Each key takes 9 bytes for filters and its location. The newest keys, which are fully in memory, take 36 more.
     #[must_use]
     pub fn memory_bytes(keys: u64, partitions: u64) -> u64 {
         let whole = KEYS_IN_MEMORY as u64 * partitions.min(PARTITIONS_WITH_ALL_KEYS as u64);
@@ -64,70 +64,74 @@ impl KeysKept {
 }
 
 impl Retention {
-    /// From the numbers on the wire and on disk: milliseconds, bytes, and keys; 0 = no such bound, and the usual number of keys.
+    /// Decodes the protobuf representation, in which 0 means no limit, or the default number of keys.
     #[must_use]
     pub fn from_numbers(age_ms: u64, bytes: u64, keys: u32) -> Self {
         let change = RetentionChange::from_numbers(Some(age_ms), Some(bytes), (keys > 0).then_some(keys));
         change.of(Self::default())
     }
 
-    /// The age in milliseconds; 0 = no such bound.
+    /// The age limit in milliseconds; 0 = none.
     #[must_use]
     pub fn age_ms(&self) -> u64 {
         self.age.map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// The bytes; 0 = no such bound.
+    /// The size limit in bytes; 0 = none.
     #[must_use]
     pub fn bytes_or_zero(&self) -> u64 {
         self.bytes.unwrap_or(0)
     }
 
-    /// The keys as they were chosen; 0 = nobody chose.
+    /// The configured minimum number of keys; 0 = the default.
     #[must_use]
     pub fn keys_or_zero(&self) -> u32 {
         self.keys.unwrap_or(0)
     }
 
-    /// How many keys each partition remembers.
+    /// The size limits of each partition's key window.
     #[must_use]
     pub fn keys_kept(&self) -> KeysKept {
         KeysKept::at_least(self.keys.unwrap_or(KEYS_MIN as u32))
     }
 
-    /// No record is ever deleted.
+    /// Whether records are never deleted.
     #[must_use]
     pub fn is_forever(&self) -> bool {
         self.age.is_none() && self.bytes.is_none()
     }
 
-    /// Whether an operator may ask for it.
+    /// Checks that the settings are within the allowed ranges.
     ///
     /// # Errors
-    /// Which bound is too small.
+    /// A message that names the invalid setting and its range.
     pub fn validate(&self) -> Result<(), String> {
         if let Some(age) = self.age.filter(|age| *age < RETENTION_AGE_MIN) {
-            return Err(format!("records would be kept for {age:?}, the least is {RETENTION_AGE_MIN:?}"));
+            return Err(format!("retention of {age:?} is below the minimum of {RETENTION_AGE_MIN:?}"));
         }
         if let Some(bytes) = self.bytes.filter(|bytes| *bytes < RETENTION_BYTES_MIN) {
-            return Err(format!("{bytes} bytes would be kept of a partition, the least is {RETENTION_BYTES_MIN}"));
+            return Err(format!(
+                "retention of {bytes} bytes per partition is below the minimum of {RETENTION_BYTES_MIN}"
+            ));
         }
         if let Some(keys) = self.keys.filter(|keys| !(KEYS_FEWEST as usize..=KEYS_MAX).contains(&(*keys as usize))) {
-            return Err(format!("a partition would remember {keys} keys; allowed are {KEYS_FEWEST} to {KEYS_MAX}"));
+            return Err(format!(
+                "a key window of {keys} keys is outside the allowed range of {KEYS_FEWEST} to {KEYS_MAX}"
+            ));
         }
         Ok(())
     }
 }
 
 impl RetentionChange {
-    /// From the numbers on the wire and on disk: milliseconds and bytes, 0 = no such bound; and keys.
+    /// Decodes the protobuf representation, in which `Some(0)` removes the age or size limit.
     #[must_use]
     pub fn from_numbers(age_ms: Option<u64>, bytes: Option<u64>, keys: Option<u32>) -> Self {
         let bound = |number: u64| (number > 0).then_some(number);
         Self { age: age_ms.map(|ms| bound(ms).map(Duration::from_millis)), bytes: bytes.map(bound), keys }
     }
 
-    /// The bounds after the change.
+    /// Returns `before` with this update applied.
     #[must_use]
     pub fn of(&self, before: Retention) -> Retention {
         Retention {
@@ -138,11 +142,11 @@ impl RetentionChange {
     }
 }
 
-/// How long the records are kept.
+/// Describes the limits for records, such as `for 7 d, up to 10 GiB per partition`.
 impl fmt::Display for Retention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.age, self.bytes) {
-            (None, None) => f.write_str("for ever"),
+            (None, None) => f.write_str("forever"),
             (Some(age), None) => write!(f, "for {}", Span(age)),
             (None, Some(bytes)) => write!(f, "up to {} per partition", Size(bytes)),
             (Some(age), Some(bytes)) => write!(f, "for {}, up to {} per partition", Span(age), Size(bytes)),
@@ -150,7 +154,7 @@ impl fmt::Display for Retention {
     }
 }
 
-/// A duration in the largest unit that says it exactly.
+/// Displays a duration in the largest unit that represents it exactly.
 struct Span(Duration);
 
 impl fmt::Display for Span {
@@ -162,7 +166,7 @@ impl fmt::Display for Span {
     }
 }
 
-/// Bytes in the largest unit that says them exactly.
+/// Displays a size in the largest unit that represents it exactly.
 struct Size(u64);
 
 impl fmt::Display for Size {
@@ -180,7 +184,7 @@ mod tests {
     const DAY: Duration = Duration::from_secs(86_400);
 
     #[test]
-    fn a_change_leaves_alone_what_it_does_not_name() {
+    fn an_update_keeps_unspecified_settings() {
         let week = Retention { age: Some(DAY * 7), bytes: Some(10 << 30), keys: Some(70_000) };
         let change = RetentionChange::from_numbers(None, Some(0), None);
         assert_eq!(change.of(week), Retention { bytes: None, ..week });
@@ -190,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_that_would_delete_nearly_everything_are_refused() {
+    fn limits_below_the_minimum_are_refused() {
         let none = Retention::default();
         assert!(Retention { age: Some(Duration::from_secs(7)), ..none }.validate().unwrap_err().contains("7s"));
         assert!(Retention { bytes: Some(10), ..none }.validate().unwrap_err().contains("10 bytes"));
@@ -202,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_remembers_ten_times_as_many_keys_as_promised_while_they_are_young() {
+    fn the_key_window_maximum_is_ten_times_its_minimum_up_to_the_cap() {
         let kept = |keys| Retention { keys, ..Retention::default() }.keys_kept();
         assert_eq!(kept(None), KeysKept { least: 1_000_000, most: 10_000_000 });
         assert_eq!(kept(Some(20_000)), KeysKept { least: 20_000, most: 200_000 });
@@ -210,9 +214,9 @@ mod tests {
     }
 
     #[test]
-    fn it_reads_as_people_write_it() {
+    fn retention_is_displayed_in_the_largest_exact_unit() {
         let text = |age, bytes| Retention { age, bytes, keys: None }.to_string();
-        assert_eq!(text(None, None), "for ever");
+        assert_eq!(text(None, None), "forever");
         assert_eq!(text(Some(DAY * 7), Some(10 << 30)), "for 7 d, up to 10 GiB per partition");
         assert_eq!(text(Some(Duration::from_secs(5_400)), None), "for 90 min");
         assert_eq!(text(None, Some(1_500)), "up to 1500 B per partition");

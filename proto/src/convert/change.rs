@@ -1,4 +1,4 @@
-//! Changes of a partition's members (M1).
+//! Conversions of membership changes.
 
 use super::{required, ConvertError};
 use crate::control::{Change, ChangePhase, ChangeReport};
@@ -16,7 +16,7 @@ impl ChangePhase {
         }
     }
 
-    /// From its number; `None` for one of newer software.
+    /// The inverse of [`Self::number`]. Returns `None` for an unknown number.
     #[must_use]
     pub const fn from_number(number: u32) -> Option<Self> {
         match number {
@@ -45,11 +45,11 @@ impl TryFrom<wire::Change> for Change {
 
     fn try_from(raw: wire::Change) -> Result<Self, ConvertError> {
         Ok(Self {
-            task: required(TaskId(raw.task).non_zero(), "Change", "task")?,
-            add: required(ReplicaId(raw.add).non_zero(), "Change", "add")?,
-            node: required(NodeId(raw.node).non_zero(), "Change", "node")?,
-            remove: required(ReplicaId(raw.remove).non_zero(), "Change", "remove")?,
-            phase: required(ChangePhase::from_number(raw.phase), "Change", "phase")?,
+            task: required(TaskId(raw.task).non_zero(), "MembershipChange", "task")?,
+            add: required(ReplicaId(raw.add).non_zero(), "MembershipChange", "add")?,
+            node: required(NodeId(raw.node).non_zero(), "MembershipChange", "node")?,
+            remove: required(ReplicaId(raw.remove).non_zero(), "MembershipChange", "remove")?,
+            phase: required(ChangePhase::from_number(raw.phase), "MembershipChange", "phase")?,
         })
     }
 }

@@ -1,9 +1,7 @@
-//! Control vocabulary ([`crate::control`]) ↔ protobuf ([`crate::internal`]). Total in one direction (`From`),
-//! checked in the other (`TryFrom`): what comes from the wire never yields a zero id, an unknown kind or a
-//! malformed hexadecimal id.
+//! Converts between the types in [`crate::control`] and their protobuf form in [`crate::internal`].
 //!
-//! Durations and instants travel as written in the `.proto` files: `*_us` in microseconds (rounded down),
-//! stamps of `CLOCK_BOOTTIME` in nanoseconds.
+//! Encoding (`From`) cannot fail. Decoding (`TryFrom`) rejects missing IDs, unknown enum values and malformed
+//! hexadecimal IDs. Fields named `*_us` are microseconds, rounded down, and `CLOCK_BOOTTIME` stamps are nanoseconds.
 
 mod change;
 mod permit;
@@ -14,29 +12,29 @@ pub use session::{exit_notice_from_wire, exit_notice_to_wire};
 
 use std::time::Duration;
 
-/// Protocol version of the private services. A peer with a newer one is refused readably.
+/// The version of the private protocol between cluster processes. A peer with a newer one is refused.
 pub const PROTOCOL_VERSION: u32 = 1;
 
-/// A message from another node that does not mean anything.
+/// A message from another node is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}.{field}: {problem}")]
 pub struct ConvertError {
-    /// Message type.
+    /// The protobuf message type.
     pub message: &'static str,
-    /// Field of it.
+    /// The invalid field.
     pub field: &'static str,
     /// What is wrong with it.
     pub problem: String,
 }
 
 impl ConvertError {
-    /// With what is wrong in words.
+    /// An error for `field` of `message`.
     pub fn new(message: &'static str, field: &'static str, problem: impl Into<String>) -> Self {
         Self { message, field, problem: problem.into() }
     }
 }
 
-/// `value`, or an error that names the field that lacks one.
+/// Unwraps `value`, or returns an error that names the field.
 fn required<T>(value: Option<T>, message: &'static str, field: &'static str) -> Result<T, ConvertError> {
     value.ok_or_else(|| ConvertError::new(message, field, "missing, zero or malformed"))
 }

@@ -1,4 +1,4 @@
-//! Permits, the facts they rest on, and the observers' last-heard tables.
+//! Conversions of permits and of the observers' gossip.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ impl TryFrom<wire::Ended> for Ended {
     type Error = ConvertError;
 
     fn try_from(raw: wire::Ended) -> Result<Self, ConvertError> {
-        match required(raw.fact, "Ended", "fact")? {
+        match required(raw.fact, "LeadershipEnd", "fact")? {
             wire::ended::Fact::Released(fact) => Ok(Self::Released {
                 replica: required(ReplicaId(fact.replica).non_zero(), "Released", "replica")?,
                 term: Term(fact.term),
@@ -118,7 +118,7 @@ impl TryFrom<wire::Planned> for Planned {
 
     fn try_from(raw: wire::Planned) -> Result<Self, ConvertError> {
         Ok(Self {
-            from: required(ReplicaId(raw.from).non_zero(), "Planned", "from")?,
+            from: required(ReplicaId(raw.from).non_zero(), "PlannedHandoff", "from")?,
             term: Term(raw.term),
             lease_from: BootTime(raw.lease_from),
             forced: raw.forced,
@@ -186,7 +186,7 @@ impl TryFrom<wire::LastHeard> for LastHeard {
 
     fn try_from(raw: wire::LastHeard) -> Result<Self, ConvertError> {
         let heard = |heard: wire::Heard| {
-            let node = required(NodeId(heard.node).non_zero(), "Heard", "node")?;
+            let node = required(NodeId(heard.node).non_zero(), "NodeContact", "node")?;
             Ok((node, Incarnation(heard.incarnation), Duration::from_micros(heard.age_us)))
         };
         Ok(Self {
@@ -194,7 +194,7 @@ impl TryFrom<wire::LastHeard> for LastHeard {
             wall: LogTime(raw.wall_us),
             steady: LogTime(raw.steady_time_us),
             nodes: raw.nodes.into_iter().map(heard).collect::<Result<_, ConvertError>>()?,
-            attendance: required(raw.attendance, "LastHeard", "attendance")?.try_into()?,
+            attendance: required(raw.attendance, "LastHeard", "rejoin")?.try_into()?,
         })
     }
 }
@@ -222,13 +222,13 @@ impl TryFrom<wire::Attendance> for Attendance {
     fn try_from(raw: wire::Attendance) -> Result<Self, ConvertError> {
         let life = |life: wire::Life| {
             Ok(Life {
-                node: required(NodeId(life.node).non_zero(), "Life", "node")?,
+                node: required(NodeId(life.node).non_zero(), "ObserverIncarnation", "node")?,
                 incarnation: Incarnation(life.incarnation),
-                disk: required(DiskId::from_hex(&life.disk_id), "Life", "disk_id")?,
+                disk: required(DiskId::from_hex(&life.disk_id), "ObserverIncarnation", "disk_id")?,
             })
         };
         Ok(Self {
-            disk: required(DiskId::from_hex(&raw.disk_id), "Attendance", "disk_id")?,
+            disk: required(DiskId::from_hex(&raw.disk_id), "RejoinInfo", "disk_id")?,
             term: Term(raw.term),
             last: (Term(raw.last_term), LogIndex(raw.last_index)),
             heard: raw.heard.into_iter().map(life).collect::<Result<_, ConvertError>>()?,

@@ -1,4 +1,4 @@
-//! Heartbeats, replica reports and leases.
+//! Conversions of heartbeats, replica reports and leases.
 
 use std::time::Duration;
 

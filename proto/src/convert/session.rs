@@ -1,4 +1,4 @@
-//! The session between a data node (or its supervisor) and an observer.
+//! Conversions of the messages between a data node, or its supervisor, and an observer.
 
 use std::time::Duration;
 
@@ -93,7 +93,7 @@ impl TryFrom<wire::FailoverPhases> for ElectionMarks {
 
     fn try_from(raw: wire::FailoverPhases) -> Result<Self, ConvertError> {
         Ok(Self {
-            group: required(GroupId(raw.group_id).non_zero(), "FailoverPhases", "group_id")?,
+            group: required(GroupId(raw.group_id).non_zero(), "FailoverTimings", "group_id")?,
             term: Term(raw.term),
             permit_epoch: PermitEpoch(raw.permit_epoch),
             elected: Duration::from_micros(raw.elected_us),
@@ -146,8 +146,8 @@ impl TryFrom<wire::SessionUp> for SessionUp {
                 stood: Duration::from_micros(notice.stood_us),
             },
             Kind::Ask(ask) => Self::AskPermit {
-                group: required(GroupId(ask.group_id).non_zero(), "AskPermit", "group_id")?,
-                replica: required(ReplicaId(ask.replica).non_zero(), "AskPermit", "replica")?,
+                group: required(GroupId(ask.group_id).non_zero(), "PermitRequest", "group_id")?,
+                replica: required(ReplicaId(ask.replica).non_zero(), "PermitRequest", "replica")?,
             },
             Kind::Phases(marks) => Self::Phases(marks.try_into()?),
             Kind::Directory(known) => Self::Directory(known.snapshot),
@@ -331,7 +331,7 @@ impl TryFrom<wire::SessionDown> for SessionDown {
     }
 }
 
-/// A supervisor's word for the wire. `hello_only` messages (keep-alive of the stream) are made by the shell.
+/// Encodes an exit notice. The supervisor builds its `keep_alive` messages itself.
 #[must_use]
 pub fn exit_notice_to_wire(cluster: ClusterId, notice: ExitNotice) -> wire::ExitNoticeRequest {
     wire::ExitNoticeRequest {
@@ -344,10 +344,10 @@ pub fn exit_notice_to_wire(cluster: ClusterId, notice: ExitNotice) -> wire::Exit
     }
 }
 
-/// The cluster named and the notice itself; `None` if the message only keeps the stream warm.
+/// Decodes the cluster ID and the notice. The notice is `None` for a keep-alive message.
 ///
 /// # Errors
-/// A malformed cluster id, or no node or incarnation.
+/// The cluster ID is malformed, or the node or incarnation is missing.
 pub fn exit_notice_from_wire(raw: wire::ExitNoticeRequest) -> Result<(ClusterId, Option<ExitNotice>), ConvertError> {
     let cluster = required(ClusterId::from_hex(&raw.cluster_id), "ExitNoticeRequest", "cluster_id")?;
     if raw.hello_only {

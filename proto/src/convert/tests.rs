@@ -1,4 +1,4 @@
-//! What is sent is what arrives; what means nothing is refused.
+//! Conversions round-trip, and invalid messages are rejected.
 
 use proptest::prelude::*;
 
@@ -265,29 +265,30 @@ fn down() -> impl Strategy<Value = SessionDown> {
 
 proptest! {
     #[test]
-    fn a_permit_survives_the_wire(permit in permit()) {
+    fn permits_round_trip(permit in permit()) {
         prop_assert_eq!(Permit::try_from(wire::Permit::from(permit.clone())), Ok(permit));
     }
 
     #[test]
-    fn what_a_node_says_survives_the_wire(message in up()) {
+    fn node_messages_round_trip(message in up()) {
         prop_assert_eq!(SessionUp::try_from(wire::SessionUp::from(message.clone())), Ok(message));
     }
 
     #[test]
-    fn what_an_observer_says_survives_the_wire(message in down()) {
+    fn observer_messages_round_trip(message in down()) {
         prop_assert_eq!(SessionDown::try_from(wire::SessionDown::from(message.clone())), Ok(message));
     }
 
     #[test]
-    fn a_last_heard_table_survives_the_wire(
+    fn last_heard_tables_round_trip(
         observer in 1u64.., wall in any::<i64>(), nodes in prop::collection::vec((1u64.., any::<u64>(), span()), 0..4),
         (disk, term, memory) in (any::<u128>(), any::<u64>(), 0u32..4)
     ) {
         let nodes = nodes.into_iter().map(|(n, i, age)| (NodeId(n), Incarnation(i), age)).collect();
         let memory = Memory::from_number(memory);
         let observer =
-            ObserverInfo { node: NodeId(observer), pid: 7, room: Room::Scarce, stalled: true, log_damaged: true, memory, ..Default::default() };
+            ObserverInfo { node: NodeId(observer), pid: 7, room: Room::Scarce, memory, ..Default::default() };
+        let observer = ObserverInfo { stalled: true, log_damaged: true, ..observer };
         let life = Life { node: NodeId(9), incarnation: Incarnation(term), disk: DiskId(disk) };
         let last = (Term(term), LogIndex(7));
         let attendance = Attendance { disk: DiskId(disk), term: Term(term), last, heard: vec![life] };
@@ -297,7 +298,7 @@ proptest! {
 }
 
 #[test]
-fn messages_without_meaning_are_refused_by_field() {
+fn errors_name_the_invalid_field() {
     let empty = Permit::try_from(wire::Permit::default()).expect_err("no ids");
     assert_eq!((empty.message, empty.field), ("Permit", "group_id"));
     assert!(SessionUp::try_from(wire::SessionUp::default()).is_err());
@@ -309,7 +310,7 @@ fn messages_without_meaning_are_refused_by_field() {
 }
 
 #[test]
-fn an_exit_notice_survives_the_wire_and_a_keep_alive_is_none() {
+fn exit_notices_round_trip_and_a_keep_alive_decodes_to_none() {
     let notice = ExitNotice { node: NodeId(2), incarnation: Incarnation(7), secret: "s".to_owned(), status: -9 };
     let raw = exit_notice_to_wire(ClusterId(5), notice.clone());
     assert_eq!(exit_notice_from_wire(raw.clone()), Ok((ClusterId(5), Some(notice))));

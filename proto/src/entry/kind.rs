@@ -1,4 +1,4 @@
-//! What entries there are.
+//! The kinds of Raft entries.
 
 use std::fmt;
 
@@ -14,15 +14,15 @@ pub enum EntryKind {
     Positions,
     /// A group member claims the partition (reserved).
     Claim,
-    /// Decides the fate of keys (I8).
+    /// Makes the outcome of idempotency keys final (I8).
     Resolve,
     /// Moves the low watermark (W6).
     Trim,
     /// Seals the log (reserved).
     Seal,
-    /// Settings that all replicas must follow alike: how many keys the partition remembers (I7).
+    /// Changes a replicated setting: the size of the key window (I7).
     Config,
-    /// Deliveries and other marks (reserved).
+    /// Delivery records and other trace events (reserved).
     Trace,
 }
 
@@ -46,7 +46,7 @@ impl EntryKind {
         }
     }
 
-    /// Feature level that a replica needs to apply it: none is proposed above the cluster's.
+    /// The feature level needed to apply this kind. A leader never proposes a kind above the cluster's level.
     #[must_use]
     pub const fn level(self) -> FeatureLevel {
         match self {
@@ -56,8 +56,8 @@ impl EntryKind {
         }
     }
 
-    /// Whether an entry's payload, as it stands in the log, appends records. One that cannot be read does not: it is
-    /// refused where it is applied.
+    /// Whether an encoded entry appends records. Returns false for an invalid entry, which is rejected when it is
+    /// applied.
     #[must_use]
     pub fn carries_records(payload: &[u8]) -> bool {
         payload.len() >= ENTRY_HEADER_LEN && Self::from_number(payload[1]) == Some(Self::Batches)

@@ -1,9 +1,8 @@
-//! Payload of a Raft entry of a partition: what kind it is, when (log time), and per batch who sent it.
-//! Byte by byte: `docs/reference/formats.md`.
+//! The payload of a partition's Raft entries: a kind, a log time, and batches with their sender's metadata.
+//! `docs/reference/formats.md` specifies the encoding.
 //!
-//! A leader gathers batches with [`EntryBuilder`] (one copy into one buffer of exact size); every replica reads them
-//! with [`EntryView`] (batches are slices of the entry's own memory).
-//! An entry without payload is Raft's own (a new leader's no-op) and never reaches this module.
+//! A leader builds an entry with [`EntryBuilder`], which copies each batch once. Replicas read it with [`EntryView`],
+//! which does not copy. Entries with an empty payload, such as a new leader's no-op, never reach this module.
 
 mod kind;
 mod resolve;
@@ -26,24 +25,24 @@ pub const ENTRY_VERSION: u8 = 1;
 pub const FEATURE_LEVEL: FeatureLevel = FIRST_LEVEL;
 /// The feature level of the first release, which every build supports.
 pub const FIRST_LEVEL: FeatureLevel = FeatureLevel(1);
-/// Bytes before the metadata.
+/// Length of the header, in bytes.
 pub const ENTRY_HEADER_LEN: usize = 32;
-/// Bytes of one batch's metadata before principal and client id.
+/// Length of one batch's metadata without its principal and client ID, in bytes.
 pub const BATCH_META_LEN: usize = 48;
 
 const COVERED: usize = 8;
 const FLAG_TIME_LEAPT: u16 = 1;
 const FLAG_TIME_ACCEPTED: u16 = 2;
 
-/// What the leader says about the clock when it proposes an entry (W5). Only it can tell a leap of cluster time
-/// from an idle partition, by its own `CLOCK_BOOTTIME`.
+/// The time information that the leader puts in an entry (protocol W5). Only the leader can distinguish a clock jump
+/// from an idle period, by comparing cluster time with its own `CLOCK_BOOTTIME`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EntryTime {
-    /// Cluster time when proposed; apply takes the maximum with the previous entry's.
+    /// Cluster time at the proposal. The effective log time is the maximum of this and the previous entry's.
     pub log_time: LogTime,
-    /// Cluster time leapt by more than [`crate::limits::TIME_LEAP`]: stop ageing.
+    /// Cluster time jumped by more than [`crate::limits::CLOCK_JUMP_THRESHOLD`], so expiry must pause.
     pub leapt: bool,
-    /// An operator accepted the leap: ageing goes on from this entry's time.
+    /// An operator accepted the jump, so expiry resumes from this entry's time.
     pub accepted: bool,
 }
 
@@ -53,57 +52,57 @@ impl From<LogTime> for EntryTime {
     }
 }
 
-/// Who sent a batch, and when it came.
+/// The sender and arrival time of a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BatchMeta {
-    /// Who, e.g. `anonymous@127.0.0.1`; at most [`NAME_MAX`] bytes are kept.
+    /// The sender, such as `anonymous@127.0.0.1`. It is truncated to [`NAME_MAX`] bytes.
     pub principal: Bytes,
-    /// Application instance as it names itself; at most [`NAME_MAX`] bytes are kept.
+    /// The application's own name for itself. It is truncated to [`NAME_MAX`] bytes.
     pub client_id: Bytes,
-    /// Connection on the leader's node.
+    /// The ID of the client's connection on the leader's node.
     pub connection: u64,
     /// Admission priority.
     pub priority: Priority,
-    /// Identity of the request over transport retries.
+    /// Identifies the request across transport retries.
     pub operation: OperationId,
     /// Cluster time when the leader admitted it.
     pub received: LogTime,
 }
 
-/// Why bytes are refused as an entry. A replica that meets one at apply stops: skipping would diverge.
+/// An entry is invalid. A replica that must apply such an entry stops, because skipping it would make it diverge.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadEntry {
-    /// Fewer bytes than the format needs.
+    /// The input is too short.
     #[error("entry truncated: {found} bytes of {needed}")]
     Truncated {
-        /// Bytes needed at least.
+        /// The minimum length, in bytes.
         needed: usize,
-        /// Bytes there are.
+        /// The actual length, in bytes.
         found: usize,
     },
-    /// Newer format version.
-    #[error("entry format version {0} is unknown to this software: use a newer version")]
+    /// The format version is unknown.
+    #[error("entry format version {0} is not supported; use a newer version")]
     UnknownVersion(u8),
-    /// Unknown kind.
-    #[error("entry kind {0} is unknown to this software: use a newer version")]
+    /// The entry kind is unknown.
+    #[error("entry kind {0} is not supported; use a newer version")]
     UnknownKind(u8),
-    /// A feature level above what this software has.
-    #[error("entry needs {0}; this software has {FEATURE_LEVEL}: use a newer version")]
+    /// The entry needs a higher feature level than this build supports.
+    #[error("entry needs {0}, but this version supports {FEATURE_LEVEL}; use a newer version")]
     FeatureLevel(FeatureLevel),
     /// The metadata's checksum does not match.
-    #[error("entry checksum {computed:08x} is not the {stored:08x} of its header")]
+    #[error("entry checksum mismatch: computed {computed:08x}, stored {stored:08x}")]
     Checksum {
-        /// In the header.
+        /// The checksum in the header.
         stored: u32,
-        /// Over the metadata.
+        /// The checksum of the actual bytes.
         computed: u32,
     },
-    /// Anything else that the format forbids.
+    /// Any other violation of the format.
     #[error("entry malformed: {0}")]
     Malformed(&'static str),
 }
 
-/// Gathers batches into the payload of one entry.
+/// Collects batches into the payload of one entry.
 #[derive(Clone, Debug, Default)]
 pub struct EntryBuilder {
     batches: Vec<(BatchMeta, Bytes)>,
@@ -111,23 +110,23 @@ pub struct EntryBuilder {
 }
 
 impl EntryBuilder {
-    /// Nothing gathered yet.
+    /// An empty builder.
     #[must_use]
     pub fn new() -> Self {
         Self { batches: Vec::new(), size: ENTRY_HEADER_LEN }
     }
 
-    /// Adds a batch (shared, not copied yet).
+    /// Adds a batch without copying it.
     ///
     /// # Panics
-    /// If it does not fit: ask [`Self::has_room_for`] first.
+    /// If [`Self::has_capacity_for`] is false.
     pub fn push(&mut self, meta: BatchMeta, batch: Bytes) {
-        assert!(self.has_room_for(&meta, &batch), "the caller asks for room first");
+        assert!(self.has_room_for(&meta, &batch), "the caller checks the capacity first");
         self.size += cost(&meta, &batch);
         self.batches.push((meta, batch));
     }
 
-    /// True if the batch fits below the format's limits. An empty builder has room for every legal batch.
+    /// Whether the batch can be added without exceeding an entry limit. Any valid batch fits into an empty builder.
     #[must_use]
     pub fn has_room_for(&self, meta: &BatchMeta, batch: &Bytes) -> bool {
         batch.len() <= BATCH_MAX
@@ -135,28 +134,28 @@ impl EntryBuilder {
             && self.size.max(ENTRY_HEADER_LEN) + cost(meta, batch) <= ENTRY_MAX
     }
 
-    /// Batches gathered.
+    /// The number of batches added.
     #[must_use]
     pub fn count(&self) -> usize {
         self.batches.len()
     }
 
-    /// Nothing gathered.
+    /// Whether no batch has been added.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.batches.is_empty()
     }
 
-    /// Bytes of the entry as it stands.
+    /// The entry's current size in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.size.max(ENTRY_HEADER_LEN)
     }
 
-    /// Writes the entry: the one copy of a batch's bytes on their way (`3-architecture`, "A publish").
+    /// Encodes the entry, copying each batch once.
     ///
     /// # Panics
-    /// If nothing was gathered.
+    /// If no batch has been added.
     #[must_use]
     pub fn finish(self, time: impl Into<EntryTime>) -> Bytes {
         assert!(!self.batches.is_empty(), "an entry of batches has at least one");
@@ -180,7 +179,8 @@ impl EntryBuilder {
         Bytes::from(out)
     }
 
-    /// An entry after which every replica remembers at least so many keys (I7). `cut`: beyond those it forgets, once, all but so many.
+    /// An entry that sets the minimum size of the key window (I7). With `shrink_to`, it also shrinks the window once to
+    /// that many keys, but not below the minimum.
     #[must_use]
     pub fn config(keys_min: u32, cut: Option<u32>, time: impl Into<EntryTime>) -> Bytes {
         let mut out = header(EntryKind::Config, time.into(), 0, 8, ENTRY_HEADER_LEN + 8);
@@ -191,7 +191,7 @@ impl EntryBuilder {
     }
 }
 
-/// Writes who sent something, and how long it is where it follows the metadata.
+/// Appends the metadata for a batch of `length` bytes.
 fn put_meta(out: &mut Vec<u8>, meta: &BatchMeta, length: usize) {
     let (principal, client_id) = (cut(&meta.principal), cut(&meta.client_id));
     out.extend_from_slice(&len_u32(length).to_le_bytes());
@@ -232,13 +232,13 @@ fn header(kind: EntryKind, time: EntryTime, count: usize, meta_len: usize, capac
     out
 }
 
-/// Stores the checksum over header and metadata, which `out` ends with.
+/// Stores the checksum. `out` must hold exactly the header and the metadata.
 fn seal(out: &mut [u8]) {
     let crc = checksum(out);
     out[4..8].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Covers version, kind and flags as well: they stand before the checksum's own field.
+/// The checksum of the header and metadata, excluding the checksum field itself.
 fn checksum(head: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&head[..4]), &head[COVERED..])
 }
@@ -246,13 +246,13 @@ fn checksum(head: &[u8]) -> u32 {
 /// One batch in an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryBatch {
-    /// Who sent it.
+    /// The sender and arrival time.
     pub meta: BatchMeta,
-    /// The batch as it came; not checked here: it has its own checksum.
+    /// The batch as the producer sent it. It has its own checksum, which has not been verified here.
     pub batch: Bytes,
 }
 
-/// An entry, checked; its batches share its memory.
+/// A validated entry. Its batches share its memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryView {
     kind: EntryKind,
@@ -264,10 +264,10 @@ pub struct EntryView {
 }
 
 impl EntryView {
-    /// Checks header and metadata of the entry that `bytes` is.
+    /// Validates the header and the metadata. `bytes` must be exactly one entry.
     ///
     /// # Errors
-    /// What is wrong, by name; an unknown version, kind or feature level is an error of its own.
+    /// The entry is truncated or corrupt, or has an unknown version, kind or feature level.
     pub fn parse(bytes: Bytes) -> Result<Self, BadEntry> {
         let need = |needed: usize| match bytes.len() < needed {
             true => Err(BadEntry::Truncated { needed, found: bytes.len() }),
@@ -279,7 +279,7 @@ impl EntryView {
         }
         need(ENTRY_HEADER_LEN)?;
         if bytes.len() > ENTRY_MAX {
-            return Err(BadEntry::Malformed("longer than an entry may be"));
+            return Err(BadEntry::Malformed("the entry exceeds the size limit"));
         }
         let meta_end = ENTRY_HEADER_LEN + u32_at(&bytes, 24) as usize;
         need(meta_end)?;
@@ -311,17 +311,17 @@ impl EntryView {
             EntryKind::Batches => self.check_batches(),
             EntryKind::Resolve => self.check_resolves(),
             EntryKind::Trim if self.bytes.len() != ENTRY_HEADER_LEN + 8 || self.count != 0 => {
-                Err(BadEntry::Malformed("length of a trim entry"))
+                Err(BadEntry::Malformed("wrong length of a trim entry"))
             }
             EntryKind::Config if self.bytes.len() != ENTRY_HEADER_LEN + 8 || self.count != 0 => {
-                Err(BadEntry::Malformed("length of a config entry"))
+                Err(BadEntry::Malformed("wrong length of a config entry"))
             }
-            EntryKind::Config if self.keys_min().is_none() => Err(BadEntry::Malformed("number of keys")),
+            EntryKind::Config if self.keys_min().is_none() => Err(BadEntry::Malformed("invalid number of keys")),
             _ => Ok(()),
         }
     }
 
-    /// Checks the metadata of one batch; returns where it ends.
+    /// Validates the metadata at byte `at`, and returns its end.
     fn check_meta(&self, at: usize) -> Result<usize, BadEntry> {
         if at + BATCH_META_LEN > self.meta_end {
             return Err(BadEntry::Malformed("metadata is shorter than its batches need"));
@@ -332,12 +332,12 @@ impl EntryView {
             || Priority::from_number(self.bytes[at + 40]).is_none()
             || rest != [0; 7]
         {
-            return Err(BadEntry::Malformed("metadata of a batch"));
+            return Err(BadEntry::Malformed("invalid batch metadata"));
         }
         Ok(at + BATCH_META_LEN + names[0] + names[1])
     }
 
-    /// Who sent what, of metadata that was checked, and where that ends.
+    /// Decodes the validated metadata at byte `at`, and returns it with its end.
     fn meta_at(&self, at: usize) -> (BatchMeta, usize) {
         let bytes = &self.bytes;
         let (principal, client) = (usize::from(u16_at(bytes, at + 4)), usize::from(u16_at(bytes, at + 6)));
@@ -356,7 +356,7 @@ impl EntryView {
 
     fn check_batches(&self) -> Result<(), BadEntry> {
         if self.count == 0 || self.count as usize > ENTRY_BATCHES_MAX {
-            return Err(BadEntry::Malformed("number of batches"));
+            return Err(BadEntry::Malformed("invalid number of batches"));
         }
         let (mut at, mut body) = (ENTRY_HEADER_LEN, self.meta_end);
         for _ in 0..self.count {
@@ -365,7 +365,7 @@ impl EntryView {
             at = next;
         }
         if at != self.meta_end {
-            return Err(BadEntry::Malformed("length of the metadata"));
+            return Err(BadEntry::Malformed("wrong length of the metadata"));
         }
         match body.cmp(&self.bytes.len()) {
             std::cmp::Ordering::Equal => Ok(()),
@@ -374,43 +374,43 @@ impl EntryView {
         }
     }
 
-    /// What the entry does.
+    /// The entry's kind.
     #[must_use]
     pub fn kind(&self) -> EntryKind {
         self.kind
     }
 
-    /// What its leader said about the clock.
+    /// The leader's time information.
     #[must_use]
     pub fn time(&self) -> EntryTime {
         self.time
     }
 
-    /// Feature level that it needs.
+    /// The feature level needed to apply the entry.
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
         self.level
     }
 
-    /// Number of batches.
+    /// The number of batches, or of keys to resolve.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.count
     }
 
-    /// `Trim`: the new low watermark.
+    /// For a `Trim` entry: the new low watermark.
     #[must_use]
     pub fn low_watermark(&self) -> Option<Offset> {
         (self.kind == EntryKind::Trim).then(|| Offset(u64_at(&self.bytes, ENTRY_HEADER_LEN)))
     }
 
-    /// `Config`: how many keys are remembered at least.
+    /// For a `Config` entry: the minimum size of the key window.
     #[must_use]
     pub fn keys_min(&self) -> Option<u32> {
         (self.kind == EntryKind::Config).then(|| u32_at(&self.bytes, ENTRY_HEADER_LEN)).filter(|keys| *keys > 0)
     }
 
-    /// `Config`: the length to which the key window is cut, if it is.
+    /// For a `Config` entry that shrinks the key window: the target size.
     #[must_use]
     pub fn keys_cut(&self) -> Option<u32> {
         (self.kind == EntryKind::Config).then(|| u32_at(&self.bytes, ENTRY_HEADER_LEN + 4)).filter(|keys| *keys > 0)

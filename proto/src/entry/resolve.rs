@@ -1,5 +1,5 @@
-//! `resolve`: keys whose fate is to be decided (I8). Small, and covered by the entry's own checksum: each key stands in
-//! the metadata, behind who asked.
+//! `Resolve` entries, which make the outcome of idempotency keys final (protocol I8). Each key follows its requester's
+//! metadata, so the entry's checksum covers it.
 
 use bytes::Bytes;
 
@@ -10,26 +10,26 @@ use crate::le::{i64_at, u128_at, u32_at};
 use crate::limits::ENTRY_BATCHES_MAX;
 use crate::time::LogTime;
 
-/// Bytes of a key behind its metadata.
+/// Length of a key hash and its creation time, in bytes.
 const KEY_LEN: usize = 24;
 
-/// A key whose fate is to be decided.
+/// An idempotency key to resolve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyToResolve {
-    /// The idempotency key.
+    /// The hash of the idempotency key.
     pub key: KeyHash,
-    /// When it was made; [`LogTime::ZERO`] = not said.
+    /// When the key was created; [`LogTime::ZERO`] = not given.
     pub created_at: LogTime,
 }
 
 impl EntryBuilder {
-    /// An entry that decides the fate of these keys, in this order.
+    /// An entry that resolves `keys` in order.
     ///
     /// # Panics
-    /// If there are none, or more than [`ENTRY_BATCHES_MAX`].
+    /// If there are no keys, or more than [`ENTRY_BATCHES_MAX`].
     #[must_use]
     pub fn resolve(keys: &[(BatchMeta, KeyToResolve)], time: impl Into<EntryTime>) -> Bytes {
-        assert!(!keys.is_empty() && keys.len() <= ENTRY_BATCHES_MAX, "the caller counts");
+        assert!(!keys.is_empty() && keys.len() <= ENTRY_BATCHES_MAX, "the caller bounds the number of keys");
         let meta: usize = keys.iter().map(|(meta, _)| meta_len(meta) + KEY_LEN).sum();
         let (kind, length) = (EntryKind::Resolve, ENTRY_HEADER_LEN + meta);
         debug_assert!(length <= ENTRY_MAX, "names are bounded, so the longest fits");
@@ -47,23 +47,23 @@ impl EntryBuilder {
 impl EntryView {
     pub(super) fn check_resolves(&self) -> Result<(), BadEntry> {
         if self.count == 0 || self.count as usize > ENTRY_BATCHES_MAX {
-            return Err(BadEntry::Malformed("number of keys"));
+            return Err(BadEntry::Malformed("invalid number of keys"));
         }
         let mut at = ENTRY_HEADER_LEN;
         for _ in 0..self.count {
             let key = self.check_meta(at)?;
             if u32_at(&self.bytes, at) != 0 || key + KEY_LEN > self.meta_end {
-                return Err(BadEntry::Malformed("a key to resolve"));
+                return Err(BadEntry::Malformed("invalid key to resolve"));
             }
             at = key + KEY_LEN;
         }
         if at != self.meta_end || at != self.bytes.len() {
-            return Err(BadEntry::Malformed("length of a resolve entry"));
+            return Err(BadEntry::Malformed("wrong length of a resolve entry"));
         }
         Ok(())
     }
 
-    /// `Resolve`: who asked, and for which key, in order. Empty for other kinds.
+    /// For a `Resolve` entry: each key with its requester, in order. Empty for other kinds.
     pub fn resolves(&self) -> impl Iterator<Item = (BatchMeta, KeyToResolve)> + '_ {
         let left = if self.kind == EntryKind::Resolve { self.count } else { 0 };
         let mut at = ENTRY_HEADER_LEN;

@@ -32,7 +32,7 @@ fn any_entry() -> impl Strategy<Value = (Vec<(BatchMeta, Bytes)>, EntryTime, Byt
         batches.iter().for_each(|(meta, body)| builder.push(meta.clone(), body.clone()));
         let size = builder.size();
         let bytes = builder.finish(time);
-        assert_eq!(bytes.len(), size, "the size was known before");
+        assert_eq!(bytes.len(), size, "`size` predicts the encoded length");
         (batches, time, bytes)
     })
 }
@@ -41,7 +41,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn what_goes_in_comes_out_as_slices_of_the_entry((batches, time, bytes) in any_entry()) {
+    fn batches_round_trip_without_copying((batches, time, bytes) in any_entry()) {
         let view = EntryView::parse(bytes.clone()).unwrap();
         prop_assert_eq!((view.kind(), view.time(), view.level()), (EntryKind::Batches, time, FEATURE_LEVEL));
         let read: Vec<EntryBatch> = view.batches().collect();
@@ -54,7 +54,11 @@ proptest! {
     }
 
     #[test]
-    fn damage_outside_the_batches_is_noticed((_, _, bytes) in any_entry(), place in any::<prop::sample::Index>(), bit in 0u8..8) {
+    fn damage_outside_the_batches_is_noticed(
+        (_, _, bytes) in any_entry(),
+        place in any::<prop::sample::Index>(),
+        bit in 0u8..8,
+    ) {
         let head = EntryView::parse(bytes.clone()).unwrap().meta_end;
         let mut damaged = bytes.to_vec();
         damaged[place.index(head)] ^= 1 << bit;
@@ -82,7 +86,7 @@ fn small() -> Bytes {
 }
 
 #[test]
-fn unknown_versions_kinds_and_levels_are_errors_by_name() {
+fn unknown_versions_kinds_and_levels_have_distinct_errors() {
     let entry = small();
     assert_eq!(EntryView::parse(resealed(&entry, 0, &[2])), Err(BadEntry::UnknownVersion(2)));
     assert_eq!(EntryView::parse(resealed(&entry, 1, &[9])), Err(BadEntry::UnknownKind(9)));
@@ -123,7 +127,7 @@ fn a_config_entry_carries_the_number_of_keys() {
     );
     for keys in [0, 1 << 32] {
         let found = EntryView::parse(resealed(&entry, ENTRY_HEADER_LEN, &u64::to_le_bytes(keys)));
-        assert_eq!(found, Err(BadEntry::Malformed("number of keys")));
+        assert_eq!(found, Err(BadEntry::Malformed("invalid number of keys")));
     }
 }
 
@@ -138,7 +142,7 @@ fn asked(n: u128) -> (BatchMeta, KeyToResolve) {
 }
 
 #[test]
-fn keys_to_resolve_come_out_as_they_went_in_and_any_damage_is_noticed() {
+fn resolve_entries_round_trip_and_damage_is_detected() {
     let all = [asked(1), asked(2), asked(3)];
     let bytes = EntryBuilder::resolve(&all, LogTime(3));
     let view = EntryView::parse(bytes.clone()).unwrap();
@@ -159,14 +163,14 @@ fn keys_to_resolve_come_out_as_they_went_in_and_any_damage_is_noticed() {
 }
 
 #[test]
-fn what_the_first_version_applies_needs_no_higher_level() {
+fn only_reserved_kinds_need_a_higher_feature_level() {
     assert_eq!((EntryKind::Batches.level(), EntryKind::Trim.level()), (FIRST_LEVEL, FIRST_LEVEL));
     assert!(EntryKind::Resolve.level() <= FEATURE_LEVEL);
     assert!(EntryKind::Positions.level() > FEATURE_LEVEL);
 }
 
 #[test]
-fn long_names_are_cut_and_the_largest_batch_fits() {
+fn long_names_are_truncated_and_the_largest_batch_fits() {
     let long = Bytes::from(vec![b'x'; NAME_MAX + 50]);
     let meta = BatchMeta { principal: long.clone(), client_id: long, ..BatchMeta::default() };
     let body = Bytes::from(vec![0; BATCH_MAX]);

@@ -1,8 +1,8 @@
 //! The accept loop of every listener.
 //!
-//! Each listener may use only a share of the process's file descriptors, so that connections cannot take those that
-//! the log, the peers and the metrics need. A connection reaches the server only after it has sent its greeting. One
-//! that stays silent is closed after a few seconds, or earlier if a new connection needs its place.
+//! Each listener may use only a share of the process's file descriptors, so that connections cannot exhaust those that
+//! the log, the peers and the metrics need. A connection reaches the server only after it has sent its first bytes (the
+//! greeting). A silent one is closed after 5 s, or earlier if a new connection needs its slot.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -29,7 +29,7 @@ const HTTP2_PREFACE: usize = 24;
 const BACKOFF: Duration = Duration::from_millis(100);
 /// The limit counts as reached for this long after a connection was closed because of it.
 const LIMIT_REPORTED_FOR: Duration = Duration::from_secs(10);
-/// Connections that have greeted and wait for the server.
+/// Capacity of the queue of greeted connections that the server has not taken yet.
 const QUEUE: usize = 64;
 
 /// What a listener serves. This decides its share of the file descriptors.
@@ -90,7 +90,7 @@ impl Usage {
     }
 }
 
-/// One connection's place within the limit. Keep it for as long as the socket is open.
+/// Counts one connection against the limit. Keep it for as long as the socket is open.
 #[derive(Debug)]
 pub struct Slot(Usage, Purpose);
 
@@ -114,7 +114,7 @@ impl Drop for Slot {
 pub struct Accepted {
     /// The socket.
     pub stream: TcpStream,
-    /// Its place within the limit.
+    /// Its slot within the limit.
     pub slot: Slot,
 }
 
@@ -137,7 +137,7 @@ impl Incoming {
         Self { greeted, usage, task }
     }
 
-    /// A handle that stays current.
+    /// A live view of this listener's connection count and limit.
     #[must_use]
     pub fn usage(&self) -> Usage {
         self.usage.clone()
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silent_connections_make_way_and_greeted_ones_are_limited() {
+    async fn silent_connections_are_evicted_and_greeted_ones_are_limited() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let mut incoming = Incoming::with_limit(listener, Purpose::Clients, || 2);

@@ -1,4 +1,4 @@
-//! Listening sockets, with errors that say who is in the way.
+//! Binds listeners and accepts every incoming connection. The accept loop and its limits are in `acceptor.rs`.
 
 mod acceptor;
 
@@ -8,43 +8,43 @@ use std::net::{SocketAddr, TcpListener};
 
 pub use acceptor::{Accepted, Incoming, Purpose, Slot, Usage};
 
-/// Why an address can't be listened on.
+/// A listener could not be bound.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
-    /// Somebody else listens there.
+    /// Another socket is bound to the address.
     #[error("{what}: port {port} is in use by {holder}; stop it, or choose another port", port = address.port())]
     InUse {
-        /// What was to listen, e.g. "peer listener".
+        /// The listener's name, such as "peer listener".
         what: String,
-        /// Where.
+        /// The requested address.
         address: SocketAddr,
-        /// Who, as far as the system lets us see.
+        /// The process that holds the port, if it is visible in `/proc`.
         holder: String,
     },
-    /// Anything else.
-    #[error("{what}: can't listen on {address}: {source}")]
+    /// Any other error.
+    #[error("{what}: cannot listen on {address}: {source}")]
     Io {
-        /// What was to listen.
+        /// The listener's name.
         what: String,
-        /// Where.
+        /// The requested address.
         address: SocketAddr,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 impl ListenError {
-    /// The same start may succeed later: while a host starts, its addresses come one after the other.
+    /// Whether a retry may succeed: while a host boots, its IP address may not be assigned yet.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::AddrNotAvailable)
     }
 }
 
-/// Binds a TCP listener.
+/// Binds a non-blocking TCP listener. `name` appears in error messages.
 ///
 /// # Errors
-/// [`ListenError::InUse`] names the process that has the port, if it can be seen.
+/// [`ListenError::InUse`] names the process that holds the port, if it is visible.
 pub fn bind(what: &str, address: SocketAddr) -> Result<TcpListener, ListenError> {
     let listener = TcpListener::bind(address).and_then(|listener| {
         listener.set_nonblocking(true)?;
@@ -56,7 +56,8 @@ pub fn bind(what: &str, address: SocketAddr) -> Result<TcpListener, ListenError>
     })
 }
 
-/// Binds a listener and starts its accept loop. Returns the bound address and the connections. Call it within a runtime.
+/// Binds a listener and starts its accept loop. Returns the bound address and the stream of connections. Call it within
+/// a tokio runtime.
 ///
 /// # Errors
 /// As [`bind`].
@@ -69,7 +70,7 @@ pub fn incoming(purpose: Purpose, address: SocketAddr) -> Result<(SocketAddr, In
     Ok((bound, Incoming::new(listener, purpose)))
 }
 
-/// Who listens on a port, from `/proc`; best effort.
+/// Names the process that listens on `port`, from `/proc`. Best effort.
 fn holder(port: u16) -> String {
     let unknown = || "another process".to_owned();
     let Some(inode) = ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|table| listening_inode(table, port)) else {
@@ -97,7 +98,7 @@ fn listening_inode(table: &str, port: u16) -> Option<String> {
     fs::read_to_string(table).ok()?.lines().skip(1).find_map(|line| {
         let mut fields = line.split_whitespace();
         let address = fields.nth(1)?;
-        // State 0A: listening; the inode is the tenth field.
+        // State `0A` is `LISTEN`. The inode is the tenth field.
         (address.ends_with(&local) && fields.nth(1)? == "0A").then(|| fields.nth(5).map(str::to_owned))?
     })
 }

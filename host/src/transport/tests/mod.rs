@@ -1,4 +1,4 @@
-//! The transport over real loopback connections.
+//! Tests of the transport over loopback connections.
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -24,7 +24,7 @@ mod snapshots;
 
 const CLUSTER: ClusterId = ClusterId(9);
 
-/// What a node received, and a way to wait for it.
+/// Records what a node received, and lets a test wait for it.
 #[derive(Default)]
 struct Inbox {
     state: Mutex<State>,
@@ -76,7 +76,7 @@ impl PeerSink for Inbox {
     }
 }
 
-/// Parts as received; refuses a part named `unwanted`, and is busy once when it holds so many bytes of others.
+/// Stores received parts in memory. It refuses a part named `unwanted`, and answers `BUSY` once at a configurable size.
 #[derive(Clone, Default)]
 struct Shelf(Arc<Mutex<Parts>>, Arc<Mutex<Option<usize>>>, Arc<Mutex<usize>>, Arc<Mutex<Known>>);
 type Known = Vec<(String, Bytes)>;
@@ -105,7 +105,7 @@ impl StagedSnapshot for Shelf {
             return Err(format!("{BUSY}: enough for now"));
         }
         let known = parts.iter().find(|(name, _)| name == part).map_or(0, |(_, bytes)| bytes.len() as u64);
-        assert_eq!(offset, known, "pieces of a part come in order, once");
+        assert_eq!(offset, known, "chunks arrive once and in order");
         *self.2.lock().unwrap() += data.len();
         match parts.last_mut() {
             Some((name, bytes)) if name == part => bytes.extend_from_slice(&data),
@@ -169,7 +169,7 @@ impl Drop for Node {
     }
 }
 
-/// Runs a test on a runtime of one thread, as nodes do.
+/// Runs a test on a single-threaded runtime, as nodes do.
 fn run(test: impl std::future::Future<Output = ()>) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
 }
@@ -236,14 +236,14 @@ fn full_envelope() -> Envelope {
 }
 
 #[test]
-fn envelopes_survive_the_wire_form() {
+fn envelopes_round_trip() {
     for original in [envelope(1), full_envelope(), envelope(1).stale_answer(Incarnation(4))] {
         assert_eq!(decode(encode(&original)).unwrap(), original);
     }
 }
 
 #[test]
-fn entries_share_the_buffer_that_they_came_in() {
+fn decoded_entries_share_the_receive_buffer() {
     let wire = encode(&append(4, 1_000));
     let buffer = wire.message.as_ptr_range();
     let decoded = decode(wire.clone()).unwrap();
@@ -268,7 +268,7 @@ fn contradictory_or_malformed_envelopes_are_refused() {
 }
 
 #[test]
-fn frames_arrive_in_order_one_per_lane_and_turn() {
+fn frames_arrive_in_order_one_per_class_and_flush() {
     run(async {
         let (mut a, b) = (Node::start(1), Node::start(2));
         a.peers(&[(2, b.address), (1, a.address)]);
@@ -303,7 +303,7 @@ fn frames_arrive_in_order_one_per_lane_and_turn() {
 }
 
 #[test]
-fn a_peer_of_another_cluster_or_an_older_incarnation_is_refused_readably() {
+fn a_peer_of_another_cluster_or_an_older_incarnation_is_refused_with_a_reason() {
     run(async {
         let b = Node::start(2);
         let mut stranger = Node::start_as(TransportConfig::new(ClusterId(10), NodeId(1), Incarnation(3)));
@@ -318,7 +318,7 @@ fn a_peer_of_another_cluster_or_an_older_incarnation_is_refused_readably() {
         let error = misled.refused().await;
         assert!(error.contains("this is node 2, not node 3"), "{error}");
 
-        // On a runtime of its own, whose end closes the sockets as the end of a process would.
+        // Use a separate runtime: dropping it closes the sockets, as a process exit would.
         let ((connected, is_connected), (exit, must_exit)) = (oneshot::channel(), oneshot::channel::<()>());
         let address = b.address;
         std::thread::spawn(move || {
@@ -361,7 +361,7 @@ fn an_envelope_of_another_incarnation_closes_the_stream() {
 }
 
 #[test]
-fn garbage_on_the_port_disturbs_nobody() {
+fn garbage_on_the_port_does_not_affect_peers() {
     run(async {
         let (mut a, b) = (Node::start(1), Node::start(2));
         for garbage in [
@@ -404,7 +404,7 @@ fn a_peer_that_answers_garbage_is_not_connected_to() {
     });
 }
 
-/// Forwards bytes until told to be silent, then keeps the connections open without a byte.
+/// Forwards bytes until `silent` is set, and then keeps the connections open without forwarding.
 async fn proxy(to: SocketAddr, silent: Arc<std::sync::atomic::AtomicBool>) -> SocketAddr {
     async fn copy(
         mut from: tokio::net::tcp::OwnedReadHalf,
@@ -454,7 +454,7 @@ fn a_half_open_connection_is_noticed_and_replaced() {
 }
 
 #[test]
-fn a_peer_that_never_reads_costs_bounded_memory_and_delays_no_other_lane() {
+fn backpressure_bounds_memory_and_does_not_delay_control_traffic() {
     run(async {
         let mut config = TransportConfig::new(CLUSTER, NodeId(1), Incarnation(3));
         config.bulk_queue_bytes = 4 << 20;
@@ -472,8 +472,8 @@ fn a_peer_that_never_reads_costs_bounded_memory_and_delays_no_other_lane() {
             assert!(bulk(&a).queued_bytes <= a.config.bulk_queue_bytes);
         }
         assert_eq!(a.inbox.state.lock().unwrap().lost, [NodeId(2)]);
-        // Windows (8 MiB), the receiver's frame and the queue: nothing grows beyond.
-        assert!(index < 64, "{index} MiB were taken");
+        // Only the 8 MiB window, the receiver's current frame and the queue can hold data.
+        assert!(index < 64, "{index} MiB were buffered");
         a.transport.send(NodeId(2), Lane::Control, Box::new(envelope(9)));
         a.transport.flush();
         b.inbox.until(|state| state.envelopes.iter().any(|(_, lane, _)| *lane == Lane::Control)).await;
@@ -481,7 +481,7 @@ fn a_peer_that_never_reads_costs_bounded_memory_and_delays_no_other_lane() {
 }
 
 #[test]
-fn a_stream_that_says_no_hello_is_refused() {
+fn a_stream_without_a_hello_is_refused() {
     run(async {
         let (a, b) = (Node::start(1), Node::start(2));
         let link = Link {
@@ -502,7 +502,7 @@ fn a_stream_that_says_no_hello_is_refused() {
 
 #[test]
 fn a_million_nested_group_tags_do_not_overflow_the_parser() {
-    // Even without our own look over the bytes: RUSTSEC-2024-0437 is about the recursion in here.
+    // Bypass `validate.rs` to test the parser's own recursion limit (RUSTSEC-2024-0437).
     for tag in [0x23_u8, 0x0b, 0x3b] {
         assert!(Message::parse_from_bytes(&vec![tag; 1_000_000]).is_err());
     }

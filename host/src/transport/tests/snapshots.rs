@@ -1,4 +1,4 @@
-//! Snapshots between nodes: whole, or reported.
+//! A snapshot either arrives completely or is reported as failed.
 
 use super::*;
 
@@ -58,7 +58,7 @@ fn a_snapshot_that_fails_is_reported_and_not_delivered() {
 }
 
 #[test]
-fn a_snapshot_that_broke_off_is_taken_up_again_where_it_stopped() {
+fn an_interrupted_snapshot_resumes_where_it_stopped() {
     run(async {
         let (mut a, b) = (Node::start(1), Node::start(2));
         a.peers(&[(2, b.address)]);
@@ -70,7 +70,7 @@ fn a_snapshot_that_broke_off_is_taken_up_again_where_it_stopped() {
         a.transport.send_snapshot(NodeId(2), snapshot_envelope(vec![1; 1_000]), move || Ok(parts));
         a.inbox.until(|state| !state.sent.is_empty()).await;
         assert_eq!(a.inbox.state.lock().unwrap().sent, [(ReplicaId(12), true)]);
-        assert!(b.shelf.1.lock().unwrap().is_none(), "it broke off once");
+        assert!(b.shelf.1.lock().unwrap().is_none(), "the transfer was interrupted once");
         assert_eq!(*b.shelf.2.lock().unwrap(), segment.len() + keys.len(), "no byte was sent twice");
         assert_eq!(*b.shelf.0.lock().unwrap(), [("segment/0".to_owned(), segment), ("keys/0".to_owned(), keys)]);
         assert_eq!(b.inbox.state.lock().unwrap().envelopes.len(), 1);
@@ -78,7 +78,7 @@ fn a_snapshot_that_broke_off_is_taken_up_again_where_it_stopped() {
 }
 
 #[test]
-fn a_later_snapshot_for_a_replica_takes_the_place_of_an_earlier_one() {
+fn a_new_snapshot_cancels_the_previous_one_for_the_same_replica() {
     run(async {
         let (mut a, b) = (Node::start(1), Node::start(2));
         a.peers(&[(2, b.address)]);
@@ -90,7 +90,7 @@ fn a_later_snapshot_for_a_replica_takes_the_place_of_an_earlier_one() {
         for number in [2, 3] {
             a.transport.send_snapshot(NodeId(2), snapshot_envelope(vec![number]), || Ok(Vec::new()));
             a.inbox.until(|state| state.sent.len() == usize::from(number) - 1).await;
-            // From here on the first could go on.
+            // Unblock the first transfer, which must have been cancelled.
             let _ = go_on.send(());
         }
         assert_eq!(a.inbox.state.lock().unwrap().sent, [(ReplicaId(12), true); 2]);
@@ -101,7 +101,7 @@ fn a_later_snapshot_for_a_replica_takes_the_place_of_an_earlier_one() {
 }
 
 #[test]
-fn what_the_receiver_has_alike_does_not_travel() {
+fn parts_with_matching_fingerprints_are_skipped() {
     run(async {
         let (mut a, b) = (Node::start(1), Node::start(2));
         a.peers(&[(2, b.address)]);

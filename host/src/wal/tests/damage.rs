@@ -1,9 +1,9 @@
-//! Logs that are torn, damaged, cut back or gone.
+//! Torn, corrupt, rolled-back and missing logs.
 
 use super::*;
 
 #[test]
-fn a_torn_last_record_is_cut_and_reported() {
+fn a_torn_last_record_is_truncated_and_reported() {
     let dir = dir();
     let path = log_path(&dir);
     let mut log = Log::open(&path);
@@ -18,7 +18,7 @@ fn a_torn_last_record_is_cut_and_reported() {
     let log = Log::open(&path);
     let cut = log.recovered.tail_cut.clone().unwrap();
     assert_eq!((cut.dropped, &cut.file), (100, &files[0]));
-    assert!(cut.lost, "no beginning of a record: somebody else wrote it");
+    assert!(cut.lost, "the tail is not a prefix of a record");
     assert_eq!(log.group(2).entries, entries(6..9, 6));
 }
 
@@ -30,7 +30,7 @@ fn raftlogs(path: &std::path::Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
-fn a_half_written_last_write_is_no_loss_and_a_flipped_bit_before_flushed_records_is_one() {
+fn a_partial_last_write_is_not_a_loss_but_earlier_corruption_is() {
     for (flip, lost) in [(false, false), (true, true)] {
         let dir = dir();
         let path = log_path(&dir);
@@ -53,13 +53,13 @@ fn a_half_written_last_write_is_no_loss_and_a_flipped_bit_before_flushed_records
         }
         std::fs::write(&file, &bytes).unwrap();
         let log = Log::open(&path);
-        let cut = log.recovered.tail_cut.clone().expect("something was cut off");
+        let cut = log.recovered.tail_cut.clone().expect("the tail was truncated");
         assert_eq!(cut.lost, lost, "{cut:?}");
     }
 }
 
 #[test]
-fn damage_in_a_running_logs_files_is_found_by_reading_them_back() {
+fn verification_finds_damage_while_the_log_is_open() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
     log.persist(first(2));
@@ -92,7 +92,7 @@ fn damage_in_a_running_logs_files_is_found_by_reading_them_back() {
     let mut half = whole.clone();
     half[end - 3..=end].fill(0);
     std::fs::write(newest, half).unwrap();
-    assert_eq!(read_back(newest, false, &mut |_| {}).unwrap(), None, "a write under way is no damage");
+    assert_eq!(read_back(newest, false, &mut |_| {}).unwrap(), None, "a write in progress is not damage");
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -104,7 +104,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn an_older_log_or_none_is_recognised_by_the_number_of_its_flushes() {
+fn the_flush_counter_detects_a_rolled_back_or_missing_log() {
     let dir = TempDir::new().unwrap();
     let (log, saved) = (dir.path().join("wal"), dir.path().join("saved"));
     let config = || WalConfig { mark: Some(dir.path().join("FLUSHES")), ..WalConfig::new(&log, WalProfile::Dev) };
@@ -119,13 +119,13 @@ fn an_older_log_or_none_is_recognised_by_the_number_of_its_flushes() {
         second.persist(PersistWrite { entries: entries(index..index + 1, 1), ..write(5, id) });
     }
     second.wal.close();
-    // A snapshot of before is put in its place.
+    // Roll the log back to the earlier copy.
     std::fs::remove_dir_all(&log).unwrap();
     copy(&saved, &log);
     let third = Log::open_as(config());
     assert_eq!(third.recovered.flushes_missing, 3);
     third.wal.close();
-    // All of it is gone.
+    // Delete the log.
     std::fs::remove_dir_all(&log).unwrap();
     let fourth = Log::open_as(config());
     assert_eq!(fourth.recovered.flushes_missing, 4);
@@ -133,12 +133,12 @@ fn an_older_log_or_none_is_recognised_by_the_number_of_its_flushes() {
 }
 
 #[test]
-fn of_several_records_that_one_flush_covers_a_torn_one_is_found_at_the_start() {
+fn recovery_finds_a_torn_record_in_the_middle_of_the_last_flush() {
     let dir = dir();
     let path = log_path(&dir);
     let mut log = Log::open(&path);
     log.persist(first(2));
-    // Two fit into a record.
+    // Two of these entries fill a record.
     let written = ["a", "b", "c", "d", "e", "f"].map(|letter| letter.repeat(200_000));
     let requests = written.iter().zip(6..).map(|(data, index)| {
         WalRequest::Persist(PersistWrite { entries: vec![entry(index, 6, data)], ..write(2, index) })
@@ -156,7 +156,7 @@ fn of_several_records_that_one_flush_covers_a_torn_one_is_found_at_the_start() {
     let log = Log::open(&path);
     for recovered in [&seen, &log.recovered] {
         let cut = recovered.tail_cut.as_ref().expect("the torn record and what follows it");
-        assert!(cut.lost, "whole records stand behind it: {cut:?}");
+        assert!(cut.lost, "complete records follow: {cut:?}");
         assert_eq!(recovered.groups[&GroupId(2)].entries.len(), 2);
     }
     assert_eq!(std::fs::metadata(&file).unwrap().len(), seen.tail_cut.unwrap().kept);

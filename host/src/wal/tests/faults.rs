@@ -1,4 +1,4 @@
-//! Disks that fail, fill up, hang, or change what was written.
+//! Disks that fail, fill up, hang or corrupt data.
 
 use super::*;
 
@@ -35,28 +35,28 @@ fn an_append_error_never_acknowledges() {
 }
 
 #[test]
-fn a_full_disk_acknowledges_nothing_until_there_is_room_and_closes_all_the_same() {
+fn a_full_disk_stalls_writes_without_blocking_close() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
     log.persist(first(2));
     log.faults.inject(Fault::DiskFull);
     log.wal.submit([WalRequest::Persist(PersistWrite { entries: entries(6..9, 6), ..write(2, 2) })]);
     for _ in 0..3 {
-        assert!(matches!(log.next(), Event::Full), "its owner is told, and nothing is acknowledged");
+        assert!(matches!(log.next(), Event::Full), "the listener is notified, and nothing is acknowledged");
     }
-    assert!(log.wal.flush_age().is_some() && !log.wal.is_poisoned(), "it is a stall, and no error");
+    assert!(log.wal.flush_age().is_some() && !log.wal.is_poisoned(), "a full disk is a stall, not an error");
     log.faults.lift(Fault::DiskFull);
     log.wait_for(|notice| matches!(notice, WalNotice::Persisted { id: PersistId(2), .. }));
     log.faults.inject(Fault::DiskFull);
     log.wal.submit([WalRequest::Persist(PersistWrite { entries: entries(9..12, 6), ..write(2, 3) })]);
     while !matches!(log.next(), Event::Full) {}
-    // The thread that waits for room keeps the files: the process ends with it.
+    // The blocked writer keeps the files open until the process exits.
     log.wal.close();
     assert!(log.events.try_iter().all(|event| matches!(event, Event::Full)), "nothing was acknowledged");
 }
 
 #[test]
-fn short_writes_are_gone_on_with_and_lose_nothing() {
+fn short_writes_are_completed() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
     log.faults.inject(Fault::ShortWrites);
@@ -68,12 +68,12 @@ fn short_writes_are_gone_on_with_and_lose_nothing() {
 }
 
 #[test]
-fn without_room_to_set_aside_what_there_is_takes_writes() {
+fn writes_succeed_when_preallocation_fails() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
     log.faults.inject(Fault::NoRoom);
     log.persist(first(2));
-    // More than raft-engine sets aside at a time.
+    // More than raft-engine preallocates at a time.
     let large = "x".repeat(1 << 20);
     for index in 6..12 {
         log.persist(PersistWrite { entries: vec![entry(index, 6, &large)], ..write(2, index) });
@@ -83,14 +83,14 @@ fn without_room_to_set_aside_what_there_is_takes_writes() {
 }
 
 #[test]
-fn a_bit_that_changed_on_its_way_to_the_disk_is_never_read_back_as_good() {
+fn corrupt_entries_quarantine_only_their_group() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
     log.persist(first(2));
     log.persist(first(3));
     log.persist(PersistWrite { entries: entries(6..9, 7), ..write(3, 2) });
     log.faults.inject(Fault::FlipWritten);
-    // The middle of the write lies in the entries: the footer, which recovery goes by, is whole.
+    // The middle of the write is in the entries, so the footer that recovery checks stays intact.
     let large = "x".repeat(1_000);
     log.persist(PersistWrite { entries: vec![entry(6, 6, &large)], ..write(2, 2) });
     log.faults.lift(Fault::FlipWritten);
@@ -98,30 +98,30 @@ fn a_bit_that_changed_on_its_way_to_the_disk_is_never_read_back_as_good() {
     drop(log);
     let log = Log::open(&log_path(&dir));
     let damaged = log.group(2).clone();
-    assert!(damaged.damage.is_some() && damaged.entries.is_empty(), "none of them is handed out: {damaged:?}");
+    assert!(damaged.damage.is_some() && damaged.entries.is_empty(), "no entries are returned: {damaged:?}");
     assert!(damaged.restored().unwrap_err().reason.contains("Checksum expected"));
-    assert_eq!(log.group(3).entries, entries(6..9, 7), "other groups go on");
+    assert_eq!(log.group(3).entries, entries(6..9, 7), "other groups recover");
 }
 
 #[test]
-fn a_bit_that_changed_in_what_recovery_goes_by_cuts_the_log_there() {
+fn a_corrupt_footer_truncates_the_log() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
     log.persist(first(2));
     log.faults.inject(Fault::FlipWritten);
-    // No entries: the middle lies in the footer.
+    // Without entries, the middle of the write is in the footer.
     log.persist(PersistWrite { hard_state: Some(hard_state(7, 5)), ..write(2, 2) });
     log.faults.lift(Fault::FlipWritten);
     log.persist(PersistWrite { hard_state: Some(hard_state(8, 5)), ..write(2, 3) });
     drop(log);
     let log = Log::open(&log_path(&dir));
     let cut = log.recovered.tail_cut.clone().expect("the damage was found");
-    assert!(cut.lost, "flushed records stand behind it: {cut:?}");
-    assert_eq!(log.group(2).hard_state, Some(hard_state(5, 5)), "nothing behind the damage is taken");
+    assert!(cut.lost, "flushed records follow: {cut:?}");
+    assert_eq!(log.group(2).hard_state, Some(hard_state(5, 5)), "nothing after the damage is recovered");
 }
 
 #[test]
-fn a_bit_that_changed_on_the_disk_is_not_handed_out() {
+fn a_fetch_never_returns_corrupt_entries() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
     log.persist(first(2));
@@ -139,7 +139,7 @@ fn a_bit_that_changed_on_the_disk_is_not_handed_out() {
 }
 
 #[test]
-fn a_flush_that_hangs_is_told_once_acknowledges_nothing_and_may_still_end() {
+fn a_hung_flush_is_reported_once_and_can_still_complete() {
     let dir = dir();
     let config = WalConfig { hang_after: Duration::from_millis(60), ..WalConfig::new(log_path(&dir), WalProfile::Dev) };
     let mut log = Log::open_as(config);
@@ -151,7 +151,7 @@ fn a_flush_that_hangs_is_told_once_acknowledges_nothing_and_may_still_end() {
     log.faults.lift(Fault::Stall);
     log.wait_for(|notice| matches!(notice, WalNotice::Persisted { id: PersistId(2), .. }));
     drop(log);
-    // What a process finds that was ended in such a flush.
+    // Recover the write whose flush hung.
     let log = Log::open(&log_path(&dir));
     assert_eq!((&log.recovered.tail_cut, &log.group(2).entries), (&None, &entries(6..9, 6)));
 }

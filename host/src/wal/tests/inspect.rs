@@ -1,4 +1,4 @@
-//! Looking at a log that nobody uses: the same as a start finds, and nothing is changed.
+//! Inspection finds what recovery would find, and modifies nothing.
 
 use super::*;
 
@@ -22,13 +22,13 @@ fn filled(dir: &TempDir) -> PathBuf {
 }
 
 #[test]
-fn a_log_is_read_as_a_start_would_read_it_and_left_as_it_is() {
+fn inspection_matches_recovery_and_modifies_nothing() {
     let dir = dir();
     let mark = filled(&dir);
     let wal = dir.path().join("wal");
     let before = content(&wal);
     let seen = look(&wal, &mark).unwrap();
-    assert!(content(&wal) == before, "nothing is written, made or removed");
+    assert!(content(&wal) == before, "no file is modified, created or deleted");
     assert_eq!((seen.flushes_missing, &seen.tail_cut), (0, &None));
     let group = &seen.groups[&GroupId(7)];
     assert_eq!((last_index(group), group.kv["checkpoint"].as_ref()), (8, &b"here"[..]));
@@ -38,7 +38,7 @@ fn a_log_is_read_as_a_start_would_read_it_and_left_as_it_is() {
 }
 
 #[test]
-fn a_torn_tail_and_missing_flushes_are_told_and_not_mended() {
+fn inspection_reports_damage_without_repairing_it() {
     let dir = dir();
     let mark = filled(&dir);
     let wal = dir.path().join("wal");
@@ -48,9 +48,9 @@ fn a_torn_tail_and_missing_flushes_are_told_and_not_mended() {
     let before = content(&wal);
     let seen = look(&wal, &mark).unwrap();
     assert!(content(&wal) == before);
-    let cut = seen.tail_cut.expect("the last write is not whole");
+    let cut = seen.tail_cut.expect("the last write is torn");
     assert_eq!(cut.file, newest.canonicalize().unwrap());
-    assert_eq!(seen.flushes_missing, 1, "and it was flushed");
+    assert_eq!(seen.flushes_missing, 1, "the torn write had been flushed");
     assert_eq!(
         look(&dir.path().join("nowhere"), &mark).map(|_| ()).map_err(|e| e.to_string().contains("nowhere")),
         Err(true)

@@ -1,8 +1,8 @@
-//! What a start reads.
+//! The amount of data that recovery reads.
 
 use super::*;
 
-/// A disk that counts the bytes which are read from it.
+/// Counts the bytes read.
 #[derive(Default)]
 struct Counting(Mutex<usize>);
 
@@ -14,11 +14,11 @@ impl FaultPolicy for Counting {
 }
 
 #[test]
-fn a_start_reads_a_record_once_however_many_groups_share_it() {
+fn recovery_reads_a_shared_record_only_once() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
     let payload = "x".repeat(4_000);
-    // Not every group has a part in every flush.
+    // Not every group takes part in every flush.
     let indexes = |group: u64| 6..26 - group % 7;
     (2..52).for_each(|group| log.persist(first(group)));
     for index in 6..26 {

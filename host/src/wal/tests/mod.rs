@@ -1,4 +1,4 @@
-//! Conformance of the log on a real directory.
+//! Tests of the log on a real file system, and their shared harness.
 
 mod damage;
 mod faults;
@@ -129,7 +129,7 @@ fn hard_state(term: u64, commit: u64) -> HardState {
     HardState { term, commit, vote: 2, ..HardState::default() }
 }
 
-/// The pair that a replica keeps: log after `start`, machine at the same place, three voters.
+/// A replica's metadata: compacted and applied through `start`, with three voters.
 fn meta(start: u64, term: u64) -> (&'static str, Bytes) {
     let conf_state = ConfState { voters: vec![1, 2, 3], ..ConfState::default() };
     (META_KEY, encode_meta((LogIndex(start), Term(term)), LogIndex(start), &conf_state))
@@ -149,7 +149,7 @@ fn log_path(dir: &TempDir) -> std::path::PathBuf {
 }
 
 #[test]
-fn what_was_acknowledged_is_recovered() {
+fn acknowledged_writes_are_recovered() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
     assert!(log.recovered.groups.is_empty());
@@ -190,7 +190,7 @@ fn an_overlapping_append_replaces_the_suffix() {
 }
 
 #[test]
-fn compacted_entries_are_gone_for_good() {
+fn compacted_entries_are_not_recovered() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
     log.persist(first(2));
@@ -198,7 +198,7 @@ fn compacted_entries_are_gone_for_good() {
     log.persist(PersistWrite { entries: entries(9..12, 8), ..write(2, 3) });
     let compaction = PersistWrite { compact_through: Some(LogIndex(9)), puts: vec![meta(9, 8)], ..write(2, 4) };
     log.persist(compaction);
-    // Everything, appended in the same write.
+    // Compact all entries in the same write that appends them.
     log.persist(first(3));
     let all = PersistWrite {
         entries: entries(6..8, 7),
@@ -226,7 +226,7 @@ fn files_in(dir: &Path) -> Files {
 }
 
 #[test]
-fn a_file_is_in_use_while_its_handle_or_a_reader_of_it_is_there() {
+fn a_file_is_in_use_while_a_handle_or_reader_exists() {
     let dir = dir();
     let files = files_in(dir.path());
     let path = dir.path().join("0000000000000001.raftlog");
@@ -246,13 +246,13 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn old_files_go_away_entirely_while_the_log_is_written_and_what_is_kept_is_recovered() {
+fn old_files_are_deleted_under_load_and_live_entries_are_recovered() {
     let dir = dir();
     let path = log_path(&dir);
     let config = WalConfig { purge_every: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) };
     let mut log = Log::open_as(config);
     log.persist(first(2));
-    // 128 MB, twice what the log may hold; everything but the last entry is compacted.
+    // Write 128 MiB, twice the purge threshold, and compact all but the last entry.
     let payload = "x".repeat(4 << 20);
     for index in 6..38 {
         let compact_through = (index > 6).then(|| LogIndex(index - 1));
@@ -278,7 +278,7 @@ fn old_files_go_away_entirely_while_the_log_is_written_and_what_is_kept_is_recov
 }
 
 #[test]
-fn a_log_that_does_not_fit_together_is_quarantined_and_an_empty_one_bootstraps() {
+fn an_inconsistent_log_is_quarantined_and_an_empty_one_bootstraps() {
     assert_eq!(RecoveredGroup::default().restored().unwrap().map(|r| r.applied), None);
     let mut assigned = RecoveredGroup::default();
     assigned.kv.insert("assignment".into(), Bytes::new());
@@ -292,7 +292,7 @@ fn a_log_that_does_not_fit_together_is_quarantined_and_an_empty_one_bootstraps()
 }
 
 #[test]
-fn a_cleared_log_takes_entries_after_a_gap_and_keeps_its_pairs() {
+fn a_cleared_log_accepts_entries_after_a_gap_and_keeps_its_keys() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
     log.persist(first(2));
@@ -305,7 +305,7 @@ fn a_cleared_log_takes_entries_after_a_gap_and_keeps_its_pairs() {
         puts: vec![meta(20, 9), ("checkpoint", Bytes::from_static(b"new"))],
         ..write(2, 3)
     };
-    // In one flush with an append that it clears.
+    // The clear shares a flush with an append that it removes.
     let before = PersistWrite { entries: entries(9..12, 6), ..write(2, 4) };
     log.wal.submit([WalRequest::Persist(before), WalRequest::Persist(snapshot)]);
     log.wait_for(|notice| matches!(notice, WalNotice::Persisted { id: PersistId(3), .. }));
@@ -321,7 +321,7 @@ fn a_cleared_log_takes_entries_after_a_gap_and_keeps_its_pairs() {
 }
 
 #[test]
-fn writes_that_wait_share_one_flush_and_one_notice() {
+fn queued_writes_share_one_flush_and_one_notice_batch() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
     log.persist(first(2));
@@ -340,7 +340,7 @@ fn writes_that_wait_share_one_flush_and_one_notice() {
     assert!(log.wal.queued_bytes() > 0);
     log.faults.lift(Fault::Stall);
     log.wait_for(|notice| matches!(notice, WalNotice::Token { seq: 7, age } if !age.is_zero()));
-    assert_eq!(log.faults.flushes() - flushes, 2, "one for the first, one for all that waited");
+    assert_eq!(log.faults.flushes() - flushes, 2, "one flush for the first write, one for all queued writes");
     assert_eq!(log.batches - batches, 2);
     assert_eq!(log.wal.queued_bytes(), 0);
     assert_eq!(log.wal.flush_age(), None);
@@ -348,9 +348,9 @@ fn writes_that_wait_share_one_flush_and_one_notice() {
     assert_eq!(persisted, 52);
 }
 
-/// Peers are not read from while it has none: what waits for a busy disk stays short enough not to count as a stall (B4).
+/// Backpressure must keep the queue short enough that a busy disk does not look like a stall (B4).
 #[test]
-fn a_log_has_no_room_while_some_mib_wait_for_their_flush() {
+fn a_full_queue_signals_backpressure() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
     log.persist(first(2));
@@ -368,7 +368,7 @@ fn a_log_has_no_room_while_some_mib_wait_for_their_flush() {
 }
 
 #[test]
-fn a_token_alone_needs_no_flush_and_a_canary_does_one() {
+fn a_token_causes_no_flush_and_a_canary_causes_one() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
     let flushes = log.faults.flushes();
@@ -380,7 +380,7 @@ fn a_token_alone_needs_no_flush_and_a_canary_does_one() {
     assert_eq!(log.faults.flushes(), flushes + 1);
     assert!(log.wal.last_flush() > BootTime::ZERO);
     drop(log);
-    assert!(Log::open(&log_path(&dir)).recovered.groups.is_empty(), "the canary is no group");
+    assert!(Log::open(&log_path(&dir)).recovered.groups.is_empty(), "the canary is not recovered as a group");
 }
 
 #[test]
@@ -421,7 +421,7 @@ fn last_index(group: &RecoveredGroup) -> u64 {
 
 const CHILD_DIR: &str = "WAL_TEST_CHILD_DIR";
 
-/// Not a test by itself: the process that the next test kills. Prints each index once it is acknowledged.
+/// The child process that the next test kills. It prints each index once it is acknowledged.
 #[test]
 fn child_that_is_killed_while_writing() {
     let Some(dir) = std::env::var_os(CHILD_DIR) else { return };
@@ -438,7 +438,7 @@ fn child_that_is_killed_while_writing() {
 }
 
 #[test]
-fn what_was_acknowledged_survives_kill_9() {
+fn acknowledged_writes_survive_sigkill() {
     let dir = dir();
     let mut acknowledged = 5;
     for round in 1..=3 {
@@ -465,7 +465,7 @@ fn what_was_acknowledged_survives_kill_9() {
         let log = Log::open(&log_path(&dir));
         let last = last_index(log.group(2));
         assert!(last >= acknowledged, "index {acknowledged} was acknowledged, the log ends at {last}");
-        // A kill can end a write between two pages. What is left of it was never acknowledged.
+        // A kill can interrupt a write between two pages. Such a write was never acknowledged.
         let lost = log.recovered.tail_cut.as_ref().filter(|cut| cut.lost);
         assert_eq!(lost, None, "the page cache outlives a process: nothing flushed is gone");
     }

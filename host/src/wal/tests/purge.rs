@@ -1,4 +1,4 @@
-//! Old files go without anybody copying what is kept.
+//! Purging of old files.
 
 use std::sync::{Condvar, MutexGuard};
 
@@ -7,7 +7,7 @@ use super::*;
 /// The log's first file.
 const FIRST: &str = "0000000000000001.raftlog";
 
-/// Entries `from..from + count` of 8 KB each, keeping `kept` of them in the log.
+/// Appends `count` entries of 8 KiB at `from`, and compacts all but the last `kept`.
 fn stretch(group: u64, from: u64, count: u64, kept: u64) -> PersistWrite {
     let payload = "x".repeat(8 << 10);
     let last = from + count - 1;
@@ -19,7 +19,7 @@ fn stretch(group: u64, from: u64, count: u64, kept: u64) -> PersistWrite {
     }
 }
 
-/// Writes `group` until its log fills five files, which is more than it may hold. From then on every purge looks for old ones.
+/// Writes to `group` until the log has five files, which exceeds the purge threshold.
 fn fill(log: &mut Log, path: &Path, group: u64) -> u64 {
     let mut next = 6;
     while !path.join("0000000000000005.raftlog").exists() {
@@ -29,7 +29,7 @@ fn fill(log: &mut Log, path: &Path, group: u64) -> u64 {
     next
 }
 
-/// Purges follow writes, and another thread removes what they give up.
+/// Keeps writing, which triggers purges, until `file` has been deleted.
 fn write_until_gone(log: &mut Log, path: &Path, group: u64, mut next: u64, file: &str) -> u64 {
     let began = std::time::Instant::now();
     while path.join(file).exists() {
@@ -40,14 +40,14 @@ fn write_until_gone(log: &mut Log, path: &Path, group: u64, mut next: u64, file:
     next
 }
 
-/// Bytes that raft-engine copied out of old files.
+/// Bytes that raft-engine has rewritten out of old files.
 fn copied(path: &Path) -> u64 {
     let copies = names(path).into_iter().filter(|name| name.ends_with(".rewrite"));
     copies.map(|name| std::fs::metadata(path.join(name)).unwrap().len()).sum()
 }
 
 #[test]
-fn a_pair_that_was_written_once_does_not_have_a_log_copied() {
+fn an_old_key_does_not_force_a_rewrite_of_entries() {
     let dir = dir();
     let path = log_path(&dir);
     let mut log = Log::open_as(WalConfig { purge_every: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) });
@@ -55,7 +55,7 @@ fn a_pair_that_was_written_once_does_not_have_a_log_copied() {
     once.puts.push(("assignment", Bytes::from_static(b"written once")));
     log.persist(once);
     let mut next = fill(&mut log, &path, 2);
-    // More purges than raft-engine has patience for.
+    // More purges than raft-engine allows before it forces a rewrite.
     for _ in 0..30 {
         log.persist(stretch(2, next, 1, 1_000));
         next += 1;
@@ -73,7 +73,7 @@ fn a_pair_that_was_written_once_does_not_have_a_log_copied() {
 }
 
 #[test]
-fn a_group_whose_entries_hold_an_old_file_is_asked_to_compact() {
+fn a_group_that_pins_an_old_file_is_asked_to_compact() {
     let dir = dir();
     let path = log_path(&dir);
     let mut log = Log::open_as(WalConfig { purge_every: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) });
@@ -84,7 +84,7 @@ fn a_group_whose_entries_hold_an_old_file_is_asked_to_compact() {
     let asked = |notice: &WalNotice| matches!(notice, WalNotice::CompactWanted(groups) if *groups == [GroupId(3)]);
     let began = std::time::Instant::now();
     while !log.seen.iter().any(asked) {
-        assert!(began.elapsed() < PATIENCE, "nobody asks for it");
+        assert!(began.elapsed() < PATIENCE, "compaction was never requested");
         log.persist(stretch(2, next, 1, 1_000));
         next += 1;
     }
@@ -93,7 +93,7 @@ fn a_group_whose_entries_hold_an_old_file_is_asked_to_compact() {
     write_until_gone(&mut log, &path, 2, next, FIRST);
 }
 
-/// A disk that returns something else from the first file than was written to it.
+/// Corrupts reads from the first file.
 struct Rotten(Mutex<bool>);
 
 impl FaultPolicy for Rotten {
@@ -107,19 +107,19 @@ impl FaultPolicy for Rotten {
 }
 
 #[test]
-fn damage_that_keeps_every_old_file_in_place_is_told() {
+fn damage_that_blocks_purging_is_reported() {
     let dir = dir();
     let (path, disk) = (log_path(&dir), Arc::new(Rotten(Mutex::new(true))));
     let config = WalConfig { purge_every: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) };
     let mut log = Log::open_on(config, Arc::clone(&disk) as Arc<dyn FaultPolicy>);
     log.persist(first(2));
-    // So few that they are copied.
+    // Few enough entries for raft-engine to rewrite them.
     log.persist(first(3));
     log.persist(PersistWrite { entries: entries(6..9, 6), ..write(3, 6) });
     let mut next = fill(&mut log, &path, 2);
     let began = std::time::Instant::now();
     let told = loop {
-        assert!(began.elapsed() < PATIENCE, "nobody hears of it");
+        assert!(began.elapsed() < PATIENCE, "the damage was never reported");
         log.wal.submit([WalRequest::Persist(stretch(2, next, 1, 1_000))]);
         next += 1;
         if let Event::Damaged(what) = log.next() {
@@ -131,14 +131,14 @@ fn damage_that_keeps_every_old_file_in_place_is_told() {
     write_until_gone(&mut log, &path, 2, next, FIRST);
 }
 
-/// Entries of 64 KB each: two of them are a piece of what raft-engine copies at once.
+/// Entries of 64 KiB. raft-engine rewrites two of them at a time.
 fn large(group: u64, from: u64, id: u64) -> PersistWrite {
     let payload = "x".repeat(64 << 10);
     PersistWrite { entries: (from..30).map(|index| entry(index, id, &payload)).collect(), ..write(group, id) }
 }
 
 #[test]
-fn entries_are_replaced_although_a_purge_copies_them() {
+fn entries_can_be_replaced_during_a_purge() {
     const GROUPS: u64 = 50;
     let dir = dir();
     let path = log_path(&dir);
@@ -147,14 +147,14 @@ fn entries_are_replaced_although_a_purge_copies_them() {
         log.persist(first(group));
         log.persist(large(group, 6, 6));
     }
-    // By the time that a group's turn comes again its entries are old, and few enough to be copied.
+    // By the next write to a group, its entries are old and few enough to be rewritten.
     for term in 7..12 {
         for group in 2..2 + GROUPS {
             log.persist(large(group, 13 + group % 4, term));
         }
     }
     let copied = copied(&path);
-    assert!(copied > 4 << 20, "{copied} bytes were copied: nothing was in the way");
+    assert!(copied > 4 << 20, "{copied} bytes were rewritten, too few to conflict with the writes");
     drop(log);
     let log = Log::open(&path);
     for group in 2..2 + GROUPS {
@@ -165,7 +165,7 @@ fn entries_are_replaced_although_a_purge_copies_them() {
     }
 }
 
-/// A disk on which a purge stands still once it has copied something, until the test goes on.
+/// Blocks a purge after it has rewritten 1 MiB, until the test resumes it.
 #[derive(Default)]
 struct Halting {
     state: Mutex<Halt>,
@@ -176,7 +176,7 @@ struct Halting {
 struct Halt {
     copied: usize,
     goes_on: bool,
-    /// Bytes copied when the writer wrote next, after the purge went on.
+    /// Bytes rewritten at the time of the writer's first write after the purge resumed.
     before_the_write: Option<usize>,
 }
 
@@ -210,7 +210,7 @@ fn a_write_that_replaces_entries_waits_for_one_copy_and_not_for_a_whole_purge() 
     let config = WalConfig { purge_every: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) };
     let mut log = Log::open_on(config, Arc::clone(&disk) as Arc<dyn FaultPolicy>);
     (2..2 + GROUPS).for_each(|group| log.persist(first(group)));
-    // 75 MB. More than half of it is old before the purge begins.
+    // 75 MiB, more than half of which is old when the purge starts.
     (2..2 + GROUPS).for_each(|group| log.persist(large(group, 6, 6)));
     drop(disk.until(|state| state.copied > Halting::AFTER));
     log.wal.submit([WalRequest::Persist(large(2, 6, 7))]);
@@ -224,8 +224,8 @@ fn a_write_that_replaces_entries_waits_for_one_copy_and_not_for_a_whole_purge() 
     assert!(copied < 2 * Halting::AFTER, "{copied} bytes were copied first");
 }
 
-/// What comes back of group 2 when its entries `6..end` of term 6 were copied, then `then` was written, and then nothing for so long that
-/// this is in no file any more. Another entry must be taken, whatever it is.
+/// Returns group 2's recovered entries after this sequence: entries `6..end` of term 6 are rewritten, `then` is
+/// written, and the file that holds `then` is purged. Also checks that the group accepts another append.
 fn comes_back(end: u64, then: Vec<PersistWrite>) -> Vec<Entry> {
     let dir = dir();
     let path = log_path(&dir);
@@ -244,15 +244,15 @@ fn comes_back(end: u64, then: Vec<PersistWrite>) -> Vec<Entry> {
 }
 
 #[test]
-fn copies_of_entries_that_were_compacted_since_are_in_nobodys_way() {
+fn rewritten_entries_stay_compacted_after_recovery() {
     let compacted = PersistWrite { compact_through: Some(LogIndex(20)), puts: vec![meta(20, 6)], ..write(2, 4) };
-    // The later ones are not copied: they are compacted before they are old.
+    // These entries are compacted before they are old enough to be rewritten.
     let later = PersistWrite { entries: entries(10..21, 6), ..write(2, 3) };
     assert_eq!(comes_back(10, vec![later, compacted]), []);
 }
 
 #[test]
-fn copies_of_entries_that_were_replaced_since_do_not_come_back_behind_the_start() {
+fn rewritten_entries_stay_replaced_after_recovery() {
     let snapshot = PersistWrite { clear: true, puts: vec![meta(20, 7)], ..write(2, 3) };
     assert_eq!(comes_back(30, vec![snapshot]), []);
     let shorter = PersistWrite { entries: entries(8..21, 7), ..write(2, 3) };

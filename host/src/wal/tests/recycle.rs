@@ -1,4 +1,4 @@
-//! The log of production, in small: files are used again.
+//! File recycling, with a scaled-down production profile.
 
 use std::fs;
 use std::io::Seek;
@@ -11,7 +11,7 @@ use super::super::format::number_of;
 use super::super::recycle::room_to_prefill;
 use super::*;
 
-/// Files that a log of [`WalProfile::SmallProduction`] has in all.
+/// Total number of files of a [`WalProfile::SmallProduction`] log.
 const CAPACITY: usize = 6;
 
 fn open(path: &Path) -> Log {
@@ -29,7 +29,7 @@ fn newest(path: &Path) -> PathBuf {
     log_files(path).unwrap().pop().unwrap()
 }
 
-/// Entry `index` of group 2, with `bytes` of payload; the three before it are kept.
+/// Appends entry `index` of group 2 with `bytes` of payload, and compacts all but the three before it.
 fn one(index: u64, bytes: usize) -> PersistWrite {
     let start = index.saturating_sub(4).max(5);
     PersistWrite {
@@ -40,7 +40,7 @@ fn one(index: u64, bytes: usize) -> PersistWrite {
     }
 }
 
-/// Writes until the file of this number has a few records, never so fast that the log outgrows its files. Yields the last index.
+/// Writes until log file number `file` has a few records, waiting for purges to keep up. Returns the last index.
 fn write_up_to(log: &mut Log, path: &Path, file: u32, mut last: u64) -> u64 {
     let mut more = 3;
     while more > 0 {
@@ -56,12 +56,12 @@ fn write_up_to(log: &mut Log, path: &Path, file: u32, mut last: u64) -> u64 {
     last
 }
 
-/// What a process leaves that is killed now.
+/// Copies the log's files as a kill would leave them.
 fn crash(path: &Path) -> TempDir {
     loop {
         let (copy, before) = (dir(), names(path));
         fs::create_dir(log_path(&copy)).unwrap();
-        // A purge may still be renaming.
+        // Retry if a purge renames a file during the copy.
         let whole = before.iter().all(|name| fs::copy(path.join(name), log_path(&copy).join(name)).is_ok());
         if whole && before == names(path) {
             return copy;
@@ -78,7 +78,7 @@ fn files_with(path: &Path, part: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn what_files_held_before_is_neither_recovered_nor_taken_for_a_loss_by_anybody() {
+fn stale_records_are_neither_recovered_nor_reported_as_a_loss() {
     let dir = dir();
     let path = log_path(&dir);
     let mut log = begin(&path);
@@ -97,12 +97,12 @@ fn what_files_held_before_is_neither_recovered_nor_taken_for_a_loss_by_anybody()
             assert_eq!((last_index(&found), found.tail_cut), (last, None), "{who}, file {file}");
         }
         let kept = files_with(&again, ".raftlog").into_iter().filter(|file| file.extension().unwrap() != "removed");
-        assert_eq!(kept.count(), CAPACITY, "none is forgotten: {:?}", names(&again));
+        assert_eq!(kept.count(), CAPACITY, "no file is leaked: {:?}", names(&again));
     }
 }
 
 #[test]
-fn a_log_goes_on_through_crashes_and_closes() {
+fn a_recycled_log_survives_crashes_and_clean_restarts() {
     let mut dir = dir();
     let mut log = begin(&log_path(&dir));
     let mut last = 5;
@@ -117,7 +117,7 @@ fn a_log_goes_on_through_crashes_and_closes() {
 }
 
 #[test]
-fn damage_in_a_purged_file_is_nobodys_and_in_the_newest_a_loss() {
+fn damage_is_ignored_in_a_purged_file_and_a_loss_in_the_newest() {
     let dir = dir();
     let path = log_path(&dir);
     let mut log = begin(&path);
@@ -140,13 +140,13 @@ fn damage_in_a_purged_file_is_nobodys_and_in_the_newest_a_loss() {
 }
 
 #[test]
-fn a_new_log_does_not_recover_the_records_of_the_one_before() {
+fn a_new_log_does_not_recover_records_of_a_previous_log() {
     let dir = dir();
     let path = log_path(&dir);
     let mut log = begin(&path);
     write_up_to(&mut log, &path, 3, 5);
     drop(log);
-    // As a close leaves a purged file, and next in turn: it would be file 2 again.
+    // Make the old file 2 the next reserved file, so that it would become file 2 again.
     let next = files_with(&path, ".reserved").into_iter().min().unwrap();
     fs::rename(path.join("0000000000000002.raftlog"), next).unwrap();
     set_aside(&path, "aside").unwrap();
@@ -166,7 +166,7 @@ fn a_prefilled_file_whose_header_is_not_written_yet_is_not_damaged() {
     assert_eq!(read_back(&file, false, &mut |_| {}).unwrap(), None);
     assert!(read_back(&file, true, &mut |_| {}).unwrap().is_some());
     fs::write(&file, [&[0; 69][..], &[1; 100]].concat()).unwrap();
-    assert!(read_back(&file, false, &mut |_| {}).unwrap().is_some(), "something was written behind it");
+    assert!(read_back(&file, false, &mut |_| {}).unwrap().is_some(), "data follows the missing header");
 
     let path = log_path(&dir);
     let mut log = begin(&path);
@@ -176,7 +176,7 @@ fn a_prefilled_file_whose_header_is_not_written_yet_is_not_damaged() {
 }
 
 #[test]
-fn a_file_that_a_crash_left_without_header_goes_on_like_any_other() {
+fn a_file_without_a_header_is_repaired_at_recovery() {
     for left in [0, 1 << 20] {
         let dir = dir();
         let path = log_path(&dir);
@@ -197,20 +197,20 @@ fn a_file_that_a_crash_left_without_header_goes_on_like_any_other() {
 }
 
 #[test]
-fn no_disk_is_filled_with_zeros() {
+fn prefilling_leaves_free_space() {
     let dir = dir();
     assert_eq!(room_to_prefill(dir.path(), 1 << 20).unwrap(), 1 << 20);
     assert_eq!(room_to_prefill(dir.path(), 1 << 60).unwrap(), 0);
 }
 
-/// Bytes that this thread has had read from a disk.
+/// Bytes that this thread has read from disk.
 fn read_from_disk() -> u64 {
     let text = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
     text.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap_or_default()
 }
 
 #[test]
-fn writing_over_a_file_does_not_read_it_nor_make_it_longer() {
+fn overwriting_a_file_neither_reads_nor_extends_it() {
     const OLD: usize = (1 << 20) + 1_000;
     let dir = dir();
     let path = dir.path().join("0000000000000001.raftlog");
@@ -225,7 +225,7 @@ fn writing_over_a_file_does_not_read_it_nor_make_it_longer() {
     let file = fs::File::open(&path).unwrap();
     rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random).unwrap();
     file.read_exact_at(&mut behind, 69).unwrap();
-    assert_eq!(behind, [0xab], "the header leaves the old records whole");
+    assert_eq!(behind, [0xab], "the header write is not padded");
 
     let before = read_from_disk();
     for (length, byte) in [1_100, 4_096, 1, 9_000, 2_995].into_iter().cycle().zip((1..=255).cycle()) {
