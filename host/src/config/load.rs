@@ -252,6 +252,34 @@ mod tests {
     }
 
     #[test]
+    fn addresses_enums_and_arrays_of_tables_are_deserialized() {
+        #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+        #[serde(rename_all = "snake_case")]
+        enum Size {
+            #[default]
+            Production,
+            Dev,
+        }
+        #[derive(Debug, Default, Serialize, Deserialize)]
+        struct Node {
+            listen: Option<std::net::SocketAddr>,
+            size: Size,
+            members: Vec<Timing>,
+        }
+        let load = |text: &str, listen: &str| {
+            let (file, env) = (file(text), vec![pair("QUORATE_LISTEN", listen), pair("QUORATE_SIZE", "dev")]);
+            load::<Node>(&Layers { file: Some(file.path()), env, optional_keys: &["listen"], ..Layers::default() })
+        };
+        let node = load("[[members]]\nfence_ms = 1\nobserved = true\n", "[::1]:9").unwrap().value;
+        assert_eq!((node.listen, node.size, node.members.len()), ("[::1]:9".parse().ok(), Size::Dev, 1));
+
+        let error = load("", "n1.test").unwrap_err().to_string();
+        assert!(error.contains("QUORATE_LISTEN") && error.contains("expected ip:port"), "{error}");
+        let error = load("[[members]]\nfence = 1\n", "[::1]:9").unwrap_err().to_string();
+        assert!(error.starts_with("key `members.0") && error.contains("(file "), "{error}");
+    }
+
+    #[test]
     fn the_nearest_key_is_suggested_only_if_similar() {
         let known = ["timing.fence_ms", "timing.lease_ms", "data_dir"];
         assert_eq!(nearest("timing.fense_ms", known), Some("timing.fence_ms"));
