@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use quorate_consensus::observer::{ObserverCore, ObserverEffect, ObserverEvent};
 use quorate_host::clock::Clock;
+use quorate_host::event_loop::Turn;
 use quorate_host::space::Gauge;
 use quorate_host::transport::Transport;
-use quorate_host::turn::Turn;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
 use quorate_proto::control::{Memory, Room, SessionDown};
 use quorate_proto::ids::{Incarnation, NodeId, Ticket};

@@ -1,4 +1,4 @@
-//! Record batches: what a producer sends, the Raft log carries, segments keep and a consumer gets.
+//! Record batches. Producers send them, the Raft log and the segments store them, and consumers receive them unchanged.
 //!
 //! ```text
 //!   BatchBuilder ──finish──► batch bytes ──► BatchView (server: header, CRC, table; never decompressed)
@@ -7,7 +7,8 @@
 //!                                ▼
 //!                         StoredBatchView ──records──► (Offset, Record) (consumer)
 //! ```
-//! Byte by byte: `docs/reference/formats.md`. Limits: [`crate::limits`].
+//!
+//! `docs/reference/formats.md` specifies the encoding, and [`crate::limits`] has the limits.
 
 mod builder;
 mod descriptor;
@@ -21,8 +22,8 @@ pub use builder::{with_identity, BatchBuilder, BatchOptions};
 pub use descriptor::{Descriptor, DESCRIPTOR_LEN};
 pub use error::{BadBatch, BadRecord};
 pub use header::{
-    BatchHeader, BatchIdentity, ClientTime, Codec, EncryptionKeyId, Priority, SchemaId, TraceParent, BATCH_MAGIC,
-    BATCH_VERSION, HEADER_LEN,
+    BatchHeader, BatchIdentity, ClientTime, Codec, Priority, SchemaId, TraceParent, BATCH_MAGIC, BATCH_VERSION,
+    HEADER_LEN,
 };
 pub use record::Record;
 pub use stored::{

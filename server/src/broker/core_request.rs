@@ -2,7 +2,7 @@
 
 use quorate_consensus::node::effect::{KeyReport, ProducerReport};
 use quorate_consensus::node::event::{Publish, Resolve};
-use quorate_host::turn::Post;
+use quorate_host::event_loop::Post;
 use quorate_proto::entry::KeyToResolve;
 use quorate_proto::ids::{GroupId, Offset, ProducerId, Term};
 use quorate_proto::refusal::Refusal;

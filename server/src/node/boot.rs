@@ -10,10 +10,10 @@ use quorate_consensus::node::{NodeConfig, NodeCore, NodeEvent};
 use quorate_consensus::replica::ObserverLoss;
 use quorate_host::clock::{Clock, SystemClock};
 use quorate_host::data_dir::{DataDir, NodeKind};
+use quorate_host::event_loop::{mailbox, Mailbox};
 use quorate_host::listen::Usage;
 use quorate_host::space::Gauge;
 use quorate_host::transport::{PeerSink, Transport, TransportConfig};
-use quorate_host::turn::{mailbox, Mailbox};
 use quorate_proto::control::Hello;
 use quorate_proto::ids::{DirectoryVersion, NodeId};
 

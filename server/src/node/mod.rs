@@ -19,11 +19,11 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use quorate_host::event_loop;
 use quorate_host::listen;
 use quorate_host::signals;
 use quorate_host::space::allow_open_files;
 use quorate_host::telemetry::{self, LogTarget};
-use quorate_host::turn;
 use quorate_host::wal::install_abort_hook;
 use tokio::runtime::Handle;
 
@@ -101,7 +101,7 @@ async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError>
         node = config.node_id, name = %config.name, incarnation = %data_dir.incarnation(),
         clients = %config.client_address(), peers = %config.peer_address(), "started"
     );
-    turn::run(&mailbox, TICK, &mut shell).await;
+    event_loop::run(&mailbox, TICK, &mut shell).await;
 
     let exit_reason = shell.lifecycle.exit_reason().cloned();
     let leaders = shell.core.status(shell.clock.now()).leaders;

@@ -11,7 +11,7 @@ use std::pin::pin;
 use bytes::Bytes;
 use quorate_consensus::node::effect::{AppliedEntry, StoredBatch, View};
 use quorate_host::clock::ManualClock;
-use quorate_host::turn::{mailbox, Mailbox};
+use quorate_host::event_loop::{mailbox, Mailbox};
 use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, BatchView, Record, StoredPrefix, Suppressed};
 use quorate_proto::control::{Assignment, Role};
 use quorate_proto::ids::{

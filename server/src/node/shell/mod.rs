@@ -28,8 +28,8 @@ use std::time::Duration;
 
 use quorate_consensus::node::{NodeCore, NodeEffect, NodeEvent};
 use quorate_host::clock::Clock;
+use quorate_host::event_loop::Turn;
 use quorate_host::transport::Transport;
-use quorate_host::turn::Turn;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
 
 pub(super) use disk::DiskMonitor;

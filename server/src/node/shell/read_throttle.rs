@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
-use quorate_host::copies::Copies;
+use quorate_host::copy_throttle::Copies;
 use quorate_proto::time::BootTime;
 
 use crate::read::catch_up::{CatchUp, PublishLoad, Throttle};
