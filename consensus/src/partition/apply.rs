@@ -112,11 +112,9 @@ impl Partition {
         if time.leapt {
             self.ageing_stopped = true;
         }
-        if time.accepted && std::mem::replace(&mut self.ageing_stopped, false) {
-            if P::keeps(Rule::AgesAnew) {
-                self.ageing.accept(self.log_time);
-                self.keys.accepted(&self.ageing);
-            }
+        if time.accepted && std::mem::replace(&mut self.ageing_stopped, false) && P::keeps(Rule::AgesAnew) {
+            self.ageing.accept(self.log_time);
+            self.keys.accepted(&self.ageing);
         }
         if !self.ageing_stopped {
             self.ageing.now = self.log_time;
