@@ -17,7 +17,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     for outcome in pending {
         let receipt = outcome.await?; // on stable storage on a majority
-        let repeat = if receipt.duplicate.is_some() { ", published before" } else { "" };
+        let repeat = if receipt.duplicate_of.is_some() { ", published before" } else { "" };
         println!("{}, {}{repeat}", receipt.partition, receipt.offset.expect("a fresh batch has offsets"));
     }
     println!("{:?}", producer.close(Duration::from_secs(15)).await);

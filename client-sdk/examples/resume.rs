@@ -19,7 +19,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     for (number, line) in (1..).zip(lines.lines()) {
         let account = line.split(',').next().unwrap_or_default().to_owned();
         let record = Record::new(line.to_owned()).key(account).position(number);
-        if !before.has(&record)? {
+        if !before.contains(&record)? {
             pending.push(producer.send(record).await?);
         }
     }

@@ -16,12 +16,12 @@ pub use crate::core::config::OnGap;
 #[cfg(not(feature = "net"))]
 pub use crate::core::error::{SendError, Unresolved};
 pub use crate::core::key_outcome::KeyOutcome;
-pub use crate::core::receipt::{CloseReport, Receipt};
+pub use crate::core::receipt::{ProducerStats, Receipt};
 pub use crate::core::record::{Priority, Record};
 #[cfg(feature = "net")]
 pub use crate::net::{
-    Admin, Client, ClientBuilder, ConnectError, ConsumedRecord, Consumer, ConsumerBuilder, KeyLookup, LastCommitted,
-    Outage, Pending, Producer, ProducerBuilder, Rejected, Resumed, SendError, StartAt, Unresolved,
+    Admin, Client, ClientBuilder, ConnectError, Consumer, ConsumerBuilder, ConsumerRecord, DeliveryFuture, KeyLookup,
+    LastCommitted, Outage, Producer, ProducerBuilder, ResumePoint, SendError, StartAt, TrySendError, Unresolved,
 };
 pub use quorate_proto::control::{Retention, RetentionChange};
 pub use quorate_proto::ids::{ClusterId, NodeId, Offset, PartitionNo, Term, TopicId};

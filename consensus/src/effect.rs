@@ -1,12 +1,12 @@
 //! The effects that a [`crate::replica::Replica`] asks its owner to execute.
 
 use bytes::Bytes;
-use quorate_proto::control::{Role, Strain};
+use quorate_proto::control::{OverloadLevel, Role};
 use quorate_proto::ids::{GroupId, LogIndex, NodeId, PermitEpoch, PersistId, ReplicaId, Term, Ticket};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{ConfState, Entry, HardState};
 
-use crate::envelope::{Envelope, Lane};
+use crate::envelope::{Envelope, TrafficClass};
 
 /// One atomic, durable write of one group. The WAL executes a group's writes in order, and flushes the writes of many
 /// groups together. It reports a write as persisted only after that flush has succeeded (protocol W1).
@@ -44,7 +44,7 @@ impl PersistWrite {
 
 /// A group's state as recovered from the WAL at startup.
 #[derive(Clone, Debug, Default)]
-pub struct Restored {
+pub struct RecoveredLog {
     /// Term, vote, commit.
     pub hard_state: HardState,
     /// Membership as of `applied`.
@@ -69,7 +69,7 @@ pub enum ReplicaEffect {
     /// Send a message to a peer.
     Send {
         /// The traffic class.
-        lane: Lane,
+        class: TrafficClass,
         /// The message. The destination node follows from `envelope.to`.
         envelope: Box<Envelope>,
     },
@@ -85,7 +85,7 @@ pub enum ReplicaEffect {
         /// The state machine's data.
         data: Bytes,
     },
-    /// A follower needs entries that are not cached. Read them from the WAL and call `entries_fetched`.
+    /// A follower needs entries that are not cached. Read them from the WAL and call `on_entries_fetched`.
     Fetch {
         /// The first index.
         from: LogIndex,
@@ -94,7 +94,7 @@ pub enum ReplicaEffect {
         /// The size limit. At least one entry must be returned.
         max_bytes: u64,
     },
-    /// A follower needs a snapshot. Build one at the applied index and call `snapshot_built`.
+    /// A follower needs a snapshot. Build one at the applied index and call `on_snapshot_built`.
     BuildSnapshot {
         /// The follower.
         to: ReplicaId,
@@ -107,7 +107,7 @@ pub enum ReplicaEffect {
         index: LogIndex,
     },
     /// This replica can no longer answer the read.
-    ReadLost {
+    ReadFailed {
         /// Which read.
         read: ReadId,
     },
@@ -131,7 +131,7 @@ pub enum ReplicaEffect {
         for_fence: bool,
     },
     /// Ask the observers for a permit (V4).
-    AskPermit,
+    RequestPermit,
     /// Send a report to the observers immediately (P2).
     ReportNow,
     /// The replica's data cannot be trusted, and it has stopped (M3). Log the reason and report it for repair.
@@ -153,13 +153,13 @@ pub enum Note {
     /// A planned handoff did not complete (H2).
     HandoffFailed(&'static str),
     /// The log lacks this entry, which the replica once reported as flushed: its disk was rolled back (B2).
-    PutBack(LogIndex),
+    RolledBack(LogIndex),
     /// A permit was received and recorded.
     PermitSeen(PermitEpoch),
     /// This replica won an election.
     Elected(Term),
     /// The leader stepped down (F3).
-    Resigned(&'static str),
+    SteppedDown(&'static str),
     /// The fence closed (`true`) or reopened (`false`).
     Fenced(bool),
     /// A message was dropped without being stepped (M3).
@@ -174,9 +174,9 @@ pub enum Note {
     /// The leader proposed a step of a membership change (M1).
     MembershipStep,
     /// The leader's overload level changed, because its log is falling behind or has recovered.
-    Strained(Strain),
+    OverloadChanged(OverloadLevel),
     /// A peer answered `STALE_INCARNATION`: it hosts another group, replica or incarnation (M3).
-    ToldStale {
+    RejectedAsStale {
         /// The peer's node.
         by: NodeId,
     },

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::control::{Ended, Permit, Room};
+use quorate_proto::control::{DiskSpace, LeadershipEnd, Permit};
 use quorate_proto::ids::{GroupId, Incarnation, NodeId, OperationId, PermitEpoch, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
@@ -12,7 +12,7 @@ use raft::eraftpb::{Message, MessageType};
 
 /// The traffic class of a message. Each class has its own connection, and order is kept only within a class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lane {
+pub enum TrafficClass {
     /// Votes, heartbeats, responses and read-index. These are small and never queue behind bulk data.
     Control,
     /// Appends.
@@ -42,7 +42,7 @@ pub struct ForwardedPublish {
 
 /// The new leader's response to a forwarded publish.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ForwardedAnswer {
+pub struct ForwardedResponse {
     /// The ticket of the forwarded publish.
     pub ticket: Ticket,
     /// Its outcome.
@@ -55,7 +55,7 @@ pub struct Forwarded {
     /// From the old leader to the new one.
     pub publishes: Vec<ForwardedPublish>,
     /// From the new leader to the old one.
-    pub answers: Vec<ForwardedAnswer>,
+    pub responses: Vec<ForwardedResponse>,
 }
 
 /// No node starts this often. A greater incarnation comes from a faulty peer.
@@ -99,10 +99,10 @@ pub enum ProbeKind {
 impl Probe {
     /// Pings and pongs queue behind the appends whose delay they measure. Alerts must get past those.
     #[must_use]
-    pub fn lane(&self) -> Lane {
+    pub fn traffic_class(&self) -> TrafficClass {
         match self.kind {
-            ProbeKind::Alert { .. } => Lane::Control,
-            ProbeKind::Ping { .. } | ProbeKind::Pong { .. } => Lane::Bulk,
+            ProbeKind::Alert { .. } => TrafficClass::Control,
+            ProbeKind::Ping { .. } | ProbeKind::Pong { .. } => TrafficClass::Bulk,
         }
     }
 
@@ -144,7 +144,7 @@ pub struct Envelope {
     /// On vote and pre-vote requests: the permit (V1a).
     pub permit: Option<Box<Permit>>,
     /// The sender's own release (F3), or releases relayed with a vote request or `MsgTimeoutNow` (P1, H1).
-    pub ended: Vec<Ended>,
+    pub ended: Vec<LeadershipEnd>,
     /// On a vetoed pre-vote: the time until the veto ends (P2).
     pub veto_wait: Option<Duration>,
     /// On a pre-vote response: the newest permit epoch that the sender knows, or zero if it is a leader or candidate.
@@ -155,10 +155,10 @@ pub struct Envelope {
     /// Marks a `STALE_INCARNATION` response (M3). The other fields are ignored then.
     pub stale: bool,
     /// Free space on the sender's disks (B5).
-    pub room: Room,
+    pub disk_space: DiskSpace,
     /// To a leader, with an empty `MsgHup`: the sender has capacity for only this many of the partition's keys (I7).
     /// Never zero.
-    pub cut_keys_to: Option<u32>,
+    pub shrink_keys_to: Option<u32>,
     /// A link measurement. The group and replica IDs are zero then, and the Raft message is empty.
     pub probe: Option<Box<Probe>>,
     /// The Raft message.
@@ -168,7 +168,7 @@ pub struct Envelope {
 impl Envelope {
     /// Wraps a message, with all protocol fields empty.
     #[must_use]
-    pub fn bare(group: GroupId, from_incarnation: Incarnation, message: Message) -> Self {
+    pub fn new(group: GroupId, from_incarnation: Incarnation, message: Message) -> Self {
         Self {
             group,
             from: ReplicaId(message.from),
@@ -183,8 +183,8 @@ impl Envelope {
             stood_down: PermitEpoch::ZERO,
             forwarded: None,
             stale: false,
-            room: Room::Ample,
-            cut_keys_to: None,
+            disk_space: DiskSpace::Sufficient,
+            shrink_keys_to: None,
             probe: None,
             message,
         }
@@ -192,15 +192,15 @@ impl Envelope {
 
     /// Wraps a link measurement.
     #[must_use]
-    pub fn of_probe(from_incarnation: Incarnation, probe: Probe) -> Self {
-        Self { probe: Some(Box::new(probe)), ..Self::bare(GroupId::ZERO, from_incarnation, Message::default()) }
+    pub fn for_probe(from_incarnation: Incarnation, probe: Probe) -> Self {
+        Self { probe: Some(Box::new(probe)), ..Self::new(GroupId::ZERO, from_incarnation, Message::default()) }
     }
 
     /// The `STALE_INCARNATION` response to this message (M3). It is never answered itself.
     #[must_use]
-    pub fn stale_answer(&self, incarnation: Incarnation) -> Self {
+    pub fn stale_response(&self, incarnation: Incarnation) -> Self {
         let mut message = Message { from: self.to.get(), to: self.from.get(), ..Message::default() };
         message.set_msg_type(MessageType::MsgHup);
-        Self { stale: true, ..Self::bare(self.group, incarnation, message) }
+        Self { stale: true, ..Self::new(self.group, incarnation, message) }
     }
 }

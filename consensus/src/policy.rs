@@ -10,63 +10,63 @@ pub enum Rule {
     /// V1c: a restarted voter waits F + D, unless the permit is `clear`.
     BootWait,
     /// V1c: the boot wait applies even if the voter remembers no leader.
-    EmptyMemory,
+    BootWaitWithoutAcks,
     /// V1b: every leader that was acknowledged must have ended or be silent.
-    Silence,
+    LeaderSilence,
     /// V1d: a suspect log does not vote.
     SuspectVeto,
     /// B2: a log that is shorter than its replica reported was rolled back, and is suspect.
-    PutBack,
+    RollbackDetection,
     /// B2: an observer that lost data neither votes nor follows until all others have answered.
-    Forgetful,
+    RejoinBarrier,
     /// V2: granting a vote counts as acknowledging the winner.
     VoteAcknowledges,
     /// V2: the shell reads the clock again for each event.
-    FreshClock,
+    ClockPerEvent,
     /// C1: contact is the echoed send stamp, not the time of receipt.
     ContactStamp,
     /// C2: a new leader's first contact is the send time of its vote requests.
     FirstContact,
     /// C2: in a joint membership a majority of both halves must be in contact.
-    BothHalves,
+    JointQuorumContact,
     /// W1: nothing is acknowledged before it is flushed.
     FlushBeforeAck,
     /// W3: a key counts as seen only when applied.
     KeysAtApply,
     /// I4: a later session of a named producer fences the earlier ones.
-    LaterRunFences,
+    NewSessionFences,
     /// I7: keys of the window that are not in memory are looked up before an entry is applied.
-    OldKeysAsked,
+    KeyIndexLookup,
     /// I8: a void is remembered: later copies of the key are refused.
     VoidsRemembered,
     /// I3: a batch beyond the next sequence is refused.
     NoSequenceGap,
     /// W5: after a clock jump, log time continues as before until an operator accepts the new time.
-    OldTimeGoesOn,
+    ClockJumpIgnored,
     /// W5: when a clock jump is accepted, expiry restarts for all existing data.
-    AgesAnew,
+    ExpiryRestarts,
     /// W5: expiry also restarts for a log that had no leader between a clock jump and its acceptance.
-    MissedLeap,
+    MissedClockJump,
     /// R1, F1: reads wait until the leader's no-op is applied and a majority has confirmed them.
-    ReadsWait,
+    ReadBarrier,
     /// F1: serving requires a lease. A checker also tests the fence without it.
     Lease,
     /// F3: a leader without contact or lease steps down.
-    Resign,
+    StepDown,
     /// F3: a leader without a valid lease steps down.
-    LeaseResign,
+    LeaseStepDown,
     /// H1, F3: a release is final.
     ReleaseFinal,
     /// P1: a permit elects at most one leader, and only for 5 s.
-    PermitOnce,
+    PermitSingleUse,
     /// H1: a planned permit is valid only after the old leader has released its term.
-    ReleaseFirst,
+    ReleaseBeforePermit,
     /// P1: permits and their basis are handed out only once they are committed.
     CommittedPermit,
     /// P2: a candidate that failed, stepped down or hears no quorum is chosen last.
-    FailedLast,
+    FailedCandidateLast,
     /// H1: a leadership is handed only to a healthy node.
-    FitTarget,
+    HealthyHandoffTarget,
     /// H2: publishes are held back for a handoff for a second at most.
     HandoffDeadline,
     /// S4: a leader is moved away from a node whose links are slow.
@@ -74,7 +74,7 @@ pub enum Rule {
     /// S4: a leader's links count as slow only if the followers reach each other well.
     SlowLinkWitness,
     /// A retried administrative call is answered without being executed again.
-    CallsOnce,
+    IdempotentAdminCalls,
     /// L3: a lease is renewed only once a majority confirmed that this observer still leads.
     RenewalConfirmed,
     /// M1: a replica whose disk was lost never returns under its old ID.
@@ -82,13 +82,13 @@ pub enum Rule {
     /// S2: a newer incarnation proves the death of an older one only if it holds the same lock on the same boot.
     DeathProof,
     /// S2: the exit of a process proves nothing about an older one, unless both held the same lock.
-    DeathOfOne,
+    DeathPerLock,
     /// M1: any leader of a joint membership leaves it, even if an earlier leader entered it.
     LeaveJoint,
     /// M5: a rebuilt directory's counters exceed everything that the lost one may have issued.
-    RaisedBeyond,
+    RebuildRaisesCounters,
     /// B6: a replica with damaged records is quarantined.
-    DamagedAside,
+    QuarantineDamaged,
     /// B6: data that fails its checksum is not passed on. The shells check this.
     Checksums,
 }
@@ -98,7 +98,7 @@ pub trait Policy: Copy + Debug + Default + Send + 'static {
     /// False only in a mutant.
     #[must_use]
     #[inline]
-    fn keeps(_rule: Rule) -> bool {
+    fn enforces(_rule: Rule) -> bool {
         true
     }
 }

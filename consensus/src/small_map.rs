@@ -18,13 +18,13 @@ impl<K, V> Default for SmallMap<K, V> {
 
 impl<K: Ord + Copy, V: Copy> SmallMap<K, V> {
     pub(crate) fn get(&self, key: K) -> Option<V> {
-        self.iter().find(|(known, _)| *known == key).map(|(_, value)| value)
+        self.iter().find(|(existing, _)| *existing == key).map(|(_, value)| value)
     }
 
     /// The value of `key`, after inserting `first` if it had none.
     pub(crate) fn entry(&mut self, key: K, first: V) -> &mut V {
-        let at = self.0.partition_point(|(known, _)| *known < key);
-        if self.0.get(at).is_none_or(|(known, _)| *known != key) {
+        let at = self.0.partition_point(|(existing, _)| *existing < key);
+        if self.0.get(at).is_none_or(|(existing, _)| *existing != key) {
             self.0.insert(at, (key, first));
         }
         &mut self.0[at].1

@@ -38,13 +38,13 @@ pub struct Timing {
     /// Interval between a permit holder's election attempts.
     pub campaign_retry: Duration,
     /// Maximum age of the report from which a candidate is chosen.
-    pub report_age: Duration,
+    pub max_report_age: Duration,
     /// Interval of the arbiter's periodic check, and of the observers' exchange of last-contact times.
     pub arbiter_tick: Duration,
     /// A member that has been lost for this long is replaced automatically (M2).
     pub repair_after: Duration,
     /// How long a deleted topic's data is kept.
-    pub deleted_kept: Duration,
+    pub deleted_topic_retention: Duration,
     /// A leader whose WAL flush takes longer than this stops serving and hands its leadership over (B4).
     pub wal_stall: Duration,
     /// A flush within this time proves that a node can write (L4).
@@ -77,10 +77,10 @@ impl Default for Timing {
             missed_heartbeats: 3,
             permit_valid: ms(5_000),
             campaign_retry: ms(50),
-            report_age: ms(700),
+            max_report_age: ms(700),
             arbiter_tick: ms(100),
             repair_after: ms(30_000),
-            deleted_kept: quorate_proto::limits::DELETED_KEPT,
+            deleted_topic_retention: quorate_proto::limits::DELETED_TOPIC_RETENTION,
             wal_stall: ms(1_000),
             write_proof: ms(1_000),
             observer_election_min: ms(400),
@@ -102,31 +102,40 @@ impl Timing {
     /// # Errors
     /// One message per violated constraint, naming both values.
     pub fn validate(&self) -> Result<(), Vec<String>> {
-        let mut clashes = Vec::new();
-        let mut less = |a: (&str, Duration), b: (&str, Duration)| {
+        let mut violations = Vec::new();
+        let mut require_less = |a: (&str, Duration), b: (&str, Duration)| {
             if a.1 >= b.1 {
-                clashes.push(format!("{} ({:?}) must be less than {} ({:?})", a.0, a.1, b.0, b.1));
+                violations.push(format!("{} ({:?}) must be less than {} ({:?})", a.0, a.1, b.0, b.1));
             }
         };
         let suspicion = self.node_heartbeat * self.missed_heartbeats;
-        less(("fence", self.fence), ("node_heartbeat × missed_heartbeats", suspicion));
-        less(("lease_renew", self.lease_renew), ("lease − lease_margin", self.lease.saturating_sub(self.lease_margin)));
-        less(("lease", self.lease), ("election_min", self.election_min));
-        less(("election_min", self.election_min), ("election_max", self.election_max));
-        less(("tick", self.tick), ("raft_heartbeat", self.raft_heartbeat));
-        less(("raft_heartbeat × 4", self.raft_heartbeat * 4), ("fence", self.fence));
-        less(("lease_retry", self.lease_retry), ("lease − lease_renew", self.lease.saturating_sub(self.lease_renew)));
-        less(("permit_valid", self.permit_valid), ("election_min", self.election_min));
-        less(("margin", self.margin), ("fence", self.fence));
-        less(("observer_tick × 4", self.observer_tick * 4), ("observer_election_min", self.observer_election_min));
-        less(
+        require_less(("fence", self.fence), ("node_heartbeat × missed_heartbeats", suspicion));
+        require_less(
+            ("lease_renew", self.lease_renew),
+            ("lease − lease_margin", self.lease.saturating_sub(self.lease_margin)),
+        );
+        require_less(("lease", self.lease), ("election_min", self.election_min));
+        require_less(("election_min", self.election_min), ("election_max", self.election_max));
+        require_less(("tick", self.tick), ("raft_heartbeat", self.raft_heartbeat));
+        require_less(("raft_heartbeat × 4", self.raft_heartbeat * 4), ("fence", self.fence));
+        require_less(
+            ("lease_retry", self.lease_retry),
+            ("lease − lease_renew", self.lease.saturating_sub(self.lease_renew)),
+        );
+        require_less(("permit_valid", self.permit_valid), ("election_min", self.election_min));
+        require_less(("margin", self.margin), ("fence", self.fence));
+        require_less(
+            ("observer_tick × 4", self.observer_tick * 4),
+            ("observer_election_min", self.observer_election_min),
+        );
+        require_less(
             ("observer_election_min", self.observer_election_min),
             ("observer_election_max", self.observer_election_max),
         );
-        if clashes.is_empty() {
+        if violations.is_empty() {
             Ok(())
         } else {
-            Err(clashes)
+            Err(violations)
         }
     }
 }

@@ -8,8 +8,8 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_consensus::envelope::{Envelope, Lane};
-use quorate_host::event_loop::{mailbox, Mailbox, Post};
+use quorate_consensus::envelope::{Envelope, TrafficClass};
+use quorate_host::event_loop::{mailbox, Mailbox, MailboxSender};
 use quorate_host::listen;
 use quorate_host::transport::{
     peer_server, server, Envelopes, InMemorySnapshots, PeerSink, Transport, TransportConfig,
@@ -19,13 +19,13 @@ use raft::eraftpb::{Entry, Message};
 
 const ROUNDS: usize = 5_000;
 
-struct Inbox(Post<Box<Envelope>>);
+struct Inbox(MailboxSender<Box<Envelope>>);
 
 impl PeerSink for Inbox {
-    fn deliver(&self, _: NodeId, _: Lane, envelopes: Envelopes) {
+    fn deliver(&self, _: NodeId, _: TrafficClass, envelopes: Envelopes) {
         self.0.push_all(envelopes);
     }
-    fn lost(&self, peer: NodeId) {
+    fn peer_lost(&self, peer: NodeId) {
         eprintln!("{peer} lost");
     }
 }
@@ -49,7 +49,7 @@ fn node(id: u64) -> Result<Node, Box<dyn Error>> {
 fn envelope(from: u64, to: u64, bytes: usize) -> Box<Envelope> {
     let mut message = Message { from, to, ..Message::default() };
     message.entries.push(Entry { data: vec![1; bytes].into(), ..Entry::default() });
-    Box::new(Envelope::bare(GroupId(2), Incarnation(1), message))
+    Box::new(Envelope::new(GroupId(2), Incarnation(1), message))
 }
 
 async fn received(mailbox: &Mailbox<Box<Envelope>>) -> usize {
@@ -73,7 +73,7 @@ async fn measure() -> Result<(), Box<dyn Error>> {
     tokio::spawn(async move {
         loop {
             for _ in 0..received(&b.mailbox).await {
-                b.transport.send(NodeId(1), Lane::Control, envelope(2, 1, 10));
+                b.transport.send(NodeId(1), TrafficClass::Control, envelope(2, 1, 10));
             }
             b.transport.flush();
         }
@@ -82,7 +82,7 @@ async fn measure() -> Result<(), Box<dyn Error>> {
         let mut times = Vec::with_capacity(ROUNDS);
         for _ in 0..ROUNDS {
             let started = Instant::now();
-            a.transport.send(NodeId(2), Lane::Bulk, envelope(1, 2, bytes));
+            a.transport.send(NodeId(2), TrafficClass::Bulk, envelope(1, 2, bytes));
             a.transport.flush();
             received(&a.mailbox).await;
             times.push(started.elapsed());

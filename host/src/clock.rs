@@ -38,11 +38,11 @@ impl Clock for SystemClock {
 /// The kernel's clocks, with an offset from a file added to the wall clock. Drills use it to simulate a clock jump
 /// without changing the host's clock.
 #[derive(Clone, Debug)]
-pub struct MisledClock {
+pub struct OffsetClock {
     file: PathBuf,
 }
 
-impl MisledClock {
+impl OffsetClock {
     /// `file` holds the offset in seconds and is read on every call. A missing or invalid file means no offset.
     #[must_use]
     pub fn new(file: PathBuf) -> Self {
@@ -50,7 +50,7 @@ impl MisledClock {
     }
 }
 
-impl Clock for MisledClock {
+impl Clock for OffsetClock {
     fn now(&self) -> BootTime {
         SystemClock.now()
     }
@@ -77,9 +77,9 @@ impl ManualClock {
     }
 
     /// Moves both clocks forward.
-    pub fn advance(&self, span: Duration) {
-        self.now.fetch_add(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX), Ordering::SeqCst);
-        self.wall.fetch_add(i64::try_from(span.as_micros()).unwrap_or(i64::MAX), Ordering::SeqCst);
+    pub fn advance(&self, duration: Duration) {
+        self.now.fetch_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX), Ordering::SeqCst);
+        self.wall.fetch_add(i64::try_from(duration.as_micros()).unwrap_or(i64::MAX), Ordering::SeqCst);
     }
 }
 

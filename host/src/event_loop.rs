@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// Maximum number of events per iteration, about 2 ms of work. The sockets are served between iterations.
-pub const EVENTS_PER_TURN: usize = 512;
+pub const EVENTS_PER_ITERATION: usize = 512;
 
 #[derive(Debug)]
 struct Inner<T> {
@@ -30,9 +30,9 @@ impl<T> Inner<T> {
 
 /// The sending end of a mailbox. It is cheap to clone and usable from any thread.
 #[derive(Debug)]
-pub struct Post<T>(Arc<Inner<T>>);
+pub struct MailboxSender<T>(Arc<Inner<T>>);
 
-impl<T> Clone for Post<T> {
+impl<T> Clone for MailboxSender<T> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
@@ -44,12 +44,12 @@ pub struct Mailbox<T>(Arc<Inner<T>>);
 
 /// Creates a mailbox that [`MailboxSender::offer`] fills up to `limit` events.
 #[must_use]
-pub fn mailbox<T>(limit: usize) -> (Post<T>, Mailbox<T>) {
+pub fn mailbox<T>(limit: usize) -> (MailboxSender<T>, Mailbox<T>) {
     let inner = Arc::new(Inner { queue: Mutex::new(VecDeque::new()), limit, posted: Notify::new() });
-    (Post(Arc::clone(&inner)), Mailbox(inner))
+    (MailboxSender(Arc::clone(&inner)), Mailbox(inner))
 }
 
-impl<T> Post<T> {
+impl<T> MailboxSender<T> {
     /// Posts an external event, subject to the limit.
     ///
     /// # Errors
@@ -81,7 +81,7 @@ impl<T> Post<T> {
 
     /// Whether [`Self::offer`] would accept an event now.
     #[must_use]
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.0.queue().len() < self.0.limit
     }
 
@@ -114,13 +114,13 @@ impl<T> Mailbox<T> {
 
     /// Creates another sender for this mailbox.
     #[must_use]
-    pub fn post(&self) -> Post<T> {
-        Post(Arc::clone(&self.0))
+    pub fn sender(&self) -> MailboxSender<T> {
+        MailboxSender(Arc::clone(&self.0))
     }
 }
 
 /// The callbacks through which [`run`] drives a node.
-pub trait Turn {
+pub trait EventHandler {
     /// The type of the events in its mailbox.
     type Event;
 
@@ -131,28 +131,28 @@ pub trait Turn {
     fn tick(&mut self);
 
     /// For how long from now the node needs no ticks.
-    fn rest(&self) -> Duration {
+    fn quiescent_for(&self) -> Duration {
         Duration::ZERO
     }
 
     /// Requests another iteration within this time, even if no event arrives and no tick is due.
-    fn next_turn(&self) -> Option<Duration> {
+    fn next_wakeup(&self) -> Option<Duration> {
         None
     }
 
     /// Ends an iteration: flush the core, execute its effects, and submit frames and WAL requests. `Break` stops the
     /// loop.
-    fn end(&mut self) -> ControlFlow<()>;
+    fn end_iteration(&mut self) -> ControlFlow<()>;
 }
 
 /// Runs the loop until the node returns `Break`. Each iteration handles up to [`EVENTS_PER_ITERATION`] events, ticks if
 /// a tick is due, and calls [`EventHandler::end_iteration`].
-pub async fn run<H: Turn>(mailbox: &Mailbox<H::Event>, tick: Duration, node: &mut H) {
-    let mut events = Vec::with_capacity(EVENTS_PER_TURN);
+pub async fn run<H: EventHandler>(mailbox: &Mailbox<H::Event>, tick: Duration, node: &mut H) {
+    let mut events = Vec::with_capacity(EVENTS_PER_ITERATION);
     let mut last_tick = Instant::now();
     let mut next_tick = last_tick + tick;
     loop {
-        let more = mailbox.drain(&mut events, EVENTS_PER_TURN);
+        let more = mailbox.drain(&mut events, EVENTS_PER_ITERATION);
         for event in events.drain(..) {
             node.handle(event);
         }
@@ -162,14 +162,14 @@ pub async fn run<H: Turn>(mailbox: &Mailbox<H::Event>, tick: Duration, node: &mu
             // Missed ticks are not replayed.
             last_tick = now;
         }
-        if node.end().is_break() {
+        if node.end_iteration().is_break() {
             return;
         }
-        next_tick = (Instant::now() + node.rest()).max(last_tick + tick);
+        next_tick = (Instant::now() + node.quiescent_for()).max(last_tick + tick);
         if more {
             tokio::task::yield_now().await;
         } else {
-            let wake = node.next_turn().map_or(next_tick, |after| next_tick.min(Instant::now() + after));
+            let wake = node.next_wakeup().map_or(next_tick, |after| next_tick.min(Instant::now() + after));
             tokio::select! {
                 biased;
                 () = mailbox.posted() => {}
@@ -185,12 +185,12 @@ mod tests {
 
     struct Recorder {
         seen: Vec<u32>,
-        turns: usize,
+        iterations: usize,
         ticks: usize,
         stop_at: u32,
     }
 
-    impl Turn for Recorder {
+    impl EventHandler for Recorder {
         type Event = u32;
         fn handle(&mut self, event: u32) {
             self.seen.push(event);
@@ -198,8 +198,8 @@ mod tests {
         fn tick(&mut self) {
             self.ticks += 1;
         }
-        fn end(&mut self) -> ControlFlow<()> {
-            self.turns += 1;
+        fn end_iteration(&mut self) -> ControlFlow<()> {
+            self.iterations += 1;
             if self.seen.last() == Some(&self.stop_at) {
                 ControlFlow::Break(())
             } else {
@@ -215,16 +215,16 @@ mod tests {
     #[test]
     fn a_requested_wakeup_happens_without_an_event_or_a_tick() {
         struct Impatient(u32);
-        impl Turn for Impatient {
+        impl EventHandler for Impatient {
             type Event = ();
             fn handle(&mut self, (): ()) {}
             fn tick(&mut self) {
                 panic!("the loop waited for the tick");
             }
-            fn next_turn(&self) -> Option<Duration> {
+            fn next_wakeup(&self) -> Option<Duration> {
                 Some(Duration::from_millis(1))
             }
-            fn end(&mut self) -> ControlFlow<()> {
+            fn end_iteration(&mut self) -> ControlFlow<()> {
                 self.0 += 1;
                 if self.0 == 3 {
                     ControlFlow::Break(())
@@ -238,24 +238,24 @@ mod tests {
 
     #[test]
     fn events_from_other_threads_are_handled_in_order_and_in_batches() {
-        let (post, mailbox) = mailbox(10);
+        let (sender, mailbox) = mailbox(10);
         let count = 2_000;
-        let poster = std::thread::spawn(move || post.push_all(0..count));
+        let poster = std::thread::spawn(move || sender.push_all(0..count));
         poster.join().unwrap();
-        let mut node = Recorder { seen: Vec::new(), turns: 0, ticks: 0, stop_at: count - 1 };
+        let mut node = Recorder { seen: Vec::new(), iterations: 0, ticks: 0, stop_at: count - 1 };
         runtime().block_on(run(&mailbox, Duration::from_secs(3_600), &mut node));
         assert_eq!(node.seen, (0..count).collect::<Vec<_>>());
-        assert_eq!(node.turns, 4, "512 events per iteration");
+        assert_eq!(node.iterations, 4, "512 events per iteration");
     }
 
     #[test]
     fn a_full_mailbox_refuses_offers_but_accepts_pushes() {
-        let (post, mailbox) = mailbox(2);
-        assert_eq!(post.offer(1), Ok(()));
-        assert_eq!(post.offer(2), Ok(()));
-        assert_eq!(post.offer(3), Err(3));
-        assert!(!post.has_room());
-        post.push(4);
+        let (sender, mailbox) = mailbox(2);
+        assert_eq!(sender.offer(1), Ok(()));
+        assert_eq!(sender.offer(2), Ok(()));
+        assert_eq!(sender.offer(3), Err(3));
+        assert!(!sender.has_capacity());
+        sender.push(4);
         let mut events = Vec::new();
         assert!(!mailbox.drain(&mut events, 10));
         assert_eq!(events, [1, 2, 4]);
@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn a_quiescent_node_gets_no_ticks() {
         struct Resting(u32, usize);
-        impl Turn for Resting {
+        impl EventHandler for Resting {
             type Event = u32;
             fn handle(&mut self, event: u32) {
                 self.0 = event;
@@ -272,10 +272,10 @@ mod tests {
             fn tick(&mut self) {
                 self.1 += 1;
             }
-            fn rest(&self) -> Duration {
+            fn quiescent_for(&self) -> Duration {
                 Duration::from_secs(3_600)
             }
-            fn end(&mut self) -> ControlFlow<()> {
+            fn end_iteration(&mut self) -> ControlFlow<()> {
                 if self.0 == 1_999 {
                     ControlFlow::Break(())
                 } else {
@@ -283,8 +283,8 @@ mod tests {
                 }
             }
         }
-        let (post, mailbox) = mailbox(2);
-        post.push_all(0..2_000);
+        let (sender, mailbox) = mailbox(2);
+        sender.push_all(0..2_000);
         let mut node = Resting(0, 0);
         runtime().block_on(run(&mailbox, Duration::ZERO, &mut node));
         assert_eq!(node.1, 1, "quiescence takes effect after the first iteration");
@@ -292,15 +292,15 @@ mod tests {
 
     #[test]
     fn ticks_come_without_events() {
-        let (post, mailbox) = mailbox(2);
-        struct UntilTicks(usize, Post<u32>);
-        impl Turn for UntilTicks {
+        let (sender, mailbox) = mailbox(2);
+        struct UntilTicks(usize, MailboxSender<u32>);
+        impl EventHandler for UntilTicks {
             type Event = u32;
             fn handle(&mut self, _: u32) {}
             fn tick(&mut self) {
                 self.0 += 1;
             }
-            fn end(&mut self) -> ControlFlow<()> {
+            fn end_iteration(&mut self) -> ControlFlow<()> {
                 if self.0 == 3 {
                     ControlFlow::Break(())
                 } else {
@@ -308,7 +308,7 @@ mod tests {
                 }
             }
         }
-        let mut node = UntilTicks(0, post);
+        let mut node = UntilTicks(0, sender);
         runtime().block_on(run(&mailbox, Duration::from_millis(1), &mut node));
         assert_eq!(node.0, 3);
         assert!(node.1.is_empty());

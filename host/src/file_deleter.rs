@@ -20,35 +20,35 @@ use rustix::fs::statvfs;
 /// Extension of a file that awaits deletion.
 const EXTENSION: &str = "removed";
 /// Bytes freed per step.
-const STEP: u64 = 1 << 20;
+const STEP_BYTES: u64 = 1 << 20;
 /// Pause between steps, which gives about 50 MB/s.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Above this many pending files, stop pausing: freeing space matters more than flush latency.
-const PATIENCE: usize = 16;
+const MAX_THROTTLED_FILES: usize = 16;
 
 /// A file that awaits deletion.
-struct Leftover {
+struct PendingFile {
     path: PathBuf,
     /// Whether it has been renamed to its tombstone path.
-    named: bool,
+    renamed: bool,
     /// Whether all readers have closed it. It cannot be reopened after the rename.
     unused: Box<dyn Fn() -> bool + Send>,
 }
 
 enum Task {
-    TakeDown(Leftover),
+    Delete(PendingFile),
     /// Replies once every file submitted earlier has been renamed.
-    AllNamed(Sender<()>),
+    RenameBarrier(Sender<()>),
 }
 
 /// Handle of the thread that deletes files.
 #[derive(Debug)]
-pub struct Remover {
+pub struct FileDeleter {
     tasks: Sender<Task>,
-    waiting: Arc<AtomicUsize>,
+    pending: Arc<AtomicUsize>,
 }
 
-impl Remover {
+impl FileDeleter {
     /// Starts the thread, which first deletes the tombstones that an earlier process left in `dir`. After the handle is
     /// dropped, the thread finishes the pending files; a later start handles any that remain.
     ///
@@ -56,26 +56,26 @@ impl Remover {
     /// `dir` cannot be listed, or the thread cannot be spawned.
     pub fn start(dir: &Path) -> io::Result<Self> {
         let place = dir.to_owned();
-        Self::start_while(dir, move |waiting| waiting <= PATIENCE && has_room(&place))
+        Self::start_with_throttle(dir, move |pending| pending <= MAX_THROTTLED_FILES && has_spare_space(&place))
     }
 
     /// Like [`Self::start`], but pauses between steps only while `throttled(pending_files)` returns true.
     ///
     /// # Errors
     /// As [`Self::start`].
-    pub fn start_while(dir: &Path, patient: impl Fn(usize) -> bool + Send + 'static) -> io::Result<Self> {
+    pub fn start_with_throttle(dir: &Path, throttled: impl Fn(usize) -> bool + Send + 'static) -> io::Result<Self> {
         let (tasks, inbox) = channel();
-        let waiting = Arc::<AtomicUsize>::default();
-        let counted = Arc::clone(&waiting);
-        thread::Builder::new().name("file-deleter".into()).spawn(move || run(&inbox, &counted, &patient))?;
-        let remover = Self { tasks, waiting };
+        let pending = Arc::<AtomicUsize>::default();
+        let counted = Arc::clone(&pending);
+        thread::Builder::new().name("file-deleter".into()).spawn(move || run(&inbox, &counted, &throttled))?;
+        let deleter = Self { tasks, pending };
         for entry in fs::read_dir(dir)? {
             let path = entry?.path();
             if path.extension().is_some_and(|extension| extension == EXTENSION) {
-                remover.hand_over(path, true, || true);
+                deleter.enqueue(path, true, || true);
             }
         }
-        Ok(remover)
+        Ok(deleter)
     }
 
     /// Renames `file` now and deletes it in the background. Its content stays intact until `unused` reports that all
@@ -84,39 +84,39 @@ impl Remover {
     /// # Errors
     /// The file does not exist, or can be neither renamed nor unlinked.
     pub fn remove(&self, file: &Path, unused: impl Fn() -> bool + Send + 'static) -> io::Result<()> {
-        if let Some(renamed) = rename_last(file)? {
-            self.hand_over(renamed, true, unused);
+        if let Some(renamed) = rename_to_tombstone(file)? {
+            self.enqueue(renamed, true, unused);
         }
         Ok(())
     }
 
     /// Like [`Self::remove`], but also renames in the background, so the caller does no I/O. After a crash the file may
     /// still exist, complete and under its old name. Files are renamed in submission order.
-    pub fn remove_soon(&self, file: &Path, unused: impl Fn() -> bool + Send + 'static) {
-        self.hand_over(file.to_owned(), false, unused);
+    pub fn remove_in_background(&self, file: &Path, unused: impl Fn() -> bool + Send + 'static) {
+        self.enqueue(file.to_owned(), false, unused);
     }
 
-    fn hand_over(&self, path: PathBuf, named: bool, unused: impl Fn() -> bool + Send + 'static) {
-        self.waiting.fetch_add(1, Ordering::Relaxed);
+    fn enqueue(&self, path: PathBuf, named: bool, unused: impl Fn() -> bool + Send + 'static) {
+        self.pending.fetch_add(1, Ordering::Relaxed);
         // The thread outlives this sender.
-        let _ = self.tasks.send(Task::TakeDown(Leftover { path, named, unused: Box::new(unused) }));
+        let _ = self.tasks.send(Task::Delete(PendingFile { path, renamed: named, unused: Box::new(unused) }));
     }
 }
 
-impl Drop for Remover {
+impl Drop for FileDeleter {
     /// Waits for pending renames, so that whatever opens the directory next cannot pick up a file that is about to be
     /// truncated.
     fn drop(&mut self) {
-        let (tell, told) = channel();
-        if self.tasks.send(Task::AllNamed(tell)).is_ok() {
-            let _ = told.recv();
+        let (reply, replied) = channel();
+        if self.tasks.send(Task::RenameBarrier(reply)).is_ok() {
+            let _ = replied.recv();
         }
     }
 }
 
 /// The path that `file` has while it awaits deletion.
 #[must_use]
-pub fn last_name(file: &Path) -> PathBuf {
+pub fn tombstone_path(file: &Path) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(".");
     name.push(EXTENSION);
@@ -124,8 +124,8 @@ pub fn last_name(file: &Path) -> PathBuf {
 }
 
 /// Renames a file to its tombstone path. Returns `None` if it had to be unlinked instead.
-fn rename_last(file: &Path) -> io::Result<Option<PathBuf>> {
-    let renamed = last_name(file);
+fn rename_to_tombstone(file: &Path) -> io::Result<Option<PathBuf>> {
+    let renamed = tombstone_path(file);
     match fs::rename(file, &renamed) {
         Ok(()) => Ok(Some(renamed)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(error),
@@ -136,33 +136,33 @@ fn rename_last(file: &Path) -> io::Result<Option<PathBuf>> {
 
 /// Whether free space is at least twice the size of the pending files. Without this check, they could fill a small or
 /// very slow disk. Returns true if either cannot be measured.
-fn has_room(dir: &Path) -> bool {
+fn has_spare_space(dir: &Path) -> bool {
     let Ok(entries) = fs::read_dir(dir) else { return true };
     let ours =
         entries.flatten().filter(|entry| Path::new(&entry.file_name()).extension().is_some_and(|e| e == EXTENSION));
-    let waiting: u64 = ours.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.len()).sum();
-    statvfs(dir).map_or(true, |system| system.f_bavail.saturating_mul(system.f_frsize) >= waiting.saturating_mul(2))
+    let pending: u64 = ours.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.len()).sum();
+    statvfs(dir).map_or(true, |system| system.f_bavail.saturating_mul(system.f_frsize) >= pending.saturating_mul(2))
 }
 
-fn run(inbox: &Receiver<Task>, waiting: &AtomicUsize, patient: &dyn Fn(usize) -> bool) {
+fn run(inbox: &Receiver<Task>, pending: &AtomicUsize, throttled: &dyn Fn(usize) -> bool) {
     let done = |file: &Path, result: io::Result<()>| {
         // A failure only leaks disk space, and the next start retries.
         if let Some(error) = result.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
             tracing::warn!(file = %file.display(), %error, "cannot delete an obsolete file");
         }
-        waiting.fetch_sub(1, Ordering::Relaxed);
+        pending.fetch_sub(1, Ordering::Relaxed);
     };
     let named = |task: Task| {
         let mut file = match task {
-            Task::TakeDown(file) => file,
-            Task::AllNamed(tell) => {
-                let _ = tell.send(());
+            Task::Delete(file) => file,
+            Task::RenameBarrier(reply) => {
+                let _ = reply.send(());
                 return None;
             }
         };
-        if !file.named {
-            match rename_last(&file.path) {
-                Ok(Some(path)) => (file.path, file.named) = (path, true),
+        if !file.renamed {
+            match rename_to_tombstone(&file.path) {
+                Ok(Some(path)) => (file.path, file.renamed) = (path, true),
                 other => {
                     done(&file.path, other.map(drop));
                     return None;
@@ -189,17 +189,17 @@ fn run(inbox: &Receiver<Task>, waiting: &AtomicUsize, patient: &dyn Fn(usize) ->
         let pause = || {
             // Rename newly submitted files without waiting for this one to finish.
             files.extend(inbox.try_iter().filter_map(named));
-            if patient(waiting.load(Ordering::Relaxed)) {
+            if throttled(pending.load(Ordering::Relaxed)) {
                 thread::sleep(PAUSE);
             }
         };
-        let result = take_down(&file.path, pause);
+        let result = truncate_and_unlink(&file.path, pause);
         done(&file.path, result);
     }
 }
 
 /// Truncates the file step by step, calling `pause` after each step, and then unlinks it.
-fn take_down(path: &Path, mut pause: impl FnMut()) -> io::Result<()> {
+fn truncate_and_unlink(path: &Path, mut pause: impl FnMut()) -> io::Result<()> {
     // Make the rename durable first. Otherwise a crash could restore the old name with truncated content.
     if let Some(dir) = path.parent() {
         File::open(dir)?.sync_all()?;
@@ -207,7 +207,7 @@ fn take_down(path: &Path, mut pause: impl FnMut()) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     let mut length = file.metadata()?.len();
     while length > 0 {
-        length = length.saturating_sub(STEP);
+        length = length.saturating_sub(STEP_BYTES);
         file.set_len(length)?;
         pause();
     }
@@ -238,15 +238,15 @@ mod tests {
     #[test]
     fn a_file_is_renamed_immediately_and_deleted_in_the_background() {
         let dir = tempfile::tempdir().unwrap();
-        let remover = Remover::start(dir.path()).unwrap();
+        let deleter = FileDeleter::start(dir.path()).unwrap();
         for name in ["a.log", "b.log", "kept.log"] {
             fs::write(dir.path().join(name), vec![7; 3 << 20]).unwrap();
         }
         for name in ["a.log", "b.log"] {
-            remover.remove(&dir.path().join(name), || true).unwrap();
+            deleter.remove(&dir.path().join(name), || true).unwrap();
             assert!(!dir.path().join(name).exists());
         }
-        assert_eq!(remover.remove(&dir.path().join("a.log"), || true).unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert_eq!(deleter.remove(&dir.path().join("a.log"), || true).unwrap_err().kind(), io::ErrorKind::NotFound);
         until_only(dir.path(), &["kept.log"]);
         assert_eq!(fs::metadata(dir.path().join("kept.log")).unwrap().len(), 3 << 20);
     }
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn files_are_renamed_in_order_while_the_first_is_still_open() {
         let dir = tempfile::tempdir().unwrap();
-        let remover = Remover::start(dir.path()).unwrap();
+        let deleter = FileDeleter::start(dir.path()).unwrap();
         let (asked, asks) = channel();
         let read = Arc::new(());
         let held = Arc::downgrade(&read);
@@ -265,7 +265,7 @@ mod tests {
                 let _ = asked.send(name);
                 held.strong_count() == 0
             };
-            remover.remove_soon(&dir.path().join(name), unused);
+            deleter.remove_in_background(&dir.path().join(name), unused);
         }
         assert_eq!(asks.recv().unwrap(), "a.log");
         assert!(!dir.path().join("a.log").exists(), "the first file is renamed");
@@ -279,14 +279,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("a.log.removed"), b"half").unwrap();
         fs::write(dir.path().join("b.log"), b"whole").unwrap();
-        let _remover = Remover::start(dir.path()).unwrap();
+        let _remover = FileDeleter::start(dir.path()).unwrap();
         until_only(dir.path(), &["b.log"]);
     }
 
     #[test]
     fn an_open_file_is_not_truncated() {
         let dir = tempfile::tempdir().unwrap();
-        let remover = Remover::start(dir.path()).unwrap();
+        let deleter = FileDeleter::start(dir.path()).unwrap();
         let path = dir.path().join("a.log");
         fs::write(&path, vec![7; 3 << 20]).unwrap();
         let reader = Arc::new(File::open(&path).unwrap());
@@ -296,7 +296,7 @@ mod tests {
             let _ = asked.send(());
             held.strong_count() == 0
         };
-        remover.remove(&path, unused).unwrap();
+        deleter.remove(&path, unused).unwrap();
         // A second call shows that the first answer was respected.
         (0..2).for_each(|_| asks.recv().unwrap());
         let mut content = Vec::new();
@@ -309,11 +309,11 @@ mod tests {
     #[test]
     fn a_hard_linked_file_is_not_truncated() {
         let dir = tempfile::tempdir().unwrap();
-        let remover = Remover::start(dir.path()).unwrap();
+        let deleter = FileDeleter::start(dir.path()).unwrap();
         let (old, new) = (dir.path().join("a.log"), dir.path().join("b.log"));
         fs::write(&old, vec![7; 3 << 20]).unwrap();
         fs::hard_link(&old, &new).unwrap();
-        remover.remove(&old, || true).unwrap();
+        deleter.remove(&old, || true).unwrap();
         until_only(dir.path(), &["b.log"]);
         assert_eq!(fs::read(&new).unwrap(), vec![7; 3 << 20]);
     }
@@ -321,12 +321,12 @@ mod tests {
     #[test]
     fn an_open_file_does_not_block_other_deletions() {
         let dir = tempfile::tempdir().unwrap();
-        let remover = Remover::start(dir.path()).unwrap();
+        let deleter = FileDeleter::start(dir.path()).unwrap();
         for name in ["a.log", "b.log"] {
             fs::write(dir.path().join(name), b"old").unwrap();
         }
-        remover.remove(&dir.path().join("a.log"), || false).unwrap();
-        remover.remove(&dir.path().join("b.log"), || true).unwrap();
+        deleter.remove(&dir.path().join("a.log"), || false).unwrap();
+        deleter.remove(&dir.path().join("b.log"), || true).unwrap();
         until_only(dir.path(), &["a.log.removed"]);
     }
 
@@ -334,24 +334,24 @@ mod tests {
     fn throttling_stops_when_pending_files_exceed_half_the_free_space() {
         let dir = tempfile::tempdir().unwrap();
         let waits = File::create(dir.path().join("a.log.removed")).unwrap();
-        assert!(has_room(dir.path()), "the pending file is empty");
+        assert!(has_spare_space(dir.path()), "the pending file is empty");
         let system = statvfs(dir.path()).unwrap();
         let free = system.f_bavail * system.f_frsize;
         // A sparse file: it uses no space, but its length counts as pending.
         waits.set_len(free / 4 * 3).unwrap();
-        assert!(!has_room(dir.path()));
+        assert!(!has_spare_space(dir.path()));
         fs::rename(dir.path().join("a.log.removed"), dir.path().join("a.log")).unwrap();
-        assert!(has_room(dir.path()), "only pending files count");
+        assert!(has_spare_space(dir.path()), "only pending files count");
     }
 
     #[test]
     fn a_backlog_of_files_is_deleted_completely() {
         let dir = tempfile::tempdir().unwrap();
-        let remover = Remover::start(dir.path()).unwrap();
-        for n in 0..3 * PATIENCE {
+        let deleter = FileDeleter::start(dir.path()).unwrap();
+        for n in 0..3 * MAX_THROTTLED_FILES {
             let path = dir.path().join(format!("{n}"));
             fs::write(&path, vec![7; 2 << 20]).unwrap();
-            remover.remove(&path, || true).unwrap();
+            deleter.remove(&path, || true).unwrap();
         }
         until_only(dir.path(), &[]);
     }

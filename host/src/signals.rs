@@ -7,14 +7,14 @@ use tokio::signal::unix::{signal, SignalKind};
 
 /// Signals within this time count as one. Ctrl-C and systemd signal both a node and its supervisor, and the supervisor
 /// forwards its signal.
-const SAME: Duration = Duration::from_secs(1);
+const DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// Calls `shutdown` on the first SIGTERM or SIGINT. Another one at least 1 s later exits immediately with status 1.
 /// Also ignores SIGHUP. Call it within a tokio runtime.
 ///
 /// # Errors
 /// A signal handler cannot be installed.
-pub fn listen(end: impl FnOnce() + Send + 'static) -> io::Result<()> {
+pub fn on_shutdown(shutdown: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     ignore_hangup()?;
     tokio::spawn(async move {
@@ -25,11 +25,11 @@ pub fn listen(end: impl FnOnce() + Send + 'static) -> io::Result<()> {
             }
         };
         next(&mut terminate, &mut interrupt).await;
-        let asked = Instant::now();
-        end();
+        let first_signal = Instant::now();
+        shutdown();
         loop {
             next(&mut terminate, &mut interrupt).await;
-            if asked.elapsed() >= SAME {
+            if first_signal.elapsed() >= DEBOUNCE {
                 tracing::warn!("second shutdown signal received; exiting immediately");
                 std::process::exit(1);
             }

@@ -4,7 +4,7 @@
 /// getrusage(2)). Always 0 if the kernel does not count them.
 #[must_use]
 #[allow(unsafe_code, reason = "neither the standard library nor rustix has getrusage")]
-pub fn fetched_bytes() -> u64 {
+pub fn disk_read_bytes() -> u64 {
     // SAFETY: `rusage` consists of integers, so any bit pattern is valid. The kernel writes one `rusage` or nothing.
     let usage = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_consensus::space::Marks;
+use quorate_consensus::space::DiskThresholds;
 use quorate_consensus::timing::Timing;
 use quorate_host::space::Disks;
 use quorate_proto::address::check_address;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::ObserverError;
 
 /// An observer writes little: its log is at most 64 MB in files of 16 MB, a snapshot of the directory a few MB.
-const MARKS: Marks = Marks {
+const DEFAULT_SPACE_THRESHOLDS: DiskThresholds = DiskThresholds {
     soft_bytes: 512 << 20,
     hard_bytes: 256 << 20,
     soft_inodes: 2_000,
@@ -75,18 +75,18 @@ pub struct ObserverConfig {
     /// Size of the file that is removed when a disk is full, so that what must go on can. 0 = none.
     pub disk_ballast_bytes: u64,
     /// Watchers of routes; more are refused `BUSY`.
-    pub watchers_max: usize,
+    pub max_route_watchers: usize,
     /// Closing takes at most this long.
-    pub close_ms: u64,
+    pub shutdown_timeout_ms: u64,
     /// For so long the data of a deleted topic stay, and it can be restored.
-    pub deleted_topics_kept_s: u64,
+    pub deleted_topic_retention_s: u64,
     /// For drills only: a file with the seconds by which this observer's wall clock is wrong.
     pub drill_wall_clock_file: Option<PathBuf>,
 }
 
 impl Default for ObserverConfig {
     fn default() -> Self {
-        let marks = MARKS;
+        let thresholds = DEFAULT_SPACE_THRESHOLDS;
         Self {
             cluster_id: String::new(),
             node_id: 0,
@@ -100,14 +100,14 @@ impl Default for ObserverConfig {
             log_file: None,
             log_filter: String::from("info"),
             snapshot_entries: quorate_consensus::observer::SNAPSHOT_ENTRIES,
-            disk_soft_bytes: marks.soft_bytes,
-            disk_hard_bytes: marks.hard_bytes,
-            disk_soft_inodes: marks.soft_inodes,
-            disk_hard_inodes: marks.hard_inodes,
-            disk_ballast_bytes: marks.ballast_bytes,
-            watchers_max: 10_000,
-            close_ms: 5_000,
-            deleted_topics_kept_s: quorate_proto::limits::DELETED_KEPT.as_secs(),
+            disk_soft_bytes: thresholds.soft_bytes,
+            disk_hard_bytes: thresholds.hard_bytes,
+            disk_soft_inodes: thresholds.soft_inodes,
+            disk_hard_inodes: thresholds.hard_inodes,
+            disk_ballast_bytes: thresholds.ballast_bytes,
+            max_route_watchers: 10_000,
+            shutdown_timeout_ms: 5_000,
+            deleted_topic_retention_s: quorate_proto::limits::DELETED_TOPIC_RETENTION.as_secs(),
             drill_wall_clock_file: None,
         }
     }
@@ -119,56 +119,56 @@ impl ObserverConfig {
     /// # Errors
     /// One text that names every value at fault.
     pub fn validate(&self) -> Result<(), ObserverError> {
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         if ClusterId::from_hex(&self.cluster_id).is_none_or(|id| id == ClusterId::NONE) {
-            faults.push(format!("cluster_id '{}' must be 32 hexadecimal digits, not all zero", self.cluster_id));
+            errors.push(format!("cluster_id '{}' must be 32 hexadecimal digits, not all zero", self.cluster_id));
         }
         if self.node_id == 0 || !self.observers.iter().any(|o| o.id == self.node_id) {
-            faults.push(format!("node_id {} must be one of the ids in observers", self.node_id));
+            errors.push(format!("node_id {} must be one of the ids in observers", self.node_id));
         }
         if self.name.is_empty() {
-            faults.push("name must not be empty".to_owned());
+            errors.push("name must not be empty".to_owned());
         }
         let mut ids: Vec<u64> = self.observers.iter().map(|o| o.id).collect();
         ids.sort_unstable();
         ids.dedup();
         if ids.len() != self.observers.len() || ids.first() == Some(&0) {
-            faults.push("observers need distinct ids of at least 1".to_owned());
+            errors.push("observers need distinct ids of at least 1".to_owned());
         }
         if self.observers.len().is_multiple_of(2) {
             let count = self.observers.len();
-            faults.push(format!("{count} observers: an odd number (three or five) survives as many losses with less"));
+            errors.push(format!("{count} observers: an odd number (three or five) survives as many losses with less"));
         }
         for member in &self.observers {
             for (name, address) in [("address", &member.address), ("peer_address", &member.peer_address)] {
-                faults.extend(check_address(address).err().map(|fault| format!("observers.{name} {fault}")));
+                errors.extend(check_address(address).err().map(|fault| format!("observers.{name} {fault}")));
             }
         }
         for (name, address) in [("listen", self.listen), ("peer_listen", self.peer_listen)] {
             if !address.ip().is_loopback() && !self.allow_plaintext {
-                faults
+                errors
                     .push(format!("{name} {address} is outside loopback and unencrypted: set allow_plaintext = true"));
             }
         }
         if self.listen.port() != 0 && self.listen == self.peer_listen {
-            faults.push(format!("listen and peer_listen are both {}", self.listen));
+            errors.push(format!("listen and peer_listen are both {}", self.listen));
         }
         if self.snapshot_entries == 0 {
-            faults.push("snapshot_entries must be at least 1".to_owned());
+            errors.push("snapshot_entries must be at least 1".to_owned());
         }
-        if self.deleted_topics_kept_s == 0 {
-            faults.push("deleted_topics_kept_s must be at least 1: a deletion could not be taken back".to_owned());
+        if self.deleted_topic_retention_s == 0 {
+            errors.push("deleted_topic_retention_s must be at least 1: a deletion could not be taken back".to_owned());
         }
-        if let Err(clashes) = self.marks().validate() {
-            faults.extend(clashes);
+        if let Err(conflicts) = self.space_thresholds().validate() {
+            errors.extend(conflicts);
         }
-        if let Err(clashes) = self.timing().validate() {
-            faults.extend(clashes);
+        if let Err(conflicts) = self.timing().validate() {
+            errors.extend(conflicts);
         }
-        if faults.is_empty() {
+        if errors.is_empty() {
             Ok(())
         } else {
-            Err(ObserverError::Config(faults.join("; ")))
+            Err(ObserverError::Config(errors.join("; ")))
         }
     }
 
@@ -180,8 +180,8 @@ impl ObserverConfig {
 
     /// Free space at which the observer changes what it does (B5).
     #[must_use]
-    pub fn marks(&self) -> Marks {
-        Marks {
+    pub fn space_thresholds(&self) -> DiskThresholds {
+        DiskThresholds {
             soft_bytes: self.disk_soft_bytes,
             hard_bytes: self.disk_hard_bytes,
             soft_inodes: self.disk_soft_inodes,
@@ -195,7 +195,7 @@ impl ObserverConfig {
     /// # Errors
     /// The directory cannot be examined.
     pub fn disks(&self) -> Result<Disks, ObserverError> {
-        let disks = Disks::new([self.data_dir.clone()], self.marks());
+        let disks = Disks::new([self.data_dir.clone()], self.space_thresholds());
         disks.map_err(|e| ObserverError::io("cannot examine the disk", e))
     }
 
@@ -208,7 +208,7 @@ impl ObserverConfig {
     /// The protocol's durations.
     #[must_use]
     pub fn timing(&self) -> Timing {
-        Timing { deleted_kept: Duration::from_secs(self.deleted_topics_kept_s), ..Timing::default() }
+        Timing { deleted_topic_retention: Duration::from_secs(self.deleted_topic_retention_s), ..Timing::default() }
     }
 
     /// host:port of an observer for clients.
@@ -219,8 +219,8 @@ impl ObserverConfig {
 
     /// Closing takes at most this long.
     #[must_use]
-    pub fn close_within(&self) -> Duration {
-        Duration::from_millis(self.close_ms)
+    pub fn shutdown_timeout(&self) -> Duration {
+        Duration::from_millis(self.shutdown_timeout_ms)
     }
 }
 

@@ -19,7 +19,7 @@ pub enum ObserverError {
     DataDir(String),
     /// The data directory or the log can't be opened now, for a reason that may be gone at the next start.
     #[error("{0}")]
-    NotNow(String),
+    Transient(String),
     /// A listener could not be opened.
     #[error(transparent)]
     Listen(#[from] ListenError),
@@ -47,14 +47,14 @@ pub enum ObserverError {
 
 impl From<DataDirError> for ObserverError {
     fn from(error: DataDirError) -> Self {
-        let kind = if error.may_pass() { Self::NotNow } else { Self::DataDir };
+        let kind = if error.is_transient() { Self::Transient } else { Self::DataDir };
         kind(error.to_string())
     }
 }
 
 impl From<WalError> for ObserverError {
     fn from(error: WalError) -> Self {
-        let kind = if error.may_pass() { Self::NotNow } else { Self::Wal };
+        let kind = if error.is_transient() { Self::Transient } else { Self::Wal };
         kind(error.to_string())
     }
 }
@@ -69,10 +69,10 @@ impl ObserverError {
     #[must_use]
     pub fn exit_code(&self) -> i32 {
         match self {
-            Self::Listen(error) if error.may_pass() => 1,
+            Self::Listen(error) if error.is_transient() => 1,
             Self::Config(_) | Self::DataDir(_) | Self::Listen(_) | Self::Metrics(_) => EXIT_CONFIG,
             Self::Wal(_) => quorate_host::wal::EXIT_DISK,
-            Self::NotNow(_) | Self::Directory(_) | Self::Files(_) | Self::Io { .. } => 1,
+            Self::Transient(_) | Self::Directory(_) | Self::Files(_) | Self::Io { .. } => 1,
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::config::ObserverConfig;
 use crate::files::SnapshotFile;
-use crate::routes::Who;
+use crate::routes::ClientInfo;
 
 /// One thing that happened.
 pub(crate) enum ShellEvent {
@@ -24,11 +24,11 @@ pub(crate) enum ShellEvent {
     /// From the write-ahead log.
     Wal(WalNotice),
     /// A snapshot file is durable.
-    Saved(SnapshotFile),
+    SnapshotSaved(SnapshotFile),
     /// A snapshot file could not be written. Without it this observer takes no part (if it came from the leader), or its log grows.
-    NotSaved(SnapshotFile, String),
+    SnapshotFailed(SnapshotFile, String),
     /// The write-ahead log failed (B3). The process ends within 200 ms.
-    Poisoned(String),
+    WalFailed(String),
     /// A write found no room; it is tried again (B5).
     DiskFull,
     /// Stop in order.
@@ -41,13 +41,13 @@ pub struct OpenedSession {
     /// Its name within this process.
     pub session: Ticket,
     /// What goes to the node.
-    pub down: mpsc::Receiver<internal::SessionDown>,
+    pub outbound: mpsc::Receiver<internal::SessionDown>,
     /// Fires when the loop closes the session.
-    pub ended: oneshot::Receiver<()>,
+    pub closed: oneshot::Receiver<()>,
 }
 
 /// Looks at the core from within the loop.
-pub type Look = Box<dyn FnOnce(&ObserverCore, &ObserverConfig, BootTime) + Send>;
+pub type CoreQuery = Box<dyn FnOnce(&ObserverCore, &ObserverConfig, BootTime) + Send>;
 
 /// What the services ask of the loop.
 pub enum Request {
@@ -56,15 +56,15 @@ pub enum Request {
     /// Something happened on it.
     Session(ObserverEvent),
     /// It sent what means nothing.
-    BadSession(Ticket, String),
+    MalformedMessage(Ticket, String),
     /// A supervisor's word.
-    Exit(ExitNotice, oneshot::Sender<Result<(), Refusal>>),
+    ExitNotice(ExitNotice, oneshot::Sender<Result<(), Refusal>>),
     /// An administrator's change; answered once its outcome is known.
     Admin(AdminRequest, oneshot::Sender<Result<(), Refusal>>),
     /// A client wants routes of these topics (none = all).
-    Watch(Who, Vec<String>, oneshot::Sender<Result<mpsc::Receiver<v1::Routes>, Refusal>>),
+    Watch(ClientInfo, Vec<String>, oneshot::Sender<Result<mpsc::Receiver<v1::Routes>, Refusal>>),
     /// Who watches.
-    Clients(oneshot::Sender<Vec<v1::ClientsOfVersion>>),
+    ListClients(oneshot::Sender<Vec<v1::ClientsOfVersion>>),
     /// Reads.
-    Look(Look),
+    Query(CoreQuery),
 }

@@ -15,15 +15,15 @@ use tokio::sync::mpsc;
 /// Version of the routes' protocol.
 pub const PROTOCOL_VERSION: u32 = 1;
 /// Messages that wait for one watcher. One that reads slower is cut off and starts over with a full picture.
-pub const WATCHER_QUEUE: usize = 64;
+pub const WATCHER_QUEUE_CAPACITY: usize = 64;
 /// Characters kept of a client's version and id.
-const NAME_SHOWN: usize = 64;
+const MAX_NAME_CHARS: usize = 64;
 /// Ids told of the clients of one version.
-const IDS_SHOWN: usize = 8;
+const MAX_IDS_PER_VERSION: usize = 8;
 
 /// The routes of one moment.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Picture {
+pub struct RouteTable {
     version: u64,
     cluster: String,
     nodes: BTreeMap<NodeId, v1::Node>,
@@ -31,25 +31,25 @@ pub struct Picture {
     leader: (u64, String),
 }
 
-impl Picture {
+impl RouteTable {
     /// As `core` sees it now. `leader_address`: of the observer that leads.
     #[must_use]
-    pub fn take(core: &ObserverCore, leader_address: Option<&str>, now: BootTime) -> Self {
+    pub fn capture(core: &ObserverCore, leader_address: Option<&str>, now: BootTime) -> Self {
         let directory = core.directory();
         let node = |(id, node): (&NodeId, &quorate_consensus::directory::Node)| {
             let state = if !node.is_live() {
                 v1::NodeState::NodeDead
-            } else if core.view().suspect(*id, now) {
+            } else if core.view().is_suspect(*id, now) {
                 v1::NodeState::NodeSuspect
-            } else if core.view().draining(directory, *id) {
+            } else if core.view().is_draining(directory, *id) {
                 v1::NodeState::NodeDraining
             } else {
                 v1::NodeState::NodeUp
             };
             let route = v1::Node {
                 id: id.get(),
-                name: node.registered.name.clone(),
-                address: node.registered.address.clone(),
+                name: node.registration.name.clone(),
+                address: node.registration.address.clone(),
                 state: state.into(),
             };
             (*id, route)
@@ -87,7 +87,7 @@ impl Picture {
 
     /// What is different from `older`; `None` if nothing.
     #[must_use]
-    pub fn since(&self, older: &Self) -> Option<v1::Routes> {
+    pub fn delta_since(&self, older: &Self) -> Option<v1::Routes> {
         let nodes: Vec<_> =
             self.nodes.iter().filter(|(id, n)| older.nodes.get(id) != Some(n)).map(|(_, n)| n.clone()).collect();
         let topics: Vec<_> =
@@ -135,13 +135,13 @@ fn topic_route(directory: &Directory, topic: &Topic) -> v1::TopicRoute {
 }
 
 /// Slots in equal runs, the first ones longer by one where they do not divide.
-fn slot_runs(partitions: usize) -> Vec<v1::SlotRun> {
+fn slot_runs(partitions: usize) -> Vec<v1::SlotRange> {
     let partitions = u32::try_from(partitions).unwrap_or(u32::MAX);
     let bound = |partition| quorate_proto::slot::first_slot(partition, partitions);
     (0..partitions)
         .map(|partition| {
             let (first, next) = (bound(partition), bound(partition + 1));
-            v1::SlotRun { first, count: next - first, partition }
+            v1::SlotRange { first, count: next - first, partition }
         })
         .collect()
 }
@@ -154,7 +154,7 @@ pub struct Watchers {
 
 /// A client as it names itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Who {
+pub struct ClientInfo {
     /// Version of its software.
     pub version: String,
     /// Highest protocol version that it speaks.
@@ -163,25 +163,25 @@ pub struct Who {
     pub id: String,
 }
 
-impl Who {
+impl ClientInfo {
     /// From what it asked for. Names are bounded: whoever watches keeps them here.
     #[must_use]
-    pub fn of(request: &v1::WatchRoutesRequest) -> Self {
-        let cut = |name: &str| name.chars().filter(|c| !c.is_control()).take(NAME_SHOWN).collect();
-        let (version, id) = (cut(&request.client_version), cut(&request.client_id));
+    pub fn from_request(request: &v1::WatchRoutesRequest) -> Self {
+        let sanitize = |name: &str| name.chars().filter(|c| !c.is_control()).take(MAX_NAME_CHARS).collect();
+        let (version, id) = (sanitize(&request.client_version), sanitize(&request.client_id));
         Self { version, protocol: request.protocol_version, id }
     }
 }
 
 #[derive(Debug)]
 struct Watcher {
-    who: Who,
+    client: ClientInfo,
     topics: Vec<String>,
     queue: mpsc::Sender<v1::Routes>,
 }
 
 impl Watcher {
-    fn cut(&self, mut routes: v1::Routes) -> v1::Routes {
+    fn filter_topics(&self, mut routes: v1::Routes) -> v1::Routes {
         if !self.topics.is_empty() {
             routes.topics.retain(|t| self.topics.contains(&t.name));
         }
@@ -203,11 +203,11 @@ impl Watchers {
     }
 
     /// A new one: it gets the full picture at once. Topics by full name; none = all.
-    pub fn add(&mut self, who: Who, topics: Vec<String>, picture: &Picture) -> mpsc::Receiver<v1::Routes> {
-        let (queue, routes) = mpsc::channel(WATCHER_QUEUE);
-        let watcher = Watcher { who, topics, queue };
+    pub fn add(&mut self, client: ClientInfo, topics: Vec<String>, table: &RouteTable) -> mpsc::Receiver<v1::Routes> {
+        let (queue, routes) = mpsc::channel(WATCHER_QUEUE_CAPACITY);
+        let watcher = Watcher { client, topics, queue };
         // An empty queue takes the first message.
-        let _ = watcher.queue.try_send(watcher.cut(picture.full()));
+        let _ = watcher.queue.try_send(watcher.filter_topics(table.full()));
         self.all.push(watcher);
         routes
     }
@@ -216,29 +216,30 @@ impl Watchers {
     #[must_use]
     pub fn clients(&self) -> Vec<v1::ClientsOfVersion> {
         let mut versions = BTreeMap::<(&str, u32), (u32, BTreeSet<&str>)>::new();
-        for Watcher { who, .. } in self.all.iter().filter(|watcher| !watcher.queue.is_closed()) {
-            let (count, ids) = versions.entry((&who.version, who.protocol)).or_default();
+        for Watcher { client, .. } in self.all.iter().filter(|watcher| !watcher.queue.is_closed()) {
+            let (count, ids) = versions.entry((&client.version, client.protocol)).or_default();
             *count += 1;
-            if !who.id.is_empty() && ids.len() < IDS_SHOWN {
-                ids.insert(&who.id);
+            if !client.id.is_empty() && ids.len() < MAX_IDS_PER_VERSION {
+                ids.insert(&client.id);
             }
         }
-        let shown = |((version, protocol), (count, ids)): ((&str, u32), (u32, BTreeSet<&str>))| v1::ClientsOfVersion {
-            version: version.to_owned(),
-            protocol_version: protocol,
-            count,
-            client_ids: ids.into_iter().map(str::to_owned).collect(),
-        };
-        versions.into_iter().map(shown).collect()
+        let summarize =
+            |((version, protocol), (count, ids)): ((&str, u32), (u32, BTreeSet<&str>))| v1::ClientsOfVersion {
+                version: version.to_owned(),
+                protocol_version: protocol,
+                count,
+                client_ids: ids.into_iter().map(str::to_owned).collect(),
+            };
+        versions.into_iter().map(summarize).collect()
     }
 
     /// Sends a change to everybody. Who does not keep up is cut off.
-    pub fn push(&mut self, routes: &v1::Routes) {
-        self.all.retain(|watcher| watcher.queue.try_send(watcher.cut(routes.clone())).is_ok());
+    pub fn broadcast(&mut self, routes: &v1::Routes) {
+        self.all.retain(|watcher| watcher.queue.try_send(watcher.filter_topics(routes.clone())).is_ok());
     }
 
     /// Forgets those that left.
-    pub fn sweep(&mut self) {
+    pub fn remove_closed(&mut self) {
         self.all.retain(|watcher| !watcher.queue.is_closed());
     }
 
@@ -252,7 +253,7 @@ impl Watchers {
 mod tests {
     use super::*;
 
-    fn picture(version: u64, leader: u64) -> Picture {
+    fn route_table(version: u64, leader: u64) -> RouteTable {
         let topic = |id: u128, name: &str| {
             let route = v1::TopicRoute {
                 name: name.to_owned(),
@@ -261,7 +262,7 @@ mod tests {
             };
             (TopicId(id), route)
         };
-        Picture { version, topics: [topic(1, "default/a"), topic(2, "default/b")].into(), ..Picture::default() }
+        RouteTable { version, topics: [topic(1, "default/a"), topic(2, "default/b")].into(), ..RouteTable::default() }
     }
 
     #[test]
@@ -280,27 +281,28 @@ mod tests {
 
     #[test]
     fn a_delta_holds_only_what_changed() {
-        let (old, mut new) = (picture(1, 1), picture(2, 1));
-        assert_eq!(new.since(&old), None);
+        let (old, mut new) = (route_table(1, 1), route_table(2, 1));
+        assert_eq!(new.delta_since(&old), None);
         new.topics.get_mut(&TopicId(2)).expect("there").partitions[0].leader_node = 3;
-        let delta = new.since(&old).expect("a change");
+        let delta = new.delta_since(&old).expect("a change");
         assert_eq!((delta.directory_version, delta.full, delta.topics.len()), (2, false, 1));
         let mut gone = new.clone();
         gone.topics.remove(&TopicId(1));
-        assert_eq!(gone.since(&new).expect("a change").removed_topics.len(), 1);
+        assert_eq!(gone.delta_since(&new).expect("a change").removed_topics.len(), 1);
     }
 
     #[tokio::test]
     async fn a_watcher_gets_the_full_picture_first_and_is_cut_off_when_it_does_not_read() {
         let mut watchers = Watchers::default();
-        let first = picture(1, 1);
-        let mut reader = watchers.add(Who::default(), vec!["default/a".to_owned()], &first);
-        let _idle = watchers.add(Who::default(), Vec::new(), &first);
+        let first = route_table(1, 1);
+        let mut reader = watchers.add(ClientInfo::default(), vec!["default/a".to_owned()], &first);
+        let _idle = watchers.add(ClientInfo::default(), Vec::new(), &first);
         let got = reader.recv().await.expect("the first picture");
         assert!(got.full && got.topics.len() == 1, "only the topics of interest");
-        for version in 2..(WATCHER_QUEUE as u64 + 2) {
-            let delta = picture(version, version).since(&picture(version - 1, version - 1)).expect("a change");
-            watchers.push(&delta);
+        for version in 2..(WATCHER_QUEUE_CAPACITY as u64 + 2) {
+            let delta =
+                route_table(version, version).delta_since(&route_table(version - 1, version - 1)).expect("a change");
+            watchers.broadcast(&delta);
             assert_eq!(reader.recv().await.expect("delta").directory_version, version);
         }
         assert_eq!(watchers.len(), 1, "the one that reads stays");
@@ -309,20 +311,21 @@ mod tests {
     #[test]
     fn clients_are_counted_by_version_with_some_of_their_names() {
         let mut watchers = Watchers::default();
-        let who = |version: &str, id: &str| {
+        let client = |version: &str, id: &str| {
             let request = v1::WatchRoutesRequest {
                 client_version: version.to_owned(),
                 client_id: id.to_owned(),
                 protocol_version: 1,
                 ..Default::default()
             };
-            Who::of(&request)
+            ClientInfo::from_request(&request)
         };
-        let mut add = |who| watchers.add(who, Vec::new(), &Picture::default());
-        let _stay = [add(who("0.9.0", "gw-1")), add(who("0.9.0", "gw-2")), add(who("1.0.0", &"x".repeat(1_000)))];
-        drop(add(who("0.1.0", "left")));
+        let mut add = |client| watchers.add(client, Vec::new(), &RouteTable::default());
+        let _stay =
+            [add(client("0.9.0", "gw-1")), add(client("0.9.0", "gw-2")), add(client("1.0.0", &"x".repeat(1_000)))];
+        drop(add(client("0.1.0", "left")));
         let seen: Vec<_> = watchers.clients().into_iter().map(|c| (c.version, c.count, c.client_ids)).collect();
         assert_eq!(seen[0], ("0.9.0".to_owned(), 2, vec!["gw-1".to_owned(), "gw-2".to_owned()]));
-        assert_eq!((seen.len(), seen[1].2[0].len()), (2, NAME_SHOWN));
+        assert_eq!((seen.len(), seen[1].2[0].len()), (2, MAX_NAME_CHARS));
     }
 }

@@ -84,9 +84,9 @@ fn hello(node: u64) -> Hello {
         version: "0.1.0".to_owned(),
         pid: 4,
         fresh: false,
-        knows: quorate_proto::ids::DirectoryVersion::ZERO,
-        knows_born: quorate_proto::time::LogTime::ZERO,
-        level: quorate_proto::entry::FEATURE_LEVEL,
+        cached_directory_version: quorate_proto::ids::DirectoryVersion::ZERO,
+        cached_directory_created_at: quorate_proto::time::LogTime::ZERO,
+        feature_level: quorate_proto::entry::FEATURE_LEVEL,
     }
 }
 
@@ -219,7 +219,7 @@ async fn assigned_and_permitted(sessions: &mut [(u64, SocketAddr, Session)], lea
             _ => {}
         }
     };
-    assert!(permits.iter().all(|p| p.clear && p.basis.is_empty()));
+    assert!(permits.iter().all(|p| p.predecessors_ended && p.evidence.is_empty()));
 }
 
 async fn exits(leader: SocketAddr, follower: SocketAddr) {

@@ -92,7 +92,7 @@ fn blake3_128(parts: &[&[u8]]) -> u128 {
 pub fn named_producer(topic: TopicId, name: &str) -> ProducerId {
     let mut hasher = blake3::Hasher::new();
     hasher.update(b"quorate.producer").update(&topic.to_bytes()).update(name.as_bytes());
-    let id = ProducerId(u128::from_be_bytes(crate::le::array(hasher.finalize().as_bytes(), 0))).any_run();
+    let id = ProducerId(u128::from_be_bytes(crate::le::array(hasher.finalize().as_bytes(), 0))).without_session();
     ProducerId(id.0.max(1))
 }
 
@@ -110,7 +110,7 @@ mod tests {
     fn a_named_producer_id_depends_on_topic_and_name() {
         let id = named_producer(TopicId(9), "gw-3");
         assert_eq!(id, named_producer(TopicId(9), "gw-3"));
-        assert_eq!(id, id.any_run());
+        assert_eq!(id, id.without_session());
         assert!(id != named_producer(TopicId(9), "gw-4") && id != named_producer(TopicId(8), "gw-3"));
     }
 

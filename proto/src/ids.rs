@@ -169,7 +169,7 @@ counter! {
 counter! {
     /// The session of a named producer, from one start of its application to the next. A later session fences the
     /// earlier ones (I4).
-    ProducerRun(u32), "run "
+    ProducerSession(u32), "run "
 }
 counter! {
     /// Number of a partition within its topic, from 0.
@@ -199,20 +199,20 @@ impl ProducerId {
 
     /// The session number. It has no meaning for a random producer ID.
     #[must_use]
-    pub const fn run(self) -> ProducerRun {
-        ProducerRun((self.0 >> Self::NAME_BITS) as u32)
+    pub const fn session(self) -> ProducerSession {
+        ProducerSession((self.0 >> Self::NAME_BITS) as u32)
     }
 
     /// The same producer in another session.
     #[must_use]
-    pub const fn in_run(self, run: ProducerRun) -> Self {
-        Self(((run.0 as u128) << Self::NAME_BITS) | (self.0 & (u128::MAX >> (u128::BITS - Self::NAME_BITS))))
+    pub const fn with_session(self, session: ProducerSession) -> Self {
+        Self(((session.0 as u128) << Self::NAME_BITS) | (self.0 & (u128::MAX >> (u128::BITS - Self::NAME_BITS))))
     }
 
     /// The ID with session number 0, which is equal for all sessions of a producer.
     #[must_use]
-    pub const fn any_run(self) -> Self {
-        self.in_run(ProducerRun::ZERO)
+    pub const fn without_session(self) -> Self {
+        self.with_session(ProducerSession::ZERO)
     }
 }
 
@@ -223,10 +223,13 @@ mod tests {
     #[test]
     fn sessions_of_a_producer_differ_in_the_first_four_bytes() {
         let id = ProducerId(0x0000_0007_1111_2222_3333_4444_5555_6666);
-        assert_eq!(id.run(), ProducerRun(7));
-        let next = id.in_run(id.run().next());
+        assert_eq!(id.session(), ProducerSession(7));
+        let next = id.with_session(id.session().next());
         assert_eq!(next.to_string(), "00000008111122223333444455556666");
-        assert_eq!((next.any_run(), id.any_run().run()), (id.any_run(), ProducerRun::ZERO));
+        assert_eq!(
+            (next.without_session(), id.without_session().session()),
+            (id.without_session(), ProducerSession::ZERO)
+        );
         assert!(next > id);
     }
 }

@@ -24,7 +24,7 @@ pub const COMPRESSION_RATIO_MAX: usize = 16;
 pub const BATCH_RECORDS_MAX: usize = 32_768;
 
 /// A leader combines batches into one Raft entry up to this size. A larger batch gets an entry of its own.
-pub const ENTRY_GATHER: usize = 512 << 10;
+pub const ENTRY_TARGET_BYTES: usize = 512 << 10;
 
 /// Maximum number of batches per Raft entry. It bounds the metadata.
 pub const ENTRY_BATCHES_MAX: usize = 4_096;
@@ -53,10 +53,10 @@ pub const PARTITION_RESULTS: usize = 200_000;
 pub const PRODUCERS_MAX: usize = 100_000;
 
 /// The state of an idle producer expires after this much log time (I5).
-pub const PRODUCER_IDLE: Duration = Duration::from_secs(7 * 24 * 3600);
+pub const PRODUCER_EXPIRY: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Producer state younger than this is never evicted (I5). The SDK increases its epoch after 8 minutes of idleness.
-pub const PRODUCER_SAFE: Duration = Duration::from_secs(600);
+pub const PRODUCER_MIN_RETENTION: Duration = Duration::from_secs(600);
 
 /// How long idempotency keys are retained, in log time (I7).
 pub const KEY_WINDOW: Duration = Duration::from_secs(24 * 3600);
@@ -68,7 +68,7 @@ pub const KEYS_MIN: usize = 1_000_000;
 pub const KEYS_MAX: usize = 10_000_000;
 
 /// The lowest minimum that a topic may configure. A retrying producer has a few thousand keys in flight.
-pub const KEYS_FEWEST: u32 = 10_000;
+pub const KEYS_MIN_FLOOR: u32 = 10_000;
 
 /// The default limit on the keys of all partitions of a node.
 pub const NODE_KEYS_MAX: u64 = 200_000_000;
@@ -77,7 +77,7 @@ pub const NODE_KEYS_MAX: u64 = 200_000_000;
 pub const KEYS_IN_MEMORY: usize = 3 << 19;
 
 /// A node's memory budget for keys is this many times [`KEYS_IN_MEMORY`], shared by all its partitions.
-pub const PARTITIONS_WITH_ALL_KEYS: usize = 3;
+pub const IN_MEMORY_KEY_WINDOWS: usize = 3;
 
 /// The lowest retention age that a topic may configure. It guards against a value in the wrong unit.
 pub const RETENTION_AGE_MIN: Duration = Duration::from_secs(60);
@@ -86,7 +86,7 @@ pub const RETENTION_AGE_MIN: Duration = Duration::from_secs(60);
 pub const RETENTION_BYTES_MIN: u64 = 1 << 20;
 
 /// How long a deleted topic can be restored, by default.
-pub const DELETED_KEPT: Duration = Duration::from_secs(72 * 3600);
+pub const DELETED_TOPIC_RETENTION: Duration = Duration::from_secs(72 * 3600);
 
 /// A larger jump of cluster time pauses expiry until an operator accepts it (W5).
-pub const TIME_LEAP: Duration = Duration::from_secs(300);
+pub const CLOCK_JUMP_THRESHOLD: Duration = Duration::from_secs(300);

@@ -4,7 +4,7 @@ use crate::refusal::{Reason, Refusal};
 
 /// Whether a request that is refused for a given reason may have been applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UsualFate {
+pub enum ImpliedOutcome {
     /// It was not applied.
     NotApplied,
     /// It may have been applied.
@@ -13,7 +13,7 @@ pub enum UsualFate {
     Either,
 }
 
-impl UsualFate {
+impl ImpliedOutcome {
     /// Whether a refusal may have this value of `maybe_applied`.
     #[must_use]
     pub const fn allows(self, maybe_applied: bool) -> bool {
@@ -33,24 +33,24 @@ pub fn all() -> impl Iterator<Item = Reason> {
 
 /// The outcome that a refusal for this reason implies.
 #[must_use]
-pub const fn usual_fate(reason: Reason) -> UsualFate {
+pub const fn implied_outcome(reason: Reason) -> ImpliedOutcome {
     match reason {
         // The request was refused on arrival, or was in flight when the leadership, connection or deadline ended (W4).
         Reason::NotLeader | Reason::NoLeader | Reason::Handoff | Reason::Deadline | Reason::Unreachable => {
-            UsualFate::Either
+            ImpliedOutcome::Either
         }
         // If the sequence or key is older than the retained state, an earlier attempt may have been applied (I3, I5,
         // I7).
-        Reason::OutOfSequence | Reason::KeyTooOld => UsualFate::Either,
+        Reason::OutOfSequence | Reason::KeyTooOld => ImpliedOutcome::Either,
         // The results of earlier epochs are not retained (I4).
-        Reason::ProducerFenced => UsualFate::Unknown,
-        Reason::Unspecified => UsualFate::Either,
-        _ => UsualFate::NotApplied,
+        Reason::ProducerFenced => ImpliedOutcome::Unknown,
+        Reason::Unspecified => ImpliedOutcome::Either,
+        _ => ImpliedOutcome::NotApplied,
     }
 }
 
 /// True if the refusal's `maybe_applied` is one that its reason can have.
 #[must_use]
 pub fn is_consistent(refusal: &Refusal) -> bool {
-    usual_fate(refusal.reason).allows(refusal.maybe_applied)
+    implied_outcome(refusal.reason).allows(refusal.maybe_applied)
 }

@@ -12,7 +12,7 @@ pub struct Refusal {
     /// The reason code, documented in `docs/errors/<REASON>.md`.
     pub reason: Reason,
     /// What happened.
-    pub what: String,
+    pub message: String,
     /// What the error refers to, such as a partition, a node or an offset.
     pub subject: String,
     /// The outcome is unknown: the request may have been applied.
@@ -24,33 +24,38 @@ pub struct Refusal {
     /// The current leader's node, if known.
     pub leader: Option<NodeId>,
     /// For `OUT_OF_SEQUENCE`: the sequence number that the partition expects next.
-    pub expected: Option<Sequence>,
+    pub expected_sequence: Option<Sequence>,
     /// How long ago the refusing node stopped leading the partition (protocol H1, F3).
-    pub released: Option<Duration>,
+    pub released_ago: Option<Duration>,
     /// For `WRONG_PARTITION`: the partition that the record belongs to.
-    pub right_partition: Option<PartitionNo>,
+    pub expected_partition: Option<PartitionNo>,
 }
 
 impl Refusal {
     /// A refusal of a request that was not applied.
-    pub fn new(reason: Reason, what: impl Into<String>, subject: impl Into<String>, action: impl Into<String>) -> Self {
+    pub fn new(
+        reason: Reason,
+        message: impl Into<String>,
+        subject: impl Into<String>,
+        action: impl Into<String>,
+    ) -> Self {
         Self {
             reason,
-            what: what.into(),
+            message: message.into(),
             subject: subject.into(),
             maybe_applied: false,
             action: action.into(),
             retry_after: None,
             leader: None,
-            expected: None,
-            released: None,
-            right_partition: None,
+            expected_sequence: None,
+            released_ago: None,
+            expected_partition: None,
         }
     }
 
     /// Marks the outcome as unknown.
     #[must_use]
-    pub fn of_unknown_fate(mut self) -> Self {
+    pub fn with_unknown_outcome(mut self) -> Self {
         self.maybe_applied = true;
         self
     }
@@ -64,29 +69,29 @@ impl Refusal {
 
     /// Sets the current leader's node.
     #[must_use]
-    pub fn led_by(mut self, leader: Option<NodeId>) -> Self {
+    pub fn with_leader(mut self, leader: Option<NodeId>) -> Self {
         self.leader = leader;
         self
     }
 
     /// Sets how long ago the refusing node stopped leading.
     #[must_use]
-    pub fn released(mut self, ago: Option<Duration>) -> Self {
-        self.released = ago;
+    pub fn released_ago(mut self, ago: Option<Duration>) -> Self {
+        self.released_ago = ago;
         self
     }
 
     /// Whether this attempt was not applied and never will be. The opposite of [`Self::maybe_applied`].
     #[must_use]
-    pub fn decisive(&self) -> bool {
+    pub fn is_definite(&self) -> bool {
         !self.maybe_applied
     }
 }
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let fate = if self.maybe_applied { "may have been applied" } else { "not applied" };
-        write!(f, "{}: {} ({}); {fate}; {}", self.reason.as_str_name(), self.what, self.subject, self.action)
+        let outcome = if self.maybe_applied { "may have been applied" } else { "not applied" };
+        write!(f, "{}: {} ({}); {outcome}; {}", self.reason.as_str_name(), self.message, self.subject, self.action)
     }
 }
 
@@ -96,15 +101,15 @@ impl From<Refusal> for crate::v1::Error {
     fn from(refusal: Refusal) -> Self {
         Self {
             reason: refusal.reason.into(),
-            what: refusal.what,
+            message: refusal.message,
             subject: refusal.subject,
             maybe_applied: refusal.maybe_applied,
             action: refusal.action,
             retry_after_ms: refusal.retry_after.map_or(0, |d| u32::try_from(d.as_millis()).unwrap_or(u32::MAX).max(1)),
             leader_node: refusal.leader.map_or(0, NodeId::get),
-            expected_sequence: refusal.expected.map_or(0, Sequence::get),
-            right_partition: refusal.right_partition.map(PartitionNo::get),
-            released_us: refusal.released.map_or(0, |ago| u64::try_from(ago.as_micros()).unwrap_or(u64::MAX)),
+            expected_sequence: refusal.expected_sequence.map_or(0, Sequence::get),
+            expected_partition: refusal.expected_partition.map(PartitionNo::get),
+            released_ago_us: refusal.released_ago.map_or(0, |ago| u64::try_from(ago.as_micros()).unwrap_or(u64::MAX)),
         }
     }
 }
@@ -114,15 +119,15 @@ impl From<crate::v1::Error> for Refusal {
         let reason = error.reason();
         Self {
             reason,
-            what: error.what,
+            message: error.message,
             subject: error.subject,
             maybe_applied: error.maybe_applied,
             action: error.action,
             retry_after: (error.retry_after_ms > 0).then(|| Duration::from_millis(error.retry_after_ms.into())),
             leader: NodeId(error.leader_node).non_zero(),
-            expected: (reason == Reason::OutOfSequence).then_some(Sequence(error.expected_sequence)),
-            right_partition: error.right_partition.map(PartitionNo),
-            released: (error.released_us > 0).then(|| Duration::from_micros(error.released_us)),
+            expected_sequence: (reason == Reason::OutOfSequence).then_some(Sequence(error.expected_sequence)),
+            expected_partition: error.expected_partition.map(PartitionNo),
+            released_ago: (error.released_ago_us > 0).then(|| Duration::from_micros(error.released_ago_us)),
         }
     }
 }

@@ -85,7 +85,7 @@ mod tests {
     fn a_refusal_round_trips_through_a_status() {
         let sent = Refusal::new(Reason::NoLeader, "no leader", "default/t/0", "try again")
             .retry_after(Duration::from_millis(100))
-            .of_unknown_fate();
+            .with_unknown_outcome();
         let status = status(sent.clone());
         assert_eq!(status.code(), Code::Unavailable);
         assert_eq!(refusal(&status), Some(sent));

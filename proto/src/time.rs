@@ -5,7 +5,7 @@ use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
 use std::time::Duration;
 
-use crate::limits::TIME_LEAP;
+use crate::limits::CLOCK_JUMP_THRESHOLD;
 
 /// An instant on one node's `CLOCK_BOOTTIME`, in nanoseconds since boot. It includes suspend and never steps. Other
 /// nodes can only echo it back (C1).
@@ -27,39 +27,39 @@ impl BootTime {
     /// Microseconds after `other`, or negative if before it.
     #[must_use]
     pub fn micros_after(self, other: Self) -> i64 {
-        let micros = |span: Duration| i64::try_from(span.as_micros()).unwrap_or(i64::MAX);
+        let micros = |duration: Duration| i64::try_from(duration.as_micros()).unwrap_or(i64::MAX);
         micros(self.since(other)) - micros(other.since(self))
     }
 
     /// Adds a signed number of microseconds, saturating.
     #[must_use]
     pub fn shifted_us(self, micros: i64) -> Self {
-        let span = Duration::from_micros(micros.unsigned_abs());
+        let duration = Duration::from_micros(micros.unsigned_abs());
         if micros < 0 {
-            self - span
+            self - duration
         } else {
-            self + span
+            self + duration
         }
     }
 }
 
 impl Add<Duration> for BootTime {
     type Output = Self;
-    fn add(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)))
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
 }
 
 impl AddAssign<Duration> for BootTime {
-    fn add_assign(&mut self, span: Duration) {
-        *self = *self + span;
+    fn add_assign(&mut self, duration: Duration) {
+        *self = *self + duration;
     }
 }
 
 impl Sub<Duration> for BootTime {
     type Output = Self;
-    fn sub(self, span: Duration) -> Self {
-        Self(self.0.saturating_sub(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)))
+    fn sub(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
 }
 
@@ -80,8 +80,8 @@ impl LogTime {
 
     /// Adds a duration, saturating.
     #[must_use]
-    pub fn after(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(i64::try_from(span.as_micros()).unwrap_or(i64::MAX)))
+    pub fn after(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)))
     }
 
     /// Time since `earlier`; zero if `earlier` is later.
@@ -92,14 +92,14 @@ impl LogTime {
 
     /// Whether this is more than [`CLOCK_JUMP_THRESHOLD`] before or after `other` (W5).
     #[must_use]
-    pub fn is_leap_from(self, other: Self) -> bool {
-        self.since(other).max(other.since(self)) > TIME_LEAP
+    pub fn is_clock_jump_from(self, other: Self) -> bool {
+        self.since(other).max(other.since(self)) > CLOCK_JUMP_THRESHOLD
     }
 
     /// Whether this is less than [`CLOCK_JUMP_THRESHOLD`] after `earlier`. False if `earlier` is [`Self::ZERO`].
     #[must_use]
     pub fn is_just_after(self, earlier: Self) -> bool {
-        earlier != Self::ZERO && self >= earlier && self.since(earlier) < TIME_LEAP
+        earlier != Self::ZERO && self >= earlier && self.since(earlier) < CLOCK_JUMP_THRESHOLD
     }
 }
 
@@ -110,13 +110,13 @@ impl fmt::Display for LogTime {
 }
 /// Formats a duration for humans: `240 ms`, `3.2 s`, `45 s`, `12 min`, `3.5 h`, `2.0 d`.
 #[must_use]
-pub fn spoken(span: Duration) -> String {
-    let seconds = span.as_secs_f64();
-    match span.as_secs() {
-        0 => format!("{} ms", span.as_millis()),
+pub fn human_duration(duration: Duration) -> String {
+    let seconds = duration.as_secs_f64();
+    match duration.as_secs() {
+        0 => format!("{} ms", duration.as_millis()),
         1..10 => format!("{seconds:.1} s"),
-        10..120 => format!("{} s", span.as_secs()),
-        120..7_200 => format!("{} min", span.as_secs() / 60),
+        10..120 => format!("{} s", duration.as_secs()),
+        120..7_200 => format!("{} min", duration.as_secs() / 60),
         7_200..172_800 => format!("{:.1} h", seconds / 3_600.0),
         _ => format!("{:.1} d", seconds / 86_400.0),
     }
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn durations_are_formatted_in_a_suitable_unit() {
         for (millis, text) in [(240, "240 ms"), (3_240, "3.2 s"), (45_000, "45 s"), (12_600_000, "3.5 h")] {
-            assert_eq!(spoken(Duration::from_millis(millis)), text);
+            assert_eq!(human_duration(Duration::from_millis(millis)), text);
         }
     }
 }

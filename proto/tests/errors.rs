@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use quorate_proto::reasons::{all, is_consistent, usual_fate, UsualFate};
+use quorate_proto::reasons::{all, implied_outcome, is_consistent, ImpliedOutcome};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::Error;
 
@@ -22,12 +22,12 @@ fn every_reason_has_a_page_in_five_parts() {
         for part in ["**What happened.** ", "**Applied?** ", "**What to do.** ", "**Command.** ", "**Expected.** "] {
             assert!(text.contains(part), "{name}: {part}");
         }
-        let fate = match usual_fate(reason) {
-            UsualFate::NotApplied => "**Applied?** No. `maybe_applied` is false",
-            UsualFate::Unknown => "**Applied?** Unknown. `maybe_applied` is true",
-            UsualFate::Either => "**Applied?** `maybe_applied` says",
+        let outcome = match implied_outcome(reason) {
+            ImpliedOutcome::NotApplied => "**Applied?** No. `maybe_applied` is false",
+            ImpliedOutcome::Unknown => "**Applied?** Unknown. `maybe_applied` is true",
+            ImpliedOutcome::Either => "**Applied?** `maybe_applied` says",
         };
-        assert!(text.contains(fate), "{name}: the page disagrees with the code about the outcome");
+        assert!(text.contains(outcome), "{name}: the page disagrees with the code about the outcome");
     }
 }
 
@@ -45,13 +45,13 @@ fn every_page_belongs_to_a_reason() {
 fn is_definite_is_the_opposite_of_maybe_applied() {
     for reason in all() {
         let refusal = Refusal::new(reason, "what", "topic/0", "action");
-        let unknown = refusal.clone().of_unknown_fate();
+        let unknown = refusal.clone().with_unknown_outcome();
         for refusal in [refusal, unknown] {
-            assert_eq!(refusal.decisive(), !refusal.maybe_applied, "{reason:?}");
-            assert_eq!(is_consistent(&refusal), usual_fate(reason).allows(refusal.maybe_applied));
-            let told = Refusal::from(Error::from(refusal.clone()));
-            assert_eq!((told.reason, told.maybe_applied), (refusal.reason, refusal.maybe_applied));
-            assert!(refusal.to_string().contains(if refusal.decisive() {
+            assert_eq!(refusal.is_definite(), !refusal.maybe_applied, "{reason:?}");
+            assert_eq!(is_consistent(&refusal), implied_outcome(reason).allows(refusal.maybe_applied));
+            let decoded = Refusal::from(Error::from(refusal.clone()));
+            assert_eq!((decoded.reason, decoded.maybe_applied), (refusal.reason, refusal.maybe_applied));
+            assert!(refusal.to_string().contains(if refusal.is_definite() {
                 "; not applied; "
             } else {
                 "may have been applied"

@@ -54,7 +54,7 @@ fn entries_are_as_released() {
     };
     let mut builder = EntryBuilder::new();
     builder.push(meta.clone(), batch());
-    let time = EntryTime { log_time: TIME, leapt: true, accepted: false };
+    let time = EntryTime { log_time: TIME, clock_jumped: true, jump_accepted: false };
     same("entry", &builder.finish(time));
     same("trim", &EntryBuilder::trim(Offset(77), TIME));
     let asked = KeyToResolve { key: key_hash(b"k"), created_at: TIME };

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_consensus::node::NodeLimits;
-use quorate_consensus::space::Marks;
+use quorate_consensus::space::DiskThresholds;
 use quorate_consensus::timing::Timing;
 use quorate_host::space::Disks;
 use quorate_proto::address::check_address;
 use quorate_proto::ids::{ClusterId, NodeId};
-use quorate_proto::limits::PARTITIONS_WITH_ALL_KEYS;
+use quorate_proto::limits::IN_MEMORY_KEY_WINDOWS;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ServerError;
@@ -52,7 +52,7 @@ pub enum ObserverLossSetting {
 /// How a leader confirms its leadership before it answers a linearizable read (protocol R1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum ReadsSetting {
+pub enum ReadMode {
     /// A majority confirms it, once for all pending reads.
     #[default]
     ReadIndex,
@@ -92,7 +92,7 @@ pub struct ServerConfig {
     /// What a leader does when it cannot renew its lease.
     pub observer_loss: ObserverLossSetting,
     /// How linearizable reads are confirmed.
-    pub reads: ReadsSetting,
+    pub reads: ReadMode,
     /// All observers.
     pub observers: Vec<ObserverAddress>,
     /// Allows unencrypted listeners on addresses other than loopback.
@@ -107,7 +107,7 @@ pub struct ServerConfig {
     pub connection_max_bytes: u64,
     /// Bytes of publishes, from all connections, that wait for the core. Large requests that are still being received
     /// get as much again. At the limit, sockets pause for up to 300 ms, and then requests are refused with `BUSY`.
-    pub arriving_max_bytes: u64,
+    pub queued_request_max_bytes: u64,
     /// Bytes per second that one principal may publish to this node before it gets `QUOTA`. 0 = unlimited.
     pub principal_bytes_per_second: u64,
     /// Bytes of unanswered publishes that one principal may have before it gets `QUOTA`. 0 = unlimited.
@@ -119,7 +119,7 @@ pub struct ServerConfig {
     /// Bytes of unsent fetch responses on all connections. Responses get smaller as the limit is approached. Batches
     /// too large for that get as much again. When that is used up too, connections that have read nothing for 1 s are
     /// closed.
-    pub unread_max_bytes: u64,
+    pub unsent_response_max_bytes: u64,
     /// A leader whose oldest uncommitted entry is this old refuses low-priority publishes. It refuses normal priority
     /// at twice this age, and core priority at four times.
     pub degraded_after_ms: u64,
@@ -162,18 +162,18 @@ pub struct ServerConfig {
     /// Rate limit for sending one snapshot, and for verifying a resumed transfer (protocol M2).
     pub snapshot_bytes_per_second: u64,
     /// Pause between two passes of the scrub.
-    pub scrub_every_s: u64,
+    pub scrub_interval_s: u64,
     /// A publish stream whose client reads no responses for this long is aborted.
-    pub client_stall_ms: u64,
+    pub client_stall_timeout_ms: u64,
     /// Time allowed for handing off leaders at shutdown.
-    pub drain_ms: u64,
+    pub drain_timeout_ms: u64,
     /// Time allowed for closing, after the drain.
-    pub close_ms: u64,
+    pub shutdown_timeout_ms: u64,
 }
 
 impl Default for ServerConfig {
     fn default() -> Self {
-        let marks = Marks::default();
+        let thresholds = DiskThresholds::default();
         Self {
             cluster_id: String::new(),
             node_id: 0,
@@ -188,19 +188,19 @@ impl Default for ServerConfig {
             peer_advertise: None,
             metrics_listen: None,
             observer_loss: ObserverLossSetting::Stop,
-            reads: ReadsSetting::ReadIndex,
+            reads: ReadMode::ReadIndex,
             observers: Vec::new(),
             allow_plaintext: false,
             log_file: None,
             log_filter: String::from("info"),
             die_with_parent: false,
             connection_max_bytes: 16 << 20,
-            arriving_max_bytes: 32 << 20,
+            queued_request_max_bytes: 32 << 20,
             principal_bytes_per_second: 0,
             principal_max_bytes: 0,
             consumer_bytes_per_second: 0,
             consumer_max_bytes: 32 << 20,
-            unread_max_bytes: 64 << 20,
+            unsent_response_max_bytes: 64 << 20,
             degraded_after_ms: 400,
             tail_cache_bytes: 64 << 20,
             catch_up_cache_bytes: 128 << 20,
@@ -211,17 +211,17 @@ impl Default for ServerConfig {
             node_keys_max: NodeLimits::default().node_keys_max,
             storage_queue_bytes: NodeLimits::default().node_storage_backlog_bytes,
             segment_bytes: 64 << 20,
-            disk_soft_bytes: marks.soft_bytes,
-            disk_hard_bytes: marks.hard_bytes,
-            disk_soft_inodes: marks.soft_inodes,
-            disk_hard_inodes: marks.hard_inodes,
-            disk_ballast_bytes: marks.ballast_bytes,
+            disk_soft_bytes: thresholds.soft_bytes,
+            disk_hard_bytes: thresholds.hard_bytes,
+            disk_soft_inodes: thresholds.soft_inodes,
+            disk_hard_inodes: thresholds.hard_inodes,
+            disk_ballast_bytes: thresholds.ballast_bytes,
             scrub_bytes_per_second: 8 << 20,
             snapshot_bytes_per_second: 64 << 20,
-            scrub_every_s: 24 * 3_600,
-            client_stall_ms: 30_000,
-            drain_ms: 20_000,
-            close_ms: 5_000,
+            scrub_interval_s: 24 * 3_600,
+            client_stall_timeout_ms: 30_000,
+            drain_timeout_ms: 20_000,
+            shutdown_timeout_ms: 5_000,
         }
     }
 }
@@ -232,82 +232,82 @@ impl ServerConfig {
     /// # Errors
     /// One message that names every invalid setting.
     pub fn validate(&self) -> Result<(), ServerError> {
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         if ClusterId::from_hex(&self.cluster_id).is_none_or(|id| id == ClusterId::NONE) {
-            faults.push(format!("cluster_id '{}' must be 32 hexadecimal digits, not all zero", self.cluster_id));
+            errors.push(format!("cluster_id '{}' must be 32 hexadecimal digits, not all zero", self.cluster_id));
         }
         if self.node_id == 0 {
-            faults.push("node_id must be at least 1".to_owned());
+            errors.push("node_id must be at least 1".to_owned());
         }
         if self.keys_in_memory == 0 {
-            faults.push("keys_in_memory must be at least 1".to_owned());
+            errors.push("keys_in_memory must be at least 1".to_owned());
         }
         if self.node_keys_max == 0 {
-            faults.push("node_keys_max must be at least 1".to_owned());
+            errors.push("node_keys_max must be at least 1".to_owned());
         }
         if self.name.is_empty() {
-            faults.push("name must not be empty".to_owned());
+            errors.push("name must not be empty".to_owned());
         }
         if self.observers.is_empty() {
-            faults.push("observers must name at least one observer".to_owned());
+            errors.push("observers must name at least one observer".to_owned());
         }
         if self.observers.iter().any(|o| o.id == 0) {
-            faults.push("each observer needs an id of at least 1".to_owned());
+            errors.push("each observer needs an id of at least 1".to_owned());
         }
         let advertised = [("advertise", &self.advertise), ("peer_advertise", &self.peer_advertise)];
         let advertised = advertised.into_iter().filter_map(|(name, address)| Some((name, address.as_ref()?)));
         for (name, address) in advertised.chain(self.observers.iter().map(|o| ("observers.address", &o.address))) {
-            faults.extend(check_address(address).err().map(|fault| format!("{name} {fault}")));
+            errors.extend(check_address(address).err().map(|fault| format!("{name} {fault}")));
         }
         for (name, address) in [("listen", self.listen), ("peer_listen", self.peer_listen)] {
             if !address.ip().is_loopback() && !self.allow_plaintext {
-                faults
+                errors
                     .push(format!("{name} {address} is outside loopback and unencrypted: set allow_plaintext = true"));
             }
         }
-        for (name, address, told) in
+        for (name, address, advertised_as) in
             [("advertise", self.listen, &self.advertise), ("peer_advertise", self.peer_listen, &self.peer_advertise)]
         {
-            if address.ip().is_unspecified() && told.is_none() {
-                faults.push(format!(
+            if address.ip().is_unspecified() && advertised_as.is_none() {
+                errors.push(format!(
                     "nobody can connect to {address}: set {name} to the host:port that others reach this node at"
                 ));
             }
         }
         if self.listen.port() != 0 && self.listen == self.peer_listen {
-            faults.push(format!("listen and peer_listen are both {}", self.listen));
+            errors.push(format!("listen and peer_listen are both {}", self.listen));
         }
         if self.connection_max_bytes < 4 << 20 {
-            faults.push("connection_max_bytes must be at least 4 MiB (one batch)".to_owned());
+            errors.push("connection_max_bytes must be at least 4 MiB (one batch)".to_owned());
         }
-        if self.arriving_max_bytes < 8 << 20 {
-            faults.push("arriving_max_bytes must be at least 8 MiB (two batches)".to_owned());
+        if self.queued_request_max_bytes < 8 << 20 {
+            errors.push("queued_request_max_bytes must be at least 8 MiB (two batches)".to_owned());
         }
         if self.degraded_after_ms == 0 {
-            faults.push("degraded_after_ms must be at least 1".to_owned());
+            errors.push("degraded_after_ms must be at least 1".to_owned());
         }
         if self.snapshot_bytes_per_second < 1 << 16 {
-            faults.push("snapshot_bytes_per_second must be at least 64 KiB".to_owned());
+            errors.push("snapshot_bytes_per_second must be at least 64 KiB".to_owned());
         }
         if self.catch_up_bytes_per_second < 1 << 20 {
-            faults.push("catch_up_bytes_per_second must be at least 1 MiB".to_owned());
+            errors.push("catch_up_bytes_per_second must be at least 1 MiB".to_owned());
         }
         if self.segment_bytes < 1 << 16 {
-            faults.push("segment_bytes must be at least 64 KiB".to_owned());
+            errors.push("segment_bytes must be at least 64 KiB".to_owned());
         }
-        if self.scrub_every_s == 0 {
-            faults.push("scrub_every_s must be at least 1".to_owned());
+        if self.scrub_interval_s == 0 {
+            errors.push("scrub_interval_s must be at least 1".to_owned());
         }
-        if let Err(clashes) = self.marks().validate() {
-            faults.extend(clashes);
+        if let Err(conflicts) = self.disk_thresholds().validate() {
+            errors.extend(conflicts);
         }
-        if let Err(clashes) = self.timing().validate() {
-            faults.extend(clashes);
+        if let Err(conflicts) = self.timing().validate() {
+            errors.extend(conflicts);
         }
-        if faults.is_empty() {
+        if errors.is_empty() {
             Ok(())
         } else {
-            Err(ServerError::Config(faults.join("; ")))
+            Err(ServerError::Config(errors.join("; ")))
         }
     }
 
@@ -321,14 +321,14 @@ impl ServerConfig {
     #[must_use]
     pub fn limits(&self) -> NodeLimits {
         NodeLimits {
-            marks: self.marks(),
+            disk_thresholds: self.disk_thresholds(),
             degraded_after: Duration::from_millis(self.degraded_after_ms),
             partition_keys_in_memory: self.keys_in_memory,
             node_keys_max: self.node_keys_max,
             node_storage_backlog_bytes: self.storage_queue_bytes,
-            node_keys_in_memory: self.keys_in_memory.saturating_mul(PARTITIONS_WITH_ALL_KEYS),
-            node_retain_bytes: match self.wal_size {
-                WalSize::Production => NodeLimits::default().node_retain_bytes,
+            node_keys_in_memory: self.keys_in_memory.saturating_mul(IN_MEMORY_KEY_WINDOWS),
+            node_retained_log_bytes: match self.wal_size {
+                WalSize::Production => NodeLimits::default().node_retained_log_bytes,
                 // A quarter of the WAL. Above its size limit, raft-engine has to rewrite the live entries.
                 WalSize::Dev => 16 << 20,
             },
@@ -344,16 +344,16 @@ impl ServerConfig {
             fetch: Quota { bytes_per_second: self.consumer_bytes_per_second, max_bytes: 0 },
             connection_publish_bytes: self.connection_max_bytes,
             connection_response_bytes: self.consumer_max_bytes,
-            node_request_bytes: self.arriving_max_bytes,
-            node_response_bytes: self.unread_max_bytes,
-            stall_timeout: Duration::from_millis(self.client_stall_ms),
+            node_request_bytes: self.queued_request_max_bytes,
+            node_response_bytes: self.unsent_response_max_bytes,
+            stall_timeout: Duration::from_millis(self.client_stall_timeout_ms),
         }
     }
 
     /// The free-space thresholds (protocol B5).
     #[must_use]
-    pub fn marks(&self) -> Marks {
-        Marks {
+    pub fn disk_thresholds(&self) -> DiskThresholds {
+        DiskThresholds {
             soft_bytes: self.disk_soft_bytes,
             hard_bytes: self.disk_hard_bytes,
             soft_inodes: self.disk_soft_inodes,
@@ -383,7 +383,7 @@ impl ServerConfig {
     /// # Errors
     /// A directory cannot be examined.
     pub fn disks(&self) -> Result<Disks, ServerError> {
-        let disks = Disks::new([self.data_dir.clone(), self.wal_dir()], self.marks());
+        let disks = Disks::new([self.data_dir.clone(), self.wal_dir()], self.disk_thresholds());
         disks.map_err(|e| ServerError::io("cannot examine the disks", e))
     }
 
@@ -429,20 +429,20 @@ impl ServerConfig {
 
     /// Time allowed for handing off leaders at shutdown.
     #[must_use]
-    pub fn drain_within(&self) -> Duration {
-        Duration::from_millis(self.drain_ms)
+    pub fn drain_timeout(&self) -> Duration {
+        Duration::from_millis(self.drain_timeout_ms)
     }
 
     /// Pause between two passes of the scrub.
     #[must_use]
-    pub fn scrub_every(&self) -> Duration {
-        Duration::from_secs(self.scrub_every_s)
+    pub fn scrub_interval(&self) -> Duration {
+        Duration::from_secs(self.scrub_interval_s)
     }
 
     /// How long closing may take.
     #[must_use]
-    pub fn close_within(&self) -> Duration {
-        Duration::from_millis(self.close_ms)
+    pub fn shutdown_timeout(&self) -> Duration {
+        Duration::from_millis(self.shutdown_timeout_ms)
     }
 }
 
@@ -468,13 +468,17 @@ mod tests {
             ..ServerConfig::default()
         };
         valid.validate().expect("valid");
-        let wrong =
-            ServerConfig { disk_hard_bytes: 3 << 30, disk_ballast_bytes: 4 << 30, scrub_every_s: 0, ..valid.clone() };
+        let wrong = ServerConfig {
+            disk_hard_bytes: 3 << 30,
+            disk_ballast_bytes: 4 << 30,
+            scrub_interval_s: 0,
+            ..valid.clone()
+        };
         let text = wrong.validate().expect_err("refused").to_string();
         for part in [
             "disk_soft_bytes (2147483648) must be more than disk_hard_bytes (3221225472)",
             "disk_hard_bytes (3221225472) must be more than disk_ballast_bytes (4294967296)",
-            "scrub_every_s must be at least 1",
+            "scrub_interval_s must be at least 1",
         ] {
             assert!(text.contains(part), "{text}");
         }

@@ -35,7 +35,7 @@ pub enum ServerError {
     },
     /// The data directory or the WAL cannot be opened, but a restart may succeed.
     #[error("{0}")]
-    NotNow(String),
+    Transient(String),
     /// A listener could not be opened.
     #[error(transparent)]
     Listen(#[from] ListenError),
@@ -69,8 +69,8 @@ pub enum ServerError {
 
 impl From<WalError> for ServerError {
     fn from(error: WalError) -> Self {
-        if error.may_pass() {
-            Self::NotNow(error.to_string())
+        if error.is_transient() {
+            Self::Transient(error.to_string())
         } else {
             Self::Wal(error.to_string())
         }
@@ -80,7 +80,7 @@ impl From<WalError> for ServerError {
 impl From<StorageError> for ServerError {
     fn from(error: StorageError) -> Self {
         match error {
-            StorageError::Newer { path, what } => Self::DataDir { path, what },
+            StorageError::NewerFormat { path, what } => Self::DataDir { path, what },
             error => Self::Storage(error.to_string()),
         }
     }
@@ -89,8 +89,8 @@ impl From<StorageError> for ServerError {
 impl ServerError {
     /// The data directory at `path` can't be used.
     pub fn data_dir(path: &Path, error: &DataDirError) -> Self {
-        if error.may_pass() {
-            Self::NotNow(error.to_string())
+        if error.is_transient() {
+            Self::Transient(error.to_string())
         } else {
             Self::DataDir { path: path.to_owned(), what: error.to_string() }
         }
@@ -105,11 +105,11 @@ impl ServerError {
     #[must_use]
     pub fn exit_code(&self) -> i32 {
         match self {
-            Self::Listen(error) if error.may_pass() => 1,
+            Self::Listen(error) if error.is_transient() => 1,
             Self::Config(_) | Self::DataDir { .. } | Self::Listen(_) | Self::Metrics(_) => EXIT_CONFIG,
             Self::Wal(_) => EXIT_DISK,
             Self::Refused(_) => EXIT_REFUSED,
-            Self::NotNow(_) | Self::Storage(_) | Self::NewDisk | Self::Supervisor(_) | Self::Io { .. } => 1,
+            Self::Transient(_) | Self::Storage(_) | Self::NewDisk | Self::Supervisor(_) | Self::Io { .. } => 1,
         }
     }
 }

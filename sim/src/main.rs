@@ -5,10 +5,10 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Parser;
-use quorate_sim::mutant::{hunt_all, play as play_mutant, Hunt, MUTANTS};
+use quorate_sim::mutant::{simulate as play_mutant, test_all_mutants, MutantResult, MUTANTS};
 use quorate_sim::plan::Mode;
-use quorate_sim::runner::{mode_of, play, play_all, play_failovers, play_quiet, Rules};
-use quorate_sim::trace::Lines;
+use quorate_sim::runner::{mode_of, simulate, simulate_batch, simulate_failovers, simulate_quiet, ProductionPolicy};
+use quorate_sim::trace::TraceMode;
 
 /// Runs allocate heavily, so use a fast allocator.
 #[global_allocator]
@@ -65,7 +65,7 @@ fn main() -> ExitCode {
         trace(seed, mode_of(seed, &modes))
     } else {
         let (seeds, time) = batch(&arguments);
-        let summary = play_all::<Rules>(seeds, &modes, time);
+        let summary = simulate_batch::<ProductionPolicy>(seeds, &modes, time);
         println!("{summary}");
         summary.is_clean()
     };
@@ -95,7 +95,7 @@ fn batch(arguments: &Arguments) -> (Range<u64>, Option<Duration>) {
 }
 
 fn trace(seed: u64, mode: Mode) -> bool {
-    let outcome = play::<Rules>(seed, mode, Lines::Printed);
+    let outcome = simulate::<ProductionPolicy>(seed, mode, TraceMode::Print);
     println!("exercised: {}", outcome.coverage);
     match &outcome.violation {
         Some(violation) => println!("seed {seed} {mode}: {violation}"),
@@ -106,8 +106,8 @@ fn trace(seed: u64, mode: Mode) -> bool {
 
 fn quiet(seed: u64, hours: f64) -> bool {
     let mut clean = true;
-    for (burden, outcome) in play_quiet(seed, Duration::from_secs_f64(hours * 3_600.0)) {
-        println!("{hours} hours, {burden}: {}", outcome.coverage);
+    for (load, outcome) in simulate_quiet(seed, Duration::from_secs_f64(hours * 3_600.0)) {
+        println!("{hours} hours, {load}: {}", outcome.coverage);
         match &outcome.violation {
             Some(violation) => println!("  {violation}"),
             None => println!("  no false failover, no violation"),
@@ -118,20 +118,21 @@ fn quiet(seed: u64, hours: f64) -> bool {
 }
 
 fn failovers(seed: u64, count: u64, short_timeout: bool) -> bool {
-    let outcome = play_failovers(seed, count, short_timeout);
+    let outcome = simulate_failovers(seed, count, short_timeout);
     println!("seed {seed}: {count} consecutive failovers: {}", outcome.coverage);
-    let given_up = outcome.coverage.get("unresolved");
-    let [committed, void] = ["abandoned and committed", "abandoned and voided"].map(|fate| outcome.coverage.get(fate));
+    let abandoned = outcome.coverage.get("unresolved");
+    let [committed, void] =
+        ["abandoned and committed", "abandoned and voided"].map(|label| outcome.coverage.get(label));
     match &outcome.violation {
         Some(violation) => println!("  {violation}"),
-        None => println!("  no violation, {given_up} records abandoned: {committed} committed, {void} voided"),
+        None => println!("  no violation, {abandoned} records abandoned: {committed} committed, {void} voided"),
     }
-    outcome.violation.is_none() && (given_up > 0) == short_timeout
+    outcome.violation.is_none() && (abandoned > 0) == short_timeout
 }
 
 fn mutants(seeds: &Range<u64>) -> bool {
-    let hunts = hunt_all(seeds, |hunt| println!("{}", line(hunt)));
-    hunts.iter().all(|hunt| hunt.caught.is_some())
+    let results = test_all_mutants(seeds, |result| println!("{}", format_result(result)));
+    results.iter().all(|result| result.caught.is_some())
 }
 
 fn one_mutant(name: &str, arguments: &Arguments) -> bool {
@@ -140,23 +141,26 @@ fn one_mutant(name: &str, arguments: &Arguments) -> bool {
         return false;
     };
     if let Some(seed) = arguments.seed {
-        let outcome = play_mutant(mutant.rule, seed, arguments.mode.unwrap_or(mutant.mode), Lines::Printed);
+        let outcome = play_mutant(mutant.rule, seed, arguments.mode.unwrap_or(mutant.mode), TraceMode::Print);
         println!("exercised: {}\n{:?}", outcome.coverage, outcome.violation);
         return outcome.violation.is_some();
     }
-    let hunt = quorate_sim::mutant::hunt(mutant, 0..MUTANT_SEEDS.min(arguments.seeds));
-    println!("{}", line(&hunt));
-    hunt.caught.is_some()
+    let result = quorate_sim::mutant::test_mutant(mutant, 0..MUTANT_SEEDS.min(arguments.seeds));
+    println!("{}", format_result(&result));
+    result.caught.is_some()
 }
 
-fn line(hunt: &Hunt) -> String {
-    let (name, mode) = (hunt.mutant.name, hunt.mutant.mode);
-    let others =
-        if hunt.others > 0 { format!(", {} earlier runs failed other checkers", hunt.others) } else { String::new() };
-    match hunt.caught.as_ref().and_then(|outcome| Some((outcome, outcome.violation.as_ref()?))) {
+fn format_result(result: &MutantResult) -> String {
+    let (name, mode) = (result.mutant.name, result.mutant.mode);
+    let others = if result.other_failures > 0 {
+        format!(", {} earlier runs failed other checkers", result.other_failures)
+    } else {
+        String::new()
+    };
+    match result.caught.as_ref().and_then(|outcome| Some((outcome, outcome.violation.as_ref()?))) {
         Some((outcome, violation)) => {
             format!("{name}: caught by `{}`, mode {mode}, seed {}{others}", violation.checker, outcome.seed)
         }
-        None => format!("{name}: SURVIVED {} seeds of mode {mode}{others}", hunt.runs),
+        None => format!("{name}: SURVIVED {} seeds of mode {mode}{others}", result.runs),
     }
 }

@@ -19,11 +19,11 @@ use crate::checker::liveness::{availability, membership, slow_links};
 use crate::checker::observers::{admin_calls, directory_agreement};
 use crate::checker::replication::{leader_completeness, offsets};
 use crate::plan::Mode;
-use crate::trace::Lines;
-use crate::world::{Outcome, World};
+use crate::trace::TraceMode;
+use crate::world::{RunResult, World};
 
 thread_local! {
-    static LEFT_OUT: Cell<Option<Rule>> = const { Cell::new(None) };
+    static DISABLED_RULE: Cell<Option<Rule>> = const { Cell::new(None) };
 }
 
 /// The production policy without the rule that [`simulate`] selected.
@@ -31,8 +31,8 @@ thread_local! {
 pub struct Mutated;
 
 impl Policy for Mutated {
-    fn keeps(rule: Rule) -> bool {
-        LEFT_OUT.get() != Some(rule)
+    fn enforces(rule: Rule) -> bool {
+        DISABLED_RULE.get() != Some(rule)
     }
 }
 
@@ -50,7 +50,7 @@ pub struct Mutant {
 }
 
 /// The checkers that detect two concurrent leaders.
-const TWO: &[&str] = &[single_leader::NAME, fence_window::NAME];
+const TWO_LEADERS: &[&str] = &[single_leader::NAME, fence_window::NAME];
 
 const fn mutant(name: &'static str, rule: Rule, mode: Mode, caught_by: &'static [&'static str]) -> Mutant {
     Mutant { name, rule, mode, caught_by }
@@ -58,19 +58,24 @@ const fn mutant(name: &'static str, rule: Rule, mode: Mode, caught_by: &'static 
 
 /// All mutants.
 pub const MUTANTS: &[Mutant] = &[
-    mutant("no silence rule in the vote gate (V1b)", Rule::Silence, Mode::Amnesia, TWO),
-    mutant("no boot wait (V1c)", Rule::BootWait, Mode::Amnesia, TWO),
-    mutant("boot wait skipped when no leader is remembered (V1c)", Rule::EmptyMemory, Mode::Amnesia, TWO),
+    mutant("no silence rule in the vote gate (V1b)", Rule::LeaderSilence, Mode::VoterRestart, TWO_LEADERS),
+    mutant("no boot wait (V1c)", Rule::BootWait, Mode::VoterRestart, TWO_LEADERS),
+    mutant(
+        "boot wait skipped when no leader is remembered (V1c)",
+        Rule::BootWaitWithoutAcks,
+        Mode::VoterRestart,
+        TWO_LEADERS,
+    ),
     mutant(
         "replica with a suspect log votes (V1d, B2)",
         Rule::SuspectVeto,
-        Mode::Tail,
+        Mode::TailLoss,
         &[leader_completeness::NAME, acknowledged::NAME, offsets::NAME],
     ),
     mutant(
         "replica rolled back to a disk snapshot votes (B2)",
-        Rule::PutBack,
-        Mode::PutBack,
+        Rule::RollbackDetection,
+        Mode::DiskRollback,
         &[leader_completeness::NAME, acknowledged::NAME, offsets::NAME],
     ),
     mutant(
@@ -81,18 +86,23 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "observer that lost data votes (B2)",
-        Rule::Forgetful,
-        Mode::Forget,
+        Rule::RejoinBarrier,
+        Mode::ObserverDataLoss,
         &[directory_agreement::NAME, permits::NAME, leases::NAME],
     ),
-    mutant("contact counted from the time of receipt (C1)", Rule::ContactStamp, Mode::Amnesia, TWO),
-    mutant("first contact counted from the election (C2)", Rule::FirstContact, Mode::Winner, &[fence_window::NAME]),
-    mutant("a vote does not count as contact (V2)", Rule::VoteAcknowledges, Mode::Winner, &[fence_window::NAME]),
-    mutant("clock read once per iteration (V2)", Rule::FreshClock, Mode::Pause, TWO),
-    mutant("a newer incarnation is taken as proof of death (S2)", Rule::DeathProof, Mode::Copied, TWO),
-    mutant("a clone's exit is taken as the original's (S2)", Rule::DeathOfOne, Mode::Copied, TWO),
-    mutant("release not final (H1)", Rule::ReleaseFinal, Mode::Generic, TWO),
-    mutant("contact with one half of a joint configuration is enough (C2)", Rule::BothHalves, Mode::Joint, TWO),
+    mutant("contact counted from the time of receipt (C1)", Rule::ContactStamp, Mode::VoterRestart, TWO_LEADERS),
+    mutant("first contact counted from the election (C2)", Rule::FirstContact, Mode::LateWinner, &[fence_window::NAME]),
+    mutant("a vote does not count as contact (V2)", Rule::VoteAcknowledges, Mode::LateWinner, &[fence_window::NAME]),
+    mutant("clock read once per iteration (V2)", Rule::ClockPerEvent, Mode::Pause, TWO_LEADERS),
+    mutant("a newer incarnation is taken as proof of death (S2)", Rule::DeathProof, Mode::ClonedDisk, TWO_LEADERS),
+    mutant("a clone's exit is taken as the original's (S2)", Rule::DeathPerLock, Mode::ClonedDisk, TWO_LEADERS),
+    mutant("release not final (H1)", Rule::ReleaseFinal, Mode::Generic, TWO_LEADERS),
+    mutant(
+        "contact with one half of a joint configuration is enough (C2)",
+        Rule::JointQuorumContact,
+        Mode::JointConsensus,
+        TWO_LEADERS,
+    ),
     mutant("acknowledge before flush (W1)", Rule::FlushBeforeAck, Mode::Generic, &[majority::NAME, acknowledged::NAME]),
     mutant(
         "key recorded before commit (W3)",
@@ -102,123 +112,143 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "old keys not looked up (I7)",
-        Rule::OldKeysAsked,
+        Rule::KeyIndexLookup,
         Mode::Generic,
         &[key_outcomes::NAME, offsets::NAME, duplicates::NAME],
     ),
     mutant("voided key not recorded (I8)", Rule::VoidsRemembered, Mode::Generic, &[key_outcomes::NAME]),
     mutant(
         "an earlier producer session is not fenced (I4)",
-        Rule::LaterRunFences,
+        Rule::NewSessionFences,
         Mode::Resume,
         &[duplicates::NAME, ordering::NAME],
     ),
     mutant("sequence gap accepted (I3)", Rule::NoSequenceGap, Mode::Generic, &[ordering::NAME, acknowledged::NAME]),
-    mutant("log time follows a clock jump (W5)", Rule::OldTimeGoesOn, Mode::Leap, &[expiry::NAME]),
-    mutant("existing data expires right after a clock jump (W5)", Rule::AgesAnew, Mode::Leap, &[expiry::NAME]),
+    mutant("log time follows a clock jump (W5)", Rule::ClockJumpIgnored, Mode::ClockJump, &[expiry::NAME]),
+    mutant(
+        "existing data expires right after a clock jump (W5)",
+        Rule::ExpiryRestarts,
+        Mode::ClockJump,
+        &[expiry::NAME],
+    ),
     mutant(
         "a partition that missed a clock jump expires data by it (W5)",
-        Rule::MissedLeap,
-        Mode::Leap,
+        Rule::MissedClockJump,
+        Mode::ClockJump,
         &[expiry::NAME],
     ),
     mutant("lease renewed from memory (L3)", Rule::RenewalConfirmed, Mode::Observers, &[lease_renewals::NAME]),
-    mutant("handoff to a paused node (H1)", Rule::FitTarget, Mode::Handoff, &[handoff_target::NAME]),
+    mutant("handoff to a paused node (H1)", Rule::HealthyHandoffTarget, Mode::Handoff, &[handoff_target::NAME]),
     mutant("handoff without a timeout (H2)", Rule::HandoffDeadline, Mode::Handoff, &[handoff_timeout::NAME]),
-    mutant("a duplicate admin call is executed", Rule::CallsOnce, Mode::Handoff, &[admin_calls::NAME]),
+    mutant("a duplicate admin call is executed", Rule::IdempotentAdminCalls, Mode::Handoff, &[admin_calls::NAME]),
     mutant("basis from an uncommitted permit (P1)", Rule::CommittedPermit, Mode::Observers, &[permits::NAME]),
-    mutant("read from applied state (R1, F1)", Rule::ReadsWait, Mode::Generic, &[linearizability::NAME]),
-    mutant("leader without quorum contact does not step down (F3)", Rule::Resign, Mode::Deaf, &[availability::NAME]),
-    mutant("leader without a lease does not step down (F3)", Rule::LeaseResign, Mode::Deaf, &[availability::NAME]),
-    mutant("a failed candidate is permitted forever (P2)", Rule::FailedLast, Mode::Deaf, &[availability::NAME]),
+    mutant("read from applied state (R1, F1)", Rule::ReadBarrier, Mode::Generic, &[linearizability::NAME]),
+    mutant(
+        "leader without quorum contact does not step down (F3)",
+        Rule::StepDown,
+        Mode::OneWayCut,
+        &[availability::NAME],
+    ),
+    mutant(
+        "leader without a lease does not step down (F3)",
+        Rule::LeaseStepDown,
+        Mode::OneWayCut,
+        &[availability::NAME],
+    ),
+    mutant(
+        "a failed candidate is permitted forever (P2)",
+        Rule::FailedCandidateLast,
+        Mode::OneWayCut,
+        &[availability::NAME],
+    ),
     mutant("a leader behind slow links stays (S4)", Rule::SlowLeaderMoves, Mode::SlowLinks, &[slow_links::MOVES]),
     mutant("a shared fault moves the leader (S4)", Rule::SlowLinkWitness, Mode::SlowLinks, &[slow_links::STAYS]),
-    mutant("reusable permit (P1)", Rule::PermitOnce, Mode::Observers, &[permits::NAME]),
+    mutant("reusable permit (P1)", Rule::PermitSingleUse, Mode::Observers, &[permits::NAME]),
     mutant(
         "only the leader that entered joint consensus leaves it (M1)",
         Rule::LeaveJoint,
-        Mode::Joint,
+        Mode::JointConsensus,
         &[membership::NAME],
     ),
     mutant(
         "rebuilt directory reuses the epochs after a node's cached copy (M5)",
-        Rule::RaisedBeyond,
+        Rule::RebuildRaisesCounters,
         Mode::Rebuild,
         &[permits::NAME],
     ),
-    mutant("corrupt replica keeps serving (B6)", Rule::DamagedAside, Mode::Damage, &[corrupt_replicas::NAME]),
-    mutant("corrupt data is replicated (B6)", Rule::Checksums, Mode::Damage, &[offsets::NAME]),
+    mutant("corrupt replica keeps serving (B6)", Rule::QuarantineDamaged, Mode::Corruption, &[corrupt_replicas::NAME]),
+    mutant("corrupt data is replicated (B6)", Rule::Checksums, Mode::Corruption, &[offsets::NAME]),
 ];
 
 /// Known seeds for the mutants that survive many runs. The search starts there. A stale seed only makes it slower.
-const CAUGHT_BY: &[(Rule, u64)] = &[
+const KNOWN_SEEDS: &[(Rule, u64)] = &[
     (Rule::ContactStamp, 85),
-    (Rule::FreshClock, 133),
+    (Rule::ClockPerEvent, 133),
     (Rule::NewIdAfterLoss, 154),
     (Rule::NoSequenceGap, 256),
-    (Rule::MissedLeap, 453),
+    (Rule::MissedClockJump, 453),
     (Rule::RenewalConfirmed, 698),
 ];
 
 /// Simulates one run with `rule` disabled.
 #[must_use]
-pub fn play(rule: Rule, seed: u64, mode: Mode, lines: Lines) -> Outcome {
-    LEFT_OUT.set(Some(rule));
+pub fn simulate(rule: Rule, seed: u64, mode: Mode, lines: TraceMode) -> RunResult {
+    DISABLED_RULE.set(Some(rule));
     let outcome = World::<Mutated>::new(seed, mode, lines).run();
-    LEFT_OUT.set(None);
+    DISABLED_RULE.set(None);
     outcome
 }
 
 /// The result of testing one mutant.
 #[derive(Clone, Debug)]
-pub struct Hunt {
+pub struct MutantResult {
     /// The mutant.
     pub mutant: Mutant,
     /// The first run that an expected checker failed.
-    pub caught: Option<Outcome>,
+    pub caught: Option<RunResult>,
     /// Number of earlier runs that other checkers failed.
-    pub others: u64,
+    pub other_failures: u64,
     /// Number of runs.
     pub runs: u64,
 }
 
 /// Runs a mutant seed by seed until an expected checker catches it.
 #[must_use]
-pub fn hunt(mutant: &Mutant, seeds: Range<u64>) -> Hunt {
+pub fn test_mutant(mutant: &Mutant, seeds: Range<u64>) -> MutantResult {
     let (mut others, mut runs) = (0, 0);
-    let known = CAUGHT_BY.iter().find(|(rule, seed)| *rule == mutant.rule && seeds.contains(seed));
+    let known = KNOWN_SEEDS.iter().find(|(rule, seed)| *rule == mutant.rule && seeds.contains(seed));
     let first = known.map_or(seeds.start, |(_, seed)| *seed);
     for seed in (first..seeds.end).chain(seeds.start..first) {
-        let outcome = play(mutant.rule, seed, mutant.mode, Lines::Dropped);
+        let outcome = simulate(mutant.rule, seed, mutant.mode, TraceMode::Off);
         runs += 1;
         match &outcome.violation {
             Some(violation) if mutant.caught_by.contains(&violation.checker) => {
-                return Hunt { mutant: *mutant, caught: Some(outcome), others, runs };
+                return MutantResult { mutant: *mutant, caught: Some(outcome), other_failures: others, runs };
             }
             Some(_) => others += 1,
             None => {}
         }
     }
-    Hunt { mutant: *mutant, caught: None, others, runs }
+    MutantResult { mutant: *mutant, caught: None, other_failures: others, runs }
 }
 
 /// Tests all mutants on all CPU cores and returns the results in table order. Calls `done` as each one finishes.
-pub fn hunt_all(seeds: &Range<u64>, done: impl Fn(&Hunt) + Sync) -> Vec<Hunt> {
+pub fn test_all_mutants(seeds: &Range<u64>, done: impl Fn(&MutantResult) + Sync) -> Vec<MutantResult> {
     let next = AtomicU64::new(0);
-    let hunts = Mutex::new(Vec::new());
+    let results = Mutex::new(Vec::new());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| loop {
                 let index = usize::try_from(next.fetch_add(1, Ordering::Relaxed)).expect("fits");
                 let Some(mutant) = MUTANTS.get(index) else { return };
-                let hunt = hunt(mutant, seeds.clone());
-                done(&hunt);
-                hunts.lock().expect("no thread panics while it holds the list").push((index, hunt));
+                let result = test_mutant(mutant, seeds.clone());
+                done(&result);
+                results.lock().expect("no thread panics while it holds the list").push((index, result));
             });
         }
     });
-    let mut hunts = hunts.into_inner().expect("all threads ended");
-    hunts.sort_by_key(|(index, _)| *index);
-    hunts.into_iter().map(|(_, hunt)| hunt).collect()
+    let mut results = results.into_inner().expect("all threads ended");
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
 }

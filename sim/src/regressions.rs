@@ -11,13 +11,13 @@ const LIST: &str = include_str!("../regressions.txt");
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Regression {
     /// Date, as `YYYY-MM-DD`.
-    pub day: String,
+    pub date: String,
     /// Mode.
     pub mode: Mode,
     /// Seed.
     pub seed: u64,
     /// The bug that it found.
-    pub found: String,
+    pub description: String,
 }
 
 fn parse(line: &str) -> Result<Regression, String> {
@@ -26,10 +26,10 @@ fn parse(line: &str) -> Result<Regression, String> {
     let mut part = || parts.next().filter(|part| !part.is_empty()).ok_or_else(wrong);
     let (day, mode, seed, found) = (part()?, part()?, part()?, part()?);
     Ok(Regression {
-        day: day.to_owned(),
+        date: day.to_owned(),
         mode: mode.parse()?,
         seed: seed.parse().map_err(|_| wrong())?,
-        found: found.trim().to_owned(),
+        description: found.trim().to_owned(),
     })
 }
 
@@ -50,7 +50,7 @@ mod tests {
         assert!(all().is_ok(), "{:?}", all());
         assert_eq!(
             parse("2026-11-30 one-way-cut 7 a leader kept serving").map(|r| (r.mode, r.seed)),
-            Ok((Mode::Deaf, 7))
+            Ok((Mode::OneWayCut, 7))
         );
         assert!(parse("2026-11-30 one-way-cut seven what").is_err());
         assert!(parse("2026-11-30 one-way-cut 7").is_err());

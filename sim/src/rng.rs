@@ -7,9 +7,9 @@ use rand::{Rng, SeedableRng};
 
 /// The deterministic random number generator of one run.
 #[derive(Debug)]
-pub struct Chance(SmallRng);
+pub struct SimRng(SmallRng);
 
-impl Chance {
+impl SimRng {
     /// Creates a generator. The same seed gives the same numbers.
     #[must_use]
     pub fn new(seed: u64) -> Self {
@@ -22,13 +22,13 @@ impl Chance {
     }
 
     /// Uniform in `low..=high`.
-    pub fn span(&mut self, low: Duration, high: Duration) -> Duration {
+    pub fn duration(&mut self, low: Duration, high: Duration) -> Duration {
         let nanos = |d: Duration| u64::try_from(d.as_nanos()).expect("spans of a run fit u64 nanoseconds");
         Duration::from_nanos(self.between(nanos(low), nanos(high)))
     }
 
     /// Returns true with a probability of `per_mille` / 1000.
-    pub fn one_in(&mut self, per_mille: u64) -> bool {
+    pub fn per_mille(&mut self, per_mille: u64) -> bool {
         self.between(0, 999) < per_mille
     }
 
@@ -42,12 +42,12 @@ impl Chance {
     }
 
     /// Returns 64 random bits.
-    pub fn word(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0.random()
     }
 
     /// Returns 128 random bits.
-    pub fn id(&mut self) -> u128 {
+    pub fn next_u128(&mut self) -> u128 {
         self.0.random()
     }
 }

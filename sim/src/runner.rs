@@ -13,37 +13,42 @@ use rustix::time::{clock_gettime, ClockId};
 
 use crate::checker::min_coverage;
 use crate::coverage::Coverage;
-use crate::plan::quiet::{self, Burden};
+use crate::plan::quiet::{self, BackgroundLoad};
 use crate::plan::Mode;
-use crate::trace::Lines;
-use crate::world::{Outcome, World};
+use crate::trace::TraceMode;
+use crate::world::{RunResult, World};
 
 /// The production policy, with all protocol rules enabled.
-pub type Rules = Production;
+pub type ProductionPolicy = Production;
 
 /// A batch stops after this many failed runs.
-const ENOUGH: usize = 20;
+const MAX_FAILURES: usize = 20;
 
 /// Simulates one run.
 #[must_use]
-pub fn play<P: Policy>(seed: u64, mode: Mode, lines: Lines) -> Outcome {
+pub fn simulate<P: Policy>(seed: u64, mode: Mode, lines: TraceMode) -> RunResult {
     World::<P>::new(seed, mode, lines).run()
 }
 
 /// Simulates `count` consecutive failovers with one producer, optionally with a short delivery timeout.
 #[must_use]
-pub fn play_failovers(seed: u64, count: u64, impatient: bool) -> Outcome {
-    World::<Rules>::failovers(seed, count, impatient, Lines::Dropped).run()
+pub fn simulate_failovers(seed: u64, count: u64, short_timeout: bool) -> RunResult {
+    World::<ProductionPolicy>::failovers(seed, count, short_timeout, TraceMode::Off).run()
 }
 
 /// Simulates a fault-free period under each kind of background load, in parallel.
 #[must_use]
-pub fn play_quiet(seed: u64, span: Duration) -> Vec<(Burden, Outcome)> {
+pub fn simulate_quiet(seed: u64, duration: Duration) -> Vec<(BackgroundLoad, RunResult)> {
     std::thread::scope(|scope| {
-        let running = Burden::ALL.map(|burden| {
-            (burden, scope.spawn(move || World::<Rules>::quiet(seed, quiet::plan(span, burden), Lines::Dropped).run()))
+        let running = BackgroundLoad::ALL.map(|load| {
+            (
+                load,
+                scope.spawn(move || {
+                    World::<ProductionPolicy>::quiet(seed, quiet::plan(duration, load), TraceMode::Off).run()
+                }),
+            )
         });
-        running.into_iter().map(|(burden, run)| (burden, run.join().expect("a run ends"))).collect()
+        running.into_iter().map(|(load, run)| (load, run.join().expect("a run ends"))).collect()
     })
 }
 
@@ -59,9 +64,9 @@ pub struct Summary {
     /// Number of runs and their coverage, by mode.
     pub modes: BTreeMap<Mode, (u64, Coverage)>,
     /// Runs with a violation, by seed.
-    pub failed: Vec<Outcome>,
+    pub failed: Vec<RunResult>,
     /// Total CPU time.
-    pub busy: Duration,
+    pub cpu_time: Duration,
 }
 
 impl Summary {
@@ -81,7 +86,7 @@ impl Summary {
 
     /// Returns the required coverage counters that each mode's runs did not hit.
     #[must_use]
-    pub fn vacuous(&self) -> Vec<(Mode, &'static str)> {
+    pub fn missing_coverage(&self) -> Vec<(Mode, &'static str)> {
         let missing = |(mode, (runs, coverage)): (&Mode, &(u64, Coverage))| {
             min_coverage::missing(*mode, *runs, coverage).into_iter().map(|what| (*mode, what)).collect::<Vec<_>>()
         };
@@ -91,10 +96,10 @@ impl Summary {
     /// Returns true if there was no violation and no missing coverage.
     #[must_use]
     pub fn is_clean(&self) -> bool {
-        self.failed.is_empty() && self.vacuous().is_empty()
+        self.failed.is_empty() && self.missing_coverage().is_empty()
     }
 
-    fn add(&mut self, outcome: Outcome) {
+    fn add(&mut self, outcome: RunResult) {
         let (runs, coverage) = self.modes.entry(outcome.mode).or_default();
         *runs += 1;
         coverage.merge(&outcome.coverage);
@@ -108,10 +113,10 @@ impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let modes: Vec<String> = self.modes.iter().map(|(mode, (runs, _))| format!("{mode} {runs}")).collect();
         let (runs, failed) = (self.runs(), self.failed.len());
-        let each = self.busy.as_millis() / u128::from(runs.max(1));
+        let each = self.cpu_time.as_millis() / u128::from(runs.max(1));
         writeln!(f, "{runs} runs ({}), {failed} failed, {each} ms of CPU time each", modes.join(", "))?;
         writeln!(f, "exercised: {}", self.coverage())?;
-        for (mode, what) in self.vacuous() {
+        for (mode, what) in self.missing_coverage() {
             writeln!(f, "mode {mode} never exercised `{what}`")?;
         }
         for outcome in &self.failed {
@@ -124,7 +129,7 @@ impl fmt::Display for Summary {
 
 /// Runs the seeds on all CPU cores, until all are done, too many have failed, or the time is up.
 #[must_use]
-pub fn play_all<P: Policy>(seeds: Range<u64>, modes: &[Mode], time: Option<Duration>) -> Summary {
+pub fn simulate_batch<P: Policy>(seeds: Range<u64>, modes: &[Mode], time: Option<Duration>) -> Summary {
     let (next, all) = (AtomicU64::new(seeds.start), seeds.end - seeds.start);
     let summary = Mutex::new(Summary::default());
     let progress = Progress::new(all);
@@ -136,25 +141,25 @@ pub fn play_all<P: Policy>(seeds: Range<u64>, modes: &[Mode], time: Option<Durat
                 if seed >= seeds.end || time.is_some_and(|time| progress.began.elapsed() >= time) {
                     return;
                 }
-                let outcome = play::<P>(seed, mode_of(seed, modes), Lines::Dropped);
+                let outcome = simulate::<P>(seed, mode_of(seed, modes), TraceMode::Off);
                 let mut summary = summary.lock().expect("no thread panics while it holds the summary");
                 progress.failed(&outcome);
                 summary.add(outcome);
-                progress.after(summary.runs(), summary.failed.len());
-                if summary.failed.len() >= ENOUGH {
+                progress.report(summary.runs(), summary.failed.len());
+                if summary.failed.len() >= MAX_FAILURES {
                     next.store(seeds.end, Ordering::Relaxed);
                 }
             });
         }
     });
     let mut summary = summary.into_inner().expect("all threads ended");
-    summary.busy = progress.busy();
+    summary.cpu_time = progress.cpu_time();
     summary.failed.sort_by_key(|outcome| (outcome.seed, outcome.mode));
     summary
 }
 
 /// Returns the CPU time that this process has used.
-fn busy() -> Duration {
+fn process_cpu_time() -> Duration {
     let spent = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(spent.tv_sec.unsigned_abs(), u32::try_from(spent.tv_nsec).unwrap_or_default())
 }
@@ -162,10 +167,10 @@ fn busy() -> Duration {
 /// Progress on standard error: one updating line on a terminal, otherwise a line per minute. Failures are printed
 /// immediately.
 struct Progress {
-    all: u64,
+    total: u64,
     began: Instant,
     /// CPU time that the process had used at the start.
-    before: Duration,
+    cpu_time_at_start: Duration,
     terminal: bool,
     minutes: AtomicU64,
 }
@@ -173,21 +178,21 @@ struct Progress {
 impl Progress {
     fn new(all: u64) -> Self {
         Self {
-            all,
+            total: all,
             began: Instant::now(),
-            before: busy(),
+            cpu_time_at_start: process_cpu_time(),
             terminal: std::io::stderr().is_terminal(),
             minutes: AtomicU64::new(0),
         }
     }
 
-    fn busy(&self) -> Duration {
-        busy().saturating_sub(self.before)
+    fn cpu_time(&self) -> Duration {
+        process_cpu_time().saturating_sub(self.cpu_time_at_start)
     }
 
-    fn after(&self, done: u64, failed: usize) {
-        let (passed, all) = (self.began.elapsed(), self.all);
-        let each = self.busy().as_millis() / u128::from(done);
+    fn report(&self, done: u64, failed: usize) {
+        let (passed, all) = (self.began.elapsed(), self.total);
+        let each = self.cpu_time().as_millis() / u128::from(done);
         let line = format!("{done} of {all} runs, {failed} failed, {each} ms of CPU time each");
         // Ignore write errors: a closed output must not stop the batch.
         if self.terminal && (done.is_multiple_of(20) || done == all) {
@@ -198,7 +203,7 @@ impl Progress {
         }
     }
 
-    fn failed(&self, outcome: &Outcome) {
+    fn failed(&self, outcome: &RunResult) {
         if let Some(violation) = &outcome.violation {
             let line = format!("seed {} {}: {violation}", outcome.seed, outcome.mode);
             let _ = writeln!(std::io::stderr(), "{}{line}", if self.terminal { "\n" } else { "" });
@@ -208,6 +213,6 @@ impl Progress {
 
 /// Returns the command that reproduces a run with its trace.
 #[must_use]
-pub fn reproduce(outcome: &Outcome) -> String {
+pub fn reproduce(outcome: &RunResult) -> String {
     format!("make sim SEED={} MODE={}", outcome.seed, outcome.mode)
 }

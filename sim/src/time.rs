@@ -31,8 +31,8 @@ impl Instant {
 
 impl Add<Duration> for Instant {
     type Output = Self;
-    fn add(self, span: Duration) -> Self {
-        Self(self.0 + u64::try_from(span.as_nanos()).expect("a span of a run fits u64 nanoseconds"))
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0 + u64::try_from(duration.as_nanos()).expect("a span of a run fits u64 nanoseconds"))
     }
 }
 
@@ -58,8 +58,8 @@ impl HostClock {
     }
 
     /// Advances the clock by the duration of a host suspend.
-    pub fn sleep(&mut self, span: Duration) {
-        self.start += u64::try_from(span.as_nanos()).expect("a few days");
+    pub fn suspend(&mut self, duration: Duration) {
+        self.start += u64::try_from(duration.as_nanos()).expect("a few days");
     }
 
     /// Returns the reading at true time `at`.

@@ -9,19 +9,19 @@ const CHUNK: usize = 16 * 1024;
 
 /// What to do with trace lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lines {
+pub enum TraceMode {
     /// Do not format them, which saves a tenth of the run time.
-    Dropped,
+    Off,
     /// Hash them.
-    Hashed,
+    Hash,
     /// Hash them and print them to standard output.
-    Printed,
+    Print,
 }
 
 /// Trace of one run.
 #[derive(Debug)]
 pub struct Trace {
-    becomes: Lines,
+    mode: TraceMode,
     text: String,
     hash: blake3::Hasher,
     lines: u64,
@@ -30,19 +30,19 @@ pub struct Trace {
 impl Trace {
     /// Creates an empty trace.
     #[must_use]
-    pub fn new(becomes: Lines) -> Self {
-        Self { becomes, text: String::with_capacity(2 * CHUNK), hash: blake3::Hasher::new(), lines: 0 }
+    pub fn new(mode: TraceMode) -> Self {
+        Self { mode, text: String::with_capacity(2 * CHUNK), hash: blake3::Hasher::new(), lines: 0 }
     }
 
     /// Adds a line.
     pub fn line(&mut self, at: Instant, text: Arguments<'_>) {
         self.lines += 1;
-        if self.becomes == Lines::Dropped {
+        if self.mode == TraceMode::Off {
             return;
         }
         let start = self.text.len();
         writeln!(self.text, "{at} {text}").expect("writing to a string cannot fail");
-        if self.becomes == Lines::Printed {
+        if self.mode == TraceMode::Print {
             print!("{}", &self.text[start..]);
         }
         if self.text.len() >= CHUNK {

@@ -195,14 +195,14 @@ fn the_program_in_the_readme_is_the_example() {
 fn every_runbook_is_there_and_says_what_to_do_and_belongs_to_an_alarm() {
     let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     for runbook in Runbook::ALL {
-        let text = read(&root().join(runbook.page()));
+        let text = read(&root().join(runbook.path()));
         for part in ["**Alarm.** ", "**Where.** ", "**Command.** ", "**Expected.** ", "**If that fails.** "] {
             assert!(text.contains(part), "{runbook}: {part}");
         }
     }
     for entry in std::fs::read_dir(root().join("docs/runbooks")).expect("the folder") {
         let name = entry.expect("a file").file_name().to_string_lossy().into_owned();
-        let known = Runbook::ALL.iter().any(|runbook| runbook.page().ends_with(&format!("/{name}")));
+        let known = Runbook::ALL.iter().any(|runbook| runbook.path().ends_with(&format!("/{name}")));
         assert!(known || name == "README.md", "{name} belongs to no alarm");
     }
 }

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_sim::mutant::hunt_all;
+use quorate_sim::mutant::test_all_mutants;
 use quorate_sim::plan::Mode;
 use quorate_sim::regressions;
-use quorate_sim::runner::{play, play_all, play_failovers, play_quiet, Rules};
-use quorate_sim::trace::Lines;
+use quorate_sim::runner::{simulate, simulate_batch, simulate_failovers, simulate_quiet, ProductionPolicy};
+use quorate_sim::trace::TraceMode;
 
 /// Number of seeds that `make test` runs, spread over the modes.
 const QUICK: u64 = 300;
@@ -20,7 +20,7 @@ const MUTANT_SEEDS: u64 = 2_000;
 #[test]
 fn the_same_seed_twice_gives_the_same_trace() {
     for mode in Mode::ALL {
-        let traced = |seed| play::<Rules>(seed, mode, Lines::Hashed);
+        let traced = |seed| simulate::<ProductionPolicy>(seed, mode, TraceMode::Hash);
         let (first, second) = (traced(11), traced(11));
         assert_eq!(first.digest, second.digest, "mode {mode}");
         assert_ne!(first.digest, traced(12).digest, "another seed is another run");
@@ -29,14 +29,14 @@ fn the_same_seed_twice_gives_the_same_trace() {
 
 #[test]
 fn invariants_hold_for_a_few_seeds_of_every_mode() {
-    let summary = play_all::<Rules>(0..QUICK, &Mode::ALL, None);
+    let summary = simulate_batch::<ProductionPolicy>(0..QUICK, &Mode::ALL, None);
     assert!(summary.failed.is_empty(), "{summary}");
 }
 
 #[test]
 #[ignore = "long: thousands of simulated runs"]
 fn invariants_hold_for_fixed_seeds() {
-    let summary = play_all::<Rules>(0..FIXED, &Mode::ALL, None);
+    let summary = simulate_batch::<ProductionPolicy>(0..FIXED, &Mode::ALL, None);
     println!("{summary}");
     assert!(summary.is_clean(), "{summary}");
 }
@@ -46,7 +46,7 @@ fn invariants_hold_for_fixed_seeds() {
 fn invariants_hold_for_fresh_seeds() {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970");
     let from = now.as_secs() * 1_000;
-    let summary = play_all::<Rules>(from..from + FRESH, &Mode::ALL, None);
+    let summary = simulate_batch::<ProductionPolicy>(from..from + FRESH, &Mode::ALL, None);
     println!("{summary}");
     assert!(summary.failed.is_empty(), "{summary}");
 }
@@ -55,8 +55,8 @@ fn invariants_hold_for_fresh_seeds() {
 #[test]
 #[ignore = "long: a long simulated run"]
 fn there_is_no_failover_without_faults() {
-    for (burden, outcome) in play_quiet(7, Duration::from_secs(24 * 60)) {
-        assert_eq!(outcome.violation, None, "{burden}: {}", outcome.coverage);
+    for (load, outcome) in simulate_quiet(7, Duration::from_secs(24 * 60)) {
+        assert_eq!(outcome.violation, None, "{load}: {}", outcome.coverage);
     }
 }
 
@@ -64,7 +64,7 @@ fn there_is_no_failover_without_faults() {
 #[test]
 #[ignore = "long: a long simulated run"]
 fn one_producer_survives_a_thousand_failovers() {
-    let outcome = play_failovers(1, 1_000, false);
+    let outcome = simulate_failovers(1, 1_000, false);
     assert_eq!(outcome.violation, None, "{}", outcome.coverage);
     assert_eq!(outcome.coverage.get("unresolved"), 0);
     let elections = outcome.coverage.get("elections");
@@ -75,7 +75,7 @@ fn one_producer_survives_a_thousand_failovers() {
 /// stay true. `make failovers` runs a thousand failovers.
 #[test]
 fn a_producer_with_a_short_timeout_abandons_records_and_resolves_them() {
-    let outcome = play_failovers(2, 50, true);
+    let outcome = simulate_failovers(2, 50, true);
     assert_eq!(outcome.violation, None, "{}", outcome.coverage);
     let [acknowledged, unresolved] = ["acknowledged", "unresolved"].map(|count| outcome.coverage.get(count));
     assert!(acknowledged > 4_096 && unresolved > 4_096, "{}", outcome.coverage);
@@ -86,15 +86,15 @@ fn a_producer_with_a_short_timeout_abandons_records_and_resolves_them() {
 #[test]
 fn regression_seeds_pass() {
     for known in regressions::all().expect("the list can be read") {
-        let outcome = play::<Rules>(known.seed, known.mode, Lines::Dropped);
-        assert_eq!(outcome.violation, None, "{} {} {}: {}", known.day, known.mode, known.seed, known.found);
+        let outcome = simulate::<ProductionPolicy>(known.seed, known.mode, TraceMode::Off);
+        assert_eq!(outcome.violation, None, "{} {} {}: {}", known.date, known.mode, known.seed, known.description);
     }
 }
 
 #[test]
 #[ignore = "long: thousands of simulated runs"]
 fn every_mutant_is_caught_by_its_expected_checker() {
-    let hunts = hunt_all(&(0..MUTANT_SEEDS), |_| {});
+    let hunts = test_all_mutants(&(0..MUTANT_SEEDS), |_| {});
     let alive: Vec<&str> = hunts.iter().filter(|hunt| hunt.caught.is_none()).map(|hunt| hunt.mutant.name).collect();
     assert!(alive.is_empty(), "not caught within {MUTANT_SEEDS} seeds: {}", alive.join("; "));
 }

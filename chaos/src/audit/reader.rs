@@ -66,7 +66,7 @@ async fn read_partition(
     }
     let mut consumer = client
         .consumer(topic)
-        .from(StartAt::Offset(start))
+        .start_at(StartAt::Offset(start))
         .partitions([partition])
         .build()
         .await

@@ -110,7 +110,7 @@ async fn read_on_own_thread(bench: &Harness, range: Range<Offset>) -> Result<u64
 /// Returns the payload bytes read.
 async fn read(observers: &[String], topic: &str, range: Range<Offset>) -> Result<u64, Error> {
     let client = connect(observers).await?;
-    let mut consumer = client.consumer(topic).from(StartAt::Offset(range.start)).build().await?;
+    let mut consumer = client.consumer(topic).start_at(StartAt::Offset(range.start)).build().await?;
     let mut bytes = 0;
     for expected in range.start.0..range.end.0 {
         let record =

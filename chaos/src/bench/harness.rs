@@ -96,7 +96,11 @@ impl Harness {
 async fn create_topic(client: &Client, topic: &str, partitions: u32) -> Result<(), Error> {
     // A node has no capacity for the default key window of a million keys in each of hundreds of partitions.
     let keys = (partitions > 100).then(|| 100_000_000 / partitions);
-    match client.admin().create_topic_keeping(topic, partitions, Retention { keys, ..Retention::default() }).await {
+    match client
+        .admin()
+        .create_topic_with_retention(topic, partitions, Retention { keys, ..Retention::default() })
+        .await
+    {
         Err(refusal) if refusal.reason != Reason::AlreadyExists => {
             Err(Error::new(format!("cannot create topic {topic}: {refusal}")))
         }

@@ -107,13 +107,17 @@ pub async fn verify(
     let nodes = client.admin().list_nodes().await.map_err(|refusal| Error::new(refusal.to_string()))?.nodes;
     let (from, to) = range(client, partition).await;
     let every = (to.saturating_sub(from) / INITIAL_RANGES).max(1);
-    let request = VerifyRequest { every, bytes_per_second, ..request(partition, from, to) };
+    let request = VerifyRequest { digest_interval: every, bytes_per_second, ..request(partition, from, to) };
     let results = scan_all(partition, &nodes, &request, progress).await;
     let mut differences = compare(from, &digests(&results));
     for difference in differences.iter_mut().filter(|difference| difference.to - difference.from > 1).take(MAX_REFINED)
     {
-        let refined =
-            VerifyRequest { from_offset: difference.from, to_offset: difference.to, every: 1, ..request.clone() };
+        let refined = VerifyRequest {
+            from_offset: difference.from,
+            to_offset: difference.to,
+            digest_interval: 1,
+            ..request.clone()
+        };
         let results = scan_all(partition, &nodes, &refined, progress).await;
         let first =
             compare(difference.from, &digests(&results)).into_iter().find(|seen| seen.nodes == difference.nodes);
@@ -146,7 +150,7 @@ fn agreement(results: &[ReplicaResult], end: u64) -> Result<u64, Error> {
     for ReplicaResult { node, scan, .. } in results {
         let scan = scan.as_ref().map_err(|error| Error::new(format!("{node}: {error}")))?;
         if let Some(fault) = scan.faults.first() {
-            return Err(Error::new(format!("{node}: {}", fault.what)));
+            return Err(Error::new(format!("{node}: {}", fault.message)));
         }
         if !scan.digests.contains_key(&end) {
             return Err(Error::new(format!("{node} has no digest at offset {end}")));
@@ -212,7 +216,7 @@ fn with_faults(results: &[ReplicaResult], mut compared: Vec<Difference>) -> Vec<
                 let narrower = compared.remove(at);
                 (from, to) = (narrower.from, narrower.to);
             }
-            all.push(Difference { from, to, nodes: vec![result.node.clone()], what: fault.what.clone() });
+            all.push(Difference { from, to, nodes: vec![result.node.clone()], what: fault.message.clone() });
         }
     }
     all.extend(compared);

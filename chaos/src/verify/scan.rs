@@ -56,9 +56,9 @@ pub(super) async fn scan_replica(
         }
         scan.digests.extend(answer.digests.into_iter().map(|point| (point.offset, point.digest)));
         scan.faults.extend(answer.faults);
-        progress.read.fetch_add(answer.read - scan.read, Ordering::Relaxed);
-        progress.total.fetch_add(answer.total - total, Ordering::Relaxed);
-        (scan.read, total) = (answer.read, answer.total);
+        progress.read.fetch_add(answer.bytes_read - scan.read, Ordering::Relaxed);
+        progress.total.fetch_add(answer.total_bytes - total, Ordering::Relaxed);
+        (scan.read, total) = (answer.bytes_read, answer.total_bytes);
         if answer.done {
             scan.read_at_us = jiff::Timestamp::now().as_microsecond();
             return Ok(scan);

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use quorate_client::{Client, OnGap, Pending, Producer, Receipt, Record, SendError};
+use quorate_client::{Client, DeliveryFuture, OnGap, Producer, Receipt, Record, SendError};
 use tokio::sync::mpsc;
 
 use super::source::{routes_of, RecordSource};
@@ -104,13 +104,13 @@ impl LoadTracker {
                 let offset = receipt.offset.map_or(UNKNOWN_OFFSET, |offset| offset.0);
                 stats.ledger.settle(index, RecordState::Acknowledged { partition: receipt.partition.0, offset });
                 stats.latency.record(now.saturating_sub(due));
-                stats.timeline.acknowledged(now, receipt.partition.0, receipt.epoch);
+                stats.timeline.acknowledged(now, receipt.partition.0, receipt.leader_epoch);
                 if let Some(acks) = &mut stats.acks {
-                    acks.push(Ack { due, at: now, partition: receipt.partition.0, epoch: receipt.epoch.get() });
+                    acks.push(Ack { due, at: now, partition: receipt.partition.0, epoch: receipt.leader_epoch.get() });
                 }
             }
             Err(error) => {
-                let state = if error.decisive() { RecordState::Refused } else { RecordState::Unresolved };
+                let state = if error.is_definite() { RecordState::Refused } else { RecordState::Unresolved };
                 stats.ledger.settle(index, state);
                 stats.timeline.failed(now);
                 if stats.failures.len() < 20 {
@@ -177,7 +177,7 @@ impl OpenLoop {
                 // Wait for every outcome, because dropping the producer would abandon the records in flight.
                 runtime.block_on(async { producer.flush(OUTCOME_TIMEOUT).await });
                 let mut shared = pacer.tracker.stats();
-                (shared.resent, shared.resent_after_release) = (producer.resent(), producer.resent_late());
+                (shared.resent, shared.resent_after_release) = (producer.retries(), producer.retries_after_handoff());
             })
             .map_err(|e| Error::new(format!("cannot start the generator: {e}")))?;
         let (done_tx, done) = tokio::sync::watch::channel(false);
@@ -230,7 +230,7 @@ const OUTCOME_TIMEOUT: Duration = Duration::from_secs(60);
 struct InFlight {
     index: u64,
     due: Duration,
-    pending: Pending,
+    pending: DeliveryFuture,
 }
 
 struct Generator {

@@ -96,7 +96,7 @@ mod tests {
     fn one_key_after_the_other_goes_to_the_next_partition() {
         let route = PartitionRoute { group: GroupId(2), leader: None, epoch: Term::ZERO, handed_over: false };
         let partitions = (0..5).map(|no| (PartitionNo(no), route)).collect();
-        let topic = TopicRoutes::even(TopicId(1), "default/bench", partitions);
+        let topic = TopicRoutes::round_robin(TopicId(1), "default/bench", partitions);
         let keys = spread_keys(3, 64, Some(&topic));
         let partitions_hit: Vec<u32> =
             keys.iter().filter_map(|key| topic.partition_of(Some(key), None)).map(|no| no.0).collect();

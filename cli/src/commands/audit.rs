@@ -29,7 +29,7 @@ pub async fn show(global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliE
                 "id": r.id,
                 "at_us": r.at_us,
                 "principal": r.principal,
-                "operation": r.verb,
+                "operation": r.operation,
                 "subject": r.subject,
                 "arguments": r.arguments,
                 "effect": r.effect,
@@ -42,7 +42,7 @@ pub async fn show(global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliE
     } else {
         for r in &records {
             let when = format_timestamp(r.at_us);
-            output.line(&format!("{} {when} {} {} {} ({})", r.id, r.principal, r.verb, r.subject, r.arguments));
+            output.line(&format!("{} {when} {} {} {} ({})", r.id, r.principal, r.operation, r.subject, r.arguments));
             output.item(&r.effect);
         }
     }

@@ -99,7 +99,7 @@ async fn drain_blocker(admin: &Admin, node: &str) -> Option<String> {
     let all = admin.explain(None, None).await.ok()?;
     let left = all.explanations.iter().filter(|one| one.leader == node);
     left.into_iter().find_map(|one| {
-        let remark = one.remarks.iter().find(|remark| remark.cannot_leave)?;
+        let remark = one.remarks.iter().find(|remark| remark.blocks_handoff)?;
         Some(format!("{}/{}: {}", one.topic, one.partition, remark.text))
     })
 }

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use quorate_host::config::{load as load_layers, ConfigError, Effective};
-use quorate_observer::{run_observer, Ended, ObserverConfig};
+use quorate_host::config::{load as load_layers, ConfigError, LoadedConfig};
+use quorate_observer::{run_observer, ExitAction, ObserverConfig};
 
 use serde_json::json;
 
@@ -46,8 +46,8 @@ Follow docs/runbooks/observers-rebuild.md.")]
 pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
     let config = effective(args.config.as_deref(), &flags(&args.set)?).map_err(config_error)?.value;
     match run_observer(config) {
-        Ok(Ended::Stopped) => Ok(ExitCode::SUCCESS),
-        Ok(Ended::Again) => Err(restart_process()),
+        Ok(ExitAction::Stopped) => Ok(ExitCode::SUCCESS),
+        Ok(ExitAction::Restart) => Err(restart_process()),
         Err(error) => {
             print_stderr(&format!("error: {error}"));
             Ok(u8::try_from(error.exit_code()).unwrap_or(1).into())
@@ -89,12 +89,12 @@ fn restart_process() -> CliError {
 }
 
 /// The effective configuration from all layers.
-pub fn effective(file: Option<&Path>, flags: &[(String, String)]) -> Result<Effective<ObserverConfig>, ConfigError> {
+pub fn effective(file: Option<&Path>, flags: &[(String, String)]) -> Result<LoadedConfig<ObserverConfig>, ConfigError> {
     load_layers(&layers(file, flags, OPTIONAL).with_process_env())
 }
 
 /// Loads a file without the environment.
 #[cfg(test)]
-pub fn load(file: &Path) -> Result<Effective<ObserverConfig>, ConfigError> {
+pub fn load(file: &Path) -> Result<LoadedConfig<ObserverConfig>, ConfigError> {
     load_layers(&layers(Some(file), &[], OPTIONAL))
 }

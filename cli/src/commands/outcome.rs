@@ -74,7 +74,7 @@ pub async fn resolve(args: KeyArgs, global: &GlobalArgs, output: &Output) -> Res
     let mut decided = query.lookup(None).resolve().await?;
     if matches!(decided, KeyOutcome::Voided { .. }) {
         // The record key may be missing or mistyped, so a copy may be in flight to any partition.
-        decided = merge_outcomes(decided, query.lookup(None).resolve_elsewhere().await?);
+        decided = merge_outcomes(decided, query.lookup(None).resolve_in_other_partitions().await?);
     }
     Ok(query.show(&decided, output))
 }
@@ -97,8 +97,8 @@ impl<'a> KeyQuery<'a> {
     /// A lookup that ends after `limit`, and with `--timeout` at the latest.
     fn lookup(&self, limit: Option<Duration>) -> KeyLookup {
         let left = self.global.time_left().unwrap_or(DEFAULT_TIMEOUT);
-        let lookup = self.client.key(self.args.topic.as_str(), self.args.idempotency_key.clone());
-        let mut lookup = lookup.within(limit.map_or(left, |limit| limit.min(left)));
+        let lookup = self.client.key_lookup(self.args.topic.as_str(), self.args.idempotency_key.clone());
+        let mut lookup = lookup.timeout(limit.map_or(left, |limit| limit.min(left)));
         if let Some(key) = &self.args.key {
             lookup = lookup.record_key(key.clone());
         }
@@ -111,7 +111,7 @@ impl<'a> KeyQuery<'a> {
     /// The answer of the partition that the keys select, unless another one has the record or cannot rule it out.
     async fn look_up_all_partitions(&self) -> Result<KeyOutcome, CliError> {
         let elsewhere = self.lookup(Some(OTHER_PARTITIONS_TIMEOUT));
-        let others = tokio::spawn(async move { elsewhere.elsewhere().await });
+        let others = tokio::spawn(async move { elsewhere.outcome_in_other_partitions().await });
         let found = self.lookup(None).outcome().await?;
         if matches!(found, KeyOutcome::Committed { .. }) {
             return Ok(found);
@@ -138,8 +138,8 @@ impl<'a> KeyQuery<'a> {
         if output.json {
             output.json(&self.json(outcome));
         } else {
-            let place = format!("{}/{}", self.args.topic, outcome.partition().get());
-            let (answer, advice) = self.describe(outcome, &place);
+            let partition_name = format!("{}/{}", self.args.topic, outcome.partition().get());
+            let (answer, advice) = self.describe(outcome, &partition_name);
             output.line(&format!("{}: {answer}", outcome_name(outcome)));
             output.note(&advice);
         }
@@ -157,16 +157,16 @@ impl<'a> KeyQuery<'a> {
             "other_record_key": self.has_other_record_key(outcome),
         });
         match outcome {
-            KeyOutcome::Committed { offset, at, .. } => {
+            KeyOutcome::Committed { offset, epoch_and_time: at, .. } => {
                 value["offset"] = offset.get().into();
                 value["epoch"] = at.map(|(epoch, _)| epoch.get()).into();
                 value["committed_at_us"] = at.map(|(_, time)| time.0).into();
             }
             KeyOutcome::NotSeenYet { as_of, .. } => value["as_of_us"] = as_of.0.into(),
-            KeyOutcome::OutsideWindow { remembers_since, .. } => {
-                value["remembers_since_us"] = remembers_since.0.into();
+            KeyOutcome::OutsideWindow { window_start: remembers_since, .. } => {
+                value["retained_since_us"] = remembers_since.0.into();
             }
-            KeyOutcome::Indeterminate { why, .. } => {
+            KeyOutcome::Indeterminate { cause: why, .. } => {
                 value["reason"] = why.reason.as_str_name().into();
                 value["message"] = why.to_string().into();
             }
@@ -176,11 +176,11 @@ impl<'a> KeyQuery<'a> {
     }
 
     /// Returns the answer and the advice, in words.
-    fn describe(&self, outcome: &KeyOutcome, place: &str) -> (String, String) {
+    fn describe(&self, outcome: &KeyOutcome, partition_name: &str) -> (String, String) {
         let args = &self.args;
         let (topic, key) = (&args.topic, shell_quote(&args.idempotency_key));
         match outcome {
-            KeyOutcome::Committed { offset, at, .. } => {
+            KeyOutcome::Committed { offset, epoch_and_time: at, .. } => {
                 let when = at.map_or_else(String::new, |(_, time)| format!(", since {}", format_timestamp(time.0)));
                 let advice = if self.has_other_record_key(outcome) {
                     "That copy has another record key than --key. Check --key before you send the record\nagain: \
@@ -188,7 +188,7 @@ impl<'a> KeyQuery<'a> {
                 } else {
                     "The record is committed once. Sending it again with this key adds nothing."
                 };
-                (format!("{place} has it at offset {}{when}", offset.get()), advice.to_owned())
+                (format!("{partition_name} has it at offset {}{when}", offset.get()), advice.to_owned())
             }
             KeyOutcome::NotSeenYet { as_of, .. } => {
                 let record_key =
@@ -197,30 +197,30 @@ impl<'a> KeyQuery<'a> {
                     "It is not committed so far, but a copy may be in flight. To decide its outcome:\n  \
                      quorate resolve {topic} {key}{record_key}"
                 );
-                (format!("{place} has not seen this key as of {}", format_timestamp(as_of.0)), advice)
+                (format!("{partition_name} has not seen this key as of {}", format_timestamp(as_of.0)), advice)
             }
             KeyOutcome::Voided { .. } => {
                 let advice = "Copies that are still in flight are refused (KEY_VOID). If the record is still\nneeded, \
                               send it under a new idempotency key.";
-                (format!("{place} does not have it and never will"), advice.to_owned())
+                (format!("{partition_name} does not have it and never will"), advice.to_owned())
             }
-            KeyOutcome::OutsideWindow { remembers_since, .. } => {
+            KeyOutcome::OutsideWindow { window_start: remembers_since, .. } => {
                 let advice = format!(
                     "An older copy may be in the log. If you know a time before the record was first\nsent, add it: \
                      --created-at 3h. Otherwise search the log:\n  quorate consume {topic} --partition {} --format \
                      '%T %i %v' --until end",
                     outcome.partition().get()
                 );
-                (format!("{place} keeps only the keys since {}", format_timestamp(remembers_since.0)), advice)
+                (format!("{partition_name} keeps only the keys since {}", format_timestamp(remembers_since.0)), advice)
             }
-            KeyOutcome::Indeterminate { why, .. } => {
+            KeyOutcome::Indeterminate { cause: why, .. } => {
                 let advice = format!(
-                    "{} ({})\nThe record may or may not be committed. `quorate why {place}` shows the cause; \
+                    "{} ({})\nThe record may or may not be committed. `quorate why {partition_name}` shows the cause; \
                      then ask again.",
-                    why.what,
+                    why.message,
                     why.reason.as_str_name()
                 );
-                (format!("{place} did not answer in time"), advice)
+                (format!("{partition_name} did not answer in time"), advice)
             }
         }
     }
@@ -279,14 +279,14 @@ mod tests {
         let unseen = |no| KeyOutcome::NotSeenYet { partition: partition(no), as_of: LogTime(5) };
         let silent = KeyOutcome::Indeterminate {
             partition: partition(2),
-            why: Refusal::new(Reason::Deadline, "no answer", "t/2", "ask again"),
+            cause: Refusal::new(Reason::Deadline, "no answer", "t/2", "ask again"),
         };
-        let committed = KeyOutcome::Committed { partition: partition(3), offset: Offset(7), at: None };
-        let place = |found: &KeyOutcome| found.partition().get();
-        assert_eq!(place(&merge_outcomes(unseen(0), vec![unseen(1), silent.clone()])), 2);
-        assert_eq!(place(&merge_outcomes(unseen(0), vec![silent.clone(), committed])), 3);
+        let committed = KeyOutcome::Committed { partition: partition(3), offset: Offset(7), epoch_and_time: None };
+        let partition_name = |found: &KeyOutcome| found.partition().get();
+        assert_eq!(partition_name(&merge_outcomes(unseen(0), vec![unseen(1), silent.clone()])), 2);
+        assert_eq!(partition_name(&merge_outcomes(unseen(0), vec![silent.clone(), committed])), 3);
         assert_eq!(
-            place(&merge_outcomes(KeyOutcome::Voided { partition: partition(0) }, vec![unseen(1)])),
+            partition_name(&merge_outcomes(KeyOutcome::Voided { partition: partition(0) }, vec![unseen(1)])),
             1,
             "it may come there"
         );

@@ -161,8 +161,8 @@ pub fn to_json(p: &PartitionDescription) -> Value {
         "high_watermark": p.high_watermark,
         "oldest_record_us": (p.oldest_record_us != 0).then_some(p.oldest_record_us),
         "keys_since_us": (p.keys_since_us != 0).then_some(p.keys_since_us),
-        "keys_short": p.keys_short,
-        "shed_priorities": (!p.refused.is_empty()).then(|| p.refused.clone()),
+        "key_window_shortened": p.key_window_shortened,
+        "shed_priorities": (!p.shed_priorities.is_empty()).then(|| p.shed_priorities.clone()),
         "digest": (!p.digest.is_empty()).then(|| p.digest.clone()),
         "pinned_to": (!p.pinned_to.is_empty()).then(|| p.pinned_to.clone()),
         "authoritative": p.authoritative,
@@ -178,11 +178,12 @@ fn show(output: &Output, p: &PartitionDescription) {
         output.line(&format!("earliest {}, appended {}", p.low_watermark, format_timestamp(p.oldest_record_us)));
     }
     if p.keys_since_us != 0 {
-        let short = if p.keys_short { ": SHORTER than the 24 h promised (docs/runbooks/keys-short.md)" } else { "" };
+        let short =
+            if p.key_window_shortened { ": SHORTER than the 24 h promised (docs/runbooks/keys-short.md)" } else { "" };
         output.line(&format!("idempotency keys kept since {}{short}", format_timestamp(p.keys_since_us)));
     }
-    if !p.refused.is_empty() {
-        let refused = &p.refused;
+    if !p.shed_priorities.is_empty() {
+        let refused = &p.shed_priorities;
         output.line(&format!("DEGRADED: its log is behind, {refused} is refused (docs/runbooks/log-behind.md)"));
     }
     if !p.pinned_to.is_empty() {

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use quorate_host::config::{load as load_layers, ConfigError, Effective};
+use quorate_host::config::{load as load_layers, ConfigError, LoadedConfig};
 use quorate_server::{run_node, run_supervisor, ChildCommand, ServerConfig, ServerError};
 
 use crate::support::error::{print_stderr, CliError};
@@ -51,12 +51,12 @@ fn child(args: &ProcessArgs) -> std::io::Result<ChildCommand> {
 }
 
 /// The effective configuration from all layers.
-pub fn effective(file: Option<&Path>, flags: &[(String, String)]) -> Result<Effective<ServerConfig>, ConfigError> {
+pub fn effective(file: Option<&Path>, flags: &[(String, String)]) -> Result<LoadedConfig<ServerConfig>, ConfigError> {
     load_layers(&layers(file, flags, OPTIONAL).with_process_env())
 }
 
 /// Loads a file without the environment.
 #[cfg(test)]
-pub fn load(file: &Path, flags: &[(String, String)]) -> Result<Effective<ServerConfig>, ConfigError> {
+pub fn load(file: &Path, flags: &[(String, String)]) -> Result<LoadedConfig<ServerConfig>, ConfigError> {
     load_layers(&layers(Some(file), flags, OPTIONAL))
 }

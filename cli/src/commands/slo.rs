@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_chaos::measure::ms;
 use quorate_chaos::measure::slo::{is_false, summary, total, CauseSummary, DurationStats, Summary, HANDOFF};
-use quorate_proto::time::spoken;
+use quorate_proto::time::human_duration;
 use quorate_proto::v1::Failover;
 use serde_json::{json, Value};
 
@@ -53,7 +53,7 @@ pub async fn run(args: SloArgs, global: &GlobalArgs, output: &Output) -> Result<
     }
     show_summary(&sum, output);
     if let Some(longest) = sum.outages.iter().max_by(|a, b| a.duration_ms.total_cmp(&b.duration_ms)) {
-        let duration = |ms: f64| spoken(Duration::from_secs_f64(ms / 1e3));
+        let duration = |ms: f64| human_duration(Duration::from_secs_f64(ms / 1e3));
         let total = duration(sum.outages.iter().map(|outage| outage.duration_ms).sum());
         output.line(&format!("outages, with or without a failover: {}, {total} in all", sum.outages.len()));
         let (topic, partition, cause) = (&longest.topic, longest.partition, longest.cause.replace('_', " "));
@@ -69,7 +69,7 @@ pub async fn run(args: SloArgs, global: &GlobalArgs, output: &Output) -> Result<
 }
 
 fn show_summary(sum: &Summary, output: &Output) {
-    let window = spoken(Duration::from_secs_f64(sum.window_s));
+    let window = human_duration(Duration::from_secs_f64(sum.window_s));
     if sum.causes.is_empty() {
         output.line(&format!("no failover is recorded in {window}"));
         return;

@@ -53,7 +53,7 @@ pub async fn run(command: TaskCommand, global: &GlobalArgs, output: &Output) -> 
                 output.line("There are no tasks.");
             } else {
                 let row = |t: &TaskDescription| {
-                    vec![t.id.to_string(), t.subject.clone(), movement(t), state(t), format_timestamp(t.begun_us)]
+                    vec![t.id.to_string(), t.subject.clone(), movement(t), state(t), format_timestamp(t.started_at_us)]
                 };
                 let header = ["task", "partition", "replica", "state", "started"];
                 output.table(&header, list.tasks.iter().map(row).collect(), &[0]);
@@ -77,7 +77,7 @@ pub async fn run(command: TaskCommand, global: &GlobalArgs, output: &Output) -> 
 pub async fn wait(admin: &Admin, task: u64, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     loop {
         let found = with_timeout(global, "task wait", async { Ok(admin.describe_task(task).await?) }).await?;
-        if found.ended_us != 0 {
+        if found.ended_at_us != 0 {
             output.progress("");
             show(&found, output);
             return Ok(if found.state == "done" { Exit::Ok.into() } else { Exit::Error.into() });
@@ -104,11 +104,11 @@ fn movement(t: &TaskDescription) -> String {
 }
 
 fn state(t: &TaskDescription) -> String {
-    match (t.state.as_str(), t.goal) {
+    match (t.state.as_str(), t.leader_index) {
         ("learning", _) if t.snapshot_bytes > 0 => {
             format!("learning, {} MiB of snapshot received", t.snapshot_bytes.div_ceil(1 << 20))
         }
-        ("learning", goal) if goal > 0 => format!("learning, {} of {goal}", t.progress),
+        ("learning", goal) if goal > 0 => format!("learning, {} of {goal}", t.replica_index),
         _ => t.state.clone(),
     }
 }
@@ -123,15 +123,15 @@ pub fn show(t: &TaskDescription, output: &Output) {
     output.line(&format!("task {}: {}, {}, {}", t.id, t.subject, movement(t), state(t)));
     output.line(&format!("  reason     {}", t.reason));
     output.line(&format!("  replicas   {} replaces {}", t.add_replica, t.remove_replica));
-    output.line(&format!("  started    {}", format_timestamp(t.begun_us)));
-    if t.ended_us != 0 {
-        output.line(&format!("  ended      {}", format_timestamp(t.ended_us)));
+    output.line(&format!("  started    {}", format_timestamp(t.started_at_us)));
+    if t.ended_at_us != 0 {
+        output.line(&format!("  ended      {}", format_timestamp(t.ended_at_us)));
     }
     if !t.waits_for.is_empty() {
         output.line(&format!("  waits for  {}", t.waits_for));
     }
-    if !t.cancelled.is_empty() {
-        output.line(&format!("  cancelled  {}", t.cancelled));
+    if !t.cancel_reason.is_empty() {
+        output.line(&format!("  cancelled  {}", t.cancel_reason));
     }
 }
 
@@ -146,12 +146,12 @@ fn to_json(t: &TaskDescription) -> Value {
         "to_node": t.to_node,
         "remove_replica": t.remove_replica,
         "add_replica": t.add_replica,
-        "replica_index": t.progress,
-        "leader_index": t.goal,
+        "replica_index": t.replica_index,
+        "leader_index": t.leader_index,
         "snapshot_bytes": t.snapshot_bytes,
         "waits_for": t.waits_for,
-        "cancel_reason": t.cancelled,
-        "begun_us": t.begun_us,
-        "ended_us": t.ended_us,
+        "cancel_reason": t.cancel_reason,
+        "started_at_us": t.started_at_us,
+        "ended_at_us": t.ended_at_us,
     })
 }

@@ -232,7 +232,7 @@ pub fn offline(dir: &Path, wal: Option<&Path>, output: &Output) -> Result<ExitCo
         let wal = wal.display();
         output.note(&format!("The log was read from {wal}. If the node's wal_dir is elsewhere, use --wal-dir DIR."));
     }
-    Ok(if checked.is_sound() { Exit::Ok.into() } else { Exit::VerificationFailed.into() })
+    Ok(if checked.is_intact() { Exit::Ok.into() } else { Exit::VerificationFailed.into() })
 }
 
 fn directory(checked: &CheckedDir) -> Value {
@@ -246,14 +246,14 @@ fn directory(checked: &CheckedDir) -> Value {
             "replica": p.replica.get(),
             "from_offset": p.first.get(),
             "to_offset": p.end.get(),
-            "records_in_log": p.logged,
+            "records_in_log": p.wal_records,
             "digest": p.digest,
             "differences": faults.collect::<Vec<_>>(),
         })
     };
     json!({
         "schema": "quorate.verify_directory.v1",
-        "intact": checked.is_sound(),
+        "intact": checked.is_intact(),
         "cluster_id": checked.identity.cluster.to_string(),
         "node": checked.identity.node.get(),
         "disk_id": checked.identity.disk.to_string(),
@@ -271,14 +271,14 @@ fn show_directory(checked: &CheckedDir, output: &Output) {
         let result = if p.faults.is_empty() { "intact" } else { "DAMAGED" };
         let name = format!("{}/{}", p.topic, p.partition);
         let files = range(p.first.get(), p.end.get());
-        vec![name, p.replica.get().to_string(), files, p.logged.to_string(), result.to_owned()]
+        vec![name, p.replica.get().to_string(), files, p.wal_records.to_string(), result.to_owned()]
     });
     output.table(
         &["partition", "replica", "offsets in its files", "newer, in its log", "result"],
         rows.collect(),
         &[1, 3],
     );
-    if checked.partitions.iter().any(|p| p.logged > 0) {
+    if checked.partitions.iter().any(|p| p.wal_records > 0) {
         output.line("Counts in the log include duplicates. The next start writes these records to the segments.");
     }
     for p in &checked.partitions {

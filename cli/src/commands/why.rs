@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_client::{PartitionNo, Reason};
-use quorate_proto::time::spoken;
+use quorate_proto::time::human_duration;
 use quorate_proto::v1::{ExplainResponse, Explanation, Remark};
 use serde_json::{json, Value};
 
@@ -43,7 +43,7 @@ pub async fn run(args: WhyArgs, global: &GlobalArgs, output: &Output) -> Result<
         Err(failed) if failed.has_reason(Reason::Unreachable) => return Err(failed.with_hint(NO_OBSERVER)),
         Err(failed) => return Err(failed),
     };
-    let exists = |topic: &str| client.partitions(topic).is_some();
+    let exists = |topic: &str| client.partition_count(topic).is_some();
     let (topic, number) = args.partition.map(|text| topic_or_partition(&text, exists)).transpose()?.unzip();
     let (admin, number) = (client.admin(), number.flatten());
     let call = async { Ok(admin.explain(topic.as_deref(), number.map(PartitionNo)).await?) };
@@ -84,7 +84,7 @@ fn to_json(answer: &ExplainResponse) -> Value {
             "serving": e.serving,
             "leader": optional(&e.leader),
             "since_ms": (e.since_ms >= 0).then_some(e.since_ms),
-            "summary": e.what,
+            "summary": e.summary,
             "waits_for": e.waits_for,
             "next": e.next,
             "action": e.action,
@@ -146,7 +146,7 @@ fn show_all(answer: &ExplainResponse, output: &Output) {
     for group in groups.values() {
         let mut variants: BTreeMap<(&str, &str, &str), Vec<&Explanation>> = BTreeMap::new();
         for explanation in group {
-            let texts = (explanation.what.as_str(), explanation.waits_for.as_str(), explanation.action.as_str());
+            let texts = (explanation.summary.as_str(), explanation.waits_for.as_str(), explanation.action.as_str());
             variants.entry(texts).or_default().push(explanation);
         }
         let variants =
@@ -170,13 +170,13 @@ fn print_remark(remark: &Remark, output: &Output) {
 fn header(e: &Explanation, output: &Output) {
     let cause = if e.cause.is_empty() { String::new() } else { format!(" ({})", e.cause.replace('_', " ")) };
     let since = u64::try_from(e.since_ms)
-        .map_or_else(|_| String::new(), |ms| format!(", for {}", spoken(Duration::from_millis(ms))));
+        .map_or_else(|_| String::new(), |ms| format!(", for {}", human_duration(Duration::from_millis(ms))));
     output.line(&format!("{}/{}: {}{cause}{since}", e.topic, e.partition, e.state.replace('_', " ")));
 }
 
 fn show_one(e: &Explanation, output: &Output) {
     header(e, output);
-    output.paragraph("", &e.what);
+    output.paragraph("", &e.summary);
     output.paragraph("waits", &e.waits_for);
     output.paragraph("next", &e.next);
     output.paragraph("do", &e.action);

@@ -127,7 +127,7 @@ impl From<Refusal> for CliError {
             exit,
             reason: refusal.reason.as_str_name(),
             message: refusal.to_string(),
-            retryable: send.retryable() || refusal.maybe_applied,
+            retryable: send.is_retriable() || refusal.maybe_applied,
             maybe_applied: refusal.maybe_applied,
             leader: refusal.leader.map(|node| node.to_string()),
         }

@@ -37,7 +37,7 @@ pub fn flags(set: &[String]) -> Result<Vec<(String, String)>, CliError> {
 
 /// The layers in order of precedence: flags, environment, file, defaults.
 pub fn layers<'a>(file: Option<&'a Path>, flags: &[(String, String)], optional_keys: &'a [&'a str]) -> Layers<'a> {
-    Layers { file, other_env: OTHER_VARIABLES, flags: flags.to_vec(), optional_keys, ..Layers::default() }
+    Layers { file, ignored_env: OTHER_VARIABLES, flags: flags.to_vec(), optional_keys, ..Layers::default() }
 }
 
 /// A configuration that cannot be loaded is a usage error.

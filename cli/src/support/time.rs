@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo, Timestamp};
-use quorate_proto::limits::TIME_LEAP;
+use quorate_proto::limits::CLOCK_JUMP_THRESHOLD;
 use quorate_proto::time::LogTime;
 
 use super::units::{Limit, FOREVER};
@@ -53,7 +53,7 @@ pub fn parse_past_time(text: &str) -> Result<i64, String> {
 }
 
 fn check_not_future(at: i64, now: i64) -> Result<i64, String> {
-    if LogTime(at) <= LogTime(now).after(TIME_LEAP) {
+    if LogTime(at) <= LogTime(now).after(CLOCK_JUMP_THRESHOLD) {
         return Ok(at);
     }
     Err(format!("that is in the future: it is {} now. Is it a local time, and not UTC?", format_timestamp(now)))

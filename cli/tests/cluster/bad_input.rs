@@ -61,7 +61,7 @@ impl Fixture {
         let pending = producer.send(Record::new("still here").key("k")).await.unwrap_or_else(|e| panic!("{e}"));
         let receipt = pending.await.unwrap_or_else(|e| panic!("{e}"));
         let offset = receipt.offset.expect("a place");
-        let consumer = self.client.consumer(TOPIC).from(StartAt::Offset(offset)).partitions([receipt.partition]);
+        let consumer = self.client.consumer(TOPIC).start_at(StartAt::Offset(offset)).partitions([receipt.partition]);
         let mut consumer = consumer.build().await.unwrap_or_else(|e| panic!("{e}"));
         let record = consumer.next().await.expect("a record").unwrap_or_else(|e| panic!("{e}"));
         assert_eq!((record.offset, record.value), (offset, Bytes::from("still here")));
@@ -96,7 +96,7 @@ async fn refusal(address: SocketAddr, request: PublishRequest) -> v1::Error {
 #[track_caller]
 fn assert_refusal(error: &v1::Error, reason: Reason) {
     assert_eq!(error.reason(), reason, "{error:?}");
-    assert!(!error.what.is_empty() && !error.subject.is_empty() && !error.action.is_empty(), "{error:?}");
+    assert!(!error.message.is_empty() && !error.subject.is_empty() && !error.action.is_empty(), "{error:?}");
     assert!(!error.maybe_applied, "decisive: {error:?}");
 }
 
@@ -161,7 +161,7 @@ fn a_record_with_an_idempotency_key_is_accepted_only_by_its_own_partition() {
                 let payload = Payload::Batch(builder.finish(batch::BatchIdentity::default()));
                 let error = refusal(fixture.leader_at, request(payload)).await;
                 assert_refusal(&error, Reason::WrongPartition);
-                assert_eq!(error.right_partition, Some(right.get()), "{error:?}");
+                assert_eq!(error.expected_partition, Some(right.get()), "{error:?}");
                 refused += 1;
             }
         }
@@ -191,7 +191,7 @@ fn a_batch_with_a_wrong_checksum_is_refused() {
         batch[last] ^= 0x40;
         let error = refusal(fixture.leader_at, request(Payload::Batch(batch.into()))).await;
         assert_refusal(&error, Reason::BadBatch);
-        assert!(error.what.contains("checksum"), "{error:?}");
+        assert!(error.message.contains("checksum"), "{error:?}");
         fixture.others_are_undisturbed().await;
     });
 }
@@ -208,7 +208,7 @@ fn a_decompression_bomb_is_refused_by_its_header() {
         bomb[8..12].copy_from_slice(&crc.to_le_bytes());
         let error = refusal(fixture.leader_at, request(Payload::Batch(bomb.into()))).await;
         assert_refusal(&error, Reason::BadBatch);
-        assert!(!error.what.contains("checksum"), "the bomb itself was seen: {error:?}");
+        assert!(!error.message.contains("checksum"), "the bomb itself was seen: {error:?}");
         fixture.others_are_undisturbed().await;
     });
 }
@@ -236,7 +236,7 @@ fn a_record_over_the_limit_is_refused_by_client_and_server() {
             Ok(pending) => pending.await.expect_err("too large"),
         };
         assert_eq!(by_client.reason(), Reason::TooLarge);
-        assert!(by_client.decisive());
+        assert!(by_client.is_definite());
         let record = v1::Record { value: large.into(), ..v1::Record::default() };
         let records = v1::Records { records: vec![record], ..v1::Records::default() };
         assert_refusal(&refusal(fixture.leader_at, request(Payload::Records(records))).await, Reason::TooLarge);
@@ -261,7 +261,8 @@ fn an_unknown_topic_is_refused() {
 fn an_offset_out_of_range_is_a_typed_error_and_moves_nothing() {
     runtime().block_on(async {
         let fixture = fixture().await;
-        let beyond = fixture.client.consumer(TOPIC).from(StartAt::Offset(Offset(1 << 40))).partitions([PartitionNo(0)]);
+        let beyond =
+            fixture.client.consumer(TOPIC).start_at(StartAt::Offset(Offset(1 << 40))).partitions([PartitionNo(0)]);
         let refused = match beyond.build().await {
             Err(refusal) => refusal,
             Ok(mut consumer) => consumer.next().await.expect("an answer").expect_err("out of range"),
@@ -434,7 +435,7 @@ fn a_client_whose_consumers_stand_still_gets_its_receipts() {
                 pending.await.unwrap_or_else(|e| panic!("{e}"));
             }
             let mut consumer =
-                fixture.client.consumer(TOPIC).from(StartAt::Earliest).build().await.expect("a consumer");
+                fixture.client.consumer(TOPIC).start_at(StartAt::Earliest).build().await.expect("a consumer");
             consumer.next().await.expect("a record").unwrap_or_else(|e| panic!("{e}"));
             unread.push(consumer);
         }

@@ -68,8 +68,8 @@ fn a_directory_whose_disks_are_all_gone_is_rebuilt_from_the_data_nodes() {
 
     // The leases run out, then a plan is shown; showing it does nothing.
     let plan = until("a plan", || {
-        let shown = rebuild(&cluster, &[]);
-        (shown.code() == 0).then(|| shown.json())
+        let preview = rebuild(&cluster, &[]);
+        (preview.code() == 0).then(|| preview.json())
     });
     println!("plan: {plan}");
     let effect = plan["effect"].to_string();

@@ -358,7 +358,7 @@ fn state_of(cluster: &Cluster, node: u64) -> String {
 #[ignore = "long: waits for a repair"]
 fn a_bit_flipped_in_a_segment_of_a_running_node_is_found_never_leads_and_is_repaired() {
     use std::os::unix::fs::FileExt;
-    let cluster = common::cluster_with_config("scrub_every_s = 1");
+    let cluster = common::cluster_with_config("scrub_interval_s = 1");
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     publish(&cluster, 0, 200);
     until("a leader", || leader(&cluster)["authoritative"] == true && !leader(&cluster)["leader"].is_null());

@@ -188,7 +188,7 @@ fn duplicates_name_their_originals(cluster: &Cluster, first: &[(u32, u64, Vec<u8
             let record = quorate_client::Record::new(row.to_vec()).key(key).idempotency_key(identity);
             let pending = producer.send(record).await.unwrap_or_else(|e| panic!("{e}"));
             let receipt = pending.await.unwrap_or_else(|e| panic!("{e}"));
-            let original = receipt.duplicate.expect("a duplicate");
+            let original = receipt.duplicate_of.expect("a duplicate");
             let place = first.iter().find(|(p, o, _)| (*p, *o) == (receipt.partition.0, original.0));
             assert_eq!(place.map(|(_, _, found)| found.as_slice()), Some(*row), "line {}", line + 1);
         }
@@ -199,9 +199,9 @@ fn a_restarted_node_is_a_follower_again(cluster: &Cluster, node: u64) {
     runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let view = ClusterView::new(&client);
-        let whole = view.wait_healthy("orders", 0).await.unwrap_or_else(|e| panic!("{e}"));
-        let replica = whole.replicas.iter().find(|r| r.node == node).expect("it still hosts its replica");
-        assert_eq!(replica.state, "follower", "its supervisor started it again: {whole:?}");
+        let description = view.wait_healthy("orders", 0).await.unwrap_or_else(|e| panic!("{e}"));
+        let replica = description.replicas.iter().find(|r| r.node == node).expect("it still hosts its replica");
+        assert_eq!(replica.state, "follower", "its supervisor started it again: {description:?}");
     });
 }
 

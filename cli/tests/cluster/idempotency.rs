@@ -219,9 +219,9 @@ fn wait_for_more(cluster: &Cluster, more: u64) {
             let ends = quorate_chaos::audit::end_offsets(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
             ends.iter().map(|(_, end)| end.0).sum::<u64>()
         };
-        let (before, begun) = (published().await, Instant::now());
+        let (before, started) = (published().await, Instant::now());
         while published().await < before + more {
-            assert!(begun.elapsed() < Duration::from_secs(60), "nothing is published");
+            assert!(started.elapsed() < Duration::from_secs(60), "nothing is published");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });
@@ -272,15 +272,15 @@ fn a_named_publisher_goes_on_wherever_it_was_killed(cluster: &Cluster) {
 /// A row that cannot be published stops a named publisher: a later run would take it for published.
 fn a_named_publisher_passes_no_gap(cluster: &Cluster) {
     let file = gateway_file(cluster, "gw-6", 5);
-    let whole = std::fs::read_to_string(&file).expect("readable");
-    std::fs::write(&file, whole.replace("gw-6,account-2,2", "gw-6")).expect("writable");
+    let original = std::fs::read_to_string(&file).expect("readable");
+    std::fs::write(&file, original.replace("gw-6,account-2,2", "gw-6")).expect("writable");
     for (committed, earlier) in [(2, 0), (0, 2)] {
         let stopped = CommandOutput::from(gateway(cluster, "gw-6", &file, &[]).output().expect("runs"));
         let verdict = stopped.json();
         assert!(stopped.code() == 1 && stopped.stderr.contains("row 3 cannot be published"), "{}", stopped.stderr);
         assert_eq!((&verdict["committed"], &verdict["skipped"]), (&committed.into(), &earlier.into()), "{verdict}");
     }
-    std::fs::write(&file, whole).expect("writable");
+    std::fs::write(&file, original).expect("writable");
     let repaired = CommandOutput::from(gateway(cluster, "gw-6", &file, &[]).output().expect("runs")).ok().json();
     assert_eq!((&repaired["committed"], &repaired["skipped"]), (&3.into(), &2.into()), "{repaired}");
 }
@@ -314,7 +314,7 @@ async fn longest_lookup(client: &Client, prefix: &str, leader: ProcessId) -> Dur
             leader.kill().expect("the leader's process");
         }
         let sent_at = Instant::now();
-        let key = client.key("orders", format!("{prefix}-{number}")).partition(PartitionNo(0));
+        let key = client.key_lookup("orders", format!("{prefix}-{number}")).partition(PartitionNo(0));
         let (resolved, looked_up) = (key.resolve().await, key.outcome().await);
         longest = longest.max(sent_at.elapsed());
         assert_eq!((&resolved, &looked_up), (&void, &void), "{prefix}-{number}");
@@ -386,7 +386,8 @@ async fn publish_without_a_majority(
 ) -> BTreeMap<Bytes, Option<Offset>> {
     view.wait_healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}"));
     let limit = Duration::from_secs(3);
-    let producer = client.producer("keyless").deadline(limit).on_gap(OnGap::Continue).build().await.expect("known");
+    let producer =
+        client.producer("keyless").delivery_timeout(limit).on_gap(OnGap::Continue).build().await.expect("known");
     let publish = |n: u32| producer.send(Record::new(format!("{attempt}/{n}")));
     let connected = publish(0).await.expect("admitted").await;
     let leader = view.leader("keyless", 0).await.unwrap_or_else(|e| panic!("{e}"));
@@ -428,7 +429,8 @@ fn a_key_whose_record_was_given_up_waits_until_it_is_settled(
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let view = ClusterView::new(&client);
         let leader = view.wait_healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}")).leader_node;
-        let producer = client.producer("keyless").deadline(Duration::from_secs(5)).build().await.expect("known");
+        let producer =
+            client.producer("keyless").delivery_timeout(Duration::from_secs(5)).build().await.expect("known");
         let publish = async |key: &'static str, value: &'static str| {
             producer.send(Record::new(value).key(key).idempotency_key(value)).await?.await
         };
@@ -442,13 +444,13 @@ fn a_key_whose_record_was_given_up_waits_until_it_is_settled(
         signal_all(&all, Signal::CONT).unwrap_or_else(|e| panic!("{e}"));
         let Err(SendError::Unresolved(open)) = lost else { panic!("node-{leader} stood still: {lost:?}") };
         let early = publish("account-1", "closed").await.expect_err("halted");
-        assert!(early.decisive() && early.reason() == Reason::RefusedUnsafe, "{early}");
+        assert!(early.is_definite() && early.reason() == Reason::RefusedUnsafe, "{early}");
         let outcome = open.resolve(Duration::from_secs(60)).await.unwrap_or_else(|e| panic!("{e}"));
         view.wait_healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}"));
         publish("account-2", "another").await.expect("other keys go on");
-        producer.release(&"account-1".into());
+        producer.release_key(&"account-1".into());
         let closed = publish("account-1", "closed").await.expect("released");
-        assert_eq!(closed.duplicate, None);
+        assert_eq!(closed.duplicate_of, None);
         match outcome {
             KeyOutcome::Committed { offset, .. } => assert!(Some(offset) < closed.offset),
             outcome => assert!(matches!(outcome, KeyOutcome::Voided { .. }), "{outcome:?}"),
@@ -467,7 +469,7 @@ fn a_recreated_topic_does_not_resolve_old_records(
     quorate(cluster, &["topic", "delete", "keyless", "--plan", plan["plan"].as_str().expect("a token")]).ok();
     quorate(cluster, &["topic", "create", "keyless", "--partitions", "1"]).ok();
     until("the client knows the namesake", || {
-        let seen = runtime.block_on(client.key("keyless", "opened").outcome());
+        let seen = runtime.block_on(client.key_lookup("keyless", "opened").outcome());
         matches!(seen, Ok(KeyOutcome::NotSeenYet { .. })).then_some(())
     });
     let refusal = runtime.block_on(open.resolve(Duration::from_secs(60))).expect_err("its topic is gone");
@@ -509,7 +511,8 @@ fn a_node_remembers_no_more_keys_than_it_may_and_says_so() {
     for node in 1..=quorate_chaos::cluster::layout::NODES {
         until("fewer keys, and the alarm of all three partitions", || {
             let page = scrape(cluster.ports().node_metrics(node));
-            (sample(&page, "quorate_keys")? <= 64_000.0 && sample(&page, "quorate_keys_short")? >= 3.0).then_some(())
+            (sample(&page, "quorate_keys")? <= 64_000.0 && sample(&page, "quorate_key_window_shortened")? >= 3.0)
+                .then_some(())
         });
     }
     assert_eq!(publish(90_000..120_000), 30_000);

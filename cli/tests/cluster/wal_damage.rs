@@ -183,11 +183,11 @@ fn an_operator_breaks_the_glass_by_a_plan_and_leaves_a_record() {
     start(&mut cluster, true, &[1, 2]);
     let started = Instant::now();
     let plan = loop {
-        let shown = break_glass(&cluster, &[]);
-        if shown.code() == 0 {
-            break shown.json();
+        let preview = break_glass(&cluster, &[]);
+        if preview.code() == 0 {
+            break preview.json();
         }
-        assert!(started.elapsed() < LIMIT, "no plan was ever shown: {}", shown.stderr);
+        assert!(started.elapsed() < LIMIT, "no plan was ever shown: {}", preview.stderr);
         std::thread::sleep(Duration::from_millis(300));
     };
     assert_eq!(plan["done"], false);
@@ -229,8 +229,8 @@ fn a_log_damaged_in_its_middle_is_set_aside_and_its_replicas_catch_up_from_the_o
 
     start(&mut cluster, true, &[1, 2, 3]);
     until(&cluster, "three replicas that count", |p| {
-        let well = |r: &Value| r["state"] == "leader" || r["state"] == "follower";
-        p["replicas"].as_array().is_some_and(|all| all.len() == 3 && all.iter().all(well))
+        let is_healthy = |r: &Value| r["state"] == "leader" || r["state"] == "follower";
+        p["replicas"].as_array().is_some_and(|all| all.len() == 3 && all.iter().all(is_healthy))
     });
     let root = cluster.files().root.clone();
     let output = std::fs::read_to_string(root.join("logs").join("node-1.log")).unwrap_or_default();

@@ -16,7 +16,7 @@ use quorate_chaos::audit::{Ledger, RecordState, UNKNOWN_OFFSET};
 use quorate_chaos::cluster::process::{signal_all, Signal};
 use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::workload::payload::PayloadHeader;
-use quorate_client::{KeyOutcome, Pending, Producer, Receipt, Record, SendError};
+use quorate_client::{DeliveryFuture, KeyOutcome, Producer, Receipt, Record, SendError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -90,7 +90,7 @@ impl Account {
 
     /// Publishes while the application is open, and until all that it made is in the log.
     async fn run(&mut self, app: &Application) {
-        let mut pending_records: VecDeque<Pending> = VecDeque::new();
+        let mut pending_records: VecDeque<DeliveryFuture> = VecDeque::new();
         loop {
             let mut next = self.committed + pending_records.len() as u64;
             while pending_records.len() < IN_FLIGHT_PER_ACCOUNT && (next < self.created || app.open.load(Relaxed)) {
@@ -119,7 +119,7 @@ impl Account {
     }
 
     /// Resolves an abandoned record and all records `behind` it, and then releases the key.
-    async fn recover(&mut self, app: &Application, error: SendError, behind: VecDeque<Pending>) {
+    async fn recover(&mut self, app: &Application, error: SendError, behind: VecDeque<DeliveryFuture>) {
         let mut outcomes = vec![Err(error)];
         for pending in behind {
             outcomes.push(app.outcome(pending).await);
@@ -134,7 +134,7 @@ impl Account {
         );
         there.into_iter().for_each(|offset| self.mark_committed(app, offset));
         self.attempt += 1;
-        app.producer.release(&self.key());
+        app.producer.release_key(&self.key());
     }
 }
 
@@ -143,7 +143,7 @@ fn offset_of(receipt: &Receipt) -> u64 {
 }
 
 impl Application {
-    async fn outcome(&self, pending: Pending) -> Result<Receipt, SendError> {
+    async fn outcome(&self, pending: DeliveryFuture) -> Result<Receipt, SendError> {
         let outcome = pending.await;
         self.in_flight.fetch_sub(1, Relaxed);
         outcome
@@ -159,7 +159,7 @@ impl Application {
                 other => panic!("{handle:?} is not decided: {other:?}"),
             },
             Err(error) => {
-                assert!(error.decisive(), "{error}");
+                assert!(error.is_definite(), "{error}");
                 (&self.abandoned.not_sent, None)
             }
         };
@@ -209,7 +209,7 @@ async fn run_failovers(cluster: &Cluster, count: u32, seed: u64) {
     let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
     let (view, from) = (ClusterView::new(&client), end_offsets(&client, TOPIC).await.unwrap_or_else(|e| panic!("{e}")));
     let app = Application {
-        producer: client.producer(TOPIC).deadline(DEADLINE).build().await.unwrap_or_else(|e| panic!("{e}")),
+        producer: client.producer(TOPIC).delivery_timeout(DEADLINE).build().await.unwrap_or_else(|e| panic!("{e}")),
         ledger: Mutex::new(Ledger::new(RUN)),
         abandoned: Abandoned::default(),
         in_flight: AtomicU64::new(0),

@@ -109,9 +109,9 @@ fn without_an_observer_majority_publishing_stops_with_the_leases_and_goes_on_whe
     let back_at = load.tracker.now();
     let before = seen(&load.tracker.stats());
     runtime.block_on(until(&load, "the same client going on", Duration::from_secs(30), |p| seen(p) > before));
-    let took = load.tracker.now().saturating_sub(back_at);
-    println!("went on {took:?} after one observer was started");
-    assert!(took <= Duration::from_secs(3), "{took:?}");
+    let elapsed = load.tracker.now().saturating_sub(back_at);
+    println!("went on {elapsed:?} after one observer was started");
+    assert!(elapsed <= Duration::from_secs(3), "{elapsed:?}");
     runtime.block_on(until(&load, "a steady load again", Duration::from_secs(30), |p| seen(p) > before + 200));
     let progress = runtime.block_on(load.stop()).unwrap_or_else(|e| panic!("{e}"));
     runtime.block_on(audit(&cluster, "leases", &from, progress));
@@ -178,9 +178,9 @@ fn everything_killed_under_load_ten_times_comes_back_whole_and_no_slower() {
         let (load, from) = runtime.block_on(start_load(&cluster, "kills", round, 500.0));
         runtime.block_on(until(&load, "a steady load", Duration::from_secs(60), |p| p.ledger.acknowledged() > 300));
         cluster.kill_all();
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         cluster.restart().unwrap_or_else(|e| panic!("round {round}: {e}"));
-        starts.push(begun.elapsed());
+        starts.push(started.elapsed());
         let progress = runtime.block_on(load.stop()).unwrap_or_else(|e| panic!("{e}"));
         runtime.block_on(audit(&cluster, "kills", &from, progress));
     }

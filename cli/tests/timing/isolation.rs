@@ -31,7 +31,7 @@ async fn pause(view: &ClusterView, nodes: impl IntoIterator<Item = u64>, duratio
 
 /// Reads these offsets in order. After each MiB it sleeps for `delay`.
 async fn read(client: &Client, topic: &str, offsets: std::ops::Range<u64>, delay: Duration) {
-    let mut consumer = client.consumer(topic).from(StartAt::Offset(Offset(offsets.start)));
+    let mut consumer = client.consumer(topic).start_at(StartAt::Offset(Offset(offsets.start)));
     if !delay.is_zero() {
         // Prefetching would hide the reader's speed from the node.
         consumer = consumer.prefetch_bytes(0);

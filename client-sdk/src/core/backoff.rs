@@ -31,15 +31,15 @@ impl Jitter {
 
     /// Returns the delay before retry number `attempt`, counted from 0.
     pub fn delay(&mut self, attempt: u32) -> Duration {
-        let full = BASE.saturating_mul(1 << attempt.min(5)).min(MAX);
-        self.spread(full)
+        let base_delay = BASE.saturating_mul(1 << attempt.min(5)).min(MAX);
+        self.apply_jitter(base_delay)
     }
 
     /// The given delay ±20 %.
-    pub fn spread(&mut self, delay: Duration) -> Duration {
+    pub fn apply_jitter(&mut self, delay: Duration) -> Duration {
         // A factor between 0.8 and 1.2.
-        let thousandths = 800 + u32::try_from(self.next_u64() % 401).expect("below 401");
-        delay.saturating_mul(thousandths) / 1_000
+        let per_mille = 800 + u32::try_from(self.next_u64() % 401).expect("below 401");
+        delay.saturating_mul(per_mille) / 1_000
     }
 }
 
@@ -50,10 +50,10 @@ mod tests {
     #[test]
     fn delays_double_up_to_two_seconds_with_20_percent_jitter() {
         let mut jitter = Jitter::new(7);
-        for (attempt, full) in [(0, 100), (1, 200), (2, 400), (3, 800), (4, 1_600), (5, 2_000), (40, 2_000)] {
+        for (attempt, base_delay) in [(0, 100), (1, 200), (2, 400), (3, 800), (4, 1_600), (5, 2_000), (40, 2_000)] {
             for _ in 0..200 {
                 let delay = jitter.delay(attempt).as_millis();
-                assert!((full * 8 / 10..=full * 12 / 10).contains(&delay), "attempt {attempt}: {delay} ms");
+                assert!((base_delay * 8 / 10..=base_delay * 12 / 10).contains(&delay), "attempt {attempt}: {delay} ms");
             }
         }
     }

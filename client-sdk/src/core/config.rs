@@ -27,18 +27,18 @@ pub enum OnGap {
 pub struct ProducerConfig {
     /// Maximum time from `send` to the record's outcome, like Kafka's `delivery.timeout.ms`. Default 15 s; range 10 ms
     /// to 5 min. The maximum is below the 10 min for which a partition always keeps producer state (protocol I5).
-    pub deadline: Duration,
+    pub delivery_timeout: Duration,
     /// Maximum number of records that are queued or in flight. Default 65 536; at least 1.
-    pub max_in_flight: u32,
+    pub max_buffered_records: u32,
     /// Maximum total size of those records, like Kafka's `buffer.memory`. Default 32 MiB; range 1.25 MiB to 1 GiB, so
     /// that any single record fits.
-    pub max_bytes: u32,
+    pub max_buffered_bytes: u32,
     /// Maximum batch size, like Kafka's `batch.size`. Default 256 KiB; range 1 KiB to 1 MiB. A larger record is sent in
     /// a batch of its own.
     pub batch_bytes: u32,
     /// Maximum number of batches in flight per partition. Default 4; range 1 to 32. A partition keeps the results of a
     /// producer's last 64 batches (protocol I2).
-    pub slots: u8,
+    pub max_in_flight_batches: u8,
     /// What happens to later records after one is abandoned. Default [`OnGap::HaltKey`].
     pub on_gap: OnGap,
 }
@@ -46,11 +46,11 @@ pub struct ProducerConfig {
 impl Default for ProducerConfig {
     fn default() -> Self {
         Self {
-            deadline: Duration::from_secs(15),
-            max_in_flight: 65_536,
-            max_bytes: 32 << 20,
+            delivery_timeout: Duration::from_secs(15),
+            max_buffered_records: 65_536,
+            max_buffered_bytes: 32 << 20,
             batch_bytes: 256 << 10,
-            slots: 4,
+            max_in_flight_batches: 4,
             on_gap: OnGap::HaltKey,
         }
     }
@@ -62,21 +62,21 @@ impl ProducerConfig {
     /// # Errors
     /// `INVALID_ARGUMENT`, with the setting, its value and the allowed range.
     pub fn validate(&self) -> Result<(), Refusal> {
-        let within = |name: &str, value: u128, low: u128, high: u128, unit: &str| {
-            if (low..=high).contains(&value) {
+        let check_range = |name: &str, value: u128, min: u128, max: u128, unit: &str| {
+            if (min..=max).contains(&value) {
                 return Ok(());
             }
             Err(Refusal::new(
                 Reason::InvalidArgument,
                 format!("producer setting {name} is out of range"),
-                format!("{name} = {value}{unit}, allowed {low} to {high}{unit}"),
+                format!("{name} = {value}{unit}, allowed {min} to {max}{unit}"),
                 "choose a value in the allowed range",
             ))
         };
-        within("delivery_timeout", self.deadline.as_millis(), 10, 300_000, " ms")?;
-        within("max_buffered_records", self.max_in_flight.into(), 1, u32::MAX.into(), "")?;
-        within("max_buffered_bytes", self.max_bytes.into(), 5 << 18, 1 << 30, " bytes")?;
-        within("batch_bytes", self.batch_bytes.into(), 1 << 10, 1 << 20, " bytes")?;
-        within("max_in_flight_batches", self.slots.into(), 1, 32, "")
+        check_range("delivery_timeout", self.delivery_timeout.as_millis(), 10, 300_000, " ms")?;
+        check_range("max_buffered_records", self.max_buffered_records.into(), 1, u32::MAX.into(), "")?;
+        check_range("max_buffered_bytes", self.max_buffered_bytes.into(), 5 << 18, 1 << 30, " bytes")?;
+        check_range("batch_bytes", self.batch_bytes.into(), 1 << 10, 1 << 20, " bytes")?;
+        check_range("max_in_flight_batches", self.max_in_flight_batches.into(), 1, 32, "")
     }
 }

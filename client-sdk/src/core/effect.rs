@@ -13,9 +13,9 @@ use super::receipt::Receipt;
 
 /// Correlation ID of one attempt to publish one batch. The server echoes it in the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Tag(pub u64);
+pub struct RequestTag(pub u64);
 
-impl Tag {
+impl RequestTag {
     /// Combines the batch serial with the attempt number modulo 256. The delivery timeout expires before a response can
     /// be 256 attempts old.
     pub(super) fn new(serial: u64, attempt: u8) -> Self {
@@ -31,14 +31,14 @@ impl Tag {
     }
 }
 
-impl fmt::Display for Tag {
+impl fmt::Display for RequestTag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "tag {}", self.0)
     }
 }
 
 /// The final result of sending a record.
-pub type Outcome = Result<Receipt, SendError>;
+pub type DeliveryResult = Result<Receipt, SendError>;
 
 /// A batch to send to `node`, after all batches emitted for that node before it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub struct Transmit {
     /// Destination. Its link is up.
     pub node: NodeId,
     /// Correlation ID that the response will carry.
-    pub tag: Tag,
+    pub tag: RequestTag,
     /// Topic, as `namespace/name`.
     pub topic: Arc<str>,
     /// Partition number.
@@ -56,41 +56,41 @@ pub struct Transmit {
     /// The encoded batch.
     pub batch: Bytes,
     /// Number of records in the batch.
-    pub records: u32,
+    pub record_count: u32,
     /// Time that remains until the client stops waiting for the response.
-    pub deadline: Duration,
+    pub timeout: Duration,
     /// Whether this is a retry.
-    pub again: bool,
+    pub is_retry: bool,
     /// Whether this retries an attempt that was sent after the old leader released its lease in a handoff, either to
     /// that leader or to its successor (protocol H1).
-    pub late: bool,
+    pub sent_after_release: bool,
 }
 
 /// A period in which publishing is stalled. Logged when it begins, every 10 s, and when it ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Incident {
+pub enum StallEvent {
     /// A request was refused or a connection was lost. No record has failed yet.
-    Began {
+    Started {
         /// The first affected partition.
         partition: PartitionNo,
         /// The failure.
         cause: Arc<Refusal>,
     },
     /// Publishing is still stalled.
-    Continues {
+    Ongoing {
         /// Time since the stall began.
-        lasted: Duration,
+        duration: Duration,
         /// Number of partitions that make no progress.
         partitions: usize,
         /// Number of buffered records.
-        waiting: u32,
+        buffered_records: u32,
         /// The latest failure.
         cause: Arc<Refusal>,
     },
     /// Every affected partition has acknowledged a batch or has nothing left to send.
     Ended {
         /// Duration of the stall.
-        lasted: Duration,
+        duration: Duration,
     },
 }
 
@@ -105,14 +105,14 @@ pub enum Effect<T> {
     /// Send a batch. If the link is down, drop the batch and call `on_link_lost`.
     Transmit(Transmit),
     /// Deliver a record's outcome. The record no longer counts against the buffer limits.
-    Resolve {
+    Complete {
         /// The token that was passed to `send`.
         token: T,
         /// Buffer space that the record occupied, in bytes.
         size: u32,
         /// The record's outcome.
-        outcome: Outcome,
+        outcome: DeliveryResult,
     },
     /// Log a change of a publishing stall.
-    Incident(Incident),
+    Stall(StallEvent),
 }

@@ -23,10 +23,10 @@ pub enum SendError<U = Unresolved> {
 
 impl SendError {
     /// Converts the details of an unresolved record. A refusal is returned unchanged.
-    pub fn map<U>(self, make: impl FnOnce(Arc<Unresolved>) -> U) -> SendError<U> {
+    pub fn map<U>(self, convert: impl FnOnce(Arc<Unresolved>) -> U) -> SendError<U> {
         match self {
             Self::Refused(refusal) => SendError::Refused(refusal),
-            Self::Unresolved(unresolved) => SendError::Unresolved(Arc::new(make(unresolved))),
+            Self::Unresolved(unresolved) => SendError::Unresolved(Arc::new(convert(unresolved))),
         }
     }
 }
@@ -55,20 +55,20 @@ impl<U: AsRef<Refusal>> SendError<U> {
 
     /// Returns true if the record is not in the log and never will be. The opposite of [`Self::maybe_applied`].
     #[must_use]
-    pub fn decisive(&self) -> bool {
+    pub fn is_definite(&self) -> bool {
         matches!(self, Self::Refused(_))
     }
 
     /// Returns true if the record may be in the log.
     #[must_use]
     pub fn maybe_applied(&self) -> bool {
-        !self.decisive()
+        !self.is_definite()
     }
 
     /// Returns true if sending the record again may succeed. If [`Self::maybe_applied`] is also true, a retry is only
     /// safe with an idempotency key.
     #[must_use]
-    pub fn retryable(&self) -> bool {
+    pub fn is_retriable(&self) -> bool {
         self.maybe_applied()
             || matches!(
                 self.reason(),
@@ -106,13 +106,13 @@ pub struct Unresolved {
     /// The record's idempotency key, by which the outcome can be looked up.
     pub idempotency_key: Option<Bytes>,
     /// Hash of the record key and value. Distinguishes this record from another one with the same idempotency key.
-    pub payload: PayloadHash,
+    pub payload_hash: PayloadHash,
     /// Creation time of the idempotency key; zero if the application gave none.
     pub key_created_at: LogTime,
     /// When the producer buffered the record, on the client's monotonic clock.
-    pub admitted: BootTime,
+    pub enqueued_at: BootTime,
     /// Lower bound for the record's offset, if it is in the log. `None` if no bound is known.
-    pub after: Option<Offset>,
+    pub min_offset: Option<Offset>,
     /// Whether the producer is named. If so, its next session decides the outcome ([`super::TakeoverResult`]).
     pub named: bool,
 }

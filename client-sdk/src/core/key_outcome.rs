@@ -15,7 +15,7 @@ pub enum KeyOutcome {
         /// The record's offset.
         offset: Offset,
         /// Leader epoch and log time of the record; `None` if retention has deleted it.
-        at: Option<(Term, LogTime)>,
+        epoch_and_time: Option<(Term, LogTime)>,
     },
     /// The record was not committed before `as_of`, but a copy may still be in flight. Use `resolve` for a final
     /// result.
@@ -36,14 +36,14 @@ pub enum KeyOutcome {
         /// The partition that was queried.
         partition: PartitionNo,
         /// The key window contains every key committed after this log time.
-        remembers_since: LogTime,
+        window_start: LogTime,
     },
     /// The partition did not respond in time. It is safe to retry.
     Indeterminate {
         /// The partition that was queried.
         partition: PartitionNo,
         /// The latest failure.
-        why: Refusal,
+        cause: Refusal,
     },
 }
 
@@ -68,22 +68,23 @@ impl KeyOutcome {
 
     /// Converts a leader's response. An unknown outcome code becomes [`Self::Indeterminate`].
     #[must_use]
-    pub fn read(partition: PartitionNo, answer: &v1::OutcomeResponse) -> Self {
-        match answer.outcome() {
+    pub fn from_response(partition: PartitionNo, response: &v1::OutcomeResponse) -> Self {
+        match response.outcome() {
             v1::KeyOutcome::Committed => {
-                let at = (answer.epoch > 0).then_some((Term(answer.epoch), LogTime(answer.log_time_us)));
-                Self::Committed { partition, offset: Offset(answer.offset), at }
+                let epoch_and_time =
+                    (response.epoch > 0).then_some((Term(response.epoch), LogTime(response.log_time_us)));
+                Self::Committed { partition, offset: Offset(response.offset), epoch_and_time }
             }
-            v1::KeyOutcome::NotSeenYet => Self::NotSeenYet { partition, as_of: LogTime(answer.as_of_us) },
+            v1::KeyOutcome::NotSeenYet => Self::NotSeenYet { partition, as_of: LogTime(response.as_of_us) },
             v1::KeyOutcome::Void => Self::Voided { partition },
             v1::KeyOutcome::OutsideWindow => {
-                Self::OutsideWindow { partition, remembers_since: LogTime(answer.remembers_since_us) }
+                Self::OutsideWindow { partition, window_start: LogTime(response.retained_since_us) }
             }
             v1::KeyOutcome::Unspecified => {
                 let what =
-                    format!("the server returned outcome code {}, which this client does not know", answer.outcome);
+                    format!("the server returned outcome code {}, which this client does not know", response.outcome);
                 let why = Refusal::new(Reason::UnsupportedVersion, what, partition.to_string(), "upgrade the client");
-                Self::Indeterminate { partition, why }
+                Self::Indeterminate { partition, cause: why }
             }
         }
     }
@@ -97,7 +98,7 @@ mod tests {
 
     #[test]
     fn only_committed_and_voided_are_final_and_unknown_codes_are_indeterminate() {
-        let read = |outcome: i32| KeyOutcome::read(P, &v1::OutcomeResponse { outcome, ..Default::default() });
+        let read = |outcome: i32| KeyOutcome::from_response(P, &v1::OutcomeResponse { outcome, ..Default::default() });
         let finals: Vec<bool> = (0..6).map(|number| read(number).is_final()).collect();
         assert_eq!(finals, [false, true, false, true, false, false]);
         assert!(matches!(read(5), KeyOutcome::Indeterminate { partition: P, .. }));
@@ -106,11 +107,17 @@ mod tests {
 
     #[test]
     fn a_record_deleted_by_retention_is_still_committed() {
-        let mut answer = v1::OutcomeResponse { offset: 7, epoch: 3, log_time_us: 9, ..Default::default() };
-        answer.set_outcome(v1::KeyOutcome::Committed);
+        let mut response = v1::OutcomeResponse { offset: 7, epoch: 3, log_time_us: 9, ..Default::default() };
+        response.set_outcome(v1::KeyOutcome::Committed);
         let at = Some((Term(3), LogTime(9)));
-        assert_eq!(KeyOutcome::read(P, &answer), KeyOutcome::Committed { partition: P, offset: Offset(7), at });
-        answer.epoch = 0;
-        assert_eq!(KeyOutcome::read(P, &answer), KeyOutcome::Committed { partition: P, offset: Offset(7), at: None });
+        assert_eq!(
+            KeyOutcome::from_response(P, &response),
+            KeyOutcome::Committed { partition: P, offset: Offset(7), epoch_and_time: at }
+        );
+        response.epoch = 0;
+        assert_eq!(
+            KeyOutcome::from_response(P, &response),
+            KeyOutcome::Committed { partition: P, offset: Offset(7), epoch_and_time: None }
+        );
     }
 }

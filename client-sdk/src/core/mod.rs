@@ -22,12 +22,12 @@ pub mod takeover;
 pub(crate) mod tests;
 
 pub use config::{OnGap, ProducerConfig};
-pub use effect::{Effect, Incident, Outcome, Tag, Transmit};
+pub use effect::{DeliveryResult, Effect, RequestTag, StallEvent, Transmit};
 pub use error::{SendError, Unresolved};
 pub use key_outcome::KeyOutcome;
-pub use producer::{NotAdmitted, ProducerCore};
-pub use progress::Progress;
-pub use receipt::{CloseReport, Receipt};
+pub use producer::{EnqueueError, ProducerCore};
+pub use progress::SourceProgress;
+pub use receipt::{ProducerStats, Receipt};
 pub use record::Record;
 pub use routes::{NodeInfo, PartitionRoute, RouteTable, TopicRoutes};
-pub use takeover::{Identity, TakeOver, Taken};
+pub use takeover::{ProducerIdentity, Takeover, TakeoverResult};

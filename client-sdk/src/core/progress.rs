@@ -13,68 +13,72 @@ use quorate_proto::time::LogTime;
 use super::record::Record;
 use super::routes::TopicRoutes;
 
-pub use super::record::POSITION;
+pub use super::record::POSITION_HEADER;
 
 /// Allowance for clock steps and for records of one source that commit in a different order across partitions.
-const MARGIN: Duration = Duration::from_secs(10 * 60);
+const CLOCK_MARGIN: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Clone, Copy, Debug)]
-struct Reached {
+struct LastRecord {
     offset: Offset,
-    at: LogTime,
+    log_time: LogTime,
     /// Position and payload hash of the last record. `None` if it has no position or was deleted.
-    last: Option<(u64, PayloadHash)>,
+    position_and_hash: Option<(u64, PayloadHash)>,
 }
 
 /// The last committed record of a source in each partition. All earlier records of that partition are settled.
 #[derive(Clone, Debug)]
-pub struct Progress {
+pub struct SourceProgress {
     topic: Arc<TopicRoutes>,
-    reached: BTreeMap<PartitionNo, Reached>,
+    last_records: BTreeMap<PartitionNo, LastRecord>,
     /// Partitions that have evicted producers idle since this log time. Missing state there proves nothing.
-    forgetful: BTreeMap<PartitionNo, LogTime>,
+    evicted_before: BTreeMap<PartitionNo, LogTime>,
 }
 
-impl Progress {
+impl SourceProgress {
     /// Creates the progress of a source with no committed records.
     #[must_use]
     pub fn new(topic: Arc<TopicRoutes>) -> Self {
-        Self { topic, reached: BTreeMap::new(), forgetful: BTreeMap::new() }
+        Self { topic, last_records: BTreeMap::new(), evicted_before: BTreeMap::new() }
     }
 
     /// Sets the offset and log time of a partition's last record. `content` holds its position, record key and value,
     /// if it has a position and is still readable.
-    pub fn reach(
+    pub fn set_last_record(
         &mut self,
         partition: PartitionNo,
         (offset, at): (Offset, LogTime),
         content: Option<(u64, Option<&Bytes>, &Bytes)>,
     ) {
         let last = content.map(|(position, key, value)| (position, payload_hash(key.map(|key| &key[..]), value)));
-        self.reached.insert(partition, Reached { offset, at, last });
+        self.last_records.insert(partition, LastRecord { offset, log_time: at, position_and_hash: last });
     }
 
     /// Notes that the partition has evicted producers whose last record is not newer than `since`.
-    pub fn forgets(&mut self, partition: PartitionNo, since: LogTime) {
-        self.forgetful.insert(partition, since);
+    pub fn note_eviction(&mut self, partition: PartitionNo, since: LogTime) {
+        self.evicted_before.insert(partition, since);
     }
 
     /// Declares that no partition has evicted state of this producer.
-    pub fn nothing_forgotten(&mut self) {
-        self.forgetful.clear();
+    pub fn clear_evictions(&mut self) {
+        self.evicted_before.clear();
     }
 
     /// Returns the highest committed position across all partitions.
     #[must_use]
     pub fn position(&self) -> Option<u64> {
-        self.reached.values().filter_map(|reached| reached.last).map(|(position, _)| position).max()
+        self.last_records
+            .values()
+            .filter_map(|last_record| last_record.position_and_hash)
+            .map(|(position, _)| position)
+            .max()
     }
 
     /// Returns true if the record must not be sent again: it is in the log or was permanently refused.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if this cannot be determined, or if the log has a different record at the same position.
-    pub fn has(&self, record: &Record) -> Result<bool, Refusal> {
+    pub fn contains(&self, record: &Record) -> Result<bool, Refusal> {
         let refuse =
             |what: String, action: &str| Err(Refusal::new(Reason::InvalidArgument, what, &*self.topic.name, action));
         let Some(position) = record.source_position() else {
@@ -86,20 +90,23 @@ impl Progress {
             let what = format!("record {position} has no key, so an earlier copy may be in any partition");
             return refuse(what, "set a record key on every record of a named producer");
         };
-        let Some(reached) = self.reached.get(&partition) else {
+        let Some(last_record) = self.last_records.get(&partition) else {
             // A record that follows a commit newer than the eviction time cannot have been evicted itself.
-            let behind = |since: LogTime| {
-                let known = self.reached.values().filter_map(|reached| Some((reached.last?.0, reached.at)));
-                known.max().is_some_and(|(last, at)| position > last && at > since.after(MARGIN))
+            let follows_recent_commit = |since: LogTime| {
+                let known = self
+                    .last_records
+                    .values()
+                    .filter_map(|last_record| Some((last_record.position_and_hash?.0, last_record.log_time)));
+                known.max().is_some_and(|(last, at)| position > last && at > since.after(CLOCK_MARGIN))
             };
-            if self.forgetful.get(&partition).is_some_and(|since| !behind(*since)) {
+            if self.evicted_before.get(&partition).is_some_and(|since| !follows_recent_commit(*since)) {
                 let what = format!("{partition} has no state for this producer, and evicts producers idle for a week");
                 return refuse(what, "if the producer has never published there, declare this its first run");
             }
             return Ok(false);
         };
-        let Some((last, content)) = reached.last else {
-            let what = format!("{partition}: the producer's last record, at {}, has no position", reached.offset);
+        let Some((last, content)) = last_record.position_and_hash else {
+            let what = format!("{partition}: the producer's last record, at {}, has no position", last_record.offset);
             return refuse(what, "determine the resume position by other means, or publish with idempotency keys");
         };
         if position == last && content != payload_hash(keys.0, record.value()) {
@@ -117,10 +124,10 @@ mod tests {
     use super::super::routes::PartitionRoute;
     use super::*;
 
-    fn progress(partitions: u32) -> Progress {
+    fn progress(partitions: u32) -> SourceProgress {
         let route = PartitionRoute { group: GroupId(2), leader: None, epoch: Term::ZERO, handed_over: false };
         let partitions = (0..partitions).map(|no| (PartitionNo(no), route)).collect();
-        Progress::new(Arc::new(TopicRoutes::even(TopicId(1), "default/orders", partitions)))
+        SourceProgress::new(Arc::new(TopicRoutes::round_robin(TopicId(1), "default/orders", partitions)))
     }
 
     fn record(position: u64, key: &'static str, value: &'static str) -> Record {
@@ -131,21 +138,26 @@ mod tests {
     fn a_partition_that_evicts_producers_is_not_assumed_to_be_empty() {
         let mut progress = progress(2);
         let records: Vec<Record> = ["a", "b", "c", "d", "e", "f"].into_iter().map(|key| record(5, key, "x")).collect();
-        assert!(records.iter().all(|record| progress.has(record) == Ok(false)));
-        progress.forgets(PartitionNo(0), LogTime(1_000));
-        let unsure = |progress: &Progress| records.iter().filter(|record| progress.has(record).is_err()).count();
-        let there = unsure(&progress);
+        assert!(records.iter().all(|record| progress.contains(record) == Ok(false)));
+        progress.note_eviction(PartitionNo(0), LogTime(1_000));
+        let ambiguous =
+            |progress: &SourceProgress| records.iter().filter(|record| progress.contains(record).is_err()).count();
+        let there = ambiguous(&progress);
         assert!((1..records.len()).contains(&there), "only the records of one partition are ambiguous: {there}");
-        let late = LogTime(1_000).after(MARGIN * 2);
+        let late = LogTime(1_000).after(CLOCK_MARGIN * 2);
         let mut reach = |offset, at, position| {
-            progress.reach(PartitionNo(1), (Offset(offset), at), Some((position, Some(&"z".into()), &"z".into())));
-            unsure(&progress)
+            progress.set_last_record(
+                PartitionNo(1),
+                (Offset(offset), at),
+                Some((position, Some(&"z".into()), &"z".into())),
+            );
+            ambiguous(&progress)
         };
         assert_eq!(reach(4, late, 3), 0, "they follow a commit that is newer than the eviction time");
         assert_eq!(reach(4, LogTime(1_000), 3), there, "the evicting partition may be further ahead");
         assert_eq!(reach(5, late, 9), there);
-        progress.nothing_forgotten();
-        assert_eq!(unsure(&progress), 0);
+        progress.clear_evictions();
+        assert_eq!(ambiguous(&progress), 0);
     }
 
     #[test]
@@ -155,24 +167,24 @@ mod tests {
         let keys = ["a", "b", "c", "d", "e", "f"];
         let other = keys.into_iter().find(|key| of(key) != of("a")).expect("two partitions");
         let place = of("a");
-        progress.reach(place, (Offset(4), LogTime(1)), Some((7, Some(&"a".into()), &"seven".into())));
-        assert_eq!(progress.has(&record(6, "a", "six")), Ok(true));
-        assert_eq!(progress.has(&record(7, "a", "seven")), Ok(true));
-        assert_eq!(progress.has(&record(8, "a", "eight")), Ok(false));
-        assert_eq!(progress.has(&record(3, other, "three")), Ok(false), "that partition has no record");
+        progress.set_last_record(place, (Offset(4), LogTime(1)), Some((7, Some(&"a".into()), &"seven".into())));
+        assert_eq!(progress.contains(&record(6, "a", "six")), Ok(true));
+        assert_eq!(progress.contains(&record(7, "a", "seven")), Ok(true));
+        assert_eq!(progress.contains(&record(8, "a", "eight")), Ok(false));
+        assert_eq!(progress.contains(&record(3, other, "three")), Ok(false), "that partition has no record");
         assert_eq!(progress.position(), Some(7));
     }
 
     #[test]
     fn ambiguous_records_are_refused() {
         let mut one = progress(1);
-        let refused = |told: Result<bool, Refusal>| told.expect_err("refused").what;
-        one.reach(PartitionNo(0), (Offset(4), LogTime(1)), Some((7, Some(&"a".into()), &"seven".into())));
-        assert!(refused(one.has(&record(7, "a", "another"))).contains("a different record"));
-        assert!(refused(one.has(&Record::new("x").key("a"))).contains("no position"));
-        assert_eq!(one.has(&Record::new("x").position(2)), Ok(true), "there is only one partition");
-        one.reach(PartitionNo(0), (Offset(5), LogTime(1)), None);
-        assert!(refused(one.has(&record(8, "a", "eight"))).contains("has no position"));
-        assert!(refused(progress(2).has(&Record::new("x").position(2))).contains("no key"));
+        let refused = |result: Result<bool, Refusal>| result.expect_err("refused").message;
+        one.set_last_record(PartitionNo(0), (Offset(4), LogTime(1)), Some((7, Some(&"a".into()), &"seven".into())));
+        assert!(refused(one.contains(&record(7, "a", "another"))).contains("a different record"));
+        assert!(refused(one.contains(&Record::new("x").key("a"))).contains("no position"));
+        assert_eq!(one.contains(&Record::new("x").position(2)), Ok(true), "there is only one partition");
+        one.set_last_record(PartitionNo(0), (Offset(5), LogTime(1)), None);
+        assert!(refused(one.contains(&record(8, "a", "eight"))).contains("has no position"));
+        assert!(refused(progress(2).contains(&Record::new("x").position(2))).contains("no key"));
     }
 }

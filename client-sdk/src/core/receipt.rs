@@ -15,19 +15,19 @@ pub struct Receipt {
     /// the partition had dropped the batch's offsets. The record is committed in that case too.
     pub offset: Option<Offset>,
     /// Leader epoch (Raft term) in which the record was committed.
-    pub epoch: Term,
+    pub leader_epoch: Term,
     /// Log time at which the record was appended (protocol W5).
     pub log_time: LogTime,
     /// Nodes known to have flushed the record when it was committed.
     pub durable_on: Arc<[NodeId]>,
     /// Offset of the original, if this record was dropped because its idempotency key was already used with the same
     /// payload. The client's own retries do not set this.
-    pub duplicate: Option<Offset>,
+    pub duplicate_of: Option<Offset>,
 }
 
 /// Counts of a producer's record outcomes since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CloseReport {
+pub struct ProducerStats {
     /// Acknowledged records, including duplicates.
     pub committed: u64,
     /// Acknowledged records that were dropped as duplicates.

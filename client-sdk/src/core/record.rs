@@ -7,7 +7,7 @@ use quorate_proto::time::LogTime;
 pub use quorate_proto::batch::Priority;
 
 /// Name of the header that carries a record's source position.
-pub const POSITION: &str = "quorate-position";
+pub const POSITION_HEADER: &str = "quorate-position";
 
 /// A record to publish, like Kafka's `ProducerRecord`. Cloning is cheap: the keys and the value are shared [`Bytes`].
 ///
@@ -77,8 +77,8 @@ impl Record {
     /// ([`super::SourceProgress::contains`]). Consumers see the position in the `quorate-position` header.
     #[must_use]
     pub fn position(mut self, position: u64) -> Self {
-        self.content.headers.retain(|header| header.name != POSITION);
-        self.header(POSITION, position.to_string())
+        self.content.headers.retain(|header| header.name != POSITION_HEADER);
+        self.header(POSITION_HEADER, position.to_string())
     }
 
     /// Returns true if the partition can refuse this record alone, for its idempotency key or its expiry time.
@@ -88,8 +88,8 @@ impl Record {
 
     /// Returns the position set by [`Self::position`].
     pub(crate) fn source_position(&self) -> Option<u64> {
-        let found = self.content.headers.iter().find(|header| header.name == POSITION)?;
-        read_position(&found.value)
+        let found = self.content.headers.iter().find(|header| header.name == POSITION_HEADER)?;
+        parse_position(&found.value)
     }
 
     /// Sets the admission priority on an overloaded node. Priority never reorders records: a core record waits behind
@@ -127,6 +127,6 @@ impl Record {
 }
 
 /// Parses the value of a position header.
-pub(crate) fn read_position(header: &[u8]) -> Option<u64> {
+pub(crate) fn parse_position(header: &[u8]) -> Option<u64> {
     std::str::from_utf8(header).ok()?.parse().ok()
 }

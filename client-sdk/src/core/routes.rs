@@ -36,14 +36,14 @@ pub struct TopicRoutes {
 impl TopicRoutes {
     /// Creates routes with the slots assigned to `partitions` round-robin.
     #[must_use]
-    pub fn even(id: TopicId, name: &str, partitions: BTreeMap<PartitionNo, PartitionRoute>) -> Self {
+    pub fn round_robin(id: TopicId, name: &str, partitions: BTreeMap<PartitionNo, PartitionRoute>) -> Self {
         let numbers: Vec<PartitionNo> = partitions.keys().copied().collect();
         let slots = numbers.iter().copied().cycle().take(usize::from(SLOT_COUNT)).collect();
         Self { id, name: name.into(), slots, partitions }
     }
 
     /// Decodes a topic route. The error describes what is invalid or unsupported.
-    fn read(route: &v1::TopicRoute) -> Result<Self, String> {
+    fn from_wire(route: &v1::TopicRoute) -> Result<Self, String> {
         let name = &route.name;
         let id = TopicId::from_slice(&route.topic_id).ok_or_else(|| format!("topic {name}: its id is not 16 bytes"))?;
         if route.hash != SLOT_HASH || route.slot_count != u32::from(SLOT_COUNT) {
@@ -135,7 +135,7 @@ impl RouteTable {
         if DirectoryVersion(message.directory_version) < self.version {
             return Ok(false);
         }
-        let topics = message.topics.iter().map(TopicRoutes::read).collect::<Result<Vec<_>, _>>()?;
+        let topics = message.topics.iter().map(TopicRoutes::from_wire).collect::<Result<Vec<_>, _>>()?;
         if message.full {
             let named: Vec<TopicId> = topics.iter().map(|topic| topic.id).collect();
             self.topics.retain(|id, _| named.contains(id));
@@ -184,7 +184,7 @@ mod tests {
             name: "default/orders".into(),
             hash: SLOT_HASH.into(),
             slot_count: u32::from(SLOT_COUNT),
-            slots: vec![v1::SlotRun { first: 0, count: u32::from(SLOT_COUNT), partition: 0 }],
+            slots: vec![v1::SlotRange { first: 0, count: u32::from(SLOT_COUNT), partition: 0 }],
             partitions: vec![v1::PartitionRoute {
                 partition: 0,
                 group_id: 2,

@@ -9,10 +9,11 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
 use super::{
-    Client, ConnectError, ConsumedRecord, Consumer, KeyLookup, Pending, Producer, Resumed, SendError, StartAt,
+    Client, ConnectError, Consumer, ConsumerRecord, DeliveryFuture, KeyLookup, Producer, ResumePoint, SendError,
+    StartAt,
 };
 use crate::core::key_outcome::KeyOutcome;
-use crate::core::receipt::CloseReport;
+use crate::core::receipt::ProducerStats;
 use crate::core::record::Record;
 
 /// A [`Client`] with its own runtime thread. Its calls block, so do not use it inside another async runtime.
@@ -20,20 +21,20 @@ use crate::core::record::Record;
 pub struct BlockingClient {
     client: Client,
     runtime: Handle,
-    _thread: Thread,
+    _thread: RuntimeThread,
 }
 
 /// Stops the runtime thread when the client is dropped.
 #[derive(Debug)]
-struct Thread {
+struct RuntimeThread {
     stop: Option<oneshot::Sender<()>>,
-    joined: Option<JoinHandle<()>>,
+    handle: Option<JoinHandle<()>>,
 }
 
-impl Drop for Thread {
+impl Drop for RuntimeThread {
     fn drop(&mut self) {
         drop(self.stop.take());
-        if let Some(joined) = self.joined.take() {
+        if let Some(joined) = self.handle.take() {
             // The thread only waits, so it cannot have panicked.
             let _ = joined.join();
         }
@@ -60,7 +61,7 @@ impl BlockingClient {
         };
         let thread = std::thread::Builder::new().name("quorate-client".into());
         let joined = thread.spawn(run).expect("the runtime thread can be started");
-        let thread = Thread { stop: Some(stop), joined: Some(joined) };
+        let thread = RuntimeThread { stop: Some(stop), handle: Some(joined) };
         let runtime = started.recv().expect("the thread sends its handle first");
         let client = runtime.block_on(Client::builder().observers(observers).build())?;
         Ok(Self { client, runtime, _thread: thread })
@@ -111,7 +112,7 @@ impl BlockingClient {
     /// # Errors
     /// As [`super::ConsumerBuilder::build`].
     pub fn consumer(&self, topic: &str, from: StartAt) -> Result<BlockingConsumer, Refusal> {
-        let consumer = self.runtime.block_on(self.client.consumer(topic).from(from).build())?;
+        let consumer = self.runtime.block_on(self.client.consumer(topic).start_at(from).build())?;
         Ok(BlockingConsumer { consumer, runtime: self.runtime.clone() })
     }
 }
@@ -128,7 +129,7 @@ impl BlockingProducer {
     ///
     /// # Errors
     /// As [`Producer::send`].
-    pub fn send(&self, record: Record) -> Result<Pending, SendError> {
+    pub fn send(&self, record: Record) -> Result<DeliveryFuture, SendError> {
         self.runtime.block_on(self.producer.send(record))
     }
 
@@ -136,18 +137,18 @@ impl BlockingProducer {
     ///
     /// # Errors
     /// As [`Producer::resume`].
-    pub fn resume(&self) -> Result<Resumed, Refusal> {
+    pub fn resume(&self) -> Result<ResumePoint, Refusal> {
         self.runtime.block_on(self.producer.resume())
     }
 
     /// Blocking form of [`Producer::flush`].
-    pub fn flush(&self, limit: Duration) -> bool {
-        self.runtime.block_on(self.producer.flush(limit))
+    pub fn flush(&self, timeout: Duration) -> bool {
+        self.runtime.block_on(self.producer.flush(timeout))
     }
 
     /// Blocking form of [`Producer::close`].
-    pub fn close(self, limit: Duration) -> CloseReport {
-        self.runtime.block_on(self.producer.close(limit))
+    pub fn close(self, timeout: Duration) -> ProducerStats {
+        self.runtime.block_on(self.producer.close(timeout))
     }
 }
 
@@ -159,7 +160,7 @@ pub struct BlockingConsumer {
 }
 
 impl Iterator for BlockingConsumer {
-    type Item = Result<ConsumedRecord, Refusal>;
+    type Item = Result<ConsumerRecord, Refusal>;
 
     /// Blocks until there is a record; `None` when every partition has ended with an error.
     fn next(&mut self) -> Option<Self::Item> {

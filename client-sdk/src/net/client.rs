@@ -11,22 +11,22 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
 use tokio::sync::watch;
 
-use super::context::{full_name, Inner, Tasks};
+use super::context::{full_name, AbortOnDrop, ClientContext};
 use super::routing::dns::follow_addresses;
-use super::routing::leader_client::LeaderPath;
-use super::routing::route_watch::{follow, RouteState, Watchers};
+use super::routing::leader_client::LeaderClient;
+use super::routing::route_watch::{watch_observer, RouteState, Watchers};
 use super::transport::channels::Channels;
 use super::{Admin, ConsumerBuilder, KeyLookup, ProducerBuilder, StartAt};
 use crate::core::routes::RouteTable;
 
 /// Default timeout of an offset lookup, including the wait for a leader.
-const OFFSET_WAIT: Duration = Duration::from_secs(15);
+const LIST_OFFSET_TIMEOUT: Duration = Duration::from_secs(15);
 /// Highest protocol version that this client supports.
 const PROTOCOL_VERSION: u32 = 1;
 
 /// No observer returned the routing table in time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no observer returned the routes within {waited:?}:{}", list(tried))]
+#[error("no observer returned the routes within {waited:?}:{}", format_failures(tried))]
 pub struct ConnectError {
     /// How long the client tried to connect.
     pub waited: Duration,
@@ -34,7 +34,7 @@ pub struct ConnectError {
     pub tried: Vec<(String, String)>,
 }
 
-fn list(tried: &[(String, String)]) -> String {
+fn format_failures(tried: &[(String, String)]) -> String {
     if tried.is_empty() {
         return " no observer address was given".to_owned();
     }
@@ -112,15 +112,15 @@ impl ClientBuilder {
         let follow_one = {
             let (watchers, channels) = (Arc::clone(&watchers), Arc::clone(&channels));
             move |address: String| {
-                follow(Arc::clone(&watchers), Arc::clone(&channels), address, request.clone(), rand::random())
+                watch_observer(Arc::clone(&watchers), Arc::clone(&channels), address, request.clone(), rand::random())
             }
         };
         let follow_name = |name: &String| {
             let addresses = follow_addresses(Arc::clone(&watchers), name.clone(), follow_one.clone());
             [tokio::spawn(follow_one(name.clone())).abort_handle(), tokio::spawn(addresses).abort_handle()]
         };
-        let tasks = Tasks(self.observers.iter().flat_map(follow_name).collect());
-        let first = async { routes.wait_for(|state| state.known).await.is_ok() };
+        let tasks = AbortOnDrop(self.observers.iter().flat_map(follow_name).collect());
+        let first = async { routes.wait_for(|state| state.has_snapshot).await.is_ok() };
         if !tokio::time::timeout(self.connect_timeout, first).await.unwrap_or(false) {
             let failures = watchers.failures.lock().unwrap_or_else(PoisonError::into_inner);
             let why = |address: &String| failures.get(address).map_or("no response", String::as_str).to_owned();
@@ -128,8 +128,8 @@ impl ClientBuilder {
             let tried = candidates.iter().map(|address| (address.clone(), why(address))).collect();
             return Err(ConnectError { waited: self.connect_timeout, tried });
         }
-        let inner = Inner::new(self.observers.into_iter().collect(), self.client_id, routes, channels, tasks);
-        Ok(Client { inner: Arc::new(inner) })
+        let context = ClientContext::new(self.observers.into_iter().collect(), self.client_id, routes, channels, tasks);
+        Ok(Client { context: Arc::new(context) })
     }
 }
 
@@ -153,7 +153,7 @@ impl ClientBuilder {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Client {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) context: Arc<ClientContext>,
 }
 
 impl Client {
@@ -171,38 +171,38 @@ impl Client {
     /// Returns the cluster ID.
     #[must_use]
     pub fn cluster_id(&self) -> ClusterId {
-        self.inner.table().cluster
+        self.context.table().cluster
     }
 
     /// Returns a snapshot of the routing table: nodes, topics and leaders.
     #[must_use]
     pub fn routes(&self) -> Arc<RouteTable> {
-        self.inner.table()
+        self.context.table()
     }
 
     /// Returns a builder for a producer. `topic` is `name` or `namespace/name`.
     #[must_use]
     pub fn producer(&self, topic: impl Into<String>) -> ProducerBuilder {
-        ProducerBuilder::new(Arc::clone(&self.inner), topic.into())
+        ProducerBuilder::new(Arc::clone(&self.context), topic.into())
     }
 
     /// Returns a builder for a consumer. `topic` is `name` or `namespace/name`.
     #[must_use]
     pub fn consumer(&self, topic: impl Into<String>) -> ConsumerBuilder {
-        ConsumerBuilder::new(Arc::clone(&self.inner), topic.into())
+        ConsumerBuilder::new(Arc::clone(&self.context), topic.into())
     }
 
     /// Identifies a record by its idempotency key, in order to look up its outcome ([`KeyLookup::outcome`]) or make the
     /// outcome final ([`KeyLookup::resolve`]).
     #[must_use]
-    pub fn key(&self, topic: impl Into<String>, idempotency_key: impl Into<Bytes>) -> KeyLookup {
-        KeyLookup::new(Arc::clone(&self.inner), topic.into(), idempotency_key.into())
+    pub fn key_lookup(&self, topic: impl Into<String>, idempotency_key: impl Into<Bytes>) -> KeyLookup {
+        KeyLookup::new(Arc::clone(&self.context), topic.into(), idempotency_key.into())
     }
 
     /// Returns a handle for administration calls.
     #[must_use]
     pub fn admin(&self) -> Admin {
-        Admin::new(Arc::clone(&self.inner))
+        Admin::new(Arc::clone(&self.context))
     }
 
     /// Lists the partitions of a topic. Waits up to 5 s for the routes of a newly created topic.
@@ -210,14 +210,14 @@ impl Client {
     /// # Errors
     /// `UNKNOWN_TOPIC`; `INVALID_ARGUMENT` for an invalid name.
     pub async fn list_partitions(&self, topic: &str) -> Result<Vec<PartitionNo>, Refusal> {
-        Ok(self.inner.topic(topic).await?.partitions.keys().copied().collect())
+        Ok(self.context.topic(topic).await?.partitions.keys().copied().collect())
     }
 
     /// Returns a topic's partition count from the cached routes; `None` if the topic is unknown.
     #[must_use]
-    pub fn partitions(&self, topic: &str) -> Option<u32> {
+    pub fn partition_count(&self, topic: &str) -> Option<u32> {
         let name = full_name(topic).ok()?;
-        let table = self.inner.table();
+        let table = self.context.table();
         table.topic(&name).and_then(|topic| u32::try_from(topic.partitions.len()).ok())
     }
 
@@ -229,22 +229,22 @@ impl Client {
     /// # Errors
     /// The server's refusal; `UNREACHABLE`, `NO_LEADER` or `DEADLINE` if no leader responded within 15 s.
     pub async fn list_offset(&self, topic: &str, partition: PartitionNo, at: StartAt) -> Result<Offset, Refusal> {
-        self.list_offset_within(topic, partition, at, OFFSET_WAIT).await
+        self.list_offset_with_timeout(topic, partition, at, LIST_OFFSET_TIMEOUT).await
     }
 
     /// Like [`Self::list_offset`], with a custom timeout.
     ///
     /// # Errors
     /// As [`Self::list_offset`].
-    pub async fn list_offset_within(
+    pub async fn list_offset_with_timeout(
         &self,
         topic: &str,
         partition: PartitionNo,
         at: StartAt,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Offset, Refusal> {
-        let topic = self.inner.topic_within(topic, limit).await?;
-        let mut path = LeaderPath::new(Arc::clone(&self.inner), &topic, partition)?;
-        path.list_offset(at, limit).await
+        let topic = self.context.topic_with_timeout(topic, timeout).await?;
+        let mut path = LeaderClient::new(Arc::clone(&self.context), &topic, partition)?;
+        path.list_offset(at, timeout).await
     }
 }

@@ -29,9 +29,9 @@ fn clock() -> Duration {
 
 /// Aborts the route watchers when the last clone of the client is dropped.
 #[derive(Debug)]
-pub(super) struct Tasks(pub(super) Vec<AbortHandle>);
+pub(super) struct AbortOnDrop(pub(super) Vec<AbortHandle>);
 
-impl Drop for Tasks {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.iter().for_each(AbortHandle::abort);
     }
@@ -39,26 +39,26 @@ impl Drop for Tasks {
 
 /// State shared by a client and everything created from it.
 #[derive(Debug)]
-pub(crate) struct Inner {
+pub(crate) struct ClientContext {
     pub(crate) observers: Vec<String>,
     pub(crate) client_id: String,
     pub(crate) routes: watch::Receiver<RouteState>,
     pub(crate) channels: Arc<Channels>,
     origin: Duration,
-    began: SystemTime,
-    _tasks: Tasks,
+    started_at: SystemTime,
+    _tasks: AbortOnDrop,
 }
 
-impl Inner {
+impl ClientContext {
     /// Creates the context and starts its clock.
     pub(super) fn new(
         observers: Vec<String>,
         client_id: String,
         routes: watch::Receiver<RouteState>,
         channels: Arc<Channels>,
-        tasks: Tasks,
+        tasks: AbortOnDrop,
     ) -> Self {
-        Self { observers, client_id, routes, channels, origin: clock(), began: SystemTime::now(), _tasks: tasks }
+        Self { observers, client_id, routes, channels, origin: clock(), started_at: SystemTime::now(), _tasks: tasks }
     }
 
     /// Returns the time since the client was created, including any time that the host was suspended.
@@ -67,8 +67,8 @@ impl Inner {
     }
 
     /// Converts a monotonic time to wall-clock time, based on the wall clock when the client was created.
-    pub(crate) fn wall(&self, at: BootTime) -> LogTime {
-        let since = self.began.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default() + at.since(BootTime(1));
+    pub(crate) fn wall_time_at(&self, at: BootTime) -> LogTime {
+        let since = self.started_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default() + at.since(BootTime(1));
         LogTime(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
     }
 

@@ -6,7 +6,7 @@ use quorate_proto::ids::Offset;
 use quorate_proto::time::LogTime;
 
 /// Timeout for looking up start offsets.
-pub(crate) const START_LIMIT: Duration = Duration::from_secs(15);
+pub(crate) const START_OFFSET_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,35 +2,35 @@
 
 use std::time::Duration;
 
-use quorate_proto::control::{ChangePhase, Permit, Planned, Role};
+use quorate_proto::control::{ChangePhase, Permit, PlannedHandoff, Role};
 use quorate_proto::ids::{LogIndex, NodeId, ReplicaId};
 use quorate_proto::refusal::{Reason, Refusal};
 
 use super::candidate::{eligible, permit_for};
-use super::health::{reported_leader, Leader, Scene};
+use super::health::{reported_leader, DecisionInputs, Leader};
 use crate::directory::{Node, Partition};
 
 /// H1: a target was without a fault for so long. A clean start is none.
-const WITHOUT_FAULT: Duration = Duration::from_secs(30);
+const MIN_FAULT_FREE: Duration = Duration::from_secs(30);
 /// Entries that a target may lag behind in the leader's own report: what is in flight at any moment.
-const IN_FLIGHT: u64 = 64;
+const MAX_TARGET_LAG: u64 = 64;
 
 /// The permit for a handoff to `to`; it is committed before intake pauses.
 ///
 /// # Errors
 /// Why not, for the operator.
-pub fn plan(scene: &Scene<'_>, partition: &Partition, to: NodeId) -> Result<Permit, Refusal> {
-    let subject = || format!("{}, to {}", scene.directory.label(partition.group), scene.directory.node_name(to));
+pub fn plan_handoff(inputs: &DecisionInputs<'_>, partition: &Partition, to: NodeId) -> Result<Permit, Refusal> {
+    let subject = || format!("{}, to {}", inputs.directory.label(partition.group), inputs.directory.node_name(to));
     let refuse = |reason, what: String, action: &str| Err(Refusal::new(reason, what, subject(), action));
     let Some(replica) = partition.replica_on(to) else {
         let members: Vec<String> =
-            partition.replicas.iter().map(|(_, node)| scene.directory.node_name(*node)).collect();
+            partition.replicas.iter().map(|(_, node)| inputs.directory.node_name(*node)).collect();
         let what = format!("that node holds no replica; {} do", members.join(", "));
         return refuse(Reason::InvalidArgument, what, "name one of them");
     };
-    let Some(leader) = serving_leader(scene, partition) else {
-        let elected = partition.leader(scene.directory.nodes()).map(|(node, _)| node);
-        if elected.is_some_and(|node| !scene.view.suspect(node, scene.now)) {
+    let Some(leader) = serving_leader(inputs, partition) else {
+        let elected = partition.leader(inputs.directory.nodes()).map(|(node, _)| node);
+        if elected.is_some_and(|node| !inputs.view.is_suspect(node, inputs.now)) {
             let what = "its leader does not say that it serves: it was elected just now, or is about to be replaced"
                 .to_owned();
             return refuse(Reason::Busy, what, "repeat the call in a moment");
@@ -56,7 +56,7 @@ pub fn plan(scene: &Scene<'_>, partition: &Partition, to: NodeId) -> Result<Perm
     if leader.node == to {
         return refuse(Reason::InvalidArgument, "that node leads it already".to_owned(), "nothing is to be done");
     }
-    let node = scene.directory.node(to);
+    let node = inputs.directory.node(to);
     if !node.is_some_and(Node::is_live) {
         let what = "the target does not run".to_owned();
         return refuse(Reason::RefusedUnsafe, what, "choose another node, or start it");
@@ -65,10 +65,10 @@ pub fn plan(scene: &Scene<'_>, partition: &Partition, to: NodeId) -> Result<Perm
         let what = "the target is being drained".to_owned();
         return refuse(Reason::RefusedUnsafe, what, "choose another node, or `quorate node undrain` it first");
     }
-    if scene.view.draining(scene.directory, to) {
+    if inputs.view.is_draining(inputs.directory, to) {
         return refuse(Reason::RefusedUnsafe, "the target is closing".to_owned(), "choose another node");
     }
-    if !scene.view.has_room(to) {
+    if !inputs.view.has_disk_space(to) {
         let what = "the target's disk is nearly full".to_owned();
         return refuse(
             Reason::RefusedUnsafe,
@@ -76,24 +76,28 @@ pub fn plan(scene: &Scene<'_>, partition: &Partition, to: NodeId) -> Result<Perm
             "choose another node, or make room on it, see docs/runbooks/disk-full.md",
         );
     }
-    let known = || scene.view.report(scene.directory, partition.group, replica, to).filter(|_| !scene.fit_target);
-    let Some(seen) = eligible(scene, partition, replica, to).or_else(known) else {
-        let what = format!("the target is not fit to lead: {}", ailment(scene, partition, to));
+    let known = || {
+        inputs.view.report(inputs.directory, partition.group, replica, to).filter(|_| !inputs.require_healthy_target)
+    };
+    let Some(latest) = eligible(inputs, partition, replica, to).or_else(known) else {
+        let what = format!("the target is not fit to lead: {}", unfit_reason(inputs, partition, to));
         return refuse(Reason::RefusedUnsafe, what, "choose another node, or repeat the call once it is well");
     };
-    if scene.view.is_degraded(to, scene.now) {
+    if inputs.view.is_degraded(to, inputs.now) {
         let what = "the target's network links are slow".to_owned();
         return refuse(Reason::RefusedUnsafe, what, "choose another node, see docs/runbooks/slow-links.md");
     }
-    if let Some(ago) = scene.view.since_fault(to, scene.now).filter(|ago| *ago < WITHOUT_FAULT && scene.fit_target) {
-        let left = (WITHOUT_FAULT - ago).as_secs() + 1;
+    if let Some(ago) =
+        inputs.view.since_fault(to, inputs.now).filter(|ago| *ago < MIN_FAULT_FREE && inputs.require_healthy_target)
+    {
+        let left = (MIN_FAULT_FREE - ago).as_secs() + 1;
         let what = format!("the target had a fault {} s ago", ago.as_secs());
         return refuse(Reason::RefusedUnsafe, what, &format!("repeat the call in {left} s"));
     }
-    let lag = lag(scene, partition, leader, replica);
+    let lag = lag(inputs, partition, leader, replica);
     // Behind slow links every follower lags, and waiting does not help.
-    let forced = has_slow_links(scene, partition, leader.node);
-    if !forced && lag.is_none_or(|lag| lag > IN_FLIGHT) {
+    let forced = has_slow_links(inputs, partition, leader.node);
+    if !forced && lag.is_none_or(|lag| lag > MAX_TARGET_LAG) {
         let what = lag.map_or_else(
             || "the leader does not know how far the target is".to_owned(),
             |lag| format!("the target is {lag} entries behind"),
@@ -104,69 +108,71 @@ pub fn plan(scene: &Scene<'_>, partition: &Partition, to: NodeId) -> Result<Perm
             "repeat the call once it has caught up, see `quorate partition describe`",
         );
     }
-    let incarnation = scene.view.node(to).map(|view| view.incarnation).unwrap_or_default();
-    let planned = Some(Planned { from: leader.replica, term: leader.term, lease_from: seen.sent, forced });
-    Ok(Permit { planned, ..permit_for(partition, replica, incarnation) })
+    let incarnation = inputs.view.node(to).map(|view| view.incarnation).unwrap_or_default();
+    let planned = Some(PlannedHandoff { from: leader.replica, term: leader.term, lease_start: latest.sent_at, forced });
+    Ok(Permit { handoff: planned, ..permit_for(partition, replica, incarnation) })
 }
 
 /// Where the leader of `partition` ought to go, if it ought to move: its node is drained, its disk is nearly full,
 /// its links are slow, or it is pinned elsewhere.
 #[must_use]
-pub fn target(scene: &Scene<'_>, partition: &Partition) -> Option<Permit> {
+pub fn automatic_handoff(inputs: &DecisionInputs<'_>, partition: &Partition) -> Option<Permit> {
     // Asked of every partition on every tick: by far the most stand where they belong.
-    let (node, _) = partition.leader(scene.directory.nodes())?;
-    let pinned = partition.pin.filter(|pin| *pin != node);
+    let (node, _) = partition.leader(inputs.directory.nodes())?;
+    let pinned = partition.pinned_node.filter(|pin| *pin != node);
     // A node whose disk is nearly full is drained by the cluster itself (B5).
-    let drained = scene.view.draining(scene.directory, node)
-        || !scene.view.has_room(node)
-        || has_slow_links(scene, partition, node);
+    let drained = inputs.view.is_draining(inputs.directory, node)
+        || !inputs.view.has_disk_space(node)
+        || has_slow_links(inputs, partition, node);
     if pinned.is_none() && !drained {
         return None;
     }
     let others = partition.replicas.iter().map(|(_, node)| *node).filter(|node| drained && Some(*node) != pinned);
-    pinned.into_iter().chain(others).find_map(|node| plan(scene, partition, node).ok())
+    pinned.into_iter().chain(others).find_map(|node| plan_handoff(inputs, partition, node).ok())
 }
 
 /// S4: the nodes of all other replicas report that their links to `node` are slow.
-fn has_slow_links(scene: &Scene<'_>, partition: &Partition, node: NodeId) -> bool {
+fn has_slow_links(inputs: &DecisionInputs<'_>, partition: &Partition, node: NodeId) -> bool {
     let mut others = partition.replicas.iter().map(|(_, other)| *other).filter(|other| *other != node);
-    let all_report = others.all(|other| scene.view.reports_degraded(other, node, scene.now));
-    all_report && scene.slow_leader_moves && scene.view.is_degraded(node, scene.now)
+    let all_report = others.all(|other| inputs.view.reports_degraded(other, node, inputs.now));
+    all_report && inputs.move_slow_leaders && inputs.view.is_degraded(node, inputs.now)
 }
 
 /// The leader that holds the newest lease and reports that it serves.
-pub(crate) fn serving_leader(scene: &Scene<'_>, partition: &Partition) -> Option<Leader> {
-    let leader = reported_leader(scene, partition)?;
-    let seen = scene.view.report(scene.directory, partition.group, leader.replica, leader.node)?;
+pub(crate) fn serving_leader(inputs: &DecisionInputs<'_>, partition: &Partition) -> Option<Leader> {
+    let leader = reported_leader(inputs, partition)?;
+    let latest = inputs.view.report(inputs.directory, partition.group, leader.replica, leader.node)?;
     let leased = partition.lease.is_some_and(|l| (l.replica, l.term) == (leader.replica, leader.term));
-    (leased && seen.report.serving && !scene.view.suspect(leader.node, scene.now)).then_some(leader)
+    (leased && latest.report.serving && !inputs.view.is_suspect(leader.node, inputs.now)).then_some(leader)
 }
 
 /// By the leader's own report: both numbers are of one instant.
-fn lag(scene: &Scene<'_>, partition: &Partition, leader: Leader, target: ReplicaId) -> Option<u64> {
-    let report = &scene.view.report(scene.directory, partition.group, leader.replica, leader.node)?.report;
+fn lag(inputs: &DecisionInputs<'_>, partition: &Partition, leader: Leader, target: ReplicaId) -> Option<u64> {
+    let report = &inputs.view.report(inputs.directory, partition.group, leader.replica, leader.node)?.report;
     let matched: LogIndex = report.matched.iter().find(|(replica, _)| *replica == target)?.1;
     Some(report.last_index.get().saturating_sub(matched.get()))
 }
 
-fn ailment(scene: &Scene<'_>, partition: &Partition, node: NodeId) -> String {
-    let Some(view) = scene.view.node(node).filter(|view| view.session.is_some()) else {
+fn unfit_reason(inputs: &DecisionInputs<'_>, partition: &Partition, node: NodeId) -> String {
+    let Some(view) = inputs.view.node(node).filter(|view| view.session.is_some()) else {
         return "it is not connected".to_owned();
     };
-    if scene.view.suspect(node, scene.now) {
+    if inputs.view.is_suspect(node, inputs.now) {
         return "it is not heard".to_owned();
     }
-    if !view.disk_healthy(scene.timing) {
+    if !view.disk_healthy(inputs.timing) {
         return format!("its disk is failing or slow (oldest flush {} ms)", view.wal_age.as_millis());
     }
     let replica = partition.replica_on(node).unwrap_or_default();
-    match scene.view.report(scene.directory, partition.group, replica, node) {
+    match inputs.view.report(inputs.directory, partition.group, replica, node) {
         None => "it does not report the replica".to_owned(),
-        Some(seen) if seen.report.learner => "it is learning, and no member yet".to_owned(),
-        Some(seen) if seen.report.suspect_log => "its log is suspect until it has caught up".to_owned(),
-        Some(seen) if !matches!(seen.report.role, Role::Follower | Role::Candidate) => {
-            format!("its replica is {:?}", seen.report.role).to_lowercase()
+        Some(latest) if latest.report.learner => "it is learning, and no member yet".to_owned(),
+        Some(latest) if latest.report.suspect_log => "its log is suspect until it has caught up".to_owned(),
+        Some(latest) if !matches!(latest.report.role, Role::Follower | Role::Candidate) => {
+            format!("its replica is {:?}", latest.report.role).to_lowercase()
         }
-        Some(seen) => format!("nothing was heard of its replica for {} ms", scene.now.since(seen.at).as_millis()),
+        Some(latest) => {
+            format!("nothing was heard of its replica for {} ms", inputs.now.since(latest.received_at).as_millis())
+        }
     }
 }

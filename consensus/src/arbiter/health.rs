@@ -68,9 +68,9 @@ pub struct Leader {
 
 /// State of a partition as the arbiter sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Health {
+pub enum LeaderHealth {
     /// A leader serves, or has just been elected and asks for its lease: no permit is issued.
-    Led(Leader),
+    Healthy(Leader),
     /// The holder of the lease has not been heard here, and nothing says that it is gone: wait.
     Unknown,
     /// Never had a leader.
@@ -80,7 +80,7 @@ pub enum Health {
         /// Why.
         cause: Cause,
         /// Who led, if known.
-        was: Option<Leader>,
+        old_leader: Option<Leader>,
         /// Where the failover begins: the last sign that the old leader was in order.
         since: BootTime,
     },
@@ -88,7 +88,7 @@ pub enum Health {
 
 /// What an assessment looks at.
 #[derive(Clone, Copy)]
-pub struct Scene<'a> {
+pub struct DecisionInputs<'a> {
     /// The directory as applied.
     pub directory: &'a Directory,
     /// What was heard.
@@ -100,114 +100,124 @@ pub struct Scene<'a> {
     /// Now.
     pub now: BootTime,
     /// P2: a candidate that failed, resigned or hears nobody comes last. False only in a mutant.
-    pub failed_last: bool,
+    pub demote_failed_candidates: bool,
     /// H1: a leader is handed only to a node that is well. False only in a mutant.
-    pub fit_target: bool,
+    pub require_healthy_target: bool,
     /// S4: a leader is moved away from a node whose links are slow. False only in a mutant.
-    pub slow_leader_moves: bool,
+    pub move_slow_leaders: bool,
 }
 
-impl<'a> Scene<'a> {
+impl<'a> DecisionInputs<'a> {
     /// Under the rules of `P`.
     #[must_use]
-    pub fn under<P: Policy>(
+    pub fn new<P: Policy>(
         directory: &'a Directory,
         view: &'a ClusterView,
         leases: &'a LeaseTable,
         timing: &'a Timing,
         now: BootTime,
     ) -> Self {
-        let (failed_last, fit_target) = (P::keeps(Rule::FailedLast), P::keeps(Rule::FitTarget));
+        let (demote_failed_candidates, require_healthy_target) =
+            (P::enforces(Rule::FailedCandidateLast), P::enforces(Rule::HealthyHandoffTarget));
         Self {
             directory,
             view,
             leases,
             timing,
             now,
-            failed_last,
-            fit_target,
-            slow_leader_moves: P::keeps(Rule::SlowLeaderMoves),
+            demote_failed_candidates,
+            require_healthy_target,
+            move_slow_leaders: P::enforces(Rule::SlowLeaderMoves),
         }
     }
 }
 
 /// How long an elected leader may take to its first lease before it counts as none: it resigns by itself after
 /// `lease_resign` (F3).
-fn first_lease_patience(timing: &Timing) -> Duration {
+fn first_lease_timeout(timing: &Timing) -> Duration {
     timing.lease_resign + timing.node_heartbeat
 }
 
 /// The leader of the greatest term among live processes' reports, with when it reported. A released term is no
 /// leadership any more, whatever an older report says.
 #[must_use]
-pub fn reported_leader(scene: &Scene<'_>, partition: &Partition) -> Option<Leader> {
-    let reports = partition.all().filter_map(|(replica, node)| {
-        let seen = scene.view.report(scene.directory, partition.group, replica, node)?;
-        let leads = seen.report.role == Role::Leader && !partition.is_released(replica, seen.report.term);
-        leads.then_some(Leader { node, replica, term: seen.report.term })
+pub fn reported_leader(inputs: &DecisionInputs<'_>, partition: &Partition) -> Option<Leader> {
+    let reports = partition.all_replicas().filter_map(|(replica, node)| {
+        let latest = inputs.view.report(inputs.directory, partition.group, replica, node)?;
+        let leads = latest.report.role == Role::Leader && !partition.is_released(replica, latest.report.term);
+        leads.then_some(Leader { node, replica, term: latest.report.term })
     });
     reports.max_by_key(|leader| leader.term)
 }
 
 /// S1. `elected_at`: when the reported leader was first seen in its term.
 #[must_use]
-pub fn assess(scene: &Scene<'_>, partition: &Partition, elected_at: impl Fn(Leader) -> BootTime) -> Health {
+pub fn assess(
+    inputs: &DecisionInputs<'_>,
+    partition: &Partition,
+    elected_at: impl Fn(Leader) -> BootTime,
+) -> LeaderHealth {
     let holder = partition.lease.and_then(|lease| {
         let node = partition.node_of(lease.replica)?;
         Some(Leader { node, replica: lease.replica, term: lease.term })
     });
     // A leader reported in an older term than that of the lease was voted out.
-    let reported = reported_leader(scene, partition).filter(|l| holder.is_none_or(|h| l.term >= h.term));
+    let reported = reported_leader(inputs, partition).filter(|l| holder.is_none_or(|h| l.term >= h.term));
     match reported {
-        Some(leader) => match fault(scene, partition, leader, elected_at(leader)) {
-            Some((cause, since)) => Health::Leaderless { cause, was: Some(leader), since },
-            None => Health::Led(leader),
+        Some(leader) => match leader_fault(inputs, partition, leader, elected_at(leader)) {
+            Some((cause, since)) => LeaderHealth::Leaderless { cause, old_leader: Some(leader), since },
+            None => LeaderHealth::Healthy(leader),
         },
-        None if partition.permit_epoch.non_zero().is_none() => Health::New,
-        None => without_report(scene, partition, holder),
+        None if partition.permit_epoch.non_zero().is_none() => LeaderHealth::New,
+        None => assess_unreported(inputs, partition, holder),
     }
 }
 
-fn without_report(scene: &Scene<'_>, partition: &Partition, holder: Option<Leader>) -> Health {
-    let served = scene.view.last_served(partition.group).unwrap_or(scene.now);
+fn assess_unreported(inputs: &DecisionInputs<'_>, partition: &Partition, holder: Option<Leader>) -> LeaderHealth {
+    let served = inputs.view.last_served(partition.group).unwrap_or(inputs.now);
     let Some(leader) = holder else {
-        return Health::Leaderless { cause: Cause::NoLeader, was: None, since: served };
+        return LeaderHealth::Leaderless { cause: Cause::NoLeader, old_leader: None, since: served };
     };
-    let lost = |cause, since| Health::Leaderless { cause, was: Some(leader), since };
+    let lost = |cause, since| LeaderHealth::Leaderless { cause, old_leader: Some(leader), since };
     // B4: it gave up because a flush hung, and acknowledged nothing since that began.
-    let hung = scene.view.hung_since(partition.group, leader.term).map(|since| lost(Cause::Disk, since));
-    let sign = scene.view.last_sign(leader.node, scene.now);
-    if scene.directory.leader_of(partition.group).is_none() {
+    let hung = inputs.view.flush_stalled_since(partition.group, leader.term).map(|since| lost(Cause::Disk, since));
+    let last_contact = inputs.view.failure_time(leader.node, inputs.now);
+    if inputs.directory.leader_of(partition.group).is_none() {
         if partition.is_released(leader.replica, leader.term) {
             return hung.unwrap_or(lost(Cause::Released, served));
         }
-        return lost(Cause::ExitNotice, sign);
+        return lost(Cause::ExitNotice, last_contact);
     }
-    if scene.view.report(scene.directory, partition.group, leader.replica, leader.node).is_some() {
+    if inputs.view.report(inputs.directory, partition.group, leader.replica, leader.node).is_some() {
         // It says itself that it leads no more; its release may not be logged yet.
         return hung.unwrap_or(lost(Cause::NoLeader, served));
     }
-    if scene.view.suspect(leader.node, scene.now) {
-        return lost(Cause::Silence, sign);
+    if inputs.view.is_suspect(leader.node, inputs.now) {
+        return lost(Cause::Silence, last_contact);
     }
-    if scene.leases.lapsed(partition.group, scene.now) {
-        return lost(Cause::LeaseLapsed, scene.now);
+    if inputs.leases.is_expired(partition.group, inputs.now) {
+        return lost(Cause::LeaseLapsed, inputs.now);
     }
-    Health::Unknown
+    LeaderHealth::Unknown
 }
 
 /// What is wrong with a reported leader, and since when.
-fn fault(scene: &Scene<'_>, partition: &Partition, leader: Leader, elected_at: BootTime) -> Option<(Cause, BootTime)> {
-    let Scene { directory, view, leases, timing, now, .. } = *scene;
+fn leader_fault(
+    inputs: &DecisionInputs<'_>,
+    partition: &Partition,
+    leader: Leader,
+    elected_at: BootTime,
+) -> Option<(Cause, BootTime)> {
+    let DecisionInputs { directory, view, leases, timing, now, .. } = *inputs;
     let node = view.node(leader.node)?;
-    let seen = node.reports.get(&partition.group)?;
-    if view.suspect(leader.node, now) {
-        return Some((Cause::Silence, view.last_sign(leader.node, now)));
+    let latest = node.reports.get(&partition.group)?;
+    if view.is_suspect(leader.node, now) {
+        return Some((Cause::Silence, view.failure_time(leader.node, now)));
     }
     if !node.disk_healthy(timing) {
         return Some((Cause::Disk, now - node.wal_age));
     }
-    if seen.report.fence_lost {
+    if latest.report.fence_lost {
         return Some((Cause::FenceLost, now - timing.fence));
     }
     let members = partition.replicas.iter().filter(|(replica, _)| !partition.lost.contains(replica));
@@ -221,10 +231,10 @@ fn fault(scene: &Scene<'_>, partition: &Partition, leader: Leader, elected_at: B
         return Some((Cause::Unheard, now - timing.fence));
     }
     let leased = partition.lease.is_some_and(|l| l.replica == leader.replica && l.term == leader.term);
-    if leased && leases.lapsed(partition.group, now) {
+    if leased && leases.is_expired(partition.group, now) {
         return Some((Cause::LeaseLapsed, now));
     }
-    if !leased && now.since(elected_at) > first_lease_patience(timing) {
+    if !leased && now.since(elected_at) > first_lease_timeout(timing) {
         return Some((Cause::LeaseLapsed, elected_at));
     }
     // One that is only being drained goes on until it has handed over (H2).

@@ -23,32 +23,35 @@ mod view;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_proto::control::{Ended, Permit, ReplicaReport};
+use quorate_proto::control::{LeadershipEnd, Permit, ReplicaReport};
 use quorate_proto::ids::{GroupId, Incarnation, NodeId, PermitEpoch, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 
-pub use candidate::{can_elect, choose, choose_of_all, full_attendance, last_member, sound};
-pub(crate) use candidate::{permit_for, present};
+pub use candidate::{
+    all_replica_recovery, can_elect, choose_candidate, choose_including_leaving, count_trusted_logs,
+    sole_survivor_permit,
+};
+pub(crate) use candidate::{permit_for, reporting_member};
 pub(crate) use handoff::serving_leader;
-pub use handoff::{plan, target};
-pub use health::{assess, reported_leader, Cause, Health, Leader, Scene};
-pub use repair::{loss, next_step, place, safe_without, Loss, Next};
-pub use view::{ClusterView, NodeView, Seen, BROKEN_GRACE};
+pub use handoff::{automatic_handoff, plan_handoff};
+pub use health::{assess, reported_leader, Cause, DecisionInputs, Leader, LeaderHealth};
+pub use repair::{check_removable, loss_reason, next_step, place_replacement, ChangeStep, LossReason};
+pub use view::{ClusterView, NodeView, ReceivedReport, DISCONNECT_GRACE};
 
 use crate::directory::Partition;
 use crate::timing::Timing;
 
 /// Delays between permits for one partition while nothing changes.
-const BACK_OFF: [Duration; 3] = [Duration::from_millis(500), Duration::from_secs(1), Duration::from_secs(2)];
+const PERMIT_BACKOFF: [Duration; 3] = [Duration::from_millis(500), Duration::from_secs(1), Duration::from_secs(2)];
 /// A candidate whose permit ran out without a leader comes last for this long (P2).
-const DEMOTED: Duration = Duration::from_secs(10);
+const DEMOTION_PERIOD: Duration = Duration::from_secs(10);
 /// Time that an election takes once voters may vote; a permit that had less than this did not run out.
-const ELECTION: Duration = Duration::from_millis(300);
+const ELECTION_TIME: Duration = Duration::from_millis(300);
 /// A new topic waits this long for its preferred first leader once a majority of the replicas report.
-const PREFERRED_PATIENCE: Duration = Duration::from_millis(500);
+const PREFERRED_LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The rest of the logs did not come back within this: an operator must decide (B2).
-pub const NEEDS_OPERATOR: Duration = Duration::from_secs(15);
+pub const NEEDS_OPERATOR_AFTER: Duration = Duration::from_secs(15);
 
 /// A failover in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,30 +59,30 @@ pub struct Suspicion {
     /// Why.
     pub cause: Cause,
     /// Who led, if known.
-    pub was: Option<Leader>,
+    pub old_leader: Option<Leader>,
     /// Last sign that the old leader was in order.
-    pub since: BootTime,
+    pub last_healthy: BootTime,
     /// When it was found out.
-    pub found: BootTime,
+    pub detected_at: BootTime,
 }
 
 /// The arbiter's memory of one partition.
 #[derive(Clone, Debug, Default)]
-struct Work {
+struct ElectionState {
     /// Its leader was in order at the last look, and nothing was heard of it since.
-    led: bool,
+    has_healthy_leader: bool,
     suspicion: Option<Suspicion>,
-    last: Option<LastPermit>,
+    last_permit: Option<LastPermit>,
     /// When the newest permit was applied, whatever became of it.
-    issued: Option<BootTime>,
-    level: usize,
+    last_issued_at: Option<BootTime>,
+    backoff_step: usize,
     /// Decide again without waiting: a fact arrived that makes the last permit useless or a new one better.
     urgent: bool,
     /// A permit is proposed and not yet applied.
-    pending: bool,
-    failed: BTreeMap<ReplicaId, BootTime>,
+    permit_pending: bool,
+    failed_candidates: BTreeMap<ReplicaId, BootTime>,
     /// Since when no majority of logs may vote and not all are there.
-    stuck: Option<BootTime>,
+    stuck_since: Option<BootTime>,
     leader_seen: Option<(ReplicaId, Term, BootTime)>,
     majority_since: Option<BootTime>,
 }
@@ -89,198 +92,218 @@ struct LastPermit {
     epoch: PermitEpoch,
     candidate: ReplicaId,
     incarnation: Incarnation,
-    at: BootTime,
+    issued_at: BootTime,
     /// It names what ended the old leader.
-    backed: bool,
+    old_leader_ended: bool,
     /// Before this it could not have been used up: voters may still have to wait for silence, then elect.
-    tried: BootTime,
+    election_deadline: BootTime,
 }
 
 /// The observer leader's decisions.
 #[derive(Clone, Debug, Default)]
 pub struct Arbiter {
-    work: BTreeMap<GroupId, Work>,
+    elections: BTreeMap<GroupId, ElectionState>,
     /// Partitions whose leader was given up, with a permit, and goes on in the same term.
     withdrawn: BTreeSet<GroupId>,
 }
 
 impl Arbiter {
     /// Something about the partition changed: permits come at their fastest pace again.
-    pub fn event(&mut self, group: GroupId) {
-        if let Some(work) = self.work.get_mut(&group) {
-            work.level = 0;
-            work.led = false;
+    pub fn mark_changed(&mut self, group: GroupId) {
+        if let Some(election) = self.elections.get_mut(&group) {
+            election.backoff_step = 0;
+            election.has_healthy_leader = false;
         }
     }
 
     /// A fact arrived that ended the leader, or the permit's holder.
-    pub fn urge(&mut self, group: GroupId) {
-        let work = self.work.entry(group).or_default();
-        work.level = 0;
-        work.led = false;
-        work.urgent = true;
+    pub fn mark_urgent(&mut self, group: GroupId) {
+        let election = self.elections.entry(group).or_default();
+        election.backoff_step = 0;
+        election.has_healthy_leader = false;
+        election.urgent = true;
     }
 
     /// Its leader was in order at the last look, and nothing that concerns elections was heard of it since.
     #[must_use]
-    pub fn is_led(&self, group: GroupId) -> bool {
-        self.work.get(&group).is_some_and(|work| work.led)
+    pub fn has_healthy_leader(&self, group: GroupId) -> bool {
+        self.elections.get(&group).is_some_and(|election| election.has_healthy_leader)
     }
 
     /// A permit for the group is proposed and not yet applied.
     #[must_use]
     pub fn is_pending(&self, group: GroupId) -> bool {
-        self.work.get(&group).is_some_and(|w| w.pending)
+        self.elections.get(&group).is_some_and(|w| w.permit_pending)
     }
 
     /// The old leader's death makes no better permit than the newest one: that was applied in this very instant, in one
     /// command with the death, or rests on the leader's own release.
     #[must_use]
-    pub fn knew_the_end(&self, group: GroupId, now: BootTime) -> bool {
-        self.work.get(&group).and_then(|w| w.last).is_some_and(|last| last.at == now || last.backed)
+    pub fn permit_covers_death(&self, group: GroupId, now: BootTime) -> bool {
+        self.elections
+            .get(&group)
+            .and_then(|w| w.last_permit)
+            .is_some_and(|last| last.issued_at == now || last.old_leader_ended)
     }
 
     /// Permits were proposed, or the proposal came to an end.
     pub fn set_pending(&mut self, groups: impl IntoIterator<Item = GroupId>, pending: bool) {
         for group in groups {
-            self.work.entry(group).or_default().pending = pending;
+            self.elections.entry(group).or_default().permit_pending = pending;
         }
     }
 
     /// A permit was applied. `over`: by the log nobody leads the partition any more. Returns the failover that it belongs to.
-    pub fn issued(&mut self, permit: &Permit, over: bool, timing: &Timing, now: BootTime) -> Option<Suspicion> {
-        let work = self.work.entry(permit.group).or_default();
+    pub fn on_permit_applied(
+        &mut self,
+        permit: &Permit,
+        leaderless: bool,
+        timing: &Timing,
+        now: BootTime,
+    ) -> Option<Suspicion> {
+        let election = self.elections.entry(permit.group).or_default();
         // Its predecessor ran out without a leader, if it had the time to win.
-        if let Some(last) = work.last.filter(|last| now >= last.tried && last.epoch < permit.epoch) {
-            work.failed.insert(last.candidate, now);
+        if let Some(last) =
+            election.last_permit.filter(|last| now >= last.election_deadline && last.epoch < permit.epoch)
+        {
+            election.failed_candidates.insert(last.candidate, now);
         }
         // Voters need not wait for the silence of a leader that the permit itself shows to be over.
-        let was = work.suspicion.and_then(|s| s.was);
-        let backed = over && was.is_some_and(|was| permit.basis.iter().any(|fact| ends(fact, was)));
-        let silent = work.suspicion.map_or(now, |s| s.since) + timing.fence + timing.margin;
-        work.level = if work.last.is_some() { (work.level + 1).min(BACK_OFF.len() - 1) } else { 0 };
-        work.last = Some(LastPermit {
+        let old_leader = election.suspicion.and_then(|s| s.old_leader);
+        let old_leader_ended = leaderless
+            && old_leader
+                .is_some_and(|old_leader| permit.evidence.iter().any(|fact| ends_leadership(fact, old_leader)));
+        let silence_ends = election.suspicion.map_or(now, |s| s.last_healthy) + timing.fence + timing.margin;
+        election.backoff_step =
+            if election.last_permit.is_some() { (election.backoff_step + 1).min(PERMIT_BACKOFF.len() - 1) } else { 0 };
+        election.last_permit = Some(LastPermit {
             epoch: permit.epoch,
             candidate: permit.candidate,
             incarnation: permit.candidate_incarnation,
-            at: now,
-            backed,
-            tried: if backed { now } else { now.max(silent) } + ELECTION,
+            issued_at: now,
+            old_leader_ended,
+            election_deadline: if old_leader_ended { now } else { now.max(silence_ends) } + ELECTION_TIME,
         });
-        work.issued = Some(now);
-        work.urgent = false;
-        work.pending = false;
-        work.suspicion
+        election.last_issued_at = Some(now);
+        election.urgent = false;
+        election.permit_pending = false;
+        election.suspicion
     }
 
     /// Looks at one partition; returns a permit to propose, if one is due.
-    pub fn examine(&mut self, scene: &Scene<'_>, partition: &Partition) -> Option<Permit> {
-        let work = self.work.entry(partition.group).or_default();
-        if work.pending {
+    pub fn examine(&mut self, inputs: &DecisionInputs<'_>, partition: &Partition) -> Option<Permit> {
+        let election = self.elections.entry(partition.group).or_default();
+        if election.permit_pending {
             // A decision is on its way: an older report that still shows the old leader must not undo its reason.
             return None;
         }
-        let health = work.assess(scene, partition);
-        work.led = matches!(health, Health::Led(_));
-        let now = scene.now;
+        let health = election.assess(inputs, partition);
+        election.has_healthy_leader = matches!(health, LeaderHealth::Healthy(_));
+        let now = inputs.now;
         match health {
-            Health::Led(leader) => {
-                if work.last.is_some() && work.suspicion.is_some_and(|s| s.was == Some(leader)) {
+            LeaderHealth::Healthy(leader) => {
+                if election.last_permit.is_some() && election.suspicion.is_some_and(|s| s.old_leader == Some(leader)) {
                     self.withdrawn.insert(partition.group);
                 }
-                work.suspicion = None;
-                work.last = None;
-                work.level = 0;
-                work.urgent = false;
-                work.stuck = None;
+                election.suspicion = None;
+                election.last_permit = None;
+                election.backoff_step = 0;
+                election.urgent = false;
+                election.stuck_since = None;
                 return None;
             }
-            Health::Unknown => return None,
-            Health::New => {
-                if !work.new_topic_ready(scene, partition) {
+            LeaderHealth::Unknown => return None,
+            LeaderHealth::New => {
+                if !election.new_topic_ready(inputs, partition) {
                     return None;
                 }
             }
-            Health::Leaderless { cause, was, since } => {
-                let first = Suspicion { cause, was, since, found: now };
-                let known = work.suspicion.get_or_insert(first);
+            LeaderHealth::Leaderless { cause, old_leader: was, since } => {
+                let first = Suspicion { cause, old_leader: was, last_healthy: since, detected_at: now };
+                let known = election.suspicion.get_or_insert(first);
                 // A fact is worth more than a guess; the beginning stays.
                 if cause == Cause::ExitNotice {
                     known.cause = cause;
                 }
             }
         }
-        if can_elect(scene, partition) || full_attendance(scene, partition).is_some() {
-            work.stuck = None;
+        if can_elect(inputs, partition) || all_replica_recovery(inputs, partition).is_some() {
+            election.stuck_since = None;
         } else {
-            work.stuck.get_or_insert(now);
+            election.stuck_since.get_or_insert(now);
         }
-        let longer = work.longer(scene, partition);
-        let due = work.due(scene, partition);
-        if !due && longer.is_empty() {
+        let rejecting_voters = election.rejecting_voters(inputs, partition);
+        let due = election.is_permit_due(inputs, partition);
+        if !due && rejecting_voters.is_empty() {
             return None;
         }
-        work.failed.retain(|_, at| now.since(*at) < DEMOTED);
-        let failed = |replica| work.failed.get(&replica).copied();
-        let refused = |replica: ReplicaId| longer.contains(&replica);
-        let longest = full_attendance(scene, partition).filter(|permit| due || refused(permit.candidate));
+        election.failed_candidates.retain(|_, at| now.since(*at) < DEMOTION_PERIOD);
+        let failed = |replica| election.failed_candidates.get(&replica).copied();
+        let refused = |replica: ReplicaId| rejecting_voters.contains(&replica);
+        let longest = all_replica_recovery(inputs, partition).filter(|permit| due || refused(permit.candidate));
         // Whoever refused for its longer log goes first, also if it is being drained: the others cannot win without it.
         let permit = longest
-            .or_else(|| choose_of_all(scene, partition, failed, |replica, _| refused(replica)))
-            .or_else(|| due.then(|| choose(scene, partition, failed, |_, _| true)).flatten())?;
+            .or_else(|| choose_including_leaving(inputs, partition, failed, |replica, _| refused(replica)))
+            .or_else(|| due.then(|| choose_candidate(inputs, partition, failed, |_, _| true)).flatten())?;
         // Nobody but a node that is being drained is left: it gives the leadership up again, at once perhaps.
         let draining =
-            partition.node_of(permit.candidate).is_some_and(|node| scene.view.draining(scene.directory, node));
-        let paced = work.issued.is_none_or(|at| now >= at + BACK_OFF[0]);
-        (!draining || paced).then_some(permit)
+            partition.node_of(permit.candidate).is_some_and(|node| inputs.view.is_draining(inputs.directory, node));
+        let backoff_elapsed = election.last_issued_at.is_none_or(|at| now >= at + PERMIT_BACKOFF[0]);
+        (!draining || backoff_elapsed).then_some(permit)
     }
 
     /// Partitions that a node's death leaves without a leader, with a permit for each: one record for all of them.
     pub fn examine_death(
         &mut self,
-        scene: &Scene<'_>,
+        inputs: &DecisionInputs<'_>,
         node: NodeId,
         incarnation: Incarnation,
     ) -> Vec<(GroupId, Option<Permit>)> {
-        let hit: Vec<&Partition> = scene
+        let affected: Vec<&Partition> = inputs
             .directory
             .partitions()
             .values()
             .filter(|p| {
-                let holds = p.leader(scene.directory.nodes());
+                let holds = p.leader(inputs.directory.nodes());
                 let by_lease = holds.is_some_and(|(n, lease)| n == node && lease.incarnation <= incarnation);
-                let reported = reported_leader(scene, p);
+                let reported = reported_leader(inputs, p);
                 (by_lease && reported.is_none_or(|l| l.node == node)) || reported.is_some_and(|l| l.node == node)
             })
             .collect();
-        hit.into_iter()
+        affected
+            .into_iter()
             .map(|partition| {
-                let work = self.work.entry(partition.group).or_default();
-                let was = reported_leader(scene, partition)
+                let election = self.elections.entry(partition.group).or_default();
+                let old_leader = reported_leader(inputs, partition)
                     .or_else(|| partition.lease.map(|l| Leader { node, replica: l.replica, term: l.term }));
-                let since = scene.view.last_sign(node, scene.now);
-                let first = Suspicion { cause: Cause::ExitNotice, was, since, found: scene.now };
-                work.suspicion.get_or_insert(first).cause = Cause::ExitNotice;
-                work.urgent = true;
-                let failed = |replica| work.failed.get(&replica).copied();
+                let since = inputs.view.failure_time(node, inputs.now);
+                let first =
+                    Suspicion { cause: Cause::ExitNotice, old_leader, last_healthy: since, detected_at: inputs.now };
+                election.suspicion.get_or_insert(first).cause = Cause::ExitNotice;
+                election.urgent = true;
+                let failed = |replica| election.failed_candidates.get(&replica).copied();
                 // The death is not applied yet: the dead node itself must not be chosen.
-                let permit = if work.pending { None } else { choose(scene, partition, failed, |_, on| on != node) };
+                let permit = if election.permit_pending {
+                    None
+                } else {
+                    choose_candidate(inputs, partition, failed, |_, on| on != node)
+                };
                 (partition.group, permit)
             })
             .collect()
     }
 
     /// B2: for so long nobody could be elected, because too few logs may vote and not all of them are there. From
-    /// [`NEEDS_OPERATOR`] on it is an operator's affair.
+    /// [`NEEDS_OPERATOR_AFTER`] on it is an operator's affair.
     #[must_use]
     pub fn stuck_for(&self, group: GroupId, now: BootTime) -> Option<Duration> {
-        self.work.get(&group).and_then(|w| w.stuck).map(|since| now.since(since))
+        self.elections.get(&group).and_then(|w| w.stuck_since).map(|since| now.since(since))
     }
 
     /// The failover in progress, if any.
     #[must_use]
     pub fn suspicion(&self, group: GroupId) -> Option<Suspicion> {
-        self.work.get(&group).and_then(|w| w.suspicion)
+        self.elections.get(&group).and_then(|w| w.suspicion)
     }
 
     /// Partitions for which a permit was issued although their leader goes on; each is told once.
@@ -290,89 +313,96 @@ impl Arbiter {
 
     /// Since when this observer has seen the reported leader in its term.
     #[must_use]
-    pub fn leader_seen(&self, group: GroupId) -> Option<(Term, BootTime)> {
-        self.work.get(&group).and_then(|w| w.leader_seen).map(|(_, term, at)| (term, at))
+    pub fn leader_first_seen(&self, group: GroupId) -> Option<(Term, BootTime)> {
+        self.elections.get(&group).and_then(|w| w.leader_seen).map(|(_, term, at)| (term, at))
     }
 
     /// When the newest permit was applied by this observer as leader.
     #[must_use]
     pub fn permitted_at(&self, group: GroupId) -> Option<BootTime> {
-        self.work.get(&group).and_then(|w| w.issued)
+        self.elections.get(&group).and_then(|w| w.last_issued_at)
     }
 
     /// Forgets partitions that are gone.
-    pub fn retain(&mut self, there: impl Fn(GroupId) -> bool) {
-        self.work.retain(|group, _| there(*group));
+    pub fn retain(&mut self, exists: impl Fn(GroupId) -> bool) {
+        self.elections.retain(|group, _| exists(*group));
     }
 }
 
-fn ends(fact: &Ended, leader: Leader) -> bool {
+fn ends_leadership(fact: &LeadershipEnd, leader: Leader) -> bool {
     match fact {
-        Ended::Released { replica, term } => *replica == leader.replica && *term >= leader.term,
+        LeadershipEnd::Released { replica, term } => *replica == leader.replica && *term >= leader.term,
         // The leader was reported by, or holds a lease of, an incarnation that was registered before the death.
-        Ended::Dead { replica, .. } => *replica == leader.replica,
+        LeadershipEnd::Dead { replica, .. } => *replica == leader.replica,
     }
 }
 
 /// The report of a replica that can vote now, as far as is known.
-fn voter<'a>(scene: &Scene<'a>, partition: &Partition, replica: ReplicaId, node: NodeId) -> Option<&'a ReplicaReport> {
-    let view = scene.view.node(node)?;
-    let able = view.session.is_some() && view.disk_healthy(scene.timing) && !scene.view.suspect(node, scene.now);
-    scene.view.report(scene.directory, partition.group, replica, node).filter(|_| able).map(|seen| &seen.report)
+fn available_voter<'a>(
+    inputs: &DecisionInputs<'a>,
+    partition: &Partition,
+    replica: ReplicaId,
+    node: NodeId,
+) -> Option<&'a ReplicaReport> {
+    let view = inputs.view.node(node)?;
+    let able = view.session.is_some() && view.disk_healthy(inputs.timing) && !inputs.view.is_suspect(node, inputs.now);
+    inputs.view.report(inputs.directory, partition.group, replica, node).filter(|_| able).map(|seen| &seen.report)
 }
 
-impl Work {
-    fn assess(&mut self, scene: &Scene<'_>, partition: &Partition) -> Health {
+impl ElectionState {
+    fn assess(&mut self, inputs: &DecisionInputs<'_>, partition: &Partition) -> LeaderHealth {
         let seen = &mut self.leader_seen;
-        let current = reported_leader(scene, partition);
+        let current = reported_leader(inputs, partition);
         if let Some(leader) = current {
             if seen.is_none_or(|(r, t, _)| (r, t) != (leader.replica, leader.term)) {
-                *seen = Some((leader.replica, leader.term, scene.now));
+                *seen = Some((leader.replica, leader.term, inputs.now));
             }
         }
-        let since = seen.map_or(scene.now, |(_, _, at)| at);
-        assess(scene, partition, |_| since)
+        let since = seen.map_or(inputs.now, |(_, _, at)| at);
+        assess(inputs, partition, |_| since)
     }
 
     /// A brand-new topic: a majority of its replicas report, its preferred leader among them or waited for.
-    fn new_topic_ready(&mut self, scene: &Scene<'_>, partition: &Partition) -> bool {
-        let reporting = scene.view.reporting(scene.directory, partition, scene.timing.report_age, scene.now);
+    fn new_topic_ready(&mut self, inputs: &DecisionInputs<'_>, partition: &Partition) -> bool {
+        let reporting =
+            inputs.view.count_reporting(inputs.directory, partition, inputs.timing.max_report_age, inputs.now);
         if reporting < partition.majority() {
             self.majority_since = None;
             return false;
         }
-        let since = *self.majority_since.get_or_insert(scene.now);
+        let since = *self.majority_since.get_or_insert(inputs.now);
         let preferred = partition.replicas.first().is_some_and(|(replica, node)| {
-            scene.view.report(scene.directory, partition.group, *replica, *node).is_some()
+            inputs.view.report(inputs.directory, partition.group, *replica, *node).is_some()
         });
-        preferred || scene.now.since(since) >= PREFERRED_PATIENCE
+        preferred || inputs.now.since(since) >= PREFERRED_LEADER_TIMEOUT
     }
 
     /// P2: voters that refused the permit's holder for its shorter log, if it cannot win without them, or had the time to
     /// and did not. Positions are known as of the last reports, so a leader that dies between two sends leaves one follower
     /// ahead of the one that looked best. The holder comes last from now on, and nobody waits for its permit to run out.
-    fn longer(&mut self, scene: &Scene<'_>, partition: &Partition) -> Vec<ReplicaId> {
-        let Some(last) = self.last else { return Vec::new() };
-        let voters = partition.replicas.iter().filter_map(|(replica, node)| voter(scene, partition, *replica, *node));
-        let (refuse, rest): (Vec<_>, Vec<_>) = voters.partition(|report| report.refused_epoch == last.epoch);
-        let majority = rest.iter().filter(|report| report.hears_quorum).count() >= partition.majority();
-        if refuse.is_empty() || (majority && scene.now < last.tried) {
+    fn rejecting_voters(&mut self, inputs: &DecisionInputs<'_>, partition: &Partition) -> Vec<ReplicaId> {
+        let Some(last) = self.last_permit else { return Vec::new() };
+        let voters =
+            partition.replicas.iter().filter_map(|(replica, node)| available_voter(inputs, partition, *replica, *node));
+        let (rejecting, accepting): (Vec<_>, Vec<_>) = voters.partition(|report| report.refused_epoch == last.epoch);
+        let majority = accepting.iter().filter(|report| report.has_quorum_contact).count() >= partition.majority();
+        if rejecting.is_empty() || (majority && inputs.now < last.election_deadline) {
             return Vec::new();
         }
-        self.failed.entry(last.candidate).or_insert(scene.now);
-        refuse.into_iter().map(|report| report.replica).collect()
+        self.failed_candidates.entry(last.candidate).or_insert(inputs.now);
+        rejecting.into_iter().map(|report| report.replica).collect()
     }
 
-    fn due(&self, scene: &Scene<'_>, partition: &Partition) -> bool {
-        let Some(last) = self.last else { return true };
+    fn is_permit_due(&self, inputs: &DecisionInputs<'_>, partition: &Partition) -> bool {
+        let Some(last) = self.last_permit else { return true };
         let holder_dead = partition
             .node_of(last.candidate)
-            .and_then(|n| scene.directory.node(n))
-            .is_some_and(|n| last.incarnation <= n.dead);
+            .and_then(|n| inputs.directory.node(n))
+            .is_some_and(|n| last.incarnation <= n.dead_incarnation);
         if self.urgent || holder_dead {
             return true;
         }
-        scene.now >= (last.at + BACK_OFF[self.level]).max(last.tried)
+        inputs.now >= (last.issued_at + PERMIT_BACKOFF[self.backoff_step]).max(last.election_deadline)
     }
 }
 

@@ -2,40 +2,40 @@
 
 use std::fmt;
 
-use quorate_proto::control::{Change, ChangePhase, ReplicaReport, Role};
+use quorate_proto::control::{ChangePhase, MembershipChange, ReplicaReport, Role};
 use quorate_proto::ids::{NodeId, ReplicaId};
 
 use super::handoff::serving_leader;
-use super::health::{Leader, Scene};
+use super::health::{DecisionInputs, Leader};
 use crate::directory::{Node, Partition};
 
 /// Why a replica counts as lost. The texts are the reason of its repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Loss {
+pub enum LossReason {
     /// Its node came up with an empty disk, or an operator gave it up.
-    Disk,
+    DiskReplaced,
     /// It set itself aside: its data cannot be trusted (M3).
-    Damaged,
+    Quarantined,
     /// Its log may have lost entries, and under the present leader that cannot be mended (B2).
-    Suspect,
+    SuspectLog,
     /// Its node is gone, or does not report it.
-    Away,
+    Unreachable,
 }
 
-impl fmt::Display for Loss {
+impl fmt::Display for LossReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Disk => "its disk was replaced",
-            Self::Damaged => "its data are damaged",
-            Self::Suspect => "its log is suspect",
-            Self::Away => "its node is gone",
+            Self::DiskReplaced => "its disk was replaced",
+            Self::Quarantined => "its data are damaged",
+            Self::SuspectLog => "its log is suspect",
+            Self::Unreachable => "its node is gone",
         })
     }
 }
 
 /// What the observer leader is to do about a change that is under way.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum ChangeStep {
     /// Nothing now, and what is waited for.
     Wait(&'static str),
     /// The learner is promoted.
@@ -49,34 +49,45 @@ pub enum Next {
 }
 
 /// Its latest report, if it is fresh and its node is heard.
-fn fresh<'a>(scene: &Scene<'a>, partition: &Partition, replica: ReplicaId, node: NodeId) -> Option<&'a ReplicaReport> {
-    let seen = scene.view.report(scene.directory, partition.group, replica, node)?;
-    let reachable = scene.view.node(node).is_some_and(|view| view.session.is_some());
-    let heard = scene.now.since(seen.at) <= scene.timing.report_age && !scene.view.suspect(node, scene.now);
-    (reachable && heard).then_some(&seen.report)
+fn fresh_report<'a>(
+    inputs: &DecisionInputs<'a>,
+    partition: &Partition,
+    replica: ReplicaId,
+    node: NodeId,
+) -> Option<&'a ReplicaReport> {
+    let latest = inputs.view.report(inputs.directory, partition.group, replica, node)?;
+    let reachable = inputs.view.node(node).is_some_and(|view| view.session.is_some());
+    let recent = inputs.now.since(latest.received_at) <= inputs.timing.max_report_age
+        && !inputs.view.is_suspect(node, inputs.now);
+    (reachable && recent).then_some(&latest.report)
 }
 
 /// It takes part, its log counts, and its disk takes writes.
-fn healthy(scene: &Scene<'_>, partition: &Partition, replica: ReplicaId, node: NodeId) -> bool {
-    let well = |r: &ReplicaReport| r.role != Role::Quarantined && !r.suspect_log;
-    let disk = scene.view.node(node).is_some_and(|view| view.disk_healthy(scene.timing));
-    disk && fresh(scene, partition, replica, node).is_some_and(well)
+fn is_healthy(inputs: &DecisionInputs<'_>, partition: &Partition, replica: ReplicaId, node: NodeId) -> bool {
+    let is_usable = |r: &ReplicaReport| r.role != Role::Quarantined && !r.suspect_log;
+    let disk = inputs.view.node(node).is_some_and(|view| view.disk_healthy(inputs.timing));
+    disk && fresh_report(inputs, partition, replica, node).is_some_and(is_usable)
 }
 
 /// Why a member is not what it ought to be; `None` if it is, or if this observer alone does not hear of it.
 #[must_use]
-pub fn loss(scene: &Scene<'_>, partition: &Partition, replica: ReplicaId, node: NodeId) -> Option<Loss> {
+pub fn loss_reason(
+    inputs: &DecisionInputs<'_>,
+    partition: &Partition,
+    replica: ReplicaId,
+    node: NodeId,
+) -> Option<LossReason> {
     if partition.lost.contains(&replica) {
-        return Some(Loss::Disk);
+        return Some(LossReason::DiskReplaced);
     }
-    if !scene.directory.node(node).is_some_and(Node::is_live) || scene.view.suspect(node, scene.now) {
-        return Some(Loss::Away);
+    if !inputs.directory.node(node).is_some_and(Node::is_live) || inputs.view.is_suspect(node, inputs.now) {
+        return Some(LossReason::Unreachable);
     }
-    let connected = scene.view.node(node).is_some_and(|view| view.session.is_some());
-    match fresh(scene, partition, replica, node) {
-        None => connected.then_some(Loss::Away),
-        Some(report) if report.role == Role::Quarantined => Some(Loss::Damaged),
-        Some(report) if report.suspect_log => Some(Loss::Suspect),
+    let connected = inputs.view.node(node).is_some_and(|view| view.session.is_some());
+    match fresh_report(inputs, partition, replica, node) {
+        None => connected.then_some(LossReason::Unreachable),
+        Some(report) if report.role == Role::Quarantined => Some(LossReason::Quarantined),
+        Some(report) if report.suspect_log => Some(LossReason::SuspectLog),
         Some(_) => None,
     }
 }
@@ -85,14 +96,18 @@ pub fn loss(scene: &Scene<'_>, partition: &Partition, replica: ReplicaId, node: 
 ///
 /// # Errors
 /// What stands against it.
-pub fn safe_without(scene: &Scene<'_>, partition: &Partition, replica: ReplicaId) -> Result<Leader, String> {
-    let Some(leader) = serving_leader(scene, partition) else {
+pub fn check_removable(
+    inputs: &DecisionInputs<'_>,
+    partition: &Partition,
+    replica: ReplicaId,
+) -> Result<Leader, String> {
+    let Some(leader) = serving_leader(inputs, partition) else {
         return Err("no leader serves".to_owned());
     };
-    let given_up = |other: &ReplicaId| partition.alone.is_some() && partition.lost.contains(other);
-    let mut others = partition.replicas.iter().filter(|(other, _)| *other != replica && !given_up(other));
-    match others.find(|(other, node)| !healthy(scene, partition, *other, *node)) {
-        Some((other, node)) => Err(format!("{other} on {} is not healthy either", scene.directory.node_name(*node))),
+    let abandoned = |other: &ReplicaId| partition.sole_survivor.is_some() && partition.lost.contains(other);
+    let mut others = partition.replicas.iter().filter(|(other, _)| *other != replica && !abandoned(other));
+    match others.find(|(other, node)| !is_healthy(inputs, partition, *other, *node)) {
+        Some((other, node)) => Err(format!("{other} on {} is not healthy either", inputs.directory.node_name(*node))),
         None => Ok(leader),
     }
 }
@@ -100,23 +115,27 @@ pub fn safe_without(scene: &Scene<'_>, partition: &Partition, replica: ReplicaId
 /// Where the replacement of a member goes (M2): the same node if its disk is healthy, else a usable node in a fault
 /// domain of its own, the one with the fewest replicas. None on which it is `too_full` for this partition.
 #[must_use]
-pub fn place(
-    scene: &Scene<'_>,
+pub fn place_replacement(
+    inputs: &DecisionInputs<'_>,
     partition: &Partition,
     replica: ReplicaId,
-    loss: Loss,
-    too_full: impl Fn(NodeId) -> bool,
+    loss: LossReason,
+    lacks_space: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
-    let home = partition.node_of(replica)?;
-    let usable: Vec<NodeId> =
-        scene.view.usable(scene.directory, scene.timing, scene.now).filter(|node| !too_full(*node)).collect();
-    if loss != Loss::Away && usable.contains(&home) {
-        return Some(home);
+    let old_node = partition.node_of(replica)?;
+    let usable: Vec<NodeId> = inputs
+        .view
+        .placement_candidates(inputs.directory, inputs.timing, inputs.now)
+        .filter(|node| !lacks_space(*node))
+        .collect();
+    if loss != LossReason::Unreachable && usable.contains(&old_node) {
+        return Some(old_node);
     }
-    let fits = |node: &NodeId| *node != home && scene.directory.check_change(partition.group, replica, *node).is_ok();
+    let fits =
+        |node: &NodeId| *node != old_node && inputs.directory.check_change(partition.group, replica, *node).is_ok();
     let load = |node: &NodeId| {
-        let hosts = scene.directory.partitions().values().filter(|p| p.all().any(|(_, on)| on == *node));
-        let drained = scene.directory.node(*node).is_some_and(|node| node.draining);
+        let hosts = inputs.directory.partitions().values().filter(|p| p.all_replicas().any(|(_, on)| on == *node));
+        let drained = inputs.directory.node(*node).is_some_and(|node| node.draining);
         (drained, hosts.count(), *node)
     };
     usable.into_iter().filter(fits).min_by_key(load)
@@ -124,39 +143,50 @@ pub fn place(
 
 /// The next step of a change. `away`: the learner has been lost for too long.
 #[must_use]
-pub fn next_step(scene: &Scene<'_>, partition: &Partition, change: &Change, away: bool) -> Next {
-    let Some(leader) = serving_leader(scene, partition) else {
+pub fn next_step(
+    inputs: &DecisionInputs<'_>,
+    partition: &Partition,
+    change: &MembershipChange,
+    learner_lost: bool,
+) -> ChangeStep {
+    let Some(leader) = serving_leader(inputs, partition) else {
         // There may be none until the old replica is back. The next one removes a learner that no change names.
-        let given_up = change.phase == ChangePhase::Cancel;
-        return if given_up { Next::Finish } else { Next::Wait("a leader that serves") };
+        let abandoned = change.phase == ChangePhase::Cancel;
+        return if abandoned { ChangeStep::Finish } else { ChangeStep::Wait("a leader that serves") };
     };
-    let report = fresh(scene, partition, leader.replica, leader.node).and_then(|report| report.change.as_ref());
+    let report = fresh_report(inputs, partition, leader.replica, leader.node).and_then(|report| report.change.as_ref());
     let Some(report) = report.filter(|r| (r.task, r.phase) == (change.task, change.phase)) else {
-        return Next::Wait("the leader to hear of the change");
+        return ChangeStep::Wait("the leader to hear of the change");
     };
     match change.phase {
-        ChangePhase::Learn if away => Next::Cancel("the new replica is lost"),
+        ChangePhase::Learn if learner_lost => ChangeStep::Cancel("the new replica is lost"),
         ChangePhase::Learn | ChangePhase::Promote if leader.replica == change.remove => {
             let others = partition.replicas.iter().filter(|(replica, _)| *replica != change.remove);
-            Next::HandOff(others.map(|(_, node)| *node).collect())
+            ChangeStep::HandOff(others.map(|(_, node)| *node).collect())
         }
-        ChangePhase::Learn if !report.learners.contains(&change.add) => Next::Wait("the leader to add the learner"),
-        ChangePhase::Learn if !report.caught_up => Next::Wait("the learner to catch up"),
-        ChangePhase::Learn if !healthy(scene, partition, change.add, change.node) => Next::Wait("the learner's node"),
-        ChangePhase::Learn => match safe_without(scene, partition, change.remove) {
-            Ok(_) => Next::Promote,
-            Err(_) => Next::Wait("the other members to be healthy"),
+        ChangePhase::Learn if !report.learners.contains(&change.add) => {
+            ChangeStep::Wait("the leader to add the learner")
+        }
+        ChangePhase::Learn if !report.caught_up => ChangeStep::Wait("the learner to catch up"),
+        ChangePhase::Learn if !is_healthy(inputs, partition, change.add, change.node) => {
+            ChangeStep::Wait("the learner's node")
+        }
+        ChangePhase::Learn => match check_removable(inputs, partition, change.remove) {
+            Ok(_) => ChangeStep::Promote,
+            Err(_) => ChangeStep::Wait("the other members to be healthy"),
         },
         ChangePhase::Promote => {
             let voters = &report.voters;
             let done = voters.contains(&change.add) && !voters.contains(&change.remove) && report.outgoing.is_empty();
             if done {
-                Next::Finish
+                ChangeStep::Finish
             } else {
-                Next::Wait("the leader to change the membership")
+                ChangeStep::Wait("the leader to change the membership")
             }
         }
-        ChangePhase::Cancel if report.learners.contains(&change.add) => Next::Wait("the leader to remove the learner"),
-        ChangePhase::Cancel => Next::Finish,
+        ChangePhase::Cancel if report.learners.contains(&change.add) => {
+            ChangeStep::Wait("the leader to remove the learner")
+        }
+        ChangePhase::Cancel => ChangeStep::Finish,
     }
 }

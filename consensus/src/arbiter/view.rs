@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_proto::control::{Flushed, Heartbeat, LastHeard, ObserverInfo, ReplicaReport, Room};
+use quorate_proto::control::{DiskSpace, FlushedPosition, Heartbeat, LastHeard, ObserverInfo, ReplicaReport};
 use quorate_proto::ids::{GroupId, Incarnation, NodeId, ReplicaId, Term, Ticket};
 use quorate_proto::time::BootTime;
 
@@ -15,28 +15,28 @@ use crate::timing::Timing;
 
 /// A broken session counts as missed heartbeats after this long without a new one: a node that only lost a connection
 /// is back within 100 ms.
-pub const BROKEN_GRACE: Duration = Duration::from_millis(200);
+pub const DISCONNECT_GRACE: Duration = Duration::from_millis(200);
 
 /// Another observer's table counts only if it came within this many arbiter ticks.
-const TABLE_TICKS: u32 = 5;
+const GOSSIP_MAX_AGE_ROUNDS: u32 = 5;
 
 /// A report with its time of receipt.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct ReceivedReport {
     /// What the node said.
     pub report: ReplicaReport,
     /// When it came.
-    pub at: BootTime,
+    pub received_at: BootTime,
     /// When the node sent it, on the node's own clock.
-    pub sent: BootTime,
+    pub sent_at: BootTime,
 }
 
-impl Seen {
+impl ReceivedReport {
     /// The node says that nothing changed but the rest of its lease.
-    fn repeated(&mut self, now: BootTime, sent: BootTime) {
+    fn refresh(&mut self, now: BootTime, sent: BootTime) {
         let lease = &mut self.report.lease_remaining;
-        *lease = lease.saturating_sub(sent.since(self.sent));
-        (self.at, self.sent) = (now, sent);
+        *lease = lease.saturating_sub(sent.since(self.sent_at));
+        (self.received_at, self.sent_at) = (now, sent);
     }
 }
 
@@ -48,9 +48,9 @@ pub struct NodeView {
     /// Incarnation that was heard last.
     pub incarnation: Incarnation,
     /// Last sign of life.
-    pub heard: BootTime,
+    pub last_contact: BootTime,
     /// Since when its session is broken.
-    pub broken: Option<BootTime>,
+    pub disconnected_at: Option<BootTime>,
     /// Age of its oldest flush in flight, by the last beat (B4).
     pub wal_age: Duration,
     /// No append or flush error.
@@ -58,37 +58,37 @@ pub struct NodeView {
     /// It is being drained.
     pub draining: bool,
     /// Room on its disks (B5).
-    pub room: Room,
+    pub disk_space: DiskSpace,
     /// Free bytes where its records and keys lie; 0 = not known.
     pub free_bytes: u64,
     /// Idempotency keys that the node remembers at most; 0 = not known.
-    pub keys_max: u64,
+    pub max_keys: u64,
     /// So many of the keys that its topics promise are on its disk already.
-    pub promised_keys_held: u64,
+    pub reserved_keys_stored: u64,
     /// Snapshots that come in, with the bytes that are there.
-    pub receiving: Vec<(GroupId, u64)>,
+    pub incoming_snapshots: Vec<(GroupId, u64)>,
     /// Peers whose links it has found to be slow (S4).
     pub degraded_peers: Vec<NodeId>,
     /// Its limit on client connections, if it has been reached recently.
     pub connection_limit_reached: Option<u64>,
     /// The peer address of a second process that claimed this node's ID, and when it last did.
-    pub rival: Option<(String, BootTime)>,
+    pub duplicate_process: Option<(String, BootTime)>,
     /// Its replicas.
-    pub reports: BTreeMap<GroupId, Seen>,
+    pub reports: BTreeMap<GroupId, ReceivedReport>,
     /// What earlier processes of it reported as flushed, where this one has not reported as much yet (B2).
-    pub before: BTreeMap<GroupId, Flushed>,
+    pub earlier_flushed: BTreeMap<GroupId, FlushedPosition>,
 }
 
 impl NodeView {
     /// What is left to the next process of this node, of groups that are still there.
-    fn flushed_before(mut self, there: impl Fn(GroupId) -> bool) -> BTreeMap<GroupId, Flushed> {
-        for (group, seen) in &self.reports {
-            let reported = flushed(&seen.report);
-            let known = self.before.entry(*group).or_insert(reported);
+    fn into_flushed_positions(mut self, there: impl Fn(GroupId) -> bool) -> BTreeMap<GroupId, FlushedPosition> {
+        for (group, latest) in &self.reports {
+            let reported = flushed(&latest.report);
+            let known = self.earlier_flushed.entry(*group).or_insert(reported);
             *known = reported.max(*known);
         }
-        self.before.retain(|group, _| there(*group));
-        self.before
+        self.earlier_flushed.retain(|group, _| there(*group));
+        self.earlier_flushed
     }
 
     /// Its disk takes writes in time.
@@ -100,34 +100,34 @@ impl NodeView {
 
 /// Another observer's table.
 #[derive(Clone, Debug)]
-struct Table {
+struct PeerGossip {
     info: ObserverInfo,
     received: BootTime,
     /// When the two observers last heard each other again after a silence.
-    rejoined: Option<BootTime>,
+    reconnected_at: Option<BootTime>,
     /// The process that it heard last, and how long ago.
     nodes: BTreeMap<NodeId, (Incarnation, Duration)>,
 }
 
 /// Longer than that apart two observers do not notice a death.
-const APART: Duration = Duration::from_millis(500);
+const DETECTION_SKEW: Duration = Duration::from_millis(500);
 
 /// What one observer has heard.
 #[derive(Clone, Debug)]
 pub struct ClusterView {
     started: BootTime,
     observers: usize,
-    suspicion: Duration,
+    suspect_after: Duration,
     wal_stall: Duration,
-    table_age: Duration,
+    max_gossip_age: Duration,
     nodes: BTreeMap<NodeId, NodeView>,
-    tables: BTreeMap<NodeId, Table>,
+    gossip: BTreeMap<NodeId, PeerGossip>,
     /// The newest process of each node that any observer heard, and since when it has not said hello to this one.
-    awaited: BTreeMap<NodeId, (Incarnation, BootTime)>,
+    awaiting_hello: BTreeMap<NodeId, (Incarnation, BootTime)>,
     /// When each partition was last known to be served.
-    served: BTreeMap<GroupId, BootTime>,
+    last_served: BTreeMap<GroupId, BootTime>,
     /// Leaderships that ended because a flush hung: in which term, and since when (B4).
-    hung: BTreeMap<GroupId, (Term, BootTime)>,
+    flush_stalls: BTreeMap<GroupId, (Term, BootTime)>,
     /// When each node was last seen at fault: silent, dead, its disk failing or slow (H1). A clean start is no fault.
     faults: BTreeMap<NodeId, BootTime>,
     /// How each node's newest death is known, for people. Of deaths that this observer applied itself.
@@ -141,14 +141,14 @@ impl ClusterView {
         Self {
             started: now,
             observers,
-            suspicion: timing.node_heartbeat * timing.missed_heartbeats,
+            suspect_after: timing.node_heartbeat * timing.missed_heartbeats,
             wal_stall: timing.wal_stall,
-            table_age: timing.arbiter_tick * TABLE_TICKS,
+            max_gossip_age: timing.arbiter_tick * GOSSIP_MAX_AGE_ROUNDS,
             nodes: BTreeMap::new(),
-            tables: BTreeMap::new(),
-            awaited: BTreeMap::new(),
-            served: BTreeMap::new(),
-            hung: BTreeMap::new(),
+            gossip: BTreeMap::new(),
+            awaiting_hello: BTreeMap::new(),
+            last_served: BTreeMap::new(),
+            flush_stalls: BTreeMap::new(),
             faults: BTreeMap::new(),
             deaths: BTreeMap::new(),
         }
@@ -162,12 +162,12 @@ impl ClusterView {
 
     /// Everything that nodes report, registered or not.
     pub fn reports(&self) -> impl Iterator<Item = &ReplicaReport> {
-        self.nodes.values().flat_map(|node| node.reports.values()).map(|seen| &seen.report)
+        self.nodes.values().flat_map(|node| node.reports.values()).map(|latest| &latest.report)
     }
 
     /// Observers that were heard, with how long ago; this one is not among them.
     pub fn observers(&self, now: BootTime) -> impl Iterator<Item = (&ObserverInfo, Duration)> {
-        self.tables.values().map(move |t| (&t.info, now.since(t.received)))
+        self.gossip.values().map(move |t| (&t.info, now.since(t.received)))
     }
 
     /// A session opened and said who it is. `there`: which partitions are not deleted.
@@ -184,74 +184,81 @@ impl ClusterView {
             if view.incarnation != Incarnation::ZERO && !view.draining && !noticed {
                 // H1: the last process went without a word, and its supervisor with it.
                 let fault = self.faults.entry(node).or_default();
-                *fault = view.heard.max(*fault);
+                *fault = view.last_contact.max(*fault);
             }
-            let before = std::mem::take(view).flushed_before(there);
-            *view = NodeView { disk_ok: true, before, ..NodeView::default() };
-        } else if now.since(view.heard) >= self.suspicion {
+            let before = std::mem::take(view).into_flushed_positions(there);
+            *view = NodeView { disk_ok: true, earlier_flushed: before, ..NodeView::default() };
+        } else if now.since(view.last_contact) >= self.suspect_after {
             // H1: the same process was silent for as long as a dead one would be.
             self.faults.insert(node, now);
         }
         view.session = Some(session);
         view.incarnation = incarnation;
-        view.broken = None;
-        view.heard = now;
+        view.disconnected_at = None;
+        view.last_contact = now;
     }
 
     /// A process of this node said hello: it reaches this observer, whether it is taken in or turned away.
-    pub fn reached_by(&mut self, node: NodeId, now: BootTime) {
-        self.awaited.entry(node).and_modify(|(_, since)| *since = now);
+    pub fn record_hello(&mut self, node: NodeId, now: BootTime) {
+        self.awaiting_hello.entry(node).and_modify(|(_, since)| *since = now);
     }
 
     /// A session broke.
     pub fn session_closed(&mut self, node: NodeId, session: Ticket, now: BootTime) {
         if let Some(view) = self.nodes.get_mut(&node).filter(|view| view.session == Some(session)) {
             view.session = None;
-            view.broken = Some(now);
+            view.disconnected_at = Some(now);
         }
     }
 
     /// A beat came. Returns the groups about which it says something new that elections depend on.
-    pub fn heartbeat(&mut self, node: NodeId, beat: Heartbeat, now: BootTime) -> Vec<GroupId> {
+    pub fn on_heartbeat(&mut self, node: NodeId, heartbeat: Heartbeat, now: BootTime) -> Vec<GroupId> {
         let view = self.nodes.entry(node).or_default();
-        let silent = view.session.is_some() && now.since(view.heard) >= self.suspicion;
-        if silent || !beat.disk_ok || beat.wal_age > self.wal_stall || beat.room != Room::Ample {
+        let silent = view.session.is_some() && now.since(view.last_contact) >= self.suspect_after;
+        if silent
+            || !heartbeat.disk_ok
+            || heartbeat.wal_age > self.wal_stall
+            || heartbeat.disk_space != DiskSpace::Sufficient
+        {
             self.faults.insert(node, now);
         }
-        view.heard = now;
-        let disk_changed = (view.disk_ok, view.draining, view.room) != (beat.disk_ok, beat.draining, beat.room)
-            || beat.wal_age > view.wal_age;
-        view.wal_age = beat.wal_age;
-        view.disk_ok = beat.disk_ok;
-        view.draining = beat.draining;
-        view.room = beat.room;
-        view.free_bytes = beat.free_bytes;
-        (view.keys_max, view.promised_keys_held) = (beat.keys_max, beat.promised_keys_held);
-        view.receiving = beat.receiving;
-        (view.degraded_peers, view.connection_limit_reached) = (beat.degraded_peers, beat.connection_limit_reached);
-        if !beat.partial && !beat.rest_as_before {
-            let hosted: BTreeSet<GroupId> = beat.reports.iter().map(|report| report.group).collect();
+        view.last_contact = now;
+        let disk_changed = (view.disk_ok, view.draining, view.disk_space)
+            != (heartbeat.disk_ok, heartbeat.draining, heartbeat.disk_space)
+            || heartbeat.wal_age > view.wal_age;
+        view.wal_age = heartbeat.wal_age;
+        view.disk_ok = heartbeat.disk_ok;
+        view.draining = heartbeat.draining;
+        view.disk_space = heartbeat.disk_space;
+        view.free_bytes = heartbeat.free_bytes;
+        (view.max_keys, view.reserved_keys_stored) = (heartbeat.key_capacity, heartbeat.guaranteed_keys_stored);
+        view.incoming_snapshots = heartbeat.incoming_snapshots;
+        (view.degraded_peers, view.connection_limit_reached) =
+            (heartbeat.degraded_peers, heartbeat.connection_limit_reached);
+        if !heartbeat.partial && !heartbeat.delta {
+            let hosted: BTreeSet<GroupId> = heartbeat.reports.iter().map(|report| report.group).collect();
             view.reports.retain(|group, _| hosted.contains(group));
         }
         let mut changed = Vec::new();
-        for report in beat.reports {
-            let (group, serving, flushed, signal) = (report.group, report.serving, flushed(&report), signal(&report));
-            let old = view.reports.insert(group, Seen { report, at: now, sent: beat.sent });
+        for report in heartbeat.reports {
+            let (group, serving, flushed, signal) =
+                (report.group, report.serving, flushed(&report), election_state(&report));
+            let old = view.reports.insert(group, ReceivedReport { report, received_at: now, sent_at: heartbeat.sent });
             if serving || old.as_ref().is_some_and(|old| old.report.serving) {
-                self.served.insert(group, now);
+                self.last_served.insert(group, now);
             }
-            if disk_changed || old.is_none_or(|old| self::signal(&old.report) != signal) {
+            if disk_changed || old.is_none_or(|old| self::election_state(&old.report) != signal) {
                 changed.push(group);
             }
-            if view.before.get(&group).is_some_and(|before| *before <= flushed) {
-                view.before.remove(&group);
+            if view.earlier_flushed.get(&group).is_some_and(|before| *before <= flushed) {
+                view.earlier_flushed.remove(&group);
             }
         }
-        if beat.rest_as_before {
-            for (group, seen) in &mut view.reports {
-                seen.repeated(now, beat.sent);
-                if seen.report.serving {
-                    self.served.insert(*group, now);
+        if heartbeat.delta {
+            for (group, latest) in &mut view.reports {
+                latest.refresh(now, heartbeat.sent);
+                if latest.report.serving {
+                    self.last_served.insert(*group, now);
                 }
             }
             if disk_changed {
@@ -264,7 +271,7 @@ impl ClusterView {
     /// S4: `reporter` is heard here, and says that its link to `node` is slow.
     #[must_use]
     pub fn reports_degraded(&self, reporter: NodeId, node: NodeId, now: BootTime) -> bool {
-        let is_fresh = |view: &NodeView| view.session.is_some() && now.since(view.heard) < self.suspicion;
+        let is_fresh = |view: &NodeView| view.session.is_some() && now.since(view.last_contact) < self.suspect_after;
         self.nodes.get(&reporter).is_some_and(|view| view.degraded_peers.contains(&node) && is_fresh(view))
     }
 
@@ -275,25 +282,25 @@ impl ClusterView {
     }
 
     /// A second process, at `address`, claims the ID of a node that is running.
-    pub fn rival_seen(&mut self, node: NodeId, address: &str, now: BootTime) {
+    pub fn record_duplicate_process(&mut self, node: NodeId, address: &str, now: BootTime) {
         if let Some(view) = self.nodes.get_mut(&node) {
-            view.rival = Some((address.to_owned(), now));
+            view.duplicate_process = Some((address.to_owned(), now));
         }
     }
 
     /// The node was found at fault.
-    pub fn fault(&mut self, node: NodeId, now: BootTime) {
+    pub fn record_fault(&mut self, node: NodeId, now: BootTime) {
         self.faults.insert(node, now);
     }
 
     /// A death is in the log.
-    pub fn died(&mut self, node: NodeId, incarnation: Incarnation, how: &str) {
+    pub fn record_death(&mut self, node: NodeId, incarnation: Incarnation, how: &str) {
         self.deaths.insert(node, (incarnation, how.to_owned()));
     }
 
     /// How the death of this incarnation is known: `exit notice, status 74`; empty if this observer did not see it logged.
     #[must_use]
-    pub fn how_died(&self, node: NodeId, incarnation: Incarnation) -> &str {
+    pub fn death_cause(&self, node: NodeId, incarnation: Incarnation) -> &str {
         self.deaths.get(&node).filter(|(dead, _)| *dead == incarnation).map_or("", |(_, how)| how)
     }
 
@@ -305,48 +312,56 @@ impl ClusterView {
 
     /// It has room for what a leader writes (B5).
     #[must_use]
-    pub fn has_room(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_none_or(|view| view.room == Room::Ample)
+    pub fn has_disk_space(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_none_or(|view| view.disk_space == DiskSpace::Sufficient)
     }
 
     /// An operator drains it, or it is closing.
     #[must_use]
-    pub fn draining(&self, directory: &Directory, node: NodeId) -> bool {
+    pub fn is_draining(&self, directory: &Directory, node: NodeId) -> bool {
         directory.node(node).is_some_and(|n| n.draining) || self.nodes.get(&node).is_some_and(|v| v.draining)
     }
 
     /// Another observer's table came.
-    pub fn table(&mut self, table: LastHeard, now: BootTime) {
-        for (node, incarnation, _) in &table.nodes {
-            if self.awaited.get(node).is_none_or(|(known, _)| known < incarnation) {
-                self.awaited.insert(*node, (*incarnation, now));
+    pub fn on_gossip(&mut self, peer: LastHeard, now: BootTime) {
+        for (node, incarnation, _) in &peer.nodes {
+            if self.awaiting_hello.get(node).is_none_or(|(known, _)| known < incarnation) {
+                self.awaiting_hello.insert(*node, (*incarnation, now));
             }
         }
-        let nodes = table.nodes.into_iter().map(|(node, incarnation, age)| (node, (incarnation, age))).collect();
-        let previous = self.tables.get(&table.observer.node);
-        let rejoined =
-            previous.and_then(|old| if now.since(old.received) >= self.suspicion { Some(now) } else { old.rejoined });
-        self.tables.insert(table.observer.node, Table { info: table.observer, received: now, rejoined, nodes });
+        let nodes = peer.nodes.into_iter().map(|(node, incarnation, age)| (node, (incarnation, age))).collect();
+        let previous = self.gossip.get(&peer.observer.node);
+        let rejoined = previous.and_then(|old| {
+            if now.since(old.received) >= self.suspect_after {
+                Some(now)
+            } else {
+                old.reconnected_at
+            }
+        });
+        self.gossip.insert(
+            peer.observer.node,
+            PeerGossip { info: peer.observer, received: now, reconnected_at: rejoined, nodes },
+        );
     }
 
-    /// This observer's own table. A session that is broken for longer than [`BROKEN_GRACE`] reads as missed heartbeats.
+    /// This observer's own table. A session that is broken for longer than [`DISCONNECT_GRACE`] reads as missed heartbeats.
     #[must_use]
-    pub fn own_table(&self, directory: &Directory, now: BootTime) -> Vec<(NodeId, Incarnation, Duration)> {
+    pub fn contact_ages(&self, directory: &Directory, now: BootTime) -> Vec<(NodeId, Incarnation, Duration)> {
         let known = directory.nodes().keys();
         known
             .map(|node| {
                 let incarnation = self.nodes.get(node).map_or(Incarnation::ZERO, |v| v.incarnation);
-                (*node, incarnation, self.own_age(*node, now))
+                (*node, incarnation, self.contact_age(*node, now))
             })
             .collect()
     }
 
-    fn own_age(&self, node: NodeId, now: BootTime) -> Duration {
+    fn contact_age(&self, node: NodeId, now: BootTime) -> Duration {
         let Some(view) = self.nodes.get(&node) else { return now.since(self.started) };
-        let age = now.since(view.heard);
-        let broken = view.broken.is_some_and(|at| now.since(at) >= BROKEN_GRACE);
+        let age = now.since(view.last_contact);
+        let broken = view.disconnected_at.is_some_and(|at| now.since(at) >= DISCONNECT_GRACE);
         if broken {
-            age.max(self.suspicion)
+            age.max(self.suspect_after)
         } else {
             age
         }
@@ -355,7 +370,7 @@ impl ClusterView {
     /// How long nothing was heard here of a node, whatever the state of its session.
     #[must_use]
     pub fn silent_for(&self, node: NodeId, now: BootTime) -> Duration {
-        now.since(self.nodes.get(&node).map_or(self.started, |view| view.heard))
+        now.since(self.nodes.get(&node).map_or(self.started, |view| view.last_contact))
     }
 
     /// S1: a majority of all observers missed three heartbeats of the node.
@@ -363,13 +378,13 @@ impl ClusterView {
     /// An observer that was cut off has missed the heartbeats of every node. It does not count until the nodes have had
     /// the time to reconnect; otherwise a hiccup at one other observer would depose healthy leaders.
     #[must_use]
-    pub fn suspect(&self, node: NodeId, now: BootTime) -> bool {
-        let fresh = || self.tables.values().filter(|table| now.since(table.received) <= self.table_age);
-        let is_settled = |table: &&Table| table.rejoined.is_none_or(|at| now.since(at) >= self.suspicion);
-        let was_cut_off = fresh().next().is_some() && !fresh().any(|table| is_settled(&table));
-        let mine = usize::from(!was_cut_off && self.own_age(node, now) >= self.suspicion);
-        let others = fresh().filter(is_settled).filter(|table| {
-            table.nodes.get(&node).is_some_and(|(_, age)| *age + now.since(table.received) >= self.suspicion)
+    pub fn is_suspect(&self, node: NodeId, now: BootTime) -> bool {
+        let fresh = || self.gossip.values().filter(|peer| now.since(peer.received) <= self.max_gossip_age);
+        let is_settled = |peer: &&PeerGossip| peer.reconnected_at.is_none_or(|at| now.since(at) >= self.suspect_after);
+        let was_cut_off = fresh().next().is_some() && !fresh().any(|peer| is_settled(&peer));
+        let mine = usize::from(!was_cut_off && self.contact_age(node, now) >= self.suspect_after);
+        let others = fresh().filter(is_settled).filter(|peer| {
+            peer.nodes.get(&node).is_some_and(|(_, age)| *age + now.since(peer.received) >= self.suspect_after)
         });
         mine + others.count() > self.observers / 2
     }
@@ -378,23 +393,24 @@ impl ClusterView {
     /// registered and not known to be dead, and their successors, which only a leader that they reach can register. Two observers
     /// notice a death nearly at once, so one that is silent here for half a second longer than there is alive, and out of reach.
     #[must_use]
-    pub fn compare_reach(&self, directory: &Directory, other: NodeId, now: BootTime) -> Ordering {
-        let Some(table) = self.tables.get(&other).filter(|table| now.since(table.received) <= self.table_age) else {
+    pub fn compare_reachability(&self, directory: &Directory, other: NodeId, now: BootTime) -> Ordering {
+        let Some(peer) = self.gossip.get(&other).filter(|peer| now.since(peer.received) <= self.max_gossip_age) else {
             return Ordering::Equal;
         };
-        let alone = |here: Duration, there: Duration| here < self.suspicion && there >= self.suspicion + APART;
+        let only_first_hears =
+            |here: Duration, there: Duration| here < self.suspect_after && there >= self.suspect_after + DETECTION_SKEW;
         let (mut theirs, mut mine) = (0, 0);
         for (id, node) in directory.nodes() {
-            let Some((heard, age)) = table.nodes.get(id) else { continue };
-            let there = *age + now.since(table.received);
-            let known = self.nodes.get(id).filter(|view| view.incarnation >= *heard);
-            let here = now.since(known.map_or(self.started, |view| view.heard));
-            if *heard > node.incarnation().max(node.dead) {
-                let awaited = self.awaited.get(id).map_or(Duration::ZERO, |(_, since)| now.since(*since));
-                theirs += u32::from(alone(there, here.min(awaited)));
-            } else if *heard == node.incarnation() && node.is_live() {
-                theirs += u32::from(alone(there, here));
-                mine += u32::from(alone(here, there));
+            let Some((peer_incarnation, age)) = peer.nodes.get(id) else { continue };
+            let there = *age + now.since(peer.received);
+            let known = self.nodes.get(id).filter(|view| view.incarnation >= *peer_incarnation);
+            let here = now.since(known.map_or(self.started, |view| view.last_contact));
+            if *peer_incarnation > node.incarnation().max(node.dead_incarnation) {
+                let awaited = self.awaiting_hello.get(id).map_or(Duration::ZERO, |(_, since)| now.since(*since));
+                theirs += u32::from(only_first_hears(there, here.min(awaited)));
+            } else if *peer_incarnation == node.incarnation() && node.is_live() {
+                theirs += u32::from(only_first_hears(there, here));
+                mine += u32::from(only_first_hears(here, there));
             }
         }
         theirs.cmp(&mine)
@@ -404,58 +420,64 @@ impl ClusterView {
     /// session at once. A host that falls silent is found out by the keep-alive, a second and more after its last sign:
     /// then the break says nothing about when it stopped.
     #[must_use]
-    pub fn last_sign(&self, node: NodeId, now: BootTime) -> BootTime {
-        let sign = self.nodes.get(&node).map_or(self.started, |view| {
-            let at_once = |broken: &BootTime| broken.since(view.heard) <= self.suspicion / 2;
-            view.broken.filter(at_once).unwrap_or(view.heard)
+    pub fn failure_time(&self, node: NodeId, now: BootTime) -> BootTime {
+        let last_contact = self.nodes.get(&node).map_or(self.started, |view| {
+            let is_prompt = |broken: &BootTime| broken.since(view.last_contact) <= self.suspect_after / 2;
+            view.disconnected_at.filter(is_prompt).unwrap_or(view.last_contact)
         });
-        sign.min(now)
+        last_contact.min(now)
     }
 
     /// When a partition was last known to be served: a leader reports the end of its serving at once.
     #[must_use]
     pub fn last_served(&self, group: GroupId) -> Option<BootTime> {
-        self.served.get(&group).copied()
+        self.last_served.get(&group).copied()
     }
 
     /// A leader gave up because a flush has hung since `since`.
     pub fn record_flush_stall(&mut self, group: GroupId, term: Term, since: BootTime) {
-        if self.hung.get(&group).is_none_or(|(known, _)| *known < term) {
-            self.hung.insert(group, (term, since));
+        if self.flush_stalls.get(&group).is_none_or(|(known, _)| *known < term) {
+            self.flush_stalls.insert(group, (term, since));
         }
     }
 
     /// Since when a flush of the leader of this term hung, if it gave up for that.
     #[must_use]
-    pub fn hung_since(&self, group: GroupId, term: Term) -> Option<BootTime> {
-        self.hung.get(&group).filter(|(of, _)| *of == term).map(|(_, since)| *since)
+    pub fn flush_stalled_since(&self, group: GroupId, term: Term) -> Option<BootTime> {
+        self.flush_stalls.get(&group).filter(|(of, _)| *of == term).map(|(_, since)| *since)
     }
 
     /// Data nodes that are suspect now.
     #[must_use]
     pub fn suspects(&self, directory: &Directory, now: BootTime) -> BTreeSet<NodeId> {
-        directory.nodes().keys().copied().filter(|node| self.suspect(*node, now)).collect()
+        directory.nodes().keys().copied().filter(|node| self.is_suspect(*node, now)).collect()
     }
 
     /// The report of a replica's registered, live process. A node that hosts another replica of the group by now says
     /// nothing of this one.
     #[must_use]
-    pub fn report(&self, directory: &Directory, group: GroupId, replica: ReplicaId, node: NodeId) -> Option<&Seen> {
+    pub fn report(
+        &self,
+        directory: &Directory,
+        group: GroupId,
+        replica: ReplicaId,
+        node: NodeId,
+    ) -> Option<&ReceivedReport> {
         let registered = directory.node(node).filter(|n| n.is_live())?;
         let view = self.nodes.get(&node).filter(|v| v.incarnation == registered.incarnation())?;
-        view.reports.get(&group).filter(|seen| seen.report.replica == replica)
+        view.reports.get(&group).filter(|latest| latest.report.replica == replica)
     }
 
     /// How far the replica's log on `node` was flushed by the last word of it: of this process, or of an earlier one that had more.
     #[must_use]
-    pub fn flushed(&self, group: GroupId, replica: ReplicaId, node: NodeId) -> Option<Flushed> {
+    pub fn flushed(&self, group: GroupId, replica: ReplicaId, node: NodeId) -> Option<FlushedPosition> {
         let view = self.nodes.get(&node)?;
-        let now = view.reports.get(&group).map(|seen| flushed(&seen.report));
-        now.into_iter().chain(view.before.get(&group).copied()).filter(|known| known.replica == replica).max()
+        let now = view.reports.get(&group).map(|latest| flushed(&latest.report));
+        now.into_iter().chain(view.earlier_flushed.get(&group).copied()).filter(|known| known.replica == replica).max()
     }
 
     /// Nodes that may get new replicas: registered, alive, heard, with a session here and a healthy disk.
-    pub fn usable<'a>(
+    pub fn placement_candidates<'a>(
         &'a self,
         directory: &'a Directory,
         timing: &'a Timing,
@@ -463,32 +485,32 @@ impl ClusterView {
     ) -> impl Iterator<Item = NodeId> + 'a {
         directory.nodes().iter().filter_map(move |(id, node)| {
             let view = self.nodes.get(id).filter(|v| v.incarnation == node.incarnation())?;
-            let disk = view.disk_healthy(timing) && view.room == Room::Ample;
+            let disk = view.disk_healthy(timing) && view.disk_space == DiskSpace::Sufficient;
             let ready = node.is_live() && view.session.is_some() && disk && !view.draining;
-            (ready && !self.suspect(*id, now)).then_some(*id)
+            (ready && !self.is_suspect(*id, now)).then_some(*id)
         })
     }
 
     /// Replicas whose process reports and may vote.
     #[must_use]
-    pub fn reporting(&self, directory: &Directory, partition: &Partition, age: Duration, now: BootTime) -> usize {
+    pub fn count_reporting(&self, directory: &Directory, partition: &Partition, age: Duration, now: BootTime) -> usize {
         let reports = |(replica, node): &&(ReplicaId, NodeId)| {
             self.report(directory, partition.group, *replica, *node)
-                .is_some_and(|seen| now.since(seen.at) <= age && !seen.report.suspect_log)
+                .is_some_and(|latest| now.since(latest.received_at) <= age && !latest.report.suspect_log)
         };
         partition.replicas.iter().filter(reports).count()
     }
 }
 
 /// Replica ids are never used again: a later one of the group on the same node is greater, whatever its log.
-fn flushed(report: &ReplicaReport) -> Flushed {
-    Flushed { replica: report.replica, term: report.last_term, index: report.last_index }
+fn flushed(report: &ReplicaReport) -> FlushedPosition {
+    FlushedPosition { replica: report.replica, term: report.last_term, index: report.last_index }
 }
 
 /// The part of a report that elections depend on; the rest (positions) changes with every record.
-fn signal(r: &ReplicaReport) -> impl PartialEq {
+fn election_state(r: &ReplicaReport) -> impl PartialEq {
     (
         (r.replica, r.role, r.leader, r.term, r.fence_lost, r.leader_silent, r.serving),
-        (r.suspect_log, r.resigned_for_fence, r.hears_quorum, r.wants_permit, r.refused_epoch),
+        (r.suspect_log, r.resigned_for_fence, r.has_quorum_contact, r.wants_permit, r.refused_epoch),
     )
 }

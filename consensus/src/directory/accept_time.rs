@@ -10,11 +10,11 @@ impl Directory {
     pub(super) fn accept_time(&mut self, at: LogTime, forward: bool, principal: String, effect: String) -> Applied {
         self.time_accepted = at;
         // After a backward jump, a future acceptance time must not apply to logs that begin from now on.
-        self.leap_accepted = if forward { at } else { self.leap_accepted.min(at) };
+        self.clock_jump_accepted = if forward { at } else { self.clock_jump_accepted.min(at) };
         self.record_audit(AuditRecord {
             at_us: at.0,
             principal,
-            verb: "cluster accept-time".to_owned(),
+            operation: "cluster accept-time".to_owned(),
             subject: "cluster time".to_owned(),
             effect,
             ..AuditRecord::default()
@@ -23,7 +23,7 @@ impl Directory {
             // Data nodes get a new copy, so that a rebuilt directory knows it too (M5).
             self.bump_topology();
         } else {
-            self.bump();
+            self.bump_version();
         }
         Applied::TimeAccepted
     }

@@ -11,7 +11,7 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover, Reason};
 
 use super::command::{CommandKind, DirectoryCommand, Lease, Placement};
-use super::{Directory, Node, Partition, Topic, AUDIT_KEPT, FAILOVERS_KEPT, PARTITIONS_MAX};
+use super::{Directory, Node, Partition, Topic, MAX_AUDIT_RECORDS, MAX_FAILOVER_RECORDS, MAX_PARTITIONS};
 use crate::policy::{Policy, Production, Rule};
 
 /// What a command did.
@@ -27,7 +27,7 @@ pub enum Applied {
         died: Option<Incarnation>,
     },
     /// The topic is there, from this call or from an earlier copy of it.
-    Topic(TopicId),
+    TopicCreated(TopicId),
     /// Permits issued; those of the command that came too late are missing.
     Permits {
         /// The death recorded with them, if it was news.
@@ -42,9 +42,9 @@ pub enum Applied {
     /// A term is over.
     Released,
     /// A process is dead.
-    Died,
+    DeathRecorded,
     /// A failover is recorded under this number.
-    Failover(u64),
+    FailoverRecorded(u64),
     /// A change of members began.
     ChangeBegun(TaskId),
     /// It is in its next phase.
@@ -52,9 +52,9 @@ pub enum Applied {
     /// It is over.
     ChangeFinished(TaskId),
     /// An operator's wish about the place of leaders is recorded.
-    Placed,
+    LeaderPlacementChanged,
     /// A topic's settings are changed, or it is deleted, or restored.
-    Altered,
+    TopicChanged,
     /// The cluster uses a higher feature level.
     Finalized,
     /// Cluster time is right: partitions whose ageing stopped go on.
@@ -67,7 +67,7 @@ pub enum Applied {
 
 /// Result of one command.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Outcome {
+pub struct ApplyOutcome {
     /// What it did, or why not.
     pub result: Result<Applied, Refusal>,
     /// The directory has a new version.
@@ -78,12 +78,12 @@ pub(super) type ApplyResult = Result<Applied, Refusal>;
 
 impl Directory {
     /// Applies the command at `index`. Indices only grow.
-    pub fn apply(&mut self, index: LogIndex, term: Term, command: DirectoryCommand) -> Outcome {
+    pub fn apply(&mut self, index: LogIndex, term: Term, command: DirectoryCommand) -> ApplyOutcome {
         self.apply_as::<Production>(index, term, command)
     }
 
     /// The same under a policy.
-    pub fn apply_as<P: Policy>(&mut self, index: LogIndex, term: Term, command: DirectoryCommand) -> Outcome {
+    pub fn apply_as<P: Policy>(&mut self, index: LogIndex, term: Term, command: DirectoryCommand) -> ApplyOutcome {
         self.skip_to(index, term);
         let version = self.version;
         let DirectoryCommand { at, operation, kind } = command;
@@ -95,11 +95,13 @@ impl Directory {
             }
             CommandKind::Topic(command) => self.topic_command(at, operation, command),
             CommandKind::IssuePermits { death, permits } => Ok(self.issue_permits(death, permits)),
-            CommandKind::GrantLease { group, lease } => Ok(self.grant(group, lease)),
+            CommandKind::GrantLease { group, lease } => Ok(self.grant_lease(group, lease)),
             CommandKind::Release { group, replica, term, .. } => Ok(self.release(group, replica, term)),
-            CommandKind::Death(death) => {
-                Ok(if self.die(death.node, death.incarnation) { Applied::Died } else { Applied::Unchanged })
-            }
+            CommandKind::Death(death) => Ok(if self.record_death(death.node, death.incarnation) {
+                Applied::DeathRecorded
+            } else {
+                Applied::Unchanged
+            }),
             CommandKind::Failover(failover) => Ok(self.record_failover(*failover)),
             CommandKind::SetDraining { node, draining } => Ok(self.set_draining(node, draining)),
             CommandKind::SetPin { group, node } => self.set_pin(group, node),
@@ -108,17 +110,19 @@ impl Directory {
                 Ok(self.accept_time(at, forward, principal, effect))
             }
             CommandKind::BreakGlass { permit, principal, effect } => self.break_glass(at, permit, principal, effect),
-            CommandKind::Rebuild { state, principal, effect } => self.rebuild(at, &state, principal, effect),
+            CommandKind::Rebuild { snapshot: state, principal, effect } => self.rebuild(at, &state, principal, effect),
             CommandKind::BeginChange { group, remove, node, reason } => {
                 self.begin_change(at, group, remove, node, reason)
             }
-            CommandKind::AdvanceChange { group, task, phase, why } => Ok(self.advance_change(group, task, phase, why)),
+            CommandKind::AdvanceChange { group, task, phase, reason: why } => {
+                Ok(self.advance_change(group, task, phase, why))
+            }
             CommandKind::FinishChange { group, task } => Ok(self.finish_change(at, group, task)),
         };
         if result.is_ok() {
             self.operations.insert(operation);
         }
-        Outcome { result, changed: self.version != version }
+        ApplyOutcome { result, changed: self.version != version }
     }
 
     /// An entry without a command (a leader's no-op, a membership change) was applied.
@@ -140,26 +144,30 @@ impl Directory {
             let subject = format!("{} incarnation {}", hello.node, hello.incarnation.get());
             Err(Refusal::new(reason, what, subject, action))
         };
-        if hello.level.max(FIRST_LEVEL) < self.level {
-            let what = format!("the cluster uses {}, this software knows {}", self.level, hello.level.max(FIRST_LEVEL));
+        if hello.feature_level.max(FIRST_LEVEL) < self.feature_level {
+            let what = format!(
+                "the cluster uses {}, this software knows {}",
+                self.feature_level,
+                hello.feature_level.max(FIRST_LEVEL)
+            );
             return refuse(Reason::UnsupportedVersion, what, "start the node with a newer version");
         }
         if let Some(other) =
-            self.nodes.values().find(|n| n.registered.disk == hello.disk && n.registered.node != hello.node)
+            self.nodes.values().find(|n| n.registration.disk == hello.disk && n.registration.node != hello.node)
         {
-            let what = format!("this data directory belongs to {}", other.registered.node);
+            let what = format!("this data directory belongs to {}", other.registration.node);
             return refuse(Reason::RefusedUnsafe, what, "start the node with its own data directory");
         }
         let Some(node) = self.nodes.get(&hello.node) else { return Ok(()) };
-        let known = &node.registered;
+        let known = &node.registration;
         // M1: an empty disk may take the place of a lost one. That the old process is gone is for the observer leader
         // to see before it proposes the registration.
         if known.disk != hello.disk && !hello.fresh {
             let what = format!("{} is registered with disk {}, this one is {}", hello.node, known.disk, hello.disk);
             return refuse(Reason::RefusedUnsafe, what, "start the node with its own data directory");
         }
-        if hello.incarnation <= node.dead {
-            let what = format!("incarnations up to {} are dead", node.dead.get());
+        if hello.incarnation <= node.dead_incarnation {
+            let what = format!("incarnations up to {} are dead", node.dead_incarnation.get());
             return refuse(Reason::StaleIncarnation, what, "start the process again: it then has a new incarnation");
         }
         let cloned = hello.incarnation == known.incarnation && hello.lock != known.lock;
@@ -170,13 +178,13 @@ impl Directory {
         Ok(())
     }
 
-    pub(super) fn bump(&mut self) {
+    pub(super) fn bump_version(&mut self) {
         self.version = self.version.next();
     }
 
     pub(super) fn bump_topology(&mut self) {
-        self.bump();
-        self.topology = self.version;
+        self.bump_version();
+        self.topology_version = self.version;
     }
 
     fn bootstrap(&mut self, cluster: ClusterId, at: LogTime) -> ApplyResult {
@@ -192,8 +200,8 @@ impl Directory {
             ));
         }
         self.cluster = cluster;
-        self.born = at;
-        self.bump();
+        self.created_at = at;
+        self.bump_version();
         Ok(Applied::Bootstrapped)
     }
 
@@ -202,27 +210,27 @@ impl Directory {
         self.check_registration(&hello)?;
         let id = hello.node;
         let last = self.nodes.get(&id).map(Node::incarnation).unwrap_or_default();
-        let others_lead = P::keeps(Rule::DeathOfOne) && self.older_leads(id, last);
+        let older_still_leads = P::enforces(Rule::DeathPerLock) && self.older_incarnation_leads(id, last);
         let Some(node) = self.nodes.get_mut(&id) else {
-            self.nodes.insert(id, Node { registered: hello, dead: Incarnation::ZERO, draining: false });
+            self.nodes.insert(id, Node { registration: hello, dead_incarnation: Incarnation::ZERO, draining: false });
             self.bump_topology();
             return Ok(Applied::Registered { node: id, died: None });
         };
-        if node.registered == hello {
+        if node.registration == hello {
             return Ok(Applied::Unchanged);
         }
         // S2: the kernel gave the newer incarnation the lock that the older one held, on the same boot.
-        let older = node.registered.incarnation;
-        let same_lock = holds_same_lock(&node.registered.lock, &hello.lock) || !P::keeps(Rule::DeathProof);
-        let proven = older < hello.incarnation && same_lock && older > node.dead && !others_lead;
-        let replaced = node.registered.disk != hello.disk;
-        node.registered = hello;
+        let older = node.registration.incarnation;
+        let same_lock = holds_same_lock(&node.registration.lock, &hello.lock) || !P::enforces(Rule::DeathProof);
+        let proven = older < hello.incarnation && same_lock && older > node.dead_incarnation && !older_still_leads;
+        let replaced = node.registration.disk != hello.disk;
+        node.registration = hello;
         self.bump_topology();
-        if replaced && P::keeps(Rule::NewIdAfterLoss) {
-            self.lose_replicas_on(id);
+        if replaced && P::enforces(Rule::NewIdAfterLoss) {
+            self.mark_replicas_lost(id);
         }
         if proven {
-            self.die(id, older);
+            self.record_death(id, older);
         }
         Ok(Applied::Registered { node: id, died: proven.then_some(older) })
     }
@@ -235,9 +243,9 @@ impl Directory {
         partitions: &[Placement],
         retention: Retention,
     ) -> ApplyResult {
-        if let Some(known) = self.topic_named(&name) {
-            if self.knows_operation(operation) {
-                return Ok(Applied::Topic(known.id));
+        if let Some(known) = self.topic_by_name(&name) {
+            if self.has_applied_operation(operation) {
+                return Ok(Applied::TopicCreated(known.id));
             }
             return Err(Refusal::new(
                 Reason::AlreadyExists,
@@ -246,7 +254,7 @@ impl Directory {
                 "use it, or choose another name",
             ));
         }
-        if self.knows_operation(operation) {
+        if self.has_applied_operation(operation) {
             let what = "this call was made before, and the topic that it made was deleted since";
             let action = "repeat it with a new operation_id if the topic is to be made again";
             return Err(Refusal::new(Reason::InvalidArgument, what, format!("topic {name}"), action));
@@ -264,19 +272,19 @@ impl Directory {
             groups.push(group);
             self.partitions.insert(group, new_partition(group, id, PartitionNo(number), replicas.to_vec()));
         }
-        self.names.insert(name.clone(), id);
+        self.topic_ids.insert(name.clone(), id);
         self.topics.insert(id, Topic { id, name, groups, created: at, retention, deleted: None });
         self.operations.insert(operation);
         self.bump_topology();
-        Ok(Applied::Topic(id))
+        Ok(Applied::TopicCreated(id))
     }
 
     fn check_placements(&self, name: &str, id: TopicId, partitions: &[Placement]) -> Result<(), Refusal> {
         let refuse =
             |reason, what: String, action: &str| Err(Refusal::new(reason, what, format!("topic {name}"), action));
         let count = u32::try_from(partitions.len()).unwrap_or(u32::MAX);
-        if count == 0 || count > PARTITIONS_MAX {
-            let what = format!("{count} partitions, allowed are 1 to {PARTITIONS_MAX}");
+        if count == 0 || count > MAX_PARTITIONS {
+            let what = format!("{count} partitions, allowed are 1 to {MAX_PARTITIONS}");
             return refuse(Reason::InvalidArgument, what, "choose another number");
         }
         if id == TopicId::NONE || self.topics.contains_key(&id) {
@@ -288,7 +296,7 @@ impl Directory {
                 let Some(known) = self.nodes.get(node) else {
                     return refuse(Reason::RefusedUnsafe, format!("{node} is not registered"), "repeat the call");
                 };
-                domains.push(&known.registered.fault_domain);
+                domains.push(&known.registration.fault_domain);
             }
             domains.sort_unstable();
             domains.dedup();
@@ -304,16 +312,16 @@ impl Directory {
     pub(super) fn record_audit(&mut self, record: AuditRecord) {
         let id = self.audit.back().map_or(1, |last| last.id + 1);
         self.audit.push_back(AuditRecord { id, ..record });
-        while self.audit.len() > AUDIT_KEPT {
+        while self.audit.len() > MAX_AUDIT_RECORDS {
             self.audit.pop_front();
         }
     }
 
     fn finalize(&mut self, level: FeatureLevel) -> Applied {
-        if level <= self.level {
+        if level <= self.feature_level {
             return Applied::Unchanged;
         }
-        self.level = level;
+        self.feature_level = level;
         self.bump_topology();
         Applied::Finalized
     }
@@ -323,8 +331,8 @@ impl Directory {
             return Applied::Unchanged;
         };
         node.draining = draining;
-        self.bump();
-        Applied::Placed
+        self.bump_version();
+        Applied::LeaderPlacementChanged
     }
 
     fn set_pin(&mut self, group: GroupId, node: Option<NodeId>) -> ApplyResult {
@@ -333,12 +341,12 @@ impl Directory {
             let (what, action) = (format!("{node} holds no replica"), "name a node that `partition describe` lists");
             return Err(Refusal::new(Reason::InvalidArgument, what, group.to_string(), action));
         }
-        if partition.pin == node {
+        if partition.pinned_node == node {
             return Ok(Applied::Unchanged);
         }
-        partition.pin = node;
-        self.bump();
-        Ok(Applied::Placed)
+        partition.pinned_node = node;
+        self.bump_version();
+        Ok(Applied::LeaderPlacementChanged)
     }
 
     fn record_failover(&mut self, mut failover: Failover) -> Applied {
@@ -351,10 +359,10 @@ impl Directory {
         failover.id = self.failovers.back().map_or(1, |last| last.id + 1);
         let id = failover.id;
         self.failovers.push_back(failover);
-        while self.failovers.len() > FAILOVERS_KEPT {
+        while self.failovers.len() > MAX_FAILOVER_RECORDS {
             self.failovers.pop_front();
         }
-        Applied::Failover(id)
+        Applied::FailoverRecorded(id)
     }
 }
 
@@ -371,14 +379,14 @@ fn new_partition(group: GroupId, topic: TopicId, number: PartitionNo, replicas: 
         replicas,
         config_version: quorate_proto::ids::ConfigVersion(1),
         permit_epoch: PermitEpoch::ZERO,
-        uncleared: Vec::new(),
-        newest: None,
+        open_permits: Vec::new(),
+        newest_permit: None,
         lease: None,
         released: std::collections::BTreeMap::new(),
-        pin: None,
+        pinned_node: None,
         change: None,
         lost: std::collections::BTreeSet::new(),
-        alone: None,
+        sole_survivor: None,
         retired: Vec::new(),
     }
 }

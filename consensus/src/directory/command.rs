@@ -12,15 +12,15 @@ use quorate_proto::internal as wire;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::Failover;
 
-use super::schema::{field, CommandError, KNOWN_LEVEL, SCHEMA};
+use super::schema::{required_field, CommandError, MAX_SUPPORTED_LEVEL, SCHEMA};
 use super::topic_command::TopicCommand;
 use super::Directory;
 
 /// Replicas of a partition.
-pub const REPLICAS: usize = 3;
+pub const REPLICATION_FACTOR: usize = 3;
 
 /// Nodes of one partition's replicas; the first is the preferred first leader.
-pub type Placement = [NodeId; REPLICAS];
+pub type Placement = [NodeId; REPLICATION_FACTOR];
 
 /// One change of the directory.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,7 +41,7 @@ pub struct Death {
     /// The incarnation that is dead; all older ones are too.
     pub incarnation: Incarnation,
     /// How it is known, for people.
-    pub how: String,
+    pub cause: String,
 }
 
 /// The right to serve as granted to one leader (L1).
@@ -102,7 +102,7 @@ pub enum CommandKind {
         /// The term that is over.
         term: Term,
         /// For lack of contact.
-        for_fence: bool,
+        fenced: bool,
     },
     /// A node process is gone (S2).
     Death(Death),
@@ -134,7 +134,7 @@ pub enum CommandKind {
     /// The directory is made anew from what the data nodes know (M5). Leaves an audit record.
     Rebuild {
         /// `DirectoryState`.
-        state: Bytes,
+        snapshot: Bytes,
         /// Who asked.
         principal: String,
         /// What was shown before it was done.
@@ -160,7 +160,7 @@ pub enum CommandKind {
         /// Its next phase.
         phase: ChangePhase,
         /// Why it is given up; empty if it is not.
-        why: String,
+        reason: String,
     },
     /// Everybody understands this feature level: it may be used, and nobody goes back behind it.
     Finalize(FeatureLevel),
@@ -188,25 +188,25 @@ const CLEAN_EXIT: &str = "exit notice, status 0";
 impl Death {
     /// By the word of a node's supervisor.
     #[must_use]
-    pub fn noticed(node: NodeId, incarnation: Incarnation, status: i32) -> Self {
-        Self { node, incarnation, how: format!("exit notice, status {status}") }
+    pub fn from_exit_notice(node: NodeId, incarnation: Incarnation, status: i32) -> Self {
+        Self { node, incarnation, cause: format!("exit notice, status {status}") }
     }
 
     /// The process ended in order: no fault of its node (H1).
     #[must_use]
-    pub fn clean(&self) -> bool {
-        self.how == CLEAN_EXIT
+    pub fn is_clean_exit(&self) -> bool {
+        self.cause == CLEAN_EXIT
     }
 
     fn to_wire(&self) -> wire::RecordDeath {
-        wire::RecordDeath { node: self.node.get(), incarnation: self.incarnation.get(), how: self.how.clone() }
+        wire::RecordDeath { node: self.node.get(), incarnation: self.incarnation.get(), cause: self.cause.clone() }
     }
 
     fn from_wire(raw: wire::RecordDeath) -> Result<Self, CommandError> {
         Ok(Self {
-            node: field(NodeId(raw.node).non_zero(), "RecordDeath", "node")?,
+            node: required_field(NodeId(raw.node).non_zero(), "RecordDeath", "node")?,
             incarnation: Incarnation(raw.incarnation),
-            how: raw.how,
+            cause: raw.cause,
         })
     }
 }
@@ -242,7 +242,7 @@ impl DirectoryCommand {
                 permit_epoch: lease.epoch.get(),
                 incarnation: lease.incarnation.get(),
             }),
-            CommandKind::Release { group, replica, term, for_fence } => Kind::Release(wire::RecordRelease {
+            CommandKind::Release { group, replica, term, fenced: for_fence } => Kind::Release(wire::RecordRelease {
                 group_id: group.get(),
                 replica: replica.get(),
                 term: term.get(),
@@ -263,7 +263,7 @@ impl DirectoryCommand {
                 principal: principal.clone(),
                 effect: effect.clone(),
             }),
-            CommandKind::Rebuild { state, principal, effect } => Kind::Rebuild(wire::RebuildDirectory {
+            CommandKind::Rebuild { snapshot: state, principal, effect } => Kind::Rebuild(wire::RebuildDirectory {
                 state: state.clone(),
                 principal: principal.clone(),
                 effect: effect.clone(),
@@ -280,12 +280,14 @@ impl DirectoryCommand {
                 node: node.get(),
                 reason: reason.clone(),
             }),
-            CommandKind::AdvanceChange { group, task, phase, why } => Kind::AdvanceChange(wire::AdvanceChange {
-                group_id: group.get(),
-                task: task.get(),
-                phase: phase.number(),
-                why: why.clone(),
-            }),
+            CommandKind::AdvanceChange { group, task, phase, reason: why } => {
+                Kind::AdvanceChange(wire::AdvanceChange {
+                    group_id: group.get(),
+                    task: task.get(),
+                    phase: phase.number(),
+                    reason: why.clone(),
+                })
+            }
             CommandKind::FinishChange { group, task } => {
                 Kind::FinishChange(wire::FinishChange { group_id: group.get(), task: task.get() })
             }
@@ -312,7 +314,7 @@ impl DirectoryCommand {
         let operation = if raw.operation_id.is_empty() {
             OperationId::NONE
         } else {
-            field(OperationId::from_slice(&raw.operation_id), "DirectoryCommand", "operation_id")?
+            required_field(OperationId::from_slice(&raw.operation_id), "DirectoryCommand", "operation_id")?
         };
         let kind = decode_kind(raw.kind.ok_or(CommandError::UnknownKind)?)?;
         Ok(Self { at: LogTime(raw.at_us), operation, kind })
@@ -323,19 +325,19 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
     use wire::directory_command::Kind;
     Ok(match raw {
         Kind::Bootstrap(b) => {
-            CommandKind::Bootstrap(field(ClusterId::from_hex(&b.cluster_id), "Bootstrap", "cluster_id")?)
+            CommandKind::Bootstrap(required_field(ClusterId::from_hex(&b.cluster_id), "Bootstrap", "cluster_id")?)
         }
         Kind::Register(raw) => CommandKind::Register(Box::new(registration_from_wire(raw)?)),
         Kind::CreateTopic(raw) => {
             let nodes: Vec<NodeId> = raw.nodes.iter().map(|n| NodeId(*n)).collect();
-            let (whole, rest) = nodes.as_chunks::<REPLICAS>();
-            if !rest.is_empty() || u32::try_from(whole.len()) != Ok(raw.partitions) {
+            let (placements, remainder) = nodes.as_chunks::<REPLICATION_FACTOR>();
+            if !remainder.is_empty() || u32::try_from(placements.len()) != Ok(raw.partitions) {
                 return Err(ConvertError::new("CreateTopicCommand", "nodes", "not three per partition").into());
             }
             CommandKind::CreateTopic {
                 name: raw.name,
-                topic: field(TopicId::from_slice(&raw.topic_id), "CreateTopicCommand", "topic_id")?,
-                partitions: whole.to_vec(),
+                topic: required_field(TopicId::from_slice(&raw.topic_id), "CreateTopicCommand", "topic_id")?,
+                partitions: placements.to_vec(),
                 retention: Retention::from_numbers(raw.retention_age_ms, raw.retention_bytes, raw.keys_min),
             }
         }
@@ -359,49 +361,49 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
             group: GroupId(raw.group_id),
             replica: ReplicaId(raw.replica),
             term: Term(raw.term),
-            for_fence: raw.for_fence,
+            fenced: raw.for_fence,
         },
         Kind::Death(raw) => CommandKind::Death(Death::from_wire(raw)?),
         Kind::Failover(raw) => CommandKind::Failover(Box::new(
             Failover::decode(raw.failover).map_err(|e| CommandError::Malformed(e.to_string()))?,
         )),
         Kind::Draining(raw) => CommandKind::SetDraining {
-            node: field(NodeId(raw.node).non_zero(), "SetDraining", "node")?,
+            node: required_field(NodeId(raw.node).non_zero(), "SetDraining", "node")?,
             draining: raw.draining,
         },
         Kind::Pin(raw) => CommandKind::SetPin {
-            group: field(GroupId(raw.group_id).non_zero(), "SetPin", "group_id")?,
+            group: required_field(GroupId(raw.group_id).non_zero(), "SetPin", "group_id")?,
             node: NodeId(raw.node).non_zero(),
         },
         Kind::BreakGlass(raw) => CommandKind::BreakGlass {
-            permit: Permit::try_from(field(raw.permit, "BreakGlass", "permit")?)?,
+            permit: Permit::try_from(required_field(raw.permit, "BreakGlass", "permit")?)?,
             principal: raw.principal,
             effect: raw.effect,
         },
         Kind::Rebuild(raw) => {
             // Newer observers would take it over, this one would refuse it, and go on with another directory than theirs.
             Directory::decode(&raw.state).map_err(|e| CommandError::State(e.to_string()))?;
-            CommandKind::Rebuild { state: raw.state, principal: raw.principal, effect: raw.effect }
+            CommandKind::Rebuild { snapshot: raw.state, principal: raw.principal, effect: raw.effect }
         }
         Kind::Finalize(raw) => CommandKind::Finalize(known_level(raw.feature_level)?),
         Kind::AcceptTime(raw) => {
             CommandKind::AcceptTime { principal: raw.principal, effect: raw.effect, forward: raw.forward }
         }
         Kind::BeginChange(raw) => CommandKind::BeginChange {
-            group: field(GroupId(raw.group_id).non_zero(), "BeginChange", "group_id")?,
-            remove: field(ReplicaId(raw.remove).non_zero(), "BeginChange", "remove")?,
-            node: field(NodeId(raw.node).non_zero(), "BeginChange", "node")?,
+            group: required_field(GroupId(raw.group_id).non_zero(), "BeginChange", "group_id")?,
+            remove: required_field(ReplicaId(raw.remove).non_zero(), "BeginChange", "remove")?,
+            node: required_field(NodeId(raw.node).non_zero(), "BeginChange", "node")?,
             reason: raw.reason,
         },
         Kind::AdvanceChange(raw) => CommandKind::AdvanceChange {
-            group: field(GroupId(raw.group_id).non_zero(), "AdvanceChange", "group_id")?,
-            task: field(TaskId(raw.task).non_zero(), "AdvanceChange", "task")?,
-            phase: field(ChangePhase::from_number(raw.phase), "AdvanceChange", "phase")?,
-            why: raw.why,
+            group: required_field(GroupId(raw.group_id).non_zero(), "AdvanceChange", "group_id")?,
+            task: required_field(TaskId(raw.task).non_zero(), "AdvanceChange", "task")?,
+            phase: required_field(ChangePhase::from_number(raw.phase), "AdvanceChange", "phase")?,
+            reason: raw.reason,
         },
         Kind::FinishChange(raw) => CommandKind::FinishChange {
-            group: field(GroupId(raw.group_id).non_zero(), "FinishChange", "group_id")?,
-            task: field(TaskId(raw.task).non_zero(), "FinishChange", "task")?,
+            group: required_field(GroupId(raw.group_id).non_zero(), "FinishChange", "group_id")?,
+            task: required_field(TaskId(raw.task).non_zero(), "FinishChange", "task")?,
         },
     })
 }
@@ -409,7 +411,7 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
 /// A level that this software understands.
 fn known_level(number: u32) -> Result<FeatureLevel, CommandError> {
     let level = FeatureLevel(number);
-    field((level <= KNOWN_LEVEL).then_some(level), "FinalizeLevel", "feature_level")
+    required_field((level <= MAX_SUPPORTED_LEVEL).then_some(level), "FinalizeLevel", "feature_level")
 }
 
 /// A node's registration as stored. The cluster is not repeated: it is the directory's own.
@@ -429,7 +431,7 @@ pub(super) fn registration_to_wire(hello: &Hello) -> wire::RegisterNode {
         version: hello.version.clone(),
         pid: hello.pid,
         fresh: hello.fresh,
-        feature_level: hello.level.get(),
+        feature_level: hello.feature_level.get(),
     }
 }
 
@@ -439,10 +441,10 @@ pub(super) fn registration_from_wire(raw: wire::RegisterNode) -> Result<Hello, C
     use quorate_proto::ids::DiskId;
     Ok(Hello {
         cluster: ClusterId::NONE,
-        node: field(NodeId(raw.node).non_zero(), "RegisterNode", "node")?,
+        node: required_field(NodeId(raw.node).non_zero(), "RegisterNode", "node")?,
         name: raw.name,
-        incarnation: field(Incarnation(raw.incarnation).non_zero(), "RegisterNode", "incarnation")?,
-        disk: field(DiskId::from_hex(&raw.disk_id), "RegisterNode", "disk_id")?,
+        incarnation: required_field(Incarnation(raw.incarnation).non_zero(), "RegisterNode", "incarnation")?,
+        disk: required_field(DiskId::from_hex(&raw.disk_id), "RegisterNode", "disk_id")?,
         address: raw.address,
         peer_address: raw.peer_address,
         fault_domain: raw.fault_domain,
@@ -451,8 +453,8 @@ pub(super) fn registration_from_wire(raw: wire::RegisterNode) -> Result<Hello, C
         version: raw.version,
         pid: raw.pid,
         fresh: raw.fresh,
-        knows: DirectoryVersion::ZERO,
-        knows_born: quorate_proto::time::LogTime::ZERO,
-        level: FeatureLevel(raw.feature_level),
+        cached_directory_version: DirectoryVersion::ZERO,
+        cached_directory_created_at: quorate_proto::time::LogTime::ZERO,
+        feature_level: FeatureLevel(raw.feature_level),
     })
 }

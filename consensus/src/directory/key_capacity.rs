@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::control::KeysKept;
+use quorate_proto::control::KeyWindowLimits;
 use quorate_proto::ids::{NodeId, TopicId};
-use quorate_proto::limits::KEYS_FEWEST;
+use quorate_proto::limits::KEYS_MIN_FLOOR;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Reason;
 
 use super::Directory;
 
 /// Counts the replicas per node. `holders` lists a node once per replica.
-pub(crate) fn per_node(holders: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, u64> {
+pub(crate) fn replicas_per_node(holders: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, u64> {
     let mut replicas = BTreeMap::new();
     holders.into_iter().for_each(|node| *replicas.entry(node).or_default() += 1);
     replicas
@@ -24,38 +24,38 @@ impl Directory {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, with the number that would fit.
-    pub fn check_key_room(
+    pub fn check_key_capacity(
         &self,
         name: &str,
         holders: impl IntoIterator<Item = NodeId>,
-        least: u32,
-        most: impl Fn(NodeId) -> u64,
+        min_keys: u32,
+        max_keys: impl Fn(NodeId) -> u64,
     ) -> Result<(), Refusal> {
-        let replicas = per_node(holders);
-        let own = self.topic_named(name).map(|topic| topic.id);
-        let others = self.keys_promised(own);
-        let promised = |node: &NodeId| others.get(node).copied().unwrap_or_default();
-        let total = |node: &NodeId, count: u64| promised(node) + count * u64::from(least);
-        let fits = replicas.iter().map(|(node, count)| most(*node).saturating_sub(promised(node)) / count).min();
+        let replicas = replicas_per_node(holders);
+        let own = self.topic_by_name(name).map(|topic| topic.id);
+        let others = self.reserved_keys(own);
+        let reserved = |node: &NodeId| others.get(node).copied().unwrap_or_default();
+        let total = |node: &NodeId, count: u64| reserved(node) + count * u64::from(min_keys);
+        let fits = replicas.iter().map(|(node, count)| max_keys(*node).saturating_sub(reserved(node)) / count).min();
         let fullest = replicas
             .into_iter()
-            .filter(|(node, count)| total(node, *count) > most(*node))
+            .filter(|(node, count)| total(node, *count) > max_keys(*node))
             .max_by_key(|(node, count)| total(node, *count));
         let Some((node, count)) = fullest else {
             return Ok(());
         };
         let host = self.node_name(node);
         let what = format!(
-            "{host} would have to remember {} idempotency keys: {count} partitions of this topic with {least} each, and {} of \
+            "{host} would have to remember {} idempotency keys: {count} partitions of this topic with {min_keys} each, and {} of \
              other topics; its `node_keys_max` is {}, for {} MiB of memory",
             total(&node, count),
-            promised(&node),
-            most(node),
-            KeysKept::memory_bytes(most(node), u64::MAX).div_ceil(1 << 20),
+            reserved(&node),
+            max_keys(node),
+            KeyWindowLimits::memory_bytes(max_keys(node), u64::MAX).div_ceil(1 << 20),
         );
         let fewer = if own.is_some() { "" } else { "make fewer partitions, " };
         let others = format!("{fewer}let other topics remember fewer keys (`topic alter --keys`; deleted ones count until their data go, and can be restored for that), or add nodes");
-        let action = match fits.filter(|fits| *fits >= u64::from(KEYS_FEWEST)) {
+        let action = match fits.filter(|fits| *fits >= u64::from(KEYS_MIN_FLOOR)) {
             Some(fits) => format!("`--keys {fits}` fits; or {others}"),
             None => others,
         };
@@ -63,14 +63,14 @@ impl Directory {
     }
 
     /// The number of keys that each node has guaranteed to hold, excluding one topic.
-    pub(crate) fn keys_promised(&self, without: Option<TopicId>) -> BTreeMap<NodeId, u64> {
-        let mut promised = BTreeMap::new();
-        for partition in self.partitions.values().filter(|partition| Some(partition.topic) != without) {
+    pub(crate) fn reserved_keys(&self, excluded: Option<TopicId>) -> BTreeMap<NodeId, u64> {
+        let mut reserved = BTreeMap::new();
+        for partition in self.partitions.values().filter(|partition| Some(partition.topic) != excluded) {
             let Some(topic) = self.topics.get(&partition.topic) else { continue };
             for (_, node) in &partition.replicas {
-                *promised.entry(*node).or_default() += u64::from(topic.retention.keys_kept().least);
+                *reserved.entry(*node).or_default() += u64::from(topic.retention.key_window_limits().min);
             }
         }
-        promised
+        reserved
     }
 }

@@ -13,10 +13,10 @@ use super::{Applied, Directory};
 
 impl Directory {
     pub(super) fn issue_permits(&mut self, death: Option<Death>, permits: Vec<Permit>) -> Applied {
-        let died = death.and_then(|d| self.die(d.node, d.incarnation).then_some((d.node, d.incarnation)));
-        let issued: Vec<Permit> = permits.into_iter().filter_map(|permit| self.issue(permit)).collect();
+        let died = death.and_then(|d| self.record_death(d.node, d.incarnation).then_some((d.node, d.incarnation)));
+        let issued: Vec<Permit> = permits.into_iter().filter_map(|permit| self.issue_permit(permit)).collect();
         if !issued.is_empty() {
-            self.bump();
+            self.bump_version();
         }
         Applied::Permits { died, issued }
     }
@@ -30,30 +30,30 @@ impl Directory {
         effect: String,
     ) -> ApplyResult {
         let (subject, candidate) = (self.label(permit.group), permit.candidate);
-        let Some(issued) = self.issue(permit) else {
+        let Some(issued) = self.issue_permit(permit) else {
             let what = "another permit was issued meanwhile, or the process is gone";
             let action = "call again without a plan, and look at the effect that it shows";
             return Err(Refusal::new(Reason::PlanStale, what, subject, action));
         };
-        if issued.kind == PermitKind::Alone {
-            self.give_up_others(at, issued.group, issued.candidate);
+        if issued.kind == PermitKind::SoleSurvivor {
+            self.make_sole_survivor(at, issued.group, issued.candidate);
         }
         self.record_audit(AuditRecord {
             at_us: at.0,
             principal,
-            verb: "partition break-glass".to_owned(),
+            operation: "partition break-glass".to_owned(),
             subject,
             arguments: candidate.to_string(),
             effect,
             ..AuditRecord::default()
         });
-        self.bump();
+        self.bump_version();
         Ok(Applied::Permits { died: None, issued: vec![issued] })
     }
 
     /// Issues a permit if it has the next epoch and its candidate is a live incarnation of a member (P1). The basis and
     /// the list of open permits are computed from the directory, not taken from the proposer.
-    fn issue(&mut self, mut permit: Permit) -> Option<Permit> {
+    fn issue_permit(&mut self, mut permit: Permit) -> Option<Permit> {
         let partition = self.partitions.get_mut(&permit.group)?;
         let node = self.nodes.get(&partition.node_of(permit.candidate)?)?;
         let live = node.is_live() && node.incarnation() == permit.candidate_incarnation;
@@ -64,30 +64,30 @@ impl Directory {
         let leads = |lease: &Lease, from, term| {
             (lease.replica, lease.term) == (from, term) && !partition.is_released(from, term)
         };
-        if permit.planned.is_some_and(|p| !partition.lease.is_some_and(|lease| leads(&lease, p.from, p.term))) {
+        if permit.handoff.is_some_and(|p| !partition.lease.is_some_and(|lease| leads(&lease, p.from, p.term))) {
             return None;
         }
-        partition.clear_permits(&self.nodes);
-        permit.basis = partition.basis(&self.nodes);
+        partition.prune_open_permits(&self.nodes);
+        permit.evidence = partition.permit_basis(&self.nodes);
         // Any earlier leadership of the candidate itself has ended by the time it campaigns (V1b).
-        let open = partition.uncleared.iter().map(Permit::holder).filter(|holder| *holder != permit.holder());
-        permit.open = open.collect();
-        permit.clear = permit.open.is_empty();
+        let open = partition.open_permits.iter().map(Permit::holder).filter(|holder| *holder != permit.holder());
+        permit.open_holders = open.collect();
+        permit.predecessors_ended = permit.open_holders.is_empty();
         permit.config_version = partition.config_version;
-        partition.remember(permit.clone());
+        partition.record_permit(permit.clone());
         Some(permit)
     }
 
     /// Grants a lease if its term is higher than that of every earlier lease and has not been released (L1). A newer,
     /// unused permit does not prevent it.
-    pub(super) fn grant(&mut self, group: GroupId, lease: Lease) -> Applied {
+    pub(super) fn grant_lease(&mut self, group: GroupId, lease: Lease) -> Applied {
         let Some(partition) = self.partitions.get_mut(&group) else { return Applied::LeaseRefused };
         if partition.lease == Some(lease) && !partition.is_released(lease.replica, lease.term) {
             return Applied::LeaseGranted(lease);
         }
         let newer = partition.lease.is_none_or(|last| lease.term > last.term);
         let node = partition.node_of(lease.replica).and_then(|n| self.nodes.get(&n));
-        let live = node.is_some_and(|n| lease.incarnation > n.dead && lease.incarnation == n.incarnation());
+        let live = node.is_some_and(|n| lease.incarnation > n.dead_incarnation && lease.incarnation == n.incarnation());
         if !newer
             || !live
             || partition.lost.contains(&lease.replica)
@@ -101,7 +101,7 @@ impl Directory {
             // While a replica is being replaced, the assignments depend on the leader.
             self.bump_topology();
         } else {
-            self.bump();
+            self.bump_version();
         }
         Applied::LeaseGranted(lease)
     }
@@ -112,30 +112,30 @@ impl Directory {
             return Applied::Unchanged;
         }
         partition.released.insert(replica, term);
-        partition.clear_permits(&self.nodes);
-        self.bump();
+        partition.prune_open_permits(&self.nodes);
+        self.bump_version();
         Applied::Released
     }
 
     /// Whether an incarnation of the node older than `incarnation` still leads a partition. It may be running
     /// elsewhere, if the newer one started from a copy of its disk (S2).
     #[must_use]
-    pub fn older_leads(&self, node: NodeId, incarnation: Incarnation) -> bool {
+    pub fn older_incarnation_leads(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let older = |(on, lease): (NodeId, Lease)| on == node && lease.incarnation < incarnation;
         self.partitions.values().any(|partition| partition.leader(&self.nodes).is_some_and(older))
     }
 
     /// Records a death. Returns `false` if it was already known.
-    pub(super) fn die(&mut self, node: NodeId, incarnation: Incarnation) -> bool {
+    pub(super) fn record_death(&mut self, node: NodeId, incarnation: Incarnation) -> bool {
         let Some(record) = self.nodes.get_mut(&node) else { return false };
-        if incarnation <= record.dead {
+        if incarnation <= record.dead_incarnation {
             return false;
         }
-        record.dead = incarnation;
+        record.dead_incarnation = incarnation;
         for partition in self.partitions.values_mut().filter(|p| p.replica_on(node).is_some()) {
-            partition.clear_permits(&self.nodes);
+            partition.prune_open_permits(&self.nodes);
         }
-        self.bump();
+        self.bump_version();
         true
     }
 }

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::control::{Change, ChangePhase};
+use quorate_proto::control::{ChangePhase, MembershipChange};
 use quorate_proto::ids::{GroupId, NodeId, ReplicaId, TaskId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
@@ -17,9 +17,9 @@ use quorate_proto::time::LogTime;
 use super::{Applied, Directory, Node, Partition};
 
 /// The number of tasks retained for display. A running task is never evicted.
-pub const TASKS_KEPT: usize = 1_000;
+pub const MAX_TASKS: usize = 1_000;
 /// The number of removed replicas retained per partition, for nodes that were offline.
-const RETIRED_KEPT: usize = 32;
+const MAX_RETIRED_REPLICAS: usize = 32;
 
 /// A running or finished membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,11 +37,11 @@ pub struct Task {
     /// A human-readable reason for the change.
     pub reason: String,
     /// Cluster time of its start.
-    pub begun: LogTime,
+    pub started_at: LogTime,
     /// Cluster time of its end; `None` while it runs.
-    pub ended: Option<LogTime>,
+    pub ended_at: Option<LogTime>,
     /// The reason for its cancellation; empty if it was not cancelled.
-    pub cancelled: String,
+    pub cancel_reason: String,
 }
 
 /// Why the directory forbids replacing `remove` by a replica on `node`, if it does.
@@ -49,16 +49,16 @@ fn objection(nodes: &BTreeMap<NodeId, Node>, partition: &Partition, remove: Repl
     if partition.change.is_some() {
         return Some("another change of its members is under way".to_owned());
     }
-    let place = partition.replicas.iter().find(|(replica, _)| *replica == remove);
-    let Some((_, from)) = place else { return Some(format!("{remove} is no member")) };
+    let slot = partition.replicas.iter().find(|(replica, _)| *replica == remove);
+    let Some((_, from)) = slot else { return Some(format!("{remove} is no member")) };
     let Some(target) = nodes.get(&node) else { return Some(format!("{node} is not registered")) };
     let others = partition.replicas.iter().filter(|(replica, _)| *replica != remove);
     for (_, other) in others {
         if *other == node {
             return Some(format!("{node} hosts another replica of it"));
         }
-        let domain = nodes.get(other).map(|n| &n.registered.fault_domain);
-        if node != *from && domain == Some(&target.registered.fault_domain) {
+        let domain = nodes.get(other).map(|n| &n.registration.fault_domain);
+        if node != *from && domain == Some(&target.registration.fault_domain) {
             return Some(format!("{node} shares its fault domain with {other}"));
         }
     }
@@ -108,7 +108,7 @@ impl Directory {
         let partition = self.partitions.get_mut(&group).expect("it was just checked");
         let from = partition.node_of(remove).expect("it was just checked");
         let phase = ChangePhase::Learn;
-        partition.change = Some(Change { task, add, node, remove, phase });
+        partition.change = Some(MembershipChange { task, add, node, remove, phase });
         self.tasks.push_back(Task {
             id: task,
             group,
@@ -116,11 +116,11 @@ impl Directory {
             remove: (remove, from),
             phase,
             reason,
-            begun: at,
-            ended: None,
-            cancelled: String::new(),
+            started_at: at,
+            ended_at: None,
+            cancel_reason: String::new(),
         });
-        while self.tasks.len() > TASKS_KEPT && self.tasks.front().is_some_and(|task| task.ended.is_some()) {
+        while self.tasks.len() > MAX_TASKS && self.tasks.front().is_some_and(|task| task.ended_at.is_some()) {
             self.tasks.pop_front();
         }
         self.bump_topology();
@@ -137,12 +137,12 @@ impl Directory {
         if to == ChangePhase::Promote {
             // The sole survivor now has a second voter.
             if let Some(partition) = self.partitions.get_mut(&group) {
-                partition.alone = None;
+                partition.sole_survivor = None;
             }
         }
         if let Some(task) = self.tasks.iter_mut().find(|t| t.id == task) {
             task.phase = to;
-            task.cancelled = why;
+            task.cancel_reason = why;
         }
         self.bump_topology();
         Applied::ChangeAdvanced
@@ -150,12 +150,12 @@ impl Directory {
 
     pub(super) fn finish_change(&mut self, at: LogTime, group: GroupId, task: TaskId) -> Applied {
         let Some(partition) = self.partitions.get_mut(&group) else { return Applied::Unchanged };
-        let over = |c: &Change| c.task == task && c.phase != ChangePhase::Learn;
+        let over = |c: &MembershipChange| c.task == task && c.phase != ChangePhase::Learn;
         let Some(change) = partition.change.filter(over) else { return Applied::Unchanged };
-        partition.finish(change);
-        partition.clear_permits(&self.nodes);
+        partition.complete_change(change);
+        partition.prune_open_permits(&self.nodes);
         if let Some(task) = self.tasks.iter_mut().find(|t| t.id == task) {
-            task.ended = Some(at);
+            task.ended_at = Some(at);
         }
         self.bump_topology();
         Applied::ChangeFinished(task)
@@ -163,29 +163,29 @@ impl Directory {
 
     /// Makes one replica the only member (B2). The others count as lost, whatever their disks hold, and are replaced
     /// later. A change in progress ends.
-    pub(super) fn give_up_others(&mut self, at: LogTime, group: GroupId, alone: ReplicaId) {
+    pub(super) fn make_sole_survivor(&mut self, at: LogTime, group: GroupId, survivor: ReplicaId) {
         let Some(partition) = self.partitions.get_mut(&group) else { return };
         if let Some(change) = partition.change {
-            let phase = if change.add == alone { ChangePhase::Promote } else { ChangePhase::Cancel };
-            partition.finish(Change { phase, ..change });
+            let phase = if change.add == survivor { ChangePhase::Promote } else { ChangePhase::Cancel };
+            partition.complete_change(MembershipChange { phase, ..change });
             if let Some(task) = self.tasks.iter_mut().find(|task| task.id == change.task) {
-                (task.phase, task.ended) = (phase, Some(at));
+                (task.phase, task.ended_at) = (phase, Some(at));
                 if phase == ChangePhase::Cancel {
-                    "the other members were given up".clone_into(&mut task.cancelled);
+                    "the other members were given up".clone_into(&mut task.cancel_reason);
                 }
             }
         }
-        partition.alone = Some(alone);
-        let others = partition.replicas.iter().map(|(replica, _)| *replica).filter(|replica| *replica != alone);
+        partition.sole_survivor = Some(survivor);
+        let others = partition.replicas.iter().map(|(replica, _)| *replica).filter(|replica| *replica != survivor);
         partition.lost.extend(others);
         self.bump_topology();
     }
 
     /// Marks all replicas on the node as lost, because it registered with an empty disk (M1).
-    pub(super) fn lose_replicas_on(&mut self, node: NodeId) {
+    pub(super) fn mark_replicas_lost(&mut self, node: NodeId) {
         self.purged.retain(|(.., on)| *on != node);
         for partition in self.partitions.values_mut() {
-            let lost: Vec<ReplicaId> = partition.all().filter(|(_, on)| *on == node).map(|(r, _)| r).collect();
+            let lost: Vec<ReplicaId> = partition.all_replicas().filter(|(_, on)| *on == node).map(|(r, _)| r).collect();
             partition.lost.extend(lost);
             // No retired data is left to delete there.
             partition.retired.retain(|(_, on)| *on != node);
@@ -195,18 +195,18 @@ impl Directory {
 
 impl Partition {
     /// The members, followed by the new replica of a change in progress.
-    pub fn all(&self) -> impl Iterator<Item = (ReplicaId, NodeId)> + '_ {
+    pub fn all_replicas(&self) -> impl Iterator<Item = (ReplicaId, NodeId)> + '_ {
         self.replicas.iter().copied().chain(self.change.map(|change| (change.add, change.node)))
     }
 
-    fn finish(&mut self, change: Change) {
+    fn complete_change(&mut self, change: MembershipChange) {
         self.change = None;
-        let leaves = match change.phase {
+        let removed = match change.phase {
             ChangePhase::Promote => {
-                let place = self.replicas.iter_mut().find(|(replica, _)| *replica == change.remove);
-                let Some(place) = place else { return };
-                let old = std::mem::replace(place, (change.add, change.node));
-                self.pin = self.pin.map(|pin| if pin == old.1 { change.node } else { pin });
+                let slot = self.replicas.iter_mut().find(|(replica, _)| *replica == change.remove);
+                let Some(slot) = slot else { return };
+                let old = std::mem::replace(slot, (change.add, change.node));
+                self.pinned_node = self.pinned_node.map(|pin| if pin == old.1 { change.node } else { pin });
                 old
             }
             ChangePhase::Learn | ChangePhase::Cancel => (change.add, change.node),
@@ -214,11 +214,11 @@ impl Partition {
         self.config_version = self.config_version.next();
         // The replica has left for good, so its permits and releases no longer matter. An unused permit cannot elect
         // it, because no member accepts its messages (M3).
-        self.lost.remove(&leaves.0);
-        self.released.remove(&leaves.0);
-        self.uncleared.retain(|permit| permit.candidate != leaves.0);
-        self.retired.push(leaves);
-        if self.retired.len() > RETIRED_KEPT {
+        self.lost.remove(&removed.0);
+        self.released.remove(&removed.0);
+        self.open_permits.retain(|permit| permit.candidate != removed.0);
+        self.retired.push(removed);
+        if self.retired.len() > MAX_RETIRED_REPLICAS {
             self.retired.remove(0);
         }
     }

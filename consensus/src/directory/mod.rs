@@ -33,28 +33,28 @@ use quorate_proto::ids::{
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover};
 
-pub use apply::{Applied, Outcome};
-pub use command::{CommandKind, Death, DirectoryCommand, Lease, Placement, REPLICAS};
-pub(crate) use key_capacity::per_node;
-pub use membership::{Task, TASKS_KEPT};
-pub use model::{Deleted, Node, Partition, Route, Topic};
+pub use apply::{Applied, ApplyOutcome};
+pub use command::{CommandKind, Death, DirectoryCommand, Lease, Placement, REPLICATION_FACTOR};
+pub(crate) use key_capacity::replicas_per_node;
+pub use membership::{Task, MAX_TASKS};
+pub use model::{Deletion, Node, Partition, Route, Topic};
 use operations::RecentOperations;
-pub use operations::OPERATIONS_KEPT;
-pub use placement::place;
-pub use rebuild::Traces;
+pub use operations::MAX_RECENT_OPERATIONS;
+pub use placement::place_partitions;
+pub use rebuild::PartitionEvidence;
 pub use schema::{CommandError, SCHEMA};
-pub use snapshot::StateError;
+pub use snapshot::SnapshotDecodeError;
 pub use topic_command::TopicCommand;
 
 /// Failover records kept.
-pub const FAILOVERS_KEPT: usize = 5_000;
+pub const MAX_FAILOVER_RECORDS: usize = 5_000;
 /// Audit records kept.
-pub const AUDIT_KEPT: usize = 10_000;
+pub const MAX_AUDIT_RECORDS: usize = 10_000;
 /// Replicas of deleted topics remembered, for nodes that were away when their data were to go. What is forgotten before its
 /// node was told stays there, and is deleted by nobody.
-pub const PURGED_KEPT: usize = 10_000;
+pub const MAX_PURGED_REPLICAS: usize = 10_000;
 /// Partitions of one topic.
-pub const PARTITIONS_MAX: u32 = 1_024;
+pub const MAX_PARTITIONS: u32 = 1_024;
 
 /// The machine.
 #[derive(Clone, Debug, PartialEq)]
@@ -62,18 +62,18 @@ pub struct Directory {
     applied: (LogIndex, Term),
     version: DirectoryVersion,
     /// `version` of the last change of nodes or of where replicas live.
-    topology: DirectoryVersion,
+    topology_version: DirectoryVersion,
     cluster: ClusterId,
     /// When it was begun: another one, begun later, is no successor of it (M5). Zero: written before this was kept.
-    born: LogTime,
+    created_at: LogTime,
     /// When an operator last accepted cluster time after a leap (W5), on that time.
     time_accepted: LogTime,
-    leap_accepted: LogTime,
+    clock_jump_accepted: LogTime,
     next_group: GroupId,
     next_replica: ReplicaId,
     nodes: BTreeMap<NodeId, Node>,
     topics: BTreeMap<TopicId, Topic>,
-    names: BTreeMap<String, TopicId>,
+    topic_ids: BTreeMap<String, TopicId>,
     partitions: BTreeMap<GroupId, Partition>,
     failovers: VecDeque<Failover>,
     operations: RecentOperations,
@@ -82,7 +82,7 @@ pub struct Directory {
     audit: VecDeque<AuditRecord>,
     /// Replicas of deleted topics whose data may go, with their nodes, oldest first.
     purged: VecDeque<(GroupId, ReplicaId, NodeId)>,
-    level: FeatureLevel,
+    feature_level: FeatureLevel,
 }
 
 impl Default for Directory {
@@ -90,16 +90,16 @@ impl Default for Directory {
         Self {
             applied: (LogIndex::ZERO, Term::ZERO),
             version: DirectoryVersion::ZERO,
-            topology: DirectoryVersion::ZERO,
+            topology_version: DirectoryVersion::ZERO,
             cluster: ClusterId::NONE,
-            born: LogTime::ZERO,
+            created_at: LogTime::ZERO,
             time_accepted: LogTime::ZERO,
-            leap_accepted: LogTime::ZERO,
+            clock_jump_accepted: LogTime::ZERO,
             next_group: GroupId::DIRECTORY.next(),
             next_replica: ReplicaId(1),
             nodes: BTreeMap::new(),
             topics: BTreeMap::new(),
-            names: BTreeMap::new(),
+            topic_ids: BTreeMap::new(),
             partitions: BTreeMap::new(),
             failovers: VecDeque::new(),
             operations: RecentOperations::default(),
@@ -107,7 +107,7 @@ impl Default for Directory {
             tasks: VecDeque::new(),
             audit: VecDeque::new(),
             purged: VecDeque::new(),
-            level: FIRST_LEVEL,
+            feature_level: FIRST_LEVEL,
         }
     }
 }
@@ -133,8 +133,8 @@ impl Directory {
 
     /// Version of the last change of nodes, or of where replicas live: only then do assignments change.
     #[must_use]
-    pub fn topology(&self) -> DirectoryVersion {
-        self.topology
+    pub fn topology_version(&self) -> DirectoryVersion {
+        self.topology_version
     }
 
     /// The cluster; `NONE` before its first command.
@@ -158,7 +158,7 @@ impl Directory {
     /// The name of a node, or its ID if it is not registered.
     #[must_use]
     pub fn node_name(&self, node: NodeId) -> String {
-        self.node(node).map_or_else(|| node.to_string(), |known| known.registered.name.clone())
+        self.node(node).map_or_else(|| node.to_string(), |known| known.registration.name.clone())
     }
 
     /// The partitions that have a replica on the node.
@@ -169,10 +169,10 @@ impl Directory {
 
     /// The node of this name, or of this number. One that is dead may have left its name to another.
     #[must_use]
-    pub fn node_named(&self, text: &str) -> Option<&Node> {
+    pub fn node_by_name(&self, text: &str) -> Option<&Node> {
         let number = text.parse().ok().map(NodeId);
         let mut named =
-            self.nodes.values().filter(|node| node.registered.name == text || Some(node.registered.node) == number);
+            self.nodes.values().filter(|node| node.registration.name == text || Some(node.registration.node) == number);
         let first = named.clone().next();
         named.find(|node| node.is_live()).or(first)
     }
@@ -190,8 +190,8 @@ impl Directory {
 
     /// The topic of a full name (`namespace/name`).
     #[must_use]
-    pub fn topic_named(&self, name: &str) -> Option<&Topic> {
-        self.names.get(name).and_then(|id| self.topics.get(id))
+    pub fn topic_by_name(&self, name: &str) -> Option<&Topic> {
+        self.topic_ids.get(name).and_then(|id| self.topics.get(id))
     }
 
     /// All partitions, also those of deleted topics: until their data go they are led and repaired like any other.
@@ -220,8 +220,8 @@ impl Directory {
 
     /// When it was begun.
     #[must_use]
-    pub fn born(&self) -> LogTime {
-        self.born
+    pub fn created_at(&self) -> LogTime {
+        self.created_at
     }
 
     /// Cluster time at which an operator last accepted it after a leap (W5); zero: never.
@@ -232,14 +232,14 @@ impl Directory {
 
     /// The same, of acceptances after a leap forward: a log that ends before it would age by that leap.
     #[must_use]
-    pub fn leap_accepted(&self) -> LogTime {
-        self.leap_accepted
+    pub fn clock_jump_accepted(&self) -> LogTime {
+        self.clock_jump_accepted
     }
 
     /// The finalized feature level: nothing above it is proposed, so that until it is raised the older version can come back.
     #[must_use]
-    pub fn level(&self) -> FeatureLevel {
-        self.level
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.feature_level
     }
 
     /// Recorded failovers, oldest first.
@@ -256,7 +256,7 @@ impl Directory {
 
     /// An operator's call with this id was applied before.
     #[must_use]
-    pub fn knows_operation(&self, operation: OperationId) -> bool {
+    pub fn has_applied_operation(&self, operation: OperationId) -> bool {
         self.operations.contains(operation)
     }
 
@@ -271,11 +271,11 @@ impl Directory {
     #[must_use]
     pub fn assignments_for(&self, node: NodeId) -> Assignments {
         let peer = |peer: &Node| PeerInfo {
-            node: peer.registered.node,
-            name: peer.registered.name.clone(),
-            peer_address: peer.registered.peer_address.clone(),
-            address: peer.registered.address.clone(),
-            incarnation: peer.registered.incarnation,
+            node: peer.registration.node,
+            name: peer.registration.name.clone(),
+            peer_address: peer.registration.peer_address.clone(),
+            address: peer.registration.address.clone(),
+            incarnation: peer.registration.incarnation,
         };
         let hosted = self.partitions.values().filter_map(|p| {
             let replica = p.assigned_to(node, &self.nodes)?;
@@ -291,7 +291,7 @@ impl Directory {
                 topic_id: p.topic,
                 partition: p.number,
                 partition_count: topic.map_or(0, |t| t.groups.len() as u32),
-                members: p.all().collect(),
+                members: p.all_replicas().collect(),
                 config_version: p.config_version,
                 change: p.change,
                 retention: topic.map(|t| t.retention).unwrap_or_default(),
@@ -299,11 +299,11 @@ impl Directory {
             })
         });
         Assignments {
-            version: self.topology,
+            version: self.topology_version,
             peers: self.nodes.values().map(peer).collect(),
             replicas: hosted.collect(),
             retired: self.partitions.values().flat_map(|p| p.retired_on(node)).chain(self.purged_on(node)).collect(),
-            level: self.level,
+            feature_level: self.feature_level,
         }
     }
 }

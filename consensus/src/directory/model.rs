@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_proto::control::{Change, Ended, Hello, Permit, Retention};
+use quorate_proto::control::{Hello, LeadershipEnd, MembershipChange, Permit, Retention};
 use quorate_proto::ids::{
     ConfigVersion, GroupId, Incarnation, NodeId, PartitionNo, PermitEpoch, ReplicaId, Term, TopicId,
 };
@@ -26,9 +26,9 @@ pub struct Route {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
     /// What it said when it last registered; `cluster` is left out.
-    pub registered: Hello,
+    pub registration: Hello,
     /// This incarnation and all older ones are dead (S2).
-    pub dead: Incarnation,
+    pub dead_incarnation: Incarnation,
     /// An operator drains it: its leaders are handed over, and it gets none (H2).
     pub draining: bool,
 }
@@ -37,13 +37,13 @@ impl Node {
     /// Its registered process is not known to be dead.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        self.registered.incarnation > self.dead
+        self.registration.incarnation > self.dead_incarnation
     }
 
     /// Its registered incarnation.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
-        self.registered.incarnation
+        self.registration.incarnation
     }
 }
 
@@ -61,17 +61,17 @@ pub struct Topic {
     /// How long its records are kept.
     pub retention: Retention,
     /// Set while it is deleted and can be restored.
-    pub deleted: Option<Deleted>,
+    pub deleted: Option<Deletion>,
 }
 
 /// A topic that nobody sees any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Deleted {
+pub struct Deletion {
     /// Cluster time of its deletion.
     pub at: LogTime,
     /// For so long its data still stay. Counted while an observer leads, on its own monotonic clock: no wall clock deletes
     /// anything (W5).
-    pub left: Duration,
+    pub remaining: Duration,
 }
 
 /// A partition.
@@ -90,21 +90,21 @@ pub struct Partition {
     /// Newest permit epoch; zero = never permitted.
     pub permit_epoch: PermitEpoch,
     /// Newest permit of each holder that is neither released nor dead (V1c).
-    pub uncleared: Vec<Permit>,
+    pub open_permits: Vec<Permit>,
     /// Newest permit.
-    pub newest: Option<Permit>,
+    pub newest_permit: Option<Permit>,
     /// Newest lease ever granted.
     pub lease: Option<Lease>,
     /// Newest released term by replica (H1).
     pub released: BTreeMap<ReplicaId, Term>,
     /// Node that an operator placed the leader on.
-    pub pin: Option<NodeId>,
+    pub pinned_node: Option<NodeId>,
     /// The change of members that is under way (M1).
-    pub change: Option<Change>,
+    pub change: Option<MembershipChange>,
     /// Replicas whose disk was replaced by an empty one, or that an operator gave up.
     pub lost: BTreeSet<ReplicaId>,
     /// An operator gave all other members up: this one is the whole membership, until the first of them is replaced (B2).
-    pub alone: Option<ReplicaId>,
+    pub sole_survivor: Option<ReplicaId>,
     /// Replicas that were removed, with their nodes, oldest first.
     pub retired: Vec<(ReplicaId, NodeId)>,
 }
@@ -113,13 +113,13 @@ impl Partition {
     /// Node of a replica, also of one that is to become a member.
     #[must_use]
     pub fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
-        self.all().find(|(r, _)| *r == replica).map(|(_, node)| node)
+        self.all_replicas().find(|(r, _)| *r == replica).map(|(_, node)| node)
     }
 
     /// Replica that a node hosts: the one that is to become a member, before one that it replaces in the same place.
     #[must_use]
     pub fn replica_on(&self, node: NodeId) -> Option<ReplicaId> {
-        self.all().filter(|(_, n)| *n == node).last().map(|(replica, _)| replica)
+        self.all_replicas().filter(|(_, n)| *n == node).last().map(|(replica, _)| replica)
     }
 
     /// Replica that a node is to host now. One that leads hands over before another takes its place on its node (M4).
@@ -144,7 +144,7 @@ impl Partition {
     /// Replicas that make a majority.
     #[must_use]
     pub fn majority(&self) -> usize {
-        if self.alone.is_some() {
+        if self.sole_survivor.is_some() {
             1
         } else {
             self.replicas.len() / 2 + 1
@@ -159,14 +159,14 @@ impl Partition {
 
     /// The basis of a permit: what ended earlier leaders, by the log (P1).
     #[must_use]
-    pub fn basis(&self, nodes: &BTreeMap<NodeId, Node>) -> Vec<Ended> {
+    pub fn permit_basis(&self, nodes: &BTreeMap<NodeId, Node>) -> Vec<LeadershipEnd> {
         let mut facts = Vec::new();
-        for (replica, node) in self.all() {
+        for (replica, node) in self.all_replicas() {
             if let Some(term) = self.released.get(&replica) {
-                facts.push(Ended::Released { replica, term: *term });
+                facts.push(LeadershipEnd::Released { replica, term: *term });
             }
-            if let Some(dead) = nodes.get(&node).and_then(|n| n.dead.non_zero()) {
-                facts.push(Ended::Dead { replica, incarnation: dead });
+            if let Some(dead) = nodes.get(&node).and_then(|n| n.dead_incarnation.non_zero()) {
+                facts.push(LeadershipEnd::Dead { replica, incarnation: dead });
             }
         }
         facts
@@ -174,8 +174,11 @@ impl Partition {
 
     /// The holder of `permit` is released or dead: it leads no more and never will under it. A release of term T
     /// covers the epoch that T was won with and all older ones; an unspent permit is covered by death only.
-    fn is_over(&self, permit: &Permit, nodes: &BTreeMap<NodeId, Node>) -> bool {
-        let dead = self.node_of(permit.candidate).and_then(|n| nodes.get(&n)).map_or(Incarnation::ZERO, |n| n.dead);
+    fn is_permit_closed(&self, permit: &Permit, nodes: &BTreeMap<NodeId, Node>) -> bool {
+        let dead = self
+            .node_of(permit.candidate)
+            .and_then(|n| nodes.get(&n))
+            .map_or(Incarnation::ZERO, |n| n.dead_incarnation);
         let released = self.lease.is_some_and(|lease| {
             lease.replica == permit.candidate
                 && lease.epoch >= permit.epoch
@@ -185,22 +188,23 @@ impl Partition {
     }
 
     /// Forgets permits whose holder is released or dead.
-    pub(super) fn clear_permits(&mut self, nodes: &BTreeMap<NodeId, Node>) {
-        let mut uncleared = std::mem::take(&mut self.uncleared);
-        uncleared.retain(|permit| !self.is_over(permit, nodes));
-        self.uncleared = uncleared;
+    pub(super) fn prune_open_permits(&mut self, nodes: &BTreeMap<NodeId, Node>) {
+        let mut open_permits = std::mem::take(&mut self.open_permits);
+        open_permits.retain(|permit| !self.is_permit_closed(permit, nodes));
+        self.open_permits = open_permits;
     }
 
     /// Remembers `permit` as not yet over. One per process is enough: whatever covers a newer one of it covers the older.
-    pub(super) fn remember(&mut self, permit: Permit) {
-        self.uncleared.retain(|earlier| earlier.holder() != permit.holder());
-        self.uncleared.push(permit.clone());
+    pub(super) fn record_permit(&mut self, permit: Permit) {
+        self.open_permits.retain(|earlier| earlier.holder() != permit.holder());
+        self.open_permits.push(permit.clone());
         self.permit_epoch = permit.epoch;
-        self.newest = Some(permit);
+        self.newest_permit = Some(permit);
     }
 
     fn handed_over(&self) -> bool {
-        let won = |lease: &Lease| self.newest.as_ref().is_some_and(|p| p.epoch == lease.epoch && p.planned.is_some());
+        let won =
+            |lease: &Lease| self.newest_permit.as_ref().is_some_and(|p| p.epoch == lease.epoch && p.handoff.is_some());
         self.lease.as_ref().is_some_and(won)
     }
 
@@ -217,7 +221,7 @@ impl Partition {
     pub fn leader(&self, nodes: &BTreeMap<NodeId, Node>) -> Option<(NodeId, Lease)> {
         let lease = self.lease?;
         let node = self.node_of(lease.replica)?;
-        let dead = nodes.get(&node).is_some_and(|n| lease.incarnation <= n.dead);
+        let dead = nodes.get(&node).is_some_and(|n| lease.incarnation <= n.dead_incarnation);
         (!dead && !self.is_released(lease.replica, lease.term)).then_some((node, lease))
     }
 }

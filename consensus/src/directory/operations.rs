@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use quorate_proto::ids::OperationId;
 
 /// The number of operation IDs that the directory retains.
-pub const OPERATIONS_KEPT: usize = 10_000;
+pub const MAX_RECENT_OPERATIONS: usize = 10_000;
 
 /// A bounded set of operation IDs that evicts the oldest first.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -21,7 +21,7 @@ impl RecentOperations {
             return;
         }
         self.order.push_back(operation);
-        let surplus = self.order.len().saturating_sub(OPERATIONS_KEPT);
+        let surplus = self.order.len().saturating_sub(MAX_RECENT_OPERATIONS);
         for oldest in self.order.drain(..surplus) {
             self.index.remove(&oldest);
         }

@@ -7,14 +7,18 @@ use quorate_proto::ids::NodeId;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Reason;
 
-use super::{Directory, Placement, REPLICAS};
+use super::{Directory, Placement, REPLICATION_FACTOR};
 
 /// Chooses replicas for `partitions` new partitions among the nodes `live`. If those span only two fault domains, the
 /// third replica goes to a registered node that is down, and catches up when that node returns.
 ///
 /// # Errors
 /// `DEGRADED` if fewer than two fault domains have a live node, or fewer than three have a registered one.
-pub fn place(directory: &Directory, live: &BTreeSet<NodeId>, partitions: u32) -> Result<Vec<Placement>, Refusal> {
+pub fn place_partitions(
+    directory: &Directory,
+    live: &BTreeSet<NodeId>,
+    partitions: u32,
+) -> Result<Vec<Placement>, Refusal> {
     let mut replicas: BTreeMap<NodeId, u32> = directory.nodes().keys().map(|n| (*n, 0)).collect();
     let mut preferred = replicas.clone();
     for partition in directory.partitions().values() {
@@ -31,15 +35,16 @@ pub fn place(directory: &Directory, live: &BTreeSet<NodeId>, partitions: u32) ->
         let draining = |node: &NodeId| directory.node(*node).is_some_and(|node| node.draining);
         order.sort_by_key(|node| (!live.contains(node), draining(node), replicas[node], *node));
         let mut domains = BTreeSet::new();
-        order.retain(|node| directory.node(*node).is_some_and(|n| domains.insert(n.registered.fault_domain.clone())));
-        order.truncate(REPLICAS);
+        order.retain(|node| directory.node(*node).is_some_and(|n| domains.insert(n.registration.fault_domain.clone())));
+        order.truncate(REPLICATION_FACTOR);
         order.sort_by_key(|node| (!live.contains(node), preferred[node], *node));
         let live_domains = order.iter().filter(|node| live.contains(node)).count();
-        let Some(chosen) = Placement::try_from(order.as_slice()).ok().filter(|_| live_domains > REPLICAS / 2) else {
+        let Some(chosen) = Placement::try_from(order.as_slice()).ok().filter(|_| live_domains > REPLICATION_FACTOR / 2)
+        else {
             return Err(Refusal::new(
                 Reason::Degraded,
                 format!(
-                    "a new topic needs data nodes in {REPLICAS} fault domains, a majority of them live; \
+                    "a new topic needs data nodes in {REPLICATION_FACTOR} fault domains, a majority of them live; \
                      there are {}, {live_domains} of them live",
                     order.len()
                 ),

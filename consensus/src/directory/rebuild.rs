@@ -23,71 +23,71 @@ const ID_JUMP: u64 = 1 << 10;
 
 /// What the nodes report of one partition.
 #[derive(Clone, Debug, Default)]
-pub struct Traces {
+pub struct PartitionEvidence {
     /// The newest permit epoch that any replica has seen or won with.
     pub epoch: PermitEpoch,
     /// The leader of the greatest term, if one leads.
-    pub leads: Option<Lease>,
+    pub leader: Option<Lease>,
 }
 
 impl Directory {
     /// No topic was ever made in it.
     #[must_use]
-    pub fn is_blank(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.topics.is_empty() && self.partitions.is_empty()
     }
 
     /// For data nodes to keep: without the history of failovers.
     #[must_use]
-    pub fn for_nodes(&self) -> Bytes {
-        let mut kept = self.clone();
-        kept.failovers.clear();
-        kept.encode()
+    pub fn encode_for_nodes(&self) -> Bytes {
+        let mut copy = self.clone();
+        copy.failovers.clear();
+        copy.encode()
     }
 
     /// This directory, as a node kept it, raised beyond everything that anybody may have seen. `traces`: what the replicas of a
     /// partition report; `incarnations`: of the nodes that run now; `groups`: greatest group and replica id found on them.
     #[must_use]
-    pub fn raised(
+    pub fn with_advanced_counters(
         &self,
         own: DirectoryVersion,
-        traces: impl Fn(GroupId) -> Traces,
+        evidence: impl Fn(GroupId) -> PartitionEvidence,
         incarnation: impl Fn(NodeId) -> Incarnation,
         newest: (GroupId, ReplicaId),
     ) -> Self {
-        let mut raised = self.clone();
-        raised.version = DirectoryVersion(self.version.max(own).get().saturating_add(VERSION_JUMP));
-        raised.topology = raised.version;
-        raised.next_group = GroupId(self.next_group.max(newest.0.next()).get().saturating_add(ID_JUMP));
-        raised.next_replica = ReplicaId(self.next_replica.max(newest.1.next()).get().saturating_add(ID_JUMP));
-        raised.next_task = TaskId(self.next_task.get().saturating_add(ID_JUMP));
-        for partition in raised.partitions.values_mut() {
-            let Traces { epoch, leads } = traces(partition.group);
+        let mut advanced = self.clone();
+        advanced.version = DirectoryVersion(self.version.max(own).get().saturating_add(VERSION_JUMP));
+        advanced.topology_version = advanced.version;
+        advanced.next_group = GroupId(self.next_group.max(newest.0.next()).get().saturating_add(ID_JUMP));
+        advanced.next_replica = ReplicaId(self.next_replica.max(newest.1.next()).get().saturating_add(ID_JUMP));
+        advanced.next_task = TaskId(self.next_task.get().saturating_add(ID_JUMP));
+        for partition in advanced.partitions.values_mut() {
+            let PartitionEvidence { epoch, leader } = evidence(partition.group);
             partition.permit_epoch = PermitEpoch(partition.permit_epoch.max(epoch).get().saturating_add(EPOCH_JUMP));
             // L1: whoever leads now has the right to the lease of its term; an older one has not.
-            if let Some(leads) = leads.filter(|leads| partition.lease.is_none_or(|last| leads.term > last.term)) {
-                partition.lease = Some(leads);
+            if let Some(leader) = leader.filter(|leader| partition.lease.is_none_or(|last| leader.term > last.term)) {
+                partition.lease = Some(leader);
             }
             // V1c: any replica may have been permitted since. None is known to be over until it dies, or releases.
-            let holders: Vec<(ReplicaId, NodeId)> = partition.all().collect();
+            let holders: Vec<(ReplicaId, NodeId)> = partition.all_replicas().collect();
             for (candidate, node) in holders {
-                partition.uncleared.retain(|permit| permit.candidate != candidate);
-                partition.uncleared.push(Permit {
+                partition.open_permits.retain(|permit| permit.candidate != candidate);
+                partition.open_permits.push(Permit {
                     group: partition.group,
                     epoch: partition.permit_epoch,
                     candidate,
                     candidate_incarnation: incarnation(node),
                     config_version: partition.config_version,
-                    basis: Vec::new(),
-                    clear: false,
-                    open: Vec::new(),
+                    evidence: Vec::new(),
+                    predecessors_ended: false,
+                    open_holders: Vec::new(),
                     flushed: Vec::new(),
                     kind: PermitKind::Normal,
-                    planned: None,
+                    handoff: None,
                 });
             }
         }
-        raised
+        advanced
     }
 
     pub(super) fn rebuild(
@@ -100,7 +100,7 @@ impl Directory {
         let refuse = |what: String| {
             Refusal::new(Reason::PlanStale, what, "the directory", "call again without a plan, and look at the effect")
         };
-        if !self.is_blank() {
+        if !self.is_empty() {
             return Err(refuse("the observers have a directory".to_owned()));
         }
         let rebuilt = Self::decode(state).map_err(|error| refuse(error.to_string()))?;
@@ -111,7 +111,7 @@ impl Directory {
         self.record_audit(AuditRecord {
             at_us: at.0,
             principal,
-            verb: "observer rebuild".to_owned(),
+            operation: "observer rebuild".to_owned(),
             subject: "the directory".to_owned(),
             arguments: "--from-nodes".to_owned(),
             effect,

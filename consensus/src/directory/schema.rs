@@ -8,7 +8,7 @@ use quorate_proto::ids::FeatureLevel;
 pub const SCHEMA: u32 = 1;
 
 /// Highest feature level that a command or snapshot may name. Unit tests accept one more, to exercise an upgrade.
-pub(super) const KNOWN_LEVEL: FeatureLevel = FeatureLevel(FEATURE_LEVEL.0 + cfg!(test) as u32);
+pub(super) const MAX_SUPPORTED_LEVEL: FeatureLevel = FeatureLevel(FEATURE_LEVEL.0 + cfg!(test) as u32);
 
 /// A command that this software does not know. Applying observers stop: skipping it would make them differ.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,6 +30,10 @@ pub enum CommandError {
     State(String),
 }
 
-pub(super) fn field<T>(value: Option<T>, message: &'static str, name: &'static str) -> Result<T, CommandError> {
+pub(super) fn required_field<T>(
+    value: Option<T>,
+    message: &'static str,
+    name: &'static str,
+) -> Result<T, CommandError> {
     value.ok_or_else(|| ConvertError::new(message, name, "missing, zero or malformed").into())
 }

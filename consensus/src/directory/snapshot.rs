@@ -15,13 +15,13 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover};
 
 use super::command::{registration_from_wire, registration_to_wire, Lease};
-use super::schema::{KNOWN_LEVEL, SCHEMA};
+use super::schema::{MAX_SUPPORTED_LEVEL, SCHEMA};
 use super::topic_command::millis;
-use super::{Deleted, Directory, Node, Partition, Task, Topic};
+use super::{Deletion, Directory, Node, Partition, Task, Topic};
 
 /// Why a snapshot cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StateError {
+pub enum SnapshotDecodeError {
     /// Not protobuf.
     #[error("snapshot is not protobuf: {0}")]
     Malformed(String),
@@ -36,8 +36,8 @@ pub enum StateError {
     Record(String),
 }
 
-fn bad(what: impl ToString) -> StateError {
-    StateError::Record(what.to_string())
+fn invalid_record(what: impl ToString) -> SnapshotDecodeError {
+    SnapshotDecodeError::Record(what.to_string())
 }
 
 impl Directory {
@@ -45,8 +45,8 @@ impl Directory {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let node = |n: &Node| wire::NodeRecord {
-            registered: Some(registration_to_wire(&n.registered)),
-            dead_incarnation: n.dead.get(),
+            registered: Some(registration_to_wire(&n.registration)),
+            dead_incarnation: n.dead_incarnation.get(),
             draining: n.draining,
         };
         let topic = |t: &Topic| wire::TopicRecord {
@@ -58,25 +58,25 @@ impl Directory {
             retention_bytes: t.retention.bytes_or_zero(),
             keys_min: t.retention.keys_or_zero(),
             deleted_at_us: t.deleted.map_or(0, |deleted| deleted.at.0),
-            deleted_left_ms: t.deleted.map_or(0, |deleted| millis(deleted.left)),
+            deleted_left_ms: t.deleted.map_or(0, |deleted| millis(deleted.remaining)),
         };
         let state = wire::DirectoryState {
             schema: SCHEMA,
             applied_index: self.applied.0.get(),
             applied_term: self.applied.1.get(),
             version: self.version.get(),
-            topology_version: self.topology.get(),
+            topology_version: self.topology_version.get(),
             cluster_id: if self.cluster == ClusterId::NONE { String::new() } else { self.cluster.to_string() },
-            born_us: self.born.0,
+            created_at_us: self.created_at.0,
             time_accepted_us: self.time_accepted.0,
-            leap_accepted_us: self.leap_accepted.0,
+            forward_jump_accepted_us: self.clock_jump_accepted.0,
             next_group: self.next_group.get(),
             next_replica: self.next_replica.get(),
             nodes: self.nodes.values().map(node).collect(),
             topics: self.topics.values().map(topic).collect(),
             partitions: self.partitions.values().map(partition_to_wire).collect(),
             failovers: self.failovers.iter().map(|f| f.encode_to_vec().into()).collect(),
-            feature_level: self.level.get().into(),
+            feature_level: self.feature_level.get().into(),
             next_task: self.next_task.get(),
             tasks: self.tasks.iter().map(task_to_wire).collect(),
             audit: self.audit.iter().map(|record| record.encode_to_vec().into()).collect(),
@@ -93,42 +93,42 @@ impl Directory {
     /// Decodes a snapshot.
     ///
     /// # Errors
-    /// [`StateError`]: the snapshot is not used.
-    pub fn decode(bytes: &[u8]) -> Result<Self, StateError> {
-        let raw = wire::DirectoryState::decode(bytes).map_err(|e| StateError::Malformed(e.to_string()))?;
+    /// [`SnapshotDecodeError`]: the snapshot is not used.
+    pub fn decode(bytes: &[u8]) -> Result<Self, SnapshotDecodeError> {
+        let raw = wire::DirectoryState::decode(bytes).map_err(|e| SnapshotDecodeError::Malformed(e.to_string()))?;
         if raw.schema != SCHEMA {
-            return Err(StateError::Schema(raw.schema));
+            return Err(SnapshotDecodeError::Schema(raw.schema));
         }
         let mut state = Self {
             applied: (LogIndex(raw.applied_index), Term(raw.applied_term)),
             version: DirectoryVersion(raw.version),
-            topology: DirectoryVersion(raw.topology_version),
+            topology_version: DirectoryVersion(raw.topology_version),
             cluster: if raw.cluster_id.is_empty() {
                 ClusterId::NONE
             } else {
-                ClusterId::from_hex(&raw.cluster_id).ok_or_else(|| bad("cluster id"))?
+                ClusterId::from_hex(&raw.cluster_id).ok_or_else(|| invalid_record("cluster id"))?
             },
-            born: LogTime(raw.born_us),
+            created_at: LogTime(raw.created_at_us),
             time_accepted: LogTime(raw.time_accepted_us),
-            leap_accepted: LogTime(raw.leap_accepted_us),
+            clock_jump_accepted: LogTime(raw.forward_jump_accepted_us),
             next_group: GroupId(raw.next_group),
             next_replica: ReplicaId(raw.next_replica),
             // Task IDs start at 1.
             next_task: TaskId(raw.next_task.max(1)),
-            level: known_level(raw.feature_level)?,
+            feature_level: known_level(raw.feature_level)?,
             ..Self::default()
         };
         for record in raw.nodes {
-            let registered = record.registered.ok_or_else(|| bad("node without registration"))?;
-            let registered = registration_from_wire(registered).map_err(bad)?;
+            let registered = record.registered.ok_or_else(|| invalid_record("node without registration"))?;
+            let registered = registration_from_wire(registered).map_err(invalid_record)?;
             let dead = Incarnation(record.dead_incarnation);
             let draining = record.draining;
-            state.nodes.insert(registered.node, Node { registered, dead, draining });
+            state.nodes.insert(registered.node, Node { registration: registered, dead_incarnation: dead, draining });
         }
         for record in raw.topics {
             let topic = topic_from_wire(record)?;
             if topic.deleted.is_none() {
-                state.names.insert(topic.name.clone(), topic.id);
+                state.topic_ids.insert(topic.name.clone(), topic.id);
             }
             state.topics.insert(topic.id, topic);
         }
@@ -137,10 +137,10 @@ impl Directory {
             state.partitions.insert(partition.group, partition);
         }
         for record in raw.failovers {
-            state.failovers.push_back(Failover::decode(record).map_err(bad)?);
+            state.failovers.push_back(Failover::decode(record).map_err(invalid_record)?);
         }
         for record in raw.audit {
-            state.audit.push_back(AuditRecord::decode(record).map_err(bad)?);
+            state.audit.push_back(AuditRecord::decode(record).map_err(invalid_record)?);
         }
         for record in raw.tasks {
             state.tasks.push_back(task_from_wire(record)?);
@@ -148,16 +148,16 @@ impl Directory {
         let purged = |r: wire::PurgedRecord| (GroupId(r.group_id), ReplicaId(r.replica), NodeId(r.node));
         state.purged = raw.purged.into_iter().map(purged).collect();
         for record in raw.operations {
-            state.operations.insert(OperationId::from_slice(&record).ok_or_else(|| bad("operation id"))?);
+            state.operations.insert(OperationId::from_slice(&record).ok_or_else(|| invalid_record("operation id"))?);
         }
         Ok(state)
     }
 }
 
-fn topic_from_wire(raw: wire::TopicRecord) -> Result<Topic, StateError> {
-    let deleted = Deleted { at: LogTime(raw.deleted_at_us), left: Duration::from_millis(raw.deleted_left_ms) };
+fn topic_from_wire(raw: wire::TopicRecord) -> Result<Topic, SnapshotDecodeError> {
+    let deleted = Deletion { at: LogTime(raw.deleted_at_us), remaining: Duration::from_millis(raw.deleted_left_ms) };
     Ok(Topic {
-        id: TopicId::from_slice(&raw.topic_id).ok_or_else(|| bad("topic id"))?,
+        id: TopicId::from_slice(&raw.topic_id).ok_or_else(|| invalid_record("topic id"))?,
         name: raw.name,
         groups: raw.groups.into_iter().map(GroupId).collect(),
         created: LogTime(raw.created_at_us),
@@ -167,9 +167,9 @@ fn topic_from_wire(raw: wire::TopicRecord) -> Result<Topic, StateError> {
     })
 }
 
-fn known_level(number: u64) -> Result<FeatureLevel, StateError> {
-    let level = u32::try_from(number).map(FeatureLevel).ok().filter(|level| *level <= KNOWN_LEVEL);
-    level.map(|level| level.max(FIRST_LEVEL)).ok_or(StateError::Level(number))
+fn known_level(number: u64) -> Result<FeatureLevel, SnapshotDecodeError> {
+    let level = u32::try_from(number).map(FeatureLevel).ok().filter(|level| *level <= MAX_SUPPORTED_LEVEL);
+    level.map(|level| level.max(FIRST_LEVEL)).ok_or(SnapshotDecodeError::Level(number))
 }
 
 fn partition_to_wire(p: &Partition) -> wire::PartitionRecord {
@@ -186,18 +186,18 @@ fn partition_to_wire(p: &Partition) -> wire::PartitionRecord {
         replicas: p.replicas.iter().map(|(r, n)| wire::ReplicaRecord { replica: r.get(), node: n.get() }).collect(),
         config_version: p.config_version.get(),
         permit_epoch: p.permit_epoch.get(),
-        uncleared: p.uncleared.iter().cloned().map(Into::into).collect(),
-        newest: p.newest.clone().map(Into::into),
+        open_permits: p.open_permits.iter().cloned().map(Into::into).collect(),
+        newest: p.newest_permit.clone().map(Into::into),
         lease_replica: lease.replica.get(),
         lease_term: lease.term.get(),
         lease_epoch: lease.epoch.get(),
         lease_incarnation: lease.incarnation.get(),
         released: p.released.iter().map(|(r, t)| wire::Released { replica: r.get(), term: t.get() }).collect(),
-        pin: p.pin.map_or(0, NodeId::get),
+        pin: p.pinned_node.map_or(0, NodeId::get),
         change: p.change.map(Into::into),
         lost: p.lost.iter().map(|r| r.get()).collect(),
         retired: p.retired.iter().map(|(r, n)| wire::ReplicaRecord { replica: r.get(), node: n.get() }).collect(),
-        alone: p.alone.map_or(0, ReplicaId::get),
+        sole_survivor: p.sole_survivor.map_or(0, ReplicaId::get),
     }
 }
 
@@ -211,27 +211,27 @@ fn task_to_wire(task: &Task) -> wire::TaskRecord {
         from_node: task.remove.1.get(),
         phase: task.phase.number(),
         reason: task.reason.clone(),
-        begun_us: task.begun.0,
-        ended_us: task.ended.map_or(0, |at| at.0),
-        cancelled: task.cancelled.clone(),
+        started_at_us: task.started_at.0,
+        ended_at_us: task.ended_at.map_or(0, |at| at.0),
+        cancel_reason: task.cancel_reason.clone(),
     }
 }
 
-fn task_from_wire(raw: wire::TaskRecord) -> Result<Task, StateError> {
+fn task_from_wire(raw: wire::TaskRecord) -> Result<Task, SnapshotDecodeError> {
     Ok(Task {
         id: TaskId(raw.task),
         group: GroupId(raw.group_id),
         add: (ReplicaId(raw.add), NodeId(raw.node)),
         remove: (ReplicaId(raw.remove), NodeId(raw.from_node)),
-        phase: ChangePhase::from_number(raw.phase).ok_or_else(|| bad("phase of a task"))?,
+        phase: ChangePhase::from_number(raw.phase).ok_or_else(|| invalid_record("phase of a task"))?,
         reason: raw.reason,
-        begun: LogTime(raw.begun_us),
-        ended: (raw.ended_us != 0).then_some(LogTime(raw.ended_us)),
-        cancelled: raw.cancelled,
+        started_at: LogTime(raw.started_at_us),
+        ended_at: (raw.ended_at_us != 0).then_some(LogTime(raw.ended_at_us)),
+        cancel_reason: raw.cancel_reason,
     })
 }
 
-fn partition_from_wire(raw: wire::PartitionRecord) -> Result<Partition, StateError> {
+fn partition_from_wire(raw: wire::PartitionRecord) -> Result<Partition, SnapshotDecodeError> {
     let lease = ReplicaId(raw.lease_replica).non_zero().map(|replica| Lease {
         replica,
         term: Term(raw.lease_term),
@@ -240,20 +240,20 @@ fn partition_from_wire(raw: wire::PartitionRecord) -> Result<Partition, StateErr
     });
     let permits = |raw: Vec<wire::Permit>| raw.into_iter().map(Permit::try_from).collect::<Result<Vec<_>, _>>();
     Ok(Partition {
-        group: GroupId(raw.group_id).non_zero().ok_or_else(|| bad("partition without group"))?,
-        topic: TopicId::from_slice(&raw.topic_id).ok_or_else(|| bad("topic id of a partition"))?,
+        group: GroupId(raw.group_id).non_zero().ok_or_else(|| invalid_record("partition without group"))?,
+        topic: TopicId::from_slice(&raw.topic_id).ok_or_else(|| invalid_record("topic id of a partition"))?,
         number: PartitionNo(raw.partition),
         replicas: raw.replicas.into_iter().map(|r| (ReplicaId(r.replica), NodeId(r.node))).collect(),
         config_version: ConfigVersion(raw.config_version),
         permit_epoch: PermitEpoch(raw.permit_epoch),
-        uncleared: permits(raw.uncleared).map_err(bad)?,
-        newest: raw.newest.map(Permit::try_from).transpose().map_err(bad)?,
+        open_permits: permits(raw.open_permits).map_err(invalid_record)?,
+        newest_permit: raw.newest.map(Permit::try_from).transpose().map_err(invalid_record)?,
         lease,
         released: raw.released.into_iter().map(|r| (ReplicaId(r.replica), Term(r.term))).collect(),
-        pin: NodeId(raw.pin).non_zero(),
-        change: raw.change.map(TryInto::try_into).transpose().map_err(bad)?,
+        pinned_node: NodeId(raw.pin).non_zero(),
+        change: raw.change.map(TryInto::try_into).transpose().map_err(invalid_record)?,
         lost: raw.lost.into_iter().map(ReplicaId).collect(),
         retired: raw.retired.into_iter().map(|r| (ReplicaId(r.replica), NodeId(r.node))).collect(),
-        alone: ReplicaId(raw.alone).non_zero(),
+        sole_survivor: ReplicaId(raw.sole_survivor).non_zero(),
     })
 }

@@ -8,7 +8,7 @@ use quorate_proto::ids::TopicId;
 use quorate_proto::internal as wire;
 use quorate_proto::internal::directory_command::Kind;
 
-use super::schema::{field, CommandError};
+use super::schema::{required_field, CommandError};
 
 /// One of them. What operators ask for leaves an audit record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub enum TopicCommand {
         /// Which topic.
         topic: TopicId,
         /// For so long.
-        keep: Duration,
+        grace_period: Duration,
         /// Who asked.
         principal: String,
         /// What was shown before it was done.
@@ -41,17 +41,17 @@ pub enum TopicCommand {
         principal: String,
     },
     /// So much of the time for which a deleted topic's data stay has passed; they go when none is left.
-    Age {
+    AdvanceGracePeriod {
         /// Which topic.
         topic: TopicId,
         /// How much.
-        by: Duration,
+        elapsed: Duration,
     },
 }
 
 /// On the wire and on disk.
-pub(super) fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn id(topic: TopicId) -> Bytes {
@@ -66,7 +66,7 @@ impl TopicCommand {
             Self::Alter { topic, .. }
             | Self::Delete { topic, .. }
             | Self::Restore { topic, .. }
-            | Self::Age { topic, .. } => *topic,
+            | Self::AdvanceGracePeriod { topic, .. } => *topic,
         }
     }
 
@@ -79,23 +79,23 @@ impl TopicCommand {
                 keys_min: change.keys,
                 principal: principal.clone(),
             }),
-            Self::Delete { topic, keep, principal, effect } => Kind::DeleteTopic(wire::DeleteTopic {
+            Self::Delete { topic, grace_period, principal, effect } => Kind::DeleteTopic(wire::DeleteTopic {
                 topic_id: id(*topic),
-                keep_ms: millis(*keep),
+                keep_ms: millis(*grace_period),
                 principal: principal.clone(),
                 effect: effect.clone(),
             }),
             Self::Restore { topic, principal } => {
                 Kind::RestoreTopic(wire::RestoreTopic { topic_id: id(*topic), principal: principal.clone() })
             }
-            Self::Age { topic, by } => {
+            Self::AdvanceGracePeriod { topic, elapsed: by } => {
                 Kind::AgeDeletedTopic(wire::AgeDeletedTopic { topic_id: id(*topic), by_ms: millis(*by) })
             }
         }
     }
 
     pub(super) fn from_wire(raw: Kind) -> Result<Self, CommandError> {
-        let topic = |bytes: &Bytes, message| field(TopicId::from_slice(bytes), message, "topic_id");
+        let topic = |bytes: &Bytes, message| required_field(TopicId::from_slice(bytes), message, "topic_id");
         Ok(match raw {
             Kind::AlterTopic(raw) => Self::Alter {
                 topic: topic(&raw.topic_id, "AlterTopic")?,
@@ -104,16 +104,17 @@ impl TopicCommand {
             },
             Kind::DeleteTopic(raw) => Self::Delete {
                 topic: topic(&raw.topic_id, "DeleteTopic")?,
-                keep: Duration::from_millis(raw.keep_ms),
+                grace_period: Duration::from_millis(raw.keep_ms),
                 principal: raw.principal,
                 effect: raw.effect,
             },
             Kind::RestoreTopic(raw) => {
                 Self::Restore { topic: topic(&raw.topic_id, "RestoreTopic")?, principal: raw.principal }
             }
-            Kind::AgeDeletedTopic(raw) => {
-                Self::Age { topic: topic(&raw.topic_id, "AgeDeletedTopic")?, by: Duration::from_millis(raw.by_ms) }
-            }
+            Kind::AgeDeletedTopic(raw) => Self::AdvanceGracePeriod {
+                topic: topic(&raw.topic_id, "AgeDeletedTopic")?,
+                elapsed: Duration::from_millis(raw.by_ms),
+            },
             _ => return Err(CommandError::UnknownKind),
         })
     }

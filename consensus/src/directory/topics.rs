@@ -17,7 +17,7 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::AuditRecord;
 
 use super::apply::ApplyResult;
-use super::{Applied, Deleted, Directory, Topic, TopicCommand, PURGED_KEPT};
+use super::{Applied, Deletion, Directory, Topic, TopicCommand, MAX_PURGED_REPLICAS};
 
 impl Directory {
     /// Topics that are deleted and can be restored.
@@ -36,7 +36,7 @@ impl Directory {
     ///
     /// # Errors
     /// There is none, or more than one.
-    pub fn deleted_named(&self, name: &str, id: Option<TopicId>) -> Result<&Topic, Refusal> {
+    pub fn deleted_topic_by_name(&self, name: &str, id: Option<TopicId>) -> Result<&Topic, Refusal> {
         let mut found = self.deleted_topics().filter(|t| t.name == name && id.is_none_or(|id| t.id == id));
         let refuse = |reason, what: String, action: &str| Refusal::new(reason, what, format!("topic {name}"), action);
         let first = found.next().ok_or_else(|| {
@@ -61,7 +61,7 @@ impl Directory {
     }
 
     pub(super) fn topic_command(&mut self, at: LogTime, operation: OperationId, command: TopicCommand) -> ApplyResult {
-        if self.knows_operation(operation) {
+        if self.has_applied_operation(operation) {
             return Ok(Applied::Unchanged);
         }
         let id = command.topic();
@@ -73,7 +73,7 @@ impl Directory {
         let record = |principal, verb: &str, arguments, effect| AuditRecord {
             at_us: at.0,
             principal,
-            verb: verb.to_owned(),
+            operation: verb.to_owned(),
             subject: name.clone(),
             arguments,
             effect,
@@ -82,8 +82,8 @@ impl Directory {
         let record = match (command, topic.deleted) {
             (TopicCommand::Alter { change, principal, .. }, None) => {
                 let before = topic.retention;
-                topic.retention = change.of(before);
-                let keys = |kept: Retention| kept.keys_kept().least;
+                topic.retention = change.apply_to(before);
+                let keys = |kept: Retention| kept.key_window_limits().min;
                 let effect = match keys(before) == keys(topic.retention) {
                     true => format!("records are kept {}; before: {before}", topic.retention),
                     false => {
@@ -96,28 +96,28 @@ impl Directory {
                 };
                 record(principal, "topic alter", String::new(), effect)
             }
-            (TopicCommand::Delete { keep, principal, effect, .. }, None) if !keep.is_zero() => {
-                topic.deleted = Some(Deleted { at, left: keep });
-                self.names.remove(&name);
+            (TopicCommand::Delete { grace_period, principal, effect, .. }, None) if !grace_period.is_zero() => {
+                topic.deleted = Some(Deletion { at, remaining: grace_period });
+                self.topic_ids.remove(&name);
                 record(principal, "topic delete", id.to_string(), effect)
             }
             (TopicCommand::Restore { principal, .. }, Some(_)) => {
-                if let Some(other) = self.names.get(&name) {
+                if let Some(other) = self.topic_ids.get(&name) {
                     let what = format!("another topic has its name now ({other})");
                     let action = "delete that one first, or leave this one deleted";
                     return Err(Refusal::new(Reason::AlreadyExists, what, format!("topic {name}"), action));
                 }
                 topic.deleted = None;
-                self.names.insert(name.clone(), id);
+                self.topic_ids.insert(name.clone(), id);
                 record(principal, "topic restore", id.to_string(), "it is served again".to_owned())
             }
-            (TopicCommand::Age { by, .. }, Some(deleted)) => {
-                let left = deleted.left.saturating_sub(by);
-                topic.deleted = Some(Deleted { left, ..deleted });
+            (TopicCommand::AdvanceGracePeriod { elapsed: by, .. }, Some(deleted)) => {
+                let left = deleted.remaining.saturating_sub(by);
+                topic.deleted = Some(Deletion { remaining: left, ..deleted });
                 if left.is_zero() {
                     self.purge(at, id);
                 }
-                return Ok(Applied::Altered);
+                return Ok(Applied::TopicChanged);
             }
             // It was deleted, or restored, a moment ago.
             _ => return Ok(Applied::Unchanged),
@@ -125,7 +125,7 @@ impl Directory {
         self.record_audit(record);
         self.operations.insert(operation);
         self.bump_topology();
-        Ok(Applied::Altered)
+        Ok(Applied::TopicChanged)
     }
 
     /// The topic is gone for good; its nodes are told to delete the data.
@@ -133,14 +133,14 @@ impl Directory {
         let Some(topic) = self.topics.remove(&id) else { return };
         let groups: BTreeSet<GroupId> = topic.groups.into_iter().collect();
         for partition in groups.iter().filter_map(|group| self.partitions.remove(group)) {
-            let replicas = partition.all().chain(partition.retired.iter().copied());
+            let replicas = partition.all_replicas().chain(partition.retired.iter().copied());
             self.purged.extend(replicas.map(|(replica, node)| (partition.group, replica, node)));
         }
-        let surplus = self.purged.len().saturating_sub(PURGED_KEPT);
+        let surplus = self.purged.len().saturating_sub(MAX_PURGED_REPLICAS);
         self.purged.drain(..surplus);
-        for task in self.tasks.iter_mut().filter(|task| task.ended.is_none() && groups.contains(&task.group)) {
-            task.ended = Some(at);
-            task.cancelled = "the topic was deleted".to_owned();
+        for task in self.tasks.iter_mut().filter(|task| task.ended_at.is_none() && groups.contains(&task.group)) {
+            task.ended_at = Some(at);
+            task.cancel_reason = "the topic was deleted".to_owned();
         }
         self.bump_topology();
     }

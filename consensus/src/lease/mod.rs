@@ -15,7 +15,7 @@ use crate::directory::{Directory, Lease};
 
 /// The decision on one lease request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Judgement {
+pub enum LeaseDecision {
     /// The requester holds the newest lease. Renew it, after a read-index that started after the request arrived (L3).
     Renew,
     /// The requester won an election and has no lease yet. Propose the grant (L1).
@@ -24,82 +24,89 @@ pub enum Judgement {
     /// committed.
     Superseded,
     /// The requester should retry.
-    NotNow,
+    Retry,
 }
 
 /// When each lease ends, on the observer leader's clock.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseTable {
-    until: BTreeMap<GroupId, BootTime>,
+    expires_at: BTreeMap<GroupId, BootTime>,
 }
 
 impl LeaseTable {
     /// A new observer leader assumes that all leases were just renewed (L5).
-    pub fn take_over(&mut self, directory: &Directory, now: BootTime, lease: Duration) {
-        self.until =
+    pub fn renew_all(&mut self, directory: &Directory, now: BootTime, lease: Duration) {
+        self.expires_at =
             directory.partitions().values().filter(|p| p.lease.is_some()).map(|p| (p.group, now + lease)).collect();
     }
 
     /// Records a grant or renewal whose response is sent now.
     pub fn extend(&mut self, group: GroupId, now: BootTime, lease: Duration) {
-        self.until.insert(group, now + lease);
+        self.expires_at.insert(group, now + lease);
     }
 
     /// The remaining time of the lease: zero if it has expired, `None` if there was none.
     #[must_use]
     pub fn remaining(&self, group: GroupId, now: BootTime) -> Option<Duration> {
-        self.until.get(&group).map(|until| until.since(now))
+        self.expires_at.get(&group).map(|until| until.since(now))
     }
 
     /// True if there was a lease and it has expired (S1).
     #[must_use]
-    pub fn lapsed(&self, group: GroupId, now: BootTime) -> bool {
-        self.until.get(&group).is_some_and(|until| *until <= now)
+    pub fn is_expired(&self, group: GroupId, now: BootTime) -> bool {
+        self.expires_at.get(&group).is_some_and(|until| *until <= now)
     }
 
     /// Decides one request, based on the applied directory.
     #[must_use]
-    pub fn judge(&self, directory: &Directory, asker: Asker, item: &LeaseItem, now: BootTime) -> Judgement {
-        let Some(partition) = directory.partition(item.group) else { return Judgement::NotNow };
-        let known = directory.node(asker.node).filter(|n| n.is_live() && n.incarnation() == asker.incarnation);
-        if known.is_none() || partition.node_of(item.replica) != Some(asker.node) {
-            return Judgement::NotNow;
+    pub fn decide(
+        &self,
+        directory: &Directory,
+        requester: LeaseRequester,
+        item: &LeaseItem,
+        now: BootTime,
+    ) -> LeaseDecision {
+        let Some(partition) = directory.partition(item.group) else { return LeaseDecision::Retry };
+        let live_node =
+            directory.node(requester.node).filter(|n| n.is_live() && n.incarnation() == requester.incarnation);
+        if live_node.is_none() || partition.node_of(item.replica) != Some(requester.node) {
+            return LeaseDecision::Retry;
         }
         if partition.is_released(item.replica, item.term) {
-            return Judgement::Superseded;
+            return LeaseDecision::Superseded;
         }
         if let Some(last) = partition.lease.filter(|last| item.term <= last.term) {
             if item.term < last.term || item.replica != last.replica || item.permit_epoch != last.epoch {
-                return Judgement::Superseded;
+                return LeaseDecision::Superseded;
             }
-            if last.incarnation != asker.incarnation {
-                return Judgement::Superseded;
+            if last.incarnation != requester.incarnation {
+                return LeaseDecision::Superseded;
             }
-            if !asker.write_proof {
-                return Judgement::NotNow;
+            if !requester.write_proof {
+                return LeaseDecision::Retry;
             }
             // An expired lease can be renewed until a later permit is committed (L2).
-            return match (self.lapsed(item.group, now), partition.permit_epoch > last.epoch) {
-                (true, true) => Judgement::Superseded,
-                (true, false) if asker.permit_pending => Judgement::NotNow,
-                _ => Judgement::Renew,
+            return match (self.is_expired(item.group, now), partition.permit_epoch > last.epoch) {
+                (true, true) => LeaseDecision::Superseded,
+                (true, false) if requester.permit_pending => LeaseDecision::Retry,
+                _ => LeaseDecision::Renew,
             };
         }
-        if !asker.write_proof || item.permit_epoch > partition.permit_epoch {
-            return Judgement::NotNow;
+        if !requester.write_proof || item.permit_epoch > partition.permit_epoch {
+            return LeaseDecision::Retry;
         }
-        Judgement::Grant(Lease {
+        LeaseDecision::Grant(Lease {
             replica: item.replica,
             term: item.term,
             epoch: item.permit_epoch,
-            incarnation: asker.incarnation,
+            incarnation: requester.incarnation,
         })
     }
 }
 
 /// The node that requests a lease.
 #[derive(Clone, Copy, Debug)]
-pub struct Asker {
+pub struct LeaseRequester {
     /// The node.
     pub node: NodeId,
     /// The incarnation of its session.

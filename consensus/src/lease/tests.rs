@@ -25,12 +25,12 @@ fn permit(directory: &mut Directory, epoch: u64, node: u64) {
         candidate,
         candidate_incarnation: Incarnation(1),
         config_version: ConfigVersion(1),
-        basis: Vec::new(),
-        clear: false,
-        open: Vec::new(),
+        evidence: Vec::new(),
+        predecessors_ended: false,
+        open_holders: Vec::new(),
         flushed: Vec::new(),
         kind: PermitKind::Normal,
-        planned: None,
+        handoff: None,
     };
     apply(directory, CommandKind::IssuePermits { death: None, permits: vec![permit] });
 }
@@ -40,19 +40,21 @@ fn item(directory: &Directory, node: u64, term: u64, epoch: u64) -> LeaseItem {
     LeaseItem { group: GROUP, replica, term: Term(term), permit_epoch: PermitEpoch(epoch) }
 }
 
-fn asker(node: u64) -> Asker {
-    Asker { node: NodeId(node), incarnation: Incarnation(1), write_proof: true, permit_pending: false }
+fn requester(node: u64) -> LeaseRequester {
+    LeaseRequester { node: NodeId(node), incarnation: Incarnation(1), write_proof: true, permit_pending: false }
 }
 
 /// Node 1 leads term 4 by epoch 1, with a full lease.
-fn led() -> (Directory, LeaseTable, BootTime) {
+fn leased_partition() -> (Directory, LeaseTable, BootTime) {
     let mut directory = Directory::default();
     directory.apply_test_topic(GROUP, PartitionNo(0));
     permit(&mut directory, 1, 1);
     let mut table = LeaseTable::default();
     let now = BootTime(1_000_000_000_000);
     let first = item(&directory, 1, 4, 1);
-    let Judgement::Grant(lease) = table.judge(&directory, asker(1), &first, now) else { panic!("L1: at once") };
+    let LeaseDecision::Grant(lease) = table.decide(&directory, requester(1), &first, now) else {
+        panic!("L1: at once")
+    };
     apply(&mut directory, CommandKind::GrantLease { group: GROUP, lease });
     table.extend(GROUP, now, LEASE);
     (directory, table, now)
@@ -60,69 +62,74 @@ fn led() -> (Directory, LeaseTable, BootTime) {
 
 #[test]
 fn the_winner_is_granted_at_once_and_its_renewals_whatever_later_permits_exist() {
-    let (mut directory, table, now) = led();
+    let (mut directory, table, now) = leased_partition();
     permit(&mut directory, 2, 2);
     let renewal = item(&directory, 1, 4, 1);
-    assert_eq!(table.judge(&directory, asker(1), &renewal, now + LEASE / 2), Judgement::Renew);
+    assert_eq!(table.decide(&directory, requester(1), &renewal, now + LEASE / 2), LeaseDecision::Renew);
 }
 
 #[test]
 fn a_lapsed_lease_is_taken_again_only_while_no_later_permit_is_committed() {
-    let (mut directory, table, now) = led();
+    let (mut directory, table, now) = leased_partition();
     let late = now + LEASE;
     let renewal = item(&directory, 1, 4, 1);
-    assert!(table.lapsed(GROUP, late));
-    assert_eq!(table.judge(&directory, asker(1), &renewal, late), Judgement::Renew);
-    let pending = Asker { permit_pending: true, ..asker(1) };
-    assert_eq!(table.judge(&directory, pending, &renewal, late), Judgement::NotNow, "a permit is on its way");
+    assert!(table.is_expired(GROUP, late));
+    assert_eq!(table.decide(&directory, requester(1), &renewal, late), LeaseDecision::Renew);
+    let pending = LeaseRequester { permit_pending: true, ..requester(1) };
+    assert_eq!(table.decide(&directory, pending, &renewal, late), LeaseDecision::Retry, "a permit is on its way");
     permit(&mut directory, 2, 2);
-    assert_eq!(table.judge(&directory, asker(1), &renewal, late), Judgement::Superseded);
+    assert_eq!(table.decide(&directory, requester(1), &renewal, late), LeaseDecision::Superseded);
 }
 
 #[test]
 fn an_older_or_released_term_is_superseded_for_good() {
-    let (mut directory, table, now) = led();
+    let (mut directory, table, now) = leased_partition();
     permit(&mut directory, 2, 2);
     let winner = item(&directory, 2, 5, 2);
-    let Judgement::Grant(lease) = table.judge(&directory, asker(2), &winner, now) else { panic!("greater term") };
+    let LeaseDecision::Grant(lease) = table.decide(&directory, requester(2), &winner, now) else {
+        panic!("greater term")
+    };
     apply(&mut directory, CommandKind::GrantLease { group: GROUP, lease });
     let old = item(&directory, 1, 4, 1);
-    assert_eq!(table.judge(&directory, asker(1), &old, now), Judgement::Superseded);
+    assert_eq!(table.decide(&directory, requester(1), &old, now), LeaseDecision::Superseded);
     let replica = winner.replica;
-    apply(&mut directory, CommandKind::Release { group: GROUP, replica, term: Term(5), for_fence: false });
-    assert_eq!(table.judge(&directory, asker(2), &winner, now), Judgement::Superseded);
+    apply(&mut directory, CommandKind::Release { group: GROUP, replica, term: Term(5), fenced: false });
+    assert_eq!(table.decide(&directory, requester(2), &winner, now), LeaseDecision::Superseded);
 }
 
 #[test]
 fn no_proof_of_life_no_lease() {
-    let (mut directory, table, now) = led();
-    let without = Asker { write_proof: false, ..asker(1) };
+    let (mut directory, table, now) = leased_partition();
+    let without = LeaseRequester { write_proof: false, ..requester(1) };
     let renewal = item(&directory, 1, 4, 1);
-    assert_eq!(table.judge(&directory, without, &renewal, now), Judgement::NotNow);
+    assert_eq!(table.decide(&directory, without, &renewal, now), LeaseDecision::Retry);
     permit(&mut directory, 2, 2);
     let first = item(&directory, 2, 5, 2);
-    assert_eq!(table.judge(&directory, Asker { node: NodeId(2), ..without }, &first, now), Judgement::NotNow);
+    assert_eq!(
+        table.decide(&directory, LeaseRequester { node: NodeId(2), ..without }, &first, now),
+        LeaseDecision::Retry
+    );
 }
 
 #[test]
 fn who_is_dead_unknown_or_no_member_gets_nothing() {
-    let (mut directory, table, now) = led();
+    let (mut directory, table, now) = leased_partition();
     let renewal = item(&directory, 1, 4, 1);
-    assert_eq!(table.judge(&directory, asker(2), &renewal, now), Judgement::NotNow, "not its replica");
-    assert_eq!(table.judge(&directory, asker(9), &renewal, now), Judgement::NotNow);
+    assert_eq!(table.decide(&directory, requester(2), &renewal, now), LeaseDecision::Retry, "not its replica");
+    assert_eq!(table.decide(&directory, requester(9), &renewal, now), LeaseDecision::Retry);
     let foreign = LeaseItem { replica: ReplicaId(99), ..renewal };
-    assert_eq!(table.judge(&directory, asker(1), &foreign, now), Judgement::NotNow);
-    let death = Death { node: NodeId(1), incarnation: Incarnation(1), how: String::new() };
+    assert_eq!(table.decide(&directory, requester(1), &foreign, now), LeaseDecision::Retry);
+    let death = Death { node: NodeId(1), incarnation: Incarnation(1), cause: String::new() };
     apply(&mut directory, CommandKind::Death(death));
-    assert_eq!(table.judge(&directory, asker(1), &renewal, now), Judgement::NotNow);
+    assert_eq!(table.decide(&directory, requester(1), &renewal, now), LeaseDecision::Retry);
 }
 
 #[test]
 fn a_new_observer_leader_treats_all_leases_as_full() {
-    let (directory, _, now) = led();
+    let (directory, _, now) = leased_partition();
     let mut table = LeaseTable::default();
     assert_eq!(table.remaining(GROUP, now), None);
-    table.take_over(&directory, now, LEASE);
+    table.renew_all(&directory, now, LEASE);
     assert_eq!(table.remaining(GROUP, now), Some(LEASE));
-    assert!(!table.lapsed(GROUP, now + LEASE / 2));
+    assert!(!table.is_expired(GROUP, now + LEASE / 2));
 }

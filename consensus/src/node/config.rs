@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::control::Hello;
 use quorate_proto::ids::{GroupId, NodeId};
-use quorate_proto::limits::{KEYS_IN_MEMORY, NODE_KEYS_MAX, PARTITIONS_WITH_ALL_KEYS};
+use quorate_proto::limits::{IN_MEMORY_KEY_WINDOWS, KEYS_IN_MEMORY, NODE_KEYS_MAX};
 
 use crate::partition::KeyBlock;
 use crate::replica::ObserverLoss;
-use crate::space::Marks;
+use crate::space::DiskThresholds;
 use crate::timing::Timing;
 
 /// The configuration of a data node's core.
@@ -33,7 +33,7 @@ pub struct NodeConfig {
     /// have caught up with a leader that was elected since (B2).
     pub lost_groups: BTreeSet<GroupId>,
     /// The node's encoded copy of the directory; empty if it has none (M5).
-    pub directory: Bytes,
+    pub cached_directory: Bytes,
     /// The WAL lost flushed writes, perhaps whole groups. Any group that is missing may have been here (B2).
     pub log_lost: bool,
     /// What a leader does when it cannot renew its lease (L6).
@@ -65,16 +65,16 @@ pub struct NodeLimits {
     /// The same for the whole node. Beyond it, every partition with more than an equal share takes a checkpoint.
     pub node_checkpoint_bytes: u64,
     /// Checkpointed log that each partition retains, so that a slightly lagging follower needs no snapshot.
-    pub retain_bytes: u64,
+    pub retained_log_bytes: u64,
     /// The same for the whole node. Each partition retains at most an equal share.
-    pub node_retain_bytes: u64,
+    pub node_retained_log_bytes: u64,
     /// The node retains up to this much log in total for followers that are catching up. A follower that needs more
     /// gets another, smaller, incremental snapshot.
-    pub node_served_bytes: u64,
+    pub node_catch_up_log_bytes: u64,
     /// A partition that has applied anything takes a checkpoint at least this often.
-    pub checkpoint_every: Duration,
+    pub checkpoint_interval: Duration,
     /// The shortest interval between two retention checks of a partition.
-    pub survey_every: Duration,
+    pub retention_check_interval: Duration,
     /// The storage queue of one partition. Beyond it, publishes are refused with `BUSY`.
     pub storage_backlog_bytes: u64,
     /// The same for the whole node.
@@ -96,7 +96,7 @@ pub struct NodeLimits {
     /// shrink.
     pub node_keys_max: u64,
     /// The thresholds of free disk space (B5).
-    pub marks: Marks,
+    pub disk_thresholds: DiskThresholds,
 }
 
 impl Default for NodeLimits {
@@ -112,20 +112,20 @@ impl Default for NodeLimits {
             node_unflushed_bytes: 2 * MIB,
             checkpoint_bytes: 8 * MIB,
             node_checkpoint_bytes: 128 * MIB,
-            retain_bytes: 4 * MIB,
-            node_retain_bytes: 512 * MIB,
-            node_served_bytes: 1_024 * MIB,
-            checkpoint_every: Duration::from_secs(30),
-            survey_every: Duration::from_secs(10),
+            retained_log_bytes: 4 * MIB,
+            node_retained_log_bytes: 512 * MIB,
+            node_catch_up_log_bytes: 1_024 * MIB,
+            checkpoint_interval: Duration::from_secs(30),
+            retention_check_interval: Duration::from_secs(10),
             storage_backlog_bytes: 32 * MIB,
             node_storage_backlog_bytes: 64 * MIB,
             node_cache_bytes: 96 << 20,
             degraded_after: Duration::from_millis(400),
             partition_reads: 4_096,
             partition_keys_in_memory: KEYS_IN_MEMORY,
-            node_keys_in_memory: KEYS_IN_MEMORY * PARTITIONS_WITH_ALL_KEYS,
+            node_keys_in_memory: KEYS_IN_MEMORY * IN_MEMORY_KEY_WINDOWS,
             node_keys_max: NODE_KEYS_MAX,
-            marks: Marks::default(),
+            disk_thresholds: DiskThresholds::default(),
         }
     }
 }
@@ -133,7 +133,7 @@ impl Default for NodeLimits {
 /// A state machine as storage recovered it: the `state` of a `Checkpoint` effect, and the key runs
 /// (`AppliedEntry::keys`) up to the same index. Runs that blocks of the key index cover may be left out.
 #[derive(Clone, Debug, Default)]
-pub struct MachineImage {
+pub struct StateMachineImage {
     /// The encoded `PartitionState` of the last durable checkpoint.
     pub state: Bytes,
     /// The blocks of the key index that `state` names (`partition::key_blocks`), or none.

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::control::{Room, SessionUp};
+use quorate_proto::control::{DiskSpace, SessionUp};
 use quorate_proto::ids::{GroupId, NodeId};
 use quorate_proto::time::BootTime;
 
 use crate::effect::Note;
 use crate::node::config::NodeConfig;
-use crate::node::effect::{NodeEffect, Observers};
+use crate::node::effect::{NodeEffect, ObserverTarget};
 use crate::node::limits::drain_rate::DrainRate;
 use crate::node::limits::load::Usage;
 use crate::node::status::NodeCounters;
@@ -31,7 +31,7 @@ pub(crate) struct Context<'a> {
     pub(crate) partitions: usize,
     pub(crate) shutting_down: bool,
     /// Free space on the node's disks (B5).
-    pub(crate) disk_space: Room,
+    pub(crate) disk_space: DiskSpace,
     /// The disks have been full for so long that entries with records are no longer appended.
     pub(crate) refuses_records: bool,
     pub(crate) counters: &'a mut NodeCounters,
@@ -45,7 +45,7 @@ impl Context<'_> {
 
     /// Sends to every observer. Only their leader acts on it, so the node need not know which one leads.
     pub(crate) fn send_to_observers(&mut self, message: SessionUp) {
-        self.out.push(NodeEffect::session(Observers::All, message));
+        self.out.push(NodeEffect::session(ObserverTarget::All, message));
     }
 
     pub(crate) fn note(&mut self, group: GroupId, note: Note) {

@@ -3,22 +3,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_proto::control::{Assignment, PeerInfo, Role, Room, SessionUp};
+use quorate_proto::control::{Assignment, DiskSpace, PeerInfo, Role, SessionUp};
 use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Offset, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::{DescribeProducerResponse, Receipt};
 
 use crate::effect::{Note, PersistWrite};
-use crate::envelope::{Envelope, Lane};
-use crate::partition::{KeyFate, KeyPlace, KeyTable, KnownProducer};
-use crate::space::Ballast;
+use crate::envelope::{Envelope, TrafficClass};
+use crate::partition::{KeyLocation, KeyStatus, KeyTable, ProducerInfo};
+use crate::space::BallastAction;
 
 pub use crate::partition::{AppliedEntry, StoredBatch};
 
 /// The receivers of a session message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Observers {
+pub enum ObserverTarget {
     /// Every observer with an open session.
     All,
     /// One of them.
@@ -46,50 +46,57 @@ pub struct View {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyReport {
     /// The key's outcome.
-    pub fate: KeyFate,
+    pub outcome: KeyStatus,
     /// The term of the leader that answered.
     pub term: Term,
     /// The answer reflects everything committed before this time.
     pub as_of: LogTime,
     /// All keys applied after this time are remembered. Zero if no key was ever forgotten.
-    pub remembers_since: LogTime,
+    pub retained_since: LogTime,
 }
 
 /// The leader's answer about a producer (protocol I4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerReport {
     /// The producer's state; `None` if the producer is unknown.
-    pub known: Option<KnownProducer>,
+    pub state: Option<ProducerInfo>,
     /// The term of the leader that answered.
     pub term: Term,
     /// The answer reflects everything committed before this time.
     pub as_of: LogTime,
     /// All producers used after this time are remembered. Zero if no producer was ever forgotten.
-    pub remembers_since: LogTime,
+    pub retained_since: LogTime,
 }
 
 impl From<&ProducerReport> for DescribeProducerResponse {
     fn from(report: &ProducerReport) -> Self {
-        let (as_of_us, remembers_since_us) = (report.as_of.0, report.remembers_since.0);
-        let Some(KnownProducer { id: producer, epoch, next, newest }) = report.known else {
-            return Self { as_of_us, remembers_since_us, ..Self::default() };
+        let (as_of_us, retained_since_us) = (report.as_of.0, report.retained_since.0);
+        let Some(ProducerInfo { id: producer, epoch, next, newest }) = report.state else {
+            return Self { as_of_us, retained_since_us: retained_since_us, ..Self::default() };
         };
         let (producer_id, producer_epoch) = (Bytes::copy_from_slice(&producer.to_bytes()), epoch.0);
         let newest = newest.map(Into::into);
-        Self { producer_id, producer_epoch, next_sequence: next.0, newest, as_of_us, remembers_since_us }
+        Self {
+            producer_id,
+            producer_epoch,
+            next_sequence: next.0,
+            newest,
+            as_of_us,
+            retained_since_us: retained_since_us,
+        }
     }
 }
 
 /// Identifies a key index lookup within its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyQuestion(pub u64);
+pub struct KeyLookupId(pub u64);
 
 /// A command to the shell. Effects must be executed in order.
 #[derive(Debug)]
 pub enum NodeEffect {
     /// Write and flush this, then send `NodeEvent::Persisted`.
     Persist(PersistWrite),
-    /// Pass a token through the WAL's queue without writing, then send `NodeEvent::TokenBack` (B4).
+    /// Pass a token through the WAL's queue without writing, then send `NodeEvent::WalTokenReturned` (B4).
     WalToken {
         /// The token's sequence number.
         seq: u64,
@@ -101,28 +108,28 @@ pub enum NodeEffect {
         /// The receiver.
         node: NodeId,
         /// The traffic class, which selects the connection.
-        lane: Lane,
+        class: TrafficClass,
         /// The message.
         envelope: Box<Envelope>,
     },
     /// Send a message to observers.
     Session {
         /// The receivers.
-        to: Observers,
+        to: ObserverTarget,
         /// The message.
         message: Box<SessionUp>,
     },
     /// The peers' addresses have changed.
     Peers(Vec<PeerInfo>),
     /// The answer to a `Publish`. `Ok` means committed, and applied on this replica.
-    Answer {
+    PublishAnswer {
         /// The request's ticket.
         ticket: Ticket,
         /// Its outcome.
         result: Result<Receipt, Refusal>,
     },
     /// The answer to a `ReadLatest`.
-    ReadAnswer {
+    EndOffsetAnswer {
         /// The request's ticket.
         ticket: Ticket,
         /// The high watermark and the leader's term.
@@ -167,7 +174,7 @@ pub enum NodeEffect {
         until: BootTime,
     },
     /// Read entries from the WAL, then send `EntriesFetched`.
-    Fetch {
+    FetchEntries {
         /// The group.
         group: GroupId,
         /// First index.
@@ -188,7 +195,7 @@ pub enum NodeEffect {
         /// The encoded `PartitionState` at `index`. It has no idempotency keys; those are in the key runs.
         state: Bytes,
     },
-    /// Put these keys into the key index, sorted by `KeyBlock::of`, then send `KeysIndexed`.
+    /// Put these keys into the key index, sorted by `KeyBlock::from_table`, then send `KeysIndexed`.
     IndexKeys {
         /// The group.
         group: GroupId,
@@ -200,19 +207,19 @@ pub enum NodeEffect {
         /// The group.
         group: GroupId,
         /// Identifies the answer.
-        question: KeyQuestion,
+        lookup: KeyLookupId,
         /// The positions of the keys.
-        places: Vec<KeyPlace>,
+        locations: Vec<KeyLocation>,
     },
     /// List the group's segments, then send `Surveyed` (W6).
-    Survey {
+    SurveySegments {
         /// The group.
         group: GroupId,
         /// First offset that may still be read.
-        low: Offset,
+        low_watermark: Offset,
     },
     /// Start a new segment, so that the active one can be deleted in time (W6).
-    Roll(GroupId),
+    RollSegment(GroupId),
     /// Build a snapshot from the newest checkpoint, then send `SnapshotBuilt`.
     BuildSnapshot {
         /// The group.
@@ -256,7 +263,7 @@ pub enum NodeEffect {
     /// Store an incarnation greater than this and restart the process. The node's disk was replaced (M1).
     RaiseIncarnation(Incarnation),
     /// Store this copy of the directory in place of the previous one, for observers that lose theirs (M5).
-    KeepDirectory(Bytes),
+    StoreDirectory(Bytes),
     /// A replica is quarantined (M3). Keep its files and report it.
     Quarantined {
         /// The group.
@@ -265,9 +272,9 @@ pub enum NodeEffect {
         reason: String,
     },
     /// The level of free disk space has changed (B5).
-    Room(Room),
+    DiskSpaceChanged(DiskSpace),
     /// Delete or recreate the ballast files (B5).
-    Ballast(Ballast),
+    Ballast(BallastAction),
     /// The observers reject this node's identity permanently. Stop the process; the supervisor must not restart it.
     Fatal(String),
     /// An event for logs, metrics and the simulator's coverage.
@@ -280,7 +287,7 @@ pub enum NodeEffect {
 }
 
 impl NodeEffect {
-    pub(crate) fn session(to: Observers, message: SessionUp) -> Self {
+    pub(crate) fn session(to: ObserverTarget, message: SessionUp) -> Self {
         Self::Session { to, message: Box::new(message) }
     }
 }

@@ -11,11 +11,11 @@ use quorate_proto::time::BootTime;
 use raft::eraftpb::{ConfState, Entry};
 
 use crate::envelope::Envelope;
-use crate::node::config::MachineImage;
-use crate::node::effect::KeyQuestion;
-use crate::node::retention::segments::Held;
-use crate::partition::{KeyBlock, KeysFound};
-use crate::space::Free;
+use crate::node::config::StateMachineImage;
+use crate::node::effect::KeyLookupId;
+use crate::node::retention::segments::SegmentSurvey;
+use crate::partition::{KeyBlock, KeyIndexResults};
+use crate::space::DiskSample;
 
 /// A request to append a verified record batch. It gets exactly one answer, which carries `ticket`.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ pub struct Resolve {
     /// The partition.
     pub group: GroupId,
     /// The idempotency key.
-    pub asked: KeyToResolve,
+    pub key: KeyToResolve,
     /// The sender's identity. The core sets `received`.
     pub meta: BatchMeta,
     /// The request is refused if it reaches the partition at or after this time.
@@ -78,7 +78,7 @@ pub enum NodeEvent {
         at: BootTime,
     },
     /// The heartbeat token has passed through the WAL's queue (B4).
-    TokenBack {
+    WalTokenReturned {
         /// The token's sequence number.
         seq: u64,
         /// The age of the oldest flush in flight at that time.
@@ -93,24 +93,24 @@ pub enum NodeEvent {
     /// status 74.
     WalPoisoned,
     /// Reading the WAL back found damage (B6). The node stops leading, and the next start treats the log as suspect.
-    LogDamaged,
+    WalDamaged,
     /// A publish.
     Publish(Publish),
     /// A linearizable read of the end offset (R1).
-    ReadLatest {
+    ReadEndOffset {
         /// Identifies the answer.
         ticket: Ticket,
         /// The partition.
         group: GroupId,
     },
     /// A linearizable read of an idempotency key's outcome (I8, R1). Unlike `Resolve`, it changes nothing.
-    Outcome {
+    ReadKeyOutcome {
         /// Identifies the answer.
         ticket: Ticket,
         /// The partition.
         group: GroupId,
         /// The idempotency key.
-        asked: KeyToResolve,
+        key: KeyToResolve,
     },
     /// A linearizable read of a producer's state (I4, R1).
     DescribeProducer {
@@ -124,7 +124,7 @@ pub enum NodeEvent {
     /// A request to decide the outcome of an idempotency key (I8).
     Resolve(Resolve),
     /// A session with an observer has opened. The core answers with the `Hello` to send first.
-    SessionUp(NodeId),
+    SessionOpened(NodeId),
     /// The session with an observer has ended.
     SessionLost(NodeId),
     /// A message from an observer.
@@ -154,7 +154,7 @@ pub enum NodeEvent {
     },
     /// Old entries of these groups keep WAL files from being purged. The groups drop the checkpointed entries that they
     /// retain for followers.
-    CompactWanted(Vec<GroupId>),
+    CompactionRequested(Vec<GroupId>),
     /// The result of a `BuildSnapshot`: the snapshot is ready in storage.
     SnapshotBuilt {
         /// The group.
@@ -186,7 +186,7 @@ pub enum NodeEvent {
         /// The snapshot's index.
         index: LogIndex,
         /// The state machine in the snapshot, including its key runs.
-        image: MachineImage,
+        image: StateMachineImage,
         /// Storage's checkpoint, to put in the same write that restarts the log at the snapshot.
         puts: Vec<(&'static str, Bytes)>,
     },
@@ -209,26 +209,26 @@ pub enum NodeEvent {
         /// The group.
         group: GroupId,
         /// The lookup's ID.
-        question: KeyQuestion,
+        lookup: KeyLookupId,
         /// The key at each requested position.
-        found: KeysFound,
+        found: KeyIndexResults,
     },
     /// The result of a `Survey`.
-    Surveyed {
+    SegmentsSurveyed {
         /// The group.
         group: GroupId,
         /// Its segments on disk.
-        held: Held,
+        survey: SegmentSurvey,
     },
     /// A group's stored records are damaged (B6). Its replica is quarantined.
-    Damaged {
+    StorageDamaged {
         /// The group.
         group: GroupId,
         /// What was found.
         reason: String,
     },
     /// The free space on the node's disks (B5). Send it before any other event, and then once a second.
-    Space(Vec<Free>),
+    DiskSpaceMeasured(Vec<DiskSample>),
     /// Asks the observers to move this node's leaders elsewhere (H2). The node keeps serving meanwhile.
     Drain,
     /// The node stops accepting publishes, and its remaining leaders resign.

@@ -26,7 +26,7 @@ impl MembershipReconciler {
         if local.is_leader() {
             let change = local.assignment().change;
             let same_node = change.is_some_and(|change| local.node_of(change.remove) == Some(change.node));
-            local.step(|raft, out| raft.steer_membership(now, change.as_ref(), same_node, out));
+            local.step(|raft, out| raft.advance_membership_change(now, change.as_ref(), same_node, out));
         }
         let report = change_report(local, now);
         if report != self.last_report {

@@ -48,10 +48,10 @@ mod time;
 mod wal_health;
 
 pub use self::core::NodeCore;
-pub use config::{MachineImage, NodeConfig, NodeLimits};
+pub use config::{NodeConfig, NodeLimits, StateMachineImage};
 pub use effect::NodeEffect;
 pub use event::NodeEvent;
-pub use hosting::first_members;
+pub use hosting::initial_members;
 pub use status::{NodeCounters, NodeStatus, PartitionStatus};
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::control::{Assignment, Room, Strain};
+use quorate_proto::control::{Assignment, DiskSpace, OverloadLevel};
 use quorate_proto::ids::{GroupId, NodeId, Term};
 use quorate_proto::refusal::{Reason, Refusal};
 
@@ -59,7 +59,7 @@ pub(crate) fn not_leader(assignment: &Assignment, leader: Option<NodeId>) -> Ref
             subject(assignment),
             "send it to the leader",
         )
-        .led_by(Some(leader)),
+        .with_leader(Some(leader)),
         None => Refusal::new(
             Reason::NoLeader,
             "no leader is known",
@@ -72,8 +72,8 @@ pub(crate) fn not_leader(assignment: &Assignment, leader: Option<NodeId>) -> Ref
 
 /// Leadership ended after the request was proposed and before it was applied (W4).
 pub(crate) fn outcome_unknown(assignment: &Assignment, leader: Option<NodeId>, term: Term) -> Refusal {
-    let mut refusal = not_leader(assignment, leader).of_unknown_fate();
-    refusal.what = format!("leadership of {term} ended before the fate of the request was decided");
+    let mut refusal = not_leader(assignment, leader).with_unknown_outcome();
+    refusal.message = format!("leadership of {term} ended before the fate of the request was decided");
     refusal.action = "send it again under the same identity: the answer tells its one true fate".into();
     refusal
 }
@@ -102,7 +102,7 @@ pub(crate) fn handoff_failed(assignment: &Assignment, leader: Option<NodeId>) ->
         subject(assignment),
         "send it again under the same identity, to the leader that the routes name",
     )
-    .led_by(leader)
+    .with_leader(leader)
     .retry_after(DEFAULT_RETRY)
 }
 
@@ -118,7 +118,7 @@ pub(crate) fn shutting_down(assignment: &Assignment, node: NodeId) -> Refusal {
 }
 
 /// The leader's disk is nearly full (B5).
-pub(crate) fn storage_full(assignment: &Assignment, node: NodeId, room: Room) -> Refusal {
+pub(crate) fn storage_full(assignment: &Assignment, node: NodeId, room: DiskSpace) -> Refusal {
     Refusal::new(
         Reason::StorageFull,
         format!("the disk of the leader's node is {room}"),
@@ -162,10 +162,14 @@ pub(crate) fn busy_count(assignment: &Assignment, what: &str, limit: usize, dela
 }
 
 /// The log is behind (degraded mode).
-pub(crate) fn degraded(assignment: &Assignment, level: Strain, lag: Duration, delay: Duration) -> Refusal {
+pub(crate) fn degraded(assignment: &Assignment, level: OverloadLevel, lag: Duration, delay: Duration) -> Refusal {
     Refusal::new(
         Reason::Degraded,
-        format!("the log is behind, its oldest entry waits for {} ms: {} is refused", lag.as_millis(), level.refused()),
+        format!(
+            "the log is behind, its oldest entry waits for {} ms: {} is refused",
+            lag.as_millis(),
+            level.shed_priorities()
+        ),
         subject(assignment),
         "send it again after the given delay; see docs/runbooks/log-behind.md",
     )

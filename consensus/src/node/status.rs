@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::control::{Assignment, ReplicaReport, Role, Room};
+use quorate_proto::control::{Assignment, DiskSpace, ReplicaReport, Role};
 use quorate_proto::ids::{GroupId, LogIndex};
 use quorate_proto::time::BootTime;
 
@@ -22,7 +22,7 @@ pub struct PartitionStatus {
     /// The number of those publishes.
     pub pending_requests: usize,
     /// Bytes applied since the last checkpoint.
-    pub unchecked_bytes: u64,
+    pub uncheckpointed_bytes: u64,
     /// Index of the last checkpoint.
     pub checkpoint: LogIndex,
     /// The number of idempotency keys in the key window.
@@ -47,7 +47,7 @@ impl PartitionStatus {
             contact_age: None,
             pending_bytes: 0,
             pending_requests: 0,
-            unchecked_bytes: 0,
+            uncheckpointed_bytes: 0,
             checkpoint: LogIndex::ZERO,
         }
     }
@@ -73,9 +73,9 @@ pub struct NodeCounters {
     /// Terms that leaders released.
     pub released: u64,
     /// Peer messages for groups, replicas or incarnations that are not here (M3).
-    pub strangers: u64,
+    pub misdirected: u64,
     /// Requests to shrink a key window.
-    pub key_cuts: u64,
+    pub key_window_shrinks: u64,
     /// Messages of this node that a peer answered with `STALE_INCARNATION` (M3).
     pub stale_answers: u64,
 }
@@ -88,13 +88,13 @@ pub struct NodeStatus {
     /// Replicas that lead.
     pub leaders: usize,
     /// The node is draining, and the observer leader knows no other node that can take its leaders.
-    pub nobody_else: bool,
+    pub no_drain_target: bool,
     /// The age of the oldest item in the WAL's queue (B4).
     pub wal_age: Duration,
     /// False if the WAL has failed (B3) or is stalled (B4).
     pub disk_ok: bool,
     /// The level of free disk space (B5).
-    pub room: Room,
+    pub disk_space: DiskSpace,
     /// Bytes of publishes that are admitted and not yet answered.
     pub pending_bytes: u64,
     /// The quarantined groups (M3).

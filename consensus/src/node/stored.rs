@@ -6,7 +6,7 @@ use quorate_proto::control::{Assignment, Retention};
 use quorate_proto::ids::{ConfigVersion, GroupId, NodeId, PartitionNo, ReplicaId, TopicId};
 use quorate_proto::internal;
 
-use crate::node::config::MachineImage;
+use crate::node::config::StateMachineImage;
 use crate::partition::{KeysOnDisk, Partition, PartitionLimits};
 use crate::replica::Quarantine;
 
@@ -71,10 +71,10 @@ pub fn decode_assignment(bytes: Bytes) -> Result<Assignment, BadAssignment> {
     })
 }
 
-/// Restores the state machine in `image`. For `seed`, see [`Partition::seeded`].
+/// Restores the state machine in `image`. For `seed`, see [`Partition::with_seed`].
 pub(crate) fn restore_state_machine(
     assignment: &Assignment,
-    image: MachineImage,
+    image: StateMachineImage,
     seed: u64,
 ) -> Result<Partition, Quarantine> {
     let keys = KeysOnDisk { blocks: image.key_blocks, runs: image.key_runs, seed };
@@ -85,7 +85,7 @@ pub(crate) fn restore_state_machine(
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::control::{Change, ChangePhase};
+    use quorate_proto::control::{ChangePhase, MembershipChange};
     use quorate_proto::ids::TaskId;
 
     use super::*;
@@ -101,7 +101,7 @@ mod tests {
             partition: PartitionNo(2),
             members: vec![(ReplicaId(11), NodeId(1)), (ReplicaId(12), NodeId(2))],
             config_version: ConfigVersion(4),
-            change: Some(Change {
+            change: Some(MembershipChange {
                 task: TaskId(5),
                 add: ReplicaId(13),
                 node: NodeId(3),

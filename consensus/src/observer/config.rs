@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use quorate_proto::control::{Memory, ObserverInfo};
+use quorate_proto::control::{LogIntegrity, ObserverInfo};
 use quorate_proto::ids::{ClusterId, DiskId, Incarnation, NodeId, ReplicaId};
 use quorate_proto::time::{BootTime, LogTime};
 
-use crate::space::Marks;
+use crate::space::DiskThresholds;
 use crate::timing::Timing;
 
 /// The configuration of an observer's core.
@@ -25,13 +25,13 @@ pub struct ObserverConfig {
     /// The number of applied entries between two snapshots.
     pub snapshot_entries: u64,
     /// Thresholds of free disk space (protocol B5).
-    pub marks: Marks,
+    pub space_thresholds: DiskThresholds,
     /// The ID of the observer's disk. It changes when the disk is replaced (protocol M1).
     pub disk: DiskId,
     /// Whether the log can be trusted (protocol B2). If not, the observer votes only after all others have acknowledged
     /// it.
-    pub memory: Memory,
-    /// The last [`KeepTime`](super::ObserverEffect::KeepTime) value, unless the host has rebooted since.
+    pub log_integrity: LogIntegrity,
+    /// The last [`SaveSteadyTime`](super::ObserverEffect::SaveSteadyTime) value, unless the host has rebooted since.
     pub steady_time: Option<(LogTime, BootTime)>,
 }
 
@@ -42,10 +42,21 @@ impl ObserverConfig {
     /// A configuration with default durations and limits.
     #[must_use]
     pub fn new(cluster: ClusterId, me: ObserverInfo, members: Vec<NodeId>, seed: u64) -> Self {
-        let (timing, marks) = (Timing::default(), Marks::default());
-        let (disk, memory) = (DiskId::NONE, Memory::Sound);
+        let (timing, space_thresholds) = (Timing::default(), DiskThresholds::default());
+        let (disk, log_integrity) = (DiskId::NONE, LogIntegrity::Intact);
         let snapshot_entries = SNAPSHOT_ENTRIES;
-        Self { cluster, me, members, timing, seed, snapshot_entries, marks, disk, memory, steady_time: None }
+        Self {
+            cluster,
+            me,
+            members,
+            timing,
+            seed,
+            snapshot_entries,
+            space_thresholds,
+            disk,
+            log_integrity,
+            steady_time: None,
+        }
     }
 
     /// This observer's node ID.
@@ -79,11 +90,11 @@ pub enum StartError {
     /// The snapshot file does not decode.
     BadSnapshot(String),
     /// A newer version wrote the snapshot. The file is not damaged.
-    Newer(String),
+    NewerVersion(String),
     /// The log names other observers than the configuration.
-    Members(String),
+    MembershipMismatch(String),
     /// The log begins after the newest snapshot: entries between them are missing.
-    Gap(String),
+    LogGap(String),
     /// raft-rs rejects the log.
     Quarantined(String),
 }
@@ -92,11 +103,13 @@ impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::BadSnapshot(why) => write!(f, "directory snapshot can't be read: {why}"),
-            Self::Newer(why) => write!(f, "the directory is of newer software: {why}; start the observer with that"),
-            Self::Members(why) => {
+            Self::NewerVersion(why) => {
+                write!(f, "the directory is of newer software: {why}; start the observer with that")
+            }
+            Self::MembershipMismatch(why) => {
                 write!(f, "{why}; an observer keeps its id when its host changes, and their number stays")
             }
-            Self::Gap(why) => write!(f, "directory log and snapshot do not meet: {why}"),
+            Self::LogGap(why) => write!(f, "directory log and snapshot do not meet: {why}"),
             Self::Quarantined(why) => write!(f, "directory log can't be used: {why}"),
         }
     }

@@ -12,7 +12,7 @@ use super::config::ObserverConfig;
 use super::effect::ObserverEffect;
 use super::log::{AppliedCommand, DirectoryLog, Pending};
 use super::time::{ClusterClock, SteadyTime};
-use crate::arbiter::{ClusterView, Scene};
+use crate::arbiter::{ClusterView, DecisionInputs};
 use crate::directory::{CommandKind, Directory, DirectoryCommand};
 use crate::effect::ReplicaEffect;
 use crate::lease::LeaseTable;
@@ -58,8 +58,8 @@ impl<P: Policy> SharedState<P> {
     }
 
     /// The inputs of the arbiter's decisions.
-    pub fn inputs_at(&self, now: BootTime) -> Scene<'_> {
-        Scene::under::<P>(self.directory(), &self.view, &self.lease_table, &self.cfg.timing, now)
+    pub fn inputs_at(&self, now: BootTime) -> DecisionInputs<'_> {
+        DecisionInputs::new::<P>(self.directory(), &self.view, &self.lease_table, &self.cfg.timing, now)
     }
 
     /// What is known about an observer: its own configuration, or a peer's latest gossip.
@@ -76,7 +76,7 @@ impl<P: Policy> SharedState<P> {
             None => (Reason::NoLeader, "repeat the call, the observers elect a leader within a second"),
         };
         Refusal::new(reason, "this observer does not lead", subject, action)
-            .led_by(leader)
+            .with_leader(leader)
             .retry_after(Duration::from_millis(200))
     }
 
@@ -92,11 +92,11 @@ impl<P: Policy> SharedState<P> {
     /// Applies a committed command to the directory, and notes a death that it carries in the view.
     pub fn apply(&mut self, now: BootTime, position: (LogIndex, Term), command: DirectoryCommand) -> AppliedCommand {
         if let CommandKind::Death(death) | CommandKind::IssuePermits { death: Some(death), .. } = &command.kind {
-            self.view.died(death.node, death.incarnation, &death.how);
-            if !death.clean() {
+            self.view.record_death(death.node, death.incarnation, &death.cause);
+            if !death.is_clean_exit() {
                 // Use the time of the command, because a restart replays old deaths.
                 let ago = self.clock.read(now).0.saturating_sub(command.at.0).max(0);
-                self.view.fault(death.node, now - Duration::from_micros(u64::try_from(ago).unwrap_or_default()));
+                self.view.record_fault(death.node, now - Duration::from_micros(u64::try_from(ago).unwrap_or_default()));
             }
         }
         self.log.apply(position, command)
@@ -129,7 +129,7 @@ impl<P: Policy> Deref for Context<'_, P> {
 
 impl<P: Policy> Context<'_, P> {
     /// The inputs of the arbiter's decisions.
-    pub fn inputs(&self) -> Scene<'_> {
+    pub fn inputs(&self) -> DecisionInputs<'_> {
         self.inputs_at(self.now)
     }
 
@@ -211,6 +211,6 @@ impl<P: Policy> Context<'_, P> {
     /// Assumes that every lease in the directory has just been renewed (protocol L5).
     pub fn inherit_leases(&mut self) {
         let SharedState { lease_table, log, cfg, .. } = &mut *self.state;
-        lease_table.take_over(log.directory(), self.now, cfg.timing.lease);
+        lease_table.renew_all(log.directory(), self.now, cfg.timing.lease);
     }
 }

@@ -1,14 +1,14 @@
 //! The outputs of an observer's core. The shell executes them in order.
 
 use bytes::Bytes;
-use quorate_proto::control::{LastHeard, Memory, Room, SessionDown};
+use quorate_proto::control::{DiskSpace, LastHeard, LogIntegrity, SessionDown};
 use quorate_proto::ids::{DirectoryVersion, Incarnation, LogIndex, NodeId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 
 use crate::effect::{Note, PersistWrite};
-use crate::envelope::{Envelope, Lane};
-use crate::space::Ballast;
+use crate::envelope::{Envelope, TrafficClass};
+use crate::space::BallastAction;
 
 /// A command for the observer's shell.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub enum ObserverEffect {
         /// The recipient.
         node: NodeId,
         /// The traffic class.
-        lane: Lane,
+        lane: TrafficClass,
         /// The message.
         envelope: Box<Envelope>,
     },
@@ -74,31 +74,31 @@ pub enum ObserverEffect {
     /// Stop the process, because the log contains something that this version cannot apply.
     Fatal(String),
     /// Log the state of the rejoin barrier (protocol B2). Once the log is trusted again, remove the marker file.
-    Memory {
+    RejoinStatus {
         /// Whether the log can be trusted.
-        memory: Memory,
+        integrity: LogIntegrity,
         /// A description for the operator.
         text: String,
     },
     /// Restart the process with a higher incarnation.
-    StartAgain {
+    Restart {
         /// The incarnation to exceed.
-        above: Incarnation,
+        above_incarnation: Incarnation,
         /// Why the log cannot be trusted, if that is so. It must be stored for the next start.
-        forgot: Option<String>,
+        suspect_reason: Option<String>,
     },
     /// Save steady time, and the moment at which it was read, for the next start on this boot of the host (protocol
     /// W5). No flush is needed.
-    KeepTime((LogTime, BootTime)),
+    SaveSteadyTime((LogTime, BootTime)),
     /// The observer leader changed.
     LeaderChanged {
         /// The new leader, if it is known.
         leader: Option<NodeId>,
     },
     /// The level of free disk space changed (protocol B5).
-    Room(Room),
+    DiskSpaceChanged(DiskSpace),
     /// Remove or recreate the ballast file (protocol B5).
-    Ballast(Ballast),
+    Ballast(BallastAction),
     /// An event for logs, metrics and the simulator's coverage.
     Note(Note),
 }

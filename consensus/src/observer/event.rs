@@ -8,13 +8,13 @@ use quorate_proto::ids::{
 use quorate_proto::time::LogTime;
 
 use crate::envelope::Envelope;
-use crate::space::Free;
+use crate::space::DiskSample;
 
 /// An administrative request. It is answered when its command is applied.
 #[derive(Clone, Debug)]
 pub enum AdminRequest {
     /// Executes `request` at most once, even if the call is retried or a duplicate arrives late.
-    Once {
+    Idempotent {
         /// Identifies the call across retries.
         operation: OperationId,
         /// A request without an operation ID of its own.
@@ -85,7 +85,7 @@ pub enum AdminRequest {
         draining: bool,
     },
     /// Replaces a replica, on the same node or on another one (protocol M1). Answered when the task is logged.
-    Replace {
+    ReplaceReplica {
         /// `namespace/name`.
         topic: String,
         /// The partition number.
@@ -149,7 +149,7 @@ pub enum ObserverEvent {
     /// A Raft message from another observer.
     Peer(Box<Envelope>),
     /// Gossip from another observer.
-    LastHeard(LastHeard),
+    Gossip(LastHeard),
     /// The write `id` is flushed.
     Persisted {
         /// Always [`GroupId::DIRECTORY`].
@@ -204,7 +204,7 @@ pub enum ObserverEvent {
         version: quorate_proto::ids::DirectoryVersion,
     },
     /// The free disk space, once per second (protocol B5). The first measurement precedes all other events.
-    Space(Vec<Free>),
+    DiskSpaceMeasured(Vec<DiskSample>),
     /// A connection to another observer broke.
     PeerLost(NodeId),
 }

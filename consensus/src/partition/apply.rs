@@ -6,9 +6,9 @@ use quorate_proto::ids::{LogIndex, Offset, ProducerId, Term};
 use quorate_proto::key_run::{self, KeyItem};
 
 use super::applied_entry::{AppliedEntry, StoredBatch};
-use super::key_window::{KnownKey, OldKeys};
-use super::outcome::{duplicate_receipt, push_fate, refuse_batch, BatchResult, Fate, FateRun};
-use super::producers::Verdict;
+use super::key_window::{SpilledKeys, WindowKey};
+use super::outcome::{duplicate_receipt, push_outcome, refuse_batch, BatchResult, OutcomeRange, SuppressReason};
+use super::producers::SequenceCheck;
 use super::{Applied, ApplyError, BatchOutcome, Partition};
 use crate::policy::{Policy, Production, Rule};
 
@@ -33,7 +33,7 @@ impl Partition {
     /// If some keys are only in the key index. Use [`Self::recall`] and [`Self::apply_as`] then.
     pub fn apply(&mut self, index: LogIndex, term: Term, entry: &EntryView) -> Result<Applied, ApplyError> {
         assert!(!self.keys.has_blocks(), "keys in the index are looked up before an entry is applied");
-        self.apply_as::<Production>(index, term, entry, &OldKeys::default())
+        self.apply_as::<Production>(index, term, entry, &SpilledKeys::default())
     }
 
     /// Like [`Self::apply`], under a policy. `old` must come from [`Self::recall`] for this entry, called after the
@@ -46,7 +46,7 @@ impl Partition {
         index: LogIndex,
         term: Term,
         entry: &EntryView,
-        old: &OldKeys,
+        old: &SpilledKeys,
     ) -> Result<Applied, ApplyError> {
         self.expect_next(index)?;
         if !matches!(entry.kind(), EntryKind::Batches | EntryKind::Trim | EntryKind::Resolve | EntryKind::Config) {
@@ -55,16 +55,16 @@ impl Partition {
         self.applied = (index, term);
         self.feature_level = self.feature_level.max(entry.level());
         self.advance_time::<P>(entry);
-        self.producers.expire(&self.ageing);
+        self.producers.expire(&self.expiry);
         if let Some(low) = entry.low_watermark() {
             self.low_watermark = self.low_watermark.max(low.min(self.next_offset));
         }
         if let Some(keys_min) = entry.keys_min() {
-            self.keep_keys(keys_min);
+            self.resize_key_window(keys_min);
         }
         let mut applied = Applied {
             outcomes: Vec::with_capacity(entry.batches().len()),
-            fates: Vec::new(),
+            key_outcomes: Vec::new(),
             entry: AppliedEntry {
                 index,
                 term,
@@ -84,15 +84,15 @@ impl Partition {
             let outcome = self.apply_batch::<P>(term, &batch, old, &mut new_keys, &mut applied.entry.batches);
             applied.outcomes.push(outcome);
         }
-        applied.fates.extend(entry.resolves().map(|(_, asked)| self.resolve::<P>(&asked, old, &mut new_keys)));
+        applied.key_outcomes.extend(entry.resolves().map(|(_, query)| self.resolve::<P>(&query, old, &mut new_keys)));
         applied.entry.digest = self.digest;
         applied.entry.keys = key_run::encode(index, self.log_time, &new_keys);
         self.keys.push_run(index, self.log_time, new_keys.len());
         let mut limits = self.limits;
-        if let Some(length) = entry.keys_cut() {
+        if let Some(length) = entry.shrink_to() {
             limits.keys_max = limits.keys_max.min(limits.keys_min.max(length as usize));
         }
-        self.keys.evict(&self.ageing, &limits);
+        self.keys.evict(&self.expiry, &limits);
         Ok(applied)
     }
 
@@ -109,15 +109,16 @@ impl Partition {
     fn advance_time<P: Policy>(&mut self, entry: &EntryView) {
         let time = entry.time();
         self.log_time = self.log_time.max(time.log_time);
-        if time.leapt {
-            self.ageing_stopped = true;
+        if time.clock_jumped {
+            self.expiry_paused = true;
         }
-        if time.accepted && std::mem::replace(&mut self.ageing_stopped, false) && P::keeps(Rule::AgesAnew) {
-            self.ageing.accept(self.log_time);
-            self.keys.accepted(&self.ageing);
+        if time.jump_accepted && std::mem::replace(&mut self.expiry_paused, false) && P::enforces(Rule::ExpiryRestarts)
+        {
+            self.expiry.accept_jump(self.log_time);
+            self.keys.on_jump_accepted(&self.expiry);
         }
-        if !self.ageing_stopped {
-            self.ageing.now = self.log_time;
+        if !self.expiry_paused {
+            self.expiry.now = self.log_time;
         }
     }
 
@@ -125,27 +126,27 @@ impl Partition {
         &mut self,
         term: Term,
         batch: &BatchView,
-        old: &OldKeys,
+        old: &SpilledKeys,
         new_keys: &mut Vec<KeyItem>,
         stored: &mut Vec<StoredBatch>,
     ) -> BatchOutcome {
         let header = batch.header();
         let id = &header.identity;
         if id.producer != ProducerId::NONE {
-            match self.producers.judge::<P>(id, header.count) {
-                Verdict::Accept => {}
-                Verdict::Duplicate(result) => return Ok(duplicate_receipt(header, result)),
-                Verdict::Refuse(why) => return Err(refuse_batch(&self.label, header, why)),
+            match self.producers.check_sequence::<P>(id, header.count) {
+                SequenceCheck::Accept => {}
+                SequenceCheck::Duplicate(result) => return Ok(duplicate_receipt(header, result)),
+                SequenceCheck::Refuse(reason) => return Err(refuse_batch(&self.label, header, reason)),
             }
             self.producers
-                .make_room(id.producer, &self.ageing, self.limits.producers_max)
-                .map_err(|why| refuse_batch(&self.label, header, why))?;
+                .ensure_capacity(id.producer, &self.expiry, self.limits.producers_max)
+                .map_err(|reason| refuse_batch(&self.label, header, reason))?;
         }
-        let fates = self.settle_records(batch, old, new_keys);
-        let suppressed: u32 = fates.iter().map(|run| run.count).sum();
+        let ranges = self.decide_records(batch, old, new_keys);
+        let suppressed: u32 = ranges.iter().map(|run| run.count).sum();
         let base_offset = self.next_offset;
         if suppressed < header.count {
-            stored.push(self.store(term, batch, &fates, suppressed));
+            stored.push(self.store(term, batch, &ranges, suppressed));
         }
         let result = BatchResult {
             base: id.base_sequence,
@@ -153,7 +154,7 @@ impl Partition {
             base_offset,
             epoch: term,
             log_time: self.log_time,
-            fates: fates.into_boxed_slice(),
+            outcomes: ranges.into_boxed_slice(),
         };
         let receipt = result.receipt(false);
         if id.producer != ProducerId::NONE {
@@ -163,11 +164,16 @@ impl Partition {
     }
 
     /// Decides the outcome of each record (I7), and adds the keys of accepted records to the window.
-    fn settle_records(&mut self, batch: &BatchView, old: &OldKeys, new_keys: &mut Vec<KeyItem>) -> Vec<FateRun> {
-        let (mut fates, mut next, first_key) = (Vec::new(), self.next_offset, new_keys.len());
+    fn decide_records(
+        &mut self,
+        batch: &BatchView,
+        old: &SpilledKeys,
+        new_keys: &mut Vec<KeyItem>,
+    ) -> Vec<OutcomeRange> {
+        let (mut ranges, mut next, first_key) = (Vec::new(), self.next_offset, new_keys.len());
         for (index, descriptor) in (0u32..).zip(batch.descriptors()) {
-            match self.settle(&descriptor, old) {
-                Some(fate) => push_fate(&mut fates, index, fate, false),
+            match self.decide_record(&descriptor, old) {
+                Some(record_outcome) => push_outcome(&mut ranges, index, record_outcome, false),
                 None => {
                     if !descriptor.key.is_none() {
                         let item = KeyItem { key: descriptor.key, payload: descriptor.payload, offset: next };
@@ -179,39 +185,39 @@ impl Partition {
                 }
             }
         }
-        let refused = fates.iter().find(|run| run.fate.is_refusal()).map(|run| run.fate);
+        let refused = ranges.iter().find(|run| run.outcome.is_refusal()).map(|run| run.outcome);
         match refused {
-            Some(fate) if batch.header().all_or_nothing => {
-                self.keys.take_back(new_keys.drain(first_key..).len());
-                refuse_all(batch.count(), self.next_offset, &fates, fate)
+            Some(record_outcome) if batch.header().all_or_nothing => {
+                self.keys.roll_back(new_keys.drain(first_key..).len());
+                refuse_all(batch.count(), self.next_offset, &ranges, record_outcome)
             }
-            _ => fates,
+            _ => ranges,
         }
     }
 
     /// Why a record gets no offset, or `None` if it gets the next one. A duplicate is reported as such even if it would
     /// be refused now.
-    fn settle(&self, record: &Descriptor, old: &OldKeys) -> Option<Fate> {
+    fn decide_record(&self, record: &Descriptor, old: &SpilledKeys) -> Option<SuppressReason> {
         if !record.key.is_none() {
             match self.keys.get(record.key, old) {
-                Some(KnownKey::Void) => return Some(Fate::Void),
-                Some(KnownKey::Committed { offset, payload }) if payload == record.payload => {
-                    return Some(Fate::Duplicate(offset));
+                Some(WindowKey::Void) => return Some(SuppressReason::Void),
+                Some(WindowKey::Committed { offset, payload }) if payload == record.payload => {
+                    return Some(SuppressReason::Duplicate(offset));
                 }
-                Some(KnownKey::Committed { offset, .. }) => return Some(Fate::Conflict(offset)),
+                Some(WindowKey::Committed { offset, .. }) => return Some(SuppressReason::Conflict(offset)),
                 None => {}
             }
-            let made = record.key_created_at;
-            if made.0 != 0 && self.keys.is_beyond(made, &self.ageing) {
-                return Some(Fate::TooOld { forgotten: self.keys.may_have_forgotten(made) });
+            let created_at = record.key_created_at;
+            if created_at.0 != 0 && self.keys.is_too_old(created_at, &self.expiry) {
+                return Some(SuppressReason::TooOld { evicted: self.keys.may_have_evicted(created_at) });
             }
         }
-        (record.not_after.0 != 0 && self.log_time > record.not_after).then_some(Fate::Expired)
+        (record.not_after.0 != 0 && self.log_time > record.not_after).then_some(SuppressReason::Expired)
     }
 
-    fn store(&mut self, term: Term, batch: &BatchView, fates: &[FateRun], suppressed: u32) -> StoredBatch {
+    fn store(&mut self, term: Term, batch: &BatchView, ranges: &[OutcomeRange], suppressed: u32) -> StoredBatch {
         let mut bitmap = Suppressed::default();
-        for run in fates {
+        for run in ranges {
             (run.index..run.index + run.count).for_each(|index| bitmap.mark(index));
         }
         let prefix = StoredPrefix {
@@ -236,18 +242,20 @@ impl Partition {
 
 /// Refuses an all-or-nothing batch. Valid records, and duplicates within the batch, share the first refusal. Duplicates
 /// of earlier records stay duplicates.
-fn refuse_all(count: u32, log_end: Offset, own: &[FateRun], first: Fate) -> Vec<FateRun> {
-    let shared = if let Fate::Conflict(_) = first { Fate::ConflictWithin } else { first };
-    let (mut fates, mut own) = (Vec::new(), own.iter().flat_map(FateRun::each).peekable());
+fn refuse_all(count: u32, log_end: Offset, own: &[OutcomeRange], first: SuppressReason) -> Vec<OutcomeRange> {
+    let shared = if let SuppressReason::Conflict(_) = first { SuppressReason::ConflictWithin } else { first };
+    let (mut ranges, mut own) = (Vec::new(), own.iter().flat_map(OutcomeRange::records).peekable());
     for index in 0..count {
-        match own.next_if(|(own_index, _)| *own_index == index).map(|(_, fate)| fate) {
-            Some(Fate::Conflict(offset)) if offset >= log_end => {
-                push_fate(&mut fates, index, Fate::ConflictWithin, false);
+        match own.next_if(|(own_index, _)| *own_index == index).map(|(_, record_outcome)| record_outcome) {
+            Some(SuppressReason::Conflict(offset)) if offset >= log_end => {
+                push_outcome(&mut ranges, index, SuppressReason::ConflictWithin, false);
             }
-            Some(Fate::Duplicate(offset)) if offset >= log_end => push_fate(&mut fates, index, shared, true),
-            Some(fate) => push_fate(&mut fates, index, fate, false),
-            None => push_fate(&mut fates, index, shared, true),
+            Some(SuppressReason::Duplicate(offset)) if offset >= log_end => {
+                push_outcome(&mut ranges, index, shared, true)
+            }
+            Some(record_outcome) => push_outcome(&mut ranges, index, record_outcome, false),
+            None => push_outcome(&mut ranges, index, shared, true),
         }
     }
-    fates
+    ranges
 }

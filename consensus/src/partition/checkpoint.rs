@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_proto::control::KeysKept;
+use quorate_proto::control::KeyWindowLimits;
 use quorate_proto::ids::{FeatureLevel, LogIndex, Offset, ProducerEpoch, ProducerId, Sequence, Term};
 use quorate_proto::internal::{
     BatchResult as StoredResult, NewestRecord as StoredNewest, PartitionState, ProducerState,
@@ -14,9 +14,9 @@ use quorate_proto::key_run::KeyRun;
 use quorate_proto::produced_record::ProducedRecord;
 use quorate_proto::time::LogTime;
 
-use super::expiry::Ageing;
-use super::key_window::{BlockName, Kept, KeyBlock, KeyWindow};
-use super::outcome::{BatchResult, FateRun};
+use super::expiry::ExpiryClock;
+use super::key_window::{BlockName, KeyBlock, KeyWindow, SavedWindow};
+use super::outcome::{BatchResult, OutcomeRange};
 use super::producers::{Producer, Producers};
 use super::{Digest, Partition, PartitionLimits, RestoreError};
 
@@ -39,17 +39,17 @@ impl Partition {
             producers: self.producers.iter().map(|(id, producer)| store_producer(id, producer)).collect(),
             keys: Vec::new(),
             feature_level: self.feature_level.0.into(),
-            ageing_stopped: self.ageing_stopped,
-            ageing_us: self.ageing.now.0,
+            expiry_paused: self.expiry_paused,
+            expiry_time_us: self.expiry.now.0,
             evicted_through_us: self.keys.evicted_through().0,
             key_count: self.keys.len() as u64,
             key_runs_from: self.keys.oldest_run().map_or(0, LogIndex::get),
-            producers_forgotten_us: self.producers.forgotten.0,
+            producers_evicted_through_us: self.producers.evicted_through.0,
             keys_applied: self.keys.next(),
-            key_blocks: self.keys.names().map(Into::into).collect(),
+            key_blocks: self.keys.block_names().map(Into::into).collect(),
             keys_min: self.keys_min,
-            ages_from_us: self.ageing.from.0,
-            doubted_us: self.ageing.doubted.0,
+            expiry_base_us: self.expiry.restarted_at.0,
+            untrusted_after_us: self.expiry.paused_at.0,
         }
     }
 
@@ -92,19 +92,19 @@ impl Partition {
         }
         let applied = LogIndex(state.applied_index);
         let runs = parse_runs(keys.runs, applied)?;
-        let known = state.key_blocks.iter().map(BlockName::from);
-        if !keys.blocks.is_empty() && !keys.blocks.iter().map(|block| *block.name()).eq(known) {
+        let block_names = state.key_blocks.iter().map(BlockName::from);
+        if !keys.blocks.is_empty() && !keys.blocks.iter().map(|block| *block.name()).eq(block_names) {
             return Err(damaged("the key index holds other blocks"));
         }
         let evicted_through = LogTime(state.evicted_through_us);
-        let kept = Kept { count: state.key_count, applied: state.keys_applied, evicted_through };
-        let keys = KeyWindow::restore(keys.seed, &kept, keys.blocks, &runs).ok_or_else(|| {
+        let saved_window = SavedWindow { count: state.key_count, applied: state.keys_applied, evicted_through };
+        let keys = KeyWindow::restore(keys.seed, &saved_window, keys.blocks, &runs).ok_or_else(|| {
             let found = runs.iter().map(|run| run.count() as u64).sum();
             RestoreError::KeysMissing { expected: state.key_count, found, applied }
         })?;
         let limits = match state.keys_min {
             0 => limits,
-            keys_min => limits.keeping(KeysKept::at_least(keys_min)),
+            keys_min => limits.with_key_limits(KeyWindowLimits::with_min(keys_min)),
         };
         Ok(Self {
             label: label.into(),
@@ -112,17 +112,17 @@ impl Partition {
             keys_min: state.keys_min,
             applied: (applied, Term(state.applied_term)),
             log_time: LogTime(state.log_time_us),
-            ageing: Ageing {
-                now: LogTime(state.ageing_us),
-                doubted: LogTime(state.doubted_us),
-                from: LogTime(state.ages_from_us),
+            expiry: ExpiryClock {
+                now: LogTime(state.expiry_time_us),
+                paused_at: LogTime(state.untrusted_after_us),
+                restarted_at: LogTime(state.expiry_base_us),
             },
-            ageing_stopped: state.ageing_stopped,
+            expiry_paused: state.expiry_paused,
             low_watermark: Offset(state.low_watermark),
             next_offset: Offset(state.next_offset),
             digest: Digest::from_slice(&state.digest).ok_or_else(|| damaged("digest"))?,
             feature_level: FeatureLevel(u32::try_from(state.feature_level).map_err(|_| damaged("feature level"))?),
-            producers: restore_producers(state.producers, LogTime(state.producers_forgotten_us))?,
+            producers: restore_producers(state.producers, LogTime(state.producers_evicted_through_us))?,
             keys,
         })
     }
@@ -135,7 +135,7 @@ pub struct KeysOnDisk {
     pub blocks: Vec<Arc<KeyBlock>>,
     /// Key runs in order, any number per chunk. They must cover everything after the blocks, and may start earlier.
     pub runs: Vec<Bytes>,
-    /// The secret hash seed ([`Partition::seeded`]).
+    /// The secret hash seed ([`Partition::with_seed`]).
     pub seed: u64,
 }
 
@@ -150,9 +150,9 @@ fn damaged(what: &str) -> RestoreError {
     RestoreError::Damaged(what.to_owned())
 }
 
-fn parse_runs(pieces: impl IntoIterator<Item = Bytes>, applied: LogIndex) -> Result<Vec<KeyRun>, RestoreError> {
+fn parse_runs(chunks: impl IntoIterator<Item = Bytes>, applied: LogIndex) -> Result<Vec<KeyRun>, RestoreError> {
     let mut runs: Vec<KeyRun> = Vec::new();
-    for mut rest in pieces {
+    for mut rest in chunks {
         while !rest.is_empty() {
             let (run, after) = KeyRun::parse(&rest)?;
             if let Some(previous) = runs.last().map(|run| run.index).filter(|previous| *previous >= run.index) {
@@ -171,8 +171,8 @@ fn store_producer(id: ProducerId, producer: &Producer) -> ProducerState {
     ProducerState {
         producer_id: Bytes::copy_from_slice(&id.to_bytes()),
         epoch: producer.epoch.0,
-        floor_sequence: producer.floor.0,
-        next_sequence: producer.next.0,
+        floor_sequence: producer.first_sequence.0,
+        next_sequence: producer.next_sequence.0,
         last_use_us: producer.last_use.0,
         results: producer.results.iter().map(store_result).collect(),
         newest: producer.newest.as_ref().map(store_newest),
@@ -208,24 +208,24 @@ fn store_result(result: &BatchResult) -> StoredResult {
         base_offset: result.base_offset.0,
         epoch: result.epoch.0,
         log_time_us: result.log_time.0,
-        outcomes: result.fates.iter().map(store_fate).collect(),
+        outcomes: result.outcomes.iter().map(store_outcome).collect(),
     }
 }
 
-fn store_fate(run: &FateRun) -> StoredOutcome {
+fn store_outcome(run: &OutcomeRange) -> StoredOutcome {
     StoredOutcome { index: run.index, kind: run.kind(), offset: run.offset().0, count: run.count }
 }
 
-fn restore_producers(states: Vec<ProducerState>, forgotten: LogTime) -> Result<Producers, RestoreError> {
-    let mut producers = Producers::after(forgotten);
+fn restore_producers(states: Vec<ProducerState>, evicted_at: LogTime) -> Result<Producers, RestoreError> {
+    let mut producers = Producers::with_evicted_through(evicted_at);
     for state in states {
         let id = ProducerId::from_slice(&state.producer_id).ok_or_else(|| damaged("producer id"))?;
         let (floor, last_use) = (Sequence(state.floor_sequence), LogTime(state.last_use_us));
-        let mut producer = Producer::new(id.run(), ProducerEpoch(state.epoch), floor, last_use);
-        producer.next = Sequence(state.next_sequence);
+        let mut producer = Producer::new(id.session(), ProducerEpoch(state.epoch), floor, last_use);
+        producer.next_sequence = Sequence(state.next_sequence);
         producer.newest = state.newest.as_ref().map(restore_newest).transpose()?;
         for result in state.results {
-            producer.remember(restore_result(result)?);
+            producer.push_result(restore_result(result)?);
         }
         if !producers.restore(id, producer) {
             return Err(damaged("a producer stands twice"));
@@ -235,12 +235,12 @@ fn restore_producers(states: Vec<ProducerState>, forgotten: LogTime) -> Result<P
 }
 
 fn restore_result(stored: StoredResult) -> Result<BatchResult, RestoreError> {
-    let fates: Option<Box<[FateRun]>> = stored
+    let ranges: Option<Box<[OutcomeRange]>> = stored
         .outcomes
         .into_iter()
         .map(|run| {
             let end = run.index.checked_add(run.count)?;
-            FateRun::from_parts(run.index, run.count, run.kind, Offset(run.offset)).filter(|_| end <= stored.count)
+            OutcomeRange::from_parts(run.index, run.count, run.kind, Offset(run.offset)).filter(|_| end <= stored.count)
         })
         .collect();
     Ok(BatchResult {
@@ -249,6 +249,6 @@ fn restore_result(stored: StoredResult) -> Result<BatchResult, RestoreError> {
         base_offset: Offset(stored.base_offset),
         epoch: Term(stored.epoch),
         log_time: LogTime(stored.log_time_us),
-        fates: fates.ok_or_else(|| damaged("outcome of a record"))?,
+        outcomes: ranges.ok_or_else(|| damaged("outcome of a record"))?,
     })
 }

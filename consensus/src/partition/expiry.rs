@@ -11,32 +11,32 @@ use quorate_proto::time::LogTime;
 ///                           │ clock jump      │ accepted: anything older counts as new
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Ageing {
+pub(super) struct ExpiryClock {
     pub(super) now: LogTime,
-    pub(super) doubted: LogTime,
-    pub(super) from: LogTime,
+    pub(super) paused_at: LogTime,
+    pub(super) restarted_at: LogTime,
 }
 
-impl Ageing {
+impl ExpiryClock {
     /// Accepts log time `at`. Of several jumps the first pause is kept, so a key can seem younger than it is, but never
     /// older.
-    pub(super) fn accept(&mut self, at: LogTime) {
-        if self.from == LogTime::ZERO {
-            self.doubted = self.now;
+    pub(super) fn accept_jump(&mut self, at: LogTime) {
+        if self.restarted_at == LogTime::ZERO {
+            self.paused_at = self.now;
         }
-        self.from = at;
+        self.restarted_at = at;
     }
 
     /// The time from which the age of something that dates from `at` is counted.
-    pub(super) fn since(&self, at: LogTime) -> LogTime {
-        at.max(self.from)
+    pub(super) fn age_origin(&self, at: LogTime) -> LogTime {
+        at.max(self.restarted_at)
     }
 
     /// The latest possible creation time of something that was applied at `at`. Its creator may already have used the
     /// time that was accepted later.
-    pub(super) fn made_by(&self, at: LogTime) -> LogTime {
-        if at >= self.doubted {
-            at.max(self.from)
+    pub(super) fn latest_creation(&self, at: LogTime) -> LogTime {
+        if at >= self.paused_at {
+            at.max(self.restarted_at)
         } else {
             at
         }

@@ -9,7 +9,7 @@ use quorate_proto::entry::EntryView;
 use quorate_proto::limits::KEY_WINDOW;
 use quorate_proto::time::LogTime;
 
-use super::key_window::{KeyBlock, KeyPlace, KeyTable, KeysFound, OldKeys};
+use super::key_window::{KeyBlock, KeyIndexResults, KeyLocation, KeyTable, SpilledKeys};
 use super::Partition;
 
 impl Partition {
@@ -18,7 +18,7 @@ impl Partition {
     ///
     /// # Errors
     /// The locations that must be read from the key index first, without duplicates.
-    pub fn recall(&self, entry: &EntryView, found: &KeysFound) -> Result<OldKeys, Vec<KeyPlace>> {
+    pub fn lookup_keys(&self, entry: &EntryView, found: &KeyIndexResults) -> Result<SpilledKeys, Vec<KeyLocation>> {
         let mut keys = Vec::new();
         for part in entry.batches() {
             // `apply` reports damaged batches.
@@ -26,56 +26,56 @@ impl Partition {
             keys.reserve(batch.count() as usize);
             keys.extend(batch.descriptors().map(|record| record.key).filter(|key| !key.is_none()));
         }
-        keys.extend(entry.resolves().map(|(_, asked)| asked.key));
-        self.keys.touch(&keys);
-        let (mut old, mut asks) = (OldKeys::default(), Vec::new());
+        keys.extend(entry.resolves().map(|(_, query)| query.key));
+        self.keys.prefetch(&keys);
+        let (mut old, mut lookups) = (SpilledKeys::default(), Vec::new());
         if self.keys.has_blocks() {
-            keys.into_iter().for_each(|key| self.keys.recall(key, found, &mut old, &mut asks));
+            keys.into_iter().for_each(|key| self.keys.lookup_indexed(key, found, &mut old, &mut lookups));
         }
-        if asks.is_empty() {
+        if lookups.is_empty() {
             return Ok(old);
         }
-        asks.sort_unstable();
-        asks.dedup();
-        Err(asks)
+        lookups.sort_unstable();
+        lookups.dedup();
+        Err(lookups)
     }
 
     /// How far back the key window reaches at log time `now`, which advances even while nothing is published.
     #[must_use]
     pub fn key_horizon(&self, now: LogTime) -> KeyHorizon {
-        let since = self.remembers_since();
-        KeyHorizon { since, short: since > LogTime::ZERO && since.after(KEY_WINDOW) >= self.aged_to(now) }
+        let since = self.keys_evicted_through();
+        KeyHorizon { since, shortened: since > LogTime::ZERO && since.after(KEY_WINDOW) >= self.expiry_time(now) }
     }
 
     /// The same as a duration. `None` if no key was ever evicted.
     #[must_use]
     pub fn key_age(&self, now: LogTime) -> Option<Duration> {
-        let since = Some(self.remembers_since()).filter(|since| *since > LogTime::ZERO)?;
+        let since = Some(self.keys_evicted_through()).filter(|since| *since > LogTime::ZERO)?;
         Some(Duration::from_micros((self.log_time.max(now).0 - since.0).max(0).unsigned_abs()))
     }
 
-    fn aged_to(&self, now: LogTime) -> LogTime {
-        if self.ageing_stopped {
-            self.ageing.now
+    fn expiry_time(&self, now: LogTime) -> LogTime {
+        if self.expiry_paused {
+            self.expiry.now
         } else {
-            self.ageing.now.max(now)
+            self.expiry.now.max(now)
         }
     }
 
     /// The number of keys that are fully in memory.
     #[must_use]
     pub fn keys_in_memory(&self) -> usize {
-        self.keys.held()
+        self.keys.in_memory_len()
     }
 
     /// The oldest keys in memory, if more keys than the limit are there. The owner writes them to the key index and
-    /// then calls [`Self::indexed`].
-    pub fn surplus_keys(&mut self, most: usize) -> Option<Arc<KeyTable>> {
-        self.keys.surplus(most)
+    /// then calls [`Self::on_keys_indexed`].
+    pub fn keys_to_spill(&mut self, max_keys: usize) -> Option<Arc<KeyTable>> {
+        self.keys.table_to_spill(max_keys)
     }
 
-    /// The keys from [`Self::surplus_keys`] are in the key index. Returns false if they have left the window meanwhile.
-    pub fn indexed(&mut self, block: Arc<KeyBlock>) -> bool {
-        self.keys.indexed(block)
+    /// The keys from [`Self::keys_to_spill`] are in the key index. Returns false if they have left the window meanwhile.
+    pub fn on_keys_indexed(&mut self, block: Arc<KeyBlock>) -> bool {
+        self.keys.on_indexed(block)
     }
 }

@@ -27,7 +27,7 @@ mod producers;
 mod resolve;
 
 use quorate_proto::batch::BatchHeader;
-use quorate_proto::control::KeysKept;
+use quorate_proto::control::KeyWindowLimits;
 use quorate_proto::ids::{FeatureLevel, LogIndex, Offset, ProducerId, Term};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
@@ -38,18 +38,19 @@ pub use checkpoint::{key_blocks, KeysOnDisk};
 pub use digest::Digest;
 pub use error::{ApplyError, RestoreError};
 pub use key_window::{
-    BlockId, BlockName, IndexedKey, KeyBlock, KeyPlace, KeyTable, KeysFound, KnownKey, OldKeys, SortedKeys,
+    BlockId, BlockName, IndexedKey, KeyBlock, KeyIndexResults, KeyLocation, KeyTable, SortedKeys, SpilledKeys,
+    WindowKey,
 };
 pub use producers::in_flight::{Admission, InFlight};
-pub use producers::KnownProducer;
-pub use resolve::KeyFate;
+pub use producers::ProducerInfo;
+pub use resolve::KeyStatus;
 
 use crate::policy::{Policy, Production, Rule};
-use expiry::Ageing;
+use expiry::ExpiryClock;
 use key_window::KeyWindow;
 use outcome::{refuse_batch, BatchRefusal};
 use producers::in_flight::InFlightProducer;
-use producers::{Producers, Verdict};
+use producers::{Producers, SequenceCheck};
 
 /// The outcome of one batch. `Ok` means committed; records without a new offset are listed in the receipt's exceptions.
 /// `Err` means that nothing was stored.
@@ -61,7 +62,7 @@ pub struct Applied {
     /// One per batch, in order. The receipts' `durable_on` is empty, because the state machine does not know it.
     pub outcomes: Vec<BatchOutcome>,
     /// One per key of a `resolve` entry, in order.
-    pub fates: Vec<KeyFate>,
+    pub key_outcomes: Vec<KeyStatus>,
     /// For storage and the tail cache.
     pub entry: AppliedEntry,
 }
@@ -85,8 +86,8 @@ impl Default for PartitionLimits {
 }
 
 impl PartitionLimits {
-    fn keeping(self, keys: KeysKept) -> Self {
-        Self { keys_min: keys.least as usize, keys_max: keys.most as usize, ..self }
+    fn with_key_limits(self, keys: KeyWindowLimits) -> Self {
+        Self { keys_min: keys.min as usize, keys_max: keys.max as usize, ..self }
     }
 }
 
@@ -101,8 +102,8 @@ pub struct Partition {
     applied: (LogIndex, Term),
     log_time: LogTime,
     /// Does not advance while expiry is paused (W5).
-    ageing: Ageing,
-    ageing_stopped: bool,
+    expiry: ExpiryClock,
+    expiry_paused: bool,
     low_watermark: Offset,
     next_offset: Offset,
     digest: Digest,
@@ -127,8 +128,8 @@ impl Partition {
             keys_min: 0,
             applied: start,
             log_time: LogTime::ZERO,
-            ageing: Ageing::default(),
-            ageing_stopped: false,
+            expiry: ExpiryClock::default(),
+            expiry_paused: false,
             low_watermark: Offset::ZERO,
             next_offset: Offset::ZERO,
             digest: Digest::default(),
@@ -140,12 +141,12 @@ impl Partition {
 
     /// Sets the secret seed of the key window's hash function. The partition must be empty.
     #[must_use]
-    pub fn seeded(self, seed: u64) -> Self {
+    pub fn with_seed(self, seed: u64) -> Self {
         Self { keys: KeyWindow::new(seed), ..self }
     }
 
     /// Checks a batch against applied and in-flight batches before it is proposed (I3, I6). Applying it checks again.
-    /// Only the serving leader may send an [`Admission::Answer`] (W3).
+    /// Only the serving leader may send an [`Admission::Duplicate`] (W3).
     #[must_use]
     pub fn admit(&self, header: &BatchHeader, in_flight: &InFlight) -> Admission {
         self.admit_as::<Production>(header, in_flight)
@@ -163,19 +164,19 @@ impl Partition {
                 return Admission::Refuse(refuse_batch(&self.label, header, BatchRefusal::Fenced { newest: epoch }));
             }
             let expected = if id.epoch == epoch { next } else { quorate_proto::ids::Sequence::ZERO };
-            if id.base_sequence > expected && P::keeps(Rule::NoSequenceGap) {
-                let why = BatchRefusal::OutOfSequence { expected };
-                return Admission::Refuse(refuse_batch(&self.label, header, why));
+            if id.base_sequence > expected && P::enforces(Rule::NoSequenceGap) {
+                let reason = BatchRefusal::OutOfSequence { expected };
+                return Admission::Refuse(refuse_batch(&self.label, header, reason));
             }
             // A duplicate of an in-flight batch is appended too. Applying it returns the first result.
             if id.base_sequence >= expected || !self.producers.has_applied(id) {
                 return Admission::Append;
             }
         }
-        match self.producers.judge::<P>(id, header.count) {
-            Verdict::Accept => Admission::Append,
-            Verdict::Duplicate(result) => Admission::Answer(outcome::duplicate_receipt(header, result)),
-            Verdict::Refuse(why) => Admission::Refuse(refuse_batch(&self.label, header, why)),
+        match self.producers.check_sequence::<P>(id, header.count) {
+            SequenceCheck::Accept => Admission::Append,
+            SequenceCheck::Duplicate(result) => Admission::Duplicate(outcome::duplicate_receipt(header, result)),
+            SequenceCheck::Refuse(reason) => Admission::Refuse(refuse_batch(&self.label, header, reason)),
         }
     }
 
@@ -205,14 +206,14 @@ impl Partition {
 
     /// True if expiry is paused after a clock jump (W5). The owner should raise an alarm.
     #[must_use]
-    pub fn ageing_stopped(&self) -> bool {
-        self.ageing_stopped
+    pub fn expiry_paused(&self) -> bool {
+        self.expiry_paused
     }
 
     /// Anything older expires as if it dated from this time (W5).
     #[must_use]
-    pub fn ages_from(&self) -> LogTime {
-        self.ageing.from
+    pub fn expiry_restarted_at(&self) -> LogTime {
+        self.expiry.restarted_at
     }
 
     /// The digest at the high watermark. Replicas with the same high watermark have the same digest.
@@ -229,14 +230,14 @@ impl Partition {
 
     /// The state of a producer. `id` may name any of its sessions.
     #[must_use]
-    pub fn producer(&self, id: ProducerId) -> Option<KnownProducer> {
+    pub fn producer(&self, id: ProducerId) -> Option<ProducerInfo> {
         self.producers.get(id)
     }
 
     /// All producers that were active after this time are still tracked. Zero if none was ever evicted.
     #[must_use]
-    pub fn producers_since(&self) -> LogTime {
-        self.producers.forgotten
+    pub fn producers_evicted_through(&self) -> LogTime {
+        self.producers.evicted_through
     }
 
     /// The minimum size of the key window.
@@ -246,9 +247,9 @@ impl Partition {
     }
 
     /// Resizes the key window. The entry being applied evicts any excess.
-    fn keep_keys(&mut self, keys_min: u32) {
+    fn resize_key_window(&mut self, keys_min: u32) {
         self.keys_min = keys_min;
-        self.limits = self.limits.keeping(KeysKept::at_least(keys_min));
+        self.limits = self.limits.with_key_limits(KeyWindowLimits::with_min(keys_min));
     }
 
     /// The number of keys in the window.

@@ -10,11 +10,11 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::{record_exception, Receipt, RecordException};
 
 /// Only this many refused records per receipt get a full message, so that the receipt stays below the size limit.
-const TEXTS_MAX: usize = 16;
+const FULL_MESSAGES_MAX: usize = 16;
 
 /// Why a record got no offset of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum SuppressReason {
     /// Same key and payload as the record at this offset.
     Duplicate(Offset),
     /// Same key as the record at this offset, but another payload.
@@ -24,7 +24,7 @@ pub(super) enum Fate {
     /// The key is older than the window's horizon.
     TooOld {
         /// Keys of this age have been evicted, so an earlier copy may be in the log.
-        forgotten: bool,
+        evicted: bool,
     },
     /// The key is void (I8).
     Void,
@@ -32,7 +32,7 @@ pub(super) enum Fate {
     Expired,
 }
 
-impl Fate {
+impl SuppressReason {
     /// False for a duplicate.
     pub(super) fn is_refusal(self) -> bool {
         !matches!(self, Self::Duplicate(_))
@@ -46,7 +46,7 @@ impl Fate {
     }
 
     /// The outcome of the record `by` positions later in a range.
-    fn later(self, by: u32) -> Self {
+    fn advanced_by(self, by: u32) -> Self {
         let later = |offset: Offset| Offset(offset.0.saturating_add(u64::from(by)));
         match self {
             Self::Duplicate(offset) => Self::Duplicate(later(offset)),
@@ -65,27 +65,27 @@ impl Fate {
         }
     }
 
-    const fn number(self) -> u32 {
+    const fn code(self) -> u32 {
         match self {
             Self::Duplicate(_) => 1,
             Self::Conflict(_) => 2,
-            Self::TooOld { forgotten: false } => 3,
+            Self::TooOld { evicted: false } => 3,
             Self::Void => 4,
             Self::Expired => 5,
             Self::ConflictWithin => 6,
-            Self::TooOld { forgotten: true } => 7,
+            Self::TooOld { evicted: true } => 7,
         }
     }
 
-    fn from_number(number: u32, offset: Offset) -> Option<Self> {
+    fn from_code(number: u32, offset: Offset) -> Option<Self> {
         match number {
             1 => Some(Self::Duplicate(offset)),
             2 => Some(Self::Conflict(offset)),
-            3 => Some(Self::TooOld { forgotten: false }),
+            3 => Some(Self::TooOld { evicted: false }),
             4 => Some(Self::Void),
             5 => Some(Self::Expired),
             6 => Some(Self::ConflictWithin),
-            7 => Some(Self::TooOld { forgotten: true }),
+            7 => Some(Self::TooOld { evicted: true }),
             _ => None,
         }
     }
@@ -93,47 +93,47 @@ impl Fate {
 
 /// The records `index..index + count` of a batch have the same outcome. Its offset, if any, rises by one per record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct FateRun {
+pub(super) struct OutcomeRange {
     pub(super) index: u32,
     pub(super) count: u32,
-    pub(super) fate: Fate,
+    pub(super) outcome: SuppressReason,
     /// The record was refused only because another record of its all-or-nothing batch was.
     pub(super) with_batch: bool,
 }
 
 const WITH_BATCH: u32 = 16;
 
-impl FateRun {
+impl OutcomeRange {
     /// The outcome's code in `PartitionState`.
     pub(super) fn kind(&self) -> u32 {
-        self.fate.number() + if self.with_batch { WITH_BATCH } else { 0 }
+        self.outcome.code() + if self.with_batch { WITH_BATCH } else { 0 }
     }
 
     /// The index and outcome of each record.
-    pub(super) fn each(&self) -> impl Iterator<Item = (u32, Fate)> + '_ {
-        (0..self.count).map(|i| (self.index + i, self.fate.later(i)))
+    pub(super) fn records(&self) -> impl Iterator<Item = (u32, SuppressReason)> + '_ {
+        (0..self.count).map(|i| (self.index + i, self.outcome.advanced_by(i)))
     }
 
     pub(super) fn offset(&self) -> Offset {
-        self.fate.offset().unwrap_or_default()
+        self.outcome.offset().unwrap_or_default()
     }
 
     pub(super) fn from_parts(index: u32, count: u32, kind: u32, offset: Offset) -> Option<Self> {
-        let fate = Fate::from_number(kind & !WITH_BATCH, offset)?;
-        (count > 0).then_some(Self { index, count, fate, with_batch: kind & WITH_BATCH != 0 })
+        let outcome = SuppressReason::from_code(kind & !WITH_BATCH, offset)?;
+        (count > 0).then_some(Self { index, count, outcome, with_batch: kind & WITH_BATCH != 0 })
     }
 }
 
 /// Adds a record's outcome, extending the last range if possible.
-pub(super) fn push_fate(runs: &mut Vec<FateRun>, index: u32, fate: Fate, with_batch: bool) {
-    if let Some(last) = runs.last_mut() {
+pub(super) fn push_outcome(ranges: &mut Vec<OutcomeRange>, index: u32, outcome: SuppressReason, with_batch: bool) {
+    if let Some(last) = ranges.last_mut() {
         let continues = last.index + last.count == index && last.with_batch == with_batch;
-        if continues && last.fate.later(last.count) == fate {
+        if continues && last.outcome.advanced_by(last.count) == outcome {
             last.count += 1;
             return;
         }
     }
-    runs.push(FateRun { index, count: 1, fate, with_batch });
+    ranges.push(OutcomeRange { index, count: 1, outcome, with_batch });
 }
 
 /// The remembered result of one batch (I2).
@@ -144,19 +144,19 @@ pub(super) struct BatchResult {
     pub(super) base_offset: Offset,
     pub(super) epoch: Term,
     pub(super) log_time: LogTime,
-    pub(super) fates: Box<[FateRun]>,
+    pub(super) outcomes: Box<[OutcomeRange]>,
 }
 
 impl BatchResult {
     /// The last record of the batch that got an offset; `id` is the batch's identity.
-    pub(super) fn newest(&self, id: &BatchIdentity) -> Option<ProducedRecord> {
-        let without: u32 = self.fates.iter().map(|run| run.count).sum();
-        let end = self.fates.iter().rev().fold(self.count, |end, run| match run.index + run.count == end {
-            true => run.index,
+    pub(super) fn newest_record(&self, id: &BatchIdentity) -> Option<ProducedRecord> {
+        let suppressed: u32 = self.outcomes.iter().map(|range| range.count).sum();
+        let end = self.outcomes.iter().rev().fold(self.count, |end, range| match range.index + range.count == end {
+            true => range.index,
             false => end,
         });
         (end > 0).then(|| ProducedRecord {
-            offset: Offset(self.base_offset.0 + u64::from(self.count - without) - 1),
+            offset: Offset(self.base_offset.0 + u64::from(self.count - suppressed) - 1),
             epoch: self.epoch,
             log_time: self.log_time,
             producer: id.producer,
@@ -174,7 +174,7 @@ impl BatchResult {
             duplicate_batch,
             offsets_known: true,
             durable_on: Vec::new(),
-            exceptions: exceptions(&self.fates),
+            exceptions: exceptions(&self.outcomes),
         }
     }
 }
@@ -187,18 +187,18 @@ pub(super) fn duplicate_receipt(header: &BatchHeader, result: Option<&BatchResul
     }
 }
 
-fn exceptions(fates: &[FateRun]) -> Vec<RecordException> {
-    let mut texts = TEXTS_MAX;
-    let total: usize = fates.iter().map(|run| run.count as usize).sum();
+fn exceptions(outcomes: &[OutcomeRange]) -> Vec<RecordException> {
+    let mut messages_left = FULL_MESSAGES_MAX;
+    let total: usize = outcomes.iter().map(|range| range.count as usize).sum();
     let mut out = Vec::with_capacity(total);
-    for run in fates {
-        for (index, fate) in run.each() {
-            let kind = match fate {
-                Fate::Duplicate(offset) => record_exception::Kind::DuplicateOf(offset.0),
-                fate => {
-                    let full = texts > 0;
-                    texts = texts.saturating_sub(1);
-                    record_exception::Kind::Refused(record_refusal(index, fate, run.with_batch, full).into())
+    for range in outcomes {
+        for (index, outcome) in range.records() {
+            let kind = match outcome {
+                SuppressReason::Duplicate(offset) => record_exception::Kind::DuplicateOf(offset.0),
+                outcome => {
+                    let full = messages_left > 0;
+                    messages_left = messages_left.saturating_sub(1);
+                    record_exception::Kind::Refused(record_refusal(index, outcome, range.with_batch, full).into())
                 }
             };
             out.push(RecordException { index, kind: Some(kind) });
@@ -207,43 +207,43 @@ fn exceptions(fates: &[FateRun]) -> Vec<RecordException> {
     out
 }
 
-fn record_refusal(index: u32, fate: Fate, with_batch: bool, full: bool) -> Refusal {
-    let (what, action) = match fate {
+fn record_refusal(index: u32, outcome: SuppressReason, with_batch: bool, full: bool) -> Refusal {
+    let (what, action) = match outcome {
         _ if !full => (String::new(), ""),
         _ if with_batch => (
             "another record of this all-or-nothing batch was refused".to_owned(),
             "correct the refused record and send all records again as a new batch",
         ),
-        Fate::Conflict(offset) => (
+        SuppressReason::Conflict(offset) => (
             format!("the idempotency key was used at {offset} with another record key or payload"),
             "use a new idempotency key for a new message; read the first one at that offset",
         ),
-        Fate::ConflictWithin => (
+        SuppressReason::ConflictWithin => (
             "another record of the same batch has this idempotency key with another record key or payload".to_owned(),
             "use one idempotency key for one message",
         ),
-        Fate::TooOld { forgotten: true } => (
+        SuppressReason::TooOld { evicted: true } => (
             "the idempotency key is older than the key window: a first copy may have been applied and forgotten"
                 .to_owned(),
             "find out whether the message had its effect before you send it under a new key",
         ),
-        Fate::TooOld { forgotten: false } => (
+        SuppressReason::TooOld { evicted: false } => (
             "the idempotency key is older than the key window".to_owned(),
             "send the message under a new idempotency key if it is still wanted",
         ),
-        Fate::Void => (
+        SuppressReason::Void => (
             "the idempotency key was declared void".to_owned(),
             "send the message under a new idempotency key if it is still wanted",
         ),
-        Fate::Expired | Fate::Duplicate(_) => (
+        SuppressReason::Expired | SuppressReason::Duplicate(_) => (
             "the log time of its entry is later than its `not_after`".to_owned(),
             "decide whether the message is still wanted; if so send it with a later `not_after`",
         ),
     };
     let subject = if full { format!("record {index} of the batch") } else { String::new() };
-    let refusal = Refusal::new(fate.reason(), what, subject, action);
-    if fate == (Fate::TooOld { forgotten: true }) && !with_batch {
-        refusal.of_unknown_fate()
+    let refusal = Refusal::new(outcome.reason(), what, subject, action);
+    if outcome == (SuppressReason::TooOld { evicted: true }) && !with_batch {
+        refusal.with_unknown_outcome()
     } else {
         refusal
     }
@@ -257,16 +257,16 @@ pub(super) enum BatchRefusal {
     /// A newer epoch of the producer is known (I4).
     Fenced { newest: ProducerEpoch },
     /// A later session of the producer is known (I4).
-    TakenOver,
+    SessionFenced,
     /// Too many producers, none of them idle (I5).
     Quota { producers: usize },
 }
 
 /// The refusal for the client.
-pub(super) fn refuse_batch(label: &str, header: &BatchHeader, why: BatchRefusal) -> Refusal {
+pub(super) fn refuse_batch(label: &str, header: &BatchHeader, cause: BatchRefusal) -> Refusal {
     let id = &header.identity;
     let subject = format!("{label}, producer {}, {}, {}", id.producer, id.epoch, id.base_sequence);
-    match why {
+    match cause {
         BatchRefusal::OutOfSequence { expected } => {
             let mut refusal = Refusal::new(
                 Reason::OutOfSequence,
@@ -274,7 +274,7 @@ pub(super) fn refuse_batch(label: &str, header: &BatchHeader, why: BatchRefusal)
                 subject,
                 "send the missing batches first, or raise the producer's epoch and start at sequence 0",
             );
-            refusal.expected = Some(expected);
+            refusal.expected_sequence = Some(expected);
             // An earlier sequence was decided before, but in a differently split batch. Only the producer knows its
             // outcome.
             refusal.maybe_applied = id.base_sequence < expected;
@@ -286,14 +286,14 @@ pub(super) fn refuse_batch(label: &str, header: &BatchHeader, why: BatchRefusal)
             subject,
             "let the newer producer go on, or raise the epoch above it if this one is to be the only one",
         )
-        .of_unknown_fate(),
-        BatchRefusal::TakenOver => Refusal::new(
+        .with_unknown_outcome(),
+        BatchRefusal::SessionFenced => Refusal::new(
             Reason::ProducerFenced,
             "another process has taken this named producer over; whether an earlier copy was applied is not kept",
             subject,
             "let the other one go on, or stop it and start this one again",
         )
-        .of_unknown_fate(),
+        .with_unknown_outcome(),
         BatchRefusal::Quota { producers } => Refusal::new(
             Reason::Quota,
             format!("the partition remembers {producers} producers and all were used in the last 10 minutes"),

@@ -6,13 +6,13 @@ use quorate_proto::ids::Offset;
 use quorate_proto::key_run::{KeyItem, VOID};
 use quorate_proto::time::LogTime;
 
-use super::key_window::{KeyPlace, KeysFound, KnownKey, OldKeys};
+use super::key_window::{KeyIndexResults, KeyLocation, SpilledKeys, WindowKey};
 use super::Partition;
 use crate::policy::{Policy, Rule};
 
 /// The outcome of a key, as of the last applied entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyFate {
+pub enum KeyStatus {
     /// The record is committed at this offset, with this payload. Final.
     Committed(Offset, PayloadHash),
     /// The record is not in the log, and retries are refused with `KEY_VOID`. Final while the key is in the window.
@@ -21,7 +21,7 @@ pub enum KeyFate {
     /// The key was never applied, but a record with it may still arrive.
     Unseen,
     /// Keys of this age have left the window, so the record may or may not be in the log.
-    Forgotten,
+    Evicted,
 }
 
 impl Partition {
@@ -29,52 +29,52 @@ impl Partition {
     ///
     /// # Errors
     /// The locations that must be read from the key index first.
-    pub fn fate(&self, asked: &KeyToResolve, found: &KeysFound) -> Result<KeyFate, Vec<KeyPlace>> {
-        let (mut old, mut asks) = (OldKeys::default(), Vec::new());
-        self.keys.recall(asked.key, found, &mut old, &mut asks);
-        if asks.is_empty() {
-            Ok(self.fate_by(asked, &old))
+    pub fn key_outcome(&self, query: &KeyToResolve, found: &KeyIndexResults) -> Result<KeyStatus, Vec<KeyLocation>> {
+        let (mut old, mut lookups) = (SpilledKeys::default(), Vec::new());
+        self.keys.lookup_indexed(query.key, found, &mut old, &mut lookups);
+        if lookups.is_empty() {
+            Ok(self.key_outcome_with(query, &old))
         } else {
-            Err(asks)
+            Err(lookups)
         }
     }
 
-    fn fate_by(&self, asked: &KeyToResolve, old: &OldKeys) -> KeyFate {
-        match self.keys.get(asked.key, old) {
-            Some(KnownKey::Committed { offset, payload }) => KeyFate::Committed(offset, payload),
-            Some(KnownKey::Void) => KeyFate::Void,
+    fn key_outcome_with(&self, query: &KeyToResolve, old: &SpilledKeys) -> KeyStatus {
+        match self.keys.get(query.key, old) {
+            Some(WindowKey::Committed { offset, payload }) => KeyStatus::Committed(offset, payload),
+            Some(WindowKey::Void) => KeyStatus::Void,
             // A key without a creation time may be of any age.
-            None if self.forgets() && self.keys.may_have_forgotten(asked.created_at) => KeyFate::Forgotten,
-            None => KeyFate::Unseen,
+            None if self.has_evicted_keys() && self.keys.may_have_evicted(query.created_at) => KeyStatus::Evicted,
+            None => KeyStatus::Unseen,
         }
     }
 
     /// All keys applied after this time are in the window. Zero if none was ever evicted.
     #[must_use]
-    pub fn remembers_since(&self) -> LogTime {
+    pub fn keys_evicted_through(&self) -> LogTime {
         self.keys.evicted_through()
     }
 
-    fn forgets(&self) -> bool {
-        self.remembers_since() > LogTime::ZERO
+    fn has_evicted_keys(&self) -> bool {
+        self.keys_evicted_through() > LogTime::ZERO
     }
 
     /// Returns the outcome of a key, and voids it if it was never applied.
     pub(super) fn resolve<P: Policy>(
         &mut self,
-        asked: &KeyToResolve,
-        old: &OldKeys,
+        query: &KeyToResolve,
+        old: &SpilledKeys,
         new_keys: &mut Vec<KeyItem>,
-    ) -> KeyFate {
-        let known = self.fate_by(asked, old);
-        if known != KeyFate::Unseen {
-            return known;
+    ) -> KeyStatus {
+        let outcome = self.key_outcome_with(query, old);
+        if outcome != KeyStatus::Unseen {
+            return outcome;
         }
-        if P::keeps(Rule::VoidsRemembered) {
-            let item = KeyItem { key: asked.key, payload: PayloadHash(0), offset: VOID };
+        if P::enforces(Rule::VoidsRemembered) {
+            let item = KeyItem { key: query.key, payload: PayloadHash(0), offset: VOID };
             self.keys.insert(&item);
             new_keys.push(item);
         }
-        KeyFate::Void
+        KeyStatus::Void
     }
 }

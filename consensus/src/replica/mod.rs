@@ -44,8 +44,8 @@ mod ticks;
 mod tests;
 
 pub use config::{Mode, ObserverLoss, ProposeError, Quarantine, ReplicaConfig, CACHE_BYTES};
-pub use disk_space::without_records;
+pub use disk_space::truncate_at_records;
 pub use log::catch_up::SnapshotImage;
-pub use log::meta::{bootstrap, encode_meta, learner, restored, BOOTSTRAP_INDEX, BOOTSTRAP_TERM, META_KEY};
-pub use quiescence::AtRest;
+pub use log::meta::{bootstrap, empty_learner, encode_meta, recover_log, BOOTSTRAP_INDEX, BOOTSTRAP_TERM, META_KEY};
+pub use quiescence::QuiescentEffect;
 pub use router::Replica;

@@ -11,7 +11,7 @@ use super::follower::Follower;
 use super::leadership::ended::EndedLeaderships;
 use super::leadership::fence::Leadership;
 use super::raft_node::RaftNode;
-use crate::envelope::{Envelope, Lane, PeerStamp};
+use crate::envelope::{Envelope, PeerStamp, TrafficClass};
 use crate::policy::Policy;
 
 pub struct Outbound<'a, P> {
@@ -26,7 +26,12 @@ pub struct Outbound<'a, P> {
 
 impl<P: Policy> Outbound<'_, P> {
     /// Wraps a message from a `Ready` that was taken at `ready_at`. Returns `None` if it must not be sent.
-    pub fn wrap(self, now: BootTime, ready_at: BootTime, mut message: Message) -> Option<(Lane, Box<Envelope>)> {
+    pub fn wrap(
+        self,
+        now: BootTime,
+        ready_at: BootTime,
+        mut message: Message,
+    ) -> Option<(TrafficClass, Box<Envelope>)> {
         use MessageType as M;
         self.disk_space.trim_append(self.raft, &mut message);
         let (kind, term) = (message.get_msg_type(), Term(message.term));
@@ -63,9 +68,9 @@ impl<P: Policy> Outbound<'_, P> {
             envelope.ended.extend(self.leadership.release_to_announce(self.raft, now));
         }
         let class = match kind {
-            M::MsgAppend => Lane::Bulk,
-            M::MsgSnapshot => Lane::Snapshot,
-            _ => Lane::Control,
+            M::MsgAppend => TrafficClass::Bulk,
+            M::MsgSnapshot => TrafficClass::Snapshot,
+            _ => TrafficClass::Control,
         };
         Some((class, envelope))
     }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::control::Ended;
+use quorate_proto::control::LeadershipEnd;
 use quorate_proto::ids::{PermitEpoch, Term};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::MessageType;
@@ -44,12 +44,12 @@ pub fn check(
     let permit = envelope.permit.as_deref();
     let epochs = [envelope.won_epoch, envelope.stood_down].into_iter().chain(permit.map(|permit| permit.epoch));
     require(near(epochs.max().unwrap_or_default().get(), won_epoch.get()), "permit epoch")?;
-    for ended in envelope.ended.iter().chain(permit.into_iter().flat_map(|permit| &permit.basis)) {
+    for ended in envelope.ended.iter().chain(permit.into_iter().flat_map(|permit| &permit.evidence)) {
         match ended {
-            Ended::Released { term, .. } => {
+            LeadershipEnd::Released { term, .. } => {
                 require(term.get() <= message.term.max(own_term) + MAX_RELEASE_LEAD, "released term")?;
             }
-            Ended::Dead { incarnation, .. } => require(*incarnation <= INCARNATION_MAX, "dead incarnation")?,
+            LeadershipEnd::Dead { incarnation, .. } => require(*incarnation <= INCARNATION_MAX, "dead incarnation")?,
         }
     }
     let same_leader = message.term == won_term.get() && won_epoch != PermitEpoch::ZERO;

@@ -14,7 +14,7 @@
 //! Both paths give the same contact times, acknowledgements and responses (protocol C1, V2, W1).
 //! `replica/tests/quiescence.rs` compares them.
 
-use quorate_proto::control::Room;
+use quorate_proto::control::DiskSpace;
 use quorate_proto::ids::{Incarnation, PermitEpoch, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::MessageType;
@@ -30,7 +30,7 @@ use crate::policy::{Policy, Rule};
 
 /// What the owner must do after a message or tick took the fast path.
 #[derive(Debug)]
-pub enum AtRest {
+pub enum QuiescentEffect {
     /// Nothing.
     Nothing,
     /// Send this as control traffic.
@@ -68,7 +68,7 @@ fn is_plain(envelope: &Envelope) -> bool {
     let message = &envelope.message;
     let plain = message.context.is_empty() && (message.from, message.to) == (envelope.from.0, envelope.to.0);
     let no_extras = envelope.ended.is_empty() && envelope.forwarded.is_none() && envelope.permit.is_none();
-    plain && no_extras && !envelope.stale && envelope.room == Room::Ample
+    plain && no_extras && !envelope.stale && envelope.disk_space == DiskSpace::Sufficient
 }
 
 /// The follower's side of the fast path.
@@ -134,7 +134,7 @@ pub fn on_heartbeat_response<P: Policy>(
     now: BootTime,
     envelope: &Envelope,
 ) -> bool {
-    if !P::keeps(Rule::ContactStamp) || !is_plain(envelope) || !raft.is_governed() {
+    if !P::enforces(Rule::ContactStamp) || !is_plain(envelope) || !raft.is_governed() {
         return false;
     }
     let message = &envelope.message;

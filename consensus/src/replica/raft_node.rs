@@ -1,6 +1,6 @@
 //! The raft-rs node with its configuration and membership: the context that every part of a replica works on.
 
-use quorate_proto::control::{Role, Room};
+use quorate_proto::control::{DiskSpace, Role};
 use quorate_proto::ids::{LogIndex, ReplicaId, Term};
 use raft::eraftpb::{ConfState, HardState, Message, MessageType};
 use raft::{Config, RaftLog, RawNode, ReadOnlyOption, StateRole};
@@ -10,8 +10,8 @@ use super::log::meta::BOOTSTRAP_INDEX;
 use super::log::store::LogStore;
 use super::membership::Membership;
 use super::ticks::{election_bounds, heartbeat_ticks};
-use crate::effect::{Note, ReplicaEffect, Restored};
-use crate::envelope::{Envelope, Lane};
+use crate::effect::{Note, RecoveredLog, ReplicaEffect};
+use crate::envelope::{Envelope, TrafficClass};
 
 /// Maximum size of one `MsgAppend`, in bytes.
 const MAX_MESSAGE_BYTES: u64 = 1024 * 1024;
@@ -28,7 +28,7 @@ pub fn note(out: &mut Effects, note: Note) {
 }
 
 pub fn send_control(out: &mut Effects, envelope: Envelope) {
-    out.push(ReplicaEffect::Send { lane: Lane::Control, envelope: Box::new(envelope) });
+    out.push(ReplicaEffect::Send { class: TrafficClass::Control, envelope: Box::new(envelope) });
 }
 
 pub fn role_of(state: StateRole) -> Role {
@@ -44,13 +44,13 @@ pub struct RaftNode {
     pub raw: RawNode<LogStore>,
     pub members: Membership,
     /// Free space on this node's disks. Every envelope carries it (B5).
-    pub disk_space: Room,
+    pub disk_space: DiskSpace,
     quarantined: bool,
     wal_failed: bool,
 }
 
 impl RaftNode {
-    pub fn new(cfg: ReplicaConfig, restored: Restored) -> Result<Self, Quarantine> {
+    pub fn new(cfg: ReplicaConfig, restored: RecoveredLog) -> Result<Self, Quarantine> {
         let hard_state = checked_hard_state(&cfg, &restored)?;
         let (start, applied) = ((restored.compacted.0 .0, restored.compacted.1 .0), restored.applied.0);
         let mut store = LogStore::new(hard_state, restored.conf_state.clone(), start, cfg.cache_bytes);
@@ -60,7 +60,7 @@ impl RaftNode {
         let raw = RawNode::new(&raft_config(&cfg, applied), store, &logger)
             .map_err(|e| Quarantine::new(format!("raft refuses the restored state: {e}")))?;
         let members = Membership::new(applied, restored.conf_state);
-        Ok(Self { cfg, raw, members, disk_space: Room::Ample, quarantined: false, wal_failed: false })
+        Ok(Self { cfg, raw, members, disk_space: DiskSpace::Sufficient, quarantined: false, wal_failed: false })
     }
 
     pub fn me(&self) -> ReplicaId {
@@ -147,7 +147,7 @@ impl RaftNode {
 
     /// Wraps an outgoing message, without the fields that depend on its type.
     pub fn envelope(&self, message: Message) -> Envelope {
-        Envelope { room: self.disk_space, ..Envelope::bare(self.cfg.group, self.cfg.incarnation, message) }
+        Envelope { disk_space: self.disk_space, ..Envelope::new(self.cfg.group, self.cfg.incarnation, message) }
     }
 }
 
@@ -175,7 +175,7 @@ fn raft_config(cfg: &ReplicaConfig, applied: u64) -> Config {
 }
 
 /// Rejects a state that would make raft-rs panic, or that shows that the log has lost data (M3, B2).
-fn checked_hard_state(cfg: &ReplicaConfig, restored: &Restored) -> Result<HardState, Quarantine> {
+fn checked_hard_state(cfg: &ReplicaConfig, restored: &RecoveredLog) -> Result<HardState, Quarantine> {
     let (start, start_term) = restored.compacted;
     for (entry, index) in restored.entries.iter().zip(start.0 + 1..) {
         if entry.index != index {

@@ -96,7 +96,7 @@ impl<P: Policy> Recovery<P> {
     }
 
     fn is_barred(&self) -> bool {
-        self.suspect && P::keeps(Rule::Forgetful)
+        self.suspect && P::enforces(Rule::RejoinBarrier)
     }
 
     pub fn may_follow(&self, raft: &RaftNode, message: &Message) -> bool {
@@ -134,10 +134,10 @@ impl<P: Policy> Recovery<P> {
         let reported = permit.flushed.iter().find(|flushed| flushed.replica == raft.me());
         let lost = reported.filter(|flushed| (flushed.term, flushed.index) > self.max_flushed.max(raft.last_flushed()));
         // This check would also catch a wiped disk under its old ID (M1), and so hide the mutant that allows it.
-        let is_enabled = P::keeps(Rule::PutBack) && P::keeps(Rule::NewIdAfterLoss);
+        let is_enabled = P::enforces(Rule::RollbackDetection) && P::enforces(Rule::NewIdAfterLoss);
         let Some(lost) = lost.filter(|_| is_enabled && !self.suspect && !is_leader) else { return };
         self.suspect = true;
-        note(out, Note::PutBack(lost.index));
+        note(out, Note::RolledBack(lost.index));
         out.push(ReplicaEffect::ReportNow);
     }
 

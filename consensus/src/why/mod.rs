@@ -18,11 +18,11 @@ use crate::arbiter::Cause;
 
 pub use classify::state_of;
 pub use facts::{
-    Ailment, AtLeast, Bounds, ChangeFacts, Disk, Facts, HandoffFacts, LeaderFacts, Observers, PermitFacts, Process,
-    ReplicaFacts, ReportFacts, StallFacts, Verdict, LAGGING,
+    ChangeFacts, DiskState, Facts, HandoffFacts, HealthFacts, LeaderFacts, ObserverFacts, PermitFacts, Precision,
+    ProcessState, ReplicaFacts, ReplicaProblem, ReportFacts, StallFacts, Timeouts, MAX_HEALTHY_LAG,
 };
-pub use remarks::{of_observers, Remark};
-pub use state::{Runbook, State};
+pub use remarks::{observer_remarks, Remark};
+pub use state::{Diagnosis, Runbook};
 
 /// The answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct Explanation {
     /// `topic/number`.
     pub partition: String,
     /// What it is doing.
-    pub state: State,
+    pub state: Diagnosis,
     /// What ended the last leader, while there is no new one.
     pub cause: Option<Cause>,
     /// The node that serves.
@@ -57,11 +57,11 @@ pub fn explain(facts: &Facts) -> Explanation {
     let state = state_of(facts);
     let cause = match &facts.health {
         // One observer alone cannot tell why: to it, everything may be silent.
-        Verdict::Leaderless { cause, .. } if !state.is_serving() && facts.observers.have_majority() => Some(*cause),
+        HealthFacts::Leaderless { cause, .. } if !state.is_serving() && facts.observers.have_majority() => Some(*cause),
         _ => None,
     };
-    let words = render::words(facts, state);
-    let since = classify::since(facts, state);
+    let text = render::render(facts, state);
+    let since = classify::state_duration(facts, state);
     let leader = facts.leader.as_ref().filter(|_| state.is_serving()).map(|leader| leader.node.clone());
     Explanation {
         partition: facts.partition.clone(),
@@ -69,10 +69,10 @@ pub fn explain(facts: &Facts) -> Explanation {
         cause,
         leader,
         since,
-        what: words.what,
-        waits_for: words.waits_for,
-        next: words.next,
-        action: words.action,
+        what: text.what,
+        waits_for: text.waits_for,
+        next: text.next,
+        action: text.action,
         runbook: state.runbook(cause),
         remarks: remarks::remarks(facts),
     }

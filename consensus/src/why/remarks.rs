@@ -1,9 +1,9 @@
 //! The remarks that accompany an explanation: unhealthy replicas, pins, drains, and problems of the observers.
 
-use quorate_proto::control::{ChangePhase, Memory, Strain};
-use quorate_proto::time::spoken;
+use quorate_proto::control::{ChangePhase, LogIntegrity, OverloadLevel};
+use quorate_proto::time::human_duration;
 
-use super::facts::{Ailment, ChangeFacts, Facts, Observers, Process};
+use super::facts::{ChangeFacts, Facts, ObserverFacts, ProcessState, ReplicaProblem};
 use super::state::Runbook;
 
 /// One more sentence, with the page that belongs to it.
@@ -22,7 +22,7 @@ impl Remark {
         Self { text, runbook: None, cannot_leave: false }
     }
 
-    fn with_page(text: String, runbook: Runbook) -> Self {
+    fn with_runbook(text: String, runbook: Runbook) -> Self {
         Self { runbook: Some(runbook), ..Self::plain(text) }
     }
 
@@ -38,7 +38,7 @@ impl Remark {
             "{name} has reached its limit of {limit} client connections (half of its limit on open file descriptors) \
              and is closing connections"
         );
-        Self::with_page(text, Runbook::ConnectionLimit)
+        Self::with_runbook(text, Runbook::ConnectionLimit)
     }
 }
 
@@ -48,22 +48,24 @@ pub(super) fn remarks(facts: &Facts) -> Vec<Remark> {
         .replicas
         .iter()
         .filter_map(|replica| {
-            let ailment = replica.ailment()?;
-            Some(Remark::with_page(describe(&replica.node, &ailment), ailment.runbook()))
+            let problem = replica.problem()?;
+            Some(Remark::with_runbook(describe(&replica.node, &problem), problem.runbook()))
         })
         .collect();
-    if facts.leader.as_ref().is_some_and(|leader| leader.keys_short) {
+    if facts.leader.as_ref().is_some_and(|leader| leader.key_window_shortened) {
         let text = "it forgets idempotency keys younger than 24 h, because there are too many of them";
-        all.push(Remark::with_page(text.to_owned(), Runbook::KeysShort));
+        all.push(Remark::with_runbook(text.to_owned(), Runbook::KeyWindowShortened));
     }
-    if let Some(strain) = facts.leader.as_ref().map(|leader| leader.strain).filter(|strain| *strain > Strain::None) {
-        let text = format!("its log is behind: {} is refused until it has caught up", strain.refused());
-        all.push(Remark::with_page(text, Runbook::LogBehind));
+    if let Some(overload) =
+        facts.leader.as_ref().map(|leader| leader.overload).filter(|overload| *overload > OverloadLevel::None)
+    {
+        let text = format!("its log is behind: {} is refused until it has caught up", overload.shed_priorities());
+        all.push(Remark::with_runbook(text, Runbook::LogBehind));
     }
-    if facts.leader.as_ref().is_some_and(|leader| leader.ageing_stopped) {
+    if facts.leader.as_ref().is_some_and(|leader| leader.expiry_paused) {
         let text =
             "cluster time leapt: nothing of it is deleted, and no idempotency key expires, until somebody has looked";
-        all.push(Remark::with_page(text.to_owned(), Runbook::TimeLeap));
+        all.push(Remark::with_runbook(text.to_owned(), Runbook::ClockJump));
     }
     let draining = facts.replicas.iter().filter(|replica| replica.draining);
     all.extend(draining.map(|replica| {
@@ -71,17 +73,17 @@ pub(super) fn remarks(facts: &Facts) -> Vec<Remark> {
         Remark::plain(format!("{node} is being drained: it is handed no leader; `quorate node undrain {node}` ends it"))
     }));
     // One that is dead has closed.
-    let closing = facts.replicas.iter().filter(|replica| replica.closing && replica.process == Process::Up);
+    let closing = facts.replicas.iter().filter(|replica| replica.shutting_down && replica.process == ProcessState::Up);
     all.extend(closing.map(|replica| {
         Remark::plain(format!("{} is closing: it hands its leaders over and is handed none", replica.node))
     }));
-    if !facts.stays.is_empty() {
-        let why = facts.stays.join("; ");
+    if !facts.handoff_blockers.is_empty() {
+        let why = facts.handoff_blockers.join("; ");
         let text = format!("its leader is to leave its node, and nobody can take it: {why}");
         all.push(Remark { cannot_leave: true, ..Remark::plain(text) });
     }
     all.extend(facts.change.as_ref().map(change));
-    if let Some(place) = &facts.misplaced {
+    if let Some(place) = &facts.pinned_elsewhere {
         let text = format!(
             "its leader is pinned to {place} and moves there as soon as {place} can take it; `quorate leader unpin {}` \
              leaves the place to the cluster",
@@ -108,17 +110,17 @@ fn change(change: &ChangeFacts) -> Remark {
 
 /// What is not in order with the observers, and whether the answer is hearsay.
 #[must_use]
-pub fn of_observers(observers: &Observers) -> Vec<Remark> {
+pub fn observer_remarks(observers: &ObserverFacts) -> Vec<Remark> {
     let mut all = Vec::new();
-    if !observers.unheard.is_empty() {
-        let text = format!("{} does not hear {}", observers.asked, observers.unheard.join(" and "));
-        all.push(Remark::with_page(text, Runbook::ObserversLost));
+    if !observers.unreachable.is_empty() {
+        let text = format!("{} does not hear {}", observers.responder, observers.unreachable.join(" and "));
+        all.push(Remark::with_runbook(text, Runbook::ObserversLost));
     }
-    if observers.blank && !observers.know_more.is_empty() && !observers.lost_directory() {
-        all.push(Remark::plain(format!("{} has not caught up with the directory yet: ask again", observers.asked)));
-    } else if !observers.know_more.is_empty() {
-        let by = observers.know_more.join(" and ");
-        let text = if observers.blank {
+    if observers.directory_empty && !observers.nodes_ahead.is_empty() && !observers.lost_directory() {
+        all.push(Remark::plain(format!("{} has not caught up with the directory yet: ask again", observers.responder)));
+    } else if !observers.nodes_ahead.is_empty() {
+        let by = observers.nodes_ahead.join(" and ");
+        let text = if observers.directory_empty {
             format!(
                 "the observers lost their directory, {by} keep it: nothing is served until it is rebuilt, \
                  `quorate observer rebuild --from-nodes`"
@@ -129,63 +131,68 @@ pub fn of_observers(observers: &Observers) -> Vec<Remark> {
                  until the observers have it too; start an observer that has, or set the old copies aside and rebuild it"
             )
         };
-        all.push(Remark::with_page(text, Runbook::ObserversRebuild));
+        all.push(Remark::with_runbook(text, Runbook::ObserversRebuild));
     }
-    for (name, memory) in &observers.forgetful {
-        let why = match memory {
-            Memory::Empty => "its disk is empty",
-            Memory::Lost => "its log is lost",
-            Memory::Suspect | Memory::Sound => "its log may have lost flushed entries",
+    for (name, integrity) in &observers.untrusted_logs {
+        let why = match integrity {
+            LogIntegrity::Empty => "its disk is empty",
+            LogIntegrity::Lost => "its log is lost",
+            LogIntegrity::Suspect | LogIntegrity::Intact => "its log may have lost flushed entries",
         };
         let rejoins = match &observers.waits_for {
-            Some(what) if *name == observers.asked => format!("; {what}"),
+            Some(what) if *name == observers.responder => format!("; {what}"),
             _ => String::new(),
         };
         let text = format!("{name} does not vote until it has caught up, {why}{rejoins}");
-        let page = if observers.too_many_forgot() { Runbook::ObserversRebuild } else { Runbook::ObserversLost };
-        all.push(Remark::with_page(text, page));
+        let runbook =
+            if observers.lacks_trusted_majority() { Runbook::ObserversRebuild } else { Runbook::ObserversLost };
+        all.push(Remark::with_runbook(text, runbook));
     }
-    for name in &observers.damaged {
+    for name in &observers.damaged_logs {
         let text = format!(
             "the write-ahead log of {name} is damaged: it decides as before, and its log grows until it begins anew"
         );
-        all.push(Remark::with_page(text, Runbook::ObserversLost));
+        all.push(Remark::with_runbook(text, Runbook::ObserversLost));
     }
-    if !observers.leads {
-        let text = format!("{} does not lead the observers: this is what it heard itself", observers.asked);
+    if !observers.is_leader {
+        let text = format!("{} does not lead the observers: this is what it heard itself", observers.responder);
         all.push(Remark::plain(text));
     }
     all
 }
 
 /// What is wrong with a replica, in words.
-fn describe(node: &str, ailment: &Ailment) -> String {
-    match ailment {
-        Ailment::Lost => {
+fn describe(node: &str, problem: &ReplicaProblem) -> String {
+    match problem {
+        ReplicaProblem::Lost => {
             let next = "a new one takes its place after 30 s, once all others are healthy and one of them leads";
             format!("the replica on {node} is lost with its disk; {next}")
         }
-        Ailment::Emptied => {
+        ReplicaProblem::EmptyDisk => {
             format!("{node} runs with an empty disk and is not taken in: is the one that it had mounted?")
         }
-        Ailment::Dead(how) if how.is_empty() => format!("{node} is down: its process is dead"),
-        Ailment::Dead(how) => format!("{node} is down: its process is dead ({how})"),
-        Ailment::Poisoned => {
+        ReplicaProblem::Dead(how) if how.is_empty() => format!("{node} is down: its process is dead"),
+        ReplicaProblem::Dead(how) => format!("{node} is down: its process is dead ({how})"),
+        ReplicaProblem::WalFailed => {
             format!("{node} is down: it left with status 74, its disk cannot be trusted, and is not started again")
         }
-        Ailment::Silent(span) => format!("{node} is silent: not heard for {}", spoken(*span)),
-        Ailment::Unconnected => format!("{node} has no session with this observer"),
-        Ailment::DiskFailed => {
+        ReplicaProblem::Silent(duration) => format!("{node} is silent: not heard for {}", human_duration(*duration)),
+        ReplicaProblem::Disconnected => format!("{node} has no session with this observer"),
+        ReplicaProblem::DiskFailed => {
             format!("the write-ahead log of {node} is damaged: the node leads nothing until it is started again")
         }
-        Ailment::DiskStalled(age) => format!("the disk of {node} hangs: a flush is {} old", spoken(*age)),
-        Ailment::NoReport => format!("{node} is up and does not report its replica"),
-        Ailment::Quarantined => format!("the replica on {node} is set aside: its data cannot be trusted"),
-        Ailment::SuspectLog => {
+        ReplicaProblem::DiskStalled(age) => {
+            format!("the disk of {node} hangs: a flush is {} old", human_duration(*age))
+        }
+        ReplicaProblem::NoReport => format!("{node} is up and does not report its replica"),
+        ReplicaProblem::Quarantined => format!("the replica on {node} is set aside: its data cannot be trusted"),
+        ReplicaProblem::SuspectLog => {
             format!("the log on {node} may have lost flushed records: it does not vote until it has caught up")
         }
-        Ailment::NoRoom(room) => format!("the disk of {node} is {room}: as a leader it refuses every publish"),
-        Ailment::SlowLinks => format!("the network links of {node} are slow: leaders are moved away from it"),
-        Ailment::Lagging(lag) => format!("the replica on {node} is {lag} entries behind the leader"),
+        ReplicaProblem::LowDiskSpace(disk_space) => {
+            format!("the disk of {node} is {disk_space}: as a leader it refuses every publish")
+        }
+        ReplicaProblem::SlowLinks => format!("the network links of {node} are slow: leaders are moved away from it"),
+        ReplicaProblem::Lagging(lag) => format!("the replica on {node} is {lag} entries behind the leader"),
     }
 }

@@ -1,16 +1,16 @@
 //! The text for each state. It has four parts: the situation, what the partition waits for, what happens next, and what
 //! the operator must do.
 
-use quorate_proto::control::{Room, StallCause};
-use quorate_proto::time::spoken;
+use quorate_proto::control::{DiskSpace, StallCause};
+use quorate_proto::time::human_duration;
 
 use super::classify;
-use super::facts::{Ailment, AtLeast, Facts, LeaderFacts, ReplicaFacts, Verdict};
-use super::state::State;
+use super::facts::{Facts, HealthFacts, LeaderFacts, Precision, ReplicaFacts, ReplicaProblem};
+use super::state::Diagnosis;
 use crate::arbiter::Cause;
 
 /// The four parts of an explanation.
-pub(super) struct Words {
+pub(super) struct ExplanationText {
     pub what: String,
     pub waits_for: String,
     pub next: String,
@@ -18,31 +18,31 @@ pub(super) struct Words {
 }
 
 /// The advice for transient states. The cluster recovers within 15 s from every fault that leaves a majority.
-const WAIT: &str = "Clients are affected. Ask again in 15 s, and follow the runbook if it has not recovered.";
+const WAIT_ADVICE: &str = "Clients are affected. Ask again in 15 s, and follow the runbook if it has not recovered.";
 
-pub(super) fn words(facts: &Facts, state: State) -> Words {
+pub(super) fn render(facts: &Facts, state: Diagnosis) -> ExplanationText {
     match state {
-        State::Serving | State::ServingDegraded => serving(facts, state),
-        State::Slow => slow(facts),
-        State::Stalled => stalled(facts),
-        State::StorageFull => storage_full(facts),
-        State::ServingWithoutObservers => serving_without_observers(facts),
-        State::ObserversWithoutMajority => observers_lost(facts),
-        State::HandingOver | State::HandoffReleased => handoff(facts, state),
-        State::Elected => elected(facts),
-        State::New => new(facts),
-        State::HolderUnheard => holder_unheard(facts),
-        State::Leaderless => leaderless(facts),
-        State::Electing => electing(facts),
-        State::NoCandidate => no_candidate(facts),
-        State::NoMajority | State::SuspectLogs | State::FullAttendance | State::NeedsOperator => {
+        Diagnosis::Serving | Diagnosis::ServingDegraded => serving(facts, state),
+        Diagnosis::Slow => slow(facts),
+        Diagnosis::Stalled => stalled(facts),
+        Diagnosis::StorageFull => storage_full(facts),
+        Diagnosis::ServingWithoutObservers => serving_without_observers(facts),
+        Diagnosis::ObserversWithoutMajority => observers_lost(facts),
+        Diagnosis::HandingOver | Diagnosis::HandoffReleased => handoff(facts, state),
+        Diagnosis::Elected => elected(facts),
+        Diagnosis::New => new(facts),
+        Diagnosis::LeaseHolderUnreachable => lease_holder_unreachable(facts),
+        Diagnosis::Leaderless => leaderless(facts),
+        Diagnosis::Electing => electing(facts),
+        Diagnosis::NoCandidate => no_candidate(facts),
+        Diagnosis::NoMajority | Diagnosis::SuspectLogs | Diagnosis::AllReplicaRecovery | Diagnosis::NeedsOperator => {
             no_majority(facts, state)
         }
     }
 }
 
-fn text(what: String, waits_for: &str, next: &str, action: &str) -> Words {
-    Words { what, waits_for: waits_for.to_owned(), next: next.to_owned(), action: action.to_owned() }
+fn text(what: String, waits_for: &str, next: &str, action: &str) -> ExplanationText {
+    ExplanationText { what, waits_for: waits_for.to_owned(), next: next.to_owned(), action: action.to_owned() }
 }
 
 fn leader(facts: &Facts) -> &str {
@@ -52,39 +52,43 @@ fn leader(facts: &Facts) -> &str {
 /// `It has been served for 3.2 s`.
 fn served(facts: &Facts) -> String {
     match facts.leader.as_ref().and_then(|leader| leader.since) {
-        Some((span, AtLeast::Exactly)) => format!("It has been served for {}", spoken(span)),
-        Some((span, AtLeast::AtLeast)) => format!("It has been served for at least {}", spoken(span)),
+        Some((duration, Precision::Exact)) => format!("It has been served for {}", human_duration(duration)),
+        Some((duration, Precision::LowerBound)) => {
+            format!("It has been served for at least {}", human_duration(duration))
+        }
         None => "It is served".to_owned(),
     }
 }
 
-fn serving(facts: &Facts, state: State) -> Words {
+fn serving(facts: &Facts, state: Diagnosis) -> ExplanationText {
     let term = facts.leader.as_ref().map_or_else(String::new, |leader| format!(" in {}", leader.term));
     let what = format!("{}, led by {}{term}.", served(facts), leader(facts));
-    if state == State::Serving {
+    if state == Diagnosis::Serving {
         return text(what, "Nobody waits.", "The leader renews its lease every 5 s.", "Nothing.");
     }
-    let sound = facts.replicas.iter().filter(|replica| replica.is_sound()).count();
-    let (of, majority) = (facts.replicas.len(), facts.majority);
-    let spare = sound.saturating_sub(majority);
-    let what = if sound == of {
-        format!("{what} {of} of {of} replicas count.")
-    } else if sound < majority {
-        let within = spoken(facts.bounds.silence);
-        format!("{what} {sound} of {of} replicas count, {majority} are needed: it stops within {within}.")
+    let voters = facts.replicas.iter().filter(|replica| replica.can_vote()).count();
+    let (total, majority) = (facts.replicas.len(), facts.majority);
+    let spare = voters.saturating_sub(majority);
+    let what = if voters == total {
+        format!("{what} {total} of {total} replicas count.")
+    } else if voters < majority {
+        let within = human_duration(facts.timeouts.silence);
+        format!("{what} {voters} of {total} replicas count, {majority} are needed: it stops within {within}.")
     } else if spare == 0 {
-        format!("{what} {sound} of {of} replicas count: the loss of one more stops it.")
+        format!("{what} {voters} of {total} replicas count: the loss of one more stops it.")
     } else {
-        format!("{what} {sound} of {of} replicas count: it bears the loss of {spare} more.")
+        format!("{what} {voters} of {total} replicas count: it bears the loss of {spare} more.")
     };
-    let of_what = |replica: &&ReplicaFacts| matches!(replica.ailment(), Some(Ailment::Poisoned | Ailment::Dead(_)));
-    let mut dead = facts.replicas.iter().filter(of_what).peekable();
+    let is_dead = |replica: &&ReplicaFacts| {
+        matches!(replica.problem(), Some(ReplicaProblem::WalFailed | ReplicaProblem::Dead(_)))
+    };
+    let mut dead = facts.replicas.iter().filter(is_dead).peekable();
     text(
         what,
         "Publishes are accepted. Full redundancy waits for the replicas named below.",
         if dead.peek().is_none() {
             "It catches up by itself once it can."
-        } else if dead.all(ReplicaFacts::starts_again) {
+        } else if dead.all(ReplicaFacts::will_restart) {
             "A node whose process died is started again by its supervisor and catches up by itself."
         } else {
             "A node that was stopped, or that left with status 74, 77 or 78, is started by nobody but you; then it catches up by \
@@ -94,10 +98,12 @@ fn serving(facts: &Facts, state: State) -> Words {
     )
 }
 
-fn slow(facts: &Facts) -> Words {
+fn slow(facts: &Facts) -> ExplanationText {
     let node = leader(facts);
     let what = match facts.leader.as_ref().and_then(LeaderFacts::recent_stall) {
-        Some(stall) => format!("{node} leads it, and has just acknowledged nothing for {}.", spoken(stall.duration)),
+        Some(stall) => {
+            format!("{node} leads it, and has just acknowledged nothing for {}.", human_duration(stall.duration))
+        }
         None => format!("{node} leads it, and refuses some publishes because it is overloaded."),
     };
     text(
@@ -108,7 +114,7 @@ fn slow(facts: &Facts) -> Words {
     )
 }
 
-fn stalled(facts: &Facts) -> Words {
+fn stalled(facts: &Facts) -> ExplanationText {
     let Some(stall) = facts.leader.as_ref().and_then(LeaderFacts::current_stall) else { return slow(facts) };
     let waits_for = match stall.cause {
         StallCause::Commit => "Publishes wait until a majority of the replicas has flushed them.",
@@ -117,7 +123,7 @@ fn stalled(facts: &Facts) -> Words {
         StallCause::StorageFull => "Publishes were refused while disks were full, and wait for their retry.",
     };
     text(
-        format!("{} leads it, and has acknowledged no publish for {}.", leader(facts), spoken(stall.duration)),
+        format!("{} leads it, and has acknowledged no publish for {}.", leader(facts), human_duration(stall.duration)),
         waits_for,
         "If the leader's own links or disk are the cause, another replica takes over within seconds. If the cause is \
          shared, the leader stays.",
@@ -125,8 +131,8 @@ fn stalled(facts: &Facts) -> Words {
     )
 }
 
-fn storage_full(facts: &Facts) -> Words {
-    let full = facts.replicas.iter().filter(|replica| replica.room != Room::Ample);
+fn storage_full(facts: &Facts) -> ExplanationText {
+    let full = facts.replicas.iter().filter(|replica| replica.disk_space != DiskSpace::Sufficient);
     let full: Vec<&str> = full.map(|replica| replica.node.as_str()).collect();
     text(
         format!("{} leads it and refuses every publish. Disk space is low on {}.", leader(facts), full.join(", ")),
@@ -136,8 +142,8 @@ fn storage_full(facts: &Facts) -> Words {
     )
 }
 
-fn serving_without_observers(facts: &Facts) -> Words {
-    let left = facts.leader.as_ref().map(|leader| spoken(leader.lease)).unwrap_or_default();
+fn serving_without_observers(facts: &Facts) -> ExplanationText {
+    let left = facts.leader.as_ref().map(|leader| human_duration(leader.lease_remaining)).unwrap_or_default();
     if facts.leader.as_ref().is_some_and(|leader| leader.without_lease) {
         return text(
             format!(
@@ -163,13 +169,13 @@ fn serving_without_observers(facts: &Facts) -> Words {
     )
 }
 
-fn observers_lost(facts: &Facts) -> Words {
+fn observers_lost(facts: &Facts) -> ExplanationText {
     let since = not_served(facts);
-    let unheard = &facts.observers.unheard;
-    let missing = if unheard.is_empty() {
+    let unreachable = &facts.observers.unreachable;
+    let missing = if unreachable.is_empty() {
         "they hear each other and are electing a leader".to_owned()
     } else {
-        format!("{} does not hear {}", facts.observers.asked, unheard.join(" and "))
+        format!("{} does not hear {}", facts.observers.responder, unreachable.join(" and "))
     };
     let what = format!("{since}: the observers have no majority ({missing}).");
     text(
@@ -182,16 +188,16 @@ fn observers_lost(facts: &Facts) -> Words {
 
 /// `It has not been served for 3.2 s`.
 fn not_served(facts: &Facts) -> String {
-    match classify::since(facts, State::Leaderless) {
-        Some(span) => format!("It has not been served for {}", spoken(span)),
+    match classify::state_duration(facts, Diagnosis::Leaderless) {
+        Some(duration) => format!("It has not been served for {}", human_duration(duration)),
         None => "It is not served".to_owned(),
     }
 }
 
-fn handoff(facts: &Facts, state: State) -> Words {
+fn handoff(facts: &Facts, state: Diagnosis) -> ExplanationText {
     let Some(handoff) = &facts.handoff else { return leaderless(facts) };
-    let (from, to, age) = (&handoff.from, &handoff.to, spoken(handoff.age));
-    if state == State::HandingOver {
+    let (from, to, age) = (&handoff.from, &handoff.to, human_duration(handoff.age));
+    if state == Diagnosis::HandingOver {
         return text(
             format!("It is served; its leader moves from {from} to {to} on purpose, begun {age} ago."),
             &format!("{from} waits until its last entries are committed and {to} has them all."),
@@ -203,12 +209,12 @@ fn handoff(facts: &Facts, state: State) -> Words {
         format!("{}: {from} released its term in a planned handoff to {to}, begun {age} ago.", not_served(facts)),
         &format!("{to} waits for the votes of a majority."),
         &format!("{to} serves as soon as it has them; if it does not come, any replica is permitted."),
-        WAIT,
+        WAIT_ADVICE,
     )
 }
 
-fn elected(facts: &Facts) -> Words {
-    let leased = facts.leader.as_ref().is_some_and(|leader| leader.leased);
+fn elected(facts: &Facts) -> ExplanationText {
+    let leased = facts.leader.as_ref().is_some_and(|leader| leader.holds_newest_lease);
     let waits = if leased {
         "It has its lease and waits for its own first entry of the term to be committed by a majority."
     } else {
@@ -219,27 +225,27 @@ fn elected(facts: &Facts) -> Words {
         waits,
         "It serves when it has both, usually within some milliseconds; without a lease for 1 s it resigns, and another \
          one is permitted.",
-        WAIT,
+        WAIT_ADVICE,
     )
 }
 
-fn new(facts: &Facts) -> Words {
-    let reporting = facts.replicas.iter().filter(|replica| replica.is_sound()).count();
-    let (of, majority) = (facts.replicas.len(), facts.majority);
+fn new(facts: &Facts) -> ExplanationText {
+    let reporting = facts.replicas.iter().filter(|replica| replica.can_vote()).count();
+    let (total, majority) = (facts.replicas.len(), facts.majority);
     text(
         "It is new and never had a leader.".to_owned(),
-        &format!("It waits for {majority} of {of} replicas to report; {reporting} do."),
+        &format!("It waits for {majority} of {total} replicas to report; {reporting} do."),
         "Then the first of them is permitted to campaign.",
-        WAIT,
+        WAIT_ADVICE,
     )
 }
 
-fn holder_unheard(facts: &Facts) -> Words {
+fn lease_holder_unreachable(facts: &Facts) -> ExplanationText {
     let holder = match &facts.health {
-        Verdict::Unknown { holder } => holder.as_str(),
+        HealthFacts::Unknown { holder } => holder.as_str(),
         _ => leader(facts),
     };
-    let lease = spoken(facts.bounds.lease);
+    let lease = human_duration(facts.timeouts.lease);
     text(
         format!("It is not known whether it serves: {holder} holds the lease and is not heard by this observer."),
         &format!("The observers wait for a word of {holder}, or for the end of its lease."),
@@ -247,13 +253,15 @@ fn holder_unheard(facts: &Facts) -> Words {
             "A leader that reports is left alone. One that is silent for three heartbeats, or whose lease of {lease} ran \
              out, is replaced."
         ),
-        WAIT,
+        WAIT_ADVICE,
     )
 }
 
 /// The cause of the failover.
-fn reason(facts: &Facts) -> String {
-    let Verdict::Leaderless { cause, was, .. } = &facts.health else { return "no leader is known".to_owned() };
+fn failover_reason(facts: &Facts) -> String {
+    let HealthFacts::Leaderless { cause, old_leader: was, .. } = &facts.health else {
+        return "no leader is known".to_owned();
+    };
     let who = was.as_deref().unwrap_or("the leader");
     match cause {
         Cause::ExitNotice => format!("the process of {who}, which led, is dead"),
@@ -269,97 +277,98 @@ fn reason(facts: &Facts) -> String {
     }
 }
 
-fn leaderless(facts: &Facts) -> Words {
+fn leaderless(facts: &Facts) -> ExplanationText {
     text(
-        format!("{}: {}.", not_served(facts), reason(facts)),
+        format!("{}: {}.", not_served(facts), failover_reason(facts)),
         "It waits for the observers to permit a replica.",
         "The observer leader looks at it every 100 ms and permits the replica with the newest log; at most 2 s pass \
          between two permits.",
-        WAIT,
+        WAIT_ADVICE,
     )
 }
 
-fn electing(facts: &Facts) -> Words {
+fn electing(facts: &Facts) -> ExplanationText {
     let Some(permit) = &facts.permit else { return leaderless(facts) };
-    let (candidate, age) = (&permit.candidate, spoken(permit.age));
-    let waits = if permit.clear || over(facts) {
+    let (candidate, age) = (&permit.candidate, human_duration(permit.age));
+    let waits = if permit.old_leaders_ended || old_leader_ended(facts) {
         format!("{candidate}, permitted {age} ago, waits for the votes of a majority.")
     } else {
         format!(
             "{candidate}, permitted {age} ago, waits for the votes of a majority, and the voters until they have not \
              heard the old leader for {}.",
-            spoken(facts.bounds.silence)
+            human_duration(facts.timeouts.silence)
         )
     };
     text(
-        format!("{}: {}.", not_served(facts), reason(facts)),
+        format!("{}: {}.", not_served(facts), failover_reason(facts)),
         &waits,
         &format!("{candidate} serves when it has won; if it does not win, another replica is permitted within 2 s."),
-        WAIT,
+        WAIT_ADVICE,
     )
 }
 
 /// Whether the log shows that the old leader has ended, so that voters need not wait for its silence.
-fn over(facts: &Facts) -> bool {
-    matches!(&facts.health, Verdict::Leaderless { cause: Cause::ExitNotice | Cause::Released | Cause::Handoff, .. })
+fn old_leader_ended(facts: &Facts) -> bool {
+    matches!(&facts.health, HealthFacts::Leaderless { cause: Cause::ExitNotice | Cause::Released | Cause::Handoff, .. })
 }
 
 /// The nodes whose replicas cannot vote. The remarks give the reasons.
-fn missing(facts: &Facts) -> String {
-    let nodes = facts.replicas.iter().filter(|replica| !replica.is_sound()).map(|replica| replica.node.as_str());
+fn missing_voters(facts: &Facts) -> String {
+    let nodes = facts.replicas.iter().filter(|replica| !replica.can_vote()).map(|replica| replica.node.as_str());
     nodes.collect::<Vec<_>>().join(" and ")
 }
 
-fn no_candidate(facts: &Facts) -> Words {
-    let stays = facts.replicas.iter().filter(|replica| replica.report.is_some_and(|report| report.leads));
-    let stays: Vec<&str> = stays.map(|replica| replica.node.as_str()).collect();
-    let waits = if stays.is_empty() {
+fn no_candidate(facts: &Facts) -> ExplanationText {
+    let stale_leaders = facts.replicas.iter().filter(|replica| replica.report.is_some_and(|report| report.is_leader));
+    let stale_leaders: Vec<&str> = stale_leaders.map(|replica| replica.node.as_str()).collect();
+    let waits = if stale_leaders.is_empty() {
         "The observers wait for a replica that follows, with a fresh report and a healthy disk.".to_owned()
     } else {
-        format!("The observers wait for {} to resign, which still calls itself leader.", stays.join(" and "))
+        format!("The observers wait for {} to resign, which still calls itself leader.", stale_leaders.join(" and "))
     };
     text(
-        format!("{}: {}; no replica can be permitted.", not_served(facts), reason(facts)),
+        format!("{}: {}; no replica can be permitted.", not_served(facts), failover_reason(facts)),
         &waits,
         "A leader that is fenced or has no lease resigns within 1.5 s; then a replica is permitted at once.",
-        WAIT,
+        WAIT_ADVICE,
     )
 }
 
-fn no_majority(facts: &Facts, state: State) -> Words {
-    let (of, majority) = (facts.replicas.len(), facts.majority);
-    let sound = facts.replicas.iter().filter(|replica| replica.is_sound()).count();
-    let missing = missing(facts);
-    let what = format!("{}: {sound} of {of} replicas count, {majority} are needed; not {missing}.", not_served(facts));
+fn no_majority(facts: &Facts, state: Diagnosis) -> ExplanationText {
+    let (total, majority) = (facts.replicas.len(), facts.majority);
+    let voters = facts.replicas.iter().filter(|replica| replica.can_vote()).count();
+    let missing = missing_voters(facts);
+    let what =
+        format!("{}: {voters} of {total} replicas count, {majority} are needed; not {missing}.", not_served(facts));
     match state {
-        State::NoMajority => text(
+        Diagnosis::NoMajority => text(
             what,
             "It waits for one more of its replicas.",
             "Supervisors start dead nodes again by themselves, at most 30 s apart, but none that was stopped or left with status \
              74, 77 or 78. A leader is elected as soon as a majority is back.",
-            if classify::is_late(facts) {
+            if classify::recovery_overdue(facts) {
                 "Start the nodes that are down, or let them be reached again. If they are gone for good, with their disks: \
                  docs/runbooks/needs-operator.md; the last resort is `quorate partition break-glass`."
             } else {
                 "Start the nodes that are down, or let them be reached again."
             },
         ),
-        State::FullAttendance => {
+        Diagnosis::AllReplicaRecovery => {
             let candidate = facts.permit.as_ref().map_or("the replica with the longest log", |p| p.candidate.as_str());
             text(
                 format!("{what} All their logs are there, and the longest holds all that was committed."),
                 &format!("It waits for {candidate} to be elected."),
                 "The others catch up from it, and count again.",
-                WAIT,
+                WAIT_ADVICE,
             )
         }
-        State::SuspectLogs => text(
+        Diagnosis::SuspectLogs => text(
             what,
             "It waits for a replica whose log is sound: one that may have lost records must not help to elect.",
             "When such a replica is back it is elected, the suspect ones catch up from it, and count again.",
             &format!(
                 "Start the nodes that are down. If none is, or they do not come back within {}, a person is needed.",
-                spoken(facts.bounds.operator)
+                human_duration(facts.timeouts.needs_operator_after)
             ),
         ),
         _ => text(

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use super::facts::Ailment;
+use super::facts::ReplicaProblem;
 use crate::arbiter::Cause;
 
 /// What a partition is doing. The texts are part of the JSON output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum State {
+pub enum Diagnosis {
     /// Served, all replicas in order.
     Serving,
     /// Served, a replica is not in order.
@@ -29,7 +29,7 @@ pub enum State {
     /// A new partition that has no leader yet.
     New,
     /// The holder of the lease is not heard by this observer, and nothing says that it is gone.
-    HolderUnheard,
+    LeaseHolderUnreachable,
     /// The leader is lost; a permit is due.
     Leaderless,
     /// A replica is permitted to campaign.
@@ -41,14 +41,14 @@ pub enum State {
     /// Too few of the replicas that are up have a log that may vote.
     SuspectLogs,
     /// Too few logs may vote, but all of them are there: the longest is elected (B2).
-    FullAttendance,
+    AllReplicaRecovery,
     /// The same as suspect logs, and the rest did not come back: a person must decide (B2).
     NeedsOperator,
     /// The observers have no majority.
     ObserversWithoutMajority,
 }
 
-impl State {
+impl Diagnosis {
     /// All of them.
     pub const ALL: [Self; 19] = [
         Self::Serving,
@@ -61,13 +61,13 @@ impl State {
         Self::HandoffReleased,
         Self::Elected,
         Self::New,
-        Self::HolderUnheard,
+        Self::LeaseHolderUnreachable,
         Self::Leaderless,
         Self::Electing,
         Self::NoCandidate,
         Self::NoMajority,
         Self::SuspectLogs,
-        Self::FullAttendance,
+        Self::AllReplicaRecovery,
         Self::NeedsOperator,
         Self::ObserversWithoutMajority,
     ];
@@ -91,17 +91,17 @@ impl State {
             Self::Slow | Self::Stalled => Some(Runbook::LogBehind),
             Self::StorageFull => Some(Runbook::DiskFull),
             Self::ServingWithoutObservers | Self::ObserversWithoutMajority => Some(Runbook::ObserversLost),
-            Self::SuspectLogs | Self::FullAttendance => Some(Runbook::ReplicaSuspect),
+            Self::SuspectLogs | Self::AllReplicaRecovery => Some(Runbook::ReplicaSuspect),
             Self::NeedsOperator => Some(Runbook::NeedsOperator),
             Self::NoMajority => Some(Runbook::NodeDead),
             Self::Leaderless | Self::Electing if cause == Some(Cause::Disk) => Some(Runbook::WalStalled),
             Self::Leaderless | Self::Electing | Self::NoCandidate => Some(Runbook::NoLeader),
-            Self::HandoffReleased | Self::Elected | Self::New | Self::HolderUnheard => Some(Runbook::NoLeader),
+            Self::HandoffReleased | Self::Elected | Self::New | Self::LeaseHolderUnreachable => Some(Runbook::NoLeader),
         }
     }
 }
 
-impl fmt::Display for State {
+impl fmt::Display for Diagnosis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Serving => "serving",
@@ -114,13 +114,13 @@ impl fmt::Display for State {
             Self::HandoffReleased => "handoff_released",
             Self::Elected => "elected",
             Self::New => "new",
-            Self::HolderUnheard => "holder_unheard",
+            Self::LeaseHolderUnreachable => "lease_holder_unreachable",
             Self::Leaderless => "leaderless",
             Self::Electing => "electing",
             Self::NoCandidate => "no_candidate",
             Self::NoMajority => "no_majority",
             Self::SuspectLogs => "suspect_logs",
-            Self::FullAttendance => "full_attendance",
+            Self::AllReplicaRecovery => "all_replica_recovery",
             Self::NeedsOperator => "needs_operator",
             Self::ObserversWithoutMajority => "observers_without_majority",
         })
@@ -145,9 +145,9 @@ pub enum Runbook {
     /// A replica is far behind.
     ReplicaLagging,
     /// Cluster time leapt.
-    TimeLeap,
+    ClockJump,
     /// Idempotency keys are forgotten early.
-    KeysShort,
+    KeyWindowShortened,
     /// A leader's log is behind.
     LogBehind,
     /// A disk is nearly full.
@@ -172,8 +172,8 @@ impl Runbook {
         Self::WalStalled,
         Self::NodeDead,
         Self::ReplicaLagging,
-        Self::TimeLeap,
-        Self::KeysShort,
+        Self::ClockJump,
+        Self::KeyWindowShortened,
         Self::LogBehind,
         Self::DiskFull,
         Self::NeedsOperator,
@@ -184,7 +184,7 @@ impl Runbook {
 
     /// The file, from the root of the documentation.
     #[must_use]
-    pub fn page(self) -> &'static str {
+    pub fn path(self) -> &'static str {
         match self {
             Self::NoLeader => "docs/runbooks/no-leader.md",
             Self::ObserversLost => "docs/runbooks/observers-lost.md",
@@ -193,8 +193,8 @@ impl Runbook {
             Self::WalStalled => "docs/runbooks/wal-stalled.md",
             Self::NodeDead => "docs/runbooks/node-dead.md",
             Self::ReplicaLagging => "docs/runbooks/replica-lagging.md",
-            Self::TimeLeap => "docs/runbooks/time-leap.md",
-            Self::KeysShort => "docs/runbooks/keys-short.md",
+            Self::ClockJump => "docs/runbooks/time-leap.md",
+            Self::KeyWindowShortened => "docs/runbooks/keys-short.md",
             Self::LogBehind => "docs/runbooks/log-behind.md",
             Self::DiskFull => "docs/runbooks/disk-full.md",
             Self::NeedsOperator => "docs/runbooks/needs-operator.md",
@@ -207,22 +207,22 @@ impl Runbook {
 
 impl fmt::Display for Runbook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.page())
+        f.write_str(self.path())
     }
 }
 
-impl Ailment {
+impl ReplicaProblem {
     /// The page that heals it.
     #[must_use]
     pub fn runbook(&self) -> Runbook {
         match self {
-            Self::Dead(_) | Self::Silent(_) | Self::Unconnected | Self::NoReport => Runbook::NodeDead,
-            Self::Poisoned => Runbook::WalPoisoned,
+            Self::Dead(_) | Self::Silent(_) | Self::Disconnected | Self::NoReport => Runbook::NodeDead,
+            Self::WalFailed => Runbook::WalPoisoned,
             Self::DiskStalled(_) => Runbook::WalStalled,
-            Self::Emptied => Runbook::NeedsOperator,
+            Self::EmptyDisk => Runbook::NeedsOperator,
             Self::Lost | Self::Quarantined | Self::SuspectLog | Self::DiskFailed => Runbook::ReplicaSuspect,
             Self::Lagging(_) => Runbook::ReplicaLagging,
-            Self::NoRoom(_) => Runbook::DiskFull,
+            Self::LowDiskSpace(_) => Runbook::DiskFull,
             Self::SlowLinks => Runbook::SlowLinks,
         }
     }

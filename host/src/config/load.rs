@@ -12,7 +12,7 @@ use serde::Serialize;
 use strsim::osa_distance;
 use toml::{Table, Value};
 
-use super::{ConfigError, Effective, Layers, Setting, Source, ENV_PREFIX};
+use super::{ConfigError, Layers, LoadedConfig, Setting, Source, ENV_PREFIX};
 
 /// Every valid dotted key, with its default value if it has one.
 type Defaults = BTreeMap<String, Option<Value>>;
@@ -21,7 +21,7 @@ type Defaults = BTreeMap<String, Option<Value>>;
 ///
 /// # Errors
 /// The file is unreadable or not valid TOML, a key is unknown, or a value has the wrong type.
-pub fn load<T>(layers: &Layers<'_>) -> Result<Effective<T>, ConfigError>
+pub fn load<T>(layers: &Layers<'_>) -> Result<LoadedConfig<T>, ConfigError>
 where
     T: DeserializeOwned + Serialize + Default,
 {
@@ -49,7 +49,7 @@ where
     };
     let settings: Vec<Setting> = defaults.into_iter().map(setting).collect();
     let value = figment.extract().map_err(|error| bad_value(&error, &settings))?;
-    Ok(Effective { value, settings })
+    Ok(LoadedConfig { value, settings })
 }
 
 /// The values that the layers set, by dotted key, in ascending order of precedence.
@@ -63,7 +63,7 @@ fn overrides(layers: &Layers<'_>, defaults: &Defaults) -> Result<Vec<(String, Va
     }
     let variables: BTreeMap<String, &String> =
         defaults.keys().map(|key| (key.replace(['.', '-'], "_").to_uppercase(), key)).collect();
-    for (name, text) in layers.env.iter().filter(|(name, _)| !layers.other_env.contains(&name.as_str())) {
+    for (name, text) in layers.env.iter().filter(|(name, _)| !layers.ignored_env.contains(&name.as_str())) {
         let Some(suffix) = name.strip_prefix(ENV_PREFIX) else { continue };
         if let Some(key) = variables.get(suffix) {
             all.push(from_text(key, text, Source::Env(name.clone())));
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn ignored_variables_are_not_treated_as_keys() {
         let env = vec![pair("QUORATE_SUPERVISOR_SECRET", "x")];
-        let layers = Layers { env, other_env: &["QUORATE_SUPERVISOR_SECRET"], ..Layers::default() };
+        let layers = Layers { env, ignored_env: &["QUORATE_SUPERVISOR_SECRET"], ..Layers::default() };
         assert!(load::<Config>(&layers).is_ok());
     }
 

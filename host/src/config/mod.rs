@@ -56,7 +56,7 @@ pub struct Setting {
 
 /// A loaded configuration.
 #[derive(Clone, Debug)]
-pub struct Effective<T> {
+pub struct LoadedConfig<T> {
     /// The deserialized configuration.
     pub value: T,
     /// Every valid key, sorted.
@@ -71,7 +71,7 @@ pub struct Layers<'a> {
     /// Environment variables as (name, value). Names without [`ENV_PREFIX`] are ignored.
     pub env: Vec<(String, String)>,
     /// Variables that have the prefix but are not configuration keys.
-    pub other_env: &'a [&'a str],
+    pub ignored_env: &'a [&'a str],
     /// Command-line flags as (dotted key, value).
     pub flags: Vec<(String, String)>,
     /// Keys of `Option` fields. They must be listed because they are absent from the serialized defaults.

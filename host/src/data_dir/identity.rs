@@ -7,7 +7,7 @@ use std::path::Path;
 
 use quorate_proto::ids::{ClusterId, DiskId, Incarnation, NodeId};
 
-use super::{at, DataDirError};
+use super::{io_error, DataDirError};
 
 /// The highest identity file format that this build reads and writes.
 pub const IDENTITY_FORMAT: u32 = 1;
@@ -52,7 +52,7 @@ pub struct Identity {
     pub boot_id: String,
     /// The boot ID of the latest incarnation that completed the log's integrity check (B2); empty before the first
     /// check.
-    pub judged: String,
+    pub checked_boot_id: String,
 }
 
 pub(super) fn write_identity(dir: &Path, identity: &Identity) -> Result<(), DataDirError> {
@@ -64,20 +64,20 @@ pub(super) fn write_identity(dir: &Path, identity: &Identity) -> Result<(), Data
     let _ = writeln!(text, "disk = {}", identity.disk);
     let _ = writeln!(text, "incarnation = {}", identity.incarnation.get());
     let _ = writeln!(text, "boot = {}", identity.boot_id);
-    let _ = writeln!(text, "judged = {}", identity.judged);
+    let _ = writeln!(text, "judged = {}", identity.checked_boot_id);
     let _ = writeln!(text, "crc32c = {:08x}", crc32c::crc32c(text.as_bytes()));
     replace_file(dir, IDENTITY, text.as_bytes())
 }
 
 /// Replaces a file atomically and durably: write a temporary file, fsync, rename, fsync the directory.
 fn replace_file(dir: &Path, name: &str, content: &[u8]) -> Result<(), DataDirError> {
-    let beside = dir.join(format!("{name}.new"));
+    let temporary = dir.join(format!("{name}.new"));
     let target = dir.join(name);
-    let mut file = File::create(&beside).map_err(at("create", &beside))?;
-    file.write_all(content).map_err(at("write", &beside))?;
-    file.sync_all().map_err(at("flush", &beside))?;
-    fs::rename(&beside, &target).map_err(at("rename", &target))?;
-    File::open(dir).and_then(|d| d.sync_all()).map_err(at("flush", dir))
+    let mut file = File::create(&temporary).map_err(io_error("create", &temporary))?;
+    file.write_all(content).map_err(io_error("write", &temporary))?;
+    file.sync_all().map_err(io_error("flush", &temporary))?;
+    fs::rename(&temporary, &target).map_err(io_error("rename", &target))?;
+    File::open(dir).and_then(|d| d.sync_all()).map_err(io_error("flush", dir))
 }
 
 pub(super) fn read_identity(dir: &Path) -> Result<Option<Identity>, DataDirError> {
@@ -85,7 +85,7 @@ pub(super) fn read_identity(dir: &Path) -> Result<Option<Identity>, DataDirError
     let text = match fs::read_to_string(&file) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(at("read", &file)(error)),
+        Err(error) => return Err(io_error("read", &file)(error)),
     };
     let damaged = |reason: &str| DataDirError::Damaged { file: file.clone(), reason: reason.into() };
     let mut first = text.lines().next().unwrap_or_default().split(' ');
@@ -116,7 +116,7 @@ pub(super) fn read_identity(dir: &Path) -> Result<Option<Identity>, DataDirError
         disk: DiskId(id("disk")?),
         incarnation: Incarnation(number("incarnation")?),
         boot_id: field("boot")?.to_owned(),
-        judged: field("judged")?.to_owned(),
+        checked_boot_id: field("judged")?.to_owned(),
     }))
 }
 

@@ -20,7 +20,7 @@ mod identity;
 mod offline;
 
 pub use identity::{Identity, NodeKind, IDENTITY_FORMAT};
-pub use offline::Idle;
+pub use offline::OfflineDataDir;
 
 use identity::{read_identity, write_identity, IDENTITY};
 
@@ -87,10 +87,10 @@ impl DataDirError {
     /// Whether a restart may succeed without operator action: an exiting process still holds the lock, or disk space or
     /// file descriptors are exhausted.
     #[must_use]
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Locked { .. } => true,
-            Self::Io { source, .. } => space::passes(source),
+            Self::Io { source, .. } => space::is_resource_exhausted(source),
             Self::Foreign { .. } | Self::Mismatch { .. } | Self::TooNew { .. } | Self::Damaged { .. } => false,
         }
     }
@@ -102,36 +102,36 @@ pub struct DataDir {
     path: PathBuf,
     lock: File,
     identity: Identity,
-    since_judged: SinceJudged,
+    since_log_check: SinceLogCheck,
 }
 
 /// What happened to the host since a process last completed the integrity check of the log (B2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SinceJudged {
+pub enum SinceLogCheck {
     /// The host has not rebooted, so the page cache lost nothing.
     SameBoot,
     /// The host rebooted, so unflushed writes may be lost. Also the value before the first check.
-    Restarted,
+    Rebooted,
     /// The host rebooted, and a process opened the log but exited before completing the check. It is unknown what that
     /// process truncated.
     Interrupted,
 }
 
 /// The reason given for distrusting a log after [`SinceLogCheck::Interrupted`].
-pub const UNJUDGED: &str =
+pub const LOG_CHECK_INTERRUPTED: &str =
     "the host rebooted, and a process exited before it had checked the log; it is unknown what that process truncated";
 
-impl SinceJudged {
+impl SinceLogCheck {
     fn of(identity: &Identity, boot_id: &str) -> Self {
-        if identity.judged.is_empty() {
+        if identity.checked_boot_id.is_empty() {
             // No check has ever completed, so nothing was written to the log.
-            Self::Restarted
-        } else if identity.boot_id != identity.judged {
+            Self::Rebooted
+        } else if identity.boot_id != identity.checked_boot_id {
             Self::Interrupted
-        } else if identity.judged == boot_id {
+        } else if identity.checked_boot_id == boot_id {
             Self::SameBoot
         } else {
-            Self::Restarted
+            Self::Rebooted
         }
     }
 }
@@ -162,16 +162,16 @@ impl DataDir {
         node: NodeId,
         boot_id: String,
     ) -> Result<Self, DataDirError> {
-        fs::create_dir_all(dir).map_err(at("create", dir))?;
+        fs::create_dir_all(dir).map_err(io_error("create", dir))?;
         // Check before the lock file is created, so that a foreign directory is left untouched.
-        let foreign = !dir.join(IDENTITY).exists() && is_foreign(dir).map_err(at("list", dir))?;
+        let foreign = !dir.join(IDENTITY).exists() && is_foreign(dir).map_err(io_error("list", dir))?;
         if foreign {
             return Err(DataDirError::Foreign { dir: dir.into() });
         }
         let lock = lock(dir)?;
         let stored = read_identity(dir)?;
         let mut identity = match stored {
-            Some(identity) => check(dir, identity, kind, cluster, node)?,
+            Some(identity) => check_owner(dir, identity, kind, cluster, node)?,
             None => Identity {
                 kind,
                 cluster,
@@ -179,14 +179,14 @@ impl DataDir {
                 disk: DiskId(rand::random()),
                 incarnation: Incarnation::ZERO,
                 boot_id: String::new(),
-                judged: String::new(),
+                checked_boot_id: String::new(),
             },
         };
-        let since_judged = SinceJudged::of(&identity, &boot_id);
+        let since_log_check = SinceLogCheck::of(&identity, &boot_id);
         identity.boot_id = boot_id;
         identity.incarnation = identity.incarnation.next();
         write_identity(dir, &identity)?;
-        Ok(Self { path: dir.into(), lock, identity, since_judged })
+        Ok(Self { path: dir.into(), lock, identity, since_log_check })
     }
 
     /// The directory.
@@ -212,26 +212,26 @@ impl DataDir {
     ///
     /// # Errors
     /// The identity file cannot be replaced.
-    pub fn raise_above(&mut self, above: Incarnation) -> Result<(), DataDirError> {
+    pub fn raise_incarnation_above(&mut self, above: Incarnation) -> Result<(), DataDirError> {
         self.identity.incarnation = self.identity.incarnation.max(above);
         write_identity(&self.path, &self.identity)
     }
 
     /// What may have happened to the log before this start (B2).
     #[must_use]
-    pub fn since_judged(&self) -> SinceJudged {
-        self.since_judged
+    pub fn since_log_check(&self) -> SinceLogCheck {
+        self.since_log_check
     }
 
     /// Records that the log's integrity check is complete and its result is durable. Call it before writing to the log.
     ///
     /// # Errors
     /// The identity file cannot be replaced.
-    pub fn judged(&mut self) -> Result<(), DataDirError> {
-        if self.identity.judged == self.identity.boot_id {
+    pub fn mark_log_checked(&mut self) -> Result<(), DataDirError> {
+        if self.identity.checked_boot_id == self.identity.boot_id {
             return Ok(());
         }
-        self.identity.judged.clone_from(&self.identity.boot_id);
+        self.identity.checked_boot_id.clone_from(&self.identity.boot_id);
         write_identity(&self.path, &self.identity)
     }
 
@@ -245,7 +245,7 @@ impl DataDir {
     }
 }
 
-fn at(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
+fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
     let path = path.to_owned();
     move |source| DataDirError::Io { what, path, source }
 }
@@ -276,17 +276,17 @@ fn lock(dir: &Path) -> Result<File, DataDirError> {
         .create(true)
         .truncate(false)
         .open(&path)
-        .map_err(at("open", &path))?;
-    take(dir, &path, &file)?;
+        .map_err(io_error("open", &path))?;
+    try_flock(dir, &path, &file)?;
     // The PID is only for error messages; the kernel enforces the lock.
-    file.set_len(0).map_err(at("write", &path))?;
-    file.rewind().map_err(at("write", &path))?;
-    writeln!(file, "{}", std::process::id()).map_err(at("write", &path))?;
+    file.set_len(0).map_err(io_error("write", &path))?;
+    file.rewind().map_err(io_error("write", &path))?;
+    writeln!(file, "{}", std::process::id()).map_err(io_error("write", &path))?;
     Ok(file)
 }
 
 /// Takes the exclusive `flock` without blocking. The error names the current holder.
-fn take(dir: &Path, path: &Path, mut file: &File) -> Result<(), DataDirError> {
+fn try_flock(dir: &Path, path: &Path, mut file: &File) -> Result<(), DataDirError> {
     match flock(file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(()),
         Err(rustix::io::Errno::WOULDBLOCK) => {
@@ -296,11 +296,11 @@ fn take(dir: &Path, path: &Path, mut file: &File) -> Result<(), DataDirError> {
             let holder = if holder.is_empty() { "?" } else { holder }.to_owned();
             Err(DataDirError::Locked { dir: dir.into(), holder })
         }
-        Err(errno) => Err(at("lock", path)(errno.into())),
+        Err(errno) => Err(io_error("lock", path)(errno.into())),
     }
 }
 
-fn check(
+fn check_owner(
     dir: &Path,
     identity: Identity,
     kind: NodeKind,
@@ -334,7 +334,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let first = open(dir.path()).unwrap();
         assert_eq!(first.incarnation(), Incarnation(1));
-        assert_eq!(first.since_judged(), SinceJudged::Restarted);
+        assert_eq!(first.since_log_check(), SinceLogCheck::Rebooted);
         let (disk, proof) = (first.identity().disk, first.lock_proof().unwrap());
         drop(first);
         let second = open(dir.path()).unwrap();
@@ -388,21 +388,21 @@ mod tests {
     #[test]
     fn an_interrupted_log_check_is_detected_at_the_next_start() {
         let dir = tempfile::tempdir().unwrap();
-        let start = |boot: &str, judges: bool| {
+        let start = |boot: &str, checks_log: bool| {
             let mut dir = DataDir::open_on_boot(dir.path(), NodeKind::Server, CLUSTER, NodeId(1), boot.into()).unwrap();
-            if judges {
-                dir.judged().unwrap();
+            if checks_log {
+                dir.mark_log_checked().unwrap();
             }
-            dir.since_judged()
+            dir.since_log_check()
         };
-        assert_eq!(start("a", false), SinceJudged::Restarted, "new directory");
-        assert_eq!(start("a", true), SinceJudged::Restarted, "nothing was ever written");
-        assert_eq!(start("a", false), SinceJudged::SameBoot);
-        assert_eq!(start("a", true), SinceJudged::SameBoot, "no reboot in between");
-        assert_eq!(start("b", false), SinceJudged::Restarted);
-        assert_eq!(start("b", false), SinceJudged::Interrupted, "killed");
-        assert_eq!(start("c", true), SinceJudged::Interrupted, "second power loss");
-        assert_eq!(start("c", true), SinceJudged::SameBoot);
-        assert_eq!(start("d", true), SinceJudged::Restarted);
+        assert_eq!(start("a", false), SinceLogCheck::Rebooted, "new directory");
+        assert_eq!(start("a", true), SinceLogCheck::Rebooted, "nothing was ever written");
+        assert_eq!(start("a", false), SinceLogCheck::SameBoot);
+        assert_eq!(start("a", true), SinceLogCheck::SameBoot, "no reboot in between");
+        assert_eq!(start("b", false), SinceLogCheck::Rebooted);
+        assert_eq!(start("b", false), SinceLogCheck::Interrupted, "killed");
+        assert_eq!(start("c", true), SinceLogCheck::Interrupted, "second power loss");
+        assert_eq!(start("c", true), SinceLogCheck::SameBoot);
+        assert_eq!(start("d", true), SinceLogCheck::Rebooted);
     }
 }

@@ -22,50 +22,50 @@ use tokio::time::{sleep, Instant, Sleep};
 
 /// The gate closes after bytes have been in flight for this long without any acknowledgement. This is longer than
 /// Linux's delayed ACK (200 ms) and shorter than two heartbeat intervals.
-const PATIENCE: Duration = Duration::from_millis(300);
+const ACK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Minimum interval between `TCP_INFO` queries.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Interval between single bytes. Keep-alive closes the connection after 1.5 s, long before a heartbeat is complete.
-const PROBE_EVERY: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The socket of an outgoing peer connection.
 pub(super) struct AckGate {
     stream: TcpStream,
     /// When the gate was last found to be open.
-    looked: Instant,
+    last_open: Instant,
     /// When nothing was last found in flight. Idle time does not count as time without acknowledgements.
-    idle: Instant,
+    last_idle: Instant,
     /// When the last single byte was written.
-    probed: Instant,
-    held: Option<Pin<Box<Sleep>>>,
+    last_probe: Instant,
+    delay: Option<Pin<Box<Sleep>>>,
 }
 
 impl AckGate {
     pub(super) fn new(stream: TcpStream) -> Self {
         let now = Instant::now();
-        Self { stream, looked: now, idle: now, probed: now, held: None }
+        Self { stream, last_open: now, last_idle: now, last_probe: now, delay: None }
     }
 
     /// Waits until writing is allowed. Returns true if the gate is open, and false if only one byte may be written.
     fn poll_acknowledged(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         loop {
-            if let Some(held) = &mut self.held {
+            if let Some(held) = &mut self.delay {
                 ready!(held.as_mut().poll(cx));
-                self.held = None;
+                self.delay = None;
             }
             let now = Instant::now();
-            if now - self.looked < LOOK_EVERY {
+            if now - self.last_open < CHECK_INTERVAL {
                 return Poll::Ready(true);
             }
             match unacknowledged_for(&self.stream) {
-                None => (self.looked, self.idle) = (now, now),
-                Some(silence) if silence.min(now - self.idle) < PATIENCE => self.looked = now,
-                Some(_) if now - self.probed >= PROBE_EVERY => {
-                    self.probed = now;
+                None => (self.last_open, self.last_idle) = (now, now),
+                Some(silence) if silence.min(now - self.last_idle) < ACK_TIMEOUT => self.last_open = now,
+                Some(_) if now - self.last_probe >= PROBE_INTERVAL => {
+                    self.last_probe = now;
                     return Poll::Ready(false);
                 }
-                Some(_) => self.held = Some(Box::pin(sleep(LOOK_EVERY))),
+                Some(_) => self.delay = Some(Box::pin(sleep(CHECK_INTERVAL))),
             }
         }
     }
@@ -138,25 +138,25 @@ mod tests {
     }
 
     /// Makes the kernel drop all incoming packets of the socket, with the BPF filter `ret #0`.
-    fn deafen(socket: &AckGate) {
+    fn drop_incoming(socket: &AckGate) {
         SockRef::from(&socket.stream).attach_filter(&[SockFilter::new(0x06, 0, 0, 0)]).unwrap();
     }
 
     #[tokio::test]
     async fn writes_are_held_without_acknowledgements_and_resume_in_order() {
         let (mut socket, mut peer) = pair().await;
-        deafen(&socket);
+        drop_incoming(&socket);
         socket.write_all(b"a").await.unwrap();
         assert_eq!(peer.read_u8().await.unwrap(), b'a', "sending still works");
-        sleep(PATIENCE + LOOK_EVERY).await;
+        sleep(ACK_TIMEOUT + CHECK_INTERVAL).await;
         let held = Instant::now();
         assert_eq!(socket.write(b"bx").await.unwrap(), 1);
         assert_eq!(socket.write_vectored(&[IoSlice::new(b""), IoSlice::new(b"cx")]).await.unwrap(), 1);
-        assert!(held.elapsed() >= PROBE_EVERY);
+        assert!(held.elapsed() >= PROBE_INTERVAL);
 
         SockRef::from(&socket.stream).detach_filter().unwrap();
         while unacknowledged_for(&socket.stream).is_some() {
-            sleep(LOOK_EVERY).await;
+            sleep(CHECK_INTERVAL).await;
         }
         assert_eq!(socket.write(b"de").await.unwrap(), 2);
         assert_eq!(peer.read_u32().await.unwrap().to_be_bytes(), *b"bcde");
@@ -167,14 +167,14 @@ mod tests {
         let (mut socket, _peer) = pair().await;
         socket.write_all(b"a").await.unwrap();
         while unacknowledged_for(&socket.stream).is_some() {
-            sleep(LOOK_EVERY).await;
+            sleep(CHECK_INTERVAL).await;
         }
-        sleep(PATIENCE + LOOK_EVERY).await;
-        deafen(&socket);
+        sleep(ACK_TIMEOUT + CHECK_INTERVAL).await;
+        drop_incoming(&socket);
         let first = Instant::now();
         assert!(socket.write_all(b"bb").now_or_never().is_some());
-        sleep(LOOK_EVERY).await;
+        sleep(CHECK_INTERVAL).await;
         let held = socket.write_all(b"cc").now_or_never().is_none();
-        assert!(!held || first.elapsed() >= PATIENCE, "the timeout starts with the first byte in flight");
+        assert!(!held || first.elapsed() >= ACK_TIMEOUT, "the timeout starts with the first byte in flight");
     }
 }

@@ -16,7 +16,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 use tracing_subscriber::EnvFilter;
 
 use crate::listen::{self, ListenError};
-use rate_limit::LimitedLines;
+use rate_limit::RateLimitedFormat;
 
 pub use endpoint::PartitionSeries;
 
@@ -71,10 +71,10 @@ pub fn init_logs(target: &LogTarget, filter: &str) -> Result<(), TelemetryError>
     let lines = tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false);
     // `try_init` fails only if a subscriber is already installed, as in tests that run several nodes in one process.
     let _ = match target {
-        LogTarget::Stderr => lines.event_format(LimitedLines::new(format)).with_writer(io::stderr).try_init(),
+        LogTarget::Stderr => lines.event_format(RateLimitedFormat::new(format)).with_writer(io::stderr).try_init(),
         LogTarget::File(path) => {
             let file = LogFile::open(path).map_err(|source| TelemetryError::File { path: path.clone(), source })?;
-            let format = LimitedLines::new(format.with_ansi(false));
+            let format = RateLimitedFormat::new(format.with_ansi(false));
             lines.with_ansi(false).event_format(format).with_writer(Mutex::new(file)).try_init()
         }
     };
@@ -85,19 +85,19 @@ pub fn init_logs(target: &LogTarget, filter: &str) -> Result<(), TelemetryError>
 struct LogFile {
     path: PathBuf,
     file: File,
-    looked: Instant,
+    last_check: Instant,
 }
 
 /// Interval between checks for rotation.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl LogFile {
     fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
-        Ok(Self { path: path.to_owned(), file, looked: Instant::now() })
+        Ok(Self { path: path.to_owned(), file, last_check: Instant::now() })
     }
 
-    fn is_elsewhere(&self) -> bool {
+    fn is_rotated(&self) -> bool {
         let id = |file: io::Result<std::fs::Metadata>| file.map(|file| (file.dev(), file.ino())).ok();
         id(std::fs::metadata(&self.path)) != id(self.file.metadata())
     }
@@ -105,9 +105,9 @@ impl LogFile {
 
 impl Write for LogFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if self.looked.elapsed() >= LOOK_EVERY {
-            self.looked = Instant::now();
-            if self.is_elsewhere() {
+        if self.last_check.elapsed() >= ROTATION_CHECK_INTERVAL {
+            self.last_check = Instant::now();
+            if self.is_rotated() {
                 // Keep the old file if a new one cannot be created.
                 if let Ok(new) = Self::open(&self.path) {
                     *self = new;
@@ -187,7 +187,7 @@ pub struct Metric {
 }
 
 /// The metrics that data nodes and observers have in common.
-const HOST: [Metric; 8] = [
+const HOST_METRICS: [Metric; 8] = [
     Metric {
         name: "quorate_connections",
         kind: MetricKind::Gauge,
@@ -240,7 +240,7 @@ const HOST: [Metric; 8] = [
 
 /// Registers the units and help texts of `metrics` and of this crate's own metrics. Call it after [`serve_metrics`].
 pub fn describe(metrics: &[Metric]) {
-    for metric in HOST.iter().chain(metrics) {
+    for metric in HOST_METRICS.iter().chain(metrics) {
         match metric.kind {
             MetricKind::Counter => metrics::describe_counter!(metric.name, metric.unit, metric.help),
             MetricKind::Gauge => metrics::describe_gauge!(metric.name, metric.unit, metric.help),
@@ -266,8 +266,8 @@ mod tests {
         let mut log = LogFile::open(&path).unwrap();
         log.write_all(b"one\n").unwrap();
         std::fs::rename(&path, &old).unwrap();
-        assert!(log.is_elsewhere());
-        log.looked = log.looked.checked_sub(LOOK_EVERY).unwrap();
+        assert!(log.is_rotated());
+        log.last_check = log.last_check.checked_sub(ROTATION_CHECK_INTERVAL).unwrap();
         log.write_all(b"two\n").unwrap();
         assert_eq!(std::fs::read(&old).unwrap(), b"one\n");
         assert_eq!(std::fs::read(&path).unwrap(), b"two\n");

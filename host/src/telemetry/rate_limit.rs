@@ -12,60 +12,60 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 /// Maximum number of lines per call site and window.
-const LINES: u32 = 20;
+const MAX_LINES: u32 = 20;
 /// Length of a window.
-const SPAN: Duration = Duration::from_secs(10);
+const WINDOW: Duration = Duration::from_secs(10);
 
 /// The current window of one call site.
 #[derive(Clone, Copy, Debug)]
 struct Window {
     since: Instant,
     lines: u32,
-    left_out: u64,
+    suppressed: u64,
 }
 
 /// Whether to write a line, and how many lines were suppressed before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    Write { left_out: u64 },
-    LeaveOut,
+    Write { suppressed: u64 },
+    Suppress,
 }
 
 impl Window {
     fn new(now: Instant) -> Self {
-        Self { since: now, lines: 0, left_out: 0 }
+        Self { since: now, lines: 0, suppressed: 0 }
     }
 
     fn line(&mut self, now: Instant) -> Verdict {
-        if now.saturating_duration_since(self.since) >= SPAN {
-            let left_out = self.left_out;
-            *self = Self { since: now, lines: 1, left_out: 0 };
-            return Verdict::Write { left_out };
+        if now.saturating_duration_since(self.since) >= WINDOW {
+            let suppressed = self.suppressed;
+            *self = Self { since: now, lines: 1, suppressed: 0 };
+            return Verdict::Write { suppressed };
         }
-        if self.lines < LINES {
+        if self.lines < MAX_LINES {
             self.lines += 1;
-            return Verdict::Write { left_out: 0 };
+            return Verdict::Write { suppressed: 0 };
         }
-        self.left_out += 1;
-        Verdict::LeaveOut
+        self.suppressed += 1;
+        Verdict::Suppress
     }
 }
 
 /// Formats log lines with `inner`, at most [`MAX_LINES`] per call site and [`WINDOW`]. The first line of the next
 /// window is followed by the number of suppressed lines.
 #[derive(Debug)]
-pub(crate) struct LimitedLines<F> {
+pub(crate) struct RateLimitedFormat<F> {
     inner: F,
     windows: Mutex<HashMap<Identifier, Window>>,
 }
 
-impl<F> LimitedLines<F> {
+impl<F> RateLimitedFormat<F> {
     pub(crate) fn new(inner: F) -> Self {
         Self { inner, windows: Mutex::default() }
     }
 }
 
-impl<S, N, F> FormatEvent<S, N> for LimitedLines<F>
+impl<S, N, F> FormatEvent<S, N> for RateLimitedFormat<F>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -79,11 +79,11 @@ where
         };
         match verdict {
             // Formatting nothing suppresses the line entirely.
-            Verdict::LeaveOut => Ok(()),
-            Verdict::Write { left_out } => {
+            Verdict::Suppress => Ok(()),
+            Verdict::Write { suppressed } => {
                 self.inner.format_event(ctx, writer.by_ref(), event)?;
-                if left_out > 0 {
-                    writeln!(writer, "    ({left_out} similar lines were suppressed)")?;
+                if suppressed > 0 {
+                    writeln!(writer, "    ({suppressed} similar lines were suppressed)")?;
                 }
                 Ok(())
             }
@@ -99,9 +99,9 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Page(Arc<Mutex<Vec<u8>>>);
+    struct Buffer(Arc<Mutex<Vec<u8>>>);
 
-    impl io::Write for Page {
+    impl io::Write for Buffer {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().write(bytes)
         }
@@ -112,10 +112,10 @@ mod tests {
 
     #[test]
     fn only_the_repeating_call_site_is_limited() {
-        let page = Page::default();
+        let page = Buffer::default();
         let writer = page.clone();
         let lines = tracing_subscriber::fmt()
-            .event_format(LimitedLines::new(tracing_subscriber::fmt::format()))
+            .event_format(RateLimitedFormat::new(tracing_subscriber::fmt::format()))
             .with_writer(move || writer.clone())
             .finish();
         tracing::subscriber::with_default(lines, || {
@@ -125,7 +125,7 @@ mod tests {
             tracing::info!("signal");
         });
         let text = String::from_utf8(page.0.lock().unwrap().clone()).unwrap();
-        assert_eq!(text.matches("noise").count(), LINES as usize, "{text}");
+        assert_eq!(text.matches("noise").count(), MAX_LINES as usize, "{text}");
         assert_eq!(text.matches("signal").count(), 1, "{text}");
     }
 
@@ -133,9 +133,9 @@ mod tests {
     fn the_next_window_reports_the_suppressed_count() {
         let start = Instant::now();
         let mut window = Window::new(start);
-        let said: Vec<Verdict> = (0..30).map(|_| window.line(start)).collect();
-        assert_eq!(said.iter().filter(|v| **v == Verdict::LeaveOut).count(), 10);
-        assert_eq!(window.line(start + SPAN), Verdict::Write { left_out: 10 });
-        assert_eq!(window.line(start + SPAN + SPAN), Verdict::Write { left_out: 0 });
+        let verdicts: Vec<Verdict> = (0..30).map(|_| window.line(start)).collect();
+        assert_eq!(verdicts.iter().filter(|v| **v == Verdict::Suppress).count(), 10);
+        assert_eq!(window.line(start + WINDOW), Verdict::Write { suppressed: 10 });
+        assert_eq!(window.line(start + WINDOW + WINDOW), Verdict::Write { suppressed: 0 });
     }
 }

@@ -7,9 +7,9 @@ use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use protobuf::{CodedOutputStream, Message as _};
 use quorate_consensus::envelope::{
-    Envelope, Forwarded, ForwardedAnswer, ForwardedPublish, Probe, ProbeKind, PROBE_PADDING_MAX,
+    Envelope, Forwarded, ForwardedPublish, ForwardedResponse, Probe, ProbeKind, PROBE_PADDING_MAX,
 };
-use quorate_proto::control::{Ended, Permit, Room};
+use quorate_proto::control::{DiskSpace, LeadershipEnd, Permit};
 use quorate_proto::convert::ConvertError;
 use quorate_proto::ids::{GroupId, Incarnation, NodeId, OperationId, PermitEpoch, ReplicaId, Ticket};
 use quorate_proto::internal;
@@ -22,7 +22,7 @@ use super::validate::{check_message, ScanError};
 
 /// Raft messages up to this many bytes are encoded into a shared buffer. This covers heartbeats, acknowledgements and
 /// votes.
-const SHORT: usize = 128;
+const SMALL_MESSAGE_BYTES: usize = 128;
 
 /// A received envelope is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -44,12 +44,12 @@ pub enum CodecError {
 /// Encodes an envelope. This copies the entries' bytes once.
 #[must_use]
 pub fn encode(envelope: &Envelope) -> internal::Envelope {
-    encode_in(envelope, &mut BytesMut::new())
+    encode_with_scratch(envelope, &mut BytesMut::new())
 }
 
 /// Like [`encode`], but encodes a small Raft message into `scratch`, which saves two allocations.
-pub(super) fn encode_in(envelope: &Envelope, room: &mut BytesMut) -> internal::Envelope {
-    let message = message_in(&envelope.message, room);
+pub(super) fn encode_with_scratch(envelope: &Envelope, scratch: &mut BytesMut) -> internal::Envelope {
+    let message = encode_message(&envelope.message, scratch);
     let (publishes, answers) = envelope.forwarded.as_deref().map(forwarded_to_wire).unwrap_or_default();
     internal::Envelope {
         group_id: envelope.group.get(),
@@ -65,27 +65,27 @@ pub(super) fn encode_in(envelope: &Envelope, room: &mut BytesMut) -> internal::E
         veto_wait_us: envelope.veto_wait.map_or(0, |wait| micros(wait).max(1)),
         message,
         publishes,
-        answers,
+        responses: answers,
         stale_incarnation: envelope.stale,
-        room: envelope.room.number(),
-        cut_keys_to: envelope.cut_keys_to.unwrap_or_default(),
+        disk_space: envelope.disk_space.number(),
+        shrink_keys_to: envelope.shrink_keys_to.unwrap_or_default(),
         stood_down: envelope.stood_down.get(),
         probe: envelope.probe.as_deref().map(probe_to_wire),
     }
 }
 
-fn message_in(message: &Message, room: &mut BytesMut) -> Bytes {
+fn encode_message(message: &Message, scratch: &mut BytesMut) -> Bytes {
     const COMPLETE: &str = "the message has no required fields, and the buffer has its computed size";
     let length = message.compute_size() as usize;
-    if length > SHORT {
+    if length > SMALL_MESSAGE_BYTES {
         return message.write_to_bytes().expect(COMPLETE).into();
     }
-    if room.capacity() < length {
-        *room = BytesMut::with_capacity(SHORT * 16);
+    if scratch.capacity() < length {
+        *scratch = BytesMut::with_capacity(SMALL_MESSAGE_BYTES * 16);
     }
-    room.resize(length, 0);
-    message.write_to_with_cached_sizes(&mut CodedOutputStream::bytes(room)).expect(COMPLETE);
-    room.split().freeze()
+    scratch.resize(length, 0);
+    message.write_to_with_cached_sizes(&mut CodedOutputStream::bytes(scratch)).expect(COMPLETE);
+    scratch.split().freeze()
 }
 
 fn probe_to_wire(probe: &Probe) -> internal::Probe {
@@ -110,8 +110,8 @@ fn probe_from_wire(wire: &internal::Probe) -> Result<Probe, CodecError> {
     Ok(Probe { kind, lag: Duration::from_micros(wire.lag_us) })
 }
 
-fn forwarded_to_wire(forwarded: &Forwarded) -> (Vec<internal::ForwardedPublish>, Vec<internal::ForwardedAnswer>) {
-    use internal::forwarded_answer::Result as Outcome;
+fn forwarded_to_wire(forwarded: &Forwarded) -> (Vec<internal::ForwardedPublish>, Vec<internal::ForwardedResponse>) {
+    use internal::forwarded_response::Result as Outcome;
     let publish = |publish: &ForwardedPublish| internal::ForwardedPublish {
         ticket: publish.ticket.0,
         batch: publish.batch.clone(),
@@ -122,21 +122,21 @@ fn forwarded_to_wire(forwarded: &Forwarded) -> (Vec<internal::ForwardedPublish>,
         // At least 1, because 0 means "no deadline".
         deadline_us: publish.deadline.map_or(0, |left| micros(left).max(1)),
     };
-    let answer = |answer: &ForwardedAnswer| internal::ForwardedAnswer {
+    let answer = |answer: &ForwardedResponse| internal::ForwardedResponse {
         ticket: answer.ticket.0,
         result: Some(match &answer.result {
             Ok(receipt) => Outcome::Receipt(receipt.encode_to_vec().into()),
             Err(refusal) => Outcome::Refusal(v1::Error::from(refusal.clone()).encode_to_vec().into()),
         }),
     };
-    (forwarded.publishes.iter().map(publish).collect(), forwarded.answers.iter().map(answer).collect())
+    (forwarded.publishes.iter().map(publish).collect(), forwarded.responses.iter().map(answer).collect())
 }
 
 fn forwarded_from_wire(
     publishes: Vec<internal::ForwardedPublish>,
-    answers: Vec<internal::ForwardedAnswer>,
+    answers: Vec<internal::ForwardedResponse>,
 ) -> Result<Option<Box<Forwarded>>, CodecError> {
-    use internal::forwarded_answer::Result as Outcome;
+    use internal::forwarded_response::Result as Outcome;
     if publishes.is_empty() && answers.is_empty() {
         return Ok(None);
     }
@@ -152,7 +152,7 @@ fn forwarded_from_wire(
             deadline: (raw.deadline_us != 0).then(|| Duration::from_micros(raw.deadline_us)),
         })
     };
-    let answer = |raw: internal::ForwardedAnswer| {
+    let answer = |raw: internal::ForwardedResponse| {
         let result = match raw.result.ok_or(CodecError::Field("forwarded response has no result"))? {
             Outcome::Receipt(bytes) => {
                 Ok(v1::Receipt::decode(bytes).map_err(|_| CodecError::Field("invalid forwarded receipt"))?)
@@ -162,11 +162,11 @@ fn forwarded_from_wire(
                 Err(Refusal::from(error))
             }
         };
-        Ok(ForwardedAnswer { ticket: Ticket(raw.ticket), result })
+        Ok(ForwardedResponse { ticket: Ticket(raw.ticket), result })
     };
     Ok(Some(Box::new(Forwarded {
         publishes: publishes.into_iter().map(publish).collect::<Result<_, CodecError>>()?,
-        answers: answers.into_iter().map(answer).collect::<Result<_, CodecError>>()?,
+        responses: answers.into_iter().map(answer).collect::<Result<_, CodecError>>()?,
     })))
 }
 
@@ -176,7 +176,7 @@ fn forwarded_from_wire(
 /// Any part of it is malformed or inconsistent.
 pub fn decode(wire: internal::Envelope) -> Result<Envelope, CodecError> {
     if let Some(probe) = wire.probe {
-        return Ok(Envelope::of_probe(Incarnation(wire.from_incarnation), probe_from_wire(&probe)?));
+        return Ok(Envelope::for_probe(Incarnation(wire.from_incarnation), probe_from_wire(&probe)?));
     }
     check_message(&wire.message)?;
     let message = Message::parse_from_carllerche_bytes(&wire.message)?;
@@ -193,18 +193,18 @@ pub fn decode(wire: internal::Envelope) -> Result<Envelope, CodecError> {
         echo: stamp(wire.echo),
         won_epoch: PermitEpoch(wire.won_epoch),
         permit: wire.permit.map(|permit| Permit::try_from(*permit).map(Box::new)).transpose()?,
-        ended: wire.ended.into_iter().map(Ended::try_from).collect::<Result<_, _>>()?,
+        ended: wire.ended.into_iter().map(LeadershipEnd::try_from).collect::<Result<_, _>>()?,
         veto_wait: (wire.veto_wait_us != 0).then(|| Duration::from_micros(wire.veto_wait_us)),
-        forwarded: forwarded_from_wire(wire.publishes, wire.answers)?,
+        forwarded: forwarded_from_wire(wire.publishes, wire.responses)?,
         stale: wire.stale_incarnation,
-        room: Room::from_number(wire.room),
-        cut_keys_to: (wire.cut_keys_to != 0).then_some(wire.cut_keys_to),
+        disk_space: DiskSpace::from_number(wire.disk_space),
+        shrink_keys_to: (wire.shrink_keys_to != 0).then_some(wire.shrink_keys_to),
         stood_down: PermitEpoch(wire.stood_down),
         probe: None,
         message,
     })
 }
 
-fn micros(span: Duration) -> u64 {
-    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

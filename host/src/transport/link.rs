@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures::task::AtomicWaker;
 use prost::Message as _;
-use quorate_consensus::envelope::{Envelope, Lane};
+use quorate_consensus::envelope::{Envelope, TrafficClass};
 use quorate_proto::control::LastHeard;
 use quorate_proto::convert::PROTOCOL_VERSION;
 use quorate_proto::ids::NodeId;
@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::Stream;
 use tonic::transport::Channel;
 
-use super::{codec, LaneStatus, PeerSink, TransportConfig};
+use super::{codec, ConnectionStatus, PeerSink, TransportConfig};
 use super::{FRAME_BYTES, MESSAGE_LIMIT};
 use crate::net::dial;
 
@@ -32,7 +32,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 const DISCONNECTED_SHARE: usize = 16;
 
 /// The frame queue between the event loop and the task of one connection.
-pub(super) struct LaneQueue {
+pub(super) struct FrameQueue {
     frames: Mutex<VecDeque<(Frame, usize)>>,
     limit: usize,
     bytes: AtomicUsize,
@@ -44,7 +44,7 @@ pub(super) struct LaneQueue {
     last_error: Mutex<Option<String>>,
 }
 
-impl LaneQueue {
+impl FrameQueue {
     fn new(limit: usize) -> Self {
         Self {
             frames: Mutex::default(),
@@ -100,7 +100,7 @@ impl LaneQueue {
 
 /// The frames of one connection: the hello, and then the queue once the peer has accepted it.
 struct Outbound {
-    queue: Arc<LaneQueue>,
+    queue: Arc<FrameQueue>,
     connection: u64,
     hello: Option<Frame>,
 }
@@ -124,26 +124,26 @@ impl Stream for Outbound {
 }
 
 /// The event loop's end of one connection. It collects envelopes into a frame until the next flush.
-pub(super) struct LaneOut {
-    lane: Lane,
-    queue: Arc<LaneQueue>,
+pub(super) struct FrameSender {
+    class: TrafficClass,
+    queue: Arc<FrameQueue>,
     pending: Frame,
     pending_bytes: usize,
     /// Shared buffer for encoding small messages.
-    room: BytesMut,
+    scratch: BytesMut,
     task: JoinHandle<()>,
 }
 
-impl LaneOut {
-    pub(super) fn start(link: &Arc<Link>, lane: Lane, limit: usize) -> Self {
-        let queue = Arc::new(LaneQueue::new(limit));
-        let task = tokio::spawn(keep_connected(Arc::clone(link), lane, Arc::clone(&queue)));
-        Self { lane, queue, pending: Frame::default(), pending_bytes: 0, room: BytesMut::new(), task }
+impl FrameSender {
+    pub(super) fn start(link: &Arc<Link>, class: TrafficClass, limit: usize) -> Self {
+        let queue = Arc::new(FrameQueue::new(limit));
+        let task = tokio::spawn(keep_connected(Arc::clone(link), class, Arc::clone(&queue)));
+        Self { class, queue, pending: Frame::default(), pending_bytes: 0, scratch: BytesMut::new(), task }
     }
 
     /// Adds an envelope to the pending frame. Returns false if the previous frame filled up and was dropped.
     pub(super) fn push(&mut self, envelope: &Envelope) -> bool {
-        let envelope = codec::encode_in(envelope, &mut self.room);
+        let envelope = codec::encode_with_scratch(envelope, &mut self.scratch);
         let bytes = envelope.encoded_len() + 8;
         let sealed = self.pending_bytes == 0 || self.pending_bytes + bytes <= FRAME_BYTES || self.flush();
         self.pending_bytes += bytes;
@@ -167,10 +167,10 @@ impl LaneOut {
         self.queue.push(std::mem::replace(&mut self.pending, next), bytes)
     }
 
-    pub(super) fn status(&self, peer: NodeId) -> LaneStatus {
-        LaneStatus {
+    pub(super) fn status(&self, peer: NodeId) -> ConnectionStatus {
+        ConnectionStatus {
             peer,
-            lane: self.lane,
+            class: self.class,
             connected: self.queue.connected.load(Ordering::Relaxed),
             queued_bytes: self.queue.bytes.load(Ordering::Relaxed),
             dropped: self.queue.dropped.load(Ordering::Relaxed),
@@ -179,7 +179,7 @@ impl LaneOut {
     }
 }
 
-impl Drop for LaneOut {
+impl Drop for FrameSender {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -215,44 +215,44 @@ impl Link {
 }
 
 /// Runs one connection after another, with exponential backoff, until the task is aborted.
-async fn keep_connected(link: Arc<Link>, lane: Lane, queue: Arc<LaneQueue>) {
-    let mut pause = link.config.reconnect_min;
+async fn keep_connected(link: Arc<Link>, class: TrafficClass, queue: Arc<FrameQueue>) {
+    let mut backoff = link.config.reconnect_min;
     loop {
-        let ended = serve(&link, lane, &queue).await;
+        let ended = serve(&link, class, &queue).await;
         let was_connected = queue.connected.swap(false, Ordering::Relaxed);
         let peer = link.peer;
         if was_connected {
             queue.clear();
-            pause = link.config.reconnect_min;
-            tracing::info!(%peer, ?lane, reason = %ended, "connection to peer lost");
-            link.sink.lost(peer);
+            backoff = link.config.reconnect_min;
+            tracing::info!(%peer, ?class, reason = %ended, "connection to peer lost");
+            link.sink.peer_lost(peer);
         } else {
-            tracing::debug!(%peer, ?lane, reason = %ended, "peer not reachable");
+            tracing::debug!(%peer, ?class, reason = %ended, "peer not reachable");
         }
         queue.set_error(Some(ended));
         // Add jitter, so that peers that started together do not reconnect in step.
-        tokio::time::sleep(pause.mul_f64(rand::random_range(0.75..1.25))).await;
-        pause = (pause * 2).min(link.config.reconnect_max);
+        tokio::time::sleep(backoff.mul_f64(rand::random_range(0.75..1.25))).await;
+        backoff = (backoff * 2).min(link.config.reconnect_max);
     }
 }
 
 /// Runs one connection until it closes, and returns the reason.
-async fn serve(link: &Link, lane: Lane, queue: &Arc<LaneQueue>) -> String {
-    match converse(link, lane, queue).await {
+async fn serve(link: &Link, class: TrafficClass, queue: &Arc<FrameQueue>) -> String {
+    match run_connection(link, class, queue).await {
         Ok(()) => "closed by the peer".into(),
         Err(reason) => reason,
     }
 }
 
-async fn converse(link: &Link, lane: Lane, queue: &Arc<LaneQueue>) -> Result<(), String> {
+async fn run_connection(link: &Link, class: TrafficClass, queue: &Arc<FrameQueue>) -> Result<(), String> {
     let mut client = link.connect().await?;
     let hello = Frame { hello: Some(link.hello()), ..Frame::default() };
     let connection = queue.connection.fetch_add(1, Ordering::Relaxed) + 1;
     let outbound = Outbound { queue: Arc::clone(queue), connection, hello: Some(hello) };
     let opening = async {
-        let response = match lane {
-            Lane::Control => client.control(outbound).await,
-            Lane::Bulk | Lane::Snapshot => client.bulk(outbound).await,
+        let response = match class {
+            TrafficClass::Control => client.control(outbound).await,
+            TrafficClass::Bulk | TrafficClass::Snapshot => client.bulk(outbound).await,
         };
         let mut acks = response.map_err(|status| status.to_string())?.into_inner();
         let ack =
@@ -264,7 +264,7 @@ async fn converse(link: &Link, lane: Lane, queue: &Arc<LaneQueue>) -> Result<(),
     if !ack.error.is_empty() {
         return Err(format!("refused by the peer: {}", ack.error));
     }
-    tracing::info!(peer = %link.peer, ?lane, "connected to peer");
+    tracing::info!(peer = %link.peer, ?class, "connected to peer");
     queue.set_error(None);
     queue.connected.store(true, Ordering::Relaxed);
     queue.waker.wake();

@@ -32,16 +32,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::envelope::{Envelope, Lane};
+use quorate_consensus::envelope::{Envelope, TrafficClass};
 use quorate_proto::control::LastHeard;
 use quorate_proto::ids::{ClusterId, GroupId, Incarnation, NodeId, ReplicaId};
 
-use crate::copy_throttle::Copies;
+use crate::copy_throttle::CopyThrottle;
 use crate::net::dial;
 
 pub use codec::{decode, encode, CodecError};
 pub use service::{peer_server, PeerService};
-pub use snapshot::{InMemorySnapshots, SnapshotStaging, Staged, StagedSnapshot, BUSY, NOT_NOW};
+pub use snapshot::{ExistingParts, InMemorySnapshots, SnapshotStaging, StagedSnapshot, BUSY, NOT_READY};
 
 /// Maximum size of a gRPC message between peers, in bytes. It exceeds [`FRAME_BYTES`] because a single envelope between
 /// observers may hold the entire directory.
@@ -67,7 +67,7 @@ pub struct TransportConfig {
     /// Rate limit per snapshot transfer, which protects publish latency (M2).
     pub snapshot_bytes_per_second: u64,
     /// The combined rate limit of all snapshot transfers.
-    pub copies: Arc<Copies>,
+    pub copy_throttle: Arc<CopyThrottle>,
     /// Timeout of one connection attempt.
     pub connect_timeout: Duration,
     /// Initial reconnect backoff. It doubles up to `reconnect_max`.
@@ -87,7 +87,7 @@ impl TransportConfig {
             control_queue_bytes: 1 << 20,
             bulk_queue_bytes: 32 << 20,
             snapshot_bytes_per_second: 64 << 20,
-            copies: Arc::default(),
+            copy_throttle: Arc::default(),
             connect_timeout: Duration::from_secs(1),
             reconnect_min: Duration::from_millis(50),
             // Reconnect quickly: a restarted peer may be needed for a quorum if another node fails next.
@@ -103,7 +103,7 @@ pub type Envelopes = Vec<Box<Envelope>>;
 /// post to a mailbox.
 pub trait PeerSink: Send + Sync + 'static {
     /// The envelopes of one frame, in order.
-    fn deliver(&self, from: NodeId, lane: Lane, envelopes: Envelopes);
+    fn deliver(&self, from: NodeId, class: TrafficClass, envelopes: Envelopes);
 
     /// Another observer gossiped its last-heard table.
     fn last_heard(&self, from: NodeId, heard: LastHeard) {
@@ -111,7 +111,7 @@ pub trait PeerSink: Send + Sync + 'static {
     }
 
     /// The connection to `peer` broke, or frames for it were dropped. This is a suspicion, not proof of a failure (S2).
-    fn lost(&self, peer: NodeId);
+    fn peer_lost(&self, peer: NodeId);
 
     /// An outgoing snapshot transfer ended. `ok` means that the peer received and accepted all of it.
     fn snapshot_sent(&self, peer: NodeId, group: GroupId, to: ReplicaId, ok: bool) {
@@ -129,7 +129,7 @@ pub trait PeerSink: Send + Sync + 'static {
     }
 
     /// Backpressure: while this returns false, bulk streams are not read, so HTTP/2 flow control stops the senders.
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         true
     }
 }
@@ -142,14 +142,14 @@ pub struct SnapshotPart {
     /// The content.
     pub source: PartSource,
     /// Identifies the content: parts with equal names and fingerprints are identical. Empty if unknown.
-    pub proof: Bytes,
+    pub fingerprint: Bytes,
 }
 
 impl SnapshotPart {
     /// A part without a fingerprint, which is always transferred.
     #[must_use]
     pub fn new(name: impl Into<String>, source: PartSource) -> Self {
-        Self { name: name.into(), source, proof: Bytes::new() }
+        Self { name: name.into(), source, fingerprint: Bytes::new() }
     }
 }
 
@@ -190,11 +190,11 @@ pub fn server() -> tonic::transport::Server {
 
 /// The state of one outgoing connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LaneStatus {
+pub struct ConnectionStatus {
     /// The peer.
     pub peer: NodeId,
     /// The traffic class.
-    pub lane: Lane,
+    pub class: TrafficClass,
     /// Whether the connection is open and the peer has accepted the hello.
     pub connected: bool,
     /// Bytes in the queue.
@@ -234,11 +234,11 @@ impl Transport {
 
     /// Adds an envelope to the pending frame for `node`. It is dropped if the peer is unknown or the queue is full. An
     /// envelope of the snapshot class starts a transfer without additional parts.
-    pub fn send(&mut self, node: NodeId, lane: Lane, envelope: Box<Envelope>) {
-        if lane == Lane::Snapshot {
+    pub fn send(&mut self, node: NodeId, class: TrafficClass, envelope: Box<Envelope>) {
+        if class == TrafficClass::Snapshot {
             self.send_snapshot(node, *envelope, || Ok(Vec::new()));
         } else if let Some(peer) = self.peers.get_mut(&node) {
-            peer.push(lane, &envelope);
+            peer.push(class, &envelope);
         }
     }
 
@@ -272,7 +272,7 @@ impl Transport {
 
     /// The state of every control and bulk connection.
     #[must_use]
-    pub fn status(&self) -> Vec<LaneStatus> {
+    pub fn status(&self) -> Vec<ConnectionStatus> {
         self.peers.values().flat_map(peer::Peer::status).collect()
     }
 }

@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_consensus::envelope::{Envelope, Lane};
+use quorate_consensus::envelope::{Envelope, TrafficClass};
 use quorate_proto::control::LastHeard;
 use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
-use super::link::{LaneOut, Link};
-use super::{snapshot, LaneStatus, PeerSink, SnapshotPart, TransportConfig};
+use super::link::{FrameSender, Link};
+use super::{snapshot, ConnectionStatus, PeerSink, SnapshotPart, TransportConfig};
 
 /// The senders for one peer.
 pub(super) struct Peer {
     link: Arc<Link>,
-    control: LaneOut,
-    bulk: LaneOut,
+    control: FrameSender,
+    bulk: FrameSender,
     /// The latest transfer to each replica.
     snapshots: BTreeMap<(GroupId, ReplicaId), AbortHandle>,
     /// Whether the last push or flush overflowed a queue.
@@ -33,8 +33,8 @@ impl Peer {
         let (control_limit, bulk_limit) = (config.control_queue_bytes, config.bulk_queue_bytes);
         let link = Arc::new(Link { config, sink, peer, address, snapshots: Semaphore::new(1) });
         Self {
-            control: LaneOut::start(&link, Lane::Control, control_limit),
-            bulk: LaneOut::start(&link, Lane::Bulk, bulk_limit),
+            control: FrameSender::start(&link, TrafficClass::Control, control_limit),
+            bulk: FrameSender::start(&link, TrafficClass::Bulk, bulk_limit),
             snapshots: BTreeMap::new(),
             link,
             overflowed: false,
@@ -45,8 +45,8 @@ impl Peer {
         &self.link.address
     }
 
-    pub(super) fn push(&mut self, lane: Lane, envelope: &Envelope) {
-        let out = if lane == Lane::Control { &mut self.control } else { &mut self.bulk };
+    pub(super) fn push(&mut self, class: TrafficClass, envelope: &Envelope) {
+        let out = if class == TrafficClass::Control { &mut self.control } else { &mut self.bulk };
         let fits = out.push(envelope);
         self.note_overflow(fits);
     }
@@ -62,7 +62,7 @@ impl Peer {
 
     fn note_overflow(&mut self, fits: bool) {
         if !fits && !self.overflowed {
-            self.link.sink.lost(self.link.peer);
+            self.link.sink.peer_lost(self.link.peer);
         }
         // Report an overflow again only after a frame has fitted in between.
         self.overflowed = !fits;
@@ -82,7 +82,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn status(&self) -> [LaneStatus; 2] {
+    pub(super) fn status(&self) -> [ConnectionStatus; 2] {
         [self.control.status(self.link.peer), self.bulk.status(self.link.peer)]
     }
 }

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_consensus::envelope::{Lane, INCARNATION_MAX};
+use quorate_consensus::envelope::{TrafficClass, INCARNATION_MAX};
 use quorate_proto::convert::{ConvertError, PROTOCOL_VERSION};
 use quorate_proto::ids::{ClusterId, Incarnation, NodeId};
 use quorate_proto::internal::peer_server::{Peer, PeerServer};
@@ -18,9 +18,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{codec, snapshot, Envelopes, PeerSink, SnapshotStaging, TransportConfig, MESSAGE_LIMIT};
 
 /// Interval at which a backpressured bulk stream polls the sink.
-const ROOM_PAUSE: Duration = Duration::from_millis(1);
+const BACKPRESSURE_POLL: Duration = Duration::from_millis(1);
 /// Yield to the event loop after this many bytes. The sink's backpressure reflects only what the loop has handled.
-const UNSEEN_BYTES: usize = 1 << 20;
+const YIELD_BYTES: usize = 1 << 20;
 /// A peer must send its hello within this time.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -138,7 +138,7 @@ impl Inner {
     async fn receive(
         &self,
         mut frames: Streaming<Frame>,
-        lane: Lane,
+        class: TrafficClass,
         acks: &mpsc::Sender<Result<FrameAck, Status>>,
     ) -> Result<(), Status> {
         let first = tokio::time::timeout(HELLO_TIMEOUT, frames.message()).await;
@@ -154,40 +154,40 @@ impl Inner {
         };
         let _open = OpenStream::new(self, (peer, incarnation));
         let _ = acks.send(Ok(self.ack(String::new()))).await;
-        let mut unseen = 0;
+        let mut since_yield = 0;
         while let Some(mut frame) = frames.message().await? {
             if self.newer(peer, incarnation).is_some() {
                 return Err(Status::failed_precondition("STALE_INCARNATION: a newer incarnation has connected"));
             }
             // Backpressure applies only to bulk traffic. Votes and heartbeats must pass while appends wait for the
             // disk.
-            while lane == Lane::Bulk && !self.sink.has_room() {
-                tokio::time::sleep(ROOM_PAUSE).await;
+            while class == TrafficClass::Bulk && !self.sink.has_capacity() {
+                tokio::time::sleep(BACKPRESSURE_POLL).await;
             }
             if let Some(heard) = frame.last_heard.take() {
                 let heard =
                     heard.try_into().map_err(|error: ConvertError| Status::invalid_argument(error.to_string()))?;
                 self.sink.last_heard(peer, heard);
             }
-            unseen += frame.envelopes.iter().map(|envelope| envelope.message.len()).sum::<usize>();
+            since_yield += frame.envelopes.iter().map(|envelope| envelope.message.len()).sum::<usize>();
             let envelopes = self.envelopes(frame, incarnation)?;
             if !envelopes.is_empty() {
-                self.sink.deliver(peer, lane, envelopes);
+                self.sink.deliver(peer, class, envelopes);
             }
-            if unseen >= UNSEEN_BYTES {
-                unseen = 0;
+            if since_yield >= YIELD_BYTES {
+                since_yield = 0;
                 tokio::task::yield_now().await;
             }
         }
         Ok(())
     }
 
-    fn open(self: Arc<Self>, frames: Streaming<Frame>, lane: Lane) -> Response<Acks> {
+    fn open(self: Arc<Self>, frames: Streaming<Frame>, class: TrafficClass) -> Response<Acks> {
         let (acks, answers) = mpsc::channel(2);
         tokio::spawn(async move {
-            if let Err(status) = self.receive(frames, lane, &acks).await {
+            if let Err(status) = self.receive(frames, class, &acks).await {
                 if status.code() == tonic::Code::InvalidArgument {
-                    tracing::warn!(?lane, reason = status.message(), "peer sent a malformed frame");
+                    tracing::warn!(?class, reason = status.message(), "peer sent a malformed frame");
                 }
                 let _ = acks.send(Err(status)).await;
             }
@@ -202,11 +202,11 @@ impl Peer for PeerService {
     type BulkStream = Acks;
 
     async fn control(&self, request: Request<Streaming<Frame>>) -> Result<Response<Acks>, Status> {
-        Ok(Arc::clone(&self.inner).open(request.into_inner(), Lane::Control))
+        Ok(Arc::clone(&self.inner).open(request.into_inner(), TrafficClass::Control))
     }
 
     async fn bulk(&self, request: Request<Streaming<Frame>>) -> Result<Response<Acks>, Status> {
-        Ok(Arc::clone(&self.inner).open(request.into_inner(), Lane::Bulk))
+        Ok(Arc::clone(&self.inner).open(request.into_inner(), TrafficClass::Bulk))
     }
 
     async fn snapshot_staged(&self, request: Request<SnapshotChunk>) -> Result<Response<StagedParts>, Status> {
@@ -233,7 +233,7 @@ impl Peer for PeerService {
                 // Use a separate task, so that a complete snapshot is still delivered if the sender disconnects.
                 let receiving = tokio::spawn(async move {
                     let staged = snapshot::receive(&inner.staging, peer, incarnation, first, chunks).await;
-                    staged.map(|envelope| inner.sink.deliver(peer, Lane::Snapshot, vec![Box::new(envelope)]))
+                    staged.map(|envelope| inner.sink.deliver(peer, TrafficClass::Snapshot, vec![Box::new(envelope)]))
                 });
                 receiving.await.unwrap_or_else(|error| Err(error.to_string()))
             }

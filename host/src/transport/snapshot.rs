@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use quorate_consensus::envelope::Envelope;
 use quorate_proto::ids::{Incarnation, NodeId};
-use quorate_proto::internal::{KnownPart, SnapshotChunk, StagedPart, StagedParts};
+use quorate_proto::internal::{LocalPart, SnapshotChunk, StagedPart, StagedParts};
 use raft::eraftpb::MessageType;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -33,18 +33,18 @@ const RAFT_DATA_LIMIT: usize = 256 << 20;
 /// Chunks read ahead of the connection.
 const READ_AHEAD: usize = 4;
 /// Delay before resuming an interrupted transfer.
-const RESUME_AFTER: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of retries without progress. A restarting receiver needs several seconds.
-const RESUMES: u32 = 30;
+const MAX_RETRIES: u32 = 30;
 /// Delay before reporting a [`NOT_READY`] refusal.
-const NOT_NOW_PAUSE: Duration = Duration::from_secs(2);
+const NOT_READY_DELAY: Duration = Duration::from_secs(2);
 /// A transfer that is queued behind others for this long fails, and Raft requests it again. The leader cannot compact
 /// its log while the transfer is pending.
-const TURN_WITHIN: Duration = Duration::from_secs(30);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Prefix of a refusal after which the sender retries the same snapshot.
 pub const BUSY: &str = "BUSY";
 /// Prefix of a refusal that is not the snapshot's fault: the receiver does not host the replica, or lacks disk space.
-pub const NOT_NOW: &str = "NOT_READY";
+pub const NOT_READY: &str = "NOT_READY";
 
 /// Stores incoming snapshots until they are complete. The methods run on blocking threads.
 pub trait SnapshotStaging: Send + Sync + 'static {
@@ -58,21 +58,21 @@ pub trait SnapshotStaging: Send + Sync + 'static {
     ///
     /// # Errors
     /// As [`Self::begin`].
-    fn staged(&self, from: NodeId, envelope: &Envelope) -> Result<Staged, String> {
+    fn staged(&self, from: NodeId, envelope: &Envelope) -> Result<ExistingParts, String> {
         let _ = (from, envelope);
-        Ok(Staged::default())
+        Ok(ExistingParts::default())
     }
 }
 
 /// Snapshot content that the receiver already has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Staged {
+pub struct ExistingParts {
     /// Parts of this snapshot from an earlier transfer, each with the length of its verified prefix in bytes. The
     /// transfer resumes after these prefixes.
-    pub there: Vec<(String, u64)>,
+    pub received: Vec<(String, u64)>,
     /// Parts in the receiver's existing data, each with its fingerprint. The sender skips matching parts, and
     /// [`StagedSnapshot::finish`] uses the local copies.
-    pub known: Vec<(String, Bytes)>,
+    pub local: Vec<(String, Bytes)>,
 }
 
 /// One incoming snapshot. If it is dropped before [`Self::finish`], the transfer was interrupted, and the received
@@ -113,11 +113,11 @@ impl StagedSnapshot for InMemorySnapshots {
 }
 
 /// Why a transfer failed.
-enum Ended {
+enum TransferError {
     /// The connection broke or the receiver is busy. The transfer can resume.
-    Broken(String),
+    Interrupted(String),
     /// The receiver cannot accept a snapshot at present.
-    NotNow(String),
+    NotReady(String),
     /// The snapshot was rejected or could not be read.
     Refused(String),
 }
@@ -134,19 +134,19 @@ pub(super) async fn send(
     let result = match parts.await {
         Ok(parts) => {
             all.extend(parts);
-            persist(&link, &envelope, &Arc::new(all)).await
+            send_with_retries(&link, &envelope, &Arc::new(all)).await
         }
-        Err(reason) => Err(Ended::Broken(reason)),
+        Err(reason) => Err(TransferError::Interrupted(reason)),
     };
     if let Err(ended) = &result {
         let (reason, refused) = match ended {
-            Ended::Broken(reason) | Ended::NotNow(reason) => (reason, false),
-            Ended::Refused(reason) => (reason, true),
+            TransferError::Interrupted(reason) | TransferError::NotReady(reason) => (reason, false),
+            TransferError::Refused(reason) => (reason, true),
         };
         tracing::warn!(peer = %link.peer, %group, %reason, "snapshot not sent");
-        if matches!(ended, Ended::NotNow(_)) {
+        if matches!(ended, TransferError::NotReady(_)) {
             // Raft sends another snapshot as soon as the failure is reported.
-            tokio::time::sleep(NOT_NOW_PAUSE).await;
+            tokio::time::sleep(NOT_READY_DELAY).await;
         }
         if refused {
             link.sink.snapshot_refused(link.peer, group);
@@ -156,33 +156,42 @@ pub(super) async fn send(
 }
 
 /// Retries until the transfer succeeds, is refused, or stops making progress.
-async fn persist(link: &Arc<Link>, envelope: &Envelope, parts: &Arc<Vec<SnapshotPart>>) -> Result<(), Ended> {
-    let gone = |_| Ended::Broken("the peer was removed".to_owned());
-    let turn = tokio::time::timeout(TURN_WITHIN, link.snapshots.acquire()).await;
-    let _turn =
-        turn.map_err(|_| Ended::Broken("timed out behind other transfers to this peer".to_owned()))?.map_err(gone)?;
-    let (mut tries, mut most) = (0, 0);
+async fn send_with_retries(
+    link: &Arc<Link>,
+    envelope: &Envelope,
+    parts: &Arc<Vec<SnapshotPart>>,
+) -> Result<(), TransferError> {
+    let gone = |_| TransferError::Interrupted("the peer was removed".to_owned());
+    let slot = tokio::time::timeout(QUEUE_TIMEOUT, link.snapshots.acquire()).await;
+    let _slot = slot
+        .map_err(|_| TransferError::Interrupted("timed out behind other transfers to this peer".to_owned()))?
+        .map_err(gone)?;
+    let (mut tries, mut max_received) = (0, 0);
     loop {
-        let (there, ended) = transfer(link, envelope, parts).await;
+        let (received, ended) = transfer(link, envelope, parts).await;
         let reason = match ended {
             Ok(()) => return Ok(()),
-            Err(ended @ (Ended::Refused(_) | Ended::NotNow(_))) => return Err(ended),
-            Err(Ended::Broken(reason)) => reason,
+            Err(ended @ (TransferError::Refused(_) | TransferError::NotReady(_))) => return Err(ended),
+            Err(TransferError::Interrupted(reason)) => reason,
         };
-        if there > most {
-            (tries, most) = (0, there);
+        if received > max_received {
+            (tries, max_received) = (0, received);
         }
         tries += 1;
-        if tries > RESUMES {
-            return Err(Ended::Broken(reason));
+        if tries > MAX_RETRIES {
+            return Err(TransferError::Interrupted(reason));
         }
         tracing::info!(peer = %link.peer, group = %envelope.group, reason, "snapshot transfer interrupted; resuming");
-        tokio::time::sleep(RESUME_AFTER).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// Makes one attempt. Also returns the number of bytes that the receiver had before it.
-async fn transfer(link: &Arc<Link>, envelope: &Envelope, parts: &Arc<Vec<SnapshotPart>>) -> (u64, Result<(), Ended>) {
+async fn transfer(
+    link: &Arc<Link>,
+    envelope: &Envelope,
+    parts: &Arc<Vec<SnapshotPart>>,
+) -> (u64, Result<(), TransferError>) {
     let first = SnapshotChunk {
         hello: Some(link.hello()),
         envelope: Some(codec::encode(envelope)),
@@ -190,29 +199,30 @@ async fn transfer(link: &Arc<Link>, envelope: &Envelope, parts: &Arc<Vec<Snapsho
     };
     let mut client = match link.connect().await {
         Ok(client) => client,
-        Err(reason) => return (0, Err(Ended::Broken(reason))),
+        Err(reason) => return (0, Err(TransferError::Interrupted(reason))),
     };
     let staged = match client.snapshot_staged(first.clone()).await {
         Ok(answer) => answer.into_inner(),
-        Err(status) => return (0, Err(Ended::Broken(status.to_string()))),
+        Err(status) => return (0, Err(TransferError::Interrupted(status.to_string()))),
     };
     if !staged.error.is_empty() {
         return (0, Err(refusal(staged.error)));
     }
-    let mut there: BTreeMap<String, u64> = staged.parts.into_iter().map(|part| (part.part, part.bytes)).collect();
-    let known: BTreeMap<String, Bytes> = staged.known.into_iter().map(|part| (part.part, part.proof)).collect();
-    let alike = |part: &&SnapshotPart| !part.proof.is_empty() && known.get(&part.name) == Some(&part.proof);
-    there.extend(parts.iter().filter(alike).map(|part| (part.name.clone(), part.source.length())));
-    let bytes: u64 = there.values().sum();
+    let mut received: BTreeMap<String, u64> = staged.parts.into_iter().map(|part| (part.part, part.bytes)).collect();
+    let local: BTreeMap<String, Bytes> = staged.local.into_iter().map(|part| (part.part, part.fingerprint)).collect();
+    let matches_local =
+        |part: &&SnapshotPart| !part.fingerprint.is_empty() && local.get(&part.name) == Some(&part.fingerprint);
+    received.extend(parts.iter().filter(matches_local).map(|part| (part.name.clone(), part.source.length())));
+    let bytes: u64 = received.values().sum();
     if bytes > 0 {
         let (peer, group) = (link.peer, envelope.group);
-        tracing::info!(%peer, %group, parts = there.len(), bytes, "snapshot transfer skips existing data");
+        tracing::info!(%peer, %group, parts = received.len(), bytes, "snapshot transfer skips existing data");
         link.sink.snapshot_resumed(peer, bytes);
     }
     let (chunks, stream) = mpsc::channel(READ_AHEAD);
-    let (pacer, parts) = (Pacer { config: Arc::clone(&link.config), next: Instant::now() }, Arc::clone(parts));
+    let (throttle, parts) = (Throttle { config: Arc::clone(&link.config), next: Instant::now() }, Arc::clone(parts));
     let feeder = tokio::spawn(async move {
-        let result = feed(&chunks, first, &parts, &there, pacer).await;
+        let result = feed(&chunks, first, &parts, &received, throttle).await;
         // Closing the channel without a final chunk tells the receiver that the snapshot is incomplete.
         drop(chunks);
         result
@@ -221,10 +231,10 @@ async fn transfer(link: &Arc<Link>, envelope: &Envelope, parts: &Arc<Vec<Snapsho
     // A receiver that refused has stopped reading, so the feeder may still be blocked.
     feeder.abort();
     if let Ok(Err(reason)) = feeder.await {
-        return (bytes, Err(Ended::Refused(reason)));
+        return (bytes, Err(TransferError::Refused(reason)));
     }
     let result = match answer {
-        Err(status) => Err(Ended::Broken(status.to_string())),
+        Err(status) => Err(TransferError::Interrupted(status.to_string())),
         Ok(done) => match done.into_inner().error {
             error if error.is_empty() => Ok(()),
             error => Err(refusal(error)),
@@ -233,13 +243,13 @@ async fn transfer(link: &Arc<Link>, envelope: &Envelope, parts: &Arc<Vec<Snapsho
     (bytes, result)
 }
 
-fn refusal(error: String) -> Ended {
+fn refusal(error: String) -> TransferError {
     if error.starts_with(BUSY) {
-        Ended::Broken(error)
-    } else if error.starts_with(NOT_NOW) {
-        Ended::NotNow(error)
+        TransferError::Interrupted(error)
+    } else if error.starts_with(NOT_READY) {
+        TransferError::NotReady(error)
     } else {
-        Ended::Refused(error)
+        TransferError::Refused(error)
     }
 }
 
@@ -247,17 +257,17 @@ async fn feed(
     chunks: &mpsc::Sender<SnapshotChunk>,
     first: SnapshotChunk,
     parts: &Arc<Vec<SnapshotPart>>,
-    there: &BTreeMap<String, u64>,
-    mut pacer: Pacer,
+    received: &BTreeMap<String, u64>,
+    mut throttle: Throttle,
 ) -> Result<(), String> {
     // If the receiver has closed the stream, its response gives the reason.
     if chunks.send(first).await.is_err() {
         return Ok(());
     }
     for (at, part) in parts.iter().enumerate() {
-        let mut offset = there.get(&part.name).copied().unwrap_or(0);
+        let mut offset = received.get(&part.name).copied().unwrap_or(0);
         while let Some(data) = next_chunk(parts, at, offset).await? {
-            pacer.wait(data.len()).await;
+            throttle.wait(data.len()).await;
             let (crc32c, length) = (crc32c::crc32c(&data), data.len() as u64);
             let chunk = SnapshotChunk { part: part.name.clone(), data, crc32c, offset, ..SnapshotChunk::default() };
             offset += length;
@@ -299,20 +309,20 @@ fn read_chunk(source: &PartSource, offset: u64) -> std::io::Result<Bytes> {
 }
 
 /// Maximum oversleep that the next wait compensates for.
-const MADE_GOOD: Duration = Duration::from_millis(20);
+const MAX_SLEEP_CREDIT: Duration = Duration::from_millis(20);
 
 /// Enforces the rate limits on one transfer.
-struct Pacer {
+struct Throttle {
     config: Arc<TransportConfig>,
     next: Instant,
 }
 
-impl Pacer {
+impl Throttle {
     async fn wait(&mut self, bytes: usize) {
         tokio::time::sleep_until(self.next).await;
-        let behind = self.next.elapsed().min(MADE_GOOD);
-        let span = self.config.copies.spend(bytes as u64, self.config.snapshot_bytes_per_second);
-        self.next = Instant::now() - behind + span;
+        let behind = self.next.elapsed().min(MAX_SLEEP_CREDIT);
+        let delay = self.config.copy_throttle.reserve(bytes as u64, self.config.snapshot_bytes_per_second);
+        self.next = Instant::now() - behind + delay;
     }
 }
 
@@ -325,10 +335,10 @@ pub(super) async fn staged(
     let envelope = first.envelope.ok_or("the request carries no envelope")?;
     let envelope = codec::decode(envelope).map_err(|error| error.to_string())?;
     let stager = Arc::clone(staging);
-    let Staged { there, known } = blocking(move || stager.staged(peer, &envelope)).await?;
-    let parts = there.into_iter().map(|(part, bytes)| StagedPart { part, bytes }).collect();
-    let known = known.into_iter().map(|(part, proof)| KnownPart { part, proof }).collect();
-    Ok(StagedParts { error: String::new(), parts, known })
+    let ExistingParts { received, local } = blocking(move || stager.staged(peer, &envelope)).await?;
+    let parts = received.into_iter().map(|(part, bytes)| StagedPart { part, bytes }).collect();
+    let local = local.into_iter().map(|(part, fingerprint)| LocalPart { part, fingerprint }).collect();
+    Ok(StagedParts { error: String::new(), parts, local })
 }
 
 /// Receives one snapshot, and returns the complete message once it is staged.

@@ -10,7 +10,7 @@ use std::sync::{Condvar, Mutex, PoisonError};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteAs {
     /// Normally.
-    Whole,
+    Normal,
     /// Only this many bytes are written, at least one. The caller must write the rest.
     Short(usize),
     /// One bit is flipped, and success is reported.
@@ -30,7 +30,7 @@ pub trait FaultPolicy: Send + Sync + 'static {
     /// The error to inject.
     fn before_write(&self, file: &Path, bytes: usize) -> io::Result<WriteAs> {
         let _ = (file, bytes);
-        Ok(WriteAs::Whole)
+        Ok(WriteAs::Normal)
     }
 
     /// Called before a file is flushed.
@@ -46,7 +46,7 @@ pub trait FaultPolicy: Send + Sync + 'static {
     ///
     /// # Errors
     /// The error to inject.
-    fn before_room(&self, file: &Path) -> io::Result<()> {
+    fn before_allocate(&self, file: &Path) -> io::Result<()> {
         let _ = file;
         Ok(())
     }
@@ -78,7 +78,7 @@ pub enum Fault {
     /// Writes, file creation and preallocation fail with `ENOSPC`.
     DiskFull,
     /// File creation and preallocation fail with `ENOSPC`, but writes succeed.
-    NoRoom,
+    AllocateFails,
     /// Flushes hang.
     Stall,
     /// One bit in the middle of every write is flipped.
@@ -101,7 +101,7 @@ pub struct ScriptedFaults {
 }
 
 /// Length of a short write, in bytes.
-const SHORT: usize = 7;
+const SHORT_WRITE_BYTES: usize = 7;
 
 impl ScriptedFaults {
     fn with<T>(&self, change: impl FnOnce(&mut Script) -> T) -> T {
@@ -117,7 +117,7 @@ impl ScriptedFaults {
     }
 
     /// Deactivates a fault and resumes any operation that it blocked.
-    pub fn lift(&self, fault: Fault) {
+    pub fn clear(&self, fault: Fault) {
         self.with(|script| script.active.remove(&fault));
     }
 
@@ -146,11 +146,11 @@ impl FaultPolicy for ScriptedFaults {
             return Err(io::Error::other("injected write error"));
         }
         Ok(if self.active(Fault::ShortWrites) {
-            WriteAs::Short(SHORT)
+            WriteAs::Short(SHORT_WRITE_BYTES)
         } else if self.active(Fault::FlipWritten) {
             WriteAs::Flipped { byte: bytes / 2, bit: 3 }
         } else {
-            WriteAs::Whole
+            WriteAs::Normal
         })
     }
 
@@ -166,9 +166,9 @@ impl FaultPolicy for ScriptedFaults {
         Ok(())
     }
 
-    fn before_room(&self, _file: &Path) -> io::Result<()> {
+    fn before_allocate(&self, _file: &Path) -> io::Result<()> {
         self.full()?;
-        if self.active(Fault::NoRoom) {
+        if self.active(Fault::AllocateFails) {
             return Err(rustix::io::Errno::NOSPC.into());
         }
         Ok(())

@@ -12,21 +12,21 @@ use std::time::Duration;
 
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
-use super::format::{from_before, lost_records, number_of, written};
+use super::format::{file_number, is_stale_content, lost_records, trim_zeros};
 use super::locate::before_seek;
 use super::queue::Shared;
-use super::recycle::{spare_name, step, Step, PAGE};
-use super::verify::{self, file_header, has_header, torn};
-use super::{FaultPolicy, TailCut, WriteAs};
-use crate::file_deleter::Remover;
-use crate::space::passes;
+use super::recycle::{plan_write, spare_name, WriteStep, PAGE};
+use super::verify::{self, file_header, find_torn_record, has_header};
+use super::{FaultPolicy, TailTruncation, WriteAs};
+use crate::file_deleter::FileDeleter;
+use crate::space::is_resource_exhausted;
 
 type Fd = <DefaultFileSystem as FileSystem>::Handle;
 type RawWriter = <DefaultFileSystem as FileSystem>::Writer;
 type RawReader = <DefaultFileSystem as FileSystem>::Reader;
 
 /// Retry interval for a write that failed because the disk is full.
-const ROOM_RETRY: Duration = Duration::from_millis(50);
+const DISK_FULL_RETRY: Duration = Duration::from_millis(50);
 
 /// State that all files of a log share.
 pub(super) struct Disk {
@@ -34,16 +34,16 @@ pub(super) struct Disk {
     faults: Arc<dyn FaultPolicy>,
     /// True during recovery. Errors then fail the open instead of poisoning the log, and truncations are recorded.
     opening: AtomicBool,
-    tail_cut: Mutex<Option<TailCut>>,
+    truncation: Mutex<Option<TailTruncation>>,
     /// Whether files are recycled, so that stale records may follow the end of the log.
     recycled: bool,
-    remover: Remover,
+    deleter: FileDeleter,
     /// Open handles by path. A deleted file is truncated only after all of them are closed.
     open: Mutex<BTreeMap<PathBuf, Vec<Weak<Fd>>>>,
     /// The purge thread, which rewrites live entries out of old files.
-    copier: OnceLock<ThreadId>,
+    purge_thread: OnceLock<ThreadId>,
     /// Set to interrupt that rewrite.
-    stop_copying: AtomicBool,
+    interrupt_purge: AtomicBool,
 }
 
 impl Disk {
@@ -57,15 +57,15 @@ impl Disk {
 
     /// Retries `write` while the disk is full (B5). Nothing was written, so this is a stall (B4) and not a failure. The
     /// listener is notified, so that the ballast can be released.
-    fn when_there_is_room<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        let mut told = false;
+    fn retry_while_full<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        let mut logged = false;
         loop {
             match write() {
-                Err(error) if passes(&error) && !self.opening.load(Ordering::SeqCst) => {
-                    if !std::mem::replace(&mut told, true) {
+                Err(error) if is_resource_exhausted(&error) && !self.opening.load(Ordering::SeqCst) => {
+                    if !std::mem::replace(&mut logged, true) {
                         tracing::error!(%error, "write-ahead log: the disk is full; retrying the write");
                     }
-                    self.shared.full(ROOM_RETRY);
+                    self.shared.wait_for_space(DISK_FULL_RETRY);
                 }
                 result => return result,
             }
@@ -73,11 +73,11 @@ impl Disk {
     }
 
     /// Records that recovery truncates `file` at `offset`.
-    fn note_cut(&self, file: &Path, offset: usize) -> io::Result<()> {
-        if let Some(cut) = tail_cut(file, offset as u64, self.recycled)? {
-            let (file, kept, dropped, lost) = (file.display(), cut.kept, cut.dropped, cut.lost);
+    fn record_truncation(&self, file: &Path, offset: usize) -> io::Result<()> {
+        if let Some(cut) = describe_truncation(file, offset as u64, self.recycled)? {
+            let (file, kept, dropped, lost) = (file.display(), cut.valid_bytes, cut.dropped_bytes, cut.lost_flushed);
             tracing::warn!(%file, kept, dropped, lost, "write-ahead log: tail truncated");
-            *self.tail_cut.lock().unwrap_or_else(PoisonError::into_inner) = Some(cut);
+            *self.truncation.lock().unwrap_or_else(PoisonError::into_inner) = Some(cut);
         }
         Ok(())
     }
@@ -85,74 +85,79 @@ impl Disk {
 
 /// Describes what truncating `file` at `offset` would drop. Returns `None` for preallocated zeros and for the stale
 /// content of a recycled file.
-pub(super) fn tail_cut(file: &Path, offset: u64, recycled: bool) -> io::Result<Option<TailCut>> {
+pub(super) fn describe_truncation(file: &Path, offset: u64, recycled: bool) -> io::Result<Option<TailTruncation>> {
     let mut content = fs::File::open(file)?;
     content.seek(SeekFrom::Start(offset))?;
     // This reads at most one file (128 MiB), during recovery.
     let mut rest = Vec::new();
     content.read_to_end(&mut rest)?;
-    let cut = written(&rest);
+    let cut = trim_zeros(&rest);
     if cut.is_empty() {
         return Ok(None);
     }
-    let lost = lost_records(&rest, number_of(file), recycled);
-    if recycled && !lost && from_before(&rest, number_of(file)) {
+    let lost = lost_records(&rest, file_number(file), recycled);
+    if recycled && !lost && is_stale_content(&rest, file_number(file)) {
         return Ok(None);
     }
-    Ok(Some(TailCut { file: file.into(), kept: offset, dropped: cut.len() as u64, lost }))
+    Ok(Some(TailTruncation {
+        file: file.into(),
+        valid_bytes: offset,
+        dropped_bytes: cut.len() as u64,
+        lost_flushed: lost,
+    }))
 }
 
 /// The file system of one log.
-pub(super) struct Files(Arc<Disk>);
+pub(super) struct WalFileSystem(Arc<Disk>);
 
-impl Files {
-    pub(super) fn new(shared: Arc<Shared>, faults: Arc<dyn FaultPolicy>, recycled: bool, remover: Remover) -> Self {
+impl WalFileSystem {
+    pub(super) fn new(shared: Arc<Shared>, faults: Arc<dyn FaultPolicy>, recycled: bool, deleter: FileDeleter) -> Self {
         let opening = AtomicBool::new(true);
         Self(Arc::new(Disk {
             shared,
             faults,
             opening,
-            tail_cut: Mutex::default(),
+            truncation: Mutex::default(),
             recycled,
-            remover,
+            deleter,
             open: Mutex::default(),
-            copier: OnceLock::new(),
-            stop_copying: AtomicBool::new(false),
+            purge_thread: OnceLock::new(),
+            interrupt_purge: AtomicBool::new(false),
         }))
     }
 
     /// Retries a write outside the log while the disk is full, as for the log's own writes.
-    pub(super) fn when_there_is_room(&self, write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
-        self.0.when_there_is_room(write)
+    pub(super) fn retry_while_full(&self, write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+        self.0.retry_while_full(write)
     }
 
     /// Marks the end of recovery, after which I/O errors poison the log. Returns what recovery truncated.
-    pub(super) fn opened(&self) -> Option<TailCut> {
+    pub(super) fn finish_recovery(&self) -> Option<TailTruncation> {
         self.0.opening.store(false, Ordering::SeqCst);
-        self.0.tail_cut.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.truncation.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// Registers the calling thread as the only one that purges.
-    pub(super) fn copied_here(&self) {
-        let _ = self.0.copier.set(thread::current().id());
+    pub(super) fn set_purge_thread(&self) {
+        let _ = self.0.purge_thread.set(thread::current().id());
     }
 
     /// While set, a purge fails at its next read from an append file, and keeps what it has already rewritten.
     /// Compaction of rewrite files is not interrupted, because raft-engine needs it to be atomic per group.
-    pub(super) fn stop_copying(&self, stop: bool) {
-        self.0.stop_copying.store(stop, Ordering::SeqCst);
+    pub(super) fn interrupt_purge(&self, stop: bool) {
+        self.0.interrupt_purge.store(stop, Ordering::SeqCst);
     }
 
     /// Whether the purge has been asked to stop.
-    pub(super) fn copying_stopped(&self) -> bool {
-        self.0.stop_copying.load(Ordering::SeqCst)
+    pub(super) fn purge_interrupted(&self) -> bool {
+        self.0.interrupt_purge.load(Ordering::SeqCst)
     }
 
     /// Renames the purged files before `first`, which raft-engine keeps for recycling, to spare files, oldest first.
     ///
     /// # Errors
     /// A rename failed. That file and the later ones keep their names until the next call.
-    pub(super) fn purged_before(&self, first: &Path) -> io::Result<()> {
+    pub(super) fn rename_purged_before(&self, first: &Path) -> io::Result<()> {
         let is_purged = |path: &Path| path.extension() == first.extension() && path.file_name() < first.file_name();
         let open = self.0.open.lock().unwrap_or_else(PoisonError::into_inner);
         let held = open.iter().filter(|(_, handles)| handles.iter().any(|handle| handle.strong_count() > 0));
@@ -184,14 +189,14 @@ impl Files {
     }
 }
 
-impl FileSystem for Files {
+impl FileSystem for WalFileSystem {
     type Handle = LogFile;
     type Reader = LogReader;
     type Writer = LogWriter;
 
     fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<LogFile> {
-        let fd = self.0.when_there_is_room(|| {
-            self.0.faults.before_room(path.as_ref())?;
+        let fd = self.0.retry_while_full(|| {
+            self.0.faults.before_allocate(path.as_ref())?;
             DefaultFileSystem.create(&path)
         })?;
         Ok(self.wrap(path.as_ref(), fd))
@@ -199,23 +204,23 @@ impl FileSystem for Files {
 
     fn open<P: AsRef<Path>>(&self, path: P, perm: Permission) -> io::Result<LogFile> {
         // Recycled files are opened at run time, when file descriptors may be exhausted.
-        let fd = self.0.when_there_is_room(|| DefaultFileSystem.open(&path, perm))?;
+        let fd = self.0.retry_while_full(|| DefaultFileSystem.open(&path, perm))?;
         Ok(self.wrap(path.as_ref(), fd))
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
         let path = path.as_ref();
         if self.0.opening.load(Ordering::SeqCst) {
-            return self.0.remover.remove(path, self.unused(path));
+            return self.0.deleter.remove(path, self.unused(path));
         }
         if self.0.recycled && path.extension().is_some_and(|ext| ext == "raftlog") {
             // Recovery ignores files before a gap, so they would leak. A failure here is logged at the end of the
             // purge.
-            let _ = self.purged_before(path);
+            let _ = self.rename_purged_before(path);
         }
         // Rename in the background: writes wait for this thread, and a rename can be as slow as a flush. Files go
         // oldest first, so a crash in between looks like a crash before the purge.
-        self.0.remover.remove_soon(path, self.unused(path));
+        self.0.deleter.remove_in_background(path, self.unused(path));
         Ok(())
     }
 
@@ -235,8 +240,8 @@ impl FileSystem for Files {
     }
 
     fn new_reader(&self, handle: Arc<LogFile>) -> io::Result<LogReader> {
-        let copies = || self.0.copier.get() == Some(&thread::current().id());
-        if self.copying_stopped() && handle.path.extension().is_some_and(|ext| ext == "raftlog") && copies() {
+        let copies = || self.0.purge_thread.get() == Some(&thread::current().id());
+        if self.purge_interrupted() && handle.path.extension().is_some_and(|ext| ext == "raftlog") && copies() {
             return Err(io::Error::other("purge interrupted by a write that replaces entries"));
         }
         let raw = DefaultFileSystem.new_reader(Arc::clone(&handle.fd))?;
@@ -246,7 +251,7 @@ impl FileSystem for Files {
     fn new_writer(&self, handle: Arc<LogFile>) -> io::Result<LogWriter> {
         let raw = DefaultFileSystem.new_writer(Arc::clone(&handle.fd))?;
         let old = handle.file_size()? as u64;
-        Ok(LogWriter { raw, old, path: handle.path.clone(), disk: Arc::clone(&handle.disk) })
+        Ok(LogWriter { raw, old_len: old, path: handle.path.clone(), disk: Arc::clone(&handle.disk) })
     }
 }
 
@@ -260,7 +265,7 @@ pub(super) struct LogFile {
 impl Handle for LogFile {
     fn truncate(&self, offset: usize) -> io::Result<()> {
         if self.disk.opening.load(Ordering::SeqCst) {
-            self.disk.note_cut(&self.path, offset)?;
+            self.disk.record_truncation(&self.path, offset)?;
         }
         Handle::truncate(&*self.fd, offset)
     }
@@ -282,7 +287,7 @@ impl Handle for LogFile {
 pub(super) struct LogWriter {
     raw: RawWriter,
     /// The file's length when this writer was created.
-    old: u64,
+    old_len: u64,
     path: PathBuf,
     disk: Arc<Disk>,
 }
@@ -290,8 +295,8 @@ pub(super) struct LogWriter {
 impl LogWriter {
     fn put(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let (disk, path, raw) = (&self.disk, &self.path, &mut self.raw);
-        let written = disk.when_there_is_room(|| match disk.faults.before_write(path, bytes.len())? {
-            WriteAs::Whole => raw.write(bytes),
+        let written = disk.retry_while_full(|| match disk.faults.before_write(path, bytes.len())? {
+            WriteAs::Normal => raw.write(bytes),
             WriteAs::Short(taken) => raw.write(&bytes[..taken.max(1).min(bytes.len())]),
             WriteAs::Flipped { byte, bit } => raw.write(&flipped(bytes, byte, bit)),
         });
@@ -302,9 +307,9 @@ impl LogWriter {
 impl Write for LogWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let at = self.raw.stream_position()?;
-        match step(at, bytes.len(), self.old) {
-            Step::Plain(length) => self.put(&bytes[..length]),
-            Step::Page => {
+        match plan_write(at, bytes.len(), self.old_len) {
+            WriteStep::Plain(length) => self.put(&bytes[..length]),
+            WriteStep::Page => {
                 let mut page = [0; PAGE];
                 page[..bytes.len()].copy_from_slice(bytes);
                 let taken = self.put(&page)?.min(bytes.len());
@@ -327,12 +332,12 @@ impl Seek for LogWriter {
 
 impl WriteExt for LogWriter {
     fn truncate(&mut self, offset: usize) -> io::Result<()> {
-        self.old = self.old.min(offset as u64);
+        self.old_len = self.old_len.min(offset as u64);
         self.raw.truncate(offset)
     }
 
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
-        self.disk.faults.before_room(&self.path)?;
+        self.disk.faults.before_allocate(&self.path)?;
         self.raw.allocate(offset, size)
     }
 }
@@ -386,18 +391,18 @@ fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
 ///
 /// # Errors
 /// The file cannot be read or written.
-pub(super) fn cut_torn(dir: &Path, recycled: bool) -> io::Result<Option<TailCut>> {
+pub(super) fn truncate_torn_record(dir: &Path, recycled: bool) -> io::Result<Option<TailTruncation>> {
     let Some(newest) = verify::log_files(dir)?.pop() else { return Ok(None) };
     if !has_header(&newest)? {
-        let cut = tail_cut(&newest, 0, recycled)?;
+        let cut = describe_truncation(&newest, 0, recycled)?;
         let mut file = fs::File::create(&newest)?;
         file.write_all(&file_header())?;
         file.sync_all()?;
         tracing::warn!(?cut, "write-ahead log: the newest file has no header; rewriting it");
         return Ok(cut);
     }
-    let Some(position) = torn(&newest)? else { return Ok(None) };
-    let cut = tail_cut(&newest, position, recycled)?;
+    let Some(position) = find_torn_record(&newest)? else { return Ok(None) };
+    let cut = describe_truncation(&newest, position, recycled)?;
     let file = fs::OpenOptions::new().write(true).open(&newest)?;
     file.set_len(position)?;
     file.sync_all()?;
@@ -425,7 +430,7 @@ pub fn set_aside(dir: &Path, name: &str) -> io::Result<PathBuf> {
 
 /// Flushes the log's files and evicts them from the page cache, so that recovery reads the disk. Linux marks pages
 /// clean after a failed write-back, and the outcome of the previous process's last flush may be unknown.
-pub(super) fn distrust_cache(dir: &Path) -> io::Result<()> {
+pub(super) fn flush_and_evict(dir: &Path) -> io::Result<()> {
     for path in log_files(dir)? {
         let file = fs::File::open(&path)?;
         file.sync_data()?;

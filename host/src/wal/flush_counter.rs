@@ -19,11 +19,11 @@ const LENGTH: usize = 12;
 
 /// The counter file. It does nothing if no path is configured.
 #[derive(Debug)]
-pub(super) struct Mark {
+pub(super) struct FlushCounter {
     file: Option<File>,
 }
 
-impl Mark {
+impl FlushCounter {
     /// Opens or creates the file. Also returns its count, or `None` if it is new or invalid.
     pub(super) fn open(path: Option<&Path>) -> io::Result<(Self, Option<u64>)> {
         let Some(path) = path else { return Ok((Self { file: None }, None)) };
@@ -73,19 +73,19 @@ mod tests {
     fn the_count_survives_reopening_and_a_corrupt_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("FLUSHES");
-        let (mark, found) = Mark::open(Some(&path)).unwrap();
+        let (counter, found) = FlushCounter::open(Some(&path)).unwrap();
         assert_eq!(found, None);
-        mark.set(7).unwrap();
-        mark.set(300).unwrap();
-        assert_eq!(Mark::open(Some(&path)).unwrap().1, Some(300));
+        counter.set(7).unwrap();
+        counter.set(300).unwrap();
+        assert_eq!(FlushCounter::open(Some(&path)).unwrap().1, Some(300));
         std::fs::write(&path, b"garbage garbage").unwrap();
-        assert_eq!(Mark::open(Some(&path)).unwrap().1, None);
+        assert_eq!(FlushCounter::open(Some(&path)).unwrap().1, None);
     }
 
     #[test]
     fn without_a_path_the_counter_is_disabled() {
-        let (mark, found) = Mark::open(None).unwrap();
-        mark.set(3).unwrap();
+        let (counter, found) = FlushCounter::open(None).unwrap();
+        counter.set(3).unwrap();
         assert_eq!(found, None);
     }
 }

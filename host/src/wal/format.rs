@@ -17,10 +17,10 @@ pub(super) const CHECKSUM: usize = 4;
 /// 256 MiB.
 const RECORD_MAX: u64 = 512 << 20;
 /// A search for records checksums at most this multiple of the searched length.
-const READ_TIMES: usize = 16;
+const SEARCH_BUDGET_FACTOR: usize = 16;
 
 /// The sequence number of a log file, which signs its records. For `0000000000000003.raftlog` it is 3.
-pub(super) fn number_of(file: &Path) -> u32 {
+pub(super) fn file_number(file: &Path) -> u32 {
     let stem = file.file_stem().and_then(|stem| stem.to_str());
     let number: u64 = stem.and_then(|stem| stem.parse().ok()).unwrap_or_default();
     // raft-engine also uses only the low 32 bits.
@@ -43,7 +43,7 @@ pub(super) fn header(bytes: &[u8]) -> Option<(usize, usize)> {
 }
 
 /// The number of the file that the leading record was written to. The result is arbitrary if its footer is corrupt.
-pub(super) fn written_into(bytes: &[u8]) -> Option<u32> {
+pub(super) fn signed_file_number(bytes: &[u8]) -> Option<u32> {
     let (length, footer) = header(bytes)?;
     let footer = bytes.get(footer..length)?;
     let (content, checksum) = footer.split_at(footer.len() - CHECKSUM);
@@ -51,17 +51,17 @@ pub(super) fn written_into(bytes: &[u8]) -> Option<u32> {
 }
 
 /// Whether `bytes` starts with a record whose footer is valid and signed with `file`.
-pub(super) fn whole_record(bytes: &[u8], file: u32) -> bool {
-    written_into(bytes) == Some(file)
+pub(super) fn has_valid_footer(bytes: &[u8], file: u32) -> bool {
+    signed_file_number(bytes) == Some(file)
 }
 
 /// Whether the tail of a recycled file is stale content: the remainder of an old record, or complete old records.
-pub(super) fn from_before(rest: &[u8], file: u32) -> bool {
-    header(rest).is_none() || written_into(rest).is_some_and(|older| (1..file).contains(&older))
+pub(super) fn is_stale_content(rest: &[u8], file: u32) -> bool {
+    header(rest).is_none() || signed_file_number(rest).is_some_and(|older| (1..file).contains(&older))
 }
 
 /// Whether the bytes can start a footer: a non-zero item count, then the first item's group and type.
-fn names_items(footer: &[u8]) -> bool {
+fn is_plausible_footer(footer: &[u8]) -> bool {
     let mut rest = footer;
     let count = prost::encoding::decode_varint(&mut rest);
     let group = prost::encoding::decode_varint(&mut rest);
@@ -69,34 +69,34 @@ fn names_items(footer: &[u8]) -> bool {
 }
 
 /// Verifies both checksums of a record. `record` must have the length that its header states.
-pub(super) fn sound(record: &[u8], file: u32) -> bool {
+pub(super) fn is_valid_record(record: &[u8], file: u32) -> bool {
     let Some((_, footer)) = header(record) else { return false };
     let entries = &record[HEADER..footer];
-    let entries_sound = match entries.len().checked_sub(CHECKSUM) {
+    let entries_valid = match entries.len().checked_sub(CHECKSUM) {
         None => entries.is_empty(),
         Some(end) => {
             let stored = u32::from_le_bytes(entries[end..].try_into().unwrap_or_default());
             crc32fast::hash(&entries[..end]) == stored
         }
     };
-    entries_sound && whole_record(record, file)
+    entries_valid && has_valid_footer(record, file)
 }
 
 /// Whether a record signed with `file` starts anywhere after the first byte. Payloads can contain many false headers,
 /// and each costs a checksum. Returns `None` if the search exceeds its budget.
-pub(super) fn record_behind(cut: &[u8], file: u32) -> Option<bool> {
-    let (mut at, mut left) = (0, cut.len().saturating_mul(READ_TIMES));
+pub(super) fn find_later_record(cut: &[u8], file: u32) -> Option<bool> {
+    let (mut at, mut left) = (0, cut.len().saturating_mul(SEARCH_BUDGET_FACTOR));
     while at < cut.len() {
         let rest = &cut[at..];
         let (length, footer) = header(rest).unwrap_or_default();
-        if names_items(rest.get(footer..length).unwrap_or_default()) {
+        if is_plausible_footer(rest.get(footer..length).unwrap_or_default()) {
             left = left.checked_sub(length - footer)?;
-            match written_into(rest) {
+            match signed_file_number(rest) {
                 Some(number) if number == file && at > 0 => return Some(true),
                 // An intact old record was not overwritten, so skip its payloads.
                 Some(older) if (1..file).contains(&older) => {
                     left = left.checked_sub(length)?;
-                    if sound(&rest[..length], older) {
+                    if is_valid_record(&rest[..length], older) {
                         at += length;
                         continue;
                     }
@@ -110,13 +110,13 @@ pub(super) fn record_behind(cut: &[u8], file: u32) -> Option<bool> {
 }
 
 /// Strips trailing zeros.
-pub(super) fn written(bytes: &[u8]) -> &[u8] {
+pub(super) fn trim_zeros(bytes: &[u8]) -> &[u8] {
     &bytes[..bytes.iter().rposition(|&byte| byte != 0).map_or(0, |at| at + 1)]
 }
 
 /// Whether truncating `rest`, the bytes after the valid prefix of a file, loses flushed records.
 pub(super) fn lost_records(rest: &[u8], file: u32, recycled: bool) -> bool {
-    let cut = written(rest);
+    let cut = trim_zeros(rest);
     if !recycled {
         match header(cut) {
             None if cut.len() >= HEADER => return true,
@@ -125,7 +125,7 @@ pub(super) fn lost_records(rest: &[u8], file: u32, recycled: bool) -> bool {
         }
     }
     // A checksum may end in zeros.
-    record_behind(&rest[..rest.len().min(cut.len() + CHECKSUM)], file).unwrap_or(true)
+    find_later_record(&rest[..rest.len().min(cut.len() + CHECKSUM)], file).unwrap_or(true)
 }
 
 #[cfg(test)]
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn a_prefix_of_the_last_write_is_not_a_loss() {
         let last = record(100, ITEMS, 3);
-        assert!(whole_record(&last, 3) && !whole_record(&last, 2));
+        assert!(has_valid_footer(&last, 3) && !has_valid_footer(&last, 2));
         for length in [1, 15, 16, 17, 60, last.len() - CHECKSUM - 1] {
             assert!(!lost_records(&last[..length], 3, false), "cut after {length}");
             assert!(!lost_records(&last[..length], 3, true));
@@ -185,10 +185,10 @@ mod tests {
     #[test]
     fn stale_content_of_a_recycled_file_is_not_a_torn_write() {
         let old = [record(100, ITEMS, 3), record(9, ITEMS, 3)].concat();
-        assert!(from_before(&old, 8), "starts at an old record");
-        assert!(from_before(&old[50..], 8), "starts within an old record");
-        assert!(!from_before(&record(100, ITEMS, 8)[..60], 8), "prefix of a new record");
-        assert!(!from_before(&record(100, ITEMS, 8), 8));
+        assert!(is_stale_content(&old, 8), "starts at an old record");
+        assert!(is_stale_content(&old[50..], 8), "starts within an old record");
+        assert!(!is_stale_content(&record(100, ITEMS, 8)[..60], 8), "prefix of a new record");
+        assert!(!is_stale_content(&record(100, ITEMS, 8), 8));
     }
 
     #[test]
@@ -198,14 +198,14 @@ mod tests {
         let announced = [0x0000_0000_0307_0100_u64, 20].map(u64::to_be_bytes).concat();
         assert_eq!(header(&announced), Some((0x0003_0701, 20)));
         let payload = announced.repeat(1 << 16);
-        assert_eq!(record_behind(&payload, 3), None, "the search budget is exceeded");
+        assert_eq!(find_later_record(&payload, 3), None, "the search budget is exceeded");
         assert!(lost_records(&payload, 3, true));
-        assert_eq!(record_behind(&announced.repeat(1 << 12), 3), Some(false), "none of them fits");
+        assert_eq!(find_later_record(&announced.repeat(1 << 12), 3), Some(false), "none of them fits");
 
         let mut old = record(payload.len() + CHECKSUM, ITEMS, 3);
         let entries = [&payload[..], &crc32fast::hash(&payload).to_le_bytes()].concat();
         old[HEADER..][..entries.len()].copy_from_slice(&entries);
-        assert_eq!(record_behind(&old, 8), Some(false), "payloads of intact old records are skipped");
-        assert_eq!(record_behind(&[old, record(9, ITEMS, 8)].concat(), 8), Some(true));
+        assert_eq!(find_later_record(&old, 8), Some(false), "payloads of intact old records are skipped");
+        assert_eq!(find_later_record(&[old, record(9, ITEMS, 8)].concat(), 8), Some(true));
     }
 }

@@ -7,11 +7,11 @@ use std::cell::Cell;
 use std::io::{self, SeekFrom};
 use std::path::Path;
 
-use super::format::number_of;
+use super::format::file_number;
 
 /// The position of a record. Positions sort in file order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct RecordPosition {
     /// True for an append file, false for a rewrite file.
     appended: bool,
     file: u32,
@@ -19,26 +19,26 @@ pub(super) struct Place {
 }
 
 #[derive(Clone, Copy)]
-enum Asking {
-    No,
-    Yes,
-    Told(Place),
+enum Probe {
+    Off,
+    Armed,
+    Hit(RecordPosition),
 }
 
 thread_local! {
-    static ASKING: Cell<Asking> = const { Cell::new(Asking::No) };
+    static PROBE: Cell<Probe> = const { Cell::new(Probe::Off) };
 }
 
 /// Runs `read` only if it needs no I/O. raft-engine caches the last record that each thread has read.
 ///
 /// # Errors
 /// The position that `read` would have to load.
-pub(super) fn at_hand<T>(read: impl FnOnce() -> T) -> Result<T, Place> {
-    ASKING.set(Asking::Yes);
+pub(super) fn read_if_cached<T>(read: impl FnOnce() -> T) -> Result<T, RecordPosition> {
+    PROBE.set(Probe::Armed);
     let found = read();
-    match ASKING.replace(Asking::No) {
-        Asking::Told(place) => Err(place),
-        Asking::No | Asking::Yes => Ok(found),
+    match PROBE.replace(Probe::Off) {
+        Probe::Hit(place) => Err(place),
+        Probe::Off | Probe::Armed => Ok(found),
     }
 }
 
@@ -47,8 +47,8 @@ pub(super) fn at_hand<T>(read: impl FnOnce() -> T) -> Result<T, Place> {
 /// # Errors
 /// Always fails inside [`read_if_cached`].
 pub(super) fn before_seek(file: &Path, position: SeekFrom) -> io::Result<()> {
-    let (Asking::Yes, SeekFrom::Start(position)) = (ASKING.get(), position) else { return Ok(()) };
+    let (Probe::Armed, SeekFrom::Start(position)) = (PROBE.get(), position) else { return Ok(()) };
     let appended = file.extension().is_some_and(|ext| ext == "raftlog");
-    ASKING.set(Asking::Told(Place { appended, file: number_of(file), position }));
+    PROBE.set(Probe::Hit(RecordPosition { appended, file: file_number(file), position }));
     Err(io::ErrorKind::WouldBlock.into())
 }

@@ -55,8 +55,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::effect::{PersistWrite, Restored};
-use quorate_consensus::replica::{restored, Quarantine, META_KEY};
+use quorate_consensus::effect::{PersistWrite, RecoveredLog};
+use quorate_consensus::replica::{recover_log, Quarantine, META_KEY};
 use quorate_proto::ids::{GroupId, LogIndex, PersistId};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{Entry, HardState};
@@ -66,9 +66,9 @@ use crate::space;
 pub use exit::{exit_on_hang, exit_on_poison, install_abort_hook, EXIT_DISK, EXIT_GRACE, EXIT_HUNG};
 pub use fault::{Fault, FaultPolicy, NoFaults, ScriptedFaults, WriteAs};
 pub use file_system::set_aside;
-pub use inspect::look;
+pub use inspect::inspect;
 use queue::Shared;
-pub use verify::{log_files, read_back, LogDamage};
+pub use verify::{log_files, verify_file, LogDamage};
 
 /// The file size and purge threshold of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,11 +98,11 @@ pub struct WalConfig {
     /// reading appends instead. Keep it small, because votes and heartbeat tokens wait in the same queue (B4).
     pub queue_bytes: u64,
     /// Interval between purges of obsolete files. It doubles while the log is busy.
-    pub purge_every: Duration,
+    pub purge_interval: Duration,
     /// A flush that takes this long is reported to [`WalListener::hung`] (B4).
-    pub hang_after: Duration,
+    pub hang_timeout: Duration,
     /// Path of the flush counter file, or `None` to disable it (B2). Ideally it is on a different disk than the log.
-    pub mark: Option<PathBuf>,
+    pub flush_counter: Option<PathBuf>,
 }
 
 impl WalConfig {
@@ -114,9 +114,9 @@ impl WalConfig {
             profile,
             batch_bytes: 4 << 20,
             queue_bytes: 6 << 20,
-            purge_every: Duration::from_secs(5),
-            hang_after: Duration::from_secs(30),
-            mark: None,
+            purge_interval: Duration::from_secs(5),
+            hang_timeout: Duration::from_secs(30),
+            flush_counter: None,
         }
     }
 }
@@ -134,7 +134,7 @@ pub enum WalRequest {
     /// Forces a flush to prove that the disk is writable. Completes with [`WalNotice::Canary`] (L4).
     Canary,
     /// Deletes all entries and keys of a group that is no longer hosted. There is no notice.
-    Forget {
+    DeleteGroup {
         /// The group.
         group: GroupId,
     },
@@ -186,12 +186,12 @@ pub enum WalNotice {
     },
     /// Entries of these groups prevent old files from being purged, so the groups should compact. Repeated until they
     /// do.
-    CompactWanted(Vec<GroupId>),
+    CompactionNeeded(Vec<GroupId>),
 }
 
 /// Receives the log's notices and failures. The methods run on the log's threads; they should post to a mailbox and
 /// return.
-pub trait WalNotices: Send + Sync + 'static {
+pub trait WalListener: Send + Sync + 'static {
     /// One batch of notices in the order of the requests.
     fn completed(&self, notices: Vec<WalNotice>);
     /// An append or flush failed (B3). Called once, on the failing thread, which then parks forever. The listener must
@@ -199,7 +199,7 @@ pub trait WalNotices: Send + Sync + 'static {
     fn poisoned(&self, reason: &str);
     /// A write failed because the disk is full, and will be retried (B5). Called for each attempt. The listener should
     /// trigger a disk measurement, so that the ballast is released.
-    fn full(&self);
+    fn disk_full(&self);
     /// An old file is corrupt, so no file can be purged (B6). Called on the purge thread, and may block. It is called
     /// again only after a successful purge.
     fn damaged(&self, what: &str);
@@ -226,7 +226,7 @@ impl RecoveredGroup {
     ///
     /// # Errors
     /// [`Quarantine`] if the entries are corrupt, have a gap, or lack their metadata.
-    pub fn restored(self) -> Result<Option<Restored>, Quarantine> {
+    pub fn restored(self) -> Result<Option<RecoveredLog>, Quarantine> {
         if let Some(reason) = self.damage {
             return Err(Quarantine { reason });
         }
@@ -235,7 +235,7 @@ impl RecoveredGroup {
             let lost = || Quarantine { reason: format!("a log without its `{META_KEY}` record") };
             return if found { Err(lost()) } else { Ok(None) };
         };
-        let restored = restored(meta, self.hard_state, self.entries)?;
+        let restored = recover_log(meta, self.hard_state, self.entries)?;
         let mut expected = restored.compacted.0.next();
         for entry in &restored.entries {
             if entry.index != expected.get() {
@@ -251,15 +251,15 @@ impl RecoveredGroup {
 
 /// Invalid bytes that recovery truncated from the end of a log file (B2).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TailCut {
+pub struct TailTruncation {
     /// The file.
     pub file: PathBuf,
     /// Length of the valid prefix, in bytes.
-    pub kept: u64,
+    pub valid_bytes: u64,
     /// Bytes dropped, up to the last non-zero one. In a recycled file they may include stale content.
-    pub dropped: u64,
+    pub dropped_bytes: u64,
     /// Whether flushed records were lost, as opposed to only an unfinished last write. See `format.rs`.
-    pub lost: bool,
+    pub lost_flushed: bool,
 }
 
 /// The contents of the log when it was opened.
@@ -268,7 +268,7 @@ pub struct Recovered {
     /// The state of each group.
     pub groups: BTreeMap<GroupId, RecoveredGroup>,
     /// What was truncated, if anything. Preallocated zeros do not count.
-    pub tail_cut: Option<TailCut>,
+    pub tail_truncation: Option<TailTruncation>,
     /// The number of files flushed at open (B1).
     pub files_flushed: usize,
     /// Flushes that the flush counter recorded but the log does not contain. If this is not zero, the log was rolled
@@ -310,14 +310,14 @@ pub enum WalError {
 impl WalError {
     /// Whether a restart may succeed without operator action, because disk space or file descriptors were exhausted.
     #[must_use]
-    pub fn may_pass(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if space::passes(source))
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if space::is_resource_exhausted(source))
     }
 }
 
 /// Cumulative flush statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Flushes {
+pub struct FlushStats {
     /// The number of flushes.
     pub count: u64,
     /// Their total duration.
@@ -341,7 +341,7 @@ impl Wal {
         config: WalConfig,
         faults: Arc<dyn FaultPolicy>,
         clock: Arc<dyn Clock>,
-        notices: Arc<dyn WalNotices>,
+        notices: Arc<dyn WalListener>,
     ) -> Result<(Self, Recovered), WalError> {
         writer::open(config, faults, clock, notices)
     }
@@ -354,8 +354,8 @@ impl Wal {
 
     /// Whether the queue is below [`WalConfig::queue_bytes`]. While it is not, stop accepting publishes and appends.
     #[must_use]
-    pub fn has_room(&self) -> bool {
-        self.shared.has_room()
+    pub fn has_capacity(&self) -> bool {
+        self.shared.has_capacity()
     }
 
     /// Bytes that are queued or being flushed.
@@ -372,7 +372,7 @@ impl Wal {
 
     /// All successful flushes since the start.
     #[must_use]
-    pub fn flushes(&self) -> Flushes {
+    pub fn flushes(&self) -> FlushStats {
         self.shared.flushes()
     }
 

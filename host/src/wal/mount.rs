@@ -8,11 +8,11 @@ const MOUNTS: &str = "/proc/self/mountinfo";
 
 /// The mount point that contains `dir`, if it is mounted with `discard`. Journal commits, and therefore flushes, then
 /// wait while the device discards freed blocks. Returns `None` if the mount table cannot be read.
-pub(crate) fn discards(dir: &Path) -> Option<PathBuf> {
-    discards_in(&fs::read_to_string(MOUNTS).ok()?, &fs::canonicalize(dir).ok()?)
+pub(crate) fn discard_mount(dir: &Path) -> Option<PathBuf> {
+    discard_mount_in(&fs::read_to_string(MOUNTS).ok()?, &fs::canonicalize(dir).ok()?)
 }
 
-fn discards_in(mounts: &str, dir: &Path) -> Option<PathBuf> {
+fn discard_mount_in(mounts: &str, dir: &Path) -> Option<PathBuf> {
     let mounts = mounts.lines().filter_map(|line| {
         // Fields: ID, parent, device, root, mount point, options, optional fields, `-`, type, source, super options.
         let mut fields = line.split(' ').skip(4);
@@ -52,12 +52,12 @@ mod tests {
 
     #[test]
     fn the_deepest_enclosing_mount_applies() {
-        let found = |dir: &str| discards_in(MOUNTS, Path::new(dir));
+        let found = |dir: &str| discard_mount_in(MOUNTS, Path::new(dir));
         assert_eq!(found("/home/somebody"), Some("/".into()));
         assert_eq!(found("/var/lib/quorate/wal"), None);
         assert_eq!(found("/var/lib/quorate-2/wal"), Some("/".into()), "paths match by component");
         assert_eq!(found("/srv/with blank/wal"), Some("/srv/with blank".into()));
         assert_eq!(found("/srv/nodiscard"), None);
-        assert_eq!(discards_in("garbage\n\n1 2 3", Path::new("/")), None);
+        assert_eq!(discard_mount_in("garbage\n\n1 2 3", Path::new("/")), None);
     }
 }

@@ -12,33 +12,37 @@ use std::time::Instant;
 use raft_engine::internals::LogQueue;
 use raft_engine::{Engine, Error};
 
-use super::file_system::Files;
+use super::file_system::WalFileSystem;
 use super::queue::Shared;
 
 /// The groups that pin old files, or `None` if the purge was interrupted.
-type Found = Option<Vec<u64>>;
+type PurgeResult = Option<Vec<u64>>;
 
 /// Handle of the purge thread, which runs one purge at a time.
 pub(super) struct Purger {
-    files: Arc<Files>,
-    ask: Option<Sender<()>>,
-    found: Receiver<Found>,
+    files: Arc<WalFileSystem>,
+    requests: Option<Sender<()>>,
+    results: Receiver<PurgeResult>,
     thread: Option<JoinHandle<()>>,
     busy: bool,
     /// The result of an interrupted purge that has not been collected yet.
-    waited: Option<Found>,
+    interrupted: Option<PurgeResult>,
 }
 
 impl Purger {
     /// Spawns the purge thread.
-    pub(super) fn start(engine: Arc<Engine<Files>>, files: Arc<Files>, shared: Arc<Shared>) -> std::io::Result<Self> {
-        let (ask, asked) = channel::<()>();
-        let (tell, found) = channel();
+    pub(super) fn start(
+        engine: Arc<Engine<WalFileSystem>>,
+        files: Arc<WalFileSystem>,
+        shared: Arc<Shared>,
+    ) -> std::io::Result<Self> {
+        let (requests, incoming) = channel::<()>();
+        let (reply, found) = channel();
         let on = Arc::clone(&files);
         let thread = thread::Builder::new().name("wal-purge".into()).spawn(move || {
-            on.copied_here();
+            on.set_purge_thread();
             let mut damaged = 0;
-            for () in asked {
+            for () in incoming {
                 // After a failed assertion in raft-engine, its state cannot be trusted. In production the panic hook
                 // aborts first.
                 let purged = catch_unwind(AssertUnwindSafe(|| purge(&engine, &on)));
@@ -52,36 +56,43 @@ impl Purger {
                     Some(Vec::new())
                 });
                 // The writer may have exited.
-                let _ = tell.send(found);
+                let _ = reply.send(found);
             }
         })?;
-        Ok(Self { files, ask: Some(ask), found, thread: Some(thread), busy: false, waited: None })
+        Ok(Self {
+            files,
+            requests: Some(requests),
+            results: found,
+            thread: Some(thread),
+            busy: false,
+            interrupted: None,
+        })
     }
 
     /// Starts a purge unless one is running.
     pub(super) fn begin(&mut self) {
-        let begun = !self.busy && self.ask.as_ref().is_some_and(|ask| ask.send(()).is_ok());
+        let begun = !self.busy && self.requests.as_ref().is_some_and(|requests| requests.send(()).is_ok());
         self.busy |= begun;
     }
 
     /// Whether a purge is running and may be rewriting entries.
-    pub(super) fn copies(&self) -> bool {
-        self.busy && self.waited.is_none()
+    pub(super) fn is_rewriting(&self) -> bool {
+        self.busy && self.interrupted.is_none()
     }
 
     /// Interrupts a running purge and waits for it to end. raft-engine rewrites a group's entries in pieces, and panics
     /// in `MemTable::rewrite` if entries are replaced in between.
-    pub(super) fn wait(&mut self) {
-        if self.copies() {
-            self.files.stop_copying(true);
-            self.waited = self.found.recv().ok();
-            self.files.stop_copying(false);
+    pub(super) fn interrupt(&mut self) {
+        if self.is_rewriting() {
+            self.files.interrupt_purge(true);
+            self.interrupted = self.results.recv().ok();
+            self.files.interrupt_purge(false);
         }
     }
 
     /// Takes the result of a finished purge.
-    pub(super) fn ended(&mut self) -> Option<Found> {
-        let found = self.waited.take().or_else(|| self.found.try_recv().ok())?;
+    pub(super) fn take_result(&mut self) -> Option<PurgeResult> {
+        let found = self.interrupted.take().or_else(|| self.results.try_recv().ok())?;
         self.busy = false;
         Some(found)
     }
@@ -89,9 +100,9 @@ impl Purger {
 
 impl Drop for Purger {
     fn drop(&mut self) {
-        self.ask = None;
+        self.requests = None;
         // Interrupt the purge, because closing the log waits for this thread.
-        self.files.stop_copying(true);
+        self.files.interrupt_purge(true);
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
@@ -102,18 +113,18 @@ impl Drop for Purger {
 ///
 /// # Errors
 /// An entry that must be rewritten is corrupt, so no old file can be purged.
-fn purge(engine: &Engine<Files>, files: &Files) -> Result<Found, String> {
+fn purge(engine: &Engine<WalFileSystem>, files: &WalFileSystem) -> Result<PurgeResult, String> {
     let started = Instant::now();
-    let laggards = engine.purge_expired_files();
+    let pinning_groups = engine.purge_expired_files();
     let first = format!("{:016}.raftlog", engine.file_span(LogQueue::Append).0);
-    if let Err(error) = files.purged_before(first.as_ref()) {
+    if let Err(error) = files.rename_purged_before(first.as_ref()) {
         tracing::warn!(%error, "write-ahead log: cannot rename a purged file");
     }
     metrics::histogram!("quorate_wal_purge_seconds").record(started.elapsed().as_secs_f64());
-    match laggards {
-        Ok(laggards) => Ok(Some(laggards)),
+    match pinning_groups {
+        Ok(pinning_groups) => Ok(Some(pinning_groups)),
         // An interrupted purge leaves the log consistent, and the next one continues.
-        Err(_) if files.copying_stopped() => Ok(None),
+        Err(_) if files.purge_interrupted() => Ok(None),
         Err(error) => {
             tracing::warn!(%error, "write-ahead log: purge failed");
             match error {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_consensus::effect::PersistWrite;
 use quorate_proto::time::BootTime;
 
-use super::{WalNotices, WalRequest};
+use super::{WalListener, WalRequest};
 use crate::clock::Clock;
 
 /// Bytes charged per request for headers, keys and hard state.
@@ -42,7 +42,7 @@ pub(super) struct Shared {
     flushing: AtomicU64,
     poisoned: AtomicBool,
     clock: Arc<dyn Clock>,
-    notices: Arc<dyn WalNotices>,
+    notices: Arc<dyn WalListener>,
 }
 
 impl fmt::Debug for Shared {
@@ -55,7 +55,7 @@ impl fmt::Debug for Shared {
 }
 
 impl Shared {
-    pub(super) fn new(limit: u64, clock: Arc<dyn Clock>, notices: Arc<dyn WalNotices>) -> Self {
+    pub(super) fn new(limit: u64, clock: Arc<dyn Clock>, notices: Arc<dyn WalListener>) -> Self {
         Self {
             state: Mutex::default(),
             work: Condvar::new(),
@@ -105,10 +105,10 @@ impl Shared {
 
     /// Takes queued requests up to about `max_bytes`, at least one. Returns an empty batch after `timeout`, and `None`
     /// once the log is stopped and the queue is empty.
-    pub(super) fn take(&self, max_bytes: usize, patience: Duration) -> Option<Vec<WalRequest>> {
+    pub(super) fn take(&self, max_bytes: usize, timeout: Duration) -> Option<Vec<WalRequest>> {
         let mut state = self.state();
         if state.waiting.is_empty() && !state.stop {
-            state = self.work.wait_timeout(state, patience).unwrap_or_else(PoisonError::into_inner).0;
+            state = self.work.wait_timeout(state, timeout).unwrap_or_else(PoisonError::into_inner).0;
         }
         if state.waiting.is_empty() {
             return if state.stop { None } else { Some(Vec::new()) };
@@ -152,10 +152,10 @@ impl Shared {
     }
 
     /// Waits up to `timeout` for the log to stop, and returns whether it has.
-    pub(super) fn stopped_within(&self, patience: Duration) -> bool {
+    pub(super) fn stopped_within(&self, timeout: Duration) -> bool {
         let state = self.state();
         let over = |state: &mut State| !state.stop && state.ended.is_none();
-        let (state, _) = self.watch.wait_timeout_while(state, patience, over).unwrap_or_else(PoisonError::into_inner);
+        let (state, _) = self.watch.wait_timeout_while(state, timeout, over).unwrap_or_else(PoisonError::into_inner);
         state.stop || state.ended.is_some()
     }
 
@@ -195,9 +195,9 @@ impl Shared {
 
     /// Reports a full disk and waits before the retry (B5). If the log is closed meanwhile, the thread parks forever.
     /// That is as safe as a kill, because unflushed writes were never acknowledged.
-    pub(super) fn full(&self, patience: Duration) {
-        self.notices.full();
-        if self.stopped_within(patience) {
+    pub(super) fn wait_for_space(&self, timeout: Duration) {
+        self.notices.disk_full();
+        if self.stopped_within(timeout) {
             self.ended(false);
             loop {
                 thread::park();
@@ -214,7 +214,7 @@ impl Shared {
         self.poisoned.load(Ordering::SeqCst)
     }
 
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.queued_bytes() < self.limit
     }
 
@@ -241,9 +241,9 @@ impl Shared {
         now
     }
 
-    pub(super) fn flushes(&self) -> super::Flushes {
+    pub(super) fn flushes(&self) -> super::FlushStats {
         let total = Duration::from_nanos(self.flushing.load(Ordering::Relaxed));
-        super::Flushes { count: self.flushes.load(Ordering::Relaxed), total }
+        super::FlushStats { count: self.flushes.load(Ordering::Relaxed), total }
     }
 
     pub(super) fn flush_age(&self) -> Option<Duration> {

@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use protobuf::Message;
-use quorate_consensus::replica::{restored, META_KEY};
+use quorate_consensus::replica::{recover_log, META_KEY};
 use quorate_proto::ids::{GroupId, LogIndex, Term};
 use raft::eraftpb::{Entry, HardState};
 use raft_engine::env::FileSystem;
 use raft_engine::{Command, Engine, Error, LogBatch, MessageExt};
 
-use super::locate::{at_hand, Place};
+use super::locate::{read_if_cached, RecordPosition};
 use super::RecoveredGroup;
 
 /// Key of the hard state.
 pub(super) const HARD_STATE: &str = "hard_state";
 /// The group that holds the log's own keys. The directory never assigns ID 0.
-pub(super) const CANARY_GROUP: u64 = 0;
+pub(super) const META_GROUP: u64 = 0;
 /// Key of the flush number.
 pub(super) const FLUSHES: &str = "flushes";
 /// Attempts per fetch. In raft-engine 0.4.2, a fetch fails if a purge moves the entries concurrently.
@@ -34,7 +34,7 @@ impl MessageExt for RaftEntry {
 
 /// The number of the latest flush in the log, or 0 for an empty log.
 pub(super) fn flushes<F: FileSystem>(engine: &Engine<F>) -> u64 {
-    let stored = engine.get(CANARY_GROUP, FLUSHES.as_bytes());
+    let stored = engine.get(META_GROUP, FLUSHES.as_bytes());
     stored.and_then(|value| Some(u64::from_be_bytes(value.try_into().ok()?))).unwrap_or(0)
 }
 
@@ -44,19 +44,19 @@ pub(super) fn groups<F: FileSystem>(engine: &Engine<F>) -> Result<BTreeMap<Group
     let mut ids = engine.raft_groups();
     ids.sort_unstable();
     let mut groups = BTreeMap::new();
-    for id in ids.into_iter().filter(|&id| id != CANARY_GROUP) {
+    for id in ids.into_iter().filter(|&id| id != META_GROUP) {
         groups.insert(GroupId(id), without_entries(engine, id).map_err(of(id))?);
     }
     read_in_file_order(engine, &mut groups);
     for (GroupId(id), group) in &mut groups {
-        complete(engine, *id, group).map_err(of(*id))?;
+        read_remaining(engine, *id, group).map_err(of(*id))?;
     }
     Ok(groups)
 }
 
 /// The group's compaction point, according to its metadata.
-fn start(group: &RecoveredGroup) -> (LogIndex, Term) {
-    let meta = group.kv.get(META_KEY).and_then(|meta| restored(meta, None, Vec::new()).ok());
+fn compaction_point(group: &RecoveredGroup) -> (LogIndex, Term) {
+    let meta = group.kv.get(META_KEY).and_then(|meta| recover_log(meta, None, Vec::new()).ok());
     meta.map_or((LogIndex(0), Term::ZERO), |restored| restored.compacted)
 }
 
@@ -71,12 +71,12 @@ fn unread<F: FileSystem>(engine: &Engine<F>, id: u64, group: &RecoveredGroup) ->
 /// at its first unreadable entry.
 fn read_in_file_order<F: FileSystem>(engine: &Engine<F>, groups: &mut BTreeMap<GroupId, RecoveredGroup>) {
     // Groups, ordered by the position of their next entry. `None` means that it is not known yet.
-    let mut waiting: BTreeSet<(Option<Place>, GroupId)> = groups.keys().map(|id| (None, *id)).collect();
+    let mut waiting: BTreeSet<(Option<RecordPosition>, GroupId)> = groups.keys().map(|id| (None, *id)).collect();
     while let Some((mut due, id)) = waiting.pop_first() {
         let group = groups.get_mut(&id).expect("only known groups are queued");
         while let Some((next, _)) = unread(engine, id.get(), group) {
             let read = || engine.get_entry::<RaftEntry>(id.get(), next);
-            match if due.take().is_some() { Ok(read()) } else { at_hand(read) } {
+            match if due.take().is_some() { Ok(read()) } else { read_if_cached(read) } {
                 Ok(Ok(Some(entry))) => group.entries.push(entry),
                 Ok(_) => break,
                 Err(place) => {
@@ -101,7 +101,7 @@ fn without_entries<F: FileSystem>(engine: &Engine<F>, id: u64) -> Result<Recover
     }
     // raft-engine rewrites entries but not the commands that compact or replace them. Once such a command has been
     // purged, the rewritten entries reappear. The next append would then leave a gap, which panics.
-    let (start, _) = start(&group);
+    let (start, _) = compaction_point(&group);
     if engine.first_index(id).is_some_and(|first| LogIndex(first) <= start) {
         compact(engine, id, start.next().get())?;
     }
@@ -109,7 +109,7 @@ fn without_entries<F: FileSystem>(engine: &Engine<F>, id: u64) -> Result<Recover
 }
 
 /// Reads the entries that the single pass could not, or records the damage.
-fn complete<F: FileSystem>(engine: &Engine<F>, id: u64, group: &mut RecoveredGroup) -> Result<(), String> {
+fn read_remaining<F: FileSystem>(engine: &Engine<F>, id: u64, group: &mut RecoveredGroup) -> Result<(), String> {
     if let Some((first, last)) = unread(engine, id, group) {
         match fetch(engine, id, first, last + 1, None) {
             Ok(entries) => group.entries.extend(entries),
@@ -123,7 +123,7 @@ fn complete<F: FileSystem>(engine: &Engine<F>, id: u64, group: &mut RecoveredGro
         }
     }
     // Terms never decrease within a log, so these entries were replaced before the compaction point was reached.
-    if group.entries.first().is_some_and(|first| Term(first.term) < start(group).1) {
+    if group.entries.first().is_some_and(|first| Term(first.term) < compaction_point(group).1) {
         compact(engine, id, u64::MAX)?;
         group.entries.clear();
     }

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::statvfs;
 
-use super::format::number_of;
+use super::format::file_number;
 use super::verify::{log_files, signature, Signature};
 
 /// Extension appended to a purged file. raft-engine ignores such files.
@@ -23,7 +23,7 @@ const SPARE: &str = "spare";
 /// Extension of the files that raft-engine picks up for reuse at open. Their numbers must be consecutive.
 const RESERVED: &str = "reserved";
 /// Name of an empty marker file. It means that stale records may follow the end of the newest file.
-const SIGN: &str = "RECYCLED";
+const MARKER: &str = "RECYCLED";
 /// Size of a page and of a file system block, in bytes.
 pub(super) const PAGE: usize = 4096;
 
@@ -42,15 +42,15 @@ fn with_extension(dir: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
 /// Whether the last process that wrote the log recycled files. Reserved files count too, because they are created
 /// before the marker.
 pub(super) fn was_recycled(dir: &Path) -> io::Result<bool> {
-    Ok(dir.join(SIGN).try_exists()? || !with_extension(dir, RESERVED)?.is_empty())
+    Ok(dir.join(MARKER).try_exists()? || !with_extension(dir, RESERVED)?.is_empty())
 }
 
 /// Creates or removes the marker. Check the tail before calling this, and flush the directory afterwards.
-pub(super) fn declare(dir: &Path, recycles: bool) -> io::Result<()> {
-    let sign = dir.join(SIGN);
-    match (recycles, sign.try_exists()?) {
-        (true, false) => File::create(sign).map(drop),
-        (false, true) => fs::remove_file(sign),
+pub(super) fn set_marker(dir: &Path, recycles: bool) -> io::Result<()> {
+    let marker = dir.join(MARKER);
+    match (recycles, marker.try_exists()?) {
+        (true, false) => File::create(marker).map(drop),
+        (false, true) => fs::remove_file(marker),
         _ => Ok(()),
     }
 }
@@ -60,7 +60,7 @@ pub(super) fn declare(dir: &Path, recycles: bool) -> io::Result<()> {
 /// Only the file number distinguishes current records from stale ones. A file left over from another log (set aside,
 /// deleted or rolled back) could get its old number again, and its records would be recovered as part of this log.
 pub(super) fn reserve(dir: &Path) -> io::Result<()> {
-    let newest = log_files(dir)?.last().map_or(0, |file| number_of(file));
+    let newest = log_files(dir)?.last().map_or(0, |file| file_number(file));
     let (mut next, mut changed) = (1, false);
     // Handle reserved files first. Their numbers only decrease, so no rename overwrites a file.
     for file in [with_extension(dir, RESERVED)?, with_extension(dir, SPARE)?].concat() {
@@ -92,18 +92,18 @@ pub(super) fn reserve(dir: &Path) -> io::Result<()> {
 
 /// How many of the `wanted` bytes to prefill. At least `wanted` bytes stay free, so that a small disk is not filled
 /// with zeros.
-pub(super) fn room_to_prefill(dir: &Path, wanted: u64) -> io::Result<u64> {
+pub(super) fn prefill_bytes(dir: &Path, wanted: u64) -> io::Result<u64> {
     let system = statvfs(dir)?;
-    let mut room = system.f_bavail.saturating_mul(system.f_frsize);
+    let mut available = system.f_bavail.saturating_mul(system.f_frsize);
     for file in with_extension(dir, RESERVED)? {
-        room = room.saturating_add(fs::metadata(file)?.len());
+        available = available.saturating_add(fs::metadata(file)?.len());
     }
-    Ok(room.saturating_sub(wanted).min(wanted))
+    Ok(available.saturating_sub(wanted).min(wanted))
 }
 
 /// The next step of a write over existing content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum WriteStep {
     /// Write this many bytes unchanged.
     Plain(usize),
     /// Write all bytes, padded with zeros to the end of the page.
@@ -114,16 +114,16 @@ pub(super) enum Step {
 ///
 /// To write part of a page, the kernel first reads it, and that read queues behind all other disk reads. Padding to a
 /// full page avoids the read.
-pub(super) fn step(at: u64, length: usize, old: u64) -> Step {
+pub(super) fn plan_write(at: u64, length: usize, old_len: u64) -> WriteStep {
     let end = at + length as u64;
     let last_page = end - end % PAGE as u64;
     // Never pad the file header: until it is flushed, a power loss may restore the old name, and the old records must
     // then be intact. Never grow the file by padding either, because raft-engine truncates only what it has written.
-    if at == 0 || last_page < at || last_page == end || last_page + PAGE as u64 > old {
-        return Step::Plain(length);
+    if at == 0 || last_page < at || last_page == end || last_page + PAGE as u64 > old_len {
+        return WriteStep::Plain(length);
     }
     match usize::try_from(last_page - at) {
-        Ok(0) => Step::Page,
-        before => Step::Plain(before.unwrap_or(length)),
+        Ok(0) => WriteStep::Page,
+        before => WriteStep::Plain(before.unwrap_or(length)),
     }
 }

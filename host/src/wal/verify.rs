@@ -15,14 +15,16 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{fadvise, Advice};
 
-use super::format::{header, number_of, record_behind, sound, whole_record, written_into, HEADER};
+use super::format::{
+    file_number, find_later_record, has_valid_footer, header, is_valid_record, signed_file_number, HEADER,
+};
 use super::recover::FLUSHES;
 
 /// The magic of a file header. It is followed by the version and the alignment, 8 bytes each.
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 const FILE_HEADER: usize = MAGIC.len() + 16;
 /// How far to search for a record after invalid bytes: twice the size of a group commit.
-const WINDOW: usize = 8 << 20;
+const SEARCH_BYTES: usize = 8 << 20;
 
 /// Damage in a file of the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -90,7 +92,7 @@ pub(super) fn signature(path: &Path) -> io::Result<Signature> {
         return Ok(Signature::Blank);
     }
     let record = record_at(&file, FILE_HEADER as u64, file.metadata()?.len())?;
-    Ok(written_into(&record).map_or(Signature::Unknown, Signature::Of))
+    Ok(signed_file_number(&record).map_or(Signature::Unknown, Signature::Of))
 }
 
 /// Whether the file header and the first record header are all zeros.
@@ -105,7 +107,7 @@ fn is_blank(file: &File) -> io::Result<bool> {
 ///
 /// # Errors
 /// An I/O error occurs.
-pub fn read_back(path: &Path, closed: bool, spend: &mut dyn FnMut(u64)) -> io::Result<Option<LogDamage>> {
+pub fn verify_file(path: &Path, closed: bool, throttle: &mut dyn FnMut(u64)) -> io::Result<Option<LogDamage>> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -113,7 +115,7 @@ pub fn read_back(path: &Path, closed: bool, spend: &mut dyn FnMut(u64)) -> io::R
     };
     let _ = fadvise(&file, 0, None, Advice::DontNeed);
     let length = file.metadata()?.len();
-    let number = number_of(path);
+    let number = file_number(path);
     let damage = |position| Ok(Some(LogDamage { file: path.to_owned(), position }));
     let mut head = [0; FILE_HEADER];
     if length < FILE_HEADER as u64 {
@@ -122,19 +124,19 @@ pub fn read_back(path: &Path, closed: bool, spend: &mut dyn FnMut(u64)) -> io::R
     file.read_exact_at(&mut head, 0)?;
     if !head.starts_with(MAGIC) {
         // A prefilled file is renamed before its header is written.
-        let coming = !closed && is_blank(&file).unwrap_or(false) && !has_record_behind(&file, 0, length, number)?;
-        return if coming { Ok(None) } else { damage(0) };
+        let not_started = !closed && is_blank(&file).unwrap_or(false) && !has_record_after(&file, 0, length, number)?;
+        return if not_started { Ok(None) } else { damage(0) };
     }
-    let position = sound_part(&file, length, number, spend)?.0;
+    let position = valid_prefix(&file, length, number, throttle)?.0;
     if closed {
         return if position == length { Ok(None) } else { damage(position) };
     }
-    if !has_record_behind(&file, position, length, number)? {
+    if !has_record_after(&file, position, length, number)? {
         return Ok(None);
     }
     // Read it again: if it was being written, it is complete now, because a later record exists.
     let record = record_at(&file, position, file.metadata()?.len())?;
-    if sound(&record, number) {
+    if is_valid_record(&record, number) {
         return Ok(None);
     }
     damage(position)
@@ -142,22 +144,22 @@ pub fn read_back(path: &Path, closed: bool, spend: &mut dyn FnMut(u64)) -> io::R
 
 /// Whether a complete record of this file follows `position`. An inconclusive search returns false; the file is
 /// verified again once it is closed.
-fn has_record_behind(file: &File, position: u64, length: u64, number: u32) -> io::Result<bool> {
+fn has_record_after(file: &File, position: u64, length: u64, number: u32) -> io::Result<bool> {
     // The bytes at `position` belong to one group commit, which fits in the window.
-    let mut behind = vec![0; usize::try_from(length - position).unwrap_or(usize::MAX).min(WINDOW)];
+    let mut behind = vec![0; usize::try_from(length - position).unwrap_or(usize::MAX).min(SEARCH_BYTES)];
     file.read_exact_at(&mut behind, position)?;
-    Ok(record_behind(&behind, number) == Some(true))
+    Ok(find_later_record(&behind, number) == Some(true))
 }
 
 /// Returns the end of the intact records, and the bytes of the record there if its length is plausible.
-fn sound_part(file: &File, length: u64, number: u32, spend: &mut dyn FnMut(u64)) -> io::Result<(u64, Vec<u8>)> {
+fn valid_prefix(file: &File, length: u64, number: u32, throttle: &mut dyn FnMut(u64)) -> io::Result<(u64, Vec<u8>)> {
     let mut position = FILE_HEADER as u64;
     loop {
         let record = record_at(file, position, length)?;
-        if record.is_empty() || !sound(&record, number) {
+        if record.is_empty() || !is_valid_record(&record, number) {
             return Ok((position, record));
         }
-        spend(record.len() as u64);
+        throttle(record.len() as u64);
         position += record.len() as u64;
     }
 }
@@ -169,12 +171,12 @@ fn sound_part(file: &File, length: u64, number: u32, spend: &mut dyn FnMut(u64))
 ///
 /// # Errors
 /// The file cannot be read.
-pub(super) fn torn(path: &Path) -> io::Result<Option<u64>> {
+pub(super) fn find_torn_record(path: &Path) -> io::Result<Option<u64>> {
     let file = File::open(path)?;
-    let (length, number) = (file.metadata()?.len(), number_of(path));
-    let (position, mut record) = sound_part(&file, length, number, &mut |_| {})?;
+    let (length, number) = (file.metadata()?.len(), file_number(path));
+    let (position, mut record) = valid_prefix(&file, length, number, &mut |_| {})?;
     let (mut flushes, mut next) = (0, position);
-    while !record.is_empty() && whole_record(&record, number) {
+    while !record.is_empty() && has_valid_footer(&record, number) {
         // The last record of each flush contains the flush number.
         flushes += usize::from(ends_flush(&record));
         next += record.len() as u64;

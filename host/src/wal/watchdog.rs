@@ -10,17 +10,17 @@ use std::time::Duration;
 use super::queue::Shared;
 
 /// A flush is hung if it is in flight in this many consecutive samples.
-const LOOKS: u32 = 30;
+const SAMPLES: u32 = 30;
 
 /// Runs until the log is closed or a hung flush has been reported.
-pub(super) fn watch(shared: &Arc<Shared>, hang_after: Duration) {
-    let period = hang_after / LOOKS;
+pub(super) fn watch(shared: &Arc<Shared>, hang_timeout: Duration) {
+    let period = hang_timeout / SAMPLES;
     let (mut seen, mut times) = (None, 0);
     while !shared.stopped_within(period) {
         let flush = shared.flush_in_flight();
         times = if flush.is_some() && flush == seen { times + 1 } else { 0 };
         seen = flush;
-        if times >= LOOKS {
+        if times >= SAMPLES {
             shared.hung(period * times);
             return;
         }

@@ -15,18 +15,18 @@ use quorate_proto::ids::GroupId;
 use quorate_proto::time::BootTime;
 use raft_engine::{Command, Config, Engine, Error, LogBatch, ReadableSize, RecoveryMode};
 
-use super::file_system::{cut_torn, distrust_cache, flush_all, Files};
-use super::flush_counter::Mark;
-use super::mount::discards;
+use super::file_system::{flush_all, flush_and_evict, truncate_torn_record, WalFileSystem};
+use super::flush_counter::FlushCounter;
+use super::mount::discard_mount;
 use super::purge::Purger;
 use super::queue::{weight, Shared};
-use super::recover::{self, RaftEntry, CANARY_GROUP, FLUSHES, HARD_STATE};
+use super::recover::{self, RaftEntry, FLUSHES, HARD_STATE, META_GROUP};
 use super::recycle;
 use super::verify::log_files;
 use super::watchdog::watch;
-use super::{FaultPolicy, Recovered, Wal, WalConfig, WalError, WalNotice, WalNotices, WalProfile, WalRequest};
+use super::{FaultPolicy, Recovered, Wal, WalConfig, WalError, WalListener, WalNotice, WalProfile, WalRequest};
 use crate::clock::Clock;
-use crate::file_deleter::Remover;
+use crate::file_deleter::FileDeleter;
 use crate::space;
 
 /// A group commit is split into records of about this many bytes, because raft-engine reads and verifies a whole record
@@ -34,9 +34,9 @@ use crate::space;
 const RECORD_BYTES: usize = 256 << 10;
 /// During a purge, a group commit is a single record of at most this many bytes. raft-engine deletes a file once its
 /// index no longer points into it, so an unflushed record must not supersede data in that file.
-const COPYING_BYTES: usize = 1 << 20;
+const BATCH_BYTES_DURING_PURGE: usize = 1 << 20;
 /// While the queue is never idle, purge at this multiple of `purge_interval`.
-const PURGE_PATIENCE: u32 = 2;
+const BUSY_PURGE_FACTOR: u32 = 2;
 
 impl WalProfile {
     fn recycles(self) -> bool {
@@ -71,7 +71,7 @@ pub(super) fn open(
     config: WalConfig,
     faults: Arc<dyn FaultPolicy>,
     clock: Arc<dyn Clock>,
-    notices: Arc<dyn WalNotices>,
+    notices: Arc<dyn WalListener>,
 ) -> Result<(Wal, Recovered), WalError> {
     let io = |what: &'static str| {
         let dir = config.dir.clone();
@@ -87,11 +87,11 @@ pub(super) fn open(
         .spawn(move || {
             let recovered = catch_unwind(AssertUnwindSafe(|| recover_log(&thread_config, &thread_shared, faults)));
             match recovered {
-                Ok(Ok(Opened { engine, files, mark, flushes, recovered })) => {
+                Ok(Ok(Opened { engine, files, flush_counter: mark, flushes, recovered })) => {
                     let _ = opened.send(Ok(recovered));
-                    start_watch(&thread_shared, thread_config.hang_after);
+                    start_watch(&thread_shared, thread_config.hang_timeout);
                     let (engine, config, shared) = (Arc::new(engine), thread_config, thread_shared);
-                    let writer = Writer { engine, files, mark, flushes, config, shared };
+                    let writer = Writer { engine, files, flush_counter: mark, flushes, config, shared };
                     writer.run();
                 }
                 Ok(Err(error)) => drop(opened.send(Err(error))),
@@ -109,9 +109,9 @@ pub(super) fn open(
     }
 }
 
-fn start_watch(shared: &Arc<Shared>, hang_after: Duration) {
+fn start_watch(shared: &Arc<Shared>, hang_timeout: Duration) {
     let watched = Arc::clone(shared);
-    let run = move || watch(&watched, hang_after);
+    let run = move || watch(&watched, hang_timeout);
     if let Err(error) = thread::Builder::new().name("wal-watch".into()).spawn(run) {
         // Tokens still detect stalls. Only the exit after a long stall is lost.
         tracing::error!(%error, "write-ahead log: cannot start the watchdog for hung flushes");
@@ -121,10 +121,10 @@ fn start_watch(shared: &Arc<Shared>, hang_after: Duration) {
 fn recover_log(config: &WalConfig, shared: &Arc<Shared>, faults: Arc<dyn FaultPolicy>) -> Result<Opened, WalError> {
     let engine_error = |reason: String| WalError::Engine { dir: config.dir.clone(), reason };
     let io = |what: &'static str| move |source| WalError::Io { dir: config.dir.clone(), what, source };
-    distrust_cache(&config.dir).map_err(io("flush the previous process's files"))?;
-    let remover = Remover::start(&config.dir).map_err(io("start the file deleter"))?;
+    flush_and_evict(&config.dir).map_err(io("flush the previous process's files"))?;
+    let deleter = FileDeleter::start(&config.dir).map_err(io("start the file deleter"))?;
     let recycles = config.profile.recycles();
-    if let Some(mount) = discards(&config.dir).filter(|_| recycles) {
+    if let Some(mount) = discard_mount(&config.dir).filter(|_| recycles) {
         let (dir, mount) = (config.dir.display(), mount.display());
         tracing::warn!(
             %dir, %mount,
@@ -134,52 +134,54 @@ fn recover_log(config: &WalConfig, shared: &Arc<Shared>, faults: Arc<dyn FaultPo
     }
     let recycled = recycles || recycle::was_recycled(&config.dir).map_err(io("list its files"))?;
     recycle::reserve(&config.dir).map_err(io("prepare recycled files"))?;
-    let torn = cut_torn(&config.dir, recycled).map_err(io("truncate a torn record"))?;
-    let files = Arc::new(Files::new(Arc::clone(shared), faults, recycled, remover));
+    let torn = truncate_torn_record(&config.dir, recycled).map_err(io("truncate a torn record"))?;
+    let files = Arc::new(WalFileSystem::new(Arc::clone(shared), faults, recycled, deleter));
     let mut settings = config.profile.config(&config.dir);
     if recycles {
         // raft-engine prefills 1.5 times its limit.
         let wanted = settings.purge_threshold.0 / 2 * 3;
-        let room = recycle::room_to_prefill(&config.dir, wanted).map_err(io("measure free disk space"))?;
+        let prefill = recycle::prefill_bytes(&config.dir, wanted).map_err(io("measure free disk space"))?;
         let in_use = log_files(&config.dir).map_err(io("list its files"))?.len() as u64 * settings.target_file_size.0;
-        if room + in_use < wanted {
+        if prefill + in_use < wanted {
             let dir = config.dir.display();
             tracing::warn!(
-                %dir, available = room, wanted,
+                %dir, available = prefill, wanted,
                 "too little disk space to prefill the write-ahead log; \
                  add space or set wal_size = \"dev\""
             );
         }
-        settings.prefill_limit = Some(ReadableSize(room / 3 * 2));
+        settings.prefill_limit = Some(ReadableSize(prefill / 3 * 2));
     }
     let engine = Engine::open_with_file_system(settings, Arc::clone(&files)).map_err(|error| match error {
         Error::Corruption(reason) => WalError::Damaged { dir: config.dir.clone(), reason },
-        Error::Io(source) if space::passes(&source) => io("open it")(source),
+        Error::Io(source) if space::is_resource_exhausted(&source) => io("open it")(source),
         other => engine_error(other.to_string()),
     })?;
-    recycle::declare(&config.dir, recycles).map_err(io("update the recycling marker"))?;
+    recycle::set_marker(&config.dir, recycles).map_err(io("update the recycling marker"))?;
     let files_flushed = flush_all(&config.dir).map_err(io("flush recovered files"))?;
     let groups = recover::groups(&engine).map_err(engine_error)?;
-    let (mark, counted) = Mark::open(config.mark.as_deref()).map_err(io("open the flush counter"))?;
+    let (flush_counter, counted) =
+        FlushCounter::open(config.flush_counter.as_deref()).map_err(io("open the flush counter"))?;
     let (found, counted) = (recover::flushes(&engine), counted.unwrap_or(0));
-    let tail_cut = torn.or(files.opened());
-    let recovered = Recovered { groups, tail_cut, files_flushed, flushes_missing: counted.saturating_sub(found) };
-    Ok(Opened { engine, files, mark, flushes: found.max(counted), recovered })
+    let tail_truncation = torn.or(files.finish_recovery());
+    let recovered =
+        Recovered { groups, tail_truncation, files_flushed, flushes_missing: counted.saturating_sub(found) };
+    Ok(Opened { engine, files, flush_counter, flushes: found.max(counted), recovered })
 }
 
 /// The result of recovery.
 struct Opened {
-    engine: Engine<Files>,
-    files: Arc<Files>,
-    mark: Mark,
+    engine: Engine<WalFileSystem>,
+    files: Arc<WalFileSystem>,
+    flush_counter: FlushCounter,
     flushes: u64,
     recovered: Recovered,
 }
 
 struct Writer {
-    engine: Arc<Engine<Files>>,
-    files: Arc<Files>,
-    mark: Mark,
+    engine: Arc<Engine<WalFileSystem>>,
+    files: Arc<WalFileSystem>,
+    flush_counter: FlushCounter,
     /// The number of the latest flush at open.
     flushes: u64,
     config: WalConfig,
@@ -218,22 +220,22 @@ impl Writer {
         // Groups that pinned old files in the last purge, and whose keys have been rewritten since.
         let mut refreshed = BTreeSet::new();
         loop {
-            let most = if purger.copies() { COPYING_BYTES } else { usize::MAX };
-            let taken = self.shared.take(self.config.batch_bytes.min(most), self.config.purge_every);
+            let max_bytes = if purger.is_rewriting() { BATCH_BYTES_DURING_PURGE } else { usize::MAX };
+            let taken = self.shared.take(self.config.batch_bytes.min(max_bytes), self.config.purge_interval);
             let Some(requests) = taken else { return };
             let idle = requests.is_empty();
             if !idle {
-                if purger.copies() && requests.iter().any(|request| self.replaces(request)) {
+                if purger.is_rewriting() && requests.iter().any(|request| self.replaces(request)) {
                     // Waiting for the purge counts as flush time, so that it is detected as a stall (B4).
                     self.shared.flush_begins();
-                    purger.wait();
+                    purger.interrupt();
                 }
-                self.write(requests, !purger.copies(), &mut flushes);
+                self.write(requests, !purger.is_rewriting(), &mut flushes);
             }
-            let due = self.config.purge_every * if idle { 1 } else { PURGE_PATIENCE };
-            if let Some(found) = purger.ended() {
-                if let Some(laggards) = found {
-                    refreshed = self.free_old_files(laggards, &refreshed, &mut flushes);
+            let due = self.config.purge_interval * if idle { 1 } else { BUSY_PURGE_FACTOR };
+            if let Some(found) = purger.take_result() {
+                if let Some(pinning_groups) = found {
+                    refreshed = self.unpin_old_files(pinning_groups, &refreshed, &mut flushes);
                 }
                 last_purge = Instant::now();
             } else if last_purge.elapsed() >= due {
@@ -249,23 +251,23 @@ impl Writer {
                 let last = self.engine.last_index(write.group.get());
                 write.clear || write.entries.first().is_some_and(|first| Some(first.index) <= last)
             }
-            WalRequest::Forget { .. } => true,
+            WalRequest::DeleteGroup { .. } => true,
             WalRequest::Canary | WalRequest::Token { .. } | WalRequest::Fetch { .. } => false,
         }
     }
 
     /// Performs one group commit. `split` allows it to span several records.
-    fn write(&self, requests: Vec<WalRequest>, several: bool, flushes: &mut u64) {
+    fn write(&self, requests: Vec<WalRequest>, split: bool, flushes: &mut u64) {
         let bytes: usize = requests.iter().map(weight).sum();
         let mut batch = LogBatch::with_capacity(requests.len() * 4);
         let mut began = None;
         for request in &requests {
             match request {
                 WalRequest::Persist(write) => self.add(&mut batch, write),
-                WalRequest::Forget { group } => batch.add_command(group.get(), Command::Clean),
+                WalRequest::DeleteGroup { group } => batch.add_command(group.get(), Command::Clean),
                 WalRequest::Canary | WalRequest::Token { .. } | WalRequest::Fetch { .. } => {}
             }
-            if several && batch.approximate_size() >= RECORD_BYTES {
+            if split && batch.approximate_size() >= RECORD_BYTES {
                 // A power loss may keep any part of these records; see `find_torn_record` in `verify.rs`.
                 began.get_or_insert_with(|| self.shared.flush_begins());
                 self.append(std::mem::take(&mut batch), false);
@@ -288,12 +290,12 @@ impl Writer {
     /// the time at which earlier records of this group commit were appended, if there are any.
     fn flush(&self, mut batch: LogBatch, began: Option<BootTime>, flushes: &mut u64) -> (BootTime, Duration) {
         *flushes += 1;
-        self.put(&mut batch, GroupId(CANARY_GROUP), FLUSHES, flushes.to_be_bytes().to_vec());
+        self.put(&mut batch, GroupId(META_GROUP), FLUSHES, flushes.to_be_bytes().to_vec());
         let started = began.unwrap_or_else(|| self.shared.flush_begins());
         self.append(batch, true);
         let at = self.shared.flush_ended();
         // Update the counter before reporting the flush, so that it covers every acknowledged write.
-        if let Err(error) = self.files.when_there_is_room(|| self.mark.set(*flushes)) {
+        if let Err(error) = self.files.retry_while_full(|| self.flush_counter.set(*flushes)) {
             self.shared.poison(&format!("cannot write the flush counter: {error}"));
         }
         (at, at.since(started))
@@ -309,7 +311,7 @@ impl Writer {
     fn add(&self, batch: &mut LogBatch, write: &PersistWrite) {
         let group = write.group.get();
         if write.clear {
-            // `Command::Clean` would also delete the keys. This also removes entries appended earlier in the same
+            // `Command::PurgeAbandoned` would also delete the keys. This also removes entries appended earlier in the same
             // batch.
             batch.add_command(group, Command::Compact { index: u64::MAX });
         }
@@ -342,9 +344,9 @@ impl Writer {
     /// 128 KiB. On a slow disk that stalls the log for minutes (B4). To prevent it, the first time a group pins a file
     /// its keys are rewritten, since a key such as its assignment may be old. If it still pins a file, it is asked to
     /// compact.
-    fn free_old_files(&self, laggards: Vec<u64>, refreshed: &BTreeSet<u64>, flushes: &mut u64) -> BTreeSet<u64> {
+    fn unpin_old_files(&self, pinning_groups: Vec<u64>, refreshed: &BTreeSet<u64>, flushes: &mut u64) -> BTreeSet<u64> {
         let (held_by_entries, held_by_pairs): (Vec<u64>, Vec<u64>) =
-            laggards.into_iter().filter(|&id| id != CANARY_GROUP).partition(|id| refreshed.contains(id));
+            pinning_groups.into_iter().filter(|&id| id != META_GROUP).partition(|id| refreshed.contains(id));
         // Keys age again while entries pin a file, so the two remedies alternate.
         let mut fresh = BTreeSet::new();
         let mut batch = LogBatch::default();
@@ -353,7 +355,7 @@ impl Writer {
             if batch.approximate_size() > self.config.batch_bytes {
                 break;
             }
-            self.put_anew(&mut batch, id);
+            self.rewrite_keys(&mut batch, id);
             fresh.insert(id);
         }
         if !batch.is_empty() {
@@ -361,12 +363,12 @@ impl Writer {
         }
         if !held_by_entries.is_empty() {
             let groups = held_by_entries.into_iter().map(GroupId).collect();
-            self.shared.notify(vec![WalNotice::CompactWanted(groups)]);
+            self.shared.notify(vec![WalNotice::CompactionNeeded(groups)]);
         }
         fresh
     }
 
-    fn put_anew(&self, batch: &mut LogBatch, id: u64) {
+    fn rewrite_keys(&self, batch: &mut LogBatch, id: u64) {
         let mut pairs = Vec::new();
         let scanned = self.engine.scan_raw_messages(id, None, None, false, |key, value| {
             pairs.push((key.to_vec(), value.to_vec()));
@@ -386,13 +388,13 @@ fn notices(requests: Vec<WalRequest>, at: BootTime, took: Duration) -> Vec<WalNo
             WalRequest::Persist(write) => Some(WalNotice::Persisted { group: write.group, id: write.id, at }),
             WalRequest::Token { seq } => Some(WalNotice::Token { seq, age: took }),
             WalRequest::Canary => Some(WalNotice::Canary { at }),
-            WalRequest::Forget { .. } | WalRequest::Fetch { .. } => None,
+            WalRequest::DeleteGroup { .. } | WalRequest::Fetch { .. } => None,
         })
         .collect()
 }
 
 /// Serves reads for lagging followers on a separate thread, so that they never delay a flush.
-fn fetch_loop(engine: &Engine<Files>, shared: &Shared) {
+fn fetch_loop(engine: &Engine<WalFileSystem>, shared: &Shared) {
     while let Some(request) = shared.take_fetch() {
         let WalRequest::Fetch { group, from, to, max_bytes } = request else { continue };
         let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX);

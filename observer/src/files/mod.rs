@@ -4,6 +4,6 @@ mod snapshot;
 mod steady_time;
 mod view;
 
-pub use snapshot::{SnapshotFile, Snapshots, GENERATIONS};
+pub use snapshot::{SnapshotFile, SnapshotStore, GENERATIONS};
 pub use steady_time::SteadyTimeFile;
-pub use view::{View, ViewError};
+pub use view::{DirectoryView, ViewError};

@@ -18,7 +18,7 @@ use quorate_proto::ids::{LogIndex, Term};
 
 /// Snapshot files kept.
 pub const GENERATIONS: usize = 2;
-const FIXED: usize = FILE_HEADER_LEN + 8 + 8 + 8 + 4;
+const HEADER_LEN: usize = FILE_HEADER_LEN + 8 + 8 + 8 + 4;
 const SUFFIX: &str = ".snapshot";
 
 /// A snapshot as read.
@@ -34,11 +34,11 @@ pub struct SnapshotFile {
 
 /// The folder of snapshot files.
 #[derive(Clone, Debug)]
-pub struct Snapshots {
+pub struct SnapshotStore {
     dir: PathBuf,
 }
 
-impl Snapshots {
+impl SnapshotStore {
     /// Makes the folder if needed.
     ///
     /// # Errors
@@ -54,13 +54,13 @@ impl Snapshots {
     /// If anything fails the older files are untouched.
     pub fn save(&self, snapshot: &SnapshotFile) -> io::Result<()> {
         let path = self.path_of(snapshot.index);
-        let beside = path.with_extension("writing");
-        let mut file = File::create(&beside)?;
-        file.write_all(&head(snapshot))?;
+        let temp_path = path.with_extension("writing");
+        let mut file = File::create(&temp_path)?;
+        file.write_all(&encode_header(snapshot))?;
         file.write_all(&snapshot.data)?;
         file.sync_all()?;
         drop(file);
-        fs::rename(&beside, &path)?;
+        fs::rename(&temp_path, &path)?;
         File::open(&self.dir)?.sync_all()?;
         for (_, old) in self.list()?.into_iter().rev().skip(GENERATIONS) {
             fs::remove_file(old)?;
@@ -83,8 +83,8 @@ impl Snapshots {
                 Ok(snapshot) => {
                     tracing::warn!(file = %path.display(), index = %snapshot.index, "snapshot under a wrong name");
                 }
-                Err(Fault::Newer(why)) => return Err(io::Error::new(io::ErrorKind::Unsupported, why)),
-                Err(Fault::Damaged(why)) => {
+                Err(ParseError::Newer(why)) => return Err(io::Error::new(io::ErrorKind::Unsupported, why)),
+                Err(ParseError::Damaged(why)) => {
                     tracing::warn!(file = %path.display(), why, "damaged snapshot passed over");
                 }
             }
@@ -111,13 +111,13 @@ impl Snapshots {
     }
 }
 
-enum Fault {
+enum ParseError {
     Newer(String),
     Damaged(String),
 }
 
-fn head(snapshot: &SnapshotFile) -> Vec<u8> {
-    let mut out = Vec::with_capacity(FIXED);
+fn encode_header(snapshot: &SnapshotFile) -> Vec<u8> {
+    let mut out = Vec::with_capacity(HEADER_LEN);
     out.extend_from_slice(&FileHeader::current(FileKind::DirectorySnapshot).encode());
     let mut numbers = Vec::with_capacity(24);
     for number in [snapshot.index.get(), snapshot.term.get(), snapshot.data.len() as u64] {
@@ -129,24 +129,24 @@ fn head(snapshot: &SnapshotFile) -> Vec<u8> {
     out
 }
 
-fn parse(bytes: &[u8]) -> Result<SnapshotFile, Fault> {
+fn parse(bytes: &[u8]) -> Result<SnapshotFile, ParseError> {
     use quorate_proto::file_header::BadFileHeader;
     FileHeader::parse(FileKind::DirectorySnapshot, bytes).map_err(|error| match error {
-        BadFileHeader::Newer { .. } | BadFileHeader::Features { .. } => Fault::Newer(error.to_string()),
-        other => Fault::Damaged(other.to_string()),
+        BadFileHeader::Newer { .. } | BadFileHeader::Features { .. } => ParseError::Newer(error.to_string()),
+        other => ParseError::Damaged(other.to_string()),
     })?;
-    if bytes.len() < FIXED {
-        return Err(Fault::Damaged("too short".to_owned()));
+    if bytes.len() < HEADER_LEN {
+        return Err(ParseError::Damaged("too short".to_owned()));
     }
     let number = |at: usize| {
         let start = FILE_HEADER_LEN + at;
         u64::from_le_bytes(bytes[start..start + 8].try_into().expect("eight bytes"))
     };
-    let data = &bytes[FIXED..];
-    let stored = u32::from_le_bytes(bytes[FIXED - 4..FIXED].try_into().expect("four bytes"));
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[FILE_HEADER_LEN..FIXED - 4]), data);
+    let data = &bytes[HEADER_LEN..];
+    let stored = u32::from_le_bytes(bytes[HEADER_LEN - 4..HEADER_LEN].try_into().expect("four bytes"));
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[FILE_HEADER_LEN..HEADER_LEN - 4]), data);
     if number(16) != data.len() as u64 || stored != crc {
-        return Err(Fault::Damaged("length or checksum does not match".to_owned()));
+        return Err(ParseError::Damaged("length or checksum does not match".to_owned()));
     }
     Ok(SnapshotFile { index: LogIndex(number(0)), term: Term(number(8)), data: Bytes::copy_from_slice(data) })
 }
@@ -159,14 +159,14 @@ mod tests {
         SnapshotFile { index: LogIndex(index), term: Term(3), data: Bytes::from(vec![7; 100]) }
     }
 
-    fn newest(snapshots: &Snapshots) -> Option<u64> {
+    fn newest(snapshots: &SnapshotStore) -> Option<u64> {
         snapshots.newest(LogIndex(0), LogIndex(1_000)).expect("readable").map(|s| s.index.get())
     }
 
     #[test]
     fn two_generations_are_kept_and_the_newest_that_fits_the_log_is_used() {
         let dir = tempfile::tempdir().expect("a directory");
-        let snapshots = Snapshots::open(dir.path()).expect("opens");
+        let snapshots = SnapshotStore::open(dir.path()).expect("opens");
         for index in [10, 20, 30] {
             snapshots.save(&snapshot(index)).expect("saves");
         }
@@ -179,17 +179,17 @@ mod tests {
     #[test]
     fn a_damaged_snapshot_is_passed_over() {
         let dir = tempfile::tempdir().expect("a directory");
-        let snapshots = Snapshots::open(dir.path()).expect("opens");
+        let snapshots = SnapshotStore::open(dir.path()).expect("opens");
         snapshots.save(&snapshot(10)).expect("saves");
         snapshots.save(&snapshot(20)).expect("saves");
-        for at in 0..(FIXED + 100) {
+        for at in 0..(HEADER_LEN + 100) {
             let mut bytes = fs::read(snapshots.path_of(LogIndex(20))).expect("there");
             bytes[at] ^= 0x10;
             let found = parse(&bytes);
             assert!(found.is_err(), "byte {at}");
         }
-        let whole = fs::read(snapshots.path_of(LogIndex(20))).expect("there");
-        fs::write(snapshots.path_of(LogIndex(20)), &whole[..whole.len() - 1]).expect("writes");
+        let contents = fs::read(snapshots.path_of(LogIndex(20))).expect("there");
+        fs::write(snapshots.path_of(LogIndex(20)), &contents[..contents.len() - 1]).expect("writes");
         assert_eq!(newest(&snapshots), Some(10));
     }
 }

@@ -34,9 +34,9 @@ impl SteadyTimeFile {
     /// # Errors
     /// If the disk refuses; then there is none, as far as the disk allows: an older time could tell of a leap that is over.
     pub fn write(&self, (time, at): (LogTime, BootTime)) -> io::Result<()> {
-        let beside = self.path.with_extension("new");
-        std::fs::write(&beside, format!("{} {} {}\n", self.boot_id, time.0, at.0))
-            .and_then(|()| std::fs::rename(&beside, &self.path))
+        let temp_path = self.path.with_extension("new");
+        std::fs::write(&temp_path, format!("{} {} {}\n", self.boot_id, time.0, at.0))
+            .and_then(|()| std::fs::rename(&temp_path, &self.path))
             .inspect_err(|_| drop(std::fs::remove_file(&self.path)))
     }
 }

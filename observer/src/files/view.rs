@@ -19,8 +19,8 @@ const APPLIED: &[u8] = b"applied";
 /// sled's default of 1 GiB is for a database; this is a few megabytes.
 const CACHE_BYTES: u64 = 8 << 20;
 /// A view that is locked is tried so often, with so long a pause, and then made anew.
-const LOCKED_TRIES: u32 = 100;
-const LOCKED_PAUSE: Duration = Duration::from_millis(20);
+const LOCK_ATTEMPTS: u32 = 100;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Why the view can't be used. It is never a reason to stop.
 #[derive(Debug, thiserror::Error)]
@@ -40,34 +40,34 @@ fn is_locked(error: &sled::Error) -> bool {
 
 /// The view.
 #[derive(Debug)]
-pub struct View {
+pub struct DirectoryView {
     db: sled::Db,
     /// There until the view was refreshed.
-    trial: PathBuf,
+    open_marker: PathBuf,
 }
 
-impl View {
+impl DirectoryView {
     /// Opens it; a damaged one is emptied. sled panics at some kinds of damage, which ends the process: a start that finds the mark of
     /// one that did not get through begins a new view.
     ///
     /// # Errors
     /// If a new one can't be made either.
     pub fn open(dir: &Path) -> Result<Self, ViewError> {
-        let trial = dir.with_extension("trial");
-        if trial.exists() {
+        let open_marker = dir.with_extension("trial");
+        if open_marker.exists() {
             tracing::warn!("the last start did not get through with the view: rebuilding it");
             let _ = std::fs::remove_dir_all(dir);
         }
-        if let Err(error) = std::fs::write(&trial, "") {
+        if let Err(error) = std::fs::write(&open_marker, "") {
             tracing::warn!(%error, "going on without a mark for a view that cannot be opened");
         }
         let open = || sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None).open();
         let mut opened = open();
-        for _ in 0..LOCKED_TRIES {
+        for _ in 0..LOCK_ATTEMPTS {
             if !opened.as_ref().is_err_and(is_locked) {
                 break;
             }
-            std::thread::sleep(LOCKED_PAUSE);
+            std::thread::sleep(LOCK_RETRY_DELAY);
             opened = open();
         }
         let db = match opened {
@@ -78,7 +78,7 @@ impl View {
                 open()?
             }
         };
-        Ok(Self { db, trial })
+        Ok(Self { db, open_marker })
     }
 
     /// Log index that the view reflects; `None` = nothing certain.
@@ -125,7 +125,7 @@ impl View {
         }
         self.db.insert(APPLIED, &state.applied_index.to_be_bytes())?;
         self.db.flush()?;
-        let _ = std::fs::remove_file(&self.trial);
+        let _ = std::fs::remove_file(&self.open_marker);
         Ok(())
     }
 
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn the_view_carries_its_index_and_forgets_what_is_gone() {
         let dir = tempfile::tempdir().expect("a directory");
-        let view = View::open(dir.path()).expect("opens");
+        let view = DirectoryView::open(dir.path()).expect("opens");
         assert_eq!(view.applied(), None);
         view.db.insert(b"t/stale", b"x").expect("inserts");
         view.refresh(&directory(7)).expect("refreshes");
@@ -165,10 +165,10 @@ mod tests {
         let error = sled::open(dir.path()).expect_err("it is in use");
         assert!(is_locked(&error), "{error}");
         drop(view);
-        let again = View::open(dir.path()).expect("opens again");
+        let again = DirectoryView::open(dir.path()).expect("opens again");
         assert_eq!(again.applied(), Some(LogIndex(7)));
         drop(again);
-        let anew = View::open(dir.path()).expect("opens");
+        let anew = DirectoryView::open(dir.path()).expect("opens");
         assert_eq!(anew.applied(), None, "the last one was never refreshed");
         anew.refresh(&directory(8)).expect("refreshes");
     }

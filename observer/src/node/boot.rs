@@ -7,27 +7,27 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use quorate_consensus::observer::{self as core_of, ObserverCore, ObserverEvent, StartError};
-use quorate_host::clock::{Clock, MisledClock, SystemClock};
+use quorate_host::clock::{Clock, OffsetClock, SystemClock};
 use quorate_host::data_dir::{DataDir, NodeKind};
 use quorate_host::event_loop::{mailbox, Mailbox};
-use quorate_host::space::Gauge;
+use quorate_host::space::DiskSpaceSampler;
 use quorate_host::transport::{PeerSink, Transport, TransportConfig};
-use quorate_host::wal::{NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalNotices, WalProfile};
-use quorate_proto::control::{Memory, ObserverInfo};
+use quorate_host::wal::{NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalListener, WalProfile};
+use quorate_proto::control::{LogIntegrity, ObserverInfo};
 use quorate_proto::ids::{GroupId, LogIndex, NodeId, Ticket};
 use quorate_proto::time::BootTime;
 use tokio::sync::watch;
 
 use super::file_writer::FileWriter;
-use super::log_integrity::{self, Judgement, FLUSHES};
+use super::log_integrity::{self, IntegrityVerdict, FLUSHES};
 use super::metrics::Metrics;
 use super::route_publisher::RoutePublisher;
-use super::senders::{FromPeers, FromWal, MAILBOX};
+use super::senders::{PeerSender, WalSender, MAILBOX_CAPACITY};
 use super::shell::Shell;
 use crate::config::ObserverConfig;
 use crate::error::ObserverError;
 use crate::event::ShellEvent;
-use crate::files::{Snapshots, SteadyTimeFile};
+use crate::files::{SnapshotStore, SteadyTimeFile};
 
 /// What a start yields.
 pub(super) struct Booted {
@@ -38,38 +38,41 @@ pub(super) struct Booted {
     /// Keeps the lock.
     pub data_dir: DataDir,
     /// Writes snapshot files and the view.
-    pub files: JoinHandle<()>,
+    pub file_thread: JoinHandle<()>,
 }
 
 /// Starts everything but the listeners' services. Call it within the runtime.
 pub(super) fn boot(config: Arc<ObserverConfig>, closing: watch::Sender<bool>) -> Result<Booted, ObserverError> {
-    let released = config.disks()?.make_room().map_err(|e| ObserverError::io("cannot release the ballast", e))?;
+    let released =
+        config.disks()?.release_ballast_if_full().map_err(|e| ObserverError::io("cannot release the ballast", e))?;
     let mut data_dir = DataDir::open(&config.data_dir, NodeKind::Observer, config.cluster(), config.node())?;
     let clock: Arc<dyn Clock> = match &config.drill_wall_clock_file {
         Some(file) => {
             tracing::warn!(file = %file.display(), "DRILL: this observer's wall clock is off by what a file says");
-            Arc::new(MisledClock::new(file.clone()))
+            Arc::new(OffsetClock::new(file.clone()))
         }
         None => Arc::new(SystemClock),
     };
-    let (post, mailbox) = mailbox(MAILBOX);
-    let notices: Arc<dyn WalNotices> = Arc::new(FromWal { post: post.clone(), data_dir: config.data_dir.clone() });
-    let Remembered { wal, core, snapshots } = remember(&config, &data_dir, &clock, &notices)?;
-    data_dir.judged()?;
-    let sender = post.clone();
+    let (mailbox_sender, mailbox) = mailbox(MAILBOX_CAPACITY);
+    let notices: Arc<dyn WalListener> =
+        Arc::new(WalSender { mailbox: mailbox_sender.clone(), data_dir: config.data_dir.clone() });
+    let RecoveredState { wal, core, snapshots } = recover(&config, &data_dir, &clock, &notices)?;
+    data_dir.mark_log_checked()?;
+    let sender = mailbox_sender.clone();
     let notify = move |event| sender.push(event);
     let (files, file_thread) =
         FileWriter::start(&config, snapshots, steady_time(&config, &data_dir), core.directory(), notify)?;
-    let gauge_post = post.clone();
-    let sink: Arc<dyn PeerSink> = Arc::new(FromPeers { post: post.clone(), wal: Arc::downgrade(&wal) });
+    let monitor_sender = mailbox_sender.clone();
+    let sink: Arc<dyn PeerSink> = Arc::new(PeerSender { mailbox: mailbox_sender.clone(), wal: Arc::downgrade(&wal) });
     let transport_config = TransportConfig::new(config.cluster(), config.node(), data_dir.incarnation());
     let mut transport = Transport::new(transport_config.clone(), Arc::clone(&sink));
     transport.set_peers(config.observers.iter().map(|o| (NodeId(o.id), o.peer_address.clone())));
     if released {
         tracing::warn!("the disk was full at the start: the ballast is released");
     }
-    let tell = move |disks| gauge_post.push(ShellEvent::Core(ObserverEvent::Space(disks)));
-    let gauge = Gauge::start(config.disks()?, tell).map_err(|e| ObserverError::io("cannot start a thread", e))?;
+    let report_space = move |disks| monitor_sender.push(ShellEvent::Core(ObserverEvent::DiskSpaceMeasured(disks)));
+    let disk_monitor = DiskSpaceSampler::start(config.disks()?, report_space)
+        .map_err(|e| ObserverError::io("cannot start a thread", e))?;
     let routes = RoutePublisher::new(&core, clock.now());
     let shell = Shell {
         core,
@@ -78,7 +81,7 @@ pub(super) fn boot(config: Arc<ObserverConfig>, closing: watch::Sender<bool>) ->
         transport,
         config,
         metrics: Metrics::register(),
-        gauge,
+        disk_monitor,
         closing,
         files,
         routes,
@@ -87,40 +90,40 @@ pub(super) fn boot(config: Arc<ObserverConfig>, closing: watch::Sender<bool>) ->
         next_ticket: Ticket::ZERO,
         effects: Vec::new(),
         wal_requests: Vec::new(),
-        second: BootTime::ZERO,
+        next_refresh: BootTime::ZERO,
         fatal: None,
-        again: None,
-        poisoned: false,
+        restart_above: None,
+        wal_failed: false,
         terminated: false,
     };
-    Ok(Booted { mailbox, shell, sink, transport_config, data_dir, files: file_thread })
+    Ok(Booted { mailbox, shell, sink, transport_config, data_dir, file_thread })
 }
 
 /// The log, and what was made of it.
-struct Remembered {
+struct RecoveredState {
     wal: Arc<Wal>,
     core: ObserverCore,
-    snapshots: Snapshots,
+    snapshots: SnapshotStore,
 }
 
 /// Opens the log and judges it (B2). One that cannot be read is set aside: this observer then knows nothing, and learns
 /// everything from the others.
-fn remember(
+fn recover(
     config: &ObserverConfig,
     data_dir: &DataDir,
     clock: &Arc<dyn Clock>,
-    notices: &Arc<dyn WalNotices>,
-) -> Result<Remembered, ObserverError> {
+    notices: &Arc<dyn WalListener>,
+) -> Result<RecoveredState, ObserverError> {
     let dir = &config.data_dir;
     let before =
-        log_integrity::read(dir).map_err(|e| ObserverError::io("cannot read the marker of a suspect log", e))?;
+        log_integrity::read_marker(dir).map_err(|e| ObserverError::io("cannot read the marker of a suspect log", e))?;
     let why = match open_log(config, clock, notices) {
         Ok((wal, mut recovered)) => {
-            let judgement = log_integrity::judge(before, &recovered, data_dir.since_judged());
-            keep(dir, &judgement)?;
+            let verdict = log_integrity::assess(before, &recovered, data_dir.since_log_check());
+            persist_verdict(dir, &verdict)?;
             let group = recovered.groups.remove(&GroupId::DIRECTORY).unwrap_or_default();
-            match core(config, data_dir, group, judgement.memory, clock.now()) {
-                Ok((core, snapshots)) => return Ok(Remembered { wal: Arc::new(wal), core, snapshots }),
+            match build_core(config, data_dir, group, verdict.integrity, clock.now()) {
+                Ok((core, snapshots)) => return Ok(RecoveredState { wal: Arc::new(wal), core, snapshots }),
                 Err(ObserverError::Directory(why)) => {
                     wal.close();
                     why
@@ -133,51 +136,52 @@ fn remember(
         }
         Err(error) => return Err(error.into()),
     };
-    let aside = log_integrity::set_aside(dir, data_dir.incarnation())
+    let quarantine_dir = log_integrity::quarantine(dir, data_dir.incarnation())
         .map_err(|e| ObserverError::io("cannot set the damaged log aside", e))?;
-    tracing::error!(why, kept = %aside.display(), "log and snapshots cannot be read: they are set aside");
-    let judgement = Judgement::new(Memory::Lost, format!("{why}; kept in {}", aside.display()));
-    keep(dir, &judgement)?;
+    tracing::error!(why, kept = %quarantine_dir.display(), "log and snapshots cannot be read: they are set aside");
+    let verdict = IntegrityVerdict::new(LogIntegrity::Lost, format!("{why}; kept in {}", quarantine_dir.display()));
+    persist_verdict(dir, &verdict)?;
     let (wal, _) = open_log(config, clock, notices)?;
-    let (core, snapshots) = core(config, data_dir, RecoveredGroup::default(), judgement.memory, clock.now())?;
-    Ok(Remembered { wal: Arc::new(wal), core, snapshots })
+    let (core, snapshots) = build_core(config, data_dir, RecoveredGroup::default(), verdict.integrity, clock.now())?;
+    Ok(RecoveredState { wal: Arc::new(wal), core, snapshots })
 }
 
 fn open_log(
     config: &ObserverConfig,
     clock: &Arc<dyn Clock>,
-    notices: &Arc<dyn WalNotices>,
+    notices: &Arc<dyn WalListener>,
 ) -> Result<(Wal, Recovered), WalError> {
     let wal_config = WalConfig {
-        mark: Some(config.data_dir.join(FLUSHES)),
+        flush_counter: Some(config.data_dir.join(FLUSHES)),
         ..WalConfig::new(config.data_dir.join("wal"), WalProfile::Observer)
     };
     Wal::open(wal_config, Arc::new(NoFaults), Arc::clone(clock), Arc::clone(notices))
 }
 
 /// The verdict is durable before this observer says a word.
-fn keep(dir: &Path, judgement: &Judgement) -> Result<(), ObserverError> {
-    let Judgement { memory, why } = judgement;
-    match memory {
-        Memory::Sound => return Ok(()),
-        Memory::Empty => tracing::warn!(why, "this observer remembers nothing: it votes only after all others answered"),
-        Memory::Suspect | Memory::Lost => tracing::error!(
+fn persist_verdict(dir: &Path, verdict: &IntegrityVerdict) -> Result<(), ObserverError> {
+    let IntegrityVerdict { integrity, reason: why } = verdict;
+    match integrity {
+        LogIntegrity::Intact => return Ok(()),
+        LogIntegrity::Empty => tracing::warn!(why, "this observer remembers nothing: it votes only after all others answered"),
+        LogIntegrity::Suspect | LogIntegrity::Lost => tracing::error!(
             why,
             "the write-ahead log lost flushed entries: this observer votes only after all others answered and it caught up"
         ),
     }
-    log_integrity::write(dir, judgement).map_err(|e| ObserverError::io("cannot write the marker of a suspect log", e))
+    log_integrity::write_marker(dir, verdict)
+        .map_err(|e| ObserverError::io("cannot write the marker of a suspect log", e))
 }
 
-fn core(
+fn build_core(
     config: &ObserverConfig,
     data_dir: &DataDir,
     group: RecoveredGroup,
-    memory: Memory,
+    integrity: LogIntegrity,
     now: BootTime,
-) -> Result<(ObserverCore, Snapshots), ObserverError> {
-    let snapshots =
-        Snapshots::open(&config.data_dir.join("directory")).map_err(|e| ObserverError::io("directory snapshots", e))?;
+) -> Result<(ObserverCore, SnapshotStore), ObserverError> {
+    let snapshots = SnapshotStore::open(&config.data_dir.join("directory"))
+        .map_err(|e| ObserverError::io("directory snapshots", e))?;
     let restored = group.restored().map_err(|e| ObserverError::Directory(e.to_string()))?;
     let snapshot = match &restored {
         Some(restored) => {
@@ -195,21 +199,21 @@ fn core(
         incarnation: data_dir.incarnation(),
         pid: std::process::id(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: quorate_proto::entry::FEATURE_LEVEL,
+        feature_level: quorate_proto::entry::FEATURE_LEVEL,
         ..ObserverInfo::default()
     };
     let members = config.observers.iter().map(|o| NodeId(o.id)).collect();
     let mut core_config = core_of::ObserverConfig::new(config.cluster(), me, members, rand::random());
     core_config.timing = config.timing();
     core_config.snapshot_entries = config.snapshot_entries;
-    core_config.marks = config.marks();
+    core_config.space_thresholds = config.space_thresholds();
     core_config.disk = data_dir.identity().disk;
-    core_config.memory = memory;
+    core_config.log_integrity = integrity;
     core_config.steady_time = steady_time(config, data_dir).read();
     let data = snapshot.as_ref().map(|s| s.data.as_ref());
     let core = ObserverCore::new(core_config, restored, data, now).map_err(|error| match error {
         // What another version wrote is neither damaged nor lost, nor is the log of another set of observers.
-        StartError::Newer(_) | StartError::Members(_) => ObserverError::DataDir(error.to_string()),
+        StartError::NewerVersion(_) | StartError::MembershipMismatch(_) => ObserverError::DataDir(error.to_string()),
         _ => ObserverError::Directory(error.to_string()),
     })?;
     if let Some(snapshot) = snapshot {

@@ -7,29 +7,29 @@ use quorate_proto::ids::{Incarnation, NodeId};
 use quorate_proto::v1::Failover;
 
 use super::metrics::Metrics;
-use crate::routes::Picture;
+use crate::routes::RouteTable;
 
 /// Maximum number of leader changes logged per iteration. The death of a node can move a thousand leaders.
-const LEADER_LINES: usize = 20;
+const MAX_LEADER_LINES: usize = 20;
 
 /// The state that has already been logged.
 #[derive(Debug, Default)]
-pub(super) struct Story {
+pub(super) struct EventLog {
     nodes: BTreeMap<NodeId, (Incarnation, Incarnation)>,
-    failover: u64,
+    last_failover_id: u64,
 }
 
-impl Story {
+impl EventLog {
     /// Treats the contents of `directory` as already logged.
     pub(super) fn new(directory: &Directory) -> Self {
-        Self { nodes: nodes(directory), failover: directory.failovers().back().map_or(0, |f| f.id) }
+        Self { nodes: nodes(directory), last_failover_id: directory.failovers().back().map_or(0, |f| f.id) }
     }
 
     /// Logs new registrations, deaths and failovers.
-    pub(super) fn directory(&mut self, directory: &Directory, metrics: &Metrics) {
+    pub(super) fn log_directory_changes(&mut self, directory: &Directory, metrics: &Metrics) {
         let now = nodes(directory);
         for (node, (registered, dead)) in &now {
-            let name = directory.node(*node).map(|n| n.registered.name.as_str()).unwrap_or_default();
+            let name = directory.node(*node).map(|n| n.registration.name.as_str()).unwrap_or_default();
             let (before, dead_before) = self.nodes.get(node).copied().unwrap_or_default();
             if *registered != before {
                 tracing::info!(node = node.get(), name, incarnation = registered.get(), "data node registered");
@@ -39,10 +39,10 @@ impl Story {
             }
         }
         self.nodes = now;
-        let news = directory.failovers().iter().rev().take_while(|f| f.id > self.failover);
-        let news: Vec<&Failover> = news.collect();
-        for failover in news.into_iter().rev() {
-            self.failover = failover.id;
+        let new_failovers = directory.failovers().iter().rev().take_while(|f| f.id > self.last_failover_id);
+        let new_failovers: Vec<&Failover> = new_failovers.collect();
+        for failover in new_failovers.into_iter().rev() {
+            self.last_failover_id = failover.id;
             metrics.failover(failover);
             let phases: Vec<String> =
                 failover.phases.iter().map(|p| format!("{} {:.1}", p.name, millis(p.duration_us))).collect();
@@ -72,7 +72,7 @@ impl Story {
     }
 
     /// Logs the partitions whose leader changed.
-    pub(super) fn routes(&self, before: &Picture, after: &Picture) {
+    pub(super) fn log_leader_changes(&self, before: &RouteTable, after: &RouteTable) {
         let old: BTreeMap<(&str, u32), (u64, u64)> =
             before.leaders().map(|(t, p)| ((t, p.partition), (p.leader_node, p.epoch))).collect();
         let moved = after.leaders().filter(|(topic, p)| {
@@ -80,7 +80,7 @@ impl Story {
         });
         let mut more = 0;
         for (i, (topic, p)) in moved.enumerate() {
-            if i >= LEADER_LINES {
+            if i >= MAX_LEADER_LINES {
                 more += 1;
             } else if p.leader_node == 0 && p.epoch == 0 {
                 // A new topic whose first leaders are still being elected.
@@ -103,5 +103,5 @@ fn millis(micros: u64) -> f64 {
 }
 
 fn nodes(directory: &Directory) -> BTreeMap<NodeId, (Incarnation, Incarnation)> {
-    directory.nodes().iter().map(|(id, node)| (*id, (node.incarnation(), node.dead))).collect()
+    directory.nodes().iter().map(|(id, node)| (*id, (node.incarnation(), node.dead_incarnation))).collect()
 }

@@ -10,7 +10,7 @@ use quorate_proto::time::{BootTime, LogTime};
 use crate::config::ObserverConfig;
 use crate::error::ObserverError;
 use crate::event::ShellEvent;
-use crate::files::{SnapshotFile, Snapshots, SteadyTimeFile, View};
+use crate::files::{DirectoryView, SnapshotFile, SnapshotStore, SteadyTimeFile};
 
 enum Job {
     Snapshot(SnapshotFile),
@@ -32,12 +32,12 @@ impl FileWriter {
     /// Starts the thread. It reports the result of every snapshot write to `notify`.
     pub(super) fn start(
         config: &ObserverConfig,
-        snapshots: Snapshots,
+        snapshots: SnapshotStore,
         steady_time: SteadyTimeFile,
         directory: &Directory,
         notify: impl Fn(ShellEvent) + Send + 'static,
     ) -> Result<(Self, JoinHandle<()>), ObserverError> {
-        let view = View::open(&config.data_dir.join("view"));
+        let view = DirectoryView::open(&config.data_dir.join("view"));
         let view = view.inspect_err(|error| tracing::warn!(%error, "going on without the view")).ok();
         if view.as_ref().is_some_and(|view| view.applied() > Some(directory.applied().0)) {
             tracing::warn!("the view is ahead of the directory: it will be rebuilt");
@@ -47,8 +47,8 @@ impl FileWriter {
             for job in queue {
                 match job {
                     Job::Snapshot(snapshot) => notify(match snapshots.save(&snapshot) {
-                        Ok(()) => ShellEvent::Saved(snapshot),
-                        Err(error) => ShellEvent::NotSaved(snapshot, error.to_string()),
+                        Ok(()) => ShellEvent::SnapshotSaved(snapshot),
+                        Err(error) => ShellEvent::SnapshotFailed(snapshot, error.to_string()),
                     }),
                     Job::SteadyTime(time) => {
                         if let Err(error) = steady_time.write(time) {

@@ -19,7 +19,7 @@ pub(super) const METRICS: &[Metric] = &[
     metric("quorate_observer_leader", G, Unit::Count, "1 on the observer that leads"),
     metric("quorate_observer_term", G, Unit::Count, "Raft term of the observers"),
     metric("quorate_observer_sessions", G, Unit::Count, "Open sessions of data nodes"),
-    metric("quorate_observer_watchers", G, Unit::Count, "Clients that watch routes"),
+    metric("quorate_observer_route_watchers", G, Unit::Count, "Clients that watch routes"),
     metric("quorate_wal_queue_bytes", G, Unit::Bytes, "Bytes that wait for their flush"),
     metric(
         "quorate_disk_ok",
@@ -27,14 +27,14 @@ pub(super) const METRICS: &[Metric] = &[
         Unit::Count,
         "0 when flushes of the write-ahead log do not end in time, or the log is damaged",
     ),
-    metric("quorate_disk_room", G, Unit::Count, "Room on the disk: 0 ample, 1 nearly full, 2 full"),
+    metric("quorate_disk_space_level", G, Unit::Count, "Room on the disk: 0 ample, 1 nearly full, 2 full"),
     metric("quorate_disk_free_bytes", G, Unit::Bytes, "Free bytes, by directory"),
     metric("quorate_disk_free_inodes", G, Unit::Count, "Free inodes, by directory"),
     metric("quorate_disk_ballast_bytes", G, Unit::Bytes, "Bytes that are released when the disk is full, by directory"),
     metric("quorate_directory_lost", G, Unit::Count, "1 if the observers lost their directory and data nodes keep it"),
     metric("quorate_directory_version", G, Unit::Count, "Version of the directory"),
     metric("quorate_directory_applied_index", G, Unit::Count, "Last applied entry of the observers' log"),
-    metric("quorate_node_heard_age_seconds", G, Unit::Seconds, "Since this observer heard a data node"),
+    metric("quorate_node_heartbeat_age_seconds", G, Unit::Seconds, "Since this observer heard a data node"),
     metric("quorate_node_up", G, Unit::Count, "1 if a data node is neither dead nor suspect"),
     metric("quorate_partitions", G, Unit::Count, "Partitions"),
     metric("quorate_partitions_without_leader", G, Unit::Count, "Partitions that nobody leads"),
@@ -43,7 +43,7 @@ pub(super) const METRICS: &[Metric] = &[
     metric("quorate_failovers_total", C, Unit::Count, "Failovers recorded, by cause"),
     metric("quorate_stalls_total", C, Unit::Count, "Outages in which the leader did not change, by cause"),
     metric(
-        "quorate_suspicions_withdrawn_total",
+        "quorate_failovers_aborted_total",
         C,
         Unit::Count,
         "Leaders that were given up, with a permit, and went on all the same, by cause",
@@ -83,7 +83,7 @@ impl Metrics {
             leader: gauge!("quorate_observer_leader"),
             term: gauge!("quorate_observer_term"),
             sessions: gauge!("quorate_observer_sessions"),
-            watchers: gauge!("quorate_observer_watchers"),
+            watchers: gauge!("quorate_observer_route_watchers"),
             wal_queue: gauge!("quorate_wal_queue_bytes"),
             version: gauge!("quorate_directory_version"),
             applied: gauge!("quorate_directory_applied_index"),
@@ -104,7 +104,7 @@ impl Metrics {
             return;
         }
         if failover.withdrawn {
-            counter!("quorate_suspicions_withdrawn_total", "cause" => failover.cause.clone()).increment(1);
+            counter!("quorate_failovers_aborted_total", "cause" => failover.cause.clone()).increment(1);
             return;
         }
         counter!("quorate_failovers_total", "cause" => failover.cause.clone()).increment(1);
@@ -124,9 +124,9 @@ impl Metrics {
         self.sessions.set(float(sessions as u64));
         self.watchers.set(float(watchers as u64));
         self.wal_queue.set(float(wal_queue));
-        let me = core.me();
+        let me = core.info();
         gauge!("quorate_disk_ok").set(if me.stalled || me.log_damaged { 0.0 } else { 1.0 });
-        gauge!("quorate_disk_room").set(f64::from(me.room.number()));
+        gauge!("quorate_disk_space_level").set(f64::from(me.disk_space.number()));
         gauge!("quorate_directory_lost").set(if core.observers(now).lost_directory() { 1.0 } else { 0.0 });
         self.version.set(float(directory.version().get()));
         self.applied.set(float(directory.applied().0.get()));
@@ -140,12 +140,12 @@ impl Metrics {
             .count();
         self.leaderless.set(float(leaderless as u64));
         let shortest = directory.partitions().keys().filter_map(|g| core.lease_remaining(*g, now)).min();
-        self.lease_min.set(shortest.map_or(0.0, |span| span.as_secs_f64()));
+        self.lease_min.set(shortest.map_or(0.0, |duration| duration.as_secs_f64()));
         for (id, node) in directory.nodes() {
-            let labels = [("node", node.registered.name.clone())];
-            let heard = core.view().node(*id).map_or(0.0, |view| now.since(view.heard).as_secs_f64());
-            gauge!("quorate_node_heard_age_seconds", &labels).set(heard);
-            let up = node.is_live() && !core.view().suspect(*id, now);
+            let labels = [("node", node.registration.name.clone())];
+            let age_seconds = core.view().node(*id).map_or(0.0, |view| now.since(view.last_contact).as_secs_f64());
+            gauge!("quorate_node_heartbeat_age_seconds", &labels).set(age_seconds);
+            let up = node.is_live() && !core.view().is_suspect(*id, now);
             // One that was drained and emptied is not missed: no number, so that no alarm goes by it.
             let removed = !up && node.draining && !directory.partitions().values().any(|p| p.replica_on(*id).is_some());
             gauge!("quorate_node_up", &labels).set(if removed { f64::NAN } else { f64::from(u8::from(up)) });

@@ -5,23 +5,23 @@ use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 use tokio::sync::mpsc;
 
-use super::event_log::Story;
+use super::event_log::EventLog;
 use super::metrics::Metrics;
 use crate::config::ObserverConfig;
-use crate::routes::{Picture, Watchers, Who};
+use crate::routes::{ClientInfo, RouteTable, Watchers};
 
 /// The routes that were published last, and their watchers.
 pub(super) struct RoutePublisher {
     watchers: Watchers,
-    published: Picture,
-    event_log: Story,
+    published: RouteTable,
+    event_log: EventLog,
     /// The routes may differ from `published`.
     stale: bool,
 }
 
 impl RoutePublisher {
     pub(super) fn new(core: &ObserverCore, now: BootTime) -> Self {
-        let (published, event_log) = (Picture::take(core, None, now), Story::new(core.directory()));
+        let (published, event_log) = (RouteTable::capture(core, None, now), EventLog::new(core.directory()));
         Self { watchers: Watchers::default(), published, event_log, stale: true }
     }
 
@@ -40,24 +40,24 @@ impl RoutePublisher {
         if !std::mem::take(&mut self.stale) {
             return false;
         }
-        let current = Picture::take(core, core.leader().and_then(|leader| config.address_of(leader)), now);
-        if let Some(delta) = current.since(&self.published) {
-            self.watchers.push(&delta);
-            self.event_log.routes(&self.published, &current);
+        let current = RouteTable::capture(core, core.leader().and_then(|leader| config.address_of(leader)), now);
+        if let Some(delta) = current.delta_since(&self.published) {
+            self.watchers.broadcast(&delta);
+            self.event_log.log_leader_changes(&self.published, &current);
         }
         self.published = current;
-        self.event_log.directory(core.directory(), metrics);
+        self.event_log.log_directory_changes(core.directory(), metrics);
         true
     }
 
     /// Adds a watcher, which starts with the routes that were published last.
-    pub(super) fn watch(&mut self, client: Who, topics: Vec<String>) -> mpsc::Receiver<v1::Routes> {
+    pub(super) fn watch(&mut self, client: ClientInfo, topics: Vec<String>) -> mpsc::Receiver<v1::Routes> {
         self.watchers.add(client, topics, &self.published)
     }
 
     /// Removes the watchers that have disconnected, and counts the others.
     pub(super) fn count_watchers(&mut self) -> usize {
-        self.watchers.sweep();
+        self.watchers.remove_closed();
         self.watchers.len()
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_host::event_loop::Post;
+use quorate_host::event_loop::MailboxSender;
 use quorate_host::listen::Incoming;
 use quorate_host::transport::{peer_server, server, InMemorySnapshots, PeerSink, TransportConfig};
 use quorate_proto::v1::admin_server::AdminServer;
@@ -13,20 +13,20 @@ use tokio::sync::watch;
 
 use crate::config::ObserverConfig;
 use crate::event::ShellEvent;
-use crate::services::{DirectoryService, Loop, SessionService};
+use crate::services::{CoreHandle, DirectoryService, SessionService};
 
 /// Calls at a time on one connection: bounds what one client can have waiting.
-const STREAMS: u32 = 1_024;
+const MAX_CONCURRENT_STREAMS: u32 = 1_024;
 /// A connection that is silent for this long is pinged …
-const PING_AFTER: Duration = Duration::from_millis(500);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// … and given up this much later: half-open sessions are noticed before a node is suspect for silence.
-const PING_LOST: Duration = Duration::from_secs(1);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Everything that the services need.
 pub(super) struct Services<'a> {
     pub clients: Incoming,
     pub peers: Incoming,
-    pub post: &'a Post<ShellEvent>,
+    pub mailbox: &'a MailboxSender<ShellEvent>,
     pub closing: watch::Receiver<bool>,
     pub transport: TransportConfig,
     pub sink: Arc<dyn PeerSink>,
@@ -35,8 +35,8 @@ pub(super) struct Services<'a> {
 
 /// Starts both listeners on the runtime.
 pub(super) fn start(services: Services<'_>) {
-    let Services { clients, peers, post, mut closing, transport, sink, config } = services;
-    let core = Loop::new(post.clone(), Arc::clone(config));
+    let Services { clients, peers, mailbox, mut closing, transport, sink, config } = services;
+    let core = CoreHandle::new(mailbox.clone(), Arc::clone(config));
     let (directory, admin) = DirectoryService::servers(core.clone());
     let (health, health_service) = tonic_health::server::health_reporter();
     let reflection = || {
@@ -48,9 +48,9 @@ pub(super) fn start(services: Services<'_>) {
             .with_service_name("grpc.health.v1.Health")
     };
     let router = server()
-        .http2_keepalive_interval(Some(PING_AFTER))
-        .http2_keepalive_timeout(Some(PING_LOST))
-        .max_concurrent_streams(Some(STREAMS))
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .max_concurrent_streams(Some(MAX_CONCURRENT_STREAMS))
         .add_service(directory)
         .add_service(admin)
         .add_service(SessionService::server(core))

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use quorate_consensus::observer::{ObserverCore, ObserverEffect, ObserverEvent};
 use quorate_host::clock::Clock;
-use quorate_host::event_loop::Turn;
-use quorate_host::space::Gauge;
+use quorate_host::event_loop::EventHandler;
+use quorate_host::space::DiskSpaceSampler;
 use quorate_host::transport::Transport;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
-use quorate_proto::control::{Memory, Room, SessionDown};
+use quorate_proto::control::{DiskSpace, LogIntegrity, SessionDown};
 use quorate_proto::ids::{Incarnation, NodeId, Ticket};
 use quorate_proto::internal;
 use quorate_proto::refusal::{Reason, Refusal};
@@ -29,18 +29,18 @@ use super::route_publisher::RoutePublisher;
 use crate::config::ObserverConfig;
 use crate::event::{OpenedSession, Request, ShellEvent};
 use crate::files::SnapshotFile;
-use crate::routes::Who;
+use crate::routes::ClientInfo;
 
 /// Messages that wait for one data node; a node that reads slower has lost its session.
-const SESSION_QUEUE: usize = 1_024;
+const SESSION_QUEUE_CAPACITY: usize = 1_024;
 /// Metrics, node states and the view are refreshed this often.
-const SECOND: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-type Answer = oneshot::Sender<Result<(), Refusal>>;
+type ReplySender = oneshot::Sender<Result<(), Refusal>>;
 
 /// An open session on the shell's side. Dropping it ends the stream after what is queued.
-pub(super) struct SessionEnd {
-    down: mpsc::Sender<internal::SessionDown>,
+pub(super) struct SessionHandle {
+    outbound: mpsc::Sender<internal::SessionDown>,
     _ended: oneshot::Sender<()>,
 }
 
@@ -53,27 +53,27 @@ pub(super) struct Shell {
     pub config: Arc<ObserverConfig>,
     pub metrics: Metrics,
     /// Measures the disk and keeps the ballast (B5).
-    pub gauge: Gauge,
+    pub disk_monitor: DiskSpaceSampler,
     pub closing: watch::Sender<bool>,
     pub files: FileWriter,
     pub routes: RoutePublisher,
-    pub sessions: BTreeMap<Ticket, SessionEnd>,
+    pub sessions: BTreeMap<Ticket, SessionHandle>,
     /// Exit notices and administrative requests that wait for their answer.
-    pub replies: BTreeMap<Ticket, Answer>,
+    pub replies: BTreeMap<Ticket, ReplySender>,
     pub next_ticket: Ticket,
     pub effects: Vec<ObserverEffect>,
     pub wal_requests: Vec<WalRequest>,
-    pub second: BootTime,
+    pub next_refresh: BootTime,
     /// Why the process must end, beside an order to.
     pub fatal: Option<String>,
     /// It must start anew, with an incarnation above this one.
-    pub again: Option<Incarnation>,
-    pub poisoned: bool,
+    pub restart_above: Option<Incarnation>,
+    pub wal_failed: bool,
     pub terminated: bool,
 }
 
 impl Shell {
-    fn feed(&mut self, event: ObserverEvent) {
+    fn dispatch(&mut self, event: ObserverEvent) {
         let now = self.clock.now();
         self.core.handle(now, event, &mut self.effects);
         let mut effects = std::mem::take(&mut self.effects);
@@ -88,48 +88,48 @@ impl Shell {
         self.next_ticket
     }
 
-    fn request(&mut self, request: Request) {
+    fn on_request(&mut self, request: Request) {
         match request {
             Request::OpenSession(reply) => self.open_session(reply),
             Request::Session(event) => {
                 if let ObserverEvent::SessionClosed { session } = &event {
                     self.sessions.remove(session);
                 }
-                self.feed(event);
+                self.dispatch(event);
             }
-            Request::BadSession(session, reason) => {
+            Request::MalformedMessage(session, reason) => {
                 tracing::warn!(%session, reason, "a session message that means nothing");
-                self.say(session, SessionDown::Refused { reason, fatal: false, raise_above: None });
+                self.send_to_node(session, SessionDown::Refused { reason, fatal: false, raise_above: None });
             }
-            Request::Exit(notice, reply) => {
+            Request::ExitNotice(notice, reply) => {
                 let ticket = self.ticket();
                 self.replies.insert(ticket, reply);
-                self.feed(ObserverEvent::ExitNotice { ticket, notice });
+                self.dispatch(ObserverEvent::ExitNotice { ticket, notice });
             }
             Request::Admin(request, reply) => {
                 let ticket = self.ticket();
                 self.replies.insert(ticket, reply);
-                self.feed(ObserverEvent::Admin { ticket, request });
+                self.dispatch(ObserverEvent::Admin { ticket, request });
             }
-            Request::Watch(who, topics, reply) => self.watch(who, topics, reply),
-            Request::Clients(reply) => drop(reply.send(self.routes.clients())),
-            Request::Look(look) => look(&self.core, &self.config, self.clock.now()),
+            Request::Watch(client, topics, reply) => self.watch(client, topics, reply),
+            Request::ListClients(reply) => drop(reply.send(self.routes.clients())),
+            Request::Query(query) => query(&self.core, &self.config, self.clock.now()),
         }
     }
 
     fn open_session(&mut self, reply: oneshot::Sender<OpenedSession>) {
         let session = self.ticket();
-        let (down, out) = mpsc::channel(SESSION_QUEUE);
+        let (down, out) = mpsc::channel(SESSION_QUEUE_CAPACITY);
         let (end, ended) = oneshot::channel();
-        if reply.send(OpenedSession { session, down: out, ended }).is_ok() {
-            self.sessions.insert(session, SessionEnd { down, _ended: end });
-            self.feed(ObserverEvent::SessionOpened { session });
+        if reply.send(OpenedSession { session, outbound: out, closed: ended }).is_ok() {
+            self.sessions.insert(session, SessionHandle { outbound: down, _ended: end });
+            self.dispatch(ObserverEvent::SessionOpened { session });
         }
     }
 
     fn watch(
         &mut self,
-        who: Who,
+        client: ClientInfo,
         topics: Vec<String>,
         reply: oneshot::Sender<Result<mpsc::Receiver<v1::Routes>, Refusal>>,
     ) {
@@ -138,22 +138,23 @@ impl Shell {
             return;
         }
         let watchers = self.routes.count_watchers();
-        let answer = if watchers >= self.config.watchers_max {
+        let answer = if watchers >= self.config.max_route_watchers {
             let subject = format!("observer {}, {watchers} watchers", self.config.node_id);
             let action = "watch at another observer, or repeat the call later";
-            Err(Refusal::new(Reason::Busy, "too many watchers of routes", subject, action).retry_after(SECOND))
+            Err(Refusal::new(Reason::Busy, "too many watchers of routes", subject, action)
+                .retry_after(REFRESH_INTERVAL))
         } else {
             // What changed in this turn goes to the older watchers first: the picture must be the same for all.
             self.push_routes();
-            Ok(self.routes.watch(who, topics))
+            Ok(self.routes.watch(client, topics))
         };
         let _ = reply.send(answer);
     }
 
     /// A session whose node does not read is broken.
-    fn say(&mut self, session: Ticket, message: SessionDown) {
+    fn send_to_node(&mut self, session: Ticket, message: SessionDown) {
         let Some(end) = self.sessions.get(&session) else { return };
-        if end.down.try_send(message.into()).is_err() {
+        if end.outbound.try_send(message.into()).is_err() {
             // Its pump ends with it and reports the session closed.
             self.sessions.remove(&session);
         }
@@ -169,12 +170,12 @@ impl Shell {
         match effect {
             ObserverEffect::Persist(write) => self.wal_requests.push(WalRequest::Persist(write)),
             ObserverEffect::Send { node, lane, envelope } => self.transport.send(node, lane, envelope),
-            ObserverEffect::Gossip(table) => self.transport.gossip(&table),
+            ObserverEffect::Gossip(gossip) => self.transport.gossip(&gossip),
             ObserverEffect::Session { session, message } => {
                 if let SessionDown::Permits(permits) = message.as_ref() {
                     self.metrics.permits_pushed(permits.len());
                 }
-                self.say(session, *message);
+                self.send_to_node(session, *message);
             }
             ObserverEffect::CloseSession { session } => drop(self.sessions.remove(&session)),
             ObserverEffect::DirectoryChanged { .. } | ObserverEffect::Restored { .. } => {
@@ -186,20 +187,24 @@ impl Shell {
             ObserverEffect::SaveSnapshot { index, term, data } => {
                 self.files.save_snapshot(SnapshotFile { index, term, data })
             }
-            ObserverEffect::KeepTime(time) => self.files.save_steady_time(time),
+            ObserverEffect::SaveSteadyTime(time) => self.files.save_steady_time(time),
             ObserverEffect::LeaderChanged { leader } => {
                 self.routes.mark_stale();
                 tracing::info!(leader = leader.map_or(0, NodeId::get), term = %self.core.term(), "observers' leader");
             }
             ObserverEffect::Fatal(reason) => self.fatal = Some(reason),
-            ObserverEffect::Memory { memory, text } => self.remember(memory, &text),
-            ObserverEffect::StartAgain { above, forgot } => self.start_again(above, forgot),
-            ObserverEffect::Room(room) => match room {
-                Room::Ample => tracing::info!("the disk has room again"),
-                Room::Scarce => tracing::warn!("the disk is nearly full: leadership is passed on, no topics are added"),
-                Room::Full => tracing::error!("the disk is full: only what the protocol needs is logged"),
+            ObserverEffect::RejoinStatus { integrity, text } => self.on_rejoin_status(integrity, &text),
+            ObserverEffect::Restart { above_incarnation: above, suspect_reason } => {
+                self.request_restart(above, suspect_reason)
+            }
+            ObserverEffect::DiskSpaceChanged(disk_space) => match disk_space {
+                DiskSpace::Sufficient => tracing::info!("the disk has room again"),
+                DiskSpace::Low => {
+                    tracing::warn!("the disk is nearly full: leadership is passed on, no topics are added")
+                }
+                DiskSpace::Full => tracing::error!("the disk is full: only what the protocol needs is logged"),
             },
-            ObserverEffect::Ballast(order) => self.gauge.order(order),
+            ObserverEffect::Ballast(order) => self.disk_monitor.update_ballast(order),
             ObserverEffect::Note(quorate_consensus::effect::Note::Implausible { from, field }) => {
                 tracing::warn!(%from, field, "refused an implausible message from a peer");
                 ::metrics::counter!("quorate_implausible_messages_total").increment(1);
@@ -208,25 +213,25 @@ impl Shell {
         }
     }
 
-    fn remember(&mut self, memory: Memory, text: &str) {
-        if memory != Memory::Sound {
-            tracing::warn!(memory = memory.word(), "{text}");
+    fn on_rejoin_status(&mut self, integrity: LogIntegrity, text: &str) {
+        if integrity != LogIntegrity::Intact {
+            tracing::warn!(memory = integrity.name(), "{text}");
             return;
         }
         tracing::info!("{text}");
-        if let Err(error) = log_integrity::clear(&self.config.data_dir) {
+        if let Err(error) = log_integrity::remove_marker(&self.config.data_dir) {
             // The next start only waits for the others once more.
             tracing::warn!(%error, "the marker of a suspect log could not be removed");
         }
     }
 
-    fn start_again(&mut self, above: Incarnation, forgot: Option<String>) {
-        if let Some(why) = forgot {
+    fn request_restart(&mut self, above: Incarnation, suspect_reason: Option<String>) {
+        if let Some(why) = suspect_reason {
             tracing::error!(
                 why,
                 "this log contradicts what the other observers know: starting again without trust in it"
             );
-            let written = log_integrity::write_suspicion(&self.config.data_dir, &why);
+            let written = log_integrity::mark_suspect(&self.config.data_dir, &why);
             if let Err(error) = written {
                 self.fatal = Some(format!("the marker of a suspect log could not be written: {error}"));
             }
@@ -236,17 +241,17 @@ impl Shell {
                 "the others know greater incarnations of this observer: starting again"
             );
         }
-        self.again = Some(above);
+        self.restart_above = Some(above);
     }
 
     fn wal(&mut self, notice: WalNotice) {
         match notice {
-            WalNotice::Persisted { group, id, .. } => self.feed(ObserverEvent::Persisted { group, id }),
+            WalNotice::Persisted { group, id, .. } => self.dispatch(ObserverEvent::Persisted { group, id }),
             // The core asks for neither; compaction follows its own snapshots.
             WalNotice::Token { .. }
             | WalNotice::Canary { .. }
             | WalNotice::Fetched { .. }
-            | WalNotice::CompactWanted(_) => {}
+            | WalNotice::CompactionNeeded(_) => {}
         }
     }
 
@@ -254,16 +259,16 @@ impl Shell {
     fn push_routes(&mut self) {
         if self.routes.publish(&self.core, &self.config, &self.metrics, self.clock.now()) {
             let version = self.core.directory().version();
-            self.feed(ObserverEvent::RoutesPushed { version });
+            self.dispatch(ObserverEvent::RoutesPushed { version });
         }
     }
 
     fn every_second(&mut self) {
         let now = self.clock.now();
-        if now < self.second {
+        if now < self.next_refresh {
             return;
         }
-        self.second = now + SECOND;
+        self.next_refresh = now + REFRESH_INTERVAL;
         // Suspicion is no change of the directory, but clients see it in the nodes' states.
         self.routes.mark_stale();
         let watchers = self.routes.count_watchers();
@@ -272,26 +277,26 @@ impl Shell {
     }
 }
 
-impl Turn for Shell {
+impl EventHandler for Shell {
     type Event = ShellEvent;
 
     fn handle(&mut self, event: ShellEvent) {
         match event {
-            ShellEvent::Core(event) => self.feed(event),
-            ShellEvent::Request(request) => self.request(request),
+            ShellEvent::Core(event) => self.dispatch(event),
+            ShellEvent::Request(request) => self.on_request(request),
             ShellEvent::Wal(notice) => self.wal(notice),
-            ShellEvent::Saved(SnapshotFile { index, term, data }) => {
-                self.feed(ObserverEvent::SnapshotSaved { index, term, data });
+            ShellEvent::SnapshotSaved(SnapshotFile { index, term, data }) => {
+                self.dispatch(ObserverEvent::SnapshotSaved { index, term, data });
             }
-            ShellEvent::NotSaved(snapshot, error) => {
+            ShellEvent::SnapshotFailed(snapshot, error) => {
                 tracing::error!(error, "the directory's snapshot could not be written; trying again in a second");
                 self.files.on_snapshot_failed(snapshot);
             }
-            ShellEvent::Poisoned(reason) => {
+            ShellEvent::WalFailed(reason) => {
                 tracing::error!(reason, "the write-ahead log failed: stopping with status 74");
-                self.poisoned = true;
+                self.wal_failed = true;
             }
-            ShellEvent::DiskFull => self.gauge.measure(),
+            ShellEvent::DiskFull => self.disk_monitor.measure(),
             ShellEvent::Terminate => {
                 tracing::info!("closing");
                 self.terminated = true;
@@ -301,24 +306,24 @@ impl Turn for Shell {
 
     fn tick(&mut self) {
         let wall = self.clock.wall();
-        self.feed(ObserverEvent::Tick { wall });
+        self.dispatch(ObserverEvent::Tick { wall });
         self.every_second();
     }
 
-    fn rest(&self) -> Duration {
+    fn quiescent_for(&self) -> Duration {
         let now = self.clock.now();
-        self.core.next_deadline(now).min(self.second).since(now)
+        self.core.next_deadline(now).min(self.next_refresh).since(now)
     }
 
-    fn end(&mut self) -> ControlFlow<()> {
-        if self.poisoned {
+    fn end_iteration(&mut self) -> ControlFlow<()> {
+        if self.wal_failed {
             // Say nothing more; the exit is on its way.
             return ControlFlow::Continue(());
         }
         self.push_routes();
         self.wal.submit(self.wal_requests.drain(..));
         self.transport.flush();
-        if self.terminated || self.fatal.is_some() || self.again.is_some() {
+        if self.terminated || self.fatal.is_some() || self.restart_above.is_some() {
             self.closing.send_replace(true);
             self.routes.close();
             self.sessions.clear();

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::arbiter::Seen;
+use quorate_consensus::arbiter::ReceivedReport;
 use quorate_consensus::directory::{Node, Partition, Topic};
 use quorate_consensus::observer::ObserverCore;
-use quorate_proto::control::{Memory, ObserverInfo, Role, Room};
+use quorate_proto::control::{DiskSpace, LogIntegrity, ObserverInfo, Role};
 use quorate_proto::ids::{NodeId, PartitionNo, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
@@ -15,7 +15,7 @@ use quorate_proto::v1;
 use crate::config::ObserverConfig;
 
 /// A report older than this is not shown as the state of now: three heartbeats.
-fn fresh_for(core: &ObserverCore) -> Duration {
+fn max_report_age(core: &ObserverCore) -> Duration {
     core.timing().node_heartbeat * core.timing().missed_heartbeats
 }
 
@@ -32,7 +32,7 @@ pub fn topics(core: &ObserverCore, deleted: bool, now: BootTime) -> v1::ListTopi
 /// One topic by its full name.
 #[must_use]
 pub fn topic(core: &ObserverCore, name: &str, now: BootTime) -> Option<v1::TopicDescription> {
-    core.directory().topic_named(name).map(|topic| describe_topic(core, topic, now))
+    core.directory().topic_by_name(name).map(|topic| describe_topic(core, topic, now))
 }
 
 fn describe_topic(core: &ObserverCore, topic: &Topic, now: BootTime) -> v1::TopicDescription {
@@ -47,9 +47,9 @@ fn describe_topic(core: &ObserverCore, topic: &Topic, now: BootTime) -> v1::Topi
         partition: partitions.map(|p| describe_partition(core, topic, p, now)).collect(),
         retention_age_ms: topic.retention.age_ms(),
         retention_bytes: topic.retention.bytes_or_zero(),
-        keys_min: topic.retention.keys_kept().least,
+        keys_min: topic.retention.key_window_limits().min,
         deleted_at_us: topic.deleted.map_or(0, |deleted| deleted.at.0),
-        restorable_ms: topic.deleted.map_or(0, |d| u64::try_from(d.left.as_millis()).unwrap_or(u64::MAX)),
+        restorable_ms: topic.deleted.map_or(0, |d| u64::try_from(d.remaining.as_millis()).unwrap_or(u64::MAX)),
     }
 }
 
@@ -61,7 +61,7 @@ pub fn partition_of(
     number: PartitionNo,
     now: BootTime,
 ) -> Option<v1::PartitionDescription> {
-    let topic = core.directory().topic_named(name)?;
+    let topic = core.directory().topic_by_name(name)?;
     let group = topic.groups.get(usize::try_from(number.get()).ok()?)?;
     core.directory().partition(*group).map(|partition| describe_partition(core, topic, partition, now))
 }
@@ -74,24 +74,24 @@ fn describe_partition(
 ) -> v1::PartitionDescription {
     let directory = core.directory();
     let report = |replica: ReplicaId, node: NodeId| {
-        let seen = core.view().report(directory, partition.group, replica, node)?;
-        (now.since(seen.at) <= fresh_for(core)).then_some(seen)
+        let latest = core.view().report(directory, partition.group, replica, node)?;
+        (now.since(latest.received_at) <= max_report_age(core)).then_some(latest)
     };
     let leader = directory.leader_of(partition.group);
     let leading = leader.and_then(|(node, lease)| report(lease.replica, node));
     let furthest = || {
         partition
-            .all()
+            .all_replicas()
             .filter_map(|(replica, node)| core.view().flushed(partition.group, replica, node))
             .map(|f| f.index)
             .max()
     };
-    let last = leading.map(|seen| seen.report.last_index).or_else(furthest);
+    let last = leading.map(|latest| latest.report.last_index).or_else(furthest);
     let replica = |(replica, node): (ReplicaId, NodeId)| {
-        let seen = report(replica, node);
+        let latest = report(replica, node);
         // Of a process that is not heard: how far its log was flushed by its last word.
         let known = || core.view().flushed(partition.group, replica, node).map(|known| known.index);
-        let index = seen.map(|s| s.report.last_index).or_else(known).unwrap_or_default();
+        let index = latest.map(|s| s.report.last_index).or_else(known).unwrap_or_default();
         v1::ReplicaDescription {
             node: node.get(),
             node_name: name_of(core, node),
@@ -99,7 +99,7 @@ fn describe_partition(
             state: if partition.lost.contains(&replica) {
                 "lost".to_owned()
             } else {
-                state_of(core, node, seen, partition, now).to_owned()
+                state_of(core, node, latest, partition, now).to_owned()
             },
             last_index: index.get(),
             lag: last.map_or(0, |last| last.get().saturating_sub(index.get())),
@@ -107,10 +107,10 @@ fn describe_partition(
         }
     };
     let reported_term =
-        partition.all().filter_map(|(replica, node)| report(replica, node)).map(|s| s.report.term).max();
+        partition.all_replicas().filter_map(|(replica, node)| report(replica, node)).map(|s| s.report.term).max();
     let known_end = || {
-        let reports = partition.all().filter_map(|(replica, node)| report(replica, node));
-        reports.map(|seen| seen.report.high_watermark.get()).max().unwrap_or_default()
+        let reports = partition.all_replicas().filter_map(|(replica, node)| report(replica, node));
+        reports.map(|latest| latest.report.high_watermark.get()).max().unwrap_or_default()
     };
     let remaining = core.lease_remaining(partition.group, now).filter(|_| leader.is_some());
     v1::PartitionDescription {
@@ -123,38 +123,38 @@ fn describe_partition(
         epoch: partition.lease.map_or(0, |lease| lease.term.get()),
         term: reported_term.max(partition.lease.map(|lease| lease.term)).map_or(0, Term::get),
         permit_epoch: partition.permit_epoch.get(),
-        replicas: partition.all().map(replica).collect(),
-        lease_remaining_ms: remaining.map_or(-1, |span| i64::try_from(span.as_millis()).unwrap_or(i64::MAX)),
+        replicas: partition.all_replicas().map(replica).collect(),
+        lease_remaining_ms: remaining.map_or(-1, |duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)),
         // Without a leader: what a replica last knew to be committed.
-        high_watermark: leading.map_or_else(known_end, |seen| seen.report.high_watermark.get()),
-        digest: leading.map(|seen| hex(&seen.report.digest)).unwrap_or_default(),
+        high_watermark: leading.map_or_else(known_end, |latest| latest.report.high_watermark.get()),
+        digest: leading.map(|latest| hex(&latest.report.digest)).unwrap_or_default(),
         authoritative: core.is_leading() && (leader.is_none() || leading.is_some()),
         as_of_us: core.cluster_time(now).0,
-        pinned_to: partition.pin.map(|node| name_of(core, node)).unwrap_or_default(),
-        low_watermark: leading.map_or(0, |seen| seen.report.low_watermark.get()),
-        oldest_record_us: leading.map_or(0, |seen| seen.report.oldest.0),
-        keys_since_us: leading.map_or(0, |seen| seen.report.keys.since.0),
-        keys_short: leading.is_some_and(|seen| seen.report.keys.short),
-        refused: leading.map(|seen| seen.report.strain.refused().to_owned()).unwrap_or_default(),
+        pinned_to: partition.pinned_node.map(|node| name_of(core, node)).unwrap_or_default(),
+        low_watermark: leading.map_or(0, |latest| latest.report.low_watermark.get()),
+        oldest_record_us: leading.map_or(0, |latest| latest.report.oldest_record_time.0),
+        keys_since_us: leading.map_or(0, |latest| latest.report.keys.since.0),
+        key_window_shortened: leading.is_some_and(|latest| latest.report.keys.shortened),
+        shed_priorities: leading.map(|latest| latest.report.overload.shed_priorities().to_owned()).unwrap_or_default(),
     }
 }
 
 fn state_of(
     core: &ObserverCore,
     node: NodeId,
-    seen: Option<&Seen>,
+    latest: Option<&ReceivedReport>,
     partition: &Partition,
     now: BootTime,
 ) -> &'static str {
     let live = core.directory().node(node).is_some_and(Node::is_live);
-    let Some(seen) = seen.filter(|_| live) else {
-        return if !live || core.view().suspect(node, now) { "down" } else { "unknown" };
+    let Some(latest) = latest.filter(|_| live) else {
+        return if !live || core.view().is_suspect(node, now) { "down" } else { "unknown" };
     };
-    match seen.report.role {
+    match latest.report.role {
         // It was voted out and has not heard of it.
-        Role::Leader if partition.lease.is_some_and(|lease| lease.term > seen.report.term) => "unknown",
+        Role::Leader if partition.lease.is_some_and(|lease| lease.term > latest.report.term) => "unknown",
         Role::Leader => "leader",
-        Role::Follower if seen.report.learner => "learner",
+        Role::Follower if latest.report.learner => "learner",
         Role::Follower => "follower",
         Role::Candidate => "candidate",
         Role::Quarantined => "quarantined",
@@ -162,7 +162,7 @@ fn state_of(
 }
 
 fn name_of(core: &ObserverCore, node: NodeId) -> String {
-    core.directory().node(node).map(|n| n.registered.name.clone()).unwrap_or_default()
+    core.directory().node(node).map(|n| n.registration.name.clone()).unwrap_or_default()
 }
 
 /// Data nodes, then observers.
@@ -171,14 +171,14 @@ pub fn nodes(core: &ObserverCore, config: &ObserverConfig, now: BootTime) -> v1:
     let directory = core.directory();
     let mut nodes: Vec<v1::NodeDescription> =
         directory.nodes().iter().map(|(id, node)| data_node(core, *id, node, now)).collect();
-    let me = core.me();
+    let me = core.info();
     nodes.extend(config.observers.iter().map(|member| {
         let id = NodeId(member.id);
-        let heard = core.view().observers(now).find(|(info, _)| info.node == id);
+        let gossip = core.view().observers(now).find(|(info, _)| info.node == id);
         let (info, age) = if id == me.node {
             (Some(&me), Duration::ZERO)
         } else {
-            (heard.map(|(info, _)| info), heard.map_or(Duration::MAX, |(_, age)| age))
+            (gossip.map(|(info, _)| info), gossip.map_or(Duration::MAX, |(_, age)| age))
         };
         let mut described = observer(core, id, info, age);
         described.name.clone_from(&member.name);
@@ -196,13 +196,13 @@ pub fn nodes(core: &ObserverCore, config: &ObserverConfig, now: BootTime) -> v1:
 
 fn observer(core: &ObserverCore, id: NodeId, info: Option<&ObserverInfo>, age: Duration) -> v1::NodeDescription {
     let health = match info {
-        Some(_) if age <= fresh_for(core) => "up",
+        Some(_) if age <= max_report_age(core) => "up",
         Some(_) => "suspect",
         None => "unknown",
     };
-    let memory = info.map_or(Memory::Sound, |info| info.memory);
+    let integrity = info.map_or(LogIntegrity::Intact, |info| info.log_integrity);
     let state = match core.leader() {
-        _ if health == "up" && memory != Memory::Sound => memory_text(memory),
+        _ if health == "up" && integrity != LogIntegrity::Intact => integrity_text(integrity),
         Some(leader) if leader == id && health == "up" => "leader",
         _ if health == "up" => "follower",
         _ => "",
@@ -210,7 +210,7 @@ fn observer(core: &ObserverCore, id: NodeId, info: Option<&ObserverInfo>, age: D
     let disk = match info.filter(|_| health == "up") {
         Some(info) if info.stalled => "disk stalled",
         Some(info) if info.log_damaged => "disk failed",
-        Some(info) => disk_text(info.room),
+        Some(info) => disk_text(info.disk_space),
         None => "",
     };
     v1::NodeDescription {
@@ -227,19 +227,19 @@ fn observer(core: &ObserverCore, id: NodeId, info: Option<&ObserverInfo>, age: D
 }
 
 /// Why an observer does not vote (B2).
-fn memory_text(memory: Memory) -> &'static str {
-    match memory {
-        Memory::Sound => "",
-        Memory::Suspect => "no vote: log suspect",
-        Memory::Lost => "no vote: log lost",
-        Memory::Empty => "no vote: disk empty",
+fn integrity_text(integrity: LogIntegrity) -> &'static str {
+    match integrity {
+        LogIntegrity::Intact => "",
+        LogIntegrity::Suspect => "no vote: log suspect",
+        LogIntegrity::Lost => "no vote: log lost",
+        LogIntegrity::Empty => "no vote: disk empty",
     }
 }
 
 /// One data node by name or number.
 #[must_use]
 pub fn node_named(core: &ObserverCore, text: &str, now: BootTime) -> Option<v1::NodeDescription> {
-    core.directory().node_named(text).map(|node| data_node(core, node.registered.node, node, now))
+    core.directory().node_by_name(text).map(|node| data_node(core, node.registration.node, node, now))
 }
 
 fn data_node(core: &ObserverCore, id: NodeId, node: &Node, now: BootTime) -> v1::NodeDescription {
@@ -247,7 +247,7 @@ fn data_node(core: &ObserverCore, id: NodeId, node: &Node, now: BootTime) -> v1:
     let view = core.view().node(id);
     let health = if !node.is_live() {
         "dead"
-    } else if core.view().suspect(id, now) {
+    } else if core.view().is_suspect(id, now) {
         "suspect"
     } else if view.is_some_and(|v| v.session.is_some()) {
         "up"
@@ -256,18 +256,18 @@ fn data_node(core: &ObserverCore, id: NodeId, node: &Node, now: BootTime) -> v1:
     };
     let hosted = directory.partitions().values().filter(|p| p.replica_on(id).is_some());
     let led = hosted.clone().filter(|p| directory.leader_of(p.group).is_some_and(|(leader, _)| leader == id));
-    let state = if core.view().draining(directory, id) { "draining" } else { "" };
+    let state = if core.view().is_draining(directory, id) { "draining" } else { "" };
     v1::NodeDescription {
         id: id.get(),
-        name: node.registered.name.clone(),
+        name: node.registration.name.clone(),
         role: "server".to_owned(),
-        address: node.registered.address.clone(),
-        pid: node.registered.pid,
-        incarnation: node.registered.incarnation.get(),
+        address: node.registration.address.clone(),
+        pid: node.registration.pid,
+        incarnation: node.registration.incarnation.get(),
         health: health.to_owned(),
         leaders: u32::try_from(led.count()).unwrap_or(u32::MAX),
         replicas: u32::try_from(hosted.count()).unwrap_or(u32::MAX),
-        version: node.registered.version.clone(),
+        version: node.registration.version.clone(),
         state: state.to_owned(),
         disk: disk_of(core, id).to_owned(),
     }
@@ -278,16 +278,16 @@ fn disk_of(core: &ObserverCore, node: NodeId) -> &'static str {
     match core.view().node(node) {
         Some(view) if !view.disk_ok && view.wal_age <= core.timing().wal_stall => "disk failed",
         Some(view) if !view.disk_healthy(core.timing()) => "disk stalled",
-        Some(view) => disk_text(view.room),
+        Some(view) => disk_text(view.disk_space),
         None => "",
     }
 }
 
-fn disk_text(room: Room) -> &'static str {
-    match room {
-        Room::Ample => "",
-        Room::Scarce => "disk nearly full",
-        Room::Full => "disk full",
+fn disk_text(disk_space: DiskSpace) -> &'static str {
+    match disk_space {
+        DiskSpace::Sufficient => "",
+        DiskSpace::Low => "disk nearly full",
+        DiskSpace::Full => "disk full",
     }
 }
 

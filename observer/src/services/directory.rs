@@ -17,30 +17,30 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request as Call, Response, Status};
 
-use super::{describe, explain, tasks, Loop, Request, MESSAGE_MAX};
-use crate::routes::{Who, PROTOCOL_VERSION};
+use super::{describe, explain, tasks, CoreHandle, Request, MAX_MESSAGE_BYTES};
+use crate::routes::{ClientInfo, PROTOCOL_VERSION};
 
 /// Failovers listed when the caller names no limit.
-const FAILOVERS: u32 = 100;
+const DEFAULT_FAILOVER_LIMIT: u32 = 100;
 /// Tasks listed if the caller does not say how many.
-const TASKS: u32 = 100;
+const DEFAULT_TASK_LIMIT: u32 = 100;
 
 /// Both services.
 #[derive(Clone)]
 pub struct DirectoryService {
-    pub(super) core: Loop,
+    pub(super) core: CoreHandle,
 }
 
 impl DirectoryService {
     /// Ready for a tonic router.
     #[must_use]
-    pub fn servers(core: Loop) -> (DirectoryServer<Self>, AdminServer<Self>) {
+    pub fn servers(core: CoreHandle) -> (DirectoryServer<Self>, AdminServer<Self>) {
         let service = Self { core };
         let directory = DirectoryServer::new(service.clone());
         let admin = AdminServer::new(service);
         (
-            directory.max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX),
-            admin.max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX),
+            directory.max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES),
+            admin.max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES),
         )
     }
 
@@ -61,46 +61,51 @@ impl DirectoryService {
         }
         let topics = request.topics.iter().map(|name| full_name(name)).collect::<Result<Vec<_>, _>>()?;
         let (reply, watching) = oneshot::channel();
-        self.core.ask(Request::Watch(Who::of(&request), topics, reply))?;
-        let routes = self.core.answer(watching).await??;
+        self.core.try_send(Request::Watch(ClientInfo::from_request(&request), topics, reply))?;
+        let routes = self.core.await_reply(watching).await??;
         Ok(Box::pin(ReceiverStream::new(routes).map(Ok)))
     }
 
     async fn nodes(&self) -> Result<v1::ListNodesResponse, Refusal> {
-        let nodes = self.core.look(describe::nodes).await?;
+        let nodes = self.core.query(describe::nodes).await?;
         let (reply, clients) = oneshot::channel();
-        self.core.ask(Request::Clients(reply))?;
-        Ok(v1::ListNodesResponse { clients: self.core.answer(clients).await?, ..nodes })
+        self.core.try_send(Request::ListClients(reply))?;
+        Ok(v1::ListNodesResponse { clients: self.core.await_reply(clients).await?, ..nodes })
     }
 
     pub(super) async fn topic(&self, name: String) -> Result<v1::TopicDescription, Refusal> {
         let name = full_name(&name)?;
         let unknown = unknown_topic(&name);
-        let found = self.core.look(move |core, _, now| describe::topic(core, &name, now)).await?;
-        self.known(found, unknown).await
+        let found = self.core.query(move |core, _, now| describe::topic(core, &name, now)).await?;
+        self.found_or_refuse(found, unknown).await
     }
 
     /// What was found; else why it was not. Observers that lost their directory know of no topic at all, and must not send
     /// anybody to create it anew.
-    async fn known<T>(&self, found: Option<T>, unknown: Refusal) -> Result<T, Refusal> {
+    async fn found_or_refuse<T>(&self, found: Option<T>, unknown: Refusal) -> Result<T, Refusal> {
         let Some(found) = found else {
-            let lost = self.core.look(|core, _, now| core.observers(now).lost_directory()).await?;
+            let lost = self.core.query(|core, _, now| core.observers(now).lost_directory()).await?;
             return Err(if lost { directory_lost(unknown.subject) } else { unknown });
         };
         Ok(found)
     }
 
     /// The same call done once, however often it comes.
-    pub(super) async fn admin_once(&self, id: &Bytes, subject: &str, request: AdminRequest) -> Result<(), Refusal> {
-        let operation = operation(subject, id)?;
-        self.admin(AdminRequest::Once { operation, request: Box::new(request) }).await
+    pub(super) async fn admin_idempotent(
+        &self,
+        id: &Bytes,
+        subject: &str,
+        request: AdminRequest,
+    ) -> Result<(), Refusal> {
+        let operation = parse_operation_id(subject, id)?;
+        self.admin(AdminRequest::Idempotent { operation, request: Box::new(request) }).await
     }
 
     /// Asks the core for a change and waits for its outcome.
     pub(super) async fn admin(&self, request: AdminRequest) -> Result<(), Refusal> {
         let (reply, done) = oneshot::channel();
-        self.core.ask(Request::Admin(request, reply))?;
-        self.core.answer(done).await?.map_err(|mut refusal| {
+        self.core.try_send(Request::Admin(request, reply))?;
+        self.core.await_reply(done).await?.map_err(|mut refusal| {
             let address = refusal.leader.and_then(|leader| self.core.config.address_of(leader));
             if let Some(address) = address.filter(|_| refusal.reason == Reason::NotLeader) {
                 refusal.action = format!("ask the observer that leads, at {address}");
@@ -111,8 +116,8 @@ impl DirectoryService {
 
     async fn partition(&self, name: String, number: PartitionNo) -> Result<v1::PartitionDescription, Refusal> {
         let missing = unknown_partition(&name, number);
-        let found = self.core.look(move |core, _, now| describe::partition_of(core, &name, number, now)).await?;
-        self.known(found, missing).await
+        let found = self.core.query(move |core, _, now| describe::partition_of(core, &name, number, now)).await?;
+        self.found_or_refuse(found, missing).await
     }
 
     async fn explain(&self, request: v1::ExplainRequest) -> Result<v1::ExplainResponse, Refusal> {
@@ -123,38 +128,38 @@ impl DirectoryService {
             Some(number) => unknown_partition(&named, number),
             None => unknown_topic(&named),
         };
-        let look = move |core: &ObserverCore, now| explain::explain(core, topic.as_deref(), number, now);
-        let found = self.core.look(move |core, _, now| look(core, now)).await?;
-        self.known(found, unknown).await
+        let query = move |core: &ObserverCore, now| explain::explain(core, topic.as_deref(), number, now);
+        let found = self.core.query(move |core, _, now| query(core, now)).await?;
+        self.found_or_refuse(found, unknown).await
     }
 
     async fn handoff(&self, request: v1::HandoffRequest) -> Result<v1::HandoffResponse, Refusal> {
         let v1::HandoffRequest { topic, partition, to_node: to, pin, operation_id } = request;
         let (topic, partition) = (full_name(&topic)?, PartitionNo(partition));
         let request = AdminRequest::Handoff { topic: topic.clone(), partition, to, pin };
-        self.admin_once(&operation_id, &topic, request).await?;
+        self.admin_idempotent(&operation_id, &topic, request).await?;
         Ok(v1::HandoffResponse { partition: Some(self.partition(topic, partition).await?) })
     }
 
     async fn drain(&self, request: v1::DrainNodeRequest) -> Result<v1::DrainNodeResponse, Refusal> {
         let v1::DrainNodeRequest { node, drain: draining, operation_id } = request;
-        self.admin_once(&operation_id, &node, AdminRequest::Drain { node: node.clone(), draining }).await?;
-        let node = self.core.look(move |core, _, now| describe::node_named(core, &node, now)).await?;
+        self.admin_idempotent(&operation_id, &node, AdminRequest::Drain { node: node.clone(), draining }).await?;
+        let node = self.core.query(move |core, _, now| describe::node_named(core, &node, now)).await?;
         Ok(v1::DrainNodeResponse { node })
     }
 
     async fn replace(&self, request: v1::ReplaceReplicaRequest) -> Result<v1::TaskDescription, Refusal> {
         let v1::ReplaceReplicaRequest { topic, partition, from_node: from, to_node: to, operation_id } = request;
         let (topic, partition) = (full_name(&topic)?, PartitionNo(partition));
-        let request = AdminRequest::Replace { topic: topic.clone(), partition, from, to };
-        self.admin_once(&operation_id, &topic, request).await?;
-        let look = move |core: &quorate_consensus::observer::ObserverCore, now| {
+        let request = AdminRequest::ReplaceReplica { topic: topic.clone(), partition, from, to };
+        self.admin_idempotent(&operation_id, &topic, request).await?;
+        let query = move |core: &quorate_consensus::observer::ObserverCore, now| {
             let directory = core.directory();
-            let group = directory.topic_named(&topic)?.groups.get(usize::try_from(partition.get()).ok()?)?;
+            let group = directory.topic_by_name(&topic)?.groups.get(usize::try_from(partition.get()).ok()?)?;
             let newest = directory.tasks().rev().find(|task| task.group == *group)?;
             tasks::find(core, newest.id, now)
         };
-        let found = self.core.look(move |core, _, now| look(core, now)).await?;
+        let found = self.core.query(move |core, _, now| query(core, now)).await?;
         found.ok_or_else(|| unknown_task("the new task"))
     }
 
@@ -166,10 +171,10 @@ impl DirectoryService {
         let v1::BreakGlassRequest { topic, partition, node, plan } = request;
         let (topic, partition) = (full_name(&topic)?, PartitionNo(partition));
         if plan.is_empty() {
-            let look = move |core: &quorate_consensus::observer::ObserverCore, now| {
+            let query = move |core: &quorate_consensus::observer::ObserverCore, now| {
                 core.break_glass_plan(now, (&topic, partition), &node)
             };
-            let plan = self.core.look(move |core, _, now| look(core, now)).await??;
+            let plan = self.core.query(move |core, _, now| query(core, now)).await??;
             return Ok(v1::BreakGlassResponse { plan: plan.token, effect: plan.effect, done: false });
         }
         self.admin(AdminRequest::BreakGlass { topic, partition, node, plan, principal }).await?;
@@ -183,7 +188,7 @@ impl DirectoryService {
     ) -> Result<v1::RebuildDirectoryResponse, Refusal> {
         let plan = request.plan;
         if plan.is_empty() {
-            let plan = self.core.look(|core, _, now| core.rebuild_plan(now)).await??;
+            let plan = self.core.query(|core, _, now| core.rebuild_plan(now)).await??;
             return Ok(v1::RebuildDirectoryResponse { plan: plan.token, effect: plan.effect, done: false });
         }
         self.admin(AdminRequest::Rebuild { plan, principal }).await?;
@@ -191,28 +196,28 @@ impl DirectoryService {
     }
 
     async fn task(&self, id: u64) -> Result<v1::TaskDescription, Refusal> {
-        let found = self.core.look(move |core, _, now| tasks::find(core, TaskId(id), now)).await?;
+        let found = self.core.query(move |core, _, now| tasks::find(core, TaskId(id), now)).await?;
         found.ok_or_else(|| unknown_task(&TaskId(id).to_string()))
     }
 
     async fn unpin(&self, request: v1::UnpinLeaderRequest) -> Result<v1::UnpinLeaderResponse, Refusal> {
         let (topic, partition) = (full_name(&request.topic)?, PartitionNo(request.partition));
         let unpin = AdminRequest::Unpin { topic: topic.clone(), partition };
-        self.admin_once(&request.operation_id, &topic, unpin).await?;
+        self.admin_idempotent(&request.operation_id, &topic, unpin).await?;
         Ok(v1::UnpinLeaderResponse { partition: Some(self.partition(topic, partition).await?) })
     }
 }
 
-pub(super) fn wrong(name: &str, what: impl Into<String>, action: &str) -> Refusal {
+pub(super) fn invalid_argument(name: &str, what: impl Into<String>, action: &str) -> Refusal {
     Refusal::new(Reason::InvalidArgument, what, format!("topic {name}"), action)
 }
 
 /// The call's id; one that has none gets a new one.
-pub(super) fn operation(name: &str, bytes: &Bytes) -> Result<OperationId, Refusal> {
+pub(super) fn parse_operation_id(name: &str, bytes: &Bytes) -> Result<OperationId, Refusal> {
     if bytes.is_empty() {
         return Ok(OperationId(rand::random()));
     }
-    let unreadable = || wrong(name, "operation_id has not 16 bytes", "send 16 random bytes, or none");
+    let unreadable = || invalid_argument(name, "operation_id has not 16 bytes", "send 16 random bytes, or none");
     OperationId::from_slice(bytes).ok_or_else(unreadable)
 }
 
@@ -264,11 +269,11 @@ impl Directory for DirectoryService {
 
     async fn list_topics(&self, call: Call<v1::ListTopicsRequest>) -> Result<Response<v1::ListTopicsResponse>, Status> {
         let deleted = call.into_inner().deleted;
-        let looked = self.core.look(move |core, _, now| {
+        let listed = self.core.query(move |core, _, now| {
             let lost = core.observers(now).lost_directory();
             (!lost).then(|| describe::topics(core, deleted, now))
         });
-        let found = looked.await.and_then(|found| found.ok_or_else(|| directory_lost("the list of topics".to_owned())));
+        let found = listed.await.and_then(|found| found.ok_or_else(|| directory_lost("the list of topics".to_owned())));
         found.map(Response::new).map_err(status)
     }
 
@@ -290,8 +295,8 @@ impl Directory for DirectoryService {
         call: Call<v1::ListFailoversRequest>,
     ) -> Result<Response<v1::ListFailoversResponse>, Status> {
         let limit = call.into_inner().limit;
-        let limit = if limit == 0 { FAILOVERS } else { limit } as usize;
-        let list = self.core.look(move |core, _, now| describe::failovers(core, limit, now)).await;
+        let limit = if limit == 0 { DEFAULT_FAILOVER_LIMIT } else { limit } as usize;
+        let list = self.core.query(move |core, _, now| describe::failovers(core, limit, now)).await;
         list.map(Response::new).map_err(status)
     }
 
@@ -301,19 +306,19 @@ impl Directory for DirectoryService {
 
     async fn list_tasks(&self, call: Call<v1::ListTasksRequest>) -> Result<Response<v1::ListTasksResponse>, Status> {
         let limit = call.into_inner().limit;
-        let limit = if limit == 0 { TASKS } else { limit } as usize;
-        self.core.look(move |core, _, now| tasks::list(core, limit, now)).await.map(Response::new).map_err(status)
+        let limit = if limit == 0 { DEFAULT_TASK_LIMIT } else { limit } as usize;
+        self.core.query(move |core, _, now| tasks::list(core, limit, now)).await.map(Response::new).map_err(status)
     }
 
     async fn list_audit(&self, call: Call<v1::ListAuditRequest>) -> Result<Response<v1::ListAuditResponse>, Status> {
         let limit = call.into_inner().limit;
-        let limit = if limit == 0 { TASKS } else { limit } as usize;
-        let look = move |core: &quorate_consensus::observer::ObserverCore| {
+        let limit = if limit == 0 { DEFAULT_TASK_LIMIT } else { limit } as usize;
+        let query = move |core: &quorate_consensus::observer::ObserverCore| {
             let all = core.directory().audit();
             let skip = all.len().saturating_sub(limit);
             v1::ListAuditResponse { records: all.iter().skip(skip).cloned().collect() }
         };
-        self.core.look(move |core, _, _| look(core)).await.map(Response::new).map_err(status)
+        self.core.query(move |core, _, _| query(core)).await.map(Response::new).map_err(status)
     }
 
     async fn describe_task(
@@ -388,18 +393,18 @@ impl Admin for DirectoryService {
 
     async fn finalize(&self, _: Call<v1::FinalizeRequest>) -> Result<Response<v1::FinalizeResponse>, Status> {
         self.admin(AdminRequest::Finalize).await.map_err(status)?;
-        let level = self.core.look(|core, _, _| core.directory().level()).await.map_err(status)?;
+        let level = self.core.query(|core, _, _| core.directory().feature_level()).await.map_err(status)?;
         Ok(Response::new(v1::FinalizeResponse { feature_level: level.get() }))
     }
 
     async fn accept_time(&self, call: Call<v1::AcceptTimeRequest>) -> Result<Response<v1::AcceptTimeResponse>, Status> {
         let principal = principal(&call);
         let plan = call.into_inner().plan;
-        let shown = self.core.look(|core, _, now| core.time_plan(now)).await.map_err(status)?.map_err(status)?;
-        let (cluster_time_us, effect) = (shown.time.0, shown.effect.to_owned());
+        let preview = self.core.query(|core, _, now| core.time_plan(now)).await.map_err(status)?.map_err(status)?;
+        let (cluster_time_us, effect) = (preview.time.0, preview.effect.to_owned());
         if plan.is_empty() {
             return Ok(Response::new(v1::AcceptTimeResponse {
-                plan: shown.token,
+                plan: preview.token,
                 cluster_time_us,
                 done: false,
                 effect,
@@ -412,7 +417,7 @@ impl Admin for DirectoryService {
     async fn cancel_task(&self, call: Call<v1::CancelTaskRequest>) -> Result<Response<v1::TaskDescription>, Status> {
         let v1::CancelTaskRequest { task: id, operation_id } = call.into_inner();
         let cancel = AdminRequest::CancelTask(TaskId(id));
-        self.admin_once(&operation_id, &TaskId(id).to_string(), cancel).await.map_err(status)?;
+        self.admin_idempotent(&operation_id, &TaskId(id).to_string(), cancel).await.map_err(status)?;
         self.task(id).await.map(Response::new).map_err(status)
     }
 }

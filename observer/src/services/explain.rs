@@ -2,13 +2,13 @@
 
 use quorate_consensus::directory::{Partition, Topic};
 use quorate_consensus::observer::ObserverCore;
-use quorate_consensus::why::{of_observers, Explanation, Remark, Runbook, State};
+use quorate_consensus::why::{observer_remarks, Diagnosis, Explanation, Remark, Runbook};
 use quorate_proto::ids::PartitionNo;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 
 /// Explanations of one answer.
-const EXPLAINED: usize = 200;
+const MAX_EXPLANATIONS: usize = 200;
 
 /// One partition, those of a topic, or all: of several, only those that are not simply served are explained.
 /// `None` if there is no such topic or partition.
@@ -25,7 +25,7 @@ pub(super) fn explain(
     };
     let chosen: Vec<(String, Partition)> = match topic {
         Some(name) => {
-            let topic = directory.topic_named(name)?;
+            let topic = directory.topic_by_name(name)?;
             partitions(topic).into_iter().map(|p| (topic.name.clone(), p)).collect()
         }
         None => directory.topics().flat_map(|t| partitions(t).into_iter().map(|p| (t.name.clone(), p))).collect(),
@@ -35,35 +35,35 @@ pub(super) fn explain(
     }
     let mut answer = v1::ExplainResponse {
         partitions: u32::try_from(chosen.len()).unwrap_or(u32::MAX),
-        observer: core.me().name.clone(),
+        observer: core.info().name.clone(),
         authoritative: core.is_leading(),
         observers_have_majority: core.observers(now).have_majority(),
         as_of_us: core.cluster_time(now).0,
         directory_version: directory.version().get(),
-        remarks: of_observers(&core.observers(now)).into_iter().chain(core.node_remarks(now)).map(remark).collect(),
+        remarks: observer_remarks(&core.observers(now)).into_iter().chain(core.node_remarks(now)).map(remark).collect(),
         directory_lost: core.observers(now).lost_directory(),
         ..v1::ExplainResponse::default()
     };
     for (name, partition) in chosen {
-        let Some(why) = core.why(partition.group, now) else { continue };
+        let Some(why) = core.explain(partition.group, now) else { continue };
         answer.serving += u32::from(why.state.is_serving());
-        let plain = why.state == State::Serving && why.remarks.is_empty();
-        if (number.is_some() || !plain) && answer.explanations.len() < EXPLAINED {
-            answer.explanations.push(told(name, partition.number, why));
+        let plain = why.state == Diagnosis::Serving && why.remarks.is_empty();
+        if (number.is_some() || !plain) && answer.explanations.len() < MAX_EXPLANATIONS {
+            answer.explanations.push(to_wire(name, partition.number, why));
         }
     }
     Some(answer)
 }
 
-fn page(runbook: Option<Runbook>) -> String {
-    runbook.map(|runbook| runbook.page().to_owned()).unwrap_or_default()
+fn runbook_path(runbook: Option<Runbook>) -> String {
+    runbook.map(|runbook| runbook.path().to_owned()).unwrap_or_default()
 }
 
 fn remark(remark: Remark) -> v1::Remark {
-    v1::Remark { text: remark.text, runbook: page(remark.runbook), cannot_leave: remark.cannot_leave }
+    v1::Remark { text: remark.text, runbook: runbook_path(remark.runbook), blocks_handoff: remark.cannot_leave }
 }
 
-fn told(topic: String, partition: PartitionNo, why: Explanation) -> v1::Explanation {
+fn to_wire(topic: String, partition: PartitionNo, why: Explanation) -> v1::Explanation {
     v1::Explanation {
         topic,
         partition: partition.get(),
@@ -71,12 +71,12 @@ fn told(topic: String, partition: PartitionNo, why: Explanation) -> v1::Explanat
         cause: why.cause.map(|cause| cause.to_string()).unwrap_or_default(),
         serving: why.state.is_serving(),
         leader: why.leader.unwrap_or_default(),
-        since_ms: why.since.map_or(-1, |span| i64::try_from(span.as_millis()).unwrap_or(i64::MAX)),
-        what: why.what,
+        since_ms: why.since.map_or(-1, |duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)),
+        summary: why.what,
         waits_for: why.waits_for,
         next: why.next,
         action: why.action,
-        runbook: page(why.runbook),
+        runbook: runbook_path(why.runbook),
         remarks: why.remarks.into_iter().map(remark).collect(),
     }
 }

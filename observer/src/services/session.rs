@@ -16,56 +16,63 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request as Call, Response, Status, Streaming};
 
-use super::{Loop, OpenedSession, Request};
+use super::{CoreHandle, OpenedSession, Request};
 
 /// Reports of thousands of replicas in one heartbeat, and the whole directory, which every node keeps.
-const MESSAGE_MAX: usize = 64 << 20;
+const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// Pause before the loop is asked again whether it has room.
-const ROOM_PAUSE: Duration = Duration::from_millis(1);
+const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Answers that wait for one supervisor.
-const ANSWERS: usize = 16;
+const REPLY_QUEUE_CAPACITY: usize = 16;
 
-type Downs<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The `Session` service.
 pub struct SessionService {
-    core: Loop,
+    core: CoreHandle,
 }
 
 impl SessionService {
     /// Ready for a tonic router.
     #[must_use]
-    pub fn server(core: Loop) -> SessionServer<Self> {
-        SessionServer::new(Self { core }).max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX)
+    pub fn server(core: CoreHandle) -> SessionServer<Self> {
+        SessionServer::new(Self { core })
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 }
 
 /// Feeds a node's messages to the loop until either side ends the session.
-async fn pump(core: Loop, session: Ticket, mut up: Streaming<internal::SessionUp>, mut ended: oneshot::Receiver<()>) {
+async fn forward_inbound(
+    core: CoreHandle,
+    session: Ticket,
+    mut inbound: Streaming<internal::SessionUp>,
+    mut ended: oneshot::Receiver<()>,
+) {
     loop {
         let message = tokio::select! {
             _ = &mut ended => break,
-            message = up.message() => message,
+            message = inbound.message() => message,
         };
         let Ok(Some(message)) = message else { break };
         match SessionUp::try_from(message) {
             Ok(message) => {
-                while !core.has_room() {
-                    tokio::time::sleep(ROOM_PAUSE).await;
+                while !core.has_capacity() {
+                    tokio::time::sleep(BACKPRESSURE_POLL_INTERVAL).await;
                 }
-                core.tell(Request::Session(ObserverEvent::Session { session, message: Box::new(message) }));
+                core.send(Request::Session(ObserverEvent::Session { session, message: Box::new(message) }));
             }
             Err(error) => {
-                core.tell(Request::BadSession(session, error.to_string()));
+                core.send(Request::MalformedMessage(session, error.to_string()));
                 break;
             }
         }
     }
-    core.tell(Request::Session(ObserverEvent::SessionClosed { session }));
+    core.send(Request::Session(ObserverEvent::SessionClosed { session }));
 }
 
 /// One notice; `None` if the message only keeps the stream warm.
-async fn notice(core: &Loop, request: ExitNoticeRequest) -> Option<ExitNoticeResponse> {
+async fn handle_exit_notice(core: &CoreHandle, request: ExitNoticeRequest) -> Option<ExitNoticeResponse> {
     let incarnation = request.incarnation;
     let answer = |error: Option<String>| ExitNoticeResponse {
         accepted: error.is_none(),
@@ -83,34 +90,34 @@ async fn notice(core: &Loop, request: ExitNoticeRequest) -> Option<ExitNoticeRes
     }
     let notice = notice?;
     let (reply, answered) = oneshot::channel();
-    core.tell(Request::Exit(notice, reply));
-    let result = core.answer(answered).await.and_then(|result| result);
+    core.send(Request::ExitNotice(notice, reply));
+    let result = core.await_reply(answered).await.and_then(|result| result);
     Some(answer(result.err().map(|refusal| refusal.to_string())))
 }
 
 #[tonic::async_trait]
 impl Session for SessionService {
-    type OpenStream = Downs<internal::SessionDown>;
-    type SuperviseStream = Downs<ExitNoticeResponse>;
+    type OpenStream = ResponseStream<internal::SessionDown>;
+    type SuperviseStream = ResponseStream<ExitNoticeResponse>;
 
     async fn open(&self, call: Call<Streaming<internal::SessionUp>>) -> Result<Response<Self::OpenStream>, Status> {
         let (reply, opened) = oneshot::channel();
-        self.core.ask(Request::OpenSession(reply)).map_err(status)?;
-        let OpenedSession { session, down, ended } = self.core.answer(opened).await.map_err(status)?;
-        tokio::spawn(pump(self.core.clone(), session, call.into_inner(), ended));
-        Ok(Response::new(Box::pin(ReceiverStream::new(down).map(Ok))))
+        self.core.try_send(Request::OpenSession(reply)).map_err(status)?;
+        let OpenedSession { session, outbound, closed: ended } = self.core.await_reply(opened).await.map_err(status)?;
+        tokio::spawn(forward_inbound(self.core.clone(), session, call.into_inner(), ended));
+        Ok(Response::new(Box::pin(ReceiverStream::new(outbound).map(Ok))))
     }
 
     async fn exit_notice(&self, call: Call<ExitNoticeRequest>) -> Result<Response<ExitNoticeResponse>, Status> {
-        let warm = ExitNoticeResponse { accepted: true, ..ExitNoticeResponse::default() };
-        Ok(Response::new(notice(&self.core, call.into_inner()).await.unwrap_or(warm)))
+        let keepalive = ExitNoticeResponse { accepted: true, ..ExitNoticeResponse::default() };
+        Ok(Response::new(handle_exit_notice(&self.core, call.into_inner()).await.unwrap_or(keepalive)))
     }
 
     async fn supervise(
         &self,
         call: Call<Streaming<ExitNoticeRequest>>,
     ) -> Result<Response<Self::SuperviseStream>, Status> {
-        let (answers, out) = mpsc::channel(ANSWERS);
+        let (answers, out) = mpsc::channel(REPLY_QUEUE_CAPACITY);
         let core = self.core.clone();
         let mut requests = call.into_inner();
         tokio::spawn(async move {
@@ -118,7 +125,7 @@ impl Session for SessionService {
                 // Each notice by itself: one that waits for a majority must not hold up its repetition.
                 let (core, answers) = (core.clone(), answers.clone());
                 tokio::spawn(async move {
-                    if let Some(answer) = notice(&core, request).await {
+                    if let Some(answer) = handle_exit_notice(&core, request).await {
                         let _ = answers.send(Ok(answer)).await;
                     }
                 });

@@ -23,14 +23,14 @@ pub fn find(core: &ObserverCore, id: TaskId, now: BootTime) -> Option<v1::TaskDe
 
 fn describe(core: &ObserverCore, task: &Task, now: BootTime) -> v1::TaskDescription {
     let directory = core.directory();
-    let name = |node: NodeId| directory.node(node).map(|n| n.registered.name.clone()).unwrap_or_default();
+    let name = |node: NodeId| directory.node(node).map(|n| n.registration.name.clone()).unwrap_or_default();
     let index = |replica: ReplicaId, node: NodeId| {
         core.view().report(directory, task.group, replica, node).map_or(0, |seen| seen.report.last_index.get())
     };
-    let incoming = core.view().node(task.add.1).into_iter().flat_map(|node| &node.receiving);
+    let incoming = core.view().node(task.add.1).into_iter().flat_map(|node| &node.incoming_snapshots);
     let snapshot_bytes = incoming.filter(|(group, _)| *group == task.group).map(|(_, bytes)| *bytes).sum();
     let leader = directory.leader_of(task.group);
-    let running = task.ended.is_none();
+    let running = task.ended_at.is_none();
     let state = match (running, task.phase) {
         (true, ChangePhase::Learn) => "learning",
         (true, ChangePhase::Promote) => "promoting",
@@ -48,12 +48,12 @@ fn describe(core: &ObserverCore, task: &Task, now: BootTime) -> v1::TaskDescript
         to_node: name(task.add.1),
         remove_replica: task.remove.0.get(),
         from_node: name(task.remove.1),
-        progress: if running { index(task.add.0, task.add.1) } else { 0 },
-        goal: leader.filter(|_| running).map_or(0, |(node, lease)| index(lease.replica, node)),
+        replica_index: if running { index(task.add.0, task.add.1) } else { 0 },
+        leader_index: leader.filter(|_| running).map_or(0, |(node, lease)| index(lease.replica, node)),
         waits_for: core.change_waits_for(task.group, now).filter(|_| running).unwrap_or_default().to_owned(),
-        cancelled: task.cancelled.clone(),
-        begun_us: task.begun.0,
-        ended_us: task.ended.map_or(0, |at| at.0),
+        cancel_reason: task.cancel_reason.clone(),
+        started_at_us: task.started_at.0,
+        ended_at_us: task.ended_at.map_or(0, |at| at.0),
         snapshot_bytes: if running { snapshot_bytes } else { 0 },
     }
 }

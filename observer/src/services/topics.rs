@@ -1,30 +1,30 @@
 //! The calls that create, alter, delete and restore topics.
 
-use quorate_consensus::directory::PARTITIONS_MAX;
+use quorate_consensus::directory::MAX_PARTITIONS;
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_proto::control::{Retention, RetentionChange};
 use quorate_proto::ids::TopicId;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
 
-use super::directory::{full_name, operation, wrong, DirectoryService};
+use super::directory::{full_name, invalid_argument, parse_operation_id, DirectoryService};
 
-fn checked(name: &str, retention: Retention) -> Result<Retention, Refusal> {
+fn validate_retention(name: &str, retention: Retention) -> Result<Retention, Refusal> {
     let action = "choose a bound that is allowed, with its unit (7d, 10GiB); `forever` takes one away";
-    retention.validate().map_err(|what| wrong(name, what, action)).map(|()| retention)
+    retention.validate().map_err(|what| invalid_argument(name, what, action)).map(|()| retention)
 }
 
 impl DirectoryService {
     pub(super) async fn create(&self, request: v1::CreateTopicRequest) -> Result<v1::TopicDescription, Refusal> {
         let name = full_name(&request.topic)?;
         let partitions = request.partitions;
-        if partitions == 0 || partitions > PARTITIONS_MAX {
-            let what = format!("{partitions} partitions, allowed are 1 to {PARTITIONS_MAX}");
-            return Err(wrong(&name, what, "choose another number"));
+        if partitions == 0 || partitions > MAX_PARTITIONS {
+            let what = format!("{partitions} partitions, allowed are 1 to {MAX_PARTITIONS}");
+            return Err(invalid_argument(&name, what, "choose another number"));
         }
-        let operation = operation(&name, &request.operation_id)?;
+        let operation = parse_operation_id(&name, &request.operation_id)?;
         let retention = Retention::from_numbers(request.retention_age_ms, request.retention_bytes, request.keys_min);
-        let retention = checked(&name, retention)?;
+        let retention = validate_retention(&name, retention)?;
         let topic_id = TopicId(rand::random());
         self.admin(AdminRequest::CreateTopic { name: name.clone(), partitions, operation, topic_id, retention })
             .await?;
@@ -37,16 +37,16 @@ impl DirectoryService {
         principal: String,
     ) -> Result<v1::TopicDescription, Refusal> {
         let name = full_name(&request.topic)?;
-        let operation = operation(&name, &request.operation_id)?;
+        let operation = parse_operation_id(&name, &request.operation_id)?;
         let change = RetentionChange::from_numbers(request.retention_age_ms, request.retention_bytes, request.keys_min);
         if change == RetentionChange::default() {
-            return Err(wrong(
+            return Err(invalid_argument(
                 &name,
                 "nothing is to be changed",
                 "give a retention_age_ms, a retention_bytes, or keys_min",
             ));
         }
-        checked(&name, change.of(Retention::default()))?;
+        validate_retention(&name, change.apply_to(Retention::default()))?;
         self.admin(AdminRequest::AlterTopic { name: name.clone(), change, operation, principal }).await?;
         self.topic(name).await
     }
@@ -59,10 +59,10 @@ impl DirectoryService {
         let name = full_name(&request.topic)?;
         let plan = request.plan;
         if plan.is_empty() {
-            let plan = self.core.look(move |core, _, now| core.deletion_plan(now, &name)).await??;
+            let plan = self.core.query(move |core, _, now| core.deletion_plan(now, &name)).await??;
             return Ok(v1::DeleteTopicResponse { plan: plan.token, effect: plan.effect, done: false });
         }
-        let operation = operation(&name, &request.operation_id)?;
+        let operation = parse_operation_id(&name, &request.operation_id)?;
         self.admin(AdminRequest::DeleteTopic { name, plan, operation, principal }).await?;
         Ok(v1::DeleteTopicResponse { done: true, ..v1::DeleteTopicResponse::default() })
     }
@@ -73,11 +73,12 @@ impl DirectoryService {
         principal: String,
     ) -> Result<v1::TopicDescription, Refusal> {
         let name = full_name(&request.topic)?;
-        let operation = operation(&name, &request.operation_id)?;
+        let operation = parse_operation_id(&name, &request.operation_id)?;
         let id = if request.topic_id.is_empty() {
             None
         } else {
-            let unreadable = || wrong(&name, "topic_id has not 16 bytes", "see `quorate topic list --deleted`");
+            let unreadable =
+                || invalid_argument(&name, "topic_id has not 16 bytes", "see `quorate topic list --deleted`");
             Some(TopicId::from_slice(&request.topic_id).ok_or_else(unreadable)?)
         };
         self.admin(AdminRequest::RestoreTopic { name: name.clone(), id, operation, principal }).await?;

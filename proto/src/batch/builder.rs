@@ -68,7 +68,7 @@ impl BatchBuilder {
 
     /// Whether `record` can be added without exceeding a batch limit. Always true for an empty batch.
     #[must_use]
-    pub fn has_room_for(&self, record: &Record) -> bool {
+    pub fn has_capacity_for(&self, record: &Record) -> bool {
         self.is_empty()
             || (self.count() < BATCH_RECORDS_MAX
                 && self.size() + record.size_bound() <= BATCH_MAX
@@ -81,7 +81,7 @@ impl BatchBuilder {
     /// The record exceeds a limit, or [`BadRecord::BatchFull`]. The batch is unchanged.
     pub fn push(&mut self, record: &Record) -> Result<(), BadRecord> {
         record.check()?;
-        if !self.has_room_for(record) {
+        if !self.has_capacity_for(record) {
             return Err(BadRecord::BatchFull { records: self.count() + 1, bytes: self.size() + record.size_bound() });
         }
         if self.is_empty() {

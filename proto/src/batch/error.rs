@@ -49,7 +49,7 @@ pub enum BadBatch {
         "{uncompressed} bytes from {compressed}: at most {UNCOMPRESSED_MAX} bytes and a ratio of \
          {COMPRESSION_RATIO_MAX} are allowed"
     )]
-    Bomb {
+    DecompressionBomb {
         /// The compressed size, in bytes.
         compressed: usize,
         /// The declared uncompressed size, in bytes.

@@ -327,7 +327,7 @@ impl BatchHeader {
         }
         let compressed = self.section_len();
         if uncompressed > UNCOMPRESSED_MAX || uncompressed > compressed.saturating_mul(COMPRESSION_RATIO_MAX) {
-            return Err(BadBatch::Bomb { compressed, uncompressed });
+            return Err(BadBatch::DecompressionBomb { compressed, uncompressed });
         }
         if self.codec == Codec::None && uncompressed != compressed {
             return Err(BadBatch::Malformed("wrong length of the records section"));

@@ -186,7 +186,7 @@ fn a_decompression_bomb_is_refused_from_its_header() {
     let section = BatchView::parse(batch.clone()).unwrap().header().section_len() as u32;
     for promised in [section * 16 + 1, 3 * 1024 * 1024 + 1, u32::MAX] {
         let bomb = with_field(&batch, 64, &promised.to_le_bytes());
-        assert!(matches!(BatchView::parse(bomb), Err(BadBatch::Bomb { .. })), "{promised}");
+        assert!(matches!(BatchView::parse(bomb), Err(BadBatch::DecompressionBomb { .. })), "{promised}");
     }
     // This size is within the ratio limit, but contradicts the descriptor table.
     let lie = with_field(&batch, 64, &(section + 1).to_le_bytes());

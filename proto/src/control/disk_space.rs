@@ -4,26 +4,26 @@ use std::fmt;
 
 /// How much free space a node's disks have (protocol B5).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Room {
+pub enum DiskSpace {
     /// Above the soft threshold.
     #[default]
-    Ample,
+    Sufficient,
     /// Below the soft threshold. Publishes are refused, and leaderships move to other nodes.
-    Scarce,
+    Low,
     /// Below the hard threshold. No entry that contains records is appended.
     Full,
 }
 
-impl Room {
+impl DiskSpace {
     /// All values, in the order of their numbers.
-    pub const ALL: [Self; 3] = [Self::Ample, Self::Scarce, Self::Full];
+    pub const ALL: [Self; 3] = [Self::Sufficient, Self::Low, Self::Full];
 
     /// Its number on the wire and in metrics.
     #[must_use]
     pub const fn number(self) -> u32 {
         match self {
-            Self::Ample => 0,
-            Self::Scarce => 1,
+            Self::Sufficient => 0,
+            Self::Low => 1,
             Self::Full => 2,
         }
     }
@@ -31,15 +31,15 @@ impl Room {
     /// The inverse of [`Self::number`]. An unknown number maps to `Full`.
     #[must_use]
     pub fn from_number(number: u32) -> Self {
-        Self::ALL.into_iter().find(|room| room.number() == number).unwrap_or(Self::Full)
+        Self::ALL.into_iter().find(|level| level.number() == number).unwrap_or(Self::Full)
     }
 }
 
-impl fmt::Display for Room {
+impl fmt::Display for DiskSpace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Ample => "sufficient",
-            Self::Scarce => "nearly full",
+            Self::Sufficient => "sufficient",
+            Self::Low => "nearly full",
             Self::Full => "full",
         })
     }

@@ -20,7 +20,7 @@ pub enum ChangePhase {
 
 /// The replacement of one replica by another (M1). A partition has at most one at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Change {
+pub struct MembershipChange {
     /// The task that tracks the change.
     pub task: TaskId,
     /// The new replica.
@@ -70,7 +70,7 @@ pub struct Assignment {
     /// Version of `members`.
     pub config_version: ConfigVersion,
     /// The membership change in progress. Its new replica is included in `members`.
-    pub change: Option<Change>,
+    pub change: Option<MembershipChange>,
     /// How long the topic's records are kept.
     pub retention: Retention,
     /// The topic is deleted but restorable: the replica keeps running and serves no clients.
@@ -105,5 +105,5 @@ pub struct Assignments {
     pub retired: Vec<(GroupId, ReplicaId)>,
     /// The cluster's finalized feature level; zero means the first. Nothing that needs a higher level may be written to
     /// a log.
-    pub level: FeatureLevel,
+    pub feature_level: FeatureLevel,
 }

@@ -19,17 +19,17 @@ use crate::ids::{
 };
 use crate::time::{BootTime, LogTime};
 
-pub use disk_space::Room;
-pub use members::{Assignment, Assignments, Change, ChangePhase, ChangeReport, PeerInfo};
-pub use observers::{Attendance, LastHeard, Life, Memory, ObserverInfo};
-pub use overload::Strain;
-pub use retention::{KeysKept, Retention, RetentionChange};
+pub use disk_space::DiskSpace;
+pub use members::{Assignment, Assignments, ChangePhase, ChangeReport, MembershipChange, PeerInfo};
+pub use observers::{LastHeard, LogIntegrity, ObserverIncarnation, ObserverInfo, RejoinInfo};
+pub use overload::OverloadLevel;
+pub use retention::{KeyWindowLimits, Retention, RetentionChange};
 pub use stall::{Stall, StallCause};
 
 /// Evidence that a replica's leadership has ended (protocol P1). Voters accept it only from a committed permit, or from
 /// the leader's own release, which may be relayed in a vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Ended {
+pub enum LeadershipEnd {
     /// The replica will never serve in this term or an older one (H1, F3).
     Released {
         /// The former leader.
@@ -53,29 +53,29 @@ pub enum PermitKind {
     #[default]
     Normal,
     /// Every replica has reported its log, so replicas with a suspect log may vote (B2).
-    FullAttendance,
+    AllReplicaRecovery,
     /// An operator forces the election. This is audited.
     BreakGlass,
     /// An operator has declared all other members lost, so the candidate is the only member (B2).
-    Alone,
+    SoleSurvivor,
 }
 
 /// The condition of a permit for a planned handoff (H1): it is valid only once `from` has released `term`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Planned {
+pub struct PlannedHandoff {
     /// The outgoing leader.
     pub from: ReplicaId,
     /// The outgoing leader's term.
     pub term: Term,
     /// Start of the new leader's first lease, on its own clock: when it sent the report on which the permit is based.
-    pub lease_from: BootTime,
+    pub lease_start: BootTime,
     /// The leader's links are slow (S4): it steps down even if the candidate does not catch up in time.
     pub forced: bool,
 }
 
 /// The last flushed entry of a replica's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Flushed {
+pub struct FlushedPosition {
     /// The replica.
     pub replica: ReplicaId,
     /// The entry's term.
@@ -98,19 +98,19 @@ pub struct Permit {
     /// The membership version that the observers knew.
     pub config_version: ConfigVersion,
     /// How the leadership of each earlier leader ended, as far as is known.
-    pub basis: Vec<Ended>,
+    pub evidence: Vec<LeadershipEnd>,
     /// Every earlier permit holder has released its term, has exited, or is the candidate's own process (V1c).
-    pub clear: bool,
+    pub predecessors_ended: bool,
     /// Unless `predecessors_ended`: the earlier holders that may still be active. A candidate that has just started
     /// must ask them (V1c).
-    pub open: Vec<(ReplicaId, Incarnation)>,
+    pub open_holders: Vec<(ReplicaId, Incarnation)>,
     /// Which of the normal election rules a permit relaxes.
     pub kind: PermitKind,
     /// Set for a planned handoff.
-    pub planned: Option<Planned>,
+    pub handoff: Option<PlannedHandoff>,
     /// The last flushed position that each replica reported to the sending observer. A replica whose log is shorter was
     /// rolled back to a disk snapshot (B2). This field is not part of the committed permit.
-    pub flushed: Vec<Flushed>,
+    pub flushed: Vec<FlushedPosition>,
 }
 
 impl Permit {
@@ -159,7 +159,7 @@ pub struct ReplicaReport {
     /// Applied index.
     pub applied: LogIndex,
     /// It has heard from a majority of the replicas' nodes, counting its own, within the fence timeout.
-    pub hears_quorum: bool,
+    pub has_quorum_contact: bool,
     /// It is a leader that has lost quorum contact.
     pub fence_lost: bool,
     /// It is a follower that has not heard from its leader for longer than the fence timeout.
@@ -193,13 +193,13 @@ pub struct ReplicaReport {
     /// The first offset that can still be read (W6).
     pub low_watermark: Offset,
     /// Log time of the oldest record; zero = none or unknown.
-    pub oldest: LogTime,
+    pub oldest_record_time: LogTime,
     /// How far back its key window reaches (I7).
     pub keys: KeyHorizon,
     /// Leader only: the priorities that it sheds because its log is behind.
-    pub strain: Strain,
+    pub overload: OverloadLevel,
     /// Expiry is paused until an operator accepts a clock jump (W5).
-    pub ageing_stopped: bool,
+    pub expiry_paused: bool,
     /// The current stall of this replica as a leader, or else its last one.
     pub stall: Option<Stall>,
     /// Leader only: it refused a publish for overload within the last 3 s.
@@ -212,7 +212,7 @@ pub struct KeyHorizon {
     /// All keys applied after this time are retained; zero = none has been evicted.
     pub since: LogTime,
     /// Keys younger than the guaranteed 24 h were evicted because the window was full.
-    pub short: bool,
+    pub shortened: bool,
 }
 
 /// A data node's heartbeat to every observer. It is sent only after a token has passed through the event loop and the
@@ -234,17 +234,17 @@ pub struct Heartbeat {
     /// `reports` holds only changed replicas, and says nothing about the others.
     pub partial: bool,
     /// `reports` holds only changed replicas, and earlier reports of this session still apply to the others.
-    pub rest_as_before: bool,
+    pub delta: bool,
     /// Free disk space (B5).
-    pub room: Room,
+    pub disk_space: DiskSpace,
     /// Free bytes on the disk that holds records and keys; 0 = unknown.
     pub free_bytes: u64,
     /// The node's capacity for idempotency keys; 0 = unknown.
-    pub keys_max: u64,
+    pub key_capacity: u64,
     /// How many of the keys that its topics guarantee are already on its disk.
-    pub promised_keys_held: u64,
+    pub guaranteed_keys_stored: u64,
     /// Incoming snapshot transfers, each with the bytes received so far.
-    pub receiving: Vec<(GroupId, u64)>,
+    pub incoming_snapshots: Vec<(GroupId, u64)>,
     /// Peers whose links this node has found to be slow (S4).
     pub degraded_peers: Vec<NodeId>,
     /// The limit on client connections, if it has been reached recently.
@@ -283,12 +283,12 @@ pub enum LeaseVerdict {
     /// Another leader has superseded this one, or the term was released. The leader must step down (F3).
     Superseded,
     /// Not granted yet, for example for lack of a write proof or an observer quorum. The leader should retry.
-    NotNow,
+    RetryLater,
 }
 
 /// The response to a [`LeaseRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LeaseAnswer {
+pub struct LeaseResponse {
     /// Echoes the request's `sent`.
     pub sent: BootTime,
     /// The observers' median wall clock (W5).
@@ -296,7 +296,7 @@ pub struct LeaseAnswer {
     /// Cluster time without the clock jumps that no operator has accepted; zero = unknown.
     pub steady_time: LogTime,
     /// When an operator last accepted a forward clock jump; zero = never or unknown.
-    pub leap_accepted: LogTime,
+    pub forward_jump_accepted: LogTime,
     /// One verdict per item.
     pub results: Vec<(GroupId, Term, LeaseVerdict)>,
 }
@@ -331,11 +331,11 @@ pub struct Hello {
     /// Its data directory holds no replicas, so it may replace a lost disk (M1).
     pub fresh: bool,
     /// Version of its cached directory; zero = none (M5). Not stored in the directory.
-    pub knows: DirectoryVersion,
+    pub cached_directory_version: DirectoryVersion,
     /// Creation time of that directory, which distinguishes it from a rebuilt one. Not stored in the directory.
-    pub knows_born: LogTime,
+    pub cached_directory_created_at: LogTime,
     /// The highest feature level that it supports; zero means the first.
-    pub level: FeatureLevel,
+    pub feature_level: FeatureLevel,
 }
 
 /// Identifies the exclusive lock of a data directory on one boot of one host. If two incarnations present equal proofs,
@@ -383,17 +383,17 @@ pub enum SessionUp {
         /// The cause was a loss of quorum contact.
         for_fence: bool,
         /// How long its current flush has been stalled; zero = no stall. It has acknowledged nothing in that time (B4).
-        stood: std::time::Duration,
+        flush_stall: std::time::Duration,
     },
     /// A replica's election timeout has expired, and it asks the observers to issue a permit (V4).
-    AskPermit {
+    RequestPermit {
         /// The partition.
         group: GroupId,
         /// The requesting replica.
         replica: ReplicaId,
     },
     /// The timings of a failover, sent after the first acknowledged publish.
-    Phases(ElectionMarks),
+    FailoverTimings(FailoverTimings),
     /// The node's cached directory, encoded, for observers that have an older one or none (M5).
     Directory(Bytes),
 }
@@ -422,7 +422,7 @@ pub enum SessionDown {
     /// Committed permits. Only the observer leader sends them, to every replica's node.
     Permits(Vec<Permit>),
     /// The response to a lease request.
-    Lease(LeaseAnswer),
+    Lease(LeaseResponse),
     /// The replicas that the node must host.
     Assignments(Assignments),
     /// An encoded directory for the node to cache. If it is empty, it requests the node's cached copy (M5).
@@ -438,19 +438,19 @@ pub enum SessionDown {
         /// The observer leader, if known.
         observer_leader: Option<NodeId>,
         /// From the observer leader to a draining node: no other node can take over its leaderships at present.
-        nobody_else: bool,
+        no_drain_target: bool,
         /// Cluster time at which an operator last accepted a clock jump (W5); zero = never.
         time_accepted: LogTime,
         /// Like `time_accepted`, for forward jumps only.
-        leap_accepted: LogTime,
+        forward_jump_accepted: LogTime,
         /// The observer supports [`Heartbeat::delta`].
-        remembers: bool,
+        accepts_deltas: bool,
     },
 }
 
 /// When each step of an election completed, measured on the new leader from its receipt of the permit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ElectionMarks {
+pub struct FailoverTimings {
     /// The partition.
     pub group: GroupId,
     /// The new term.
@@ -466,7 +466,7 @@ pub struct ElectionMarks {
     /// It acknowledged its first publish.
     pub first_ack: std::time::Duration,
     /// When the previous leader last served, if known.
-    pub served: Option<LastServed>,
+    pub last_served: Option<LastServed>,
 }
 
 /// When the previous leader last served, as seen by its successor.

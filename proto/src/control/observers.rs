@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Room;
+use super::DiskSpace;
 use crate::ids::{DiskId, FeatureLevel, Incarnation, LogIndex, NodeId, Term};
 use crate::time::LogTime;
 
@@ -22,23 +22,23 @@ pub struct ObserverInfo {
     /// Software version.
     pub version: String,
     /// Free disk space (B5).
-    pub room: Room,
+    pub disk_space: DiskSpace,
     /// Its flushes are stalled (B4).
     pub stalled: bool,
     /// An old log file is corrupt, so the log can no longer be purged (B6).
     pub log_damaged: bool,
     /// The integrity of its log (B2).
-    pub memory: Memory,
+    pub log_integrity: LogIntegrity,
     /// The highest feature level that it supports; zero means the first.
-    pub level: FeatureLevel,
+    pub feature_level: FeatureLevel,
 }
 
 /// The integrity of an observer's log (B2, M1). Only an observer with an intact log may vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Memory {
+pub enum LogIntegrity {
     /// Every flushed entry is present.
     #[default]
-    Sound,
+    Intact,
     /// Flushed entries may be missing, because the log was damaged, truncated or rolled back.
     Suspect,
     /// The log is missing or unreadable.
@@ -47,15 +47,15 @@ pub enum Memory {
     Empty,
 }
 
-impl Memory {
+impl LogIntegrity {
     /// All values, in the order of their numbers.
-    pub const ALL: [Self; 4] = [Self::Sound, Self::Suspect, Self::Lost, Self::Empty];
+    pub const ALL: [Self; 4] = [Self::Intact, Self::Suspect, Self::Lost, Self::Empty];
 
     /// Its number on the wire.
     #[must_use]
     pub const fn number(self) -> u32 {
         match self {
-            Self::Sound => 0,
+            Self::Intact => 0,
             Self::Suspect => 1,
             Self::Lost => 2,
             Self::Empty => 3,
@@ -65,14 +65,14 @@ impl Memory {
     /// The inverse of [`Self::number`]. An unknown number maps to `Lost`.
     #[must_use]
     pub fn from_number(number: u32) -> Self {
-        Self::ALL.into_iter().find(|memory| memory.number() == number).unwrap_or(Self::Lost)
+        Self::ALL.into_iter().find(|integrity| integrity.number() == number).unwrap_or(Self::Lost)
     }
 
     /// The name used in files and messages.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
-            Self::Sound => "intact",
+            Self::Intact => "intact",
             Self::Suspect => "suspect",
             Self::Lost => "lost",
             Self::Empty => "empty",
@@ -82,7 +82,7 @@ impl Memory {
 
 /// One incarnation of an observer on one disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Life {
+pub struct ObserverIncarnation {
     /// The observer's ID.
     pub node: NodeId,
     /// Increases with every start on this disk.
@@ -93,7 +93,7 @@ pub struct Life {
 
 /// An observer's state for the rejoin barrier (B2, M1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Attendance {
+pub struct RejoinInfo {
     /// The ID of its data directory.
     pub disk: DiskId,
     /// Its Raft term in the directory's group.
@@ -101,7 +101,7 @@ pub struct Attendance {
     /// Term and index of its last flushed entry.
     pub last: (Term, LogIndex),
     /// The latest incarnation of each other observer that it has heard from.
-    pub heard: Vec<Life>,
+    pub heard: Vec<ObserverIncarnation>,
 }
 
 /// When an observer last heard from each data node (S1), and its wall clock (W5).
@@ -112,9 +112,9 @@ pub struct LastHeard {
     /// Its wall clock; the median over the observers is cluster time.
     pub wall: LogTime,
     /// Cluster time without the clock jumps that no operator has accepted; zero = unknown.
-    pub steady: LogTime,
+    pub steady_time: LogTime,
     /// For each data node: its ID, its incarnation, and the time since it was last heard.
     pub nodes: Vec<(NodeId, Incarnation, Duration)>,
     /// The sender's state for the rejoin barrier.
-    pub attendance: Attendance,
+    pub rejoin: RejoinInfo,
 }

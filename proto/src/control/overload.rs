@@ -4,7 +4,7 @@ use crate::batch::Priority;
 
 /// The highest priority that a leader sheds because its log is behind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Strain {
+pub enum OverloadLevel {
     /// Nothing is shed.
     #[default]
     None,
@@ -16,7 +16,7 @@ pub enum Strain {
     Core,
 }
 
-impl Strain {
+impl OverloadLevel {
     /// All values, in the order of their numbers.
     pub const ALL: [Self; 4] = [Self::None, Self::Low, Self::Normal, Self::Core];
 
@@ -40,7 +40,7 @@ impl Strain {
 
     /// Describes the shed priorities for humans. Empty if there are none.
     #[must_use]
-    pub const fn refused(self) -> &'static str {
+    pub const fn shed_priorities(self) -> &'static str {
         match self {
             Self::None => "",
             Self::Low => "low priority",

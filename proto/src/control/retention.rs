@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::limits::{
-    KEYS_FEWEST, KEYS_IN_MEMORY, KEYS_MAX, KEYS_MIN, PARTITIONS_WITH_ALL_KEYS, RETENTION_AGE_MIN, RETENTION_BYTES_MIN,
+    IN_MEMORY_KEY_WINDOWS, KEYS_IN_MEMORY, KEYS_MAX, KEYS_MIN, KEYS_MIN_FLOOR, RETENTION_AGE_MIN, RETENTION_BYTES_MIN,
 };
 
 /// Retention limits per partition. Once a limit is exceeded, the oldest segments are deleted. By default there is no
@@ -32,19 +32,19 @@ pub struct RetentionChange {
 
 /// The size limits of a key window. It holds the keys of the last 24 h of log time, but between `min` and `max` keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeysKept {
+pub struct KeyWindowLimits {
     /// This many keys are retained regardless of their age.
-    pub least: u32,
+    pub min: u32,
     /// Keys beyond this number are evicted regardless of their age.
-    pub most: u32,
+    pub max: u32,
 }
 
-impl KeysKept {
+impl KeyWindowLimits {
     /// The limits for a given minimum. The maximum is ten times that, capped at [`KEYS_MAX`].
     #[must_use]
-    pub fn at_least(least: u32) -> Self {
-        let most = u32::try_from(KEYS_MAX).unwrap_or(u32::MAX);
-        Self { least, most: least.saturating_mul(10).min(most).max(least) }
+    pub fn with_min(min: u32) -> Self {
+        let max = u32::try_from(KEYS_MAX).unwrap_or(u32::MAX);
+        Self { min, max: min.saturating_mul(10).min(max).max(min) }
     }
 
     /// Estimated disk usage of `keys` keys per replica, in bytes: 32 per key in the key runs, and the rest, as
@@ -58,8 +58,8 @@ impl KeysKept {
     /// Each key takes 9 bytes for filters and its location. The newest keys, which are fully in memory, take 36 more.
     #[must_use]
     pub fn memory_bytes(keys: u64, partitions: u64) -> u64 {
-        let whole = KEYS_IN_MEMORY as u64 * partitions.min(PARTITIONS_WITH_ALL_KEYS as u64);
-        keys * 9 + keys.min(whole) * 36
+        let in_memory = KEYS_IN_MEMORY as u64 * partitions.min(IN_MEMORY_KEY_WINDOWS as u64);
+        keys * 9 + keys.min(in_memory) * 36
     }
 }
 
@@ -68,7 +68,7 @@ impl Retention {
     #[must_use]
     pub fn from_numbers(age_ms: u64, bytes: u64, keys: u32) -> Self {
         let change = RetentionChange::from_numbers(Some(age_ms), Some(bytes), (keys > 0).then_some(keys));
-        change.of(Self::default())
+        change.apply_to(Self::default())
     }
 
     /// The age limit in milliseconds; 0 = none.
@@ -91,13 +91,13 @@ impl Retention {
 
     /// The size limits of each partition's key window.
     #[must_use]
-    pub fn keys_kept(&self) -> KeysKept {
-        KeysKept::at_least(self.keys.unwrap_or(KEYS_MIN as u32))
+    pub fn key_window_limits(&self) -> KeyWindowLimits {
+        KeyWindowLimits::with_min(self.keys.unwrap_or(KEYS_MIN as u32))
     }
 
     /// Whether records are never deleted.
     #[must_use]
-    pub fn is_forever(&self) -> bool {
+    pub fn is_unlimited(&self) -> bool {
         self.age.is_none() && self.bytes.is_none()
     }
 
@@ -114,9 +114,9 @@ impl Retention {
                 "retention of {bytes} bytes per partition is below the minimum of {RETENTION_BYTES_MIN}"
             ));
         }
-        if let Some(keys) = self.keys.filter(|keys| !(KEYS_FEWEST as usize..=KEYS_MAX).contains(&(*keys as usize))) {
+        if let Some(keys) = self.keys.filter(|keys| !(KEYS_MIN_FLOOR as usize..=KEYS_MAX).contains(&(*keys as usize))) {
             return Err(format!(
-                "a key window of {keys} keys is outside the allowed range of {KEYS_FEWEST} to {KEYS_MAX}"
+                "a key window of {keys} keys is outside the allowed range of {KEYS_MIN_FLOOR} to {KEYS_MAX}"
             ));
         }
         Ok(())
@@ -133,7 +133,7 @@ impl RetentionChange {
 
     /// Returns `before` with this update applied.
     #[must_use]
-    pub fn of(&self, before: Retention) -> Retention {
+    pub fn apply_to(&self, before: Retention) -> Retention {
         Retention {
             age: self.age.unwrap_or(before.age),
             bytes: self.bytes.unwrap_or(before.bytes),
@@ -147,17 +147,19 @@ impl fmt::Display for Retention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.age, self.bytes) {
             (None, None) => f.write_str("forever"),
-            (Some(age), None) => write!(f, "for {}", Span(age)),
-            (None, Some(bytes)) => write!(f, "up to {} per partition", Size(bytes)),
-            (Some(age), Some(bytes)) => write!(f, "for {}, up to {} per partition", Span(age), Size(bytes)),
+            (Some(age), None) => write!(f, "for {}", ExactDuration(age)),
+            (None, Some(bytes)) => write!(f, "up to {} per partition", ExactSize(bytes)),
+            (Some(age), Some(bytes)) => {
+                write!(f, "for {}, up to {} per partition", ExactDuration(age), ExactSize(bytes))
+            }
         }
     }
 }
 
 /// Displays a duration in the largest unit that represents it exactly.
-struct Span(Duration);
+struct ExactDuration(Duration);
 
-impl fmt::Display for Span {
+impl fmt::Display for ExactDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let millis = self.0.as_millis();
         let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"), (1, "ms")];
@@ -167,9 +169,9 @@ impl fmt::Display for Span {
 }
 
 /// Displays a size in the largest unit that represents it exactly.
-struct Size(u64);
+struct ExactSize(u64);
 
-impl fmt::Display for Size {
+impl fmt::Display for ExactSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB"), (0, "B")];
         let (shift, name) = units.into_iter().find(|(shift, _)| self.0.is_multiple_of(1 << shift)).unwrap_or((0, "B"));
@@ -187,9 +189,9 @@ mod tests {
     fn an_update_keeps_unspecified_settings() {
         let week = Retention { age: Some(DAY * 7), bytes: Some(10 << 30), keys: Some(70_000) };
         let change = RetentionChange::from_numbers(None, Some(0), None);
-        assert_eq!(change.of(week), Retention { bytes: None, ..week });
+        assert_eq!(change.apply_to(week), Retention { bytes: None, ..week });
         assert_eq!(Retention::from_numbers(week.age_ms(), week.bytes_or_zero(), week.keys_or_zero()), week);
-        assert!(Retention::from_numbers(0, 0, 5).is_forever());
+        assert!(Retention::from_numbers(0, 0, 5).is_unlimited());
         assert_eq!(Retention::from_numbers(0, 0, 0), Retention::default());
     }
 
@@ -199,18 +201,18 @@ mod tests {
         assert!(Retention { age: Some(Duration::from_secs(7)), ..none }.validate().unwrap_err().contains("7s"));
         assert!(Retention { bytes: Some(10), ..none }.validate().unwrap_err().contains("10 bytes"));
         assert!(Retention { keys: Some(9), ..none }.validate().unwrap_err().contains("9 keys"));
-        let least =
-            Retention { age: Some(RETENTION_AGE_MIN), bytes: Some(RETENTION_BYTES_MIN), keys: Some(KEYS_FEWEST) };
-        assert_eq!(least.validate(), Ok(()));
+        let min =
+            Retention { age: Some(RETENTION_AGE_MIN), bytes: Some(RETENTION_BYTES_MIN), keys: Some(KEYS_MIN_FLOOR) };
+        assert_eq!(min.validate(), Ok(()));
         assert_eq!(Retention::default().validate(), Ok(()));
     }
 
     #[test]
     fn the_key_window_maximum_is_ten_times_its_minimum_up_to_the_cap() {
-        let kept = |keys| Retention { keys, ..Retention::default() }.keys_kept();
-        assert_eq!(kept(None), KeysKept { least: 1_000_000, most: 10_000_000 });
-        assert_eq!(kept(Some(20_000)), KeysKept { least: 20_000, most: 200_000 });
-        assert_eq!(kept(Some(4_000_000)), KeysKept { least: 4_000_000, most: 10_000_000 });
+        let kept = |keys| Retention { keys, ..Retention::default() }.key_window_limits();
+        assert_eq!(kept(None), KeyWindowLimits { min: 1_000_000, max: 10_000_000 });
+        assert_eq!(kept(Some(20_000)), KeyWindowLimits { min: 20_000, max: 200_000 });
+        assert_eq!(kept(Some(4_000_000)), KeyWindowLimits { min: 4_000_000, max: 10_000_000 });
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Conversions of membership changes.
 
 use super::{required, ConvertError};
-use crate::control::{Change, ChangePhase, ChangeReport};
+use crate::control::{ChangePhase, ChangeReport, MembershipChange};
 use crate::ids::{NodeId, ReplicaId, TaskId};
 use crate::internal as wire;
 
@@ -28,8 +28,8 @@ impl ChangePhase {
     }
 }
 
-impl From<Change> for wire::Change {
-    fn from(change: Change) -> Self {
+impl From<MembershipChange> for wire::MembershipChange {
+    fn from(change: MembershipChange) -> Self {
         Self {
             task: change.task.get(),
             add: change.add.get(),
@@ -40,10 +40,10 @@ impl From<Change> for wire::Change {
     }
 }
 
-impl TryFrom<wire::Change> for Change {
+impl TryFrom<wire::MembershipChange> for MembershipChange {
     type Error = ConvertError;
 
-    fn try_from(raw: wire::Change) -> Result<Self, ConvertError> {
+    fn try_from(raw: wire::MembershipChange) -> Result<Self, ConvertError> {
         Ok(Self {
             task: required(TaskId(raw.task).non_zero(), "MembershipChange", "task")?,
             add: required(ReplicaId(raw.add).non_zero(), "MembershipChange", "add")?,

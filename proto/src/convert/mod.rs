@@ -39,8 +39,8 @@ fn required<T>(value: Option<T>, message: &'static str, field: &'static str) -> 
     value.ok_or_else(|| ConvertError::new(message, field, "missing, zero or malformed"))
 }
 
-fn micros(span: Duration) -> u64 {
-    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 fn all<A, B: TryFrom<A, Error = ConvertError>>(items: Vec<A>) -> Result<Vec<B>, ConvertError> {

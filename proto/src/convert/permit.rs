@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::{all, micros, required, ConvertError};
 use crate::control::{
-    Attendance, Ended, Flushed, LastHeard, Life, Memory, ObserverInfo, Permit, PermitKind, Planned, Room,
+    DiskSpace, FlushedPosition, LastHeard, LeadershipEnd, LogIntegrity, ObserverIncarnation, ObserverInfo, Permit,
+    PermitKind, PlannedHandoff, RejoinInfo,
 };
 use crate::ids::{
     ConfigVersion, DiskId, FeatureLevel, GroupId, Incarnation, LogIndex, NodeId, PermitEpoch, ReplicaId, Term,
@@ -12,30 +13,30 @@ use crate::ids::{
 use crate::internal as wire;
 use crate::time::{BootTime, LogTime};
 
-impl From<Ended> for wire::Ended {
-    fn from(fact: Ended) -> Self {
+impl From<LeadershipEnd> for wire::LeadershipEnd {
+    fn from(fact: LeadershipEnd) -> Self {
         let fact = match fact {
-            Ended::Released { replica, term } => {
-                wire::ended::Fact::Released(wire::Released { replica: replica.get(), term: term.get() })
+            LeadershipEnd::Released { replica, term } => {
+                wire::leadership_end::Fact::Released(wire::Released { replica: replica.get(), term: term.get() })
             }
-            Ended::Dead { replica, incarnation } => {
-                wire::ended::Fact::Dead(wire::Dead { replica: replica.get(), incarnation: incarnation.get() })
+            LeadershipEnd::Dead { replica, incarnation } => {
+                wire::leadership_end::Fact::Dead(wire::Dead { replica: replica.get(), incarnation: incarnation.get() })
             }
         };
         Self { fact: Some(fact) }
     }
 }
 
-impl TryFrom<wire::Ended> for Ended {
+impl TryFrom<wire::LeadershipEnd> for LeadershipEnd {
     type Error = ConvertError;
 
-    fn try_from(raw: wire::Ended) -> Result<Self, ConvertError> {
+    fn try_from(raw: wire::LeadershipEnd) -> Result<Self, ConvertError> {
         match required(raw.fact, "LeadershipEnd", "fact")? {
-            wire::ended::Fact::Released(fact) => Ok(Self::Released {
+            wire::leadership_end::Fact::Released(fact) => Ok(Self::Released {
                 replica: required(ReplicaId(fact.replica).non_zero(), "Released", "replica")?,
                 term: Term(fact.term),
             }),
-            wire::ended::Fact::Dead(fact) => Ok(Self::Dead {
+            wire::leadership_end::Fact::Dead(fact) => Ok(Self::Dead {
                 replica: required(ReplicaId(fact.replica).non_zero(), "Dead", "replica")?,
                 incarnation: Incarnation(fact.incarnation),
             }),
@@ -51,34 +52,38 @@ impl From<Permit> for wire::Permit {
             candidate: permit.candidate.get(),
             candidate_incarnation: permit.candidate_incarnation.get(),
             config_version: permit.config_version.get(),
-            basis: permit.basis.into_iter().map(Into::into).collect(),
-            clear: permit.clear,
+            evidence: permit.evidence.into_iter().map(Into::into).collect(),
+            predecessors_ended: permit.predecessors_ended,
             kind: match permit.kind {
                 PermitKind::Normal => 0,
-                PermitKind::FullAttendance => 1,
+                PermitKind::AllReplicaRecovery => 1,
                 PermitKind::BreakGlass => 2,
-                PermitKind::Alone => 3,
+                PermitKind::SoleSurvivor => 3,
             },
-            planned: permit.planned.map(|planned| wire::Planned {
+            handoff: permit.handoff.map(|planned| wire::PlannedHandoff {
                 from: planned.from.get(),
                 term: planned.term.get(),
-                lease_from: planned.lease_from.0,
+                lease_start: planned.lease_start.0,
                 forced: planned.forced,
             }),
-            open: permit.open.into_iter().map(|(replica, incarnation)| holder(replica, incarnation)).collect(),
+            open_holders: permit
+                .open_holders
+                .into_iter()
+                .map(|(replica, incarnation)| holder(replica, incarnation))
+                .collect(),
             flushed: permit.flushed.into_iter().map(Into::into).collect(),
         }
     }
 }
 
-impl From<Flushed> for wire::Flushed {
-    fn from(Flushed { replica, term, index }: Flushed) -> Self {
+impl From<FlushedPosition> for wire::FlushedPosition {
+    fn from(FlushedPosition { replica, term, index }: FlushedPosition) -> Self {
         Self { replica: replica.get(), term: term.get(), index: index.get() }
     }
 }
 
-impl From<wire::Flushed> for Flushed {
-    fn from(raw: wire::Flushed) -> Self {
+impl From<wire::FlushedPosition> for FlushedPosition {
+    fn from(raw: wire::FlushedPosition) -> Self {
         Self { replica: ReplicaId(raw.replica), term: Term(raw.term), index: LogIndex(raw.index) }
     }
 }
@@ -97,30 +102,34 @@ impl TryFrom<wire::Permit> for Permit {
             candidate: required(ReplicaId(raw.candidate).non_zero(), "Permit", "candidate")?,
             candidate_incarnation: Incarnation(raw.candidate_incarnation),
             config_version: ConfigVersion(raw.config_version),
-            basis: all(raw.basis)?,
-            clear: raw.clear,
+            evidence: all(raw.evidence)?,
+            predecessors_ended: raw.predecessors_ended,
             kind: match raw.kind {
                 0 => PermitKind::Normal,
-                1 => PermitKind::FullAttendance,
+                1 => PermitKind::AllReplicaRecovery,
                 2 => PermitKind::BreakGlass,
-                3 => PermitKind::Alone,
+                3 => PermitKind::SoleSurvivor,
                 other => return Err(ConvertError::new("Permit", "kind", format!("unknown value {other}"))),
             },
-            planned: raw.planned.map(Planned::try_from).transpose()?,
-            open: raw.open.into_iter().map(|h| (ReplicaId(h.replica), Incarnation(h.incarnation))).collect(),
+            handoff: raw.handoff.map(PlannedHandoff::try_from).transpose()?,
+            open_holders: raw
+                .open_holders
+                .into_iter()
+                .map(|h| (ReplicaId(h.replica), Incarnation(h.incarnation)))
+                .collect(),
             flushed: raw.flushed.into_iter().map(Into::into).collect(),
         })
     }
 }
 
-impl TryFrom<wire::Planned> for Planned {
+impl TryFrom<wire::PlannedHandoff> for PlannedHandoff {
     type Error = ConvertError;
 
-    fn try_from(raw: wire::Planned) -> Result<Self, ConvertError> {
+    fn try_from(raw: wire::PlannedHandoff) -> Result<Self, ConvertError> {
         Ok(Self {
             from: required(ReplicaId(raw.from).non_zero(), "PlannedHandoff", "from")?,
             term: Term(raw.term),
-            lease_from: BootTime(raw.lease_from),
+            lease_start: BootTime(raw.lease_start),
             forced: raw.forced,
         })
     }
@@ -135,11 +144,11 @@ impl From<ObserverInfo> for wire::ObserverInfo {
             incarnation: info.incarnation.get(),
             pid: info.pid,
             version: info.version,
-            room: info.room.number(),
+            disk_space: info.disk_space.number(),
             stalled: info.stalled,
             log_damaged: info.log_damaged,
-            memory: info.memory.number(),
-            feature_level: info.level.get(),
+            log_integrity: info.log_integrity.number(),
+            feature_level: info.feature_level.get(),
         }
     }
 }
@@ -155,18 +164,18 @@ impl TryFrom<wire::ObserverInfo> for ObserverInfo {
             incarnation: Incarnation(raw.incarnation),
             pid: raw.pid,
             version: raw.version,
-            room: Room::from_number(raw.room),
+            disk_space: DiskSpace::from_number(raw.disk_space),
             stalled: raw.stalled,
             log_damaged: raw.log_damaged,
-            memory: Memory::from_number(raw.memory),
-            level: FeatureLevel(raw.feature_level),
+            log_integrity: LogIntegrity::from_number(raw.log_integrity),
+            feature_level: FeatureLevel(raw.feature_level),
         })
     }
 }
 
 impl From<LastHeard> for wire::LastHeard {
     fn from(table: LastHeard) -> Self {
-        let heard = |(node, incarnation, age): (NodeId, Incarnation, Duration)| wire::Heard {
+        let heard = |(node, incarnation, age): (NodeId, Incarnation, Duration)| wire::NodeContact {
             node: node.get(),
             incarnation: incarnation.get(),
             age_us: micros(age),
@@ -174,9 +183,9 @@ impl From<LastHeard> for wire::LastHeard {
         Self {
             observer: Some(table.observer.into()),
             wall_us: table.wall.0,
-            steady_time_us: table.steady.0,
+            steady_time_us: table.steady_time.0,
             nodes: table.nodes.into_iter().map(heard).collect(),
-            attendance: Some(table.attendance.into()),
+            rejoin: Some(table.rejoin.into()),
         }
     }
 }
@@ -185,53 +194,53 @@ impl TryFrom<wire::LastHeard> for LastHeard {
     type Error = ConvertError;
 
     fn try_from(raw: wire::LastHeard) -> Result<Self, ConvertError> {
-        let heard = |heard: wire::Heard| {
+        let heard = |heard: wire::NodeContact| {
             let node = required(NodeId(heard.node).non_zero(), "NodeContact", "node")?;
             Ok((node, Incarnation(heard.incarnation), Duration::from_micros(heard.age_us)))
         };
         Ok(Self {
             observer: required(raw.observer, "LastHeard", "observer")?.try_into()?,
             wall: LogTime(raw.wall_us),
-            steady: LogTime(raw.steady_time_us),
+            steady_time: LogTime(raw.steady_time_us),
             nodes: raw.nodes.into_iter().map(heard).collect::<Result<_, ConvertError>>()?,
-            attendance: required(raw.attendance, "LastHeard", "rejoin")?.try_into()?,
+            rejoin: required(raw.rejoin, "LastHeard", "rejoin")?.try_into()?,
         })
     }
 }
 
-impl From<Attendance> for wire::Attendance {
-    fn from(attendance: Attendance) -> Self {
-        let life = |life: Life| wire::Life {
-            node: life.node.get(),
-            incarnation: life.incarnation.get(),
-            disk_id: life.disk.to_string(),
+impl From<RejoinInfo> for wire::RejoinInfo {
+    fn from(rejoin: RejoinInfo) -> Self {
+        let incarnation_info = |incarnation_info: ObserverIncarnation| wire::ObserverIncarnation {
+            node: incarnation_info.node.get(),
+            incarnation: incarnation_info.incarnation.get(),
+            disk_id: incarnation_info.disk.to_string(),
         };
         Self {
-            disk_id: attendance.disk.to_string(),
-            term: attendance.term.get(),
-            last_term: attendance.last.0.get(),
-            last_index: attendance.last.1.get(),
-            heard: attendance.heard.into_iter().map(life).collect(),
+            disk_id: rejoin.disk.to_string(),
+            term: rejoin.term.get(),
+            last_term: rejoin.last.0.get(),
+            last_index: rejoin.last.1.get(),
+            heard: rejoin.heard.into_iter().map(incarnation_info).collect(),
         }
     }
 }
 
-impl TryFrom<wire::Attendance> for Attendance {
+impl TryFrom<wire::RejoinInfo> for RejoinInfo {
     type Error = ConvertError;
 
-    fn try_from(raw: wire::Attendance) -> Result<Self, ConvertError> {
-        let life = |life: wire::Life| {
-            Ok(Life {
-                node: required(NodeId(life.node).non_zero(), "ObserverIncarnation", "node")?,
-                incarnation: Incarnation(life.incarnation),
-                disk: required(DiskId::from_hex(&life.disk_id), "ObserverIncarnation", "disk_id")?,
+    fn try_from(raw: wire::RejoinInfo) -> Result<Self, ConvertError> {
+        let incarnation_info = |incarnation_info: wire::ObserverIncarnation| {
+            Ok(ObserverIncarnation {
+                node: required(NodeId(incarnation_info.node).non_zero(), "ObserverIncarnation", "node")?,
+                incarnation: Incarnation(incarnation_info.incarnation),
+                disk: required(DiskId::from_hex(&incarnation_info.disk_id), "ObserverIncarnation", "disk_id")?,
             })
         };
         Ok(Self {
             disk: required(DiskId::from_hex(&raw.disk_id), "RejoinInfo", "disk_id")?,
             term: Term(raw.term),
             last: (Term(raw.last_term), LogIndex(raw.last_index)),
-            heard: raw.heard.into_iter().map(life).collect::<Result<_, ConvertError>>()?,
+            heard: raw.heard.into_iter().map(incarnation_info).collect::<Result<_, ConvertError>>()?,
         })
     }
 }

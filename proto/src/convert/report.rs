@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::{all, micros, required, ConvertError};
 use crate::control::{
-    Heartbeat, KeyHorizon, LeaseAnswer, LeaseItem, LeaseRequest, LeaseVerdict, ReplicaReport, Role, Room, Stall,
-    StallCause, Strain,
+    DiskSpace, Heartbeat, KeyHorizon, LeaseItem, LeaseRequest, LeaseResponse, LeaseVerdict, OverloadLevel,
+    ReplicaReport, Role, Stall, StallCause,
 };
 use crate::ids::{ConfigVersion, GroupId, LogIndex, NodeId, Offset, PermitEpoch, ReplicaId, Term};
 use crate::internal as wire;
@@ -29,7 +29,7 @@ impl From<ReplicaReport> for wire::ReplicaReport {
             last_index: report.last_index.get(),
             committed: report.committed.get(),
             applied: report.applied.get(),
-            hears_quorum: report.hears_quorum,
+            has_quorum_contact: report.has_quorum_contact,
             fence_lost: report.fence_lost,
             leader_silent: report.leader_silent,
             suspect_log: report.suspect_log,
@@ -50,11 +50,11 @@ impl From<ReplicaReport> for wire::ReplicaReport {
             change: report.change.map(Into::into),
             refused_epoch: report.refused_epoch.get(),
             low_watermark: report.low_watermark.get(),
-            oldest_us: report.oldest.0,
+            oldest_record_us: report.oldest_record_time.0,
             keys_since_us: report.keys.since.0,
-            keys_short: report.keys.short,
-            strain: report.strain.number(),
-            ageing_stopped: report.ageing_stopped,
+            key_window_shortened: report.keys.shortened,
+            overload: report.overload.number(),
+            expiry_paused: report.expiry_paused,
             stall: report.stall.map(Into::into),
             shedding: report.shedding,
         }
@@ -82,7 +82,7 @@ impl TryFrom<wire::ReplicaReport> for ReplicaReport {
             last_index: LogIndex(raw.last_index),
             committed: LogIndex(raw.committed),
             applied: LogIndex(raw.applied),
-            hears_quorum: raw.hears_quorum,
+            has_quorum_contact: raw.has_quorum_contact,
             fence_lost: raw.fence_lost,
             leader_silent: raw.leader_silent,
             suspect_log: raw.suspect_log,
@@ -99,10 +99,10 @@ impl TryFrom<wire::ReplicaReport> for ReplicaReport {
             change: raw.change.map(TryInto::try_into).transpose()?,
             refused_epoch: PermitEpoch(raw.refused_epoch),
             low_watermark: Offset(raw.low_watermark),
-            oldest: LogTime(raw.oldest_us),
-            keys: KeyHorizon { since: LogTime(raw.keys_since_us), short: raw.keys_short },
-            strain: Strain::from_number(raw.strain),
-            ageing_stopped: raw.ageing_stopped,
+            oldest_record_time: LogTime(raw.oldest_record_us),
+            keys: KeyHorizon { since: LogTime(raw.keys_since_us), shortened: raw.key_window_shortened },
+            overload: OverloadLevel::from_number(raw.overload),
+            expiry_paused: raw.expiry_paused,
             stall: raw.stall.map(TryInto::try_into).transpose()?,
             shedding: raw.shedding,
         })
@@ -136,24 +136,24 @@ impl TryFrom<wire::Stall> for Stall {
 }
 
 impl From<Heartbeat> for wire::Heartbeat {
-    fn from(beat: Heartbeat) -> Self {
+    fn from(heartbeat: Heartbeat) -> Self {
         Self {
-            seq: beat.seq,
-            sent: beat.sent.0,
-            wal_age_us: micros(beat.wal_age),
-            disk_ok: beat.disk_ok,
-            draining: beat.draining,
-            reports: beat.reports.into_iter().map(Into::into).collect(),
-            partial: beat.partial,
-            rest_as_before: beat.rest_as_before,
-            room: beat.room.number(),
-            free_bytes: beat.free_bytes,
-            keys_max: beat.keys_max,
-            degraded_peers: beat.degraded_peers.into_iter().map(NodeId::get).collect(),
-            connection_limit_reached: beat.connection_limit_reached,
-            promised_keys_held: beat.promised_keys_held,
-            receiving: beat
-                .receiving
+            seq: heartbeat.seq,
+            sent: heartbeat.sent.0,
+            wal_age_us: micros(heartbeat.wal_age),
+            disk_ok: heartbeat.disk_ok,
+            draining: heartbeat.draining,
+            reports: heartbeat.reports.into_iter().map(Into::into).collect(),
+            partial: heartbeat.partial,
+            delta: heartbeat.delta,
+            disk_space: heartbeat.disk_space.number(),
+            free_bytes: heartbeat.free_bytes,
+            key_capacity: heartbeat.key_capacity,
+            degraded_peers: heartbeat.degraded_peers.into_iter().map(NodeId::get).collect(),
+            connection_limit_reached: heartbeat.connection_limit_reached,
+            guaranteed_keys_stored: heartbeat.guaranteed_keys_stored,
+            incoming_snapshots: heartbeat
+                .incoming_snapshots
                 .into_iter()
                 .map(|(group, bytes)| wire::IncomingSnapshot { group_id: group.get(), bytes })
                 .collect(),
@@ -173,14 +173,18 @@ impl TryFrom<wire::Heartbeat> for Heartbeat {
             draining: raw.draining,
             reports: all(raw.reports)?,
             partial: raw.partial,
-            rest_as_before: raw.rest_as_before,
-            room: Room::from_number(raw.room),
+            delta: raw.delta,
+            disk_space: DiskSpace::from_number(raw.disk_space),
             free_bytes: raw.free_bytes,
-            keys_max: raw.keys_max,
+            key_capacity: raw.key_capacity,
             degraded_peers: raw.degraded_peers.into_iter().map(NodeId).collect(),
             connection_limit_reached: raw.connection_limit_reached,
-            promised_keys_held: raw.promised_keys_held,
-            receiving: raw.receiving.into_iter().map(|one| (GroupId(one.group_id), one.bytes)).collect(),
+            guaranteed_keys_stored: raw.guaranteed_keys_stored,
+            incoming_snapshots: raw
+                .incoming_snapshots
+                .into_iter()
+                .map(|one| (GroupId(one.group_id), one.bytes))
+                .collect(),
         })
     }
 }
@@ -227,15 +231,15 @@ impl TryFrom<wire::LeaseRequest> for LeaseRequest {
     }
 }
 
-impl From<LeaseAnswer> for wire::LeaseAnswer {
-    fn from(answer: LeaseAnswer) -> Self {
+impl From<LeaseResponse> for wire::LeaseResponse {
+    fn from(answer: LeaseResponse) -> Self {
         let result = |(group, term, verdict): (GroupId, Term, LeaseVerdict)| wire::LeaseResult {
             group_id: group.get(),
             term: term.get(),
             verdict: match verdict {
                 LeaseVerdict::Granted => 0,
                 LeaseVerdict::Superseded => 1,
-                LeaseVerdict::NotNow => 2,
+                LeaseVerdict::RetryLater => 2,
             },
             reason: String::new(),
         };
@@ -243,22 +247,22 @@ impl From<LeaseAnswer> for wire::LeaseAnswer {
             sent: answer.sent.0,
             cluster_time_us: answer.cluster_time.0,
             steady_time_us: answer.steady_time.0,
-            leap_accepted_us: answer.leap_accepted.0,
+            forward_jump_accepted_us: answer.forward_jump_accepted.0,
             results: answer.results.into_iter().map(result).collect(),
         }
     }
 }
 
-impl TryFrom<wire::LeaseAnswer> for LeaseAnswer {
+impl TryFrom<wire::LeaseResponse> for LeaseResponse {
     type Error = ConvertError;
 
-    fn try_from(raw: wire::LeaseAnswer) -> Result<Self, ConvertError> {
+    fn try_from(raw: wire::LeaseResponse) -> Result<Self, ConvertError> {
         let result = |result: wire::LeaseResult| {
             let group = required(GroupId(result.group_id).non_zero(), "LeaseResult", "group_id")?;
             let verdict = match result.verdict {
                 0 => LeaseVerdict::Granted,
                 1 => LeaseVerdict::Superseded,
-                2 => LeaseVerdict::NotNow,
+                2 => LeaseVerdict::RetryLater,
                 other => return Err(ConvertError::new("LeaseResult", "verdict", format!("unknown value {other}"))),
             };
             Ok((group, Term(result.term), verdict))
@@ -267,7 +271,7 @@ impl TryFrom<wire::LeaseAnswer> for LeaseAnswer {
             sent: BootTime(raw.sent),
             cluster_time: LogTime(raw.cluster_time_us),
             steady_time: LogTime(raw.steady_time_us),
-            leap_accepted: LogTime(raw.leap_accepted_us),
+            forward_jump_accepted: LogTime(raw.forward_jump_accepted_us),
             results: raw.results.into_iter().map(result).collect::<Result<_, ConvertError>>()?,
         })
     }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::{all, micros, required, ConvertError, PROTOCOL_VERSION};
 use crate::control::{
-    Assignment, Assignments, ElectionMarks, ExitNotice, Hello, LastServed, LockProof, PeerInfo, Retention, SessionDown,
-    SessionUp,
+    Assignment, Assignments, ExitNotice, FailoverTimings, Hello, LastServed, LockProof, PeerInfo, Retention,
+    SessionDown, SessionUp,
 };
 use crate::ids::{
     ClusterId, ConfigVersion, DirectoryVersion, DiskId, FeatureLevel, GroupId, Incarnation, NodeId, PartitionNo,
@@ -36,9 +36,9 @@ impl From<Hello> for wire::Hello {
             protocol_version: PROTOCOL_VERSION,
             assignments_version: 0,
             fresh: hello.fresh,
-            knows: hello.knows.get(),
-            knows_born_us: hello.knows_born.0,
-            feature_level: hello.level.get(),
+            cached_directory_version: hello.cached_directory_version.get(),
+            cached_directory_created_at_us: hello.cached_directory_created_at.0,
+            feature_level: hello.feature_level.get(),
         }
     }
 }
@@ -65,33 +65,33 @@ impl TryFrom<wire::Hello> for Hello {
             version: raw.version,
             pid: raw.pid,
             fresh: raw.fresh,
-            knows: DirectoryVersion(raw.knows),
-            knows_born: LogTime(raw.knows_born_us),
-            level: FeatureLevel(raw.feature_level),
+            cached_directory_version: DirectoryVersion(raw.cached_directory_version),
+            cached_directory_created_at: LogTime(raw.cached_directory_created_at_us),
+            feature_level: FeatureLevel(raw.feature_level),
         })
     }
 }
 
-impl From<ElectionMarks> for wire::FailoverPhases {
-    fn from(marks: ElectionMarks) -> Self {
+impl From<FailoverTimings> for wire::FailoverTimings {
+    fn from(timings: FailoverTimings) -> Self {
         Self {
-            group_id: marks.group.get(),
-            term: marks.term.get(),
-            permit_epoch: marks.permit_epoch.get(),
-            elected_us: micros(marks.elected),
-            noop_committed_us: micros(marks.noop_committed),
-            lease_us: micros(marks.lease),
-            first_ack_us: micros(marks.first_ack),
-            last_served_us: marks.served.map(|served| served.last_us),
-            waited: marks.served.is_some_and(|served| served.waited),
+            group_id: timings.group.get(),
+            term: timings.term.get(),
+            permit_epoch: timings.permit_epoch.get(),
+            elected_us: micros(timings.elected),
+            noop_committed_us: micros(timings.noop_committed),
+            lease_us: micros(timings.lease),
+            first_ack_us: micros(timings.first_ack),
+            last_served_us: timings.last_served.map(|served| served.last_us),
+            waited: timings.last_served.is_some_and(|served| served.waited),
         }
     }
 }
 
-impl TryFrom<wire::FailoverPhases> for ElectionMarks {
+impl TryFrom<wire::FailoverTimings> for FailoverTimings {
     type Error = ConvertError;
 
-    fn try_from(raw: wire::FailoverPhases) -> Result<Self, ConvertError> {
+    fn try_from(raw: wire::FailoverTimings) -> Result<Self, ConvertError> {
         Ok(Self {
             group: required(GroupId(raw.group_id).non_zero(), "FailoverTimings", "group_id")?,
             term: Term(raw.term),
@@ -100,7 +100,7 @@ impl TryFrom<wire::FailoverPhases> for ElectionMarks {
             noop_committed: Duration::from_micros(raw.noop_committed_us),
             lease: Duration::from_micros(raw.lease_us),
             first_ack: Duration::from_micros(raw.first_ack_us),
-            served: raw.last_served_us.map(|last_us| LastServed { last_us, waited: raw.waited }),
+            last_served: raw.last_served_us.map(|last_us| LastServed { last_us, waited: raw.waited }),
         })
     }
 }
@@ -110,20 +110,20 @@ impl From<SessionUp> for wire::SessionUp {
         use wire::session_up::Kind;
         let kind = match message {
             SessionUp::Hello(hello) => Kind::Hello(hello.into()),
-            SessionUp::Heartbeat(beat) => Kind::Heartbeat(beat.into()),
+            SessionUp::Heartbeat(heartbeat) => Kind::Heartbeat(heartbeat.into()),
             SessionUp::Lease(request) => Kind::Lease(request.into()),
-            SessionUp::Release { group, replica, term, for_fence, stood } => Kind::Release(wire::ReleaseNotice {
+            SessionUp::Release { group, replica, term, for_fence, flush_stall } => Kind::Release(wire::ReleaseNotice {
                 group_id: group.get(),
                 replica: replica.get(),
                 term: term.get(),
                 for_fence,
-                stood_us: micros(stood),
+                flush_stall_us: micros(flush_stall),
             }),
-            SessionUp::AskPermit { group, replica } => {
-                Kind::Ask(wire::AskPermit { group_id: group.get(), replica: replica.get() })
+            SessionUp::RequestPermit { group, replica } => {
+                Kind::RequestPermit(wire::PermitRequest { group_id: group.get(), replica: replica.get() })
             }
-            SessionUp::Phases(marks) => Kind::Phases(marks.into()),
-            SessionUp::Directory(snapshot) => Kind::Directory(wire::KnownDirectory { snapshot }),
+            SessionUp::FailoverTimings(timings) => Kind::FailoverTimings(timings.into()),
+            SessionUp::Directory(snapshot) => Kind::Directory(wire::DirectorySnapshot { snapshot }),
         };
         Self { kind: Some(kind) }
     }
@@ -136,20 +136,20 @@ impl TryFrom<wire::SessionUp> for SessionUp {
         use wire::session_up::Kind;
         Ok(match required(raw.kind, "SessionUp", "kind")? {
             Kind::Hello(hello) => Self::Hello(hello.try_into()?),
-            Kind::Heartbeat(beat) => Self::Heartbeat(beat.try_into()?),
+            Kind::Heartbeat(heartbeat) => Self::Heartbeat(heartbeat.try_into()?),
             Kind::Lease(request) => Self::Lease(request.try_into()?),
             Kind::Release(notice) => Self::Release {
                 group: required(GroupId(notice.group_id).non_zero(), "ReleaseNotice", "group_id")?,
                 replica: required(ReplicaId(notice.replica).non_zero(), "ReleaseNotice", "replica")?,
                 term: Term(notice.term),
                 for_fence: notice.for_fence,
-                stood: Duration::from_micros(notice.stood_us),
+                flush_stall: Duration::from_micros(notice.flush_stall_us),
             },
-            Kind::Ask(ask) => Self::AskPermit {
+            Kind::RequestPermit(ask) => Self::RequestPermit {
                 group: required(GroupId(ask.group_id).non_zero(), "PermitRequest", "group_id")?,
                 replica: required(ReplicaId(ask.replica).non_zero(), "PermitRequest", "replica")?,
             },
-            Kind::Phases(marks) => Self::Phases(marks.try_into()?),
+            Kind::FailoverTimings(timings) => Self::FailoverTimings(timings.try_into()?),
             Kind::Directory(known) => Self::Directory(known.snapshot),
         })
     }
@@ -187,7 +187,7 @@ impl From<Assignments> for wire::Assignments {
             peers: all.peers.into_iter().map(peer).collect(),
             replicas: all.replicas.into_iter().map(assignment).collect(),
             retired: all.retired.into_iter().map(retired).collect(),
-            feature_level: all.level.get(),
+            feature_level: all.feature_level.get(),
         }
     }
 }
@@ -247,7 +247,7 @@ impl TryFrom<wire::Assignments> for Assignments {
             peers: all(raw.peers)?,
             replicas: all(raw.replicas)?,
             retired: raw.retired.into_iter().map(retired).collect::<Result<_, ConvertError>>()?,
-            level: FeatureLevel(raw.feature_level),
+            feature_level: FeatureLevel(raw.feature_level),
         })
     }
 }
@@ -264,7 +264,7 @@ impl From<SessionDown> for wire::SessionDown {
             }),
             SessionDown::Refused { reason, fatal, raise_above } => Kind::Refused(wire::Refused {
                 reason,
-                r#final: fatal,
+                fatal: fatal,
                 raise_above: raise_above.map_or(0, Incarnation::get),
             }),
             SessionDown::Permits(permits) => {
@@ -272,25 +272,25 @@ impl From<SessionDown> for wire::SessionDown {
             }
             SessionDown::Lease(answer) => Kind::Lease(answer.into()),
             SessionDown::Assignments(all) => Kind::Assignments(all.into()),
-            SessionDown::Directory(snapshot) => Kind::Directory(wire::KnownDirectory { snapshot }),
+            SessionDown::Directory(snapshot) => Kind::Directory(wire::DirectorySnapshot { snapshot }),
             SessionDown::HeartbeatAck {
                 seq,
                 sent,
                 cluster_time,
                 observer_leader,
-                nobody_else,
+                no_drain_target: nobody_else,
                 time_accepted,
-                leap_accepted,
-                remembers,
+                forward_jump_accepted,
+                accepts_deltas: remembers,
             } => Kind::Heartbeat(wire::HeartbeatAck {
                 seq,
                 cluster_time_us: cluster_time.0,
                 sent: sent.0,
                 observer_leader: id(observer_leader),
-                nobody_else,
+                no_drain_target: nobody_else,
                 time_accepted_us: time_accepted.0,
-                leap_accepted_us: leap_accepted.0,
-                remembers,
+                forward_jump_accepted_us: forward_jump_accepted.0,
+                accepts_deltas: remembers,
             }),
         };
         Self { kind: Some(kind) }
@@ -310,7 +310,7 @@ impl TryFrom<wire::SessionDown> for SessionDown {
             },
             Kind::Refused(refused) => Self::Refused {
                 reason: refused.reason,
-                fatal: refused.r#final,
+                fatal: refused.fatal,
                 raise_above: Incarnation(refused.raise_above).non_zero(),
             },
             Kind::Permits(permits) => Self::Permits(all(permits.permits)?),
@@ -322,10 +322,10 @@ impl TryFrom<wire::SessionDown> for SessionDown {
                 sent: BootTime(ack.sent),
                 cluster_time: LogTime(ack.cluster_time_us),
                 observer_leader: NodeId(ack.observer_leader).non_zero(),
-                nobody_else: ack.nobody_else,
+                no_drain_target: ack.no_drain_target,
                 time_accepted: LogTime(ack.time_accepted_us),
-                leap_accepted: LogTime(ack.leap_accepted_us),
-                remembers: ack.remembers,
+                forward_jump_accepted: LogTime(ack.forward_jump_accepted_us),
+                accepts_deltas: ack.accepts_deltas,
             },
         })
     }
@@ -340,7 +340,7 @@ pub fn exit_notice_to_wire(cluster: ClusterId, notice: ExitNotice) -> wire::Exit
         incarnation: notice.incarnation.get(),
         supervisor_secret: notice.secret,
         exit_status: notice.status,
-        hello_only: false,
+        keep_alive: false,
     }
 }
 
@@ -350,7 +350,7 @@ pub fn exit_notice_to_wire(cluster: ClusterId, notice: ExitNotice) -> wire::Exit
 /// The cluster ID is malformed, or the node or incarnation is missing.
 pub fn exit_notice_from_wire(raw: wire::ExitNoticeRequest) -> Result<(ClusterId, Option<ExitNotice>), ConvertError> {
     let cluster = required(ClusterId::from_hex(&raw.cluster_id), "ExitNoticeRequest", "cluster_id")?;
-    if raw.hello_only {
+    if raw.keep_alive {
         return Ok((cluster, None));
     }
     let notice = ExitNotice {

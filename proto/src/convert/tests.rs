@@ -9,30 +9,27 @@ use crate::internal as wire;
 use crate::time::{BootTime, LogTime};
 use bytes::Bytes;
 
-fn span() -> impl Strategy<Value = Duration> {
+fn any_duration() -> impl Strategy<Value = Duration> {
     (0u64..1 << 50).prop_map(Duration::from_micros)
 }
 
-fn ended() -> impl Strategy<Value = Ended> {
+fn ended() -> impl Strategy<Value = LeadershipEnd> {
     (any::<bool>(), 1u64.., any::<u64>()).prop_map(|(released, replica, number)| {
         let replica = ReplicaId(replica);
         if released {
-            Ended::Released { replica, term: Term(number) }
+            LeadershipEnd::Released { replica, term: Term(number) }
         } else {
-            Ended::Dead { replica, incarnation: Incarnation(number) }
+            LeadershipEnd::Dead { replica, incarnation: Incarnation(number) }
         }
     })
 }
 
 fn permit() -> impl Strategy<Value = Permit> {
-    let kinds = [PermitKind::Normal, PermitKind::FullAttendance, PermitKind::BreakGlass, PermitKind::Alone];
+    let kinds = [PermitKind::Normal, PermitKind::AllReplicaRecovery, PermitKind::BreakGlass, PermitKind::SoleSurvivor];
     let kind = prop::sample::select(kinds.to_vec());
     let ids = (1u64.., 1u64.., 1u64.., any::<u64>(), any::<u64>());
-    let planned = prop::option::of((1u64.., any::<u64>(), any::<u64>()).prop_map(|(from, term, lease)| Planned {
-        forced: term % 2 == 0,
-        from: ReplicaId(from),
-        term: Term(term),
-        lease_from: BootTime(lease),
+    let planned = prop::option::of((1u64.., any::<u64>(), any::<u64>()).prop_map(|(from, term, lease)| {
+        PlannedHandoff { forced: term % 2 == 0, from: ReplicaId(from), term: Term(term), lease_start: BootTime(lease) }
     }));
     let open = prop::collection::vec((1u64.., any::<u64>()), 0..3);
     let parts = (ids, prop::collection::vec(ended(), 0..4), any::<bool>(), open, kind, planned);
@@ -42,12 +39,15 @@ fn permit() -> impl Strategy<Value = Permit> {
         candidate: ReplicaId(ids.2),
         candidate_incarnation: Incarnation(ids.3),
         config_version: ConfigVersion(ids.4),
-        basis,
-        clear,
-        open: open.into_iter().map(|(replica, incarnation)| (ReplicaId(replica), Incarnation(incarnation))).collect(),
+        evidence: basis,
+        predecessors_ended: clear,
+        open_holders: open
+            .into_iter()
+            .map(|(replica, incarnation)| (ReplicaId(replica), Incarnation(incarnation)))
+            .collect(),
         kind,
-        planned,
-        flushed: vec![Flushed { replica: ReplicaId(ids.2), term: Term(ids.3), index: LogIndex(ids.4) }],
+        handoff: planned,
+        flushed: vec![FlushedPosition { replica: ReplicaId(ids.2), term: Term(ids.3), index: LogIndex(ids.4) }],
     })
 }
 
@@ -56,8 +56,8 @@ fn report() -> impl Strategy<Value = ReplicaReport> {
     let ids = (1u64.., 1u64.., any::<u64>(), any::<u64>(), any::<u64>(), any::<u64>(), any::<u64>());
     let flags = prop::array::uniform7(any::<bool>());
     let matched = prop::collection::vec((1u64.., any::<u64>()), 0..3);
-    (ids, role, flags, span(), any::<[u8; 4]>(), matched).prop_map(|(ids, role, flags, span, digest, matched)| {
-        ReplicaReport {
+    (ids, role, flags, any_duration(), any::<[u8; 4]>(), matched).prop_map(
+        |(ids, role, flags, duration, digest, matched)| ReplicaReport {
             group: GroupId(ids.0),
             replica: ReplicaId(ids.1),
             term: Term(ids.2),
@@ -68,7 +68,7 @@ fn report() -> impl Strategy<Value = ReplicaReport> {
             last_index: LogIndex(ids.6),
             committed: LogIndex(ids.2),
             applied: LogIndex(ids.3),
-            hears_quorum: flags[0],
+            has_quorum_contact: flags[0],
             fence_lost: flags[1],
             leader_silent: flags[2],
             suspect_log: flags[3],
@@ -76,7 +76,7 @@ fn report() -> impl Strategy<Value = ReplicaReport> {
             seen_epoch: PermitEpoch(ids.5),
             refused_epoch: PermitEpoch(ids.6),
             serving: flags[5],
-            lease_remaining: span,
+            lease_remaining: duration,
             high_watermark: Offset(ids.6),
             digest: Bytes::copy_from_slice(&digest),
             wants_permit: flags[6],
@@ -92,10 +92,10 @@ fn report() -> impl Strategy<Value = ReplicaReport> {
                 caught_up: flags[2],
             }),
             low_watermark: Offset(ids.5),
-            oldest: LogTime(i64::from(digest[0])),
-            keys: KeyHorizon { since: LogTime(i64::from(digest[0])), short: digest[0] & 1 == 1 },
-            strain: Strain::ALL[usize::from(digest[1] & 3)],
-            ageing_stopped: true,
+            oldest_record_time: LogTime(i64::from(digest[0])),
+            keys: KeyHorizon { since: LogTime(i64::from(digest[0])), shortened: digest[0] & 1 == 1 },
+            overload: OverloadLevel::ALL[usize::from(digest[1] & 3)],
+            expiry_paused: true,
             stall: flags[3].then(|| crate::control::Stall {
                 term: Term(ids.2),
                 since: BootTime(ids.3),
@@ -104,8 +104,8 @@ fn report() -> impl Strategy<Value = ReplicaReport> {
                 cause: crate::control::StallCause::ALL[usize::from(digest[2] & 3)],
             }),
             shedding: flags[6],
-        }
-    })
+        },
+    )
 }
 
 fn hello() -> impl Strategy<Value = Hello> {
@@ -124,9 +124,9 @@ fn hello() -> impl Strategy<Value = Hello> {
             version: text,
             pid: numbers.2,
             fresh: numbers.2 % 2 == 0,
-            knows: DirectoryVersion(u64::from(numbers.2)),
-            knows_born: LogTime(i64::from(numbers.2) + 7),
-            level: FeatureLevel(numbers.2),
+            cached_directory_version: DirectoryVersion(u64::from(numbers.2)),
+            cached_directory_created_at: LogTime(i64::from(numbers.2) + 7),
+            feature_level: FeatureLevel(numbers.2),
         },
     )
 }
@@ -143,8 +143,8 @@ fn lease_request() -> impl Strategy<Value = LeaseRequest> {
 }
 
 fn up() -> impl Strategy<Value = SessionUp> {
-    let beat = (any::<(u64, u64, bool, bool, bool)>(), span(), prop::collection::vec(report(), 0..3)).prop_map(
-        |(n, wal_age, reports)| Heartbeat {
+    let heartbeat = (any::<(u64, u64, bool, bool, bool)>(), any_duration(), prop::collection::vec(report(), 0..3))
+        .prop_map(|(n, wal_age, reports)| Heartbeat {
             seq: n.0,
             sent: BootTime(n.1),
             wal_age,
@@ -152,30 +152,30 @@ fn up() -> impl Strategy<Value = SessionUp> {
             draining: n.3,
             reports,
             partial: n.4,
-            rest_as_before: n.0 % 2 == 0,
-            room: Room::from_number(u32::try_from(n.0 % 3).expect("small")),
+            delta: n.0 % 2 == 0,
+            disk_space: DiskSpace::from_number(u32::try_from(n.0 % 3).expect("small")),
             free_bytes: n.0,
-            keys_max: n.0 / 2,
+            key_capacity: n.0 / 2,
             degraded_peers: vec![NodeId(n.1)],
             connection_limit_reached: n.2.then_some(n.0),
-            promised_keys_held: n.0 / 3,
-            receiving: vec![(GroupId(n.1), n.0)],
-        },
-    );
-    let marks = (1u64.., any::<(u64, u64)>(), span(), span()).prop_map(|(g, n, a, b)| ElectionMarks {
-        group: GroupId(g),
-        term: Term(n.0),
-        permit_epoch: PermitEpoch(n.1),
-        elected: a,
-        noop_committed: b,
-        lease: a,
-        first_ack: b,
-        served: (n.0 % 3 > 0)
-            .then_some(LastServed { last_us: 7 - i64::try_from(n.0 % 99).expect("small"), waited: n.1 % 2 > 0 }),
-    });
+            guaranteed_keys_stored: n.0 / 3,
+            incoming_snapshots: vec![(GroupId(n.1), n.0)],
+        });
+    let timings =
+        (1u64.., any::<(u64, u64)>(), any_duration(), any_duration()).prop_map(|(g, n, a, b)| FailoverTimings {
+            group: GroupId(g),
+            term: Term(n.0),
+            permit_epoch: PermitEpoch(n.1),
+            elected: a,
+            noop_committed: b,
+            lease: a,
+            first_ack: b,
+            last_served: (n.0 % 3 > 0)
+                .then_some(LastServed { last_us: 7 - i64::try_from(n.0 % 99).expect("small"), waited: n.1 % 2 > 0 }),
+        });
     prop_oneof![
         hello().prop_map(SessionUp::Hello),
-        beat.prop_map(SessionUp::Heartbeat),
+        heartbeat.prop_map(SessionUp::Heartbeat),
         lease_request().prop_map(SessionUp::Lease),
         (1u64.., 1u64.., any::<u64>(), any::<bool>(), any::<u32>()).prop_map(|(g, r, t, for_fence, us)| {
             SessionUp::Release {
@@ -183,23 +183,24 @@ fn up() -> impl Strategy<Value = SessionUp> {
                 replica: ReplicaId(r),
                 term: Term(t),
                 for_fence,
-                stood: Duration::from_micros(us.into()),
+                flush_stall: Duration::from_micros(us.into()),
             }
         }),
-        (1u64.., 1u64..).prop_map(|(g, r)| SessionUp::AskPermit { group: GroupId(g), replica: ReplicaId(r) }),
-        marks.prop_map(SessionUp::Phases),
+        (1u64.., 1u64..).prop_map(|(g, r)| SessionUp::RequestPermit { group: GroupId(g), replica: ReplicaId(r) }),
+        timings.prop_map(SessionUp::FailoverTimings),
     ]
 }
 
 fn down() -> impl Strategy<Value = SessionDown> {
-    let verdict = prop_oneof![Just(LeaseVerdict::Granted), Just(LeaseVerdict::Superseded), Just(LeaseVerdict::NotNow)];
+    let verdict =
+        prop_oneof![Just(LeaseVerdict::Granted), Just(LeaseVerdict::Superseded), Just(LeaseVerdict::RetryLater)];
     let answer =
         (any::<(u64, i64)>(), prop::collection::vec((1u64.., any::<u64>(), verdict), 0..4)).prop_map(|(n, results)| {
-            LeaseAnswer {
+            LeaseResponse {
                 sent: BootTime(n.0),
                 cluster_time: LogTime(n.1),
                 steady_time: LogTime(n.1 / 2),
-                leap_accepted: LogTime(n.1 / 3),
+                forward_jump_accepted: LogTime(n.1 / 3),
                 results: results.into_iter().map(|(g, t, v)| (GroupId(g), Term(t), v)).collect(),
             }
         });
@@ -220,7 +221,7 @@ fn down() -> impl Strategy<Value = SessionDown> {
             partition: PartitionNo(n.2),
             members: vec![(ReplicaId(r), NodeId(g))],
             config_version: ConfigVersion(n.0),
-            change: (n.2 % 2 == 0).then_some(Change {
+            change: (n.2 % 2 == 0).then_some(MembershipChange {
                 task: TaskId(g),
                 add: ReplicaId(r),
                 node: NodeId(g),
@@ -232,7 +233,13 @@ fn down() -> impl Strategy<Value = SessionDown> {
         };
         let retired = vec![(GroupId(g), ReplicaId(r))];
         let level = FeatureLevel(7);
-        Assignments { version: DirectoryVersion(n.0), peers: vec![peer], replicas: vec![one], retired, level }
+        Assignments {
+            version: DirectoryVersion(n.0),
+            peers: vec![peer],
+            replicas: vec![one],
+            retired,
+            feature_level: level,
+        }
     });
     prop_oneof![
         (1u64.., any::<u64>(), any::<i64>()).prop_map(|(o, l, t)| SessionDown::Welcome {
@@ -248,16 +255,16 @@ fn down() -> impl Strategy<Value = SessionDown> {
         prop::collection::vec(permit(), 0..3).prop_map(SessionDown::Permits),
         answer.prop_map(SessionDown::Lease),
         assignments.prop_map(SessionDown::Assignments),
-        any::<(u64, u64, i64, u64, bool, i64)>().prop_map(|(seq, sent, time, leader, nobody_else, accepted)| {
+        any::<(u64, u64, i64, u64, bool, i64)>().prop_map(|(seq, sent, time, leader, no_drain_target, accepted)| {
             SessionDown::HeartbeatAck {
                 seq,
                 sent: BootTime(sent),
                 cluster_time: LogTime(time),
                 observer_leader: NodeId(leader).non_zero(),
-                nobody_else,
+                no_drain_target,
                 time_accepted: LogTime(accepted),
-                leap_accepted: LogTime(accepted / 2),
-                remembers: seq % 2 == 0,
+                forward_jump_accepted: LogTime(accepted / 2),
+                accepts_deltas: seq % 2 == 0,
             }
         }),
     ]
@@ -281,18 +288,18 @@ proptest! {
 
     #[test]
     fn last_heard_tables_round_trip(
-        observer in 1u64.., wall in any::<i64>(), nodes in prop::collection::vec((1u64.., any::<u64>(), span()), 0..4),
+        observer in 1u64.., wall in any::<i64>(), nodes in prop::collection::vec((1u64.., any::<u64>(), any_duration()), 0..4),
         (disk, term, memory) in (any::<u128>(), any::<u64>(), 0u32..4)
     ) {
         let nodes = nodes.into_iter().map(|(n, i, age)| (NodeId(n), Incarnation(i), age)).collect();
-        let memory = Memory::from_number(memory);
+        let memory = LogIntegrity::from_number(memory);
         let observer =
-            ObserverInfo { node: NodeId(observer), pid: 7, room: Room::Scarce, memory, ..Default::default() };
+            ObserverInfo { node: NodeId(observer), pid: 7, disk_space: DiskSpace::Low, log_integrity: memory, ..Default::default() };
         let observer = ObserverInfo { stalled: true, log_damaged: true, ..observer };
-        let life = Life { node: NodeId(9), incarnation: Incarnation(term), disk: DiskId(disk) };
+        let life = ObserverIncarnation { node: NodeId(9), incarnation: Incarnation(term), disk: DiskId(disk) };
         let last = (Term(term), LogIndex(7));
-        let attendance = Attendance { disk: DiskId(disk), term: Term(term), last, heard: vec![life] };
-        let table = LastHeard { observer, wall: LogTime(wall), steady: LogTime(wall / 2), nodes, attendance };
+        let attendance = RejoinInfo { disk: DiskId(disk), term: Term(term), last, heard: vec![life] };
+        let table = LastHeard { observer, wall: LogTime(wall), steady_time: LogTime(wall / 2), nodes, rejoin: attendance };
         prop_assert_eq!(LastHeard::try_from(wire::LastHeard::from(table.clone())), Ok(table));
     }
 }
@@ -302,7 +309,7 @@ fn errors_name_the_invalid_field() {
     let empty = Permit::try_from(wire::Permit::default()).expect_err("no ids");
     assert_eq!((empty.message, empty.field), ("Permit", "group_id"));
     assert!(SessionUp::try_from(wire::SessionUp::default()).is_err());
-    assert!(Ended::try_from(wire::Ended::default()).is_err());
+    assert!(LeadershipEnd::try_from(wire::LeadershipEnd::default()).is_err());
     let report = wire::ReplicaReport { group_id: 1, replica: 1, role: 9, ..Default::default() };
     assert_eq!(ReplicaReport::try_from(report).expect_err("role").field, "role");
     let hello = wire::Hello { protocol_version: PROTOCOL_VERSION + 1, ..Default::default() };
@@ -314,5 +321,5 @@ fn exit_notices_round_trip_and_a_keep_alive_decodes_to_none() {
     let notice = ExitNotice { node: NodeId(2), incarnation: Incarnation(7), secret: "s".to_owned(), status: -9 };
     let raw = exit_notice_to_wire(ClusterId(5), notice.clone());
     assert_eq!(exit_notice_from_wire(raw.clone()), Ok((ClusterId(5), Some(notice))));
-    assert_eq!(exit_notice_from_wire(wire::ExitNoticeRequest { hello_only: true, ..raw }), Ok((ClusterId(5), None)));
+    assert_eq!(exit_notice_from_wire(wire::ExitNoticeRequest { keep_alive: true, ..raw }), Ok((ClusterId(5), None)));
 }

@@ -31,8 +31,8 @@ pub const ENTRY_HEADER_LEN: usize = 32;
 pub const BATCH_META_LEN: usize = 48;
 
 const COVERED: usize = 8;
-const FLAG_TIME_LEAPT: u16 = 1;
-const FLAG_TIME_ACCEPTED: u16 = 2;
+const FLAG_CLOCK_JUMPED: u16 = 1;
+const FLAG_JUMP_ACCEPTED: u16 = 2;
 
 /// The time information that the leader puts in an entry (protocol W5). Only the leader can distinguish a clock jump
 /// from an idle period, by comparing cluster time with its own `CLOCK_BOOTTIME`.
@@ -41,9 +41,9 @@ pub struct EntryTime {
     /// Cluster time at the proposal. The effective log time is the maximum of this and the previous entry's.
     pub log_time: LogTime,
     /// Cluster time jumped by more than [`crate::limits::CLOCK_JUMP_THRESHOLD`], so expiry must pause.
-    pub leapt: bool,
+    pub clock_jumped: bool,
     /// An operator accepted the jump, so expiry resumes from this entry's time.
-    pub accepted: bool,
+    pub jump_accepted: bool,
 }
 
 impl From<LogTime> for EntryTime {
@@ -121,14 +121,14 @@ impl EntryBuilder {
     /// # Panics
     /// If [`Self::has_capacity_for`] is false.
     pub fn push(&mut self, meta: BatchMeta, batch: Bytes) {
-        assert!(self.has_room_for(&meta, &batch), "the caller checks the capacity first");
+        assert!(self.has_capacity_for(&meta, &batch), "the caller checks the capacity first");
         self.size += cost(&meta, &batch);
         self.batches.push((meta, batch));
     }
 
     /// Whether the batch can be added without exceeding an entry limit. Any valid batch fits into an empty builder.
     #[must_use]
-    pub fn has_room_for(&self, meta: &BatchMeta, batch: &Bytes) -> bool {
+    pub fn has_capacity_for(&self, meta: &BatchMeta, batch: &Bytes) -> bool {
         batch.len() <= BATCH_MAX
             && self.batches.len() < ENTRY_BATCHES_MAX
             && self.size.max(ENTRY_HEADER_LEN) + cost(meta, batch) <= ENTRY_MAX
@@ -182,10 +182,10 @@ impl EntryBuilder {
     /// An entry that sets the minimum size of the key window (I7). With `shrink_to`, it also shrinks the window once to
     /// that many keys, but not below the minimum.
     #[must_use]
-    pub fn config(keys_min: u32, cut: Option<u32>, time: impl Into<EntryTime>) -> Bytes {
+    pub fn config(keys_min: u32, shrink_to: Option<u32>, time: impl Into<EntryTime>) -> Bytes {
         let mut out = header(EntryKind::Config, time.into(), 0, 8, ENTRY_HEADER_LEN + 8);
         out.extend_from_slice(&keys_min.to_le_bytes());
-        out.extend_from_slice(&cut.unwrap_or_default().to_le_bytes());
+        out.extend_from_slice(&shrink_to.unwrap_or_default().to_le_bytes());
         seal(&mut out);
         Bytes::from(out)
     }
@@ -193,7 +193,7 @@ impl EntryBuilder {
 
 /// Appends the metadata for a batch of `length` bytes.
 fn put_meta(out: &mut Vec<u8>, meta: &BatchMeta, length: usize) {
-    let (principal, client_id) = (cut(&meta.principal), cut(&meta.client_id));
+    let (principal, client_id) = (truncate_name(&meta.principal), truncate_name(&meta.client_id));
     out.extend_from_slice(&len_u32(length).to_le_bytes());
     out.extend_from_slice(&(principal.len() as u16).to_le_bytes());
     out.extend_from_slice(&(client_id.len() as u16).to_le_bytes());
@@ -205,12 +205,12 @@ fn put_meta(out: &mut Vec<u8>, meta: &BatchMeta, length: usize) {
     out.extend_from_slice(client_id);
 }
 
-fn cut(name: &Bytes) -> &[u8] {
+fn truncate_name(name: &Bytes) -> &[u8] {
     &name[..name.len().min(NAME_MAX)]
 }
 
 fn meta_len(meta: &BatchMeta) -> usize {
-    BATCH_META_LEN + cut(&meta.principal).len() + cut(&meta.client_id).len()
+    BATCH_META_LEN + truncate_name(&meta.principal).len() + truncate_name(&meta.client_id).len()
 }
 
 fn cost(meta: &BatchMeta, batch: &Bytes) -> usize {
@@ -218,11 +218,11 @@ fn cost(meta: &BatchMeta, batch: &Bytes) -> usize {
 }
 
 fn header(kind: EntryKind, time: EntryTime, count: usize, meta_len: usize, capacity: usize) -> Vec<u8> {
-    let leapt = if time.leapt { FLAG_TIME_LEAPT } else { 0 };
-    let accepted = if time.accepted { FLAG_TIME_ACCEPTED } else { 0 };
+    let clock_jumped = if time.clock_jumped { FLAG_CLOCK_JUMPED } else { 0 };
+    let accepted = if time.jump_accepted { FLAG_JUMP_ACCEPTED } else { 0 };
     let mut out = Vec::with_capacity(capacity);
     out.extend_from_slice(&[ENTRY_VERSION, kind.number()]);
-    out.extend_from_slice(&(leapt | accepted).to_le_bytes());
+    out.extend_from_slice(&(clock_jumped | accepted).to_le_bytes());
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&kind.level().0.to_le_bytes());
     out.extend_from_slice(&len_u32(count).to_le_bytes());
@@ -293,13 +293,13 @@ impl EntryView {
             return Err(BadEntry::FeatureLevel(level));
         }
         let flags = u16_at(&bytes, 2);
-        if flags & !(FLAG_TIME_LEAPT | FLAG_TIME_ACCEPTED) != 0 || u32_at(&bytes, 28) != 0 {
+        if flags & !(FLAG_CLOCK_JUMPED | FLAG_JUMP_ACCEPTED) != 0 || u32_at(&bytes, 28) != 0 {
             return Err(BadEntry::Malformed("a reserved field is not zero"));
         }
         let time = EntryTime {
             log_time: LogTime(i64_at(&bytes, 16)),
-            leapt: flags & FLAG_TIME_LEAPT != 0,
-            accepted: flags & FLAG_TIME_ACCEPTED != 0,
+            clock_jumped: flags & FLAG_CLOCK_JUMPED != 0,
+            jump_accepted: flags & FLAG_JUMP_ACCEPTED != 0,
         };
         let view = Self { kind, time, level, count: u32_at(&bytes, 12), meta_end, bytes };
         view.check_body()?;
@@ -412,7 +412,7 @@ impl EntryView {
 
     /// For a `Config` entry that shrinks the key window: the target size.
     #[must_use]
-    pub fn keys_cut(&self) -> Option<u32> {
+    pub fn shrink_to(&self) -> Option<u32> {
         (self.kind == EntryKind::Config).then(|| u32_at(&self.bytes, ENTRY_HEADER_LEN + 4)).filter(|keys| *keys > 0)
     }
 

@@ -34,10 +34,10 @@ impl EntryBuilder {
         let (kind, length) = (EntryKind::Resolve, ENTRY_HEADER_LEN + meta);
         debug_assert!(length <= ENTRY_MAX, "names are bounded, so the longest fits");
         let mut out = header(kind, time.into(), keys.len(), meta, length);
-        for (meta, asked) in keys {
+        for (meta, request) in keys {
             put_meta(&mut out, meta, 0);
-            out.extend_from_slice(&asked.key.0.to_le_bytes());
-            out.extend_from_slice(&asked.created_at.0.to_le_bytes());
+            out.extend_from_slice(&request.key.0.to_le_bytes());
+            out.extend_from_slice(&request.created_at.0.to_le_bytes());
         }
         seal(&mut out);
         Bytes::from(out)
@@ -70,11 +70,11 @@ impl EntryView {
         (0..left).map(move |_| {
             let (meta, key) = self.meta_at(at);
             at = key + KEY_LEN;
-            let asked = KeyToResolve {
+            let request = KeyToResolve {
                 key: KeyHash(u128_at(&self.bytes, key)),
                 created_at: LogTime(i64_at(&self.bytes, key + 16)),
             };
-            (meta, asked)
+            (meta, request)
         })
     }
 }

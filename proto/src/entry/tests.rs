@@ -22,10 +22,10 @@ fn any_meta() -> impl Strategy<Value = BatchMeta> {
 
 fn any_entry() -> impl Strategy<Value = (Vec<(BatchMeta, Bytes)>, EntryTime, Bytes)> {
     let body = prop::collection::vec(any::<u8>(), 0..200).prop_map(Bytes::from);
-    let time = (any::<i64>(), any::<bool>(), any::<bool>()).prop_map(|(time, leapt, accepted)| EntryTime {
+    let time = (any::<i64>(), any::<bool>(), any::<bool>()).prop_map(|(time, clock_jumped, accepted)| EntryTime {
         log_time: LogTime(time),
-        leapt,
-        accepted,
+        clock_jumped,
+        jump_accepted: accepted,
     });
     (prop::collection::vec((any_meta(), body), 1..8), time).prop_map(|(batches, time)| {
         let mut builder = EntryBuilder::new();
@@ -122,7 +122,7 @@ fn a_config_entry_carries_the_number_of_keys() {
     assert_eq!(EntryView::parse(small()).unwrap().keys_min(), None);
     let cut = EntryView::parse(EntryBuilder::config(70_000, Some(90_000), LogTime(3))).unwrap();
     assert_eq!(
-        (cut.level(), cut.keys_min(), cut.keys_cut(), view.keys_cut()),
+        (cut.level(), cut.keys_min(), cut.shrink_to(), view.shrink_to()),
         (FIRST_LEVEL, Some(70_000), Some(90_000), None)
     );
     for keys in [0, 1 << 32] {
@@ -131,7 +131,7 @@ fn a_config_entry_carries_the_number_of_keys() {
     }
 }
 
-fn asked(n: u128) -> (BatchMeta, KeyToResolve) {
+fn resolve_request(n: u128) -> (BatchMeta, KeyToResolve) {
     let meta = BatchMeta {
         principal: Bytes::from(format!("anonymous@{n}")),
         operation: OperationId(n),
@@ -143,7 +143,7 @@ fn asked(n: u128) -> (BatchMeta, KeyToResolve) {
 
 #[test]
 fn resolve_entries_round_trip_and_damage_is_detected() {
-    let all = [asked(1), asked(2), asked(3)];
+    let all = [resolve_request(1), resolve_request(2), resolve_request(3)];
     let bytes = EntryBuilder::resolve(&all, LogTime(3));
     let view = EntryView::parse(bytes.clone()).unwrap();
     assert_eq!((view.kind(), view.level(), view.batches().len()), (EntryKind::Resolve, FIRST_LEVEL, 0));
@@ -175,9 +175,9 @@ fn long_names_are_truncated_and_the_largest_batch_fits() {
     let meta = BatchMeta { principal: long.clone(), client_id: long, ..BatchMeta::default() };
     let body = Bytes::from(vec![0; BATCH_MAX]);
     let mut builder = EntryBuilder::new();
-    assert!(builder.has_room_for(&meta, &body));
+    assert!(builder.has_capacity_for(&meta, &body));
     builder.push(meta.clone(), body.clone());
-    assert!(!builder.has_room_for(&meta, &body));
+    assert!(!builder.has_capacity_for(&meta, &body));
     let view = EntryView::parse(builder.finish(LogTime(1))).unwrap();
     let first = view.batches().next().unwrap();
     assert_eq!((first.meta.principal.len(), first.meta.client_id.len()), (NAME_MAX, NAME_MAX));

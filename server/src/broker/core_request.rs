@@ -2,7 +2,7 @@
 
 use quorate_consensus::node::effect::{KeyReport, ProducerReport};
 use quorate_consensus::node::event::{Publish, Resolve};
-use quorate_host::event_loop::Post;
+use quorate_host::event_loop::MailboxSender;
 use quorate_proto::entry::KeyToResolve;
 use quorate_proto::ids::{GroupId, Offset, ProducerId, Term};
 use quorate_proto::refusal::Refusal;
@@ -74,7 +74,7 @@ impl PublishReply {
     /// Delivers the outcome.
     pub fn send(self, result: Result<Receipt, Refusal>) {
         // Release the quota first: the client may send its next batch as soon as it has the outcome.
-        if result.as_ref().is_err_and(Refusal::decisive) {
+        if result.as_ref().is_err_and(Refusal::is_definite) {
             self.quota.refund();
         } else {
             drop(self.quota);
@@ -96,7 +96,7 @@ pub trait CoreMailbox: Send + Sync {
     fn is_full(&self) -> bool;
 }
 
-impl<E: From<CoreRequest> + Send> CoreMailbox for Post<E> {
+impl<E: From<CoreRequest> + Send> CoreMailbox for MailboxSender<E> {
     fn send(&self, request: CoreRequest) {
         self.push(request.into());
     }
@@ -106,6 +106,6 @@ impl<E: From<CoreRequest> + Send> CoreMailbox for Post<E> {
     }
 
     fn is_full(&self) -> bool {
-        !self.has_room()
+        !self.has_capacity()
     }
 }

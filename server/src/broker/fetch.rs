@@ -18,8 +18,8 @@ use super::refusals::unreadable;
 use super::request::{Caller, PartitionRef};
 use super::Broker;
 use crate::limits::{Connection, ResponseReservation};
-use crate::read::catch_up::{Found, Length};
-use crate::read::partition_view::{PartitionView, Tail};
+use crate::read::catch_up::{BatchRead, ReadLimit};
+use crate::read::partition_view::{PartitionView, TailRead};
 use crate::storage::StorageError;
 
 /// Upper bound of a long poll.
@@ -128,7 +128,7 @@ impl Broker {
         let view = self.partition(caller, &request.partition)?;
         self.check_serving(&view)?;
         let deadline = Instant::now() + request.max_wait.min(MAX_WAIT);
-        while let Some(delay) = caller.connection.sent.delay(self.now()) {
+        while let Some(delay) = caller.connection.fetch_quota.delay(self.now()) {
             if !self.sleep(delay).await {
                 break;
             }
@@ -149,7 +149,7 @@ impl Broker {
     ) -> Result<FetchResponse, Refusal> {
         let (offset, decoded) = (request.offset, request.format == FetchFormat::Records);
         let max_bytes = request.max_bytes.min(if decoded { MAX_RECORD_BYTES } else { MAX_BATCH_BYTES });
-        let (catch_up, oversize, socket) = (&self.backend.catch_up, &connection.unread.oversize, &connection.link);
+        let (catch_up, oversize, socket) = (&self.backend.catch_up, &connection.responses.oversize, &connection.socket);
         let mut closing = self.closing();
         let mut oversize_reserved = None;
         loop {
@@ -158,32 +158,32 @@ impl Broker {
             changed.as_mut().enable();
             // A deposed or fenced leader ends its long polls.
             self.check_serving(view)?;
-            let mut reservation = connection.unread.share(max_bytes as u64);
+            let mut reservation = connection.responses.reserve(max_bytes as u64);
             let expired = Instant::now() >= deadline || *closing.borrow();
             // Never wait for more than the response can hold.
             let min_bytes = if expired { 0 } else { request.min_bytes.min(reservation.bytes()) };
             // Decoded records are copies and do not pin their block, so they can be cut to the reservation.
             let requested = if decoded { reservation.bytes() } else { max_bytes };
-            let limit = Length { asked: requested, room: reservation.bytes() };
+            let limit = ReadLimit { requested, reserved: reservation.bytes() };
 
-            let (state, tail) = view.read(offset, limit.room.min(MAX_TAIL_BYTES.max(min_bytes)), min_bytes);
+            let (state, tail) = view.read(offset, limit.reserved.min(MAX_TAIL_BYTES.max(min_bytes)), min_bytes);
             if offset > state.high_watermark || offset < state.low_watermark {
                 return Err(out_of_range(view, offset, state));
             }
             // A catch-up read returns at least a whole block. Reserve for it first, so that it is not read twice.
-            let from_segments = matches!(tail, Tail::Miss);
+            let from_segments = matches!(tail, TailRead::Miss);
             let may_overflow = from_segments && !reservation.fits(requested);
-            let block = if may_overflow { requested.min(catch_up.least(view.key, offset)) } else { 0 };
+            let block = if may_overflow { requested.min(catch_up.min_read_bytes(view.storage_id, offset)) } else { 0 };
             if oversize_reserved.is_none() && !reservation.fits(block) {
                 drop(reservation);
-                oversize_reserved = Some(oversize.wait_behind(block as u64, socket).await);
+                oversize_reserved = Some(oversize.reserve_for_catch_up(block as u64, socket).await);
                 continue;
             }
 
             let found = self.read(view, offset, limit, tail).await?;
-            let unsent = found.as_ref().filter(|_| from_segments).map(|found| catch_up.unsent(view.key, found));
+            let unsent = found.as_ref().filter(|_| from_segments).map(|found| catch_up.unsent(view.storage_id, found));
             // If more records exist already, another limit has cut the read short and waiting would not help.
-            let enough = |found: &Found| found.length >= min_bytes || found.next < state.high_watermark;
+            let enough = |found: &BatchRead| found.length >= min_bytes || found.next < state.high_watermark;
             if !expired && !found.as_ref().is_some_and(enough) {
                 // An idle long poll holds no memory.
                 drop((reservation, found, unsent, oversize_reserved.take()));
@@ -195,7 +195,7 @@ impl Broker {
                 continue;
             }
 
-            let (batches, end) = found.map_or((Vec::new(), offset), |found| (found.pieces, found.next));
+            let (batches, end) = found.map_or((Vec::new(), offset), |found| (found.buffers, found.next));
             let (payload, next_offset) = if decoded {
                 decode(batches, offset, max_bytes).map_err(|bad| corrupt_batch(view, &bad))?
             } else {
@@ -203,23 +203,23 @@ impl Broker {
             };
             let size = payload.size();
             if !reservation.fits(size) {
-                let Some(permit) = oversize.take(size as u64, oversize_reserved.take()) else {
+                let Some(permit) = oversize.try_acquire(size as u64, oversize_reserved.take()) else {
                     // Release the buffers before waiting for memory, then retry the read. It may find more records.
                     drop((payload, reservation, unsent));
                     let bytes = (size * 2).max(block) as u64;
                     oversize_reserved = Some(match from_segments {
-                        true => oversize.wait_behind(bytes, socket).await,
-                        false => oversize.wait(bytes, socket).await,
+                        true => oversize.reserve_for_catch_up(bytes, socket).await,
+                        false => oversize.reserve(bytes, socket).await,
                     });
                     continue;
                 };
-                reservation.oversize = Some(oversize.hold(permit, socket));
+                reservation.oversize = Some(oversize.track(permit, socket));
             }
-            reservation.settle(size);
+            reservation.resize(size);
             if let Some(unsent) = unsent {
-                unsent.goes_on_at(next_offset);
+                unsent.confirm(next_offset);
             }
-            connection.sent.charge(size as u64, self.now());
+            connection.fetch_quota.charge(size as u64, self.now());
             return Ok(FetchResponse {
                 payload,
                 next_offset,
@@ -236,18 +236,20 @@ impl Broker {
         &self,
         view: &PartitionView,
         offset: Offset,
-        limit: Length,
-        tail: Tail,
-    ) -> Result<Option<Found>, Refusal> {
+        limit: ReadLimit,
+        tail: TailRead,
+    ) -> Result<Option<BatchRead>, Refusal> {
         match tail {
-            Tail::Found(bytes, next) => Ok(Some(Found { length: bytes.len(), pieces: vec![bytes], next })),
-            Tail::Empty => Ok(None),
+            TailRead::Hit(bytes, next) => Ok(Some(BatchRead { length: bytes.len(), buffers: vec![bytes], next })),
+            TailRead::Empty => Ok(None),
             // Segments hold only applied records, so the read may safely pass the high watermark that was sampled.
-            Tail::Miss => self.backend.catch_up.read(view.key, offset, limit).await.map_err(|error| match error {
-                // Retention deleted the segment after the view was sampled.
-                StorageError::BelowFirst { .. } => out_of_range(view, offset, view.view()),
-                error => unreadable(view, &format!("at {offset}"), &error),
-            }),
+            TailRead::Miss => {
+                self.backend.catch_up.read(view.storage_id, offset, limit).await.map_err(|error| match error {
+                    // Retention deleted the segment after the view was sampled.
+                    StorageError::BelowFirst { .. } => out_of_range(view, offset, view.view()),
+                    error => unreadable(view, &format!("at {offset}"), &error),
+                })
+            }
         }
     }
 }

@@ -60,8 +60,8 @@ pub(crate) use refusals::unreadable;
 pub use request::{Caller, PartitionRef, Principal};
 
 use crate::limits::{ByteSemaphore, ClientLimits, Connection, QuotaAccounts, ResponseBudget};
-use crate::read::catch_up::CatchUp;
-use crate::read::partition_view::{PartitionView, Views};
+use crate::read::catch_up::CatchUpReader;
+use crate::read::partition_view::{PartitionView, PartitionViews};
 use crate::storage::StorageHandle;
 
 /// The parts of the node that a [`Broker`] works with.
@@ -73,11 +73,11 @@ pub struct Backend {
     /// The event loop that runs the core.
     pub core: Box<dyn CoreMailbox>,
     /// The hosted partitions, with their tail caches.
-    pub views: Arc<Views>,
+    pub views: Arc<PartitionViews>,
     /// Looks up offsets in the segments.
     pub storage: StorageHandle,
     /// Reads records that have left the tail cache.
-    pub catch_up: Arc<CatchUp>,
+    pub catch_up: Arc<CatchUpReader>,
     /// The clock that the fence is checked against (protocol F1).
     pub clock: Arc<dyn Clock>,
     /// True while fetches are delayed in favour of publishes.
@@ -142,7 +142,7 @@ impl Broker {
     #[must_use]
     pub fn open_connection(&self) -> Arc<Connection> {
         let limits = &self.limits;
-        let responses = self.responses.part(limits.connection_response_bytes);
+        let responses = self.responses.child(limits.connection_response_bytes);
         Arc::new(Connection::new(limits.fetch, responses, limits.connection_publish_bytes))
     }
 

@@ -52,13 +52,13 @@ impl Broker {
             // The low watermark only grows, and it is read after the read-index has confirmed this leader.
             OffsetSpec::Earliest => view.view().low_watermark.min(latest),
             OffsetSpec::AtTime(time) => {
-                let found = storage.offset_at(view.key, time).await;
+                let found = storage.offset_at(view.storage_id, time).await;
                 let found = found.map_err(|error| unreadable(&view, &format!("at time {} µs", time.0), &error))?;
                 let state = view.view();
                 found.min(state.high_watermark.max(latest)).max(state.low_watermark)
             }
             OffsetSpec::LastBytes(bytes) => {
-                let found = storage.offset_of_last(view.key, bytes).await;
+                let found = storage.offset_of_last(view.storage_id, bytes).await;
                 let found = found.map_err(|error| unreadable(&view, &format!("in the last {bytes} bytes"), &error))?;
                 found.min(latest).max(view.view().low_watermark)
             }

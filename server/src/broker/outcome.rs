@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_consensus::node::effect::KeyReport;
 use quorate_consensus::node::event::Resolve;
-use quorate_consensus::partition::KeyFate;
+use quorate_consensus::partition::KeyStatus;
 use quorate_proto::batch::StoredBatchView;
 use quorate_proto::entry::{BatchMeta, KeyToResolve};
 use quorate_proto::hash::key_hash;
@@ -16,7 +16,7 @@ use quorate_proto::time::LogTime;
 use super::core_request::CoreRequest;
 use super::request::{entry_name, Caller, PartitionRef, DEFAULT_TIMEOUT};
 use super::Broker;
-use crate::read::partition_view::{PartitionView, Tail};
+use crate::read::partition_view::{PartitionView, TailRead};
 
 /// An outcome waits at most this long for [`KeyOutcome::committed_at`] to be read from disk.
 const DETAILS_TIMEOUT: Duration = Duration::from_millis(100);
@@ -86,7 +86,7 @@ impl Broker {
         let resolve = Resolve {
             ticket: Ticket::ZERO,
             group: view.assignment.group,
-            asked: request.key.hashed(&view)?,
+            key: request.key.hashed(&view)?,
             meta: BatchMeta {
                 principal: entry_name(caller.principal.as_str()),
                 client_id: entry_name(&request.client_id),
@@ -101,18 +101,18 @@ impl Broker {
     }
 
     async fn committed_at(&self, view: &PartitionView, report: &KeyReport) -> Option<(Term, LogTime)> {
-        let KeyFate::Committed(offset, _) = report.fate else { return None };
+        let KeyStatus::Committed(offset, _) = report.outcome else { return None };
         let (batch, _) = StoredBatchView::parse(&self.batch_at(view, offset).await?).ok()?;
         Some((batch.prefix().epoch, batch.prefix().log_time))
     }
 
     async fn batch_at(&self, view: &PartitionView, offset: Offset) -> Option<Bytes> {
         match view.read(offset, 1, 0).1 {
-            Tail::Found(bytes, _) => Some(bytes),
-            Tail::Empty => None,
-            Tail::Miss => {
-                let read = self.backend.catch_up.look(view.key, offset);
-                tokio::time::timeout(DETAILS_TIMEOUT, read).await.ok()?.ok()??.pieces.pop()
+            TailRead::Hit(bytes, _) => Some(bytes),
+            TailRead::Empty => None,
+            TailRead::Miss => {
+                let read = self.backend.catch_up.read_one(view.storage_id, offset);
+                tokio::time::timeout(DETAILS_TIMEOUT, read).await.ok()?.ok()??.buffers.pop()
             }
         }
     }

@@ -52,14 +52,15 @@ impl Broker {
     /// [`Refusal::maybe_applied`] is set, nothing was stored.
     pub async fn publish(&self, caller: &Caller, request: PublishRequest) -> Result<Receipt, Refusal> {
         let (window, cost) = (&caller.connection.publishes, request.cost());
-        let in_flight = window.call(cost).ok_or_else(|| {
+        let in_flight = window.try_acquire(cost).ok_or_else(|| {
             let what = format!("more than {} bytes of this connection's publishes are in flight", window.limit());
             let action = "wait for responses before you send more, or use a stream, which waits by itself";
             Refusal::new(Reason::Busy, what, self.node().to_string(), action).retry_after(BUSY_DELAY)
         })?;
         let busy = || node_busy(self.node().to_string());
         // Check this before the batch is charged to the principal's rate.
-        let queued = self.queued_publishes.take(cost).filter(|_| !self.backend.core.is_full()).ok_or_else(busy)?;
+        let queued =
+            self.queued_publishes.try_acquire(cost).filter(|_| !self.backend.core.is_full()).ok_or_else(busy)?;
         let (publish, quota) = self.publisher(caller).admit(request, self.now())?;
         let group = publish.group;
         let (sender, outcome) = oneshot::channel();
@@ -74,7 +75,7 @@ impl Broker {
         outcome.await.unwrap_or_else(|_| {
             let what = "the node closed before the batch's outcome was known";
             let action = "send the same batch again, with the same producer id and sequence, to the leader";
-            Err(Refusal::new(Reason::Handoff, what, group.to_string(), action).of_unknown_fate())
+            Err(Refusal::new(Reason::Handoff, what, group.to_string(), action).with_unknown_outcome())
         })
     }
 
@@ -117,7 +118,7 @@ impl Publisher<'_> {
         on_outcome: impl FnOnce(Result<Receipt, Refusal>) + Send + 'static,
     ) {
         let (broker, arrived_at) = (self.broker, self.broker.now());
-        let queued = self.caller.connection.link.paused_for(broker.queued_publishes.wait(request.cost())).await;
+        let queued = self.caller.connection.socket.pause_during(broker.queued_publishes.acquire(request.cost())).await;
         match self.admit(request, arrived_at) {
             Ok((publish, quota)) => {
                 // `queued` bounds what this adds to the mailbox.
@@ -187,7 +188,7 @@ fn check_partition(batch: &BatchView, view: &PartitionView) -> Result<(), Refusa
             let what = format!("record {position} of the batch has an idempotency key, and its {slot} is in {right}");
             let action = format!("send it to {right}; no record of this batch was stored");
             let refusal = Refusal::new(Reason::WrongPartition, what, view.subject(), action);
-            return Err(Refusal { right_partition: Some(right), ..refusal });
+            return Err(Refusal { expected_partition: Some(right), ..refusal });
         }
     }
     Ok(())

@@ -47,13 +47,13 @@ pub(super) fn not_serving(node: NodeId, view: &PartitionView) -> Refusal {
         let action = "try again after the given delay, or at the leader that the observers name";
         return Refusal::new(Reason::Fenced, what, view.subject(), action)
             .retry_after(LEADERSHIP_DELAY)
-            .led_by(Some(node));
+            .with_leader(Some(node));
     }
     match state.leader.filter(|leader| *leader != node) {
         Some(leader) => {
             let (what, action) =
                 (format!("{node} does not lead this partition"), format!("go to {leader}, which leads"));
-            Refusal::new(Reason::NotLeader, what, view.subject(), action).led_by(Some(leader))
+            Refusal::new(Reason::NotLeader, what, view.subject(), action).with_leader(Some(leader))
         }
         None => {
             let action = "try again after the given delay, or wait for the observers' route";

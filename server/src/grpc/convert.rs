@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::partition::KeyFate;
+use quorate_consensus::partition::KeyStatus;
 use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, ClientTime, Priority, Record};
 use quorate_proto::ids::{GroupId, Offset, PartitionNo, ProducerEpoch, ProducerId, Sequence};
 use quorate_proto::refusal::{Reason, Refusal};
@@ -156,19 +156,19 @@ pub(super) fn offset_spec(at: Option<At>, partition: &PartitionRef) -> Result<Of
 pub(super) fn outcome_response(KeyOutcome { report, committed_at }: KeyOutcome) -> v1::OutcomeResponse {
     let mut response = v1::OutcomeResponse {
         as_of_us: report.as_of.0,
-        remembers_since_us: report.remembers_since.0,
+        retained_since_us: report.retained_since.0,
         ..v1::OutcomeResponse::default()
     };
-    let outcome = match report.fate {
-        KeyFate::Committed(offset, payload) => {
+    let outcome = match report.outcome {
+        KeyStatus::Committed(offset, payload) => {
             let (term, log_time) = committed_at.unwrap_or_default();
             (response.offset, response.epoch, response.log_time_us) = (offset.get(), term.get(), log_time.0);
             response.payload_hash = payload.0;
             v1::KeyOutcome::Committed
         }
-        KeyFate::Void => v1::KeyOutcome::Void,
-        KeyFate::Unseen => v1::KeyOutcome::NotSeenYet,
-        KeyFate::Forgotten => v1::KeyOutcome::OutsideWindow,
+        KeyStatus::Void => v1::KeyOutcome::Void,
+        KeyStatus::Unseen => v1::KeyOutcome::NotSeenYet,
+        KeyStatus::Evicted => v1::KeyOutcome::OutsideWindow,
     };
     response.set_outcome(outcome);
     response

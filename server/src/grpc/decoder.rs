@@ -20,53 +20,53 @@ use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::Status;
 
-use super::encoder::PREFIX;
+use super::encoder::PREFIX_LEN;
 use crate::limits::{BytePermit, ByteSemaphore, Connection};
 
 /// The largest message accepted.
 pub(super) const MESSAGE_MAX: usize = 5 << 20;
 /// Messages up to this length need no reservation, so they never queue behind large ones. The connection's HTTP/2
 /// window bounds their total.
-pub(super) const SHORT: usize = 16 << 10;
+pub(super) const SMALL_MESSAGE_MAX: usize = 16 << 10;
 /// The longest wait for memory. It is below the 500 ms after which the SDK probes a silent connection.
-const PATIENCE: Duration = Duration::from_millis(300);
+const MEMORY_TIMEOUT: Duration = Duration::from_millis(300);
 /// A call fails if its message makes no progress for this long.
-const SILENCE: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// While memory is low, fewer bytes than this do not count as progress.
-const TRICKLE: usize = 256 << 10;
+const MIN_PROGRESS_BYTES: usize = 256 << 10;
 /// The field number of `PublishRequest.tag`, which is encoded first, and its maximum encoded length.
-const TAG: (u32, usize) = (1, 11);
+const TAG_FIELD: (u32, usize) = (1, 11);
 
 /// The result of reading one message.
 #[derive(Debug)]
-pub(super) enum Intake {
+pub(super) enum Decoded {
     /// The message, and its memory reservation.
-    Taken(Bytes, Option<BytePermit>),
+    Message(Bytes, Option<BytePermit>),
     /// There was no memory, and the message was skipped. Has the tag, if it was a publish.
     Refused(u64, Box<Refusal>),
 }
 
 /// Decodes the messages of one call.
-pub(super) struct Messages {
+pub(super) struct RequestDecoder {
     body: Body,
     /// Bytes received and not yet consumed.
-    rest: Bytes,
+    buffered: Bytes,
     connection: Arc<Connection>,
-    room: ByteSemaphore,
+    budget: ByteSemaphore,
 }
 
-impl Messages {
+impl RequestDecoder {
     /// The semaphore is shared by the large messages of all connections.
-    pub fn new(body: Body, connection: Arc<Connection>, room: ByteSemaphore) -> Self {
-        Self { body, rest: Bytes::new(), connection, room }
+    pub fn new(body: Body, connection: Arc<Connection>, memory: ByteSemaphore) -> Self {
+        Self { body, buffered: Bytes::new(), connection, budget: memory }
     }
 
     /// Returns the length of the next message, or `None` at the end of the stream. Not cancellation-safe.
-    pub async fn next(&mut self) -> Result<Option<usize>, Status> {
-        if !self.more().await? {
+    pub async fn next_length(&mut self) -> Result<Option<usize>, Status> {
+        if !self.fill_buffer().await? {
             return Ok(None);
         }
-        let mut prefix = self.read(PREFIX, PREFIX).await?;
+        let mut prefix = self.read(PREFIX_LEN, PREFIX_LEN).await?;
         if prefix.get_u8() != 0 {
             return Err(Status::unimplemented("gRPC's compression is not taken; compress the batch"));
         }
@@ -77,60 +77,61 @@ impl Messages {
     }
 
     /// Reads the message whose length was just returned.
-    pub async fn take(&mut self, length: usize) -> Result<Intake, Status> {
-        if length <= SHORT {
-            return Ok(Intake::Taken(self.read(length, length).await?, None));
+    pub async fn read_message(&mut self, length: usize) -> Result<Decoded, Status> {
+        if length <= SMALL_MESSAGE_MAX {
+            return Ok(Decoded::Message(self.read(length, length).await?, None));
         }
         let connection = Arc::clone(&self.connection);
-        let (alone, bytes) = (connection.receiving.try_lock(), length as u64);
-        let room = if alone.is_ok() {
-            tokio::time::timeout(PATIENCE, connection.link.paused_for(self.room.wait(bytes))).await.ok()
+        let (first_in_line, bytes) = (connection.large_request_lock.try_lock(), length as u64);
+        let memory = if first_in_line.is_ok() {
+            tokio::time::timeout(MEMORY_TIMEOUT, connection.socket.pause_during(self.budget.acquire(bytes))).await.ok()
         } else {
             // Another large message of this connection needs the socket, so do not pause it. Leave a quarter for other
             // connections.
-            self.room.take(bytes).filter(|_| self.room.left() >= self.room.limit() / 4)
+            self.budget.try_acquire(bytes).filter(|_| self.budget.available() >= self.budget.limit() / 4)
         };
-        if room.is_some() {
-            return Ok(Intake::Taken(self.read(length, length).await?, room));
+        if memory.is_some() {
+            return Ok(Decoded::Message(self.read(length, length).await?, memory));
         }
-        let mut head = self.read(length, TAG.1).await?;
-        let tagged = decode_key(&mut head).is_ok_and(|key| key == (TAG.0, WireType::Varint));
+        let mut head = self.read(length, TAG_FIELD.1).await?;
+        let tagged = decode_key(&mut head).is_ok_and(|key| key == (TAG_FIELD.0, WireType::Varint));
         let tag = decode_varint(&mut head).ok().filter(|_| tagged).unwrap_or_default();
         let what = "more long requests are arriving than this node has room for";
-        let action = "try again after the delay; if it lasts, send less or raise `arriving_max_bytes`";
+        let action = "try again after the delay; if it lasts, send less or raise `queued_request_max_bytes`";
         let busy = Refusal::new(Reason::Busy, what, format!("a request of {length} bytes"), action);
-        Ok(Intake::Refused(tag, Box::new(busy.retry_after(PATIENCE))))
+        Ok(Decoded::Refused(tag, Box::new(busy.retry_after(MEMORY_TIMEOUT))))
     }
 
     /// Consumes `length` bytes and returns a copy of the leading ones, so that nothing pins the connection's buffer.
-    async fn read(&mut self, mut length: usize, kept: usize) -> Result<Bytes, Status> {
-        let mut bytes = Vec::with_capacity(kept);
+    async fn read(&mut self, mut length: usize, keep_bytes: usize) -> Result<Bytes, Status> {
+        let mut bytes = Vec::with_capacity(keep_bytes);
         // The time of the last progress, and the bytes that remained then.
-        let mut moved: Option<(Instant, usize)> = None;
+        let mut last_progress: Option<(Instant, usize)> = None;
         while length > 0 {
-            if self.rest.is_empty() {
-                let short = self.room.left() < self.room.limit() / 4;
-                let stands = moved.filter(|(_, left)| short && left - length < TRICKLE);
-                let (since, _) = *moved.insert(stands.unwrap_or((Instant::now(), length)));
-                let silent = |_| Status::unavailable(format!("a message got hardly any further for {SILENCE:?}"));
-                if !tokio::time::timeout_at(since + SILENCE, self.more()).await.map_err(silent)?? {
+            if self.buffered.is_empty() {
+                let memory_low = self.budget.available() < self.budget.limit() / 4;
+                let stalled_since = last_progress.filter(|(_, left)| memory_low && left - length < MIN_PROGRESS_BYTES);
+                let (since, _) = *last_progress.insert(stalled_since.unwrap_or((Instant::now(), length)));
+                let timed_out =
+                    |_| Status::unavailable(format!("a message got hardly any further for {STALL_TIMEOUT:?}"));
+                if !tokio::time::timeout_at(since + STALL_TIMEOUT, self.fill_buffer()).await.map_err(timed_out)?? {
                     return Err(Status::invalid_argument("the request ends within a message"));
                 }
             }
-            let piece = self.rest.split_to(length.min(self.rest.len()));
+            let piece = self.buffered.split_to(length.min(self.buffered.len()));
             length -= piece.len();
-            bytes.extend_from_slice(&piece[..piece.len().min(kept - bytes.len())]);
+            bytes.extend_from_slice(&piece[..piece.len().min(keep_bytes - bytes.len())]);
         }
         Ok(bytes.into())
     }
 
     /// Waits for data. Returns false at the end of the stream.
-    async fn more(&mut self) -> Result<bool, Status> {
-        while self.rest.is_empty() {
+    async fn fill_buffer(&mut self) -> Result<bool, Status> {
+        while self.buffered.is_empty() {
             let Some(frame) = poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await else {
                 return Ok(false);
             };
-            self.rest = frame?.into_data().unwrap_or_default();
+            self.buffered = frame?.into_data().unwrap_or_default();
         }
         Ok(true)
     }
@@ -149,7 +150,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::grpc::encoder::plain;
+    use crate::grpc::encoder::encode_message;
     use crate::limits::{Quota, ResponseBudget};
 
     const MIB: usize = 1 << 20;
@@ -158,29 +159,29 @@ mod tests {
         Arc::new(Connection::new(Quota::default(), ResponseBudget::new(1), 1))
     }
 
-    fn call(connection: &Arc<Connection>, room: &ByteSemaphore) -> (UnboundedSender<Bytes>, Messages) {
+    fn call(connection: &Arc<Connection>, memory: &ByteSemaphore) -> (UnboundedSender<Bytes>, RequestDecoder) {
         let (client, sent) = unbounded();
         let body = Body::new(StreamBody::new(sent.map(|bytes| Ok::<_, Status>(Frame::data(bytes)))));
-        (client, Messages::new(body, Arc::clone(connection), room.clone()))
+        (client, RequestDecoder::new(body, Arc::clone(connection), memory.clone()))
     }
 
     fn publish(tag: u64, bytes: usize) -> Bytes {
         let payload = Some(Payload::Batch(vec![7; bytes].into()));
-        plain(&PublishRequest { tag, payload, ..PublishRequest::default() }).remove(0)
+        encode_message(&PublishRequest { tag, payload, ..PublishRequest::default() }).remove(0)
     }
 
     /// Its tag: `Err` if it was refused.
-    async fn fate(messages: &mut Messages) -> Result<Result<u64, u64>, Code> {
-        let length = messages.next().await.map_err(|status| status.code())?.expect("one more");
-        Ok(match messages.take(length).await.map_err(|status| status.code())? {
-            Intake::Taken(bytes, _) => Ok(PublishRequest::decode(bytes).expect("as it was sent").tag),
-            Intake::Refused(tag, _) => Err(tag),
+    async fn fate(messages: &mut RequestDecoder) -> Result<Result<u64, u64>, Code> {
+        let length = messages.next_length().await.map_err(|status| status.code())?.expect("one more");
+        Ok(match messages.read_message(length).await.map_err(|status| status.code())? {
+            Decoded::Message(bytes, _) => Ok(PublishRequest::decode(bytes).expect("as it was sent").tag),
+            Decoded::Refused(tag, _) => Err(tag),
         })
     }
 
     #[tokio::test]
     async fn messages_are_the_same_wherever_frames_end() {
-        let all = [publish(1, 0), publish(2, 40), publish(3, SHORT), publish(4, 3)].concat();
+        let all = [publish(1, 0), publish(2, 40), publish(3, SMALL_MESSAGE_MAX), publish(4, 3)].concat();
         for frame in [1, 4, 5, 7, 4_096, all.len()] {
             let (client, mut messages) = call(&connection(), &ByteSemaphore::new(1 << 20));
             all.chunks(frame).for_each(|bytes| client.unbounded_send(Bytes::copy_from_slice(bytes)).expect("open"));
@@ -188,19 +189,19 @@ mod tests {
             for tag in 1..=4 {
                 assert_eq!(fate(&mut messages).await, Ok(Ok(tag)));
             }
-            assert_eq!(messages.next().await.expect("a clean end"), None);
+            assert_eq!(messages.next_length().await.expect("a clean end"), None);
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn without_room_the_socket_pauses_and_a_long_message_is_refused_by_its_tag_but_no_short_one() {
-        let (connection, room) = (connection(), ByteSemaphore::new(2 << 20));
-        let (client, mut messages) = call(&connection, &room);
-        let reads = || connection.link.poll_readable(&Context::from_waker(Waker::noop())).is_ready();
+        let (connection, memory) = (connection(), ByteSemaphore::new(2 << 20));
+        let (client, mut messages) = call(&connection, &memory);
+        let reads = || connection.socket.poll_readable(&Context::from_waker(Waker::noop())).is_ready();
         for (tag, bytes) in [(u64::MAX, MIB), (2, 100), (3, MIB)] {
             client.unbounded_send(publish(tag, bytes)).expect("open");
         }
-        let others = room.take(2 << 20);
+        let others = memory.try_acquire(2 << 20);
         let mut first = Box::pin(fate(&mut messages));
         assert!((&mut first).now_or_never().is_none() && !reads());
         assert_eq!(first.await, Ok(Err(u64::MAX)));
@@ -214,29 +215,29 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn half_a_message_keeps_its_room_for_seconds_only_and_one_connection_never_has_all() {
-        let (greedy, room) = (connection(), ByteSemaphore::new(8 << 20));
+        let (greedy, memory) = (connection(), ByteSemaphore::new(8 << 20));
         let halves = (0..20).map(|tag| {
-            let (client, mut messages) = call(&greedy, &room);
+            let (client, mut messages) = call(&greedy, &memory);
             client.unbounded_send(publish(tag, MIB).slice(..MIB / 2)).expect("open");
             async move { (fate(&mut messages).await, client).0 }
         });
         let mut halves = Box::pin(futures::future::join_all(halves));
         assert!((&mut halves).now_or_never().is_none());
-        let (client, mut messages) = call(&connection(), &room);
+        let (client, mut messages) = call(&connection(), &memory);
         client.unbounded_send(publish(77, MIB)).expect("open");
         assert_eq!(fate(&mut messages).now_or_never(), Some(Ok(Ok(77))));
         assert_eq!(halves.await, [Err(Code::Unavailable); 20]);
-        assert_eq!(room.left(), room.limit());
+        assert_eq!(memory.available(), memory.limit());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_message_may_trickle_in_only_while_others_have_room() {
-        for (room, expected) in [(8 << 20, Ok(Ok(1))), (1 << 20, Err(Code::Unavailable))] {
-            let (client, mut messages) = call(&connection(), &ByteSemaphore::new(room));
+        for (memory, expected) in [(8 << 20, Ok(Ok(1))), (1 << 20, Err(Code::Unavailable))] {
+            let (client, mut messages) = call(&connection(), &ByteSemaphore::new(memory));
             tokio::spawn(async move {
                 for piece in publish(1, MIB).chunks(10_000) {
                     let _ = client.unbounded_send(Bytes::copy_from_slice(piece));
-                    tokio::time::sleep(SILENCE / 2).await;
+                    tokio::time::sleep(STALL_TIMEOUT / 2).await;
                 }
             });
             assert_eq!(fate(&mut messages).await, expected);

@@ -21,35 +21,35 @@ use crate::broker::{FetchPayload, FetchResponse};
 use crate::limits::ResponseReservation;
 
 /// The field `batches` of a `FetchResponse`.
-const BATCHES: u32 = 1;
+const BATCHES_FIELD: u32 = 1;
 /// The field `data` of a `SubscribeResponse`.
-const DATA: u32 = 1;
+const DATA_FIELD: u32 = 1;
 /// The gRPC message prefix: a compression flag and the length.
-pub(super) const PREFIX: usize = 5;
+pub(super) const PREFIX_LEN: usize = 5;
 /// An oversize response is written in chunks of this length, to distinguish a slow consumer from a stalled one.
-const STEP: usize = 256 << 10;
+const OVERSIZE_CHUNK_BYTES: usize = 256 << 10;
 
 /// The chunks of one message.
-pub(super) type Pieces = Vec<Bytes>;
+pub(super) type Chunks = Vec<Bytes>;
 
 /// Completes, with an error, once the whole message has been written or the connection is gone.
 pub(super) type Written = oneshot::Receiver<Infallible>;
 
 /// One chunk. The connection drops it after writing it.
-struct Piece {
+struct Chunk {
     bytes: Bytes,
     message: Arc<(ResponseReservation, Option<oneshot::Sender<Infallible>>)>,
 }
 
-impl Drop for Piece {
+impl Drop for Chunk {
     fn drop(&mut self) {
         if let Some(held) = &self.message.0.oversize {
-            held.moved();
+            held.progress();
         }
     }
 }
 
-impl AsRef<[u8]> for Piece {
+impl AsRef<[u8]> for Chunk {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -84,18 +84,18 @@ impl From<FetchResponse> for FetchMessage {
 impl FetchMessage {
     /// The length of the whole `v1::FetchResponse`.
     pub fn encoded_len(&self) -> usize {
-        self.head.encoded_len() + self.batches_len().map_or(0, |length| field_length(BATCHES, length))
+        self.head.encoded_len() + self.batches_len().map_or(0, |length| field_length(BATCHES_FIELD, length))
     }
 
     /// Encodes the response to a `Fetch` call.
-    pub fn into_response(self) -> Pieces {
+    pub fn into_response(self) -> Chunks {
         self.encode(None, None)
     }
 
     /// Encodes a `SubscribeResponse`.
-    pub fn into_push(self) -> (Pieces, Written) {
+    pub fn into_push(self) -> (Chunks, Written) {
         let (writing, written) = oneshot::channel();
-        (self.encode(Some(DATA), Some(writing)), written)
+        (self.encode(Some(DATA_FIELD), Some(writing)), written)
     }
 
     fn batches_len(&self) -> Option<usize> {
@@ -103,7 +103,7 @@ impl FetchMessage {
     }
 
     /// With `outer_field`, the response becomes that field of an enclosing message.
-    fn encode(self, outer_field: Option<u32>, writing: Option<oneshot::Sender<Infallible>>) -> Pieces {
+    fn encode(self, outer_field: Option<u32>, writing: Option<oneshot::Sender<Infallible>>) -> Chunks {
         let length = self.encoded_len();
         let mut head = prefix(outer_field.map_or(length, |field| field_length(field, length)));
         if let Some(field) = outer_field {
@@ -112,20 +112,20 @@ impl FetchMessage {
         head.reserve(self.head.encoded_len());
         self.head.encode(&mut head).expect("the buffer grows");
         if let Some(length) = self.batches_len() {
-            begin_field(BATCHES, length, &mut head);
+            begin_field(BATCHES_FIELD, length, &mut head);
         }
-        let step = if self.reservation.oversize.is_some() { STEP } else { usize::MAX };
+        let step = if self.reservation.oversize.is_some() { OVERSIZE_CHUNK_BYTES } else { usize::MAX };
         let split = |mut bytes: Bytes| {
             std::iter::from_fn(move || (!bytes.is_empty()).then(|| bytes.split_to(step.min(bytes.len()))))
         };
         let message = Arc::new((self.reservation, writing));
-        let piece = |bytes| Bytes::from_owner(Piece { bytes, message: Arc::clone(&message) });
+        let piece = |bytes| Bytes::from_owner(Chunk { bytes, message: Arc::clone(&message) });
         std::iter::once(head.freeze()).chain(self.batches.into_iter().flatten()).flat_map(split).map(piece).collect()
     }
 }
 
 /// A message without stored batches.
-pub(super) fn plain(message: &impl Message) -> Pieces {
+pub(super) fn encode_message(message: &impl Message) -> Chunks {
     let mut bytes = prefix(message.encoded_len());
     message.encode(&mut bytes).expect("the buffer grows");
     vec![bytes.freeze()]
@@ -141,28 +141,28 @@ fn begin_field(field: u32, length: usize, head: &mut BytesMut) {
 }
 
 fn prefix(length: usize) -> BytesMut {
-    let mut head = BytesMut::with_capacity(PREFIX + 64);
+    let mut head = BytesMut::with_capacity(PREFIX_LEN + 64);
     head.put_u8(0);
     head.put_u32(u32::try_from(length).expect("answers are far below 4 GiB"));
     head
 }
 
 /// A response with these messages, followed by the status `OK`.
-pub(super) fn response(messages: impl Stream<Item = Pieces> + Send + 'static) -> http::Response<Body> {
+pub(super) fn response(messages: impl Stream<Item = Chunks> + Send + 'static) -> http::Response<Body> {
     let mut trailers = http::HeaderMap::new();
     trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
     let frames = messages.flat_map(stream::iter).map(Frame::data).chain(stream::iter([Frame::trailers(trailers)]));
-    grpc(Body::new(Frames(frames.boxed())))
+    grpc_response(Body::new(Frames(frames.boxed())))
 }
 
 /// A request body with this one message.
-pub(super) fn body(message: Bytes) -> Body {
+pub(super) fn request_body(message: Bytes) -> Body {
     let frames = [prefix(message.len()).freeze(), message].map(Frame::data);
     Body::new(Frames(stream::iter(frames).boxed()))
 }
 
 /// Wraps a body of messages and trailers in a gRPC response.
-pub(super) fn grpc(body: Body) -> http::Response<Body> {
+pub(super) fn grpc_response(body: Body) -> http::Response<Body> {
     let mut response = http::Response::new(body);
     let grpc = http::HeaderValue::from_static("application/grpc");
     response.headers_mut().insert(http::header::CONTENT_TYPE, grpc);
@@ -193,10 +193,13 @@ mod tests {
     use crate::limits::ResponseBudget;
 
     /// What a client puts together from the pieces.
-    fn received<M: Message + Default>(pieces: &Pieces) -> M {
+    fn received<M: Message + Default>(pieces: &Chunks) -> M {
         let bytes = pieces.concat();
-        assert_eq!((bytes[0], u32::from_be_bytes(bytes[1..5].try_into().unwrap()) as usize), (0, bytes.len() - PREFIX));
-        M::decode(&bytes[PREFIX..]).unwrap()
+        assert_eq!(
+            (bytes[0], u32::from_be_bytes(bytes[1..5].try_into().unwrap()) as usize),
+            (0, bytes.len() - PREFIX_LEN)
+        );
+        M::decode(&bytes[PREFIX_LEN..]).unwrap()
     }
 
     #[test]
@@ -219,7 +222,7 @@ mod tests {
                     high_watermark: Offset(70_000),
                     low_watermark: Offset(2),
                     term: Term(3),
-                    reservation: budget.share(9),
+                    reservation: budget.reserve(9),
                 })
             };
             let payload = Some(expected);

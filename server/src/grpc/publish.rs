@@ -8,7 +8,7 @@ use tonic::body::Body;
 use tonic::Status;
 
 use super::convert::{self, publish_response};
-use super::decoder::{Intake, Messages};
+use super::decoder::{Decoded, RequestDecoder};
 use crate::broker::{Broker, Caller, REQUEST_OVERHEAD};
 use crate::limits::{ResponseQueue, ResponseStream};
 
@@ -18,7 +18,7 @@ type Responses = Arc<ResponseQueue<v1::PublishResponse, Status>>;
 pub(super) fn start(broker: Arc<Broker>, caller: Caller, body: Body) -> ResponseStream<v1::PublishResponse, Status> {
     let (responses, stream) = ResponseQueue::new(Arc::clone(&caller.connection.publishes));
     tokio::spawn(async move {
-        let requests = Messages::new(body, Arc::clone(&caller.connection), broker.receive_budget().clone());
+        let requests = RequestDecoder::new(body, Arc::clone(&caller.connection), broker.receive_budget().clone());
         let result = serve(&broker, &caller, requests, &responses).await;
         responses.finish(result.err());
     });
@@ -26,7 +26,12 @@ pub(super) fn start(broker: Arc<Broker>, caller: Caller, body: Body) -> Response
 }
 
 /// Submits requests until the stream ends, the client stalls or the node closes.
-async fn serve(broker: &Broker, caller: &Caller, mut requests: Messages, responses: &Responses) -> Result<(), Status> {
+async fn serve(
+    broker: &Broker,
+    caller: &Caller,
+    mut requests: RequestDecoder,
+    responses: &Responses,
+) -> Result<(), Status> {
     let mut publisher = broker.publisher(caller);
     let mut closing = broker.closing();
     let mut cluster_checked = false;
@@ -39,7 +44,7 @@ async fn serve(broker: &Broker, caller: &Caller, mut requests: Messages, respons
                 responses.notify(v1::PublishResponse { tag: 0, result });
                 return Ok(());
             }
-            next = requests.next() => next,
+            next = requests.next_length() => next,
         };
         let Some(length) = next? else { return Ok(()) };
         // Reserve the connection's window first, so that a client that reads no responses holds no node memory.
@@ -47,13 +52,14 @@ async fn serve(broker: &Broker, caller: &Caller, mut requests: Messages, respons
         if !responses.reserve(cost, broker.limits().stall_timeout, stalled).await {
             return Ok(());
         }
-        let (bytes, _receive_permit) = match requests.take(length).await.inspect_err(|_| responses.cancel(cost))? {
-            Intake::Taken(bytes, permit) => (bytes, permit),
-            Intake::Refused(tag, busy) => {
-                responses.respond(publish_response(tag, Err(*busy)), cost);
-                continue;
-            }
-        };
+        let (bytes, _receive_permit) =
+            match requests.read_message(length).await.inspect_err(|_| responses.cancel(cost))? {
+                Decoded::Message(bytes, permit) => (bytes, permit),
+                Decoded::Refused(tag, busy) => {
+                    responses.respond(publish_response(tag, Err(*busy)), cost);
+                    continue;
+                }
+            };
         let request = v1::PublishRequest::decode(bytes).inspect_err(|_| responses.cancel(cost));
         let request = request.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let (tag, responses) = (request.tag, Arc::clone(responses));

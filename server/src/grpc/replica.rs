@@ -22,24 +22,24 @@ use tonic::{Request, Response, Status};
 use super::{convert, identity};
 use crate::broker::{unreadable, Broker, Caller};
 use crate::read::partition_view::PartitionView;
-use crate::storage::{Fault, Found, Reading, Scrubber, StorageError, StorageHandle, Stored};
+use crate::storage::{Fault, Finding, FlushedFiles, Scrubber, StorageError, StorageHandle, VerifyRange};
 
 /// Longest wait for records that were not applied yet.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 /// Bytes per second, unless the request sets a rate.
-const PACE: u64 = 64 << 20;
+const DEFAULT_RATE: u64 = 64 << 20;
 /// The lowest rate accepted, because other verifications wait for this one.
-const SLOWEST: u64 = 1 << 20;
+const MIN_RATE: u64 = 1 << 20;
 /// The call is aborted if the client reads no message for this long.
-const TAKEN_WITHIN: Duration = Duration::from_secs(60);
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Digests in one message, at most.
-const TOLD: usize = 1_024;
+const MAX_DIGESTS_PER_MESSAGE: usize = 1_024;
 /// Progress is reported at least this often.
-const TELL_EVERY: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// Messages buffered for the client. Reading pauses when the buffer is full.
-const WAITING: usize = 4;
+const RESPONSE_QUEUE_LEN: usize = 4;
 
-type Out = mpsc::Sender<Result<VerifyResponse, Status>>;
+type ResponseSender = mpsc::Sender<Result<VerifyResponse, Status>>;
 
 pub(super) type Server = ReplicaServer<ReplicaService>;
 
@@ -50,14 +50,14 @@ pub struct ReplicaService {
     disk: DiskId,
     scrubber: Scrubber,
     /// Admits one verification at a time.
-    turn: Arc<Semaphore>,
+    exclusive: Arc<Semaphore>,
 }
 
 impl ReplicaService {
     /// `scrubber` confirms any damage that is found, which triggers a repair (protocol B6).
     #[must_use]
     pub fn new(broker: Arc<Broker>, storage: StorageHandle, disk: DiskId, scrubber: Scrubber) -> Self {
-        Self { broker, storage, disk, scrubber, turn: Arc::new(Semaphore::new(1)) }
+        Self { broker, storage, disk, scrubber, exclusive: Arc::new(Semaphore::new(1)) }
     }
 
     async fn begin(
@@ -69,13 +69,13 @@ impl ReplicaService {
         let view = self.broker.partition(caller, &partition)?;
         let wait = Duration::from_millis(request.max_wait_ms.into()).min(MAX_WAIT);
         // A replica that is behind reports how far it has come.
-        let _ = tokio::time::timeout(wait, applied(&view, Offset(request.to_offset))).await;
-        let turn = Arc::clone(&self.turn).acquire_owned().await.expect("it is never closed");
-        let place = || format!("from offset {}", request.from_offset);
-        let (stored, damage) = match self.storage.flushed(view.key).await {
+        let _ = tokio::time::timeout(wait, wait_until_applied(&view, Offset(request.to_offset))).await;
+        let permit = Arc::clone(&self.exclusive).acquire_owned().await.expect("it is never closed");
+        let position = || format!("from offset {}", request.from_offset);
+        let (stored, damage) = match self.storage.flush(view.storage_id).await {
             Ok(stored) => (Some(stored), None),
             Err(damage @ StorageError::Corrupt { .. }) => (None, Some(damage.to_string())),
-            Err(error) => return Err(unreadable(&view, &place(), &error)),
+            Err(error) => return Err(unreadable(&view, &position(), &error)),
         };
         let identity = v1::ReplicaIdentity {
             node: self.broker.node().get(),
@@ -84,40 +84,40 @@ impl ReplicaService {
             disk_id: self.disk.to_string(),
             end_offset: stored.as_ref().map_or(0, |stored| stored.next.get()),
         };
-        let (out, answers) = mpsc::channel(WAITING);
-        let reading = reading(request, stored.as_ref());
-        let mut teller = Teller::new(out, identity, turn, request.bytes_per_second);
+        let (out, answers) = mpsc::channel(RESPONSE_QUEUE_LEN);
+        let range = verify_range(request, stored.as_ref());
+        let mut reporter = Reporter::new(out, identity, permit, request.bytes_per_second);
         match (stored, damage) {
-            (Some(stored), _) => self.read(view, stored, reading, teller)?,
+            (Some(stored), _) => self.spawn_verification(view, stored, range, reporter)?,
             (None, what) => {
-                teller.next.faults.push(v1::ReplicaFault {
-                    from_offset: reading.from.get(),
-                    to_offset: reading.to.get(),
-                    what: what.unwrap_or_default(),
+                reporter.next.faults.push(v1::ReplicaFault {
+                    from_offset: range.from.get(),
+                    to_offset: range.to.get(),
+                    message: what.unwrap_or_default(),
                 });
-                tokio::spawn(async move { teller.end().await });
+                tokio::spawn(async move { reporter.finish().await });
             }
         }
         Ok(ReceiverStream::new(answers))
     }
 
     /// Verifies on a new thread, which ends with the call.
-    fn read(
+    fn spawn_verification(
         &self,
         view: Arc<PartitionView>,
-        stored: Stored,
-        reading: Reading,
-        mut teller: Teller,
+        stored: FlushedFiles,
+        range: VerifyRange,
+        mut reporter: Reporter,
     ) -> Result<(), Refusal> {
         let (storage, scrubber) = (self.storage.clone(), self.scrubber.clone());
-        let keys = if with_keys(&reading, &view) { stored.key_bytes() } else { 0 };
-        teller.next.total = stored.bytes(&reading) + keys;
+        let keys = if includes_keys(&range, &view) { stored.key_bytes() } else { 0 };
+        reporter.next.total_bytes = stored.bytes(&range) + keys;
         let (read, ended) = oneshot::channel();
         let (seen, files) = (Arc::clone(&view), stored.clone());
         let run = move || {
-            if let Some(faults) = read_back(&files, &reading, &seen, &mut teller) {
+            if let Some(faults) = read_back(&files, &range, &seen, &mut reporter) {
                 // Sending fails if the runtime has stopped.
-                let _ = read.send((teller, faults));
+                let _ = read.send((reporter, faults));
             }
         };
         std::thread::Builder::new().name("verify".to_owned()).spawn(run).map_err(|error| {
@@ -125,37 +125,46 @@ impl ReplicaService {
             Refusal::new(Reason::Degraded, what, view.subject(), "try again later")
         })?;
         tokio::spawn(async move {
-            let Ok((mut teller, faults)) = ended.await else { return };
+            let Ok((mut reporter, faults)) = ended.await else { return };
             if !faults.is_empty() {
-                if storage.flushed(view.key).await.is_ok_and(|now| !now.is_of(&stored)) {
-                    let _ = teller.out.send(Err(status(replaced(&view)))).await;
+                if storage.flush(view.storage_id).await.is_ok_and(|now| !now.same_generation(&stored)) {
+                    let _ = reporter.out.send(Err(status(replaced(&view)))).await;
                     return;
                 }
-                scrubber.look_at_flushed(view.key, &stored);
+                scrubber.request_flushed(view.storage_id, &stored);
             }
             for Fault { from, to, what, .. } in faults {
                 let group = view.assignment.group;
                 tracing::error!(%group, %from, %to, what, "verify: the disk does not have what was stored");
-                teller.next.faults.push(v1::ReplicaFault { from_offset: from.get(), to_offset: to.get(), what });
+                reporter.next.faults.push(v1::ReplicaFault {
+                    from_offset: from.get(),
+                    to_offset: to.get(),
+                    message: what,
+                });
             }
-            teller.end().await;
+            reporter.finish().await;
         });
         Ok(())
     }
 }
 
 /// A verification from the low watermark also covers the idempotency keys.
-fn with_keys(reading: &Reading, view: &PartitionView) -> bool {
-    reading.from <= view.view().low_watermark
+fn includes_keys(range: &VerifyRange, view: &PartitionView) -> bool {
+    range.from <= view.view().low_watermark
 }
 
 /// Returns the faults, or `None` if the client has gone away.
-fn read_back(stored: &Stored, reading: &Reading, view: &PartitionView, teller: &mut Teller) -> Option<Vec<Fault>> {
+fn read_back(
+    stored: &FlushedFiles,
+    range: &VerifyRange,
+    view: &PartitionView,
+    reporter: &mut Reporter,
+) -> Option<Vec<Fault>> {
     let mut faults = Vec::new();
-    let read = stored.read_back(reading, &mut |found| match found {
-        Found::Digest(point) => teller.digest(point.offset, point.digest.to_bytes()),
-        Found::Read(bytes) => teller.read(bytes),
-        Found::Fault(fault) => {
+    let read = stored.verify(range, &mut |found| match found {
+        Finding::Digest(point) => reporter.digest(point.offset, point.digest.to_bytes()),
+        Finding::Progress(bytes) => reporter.on_read(bytes),
+        Finding::Fault(fault) => {
             // A file that retention has deleted meanwhile is not a fault (protocol W6).
             if !fault.missing || fault.to > view.view().low_watermark {
                 faults.push(fault);
@@ -163,17 +172,17 @@ fn read_back(stored: &Stored, reading: &Reading, view: &PartitionView, teller: &
             ControlFlow::Continue(())
         }
     });
-    if read.is_continue() && with_keys(reading, view) {
-        let keys = stored.key_faults(reading, &mut |bytes| teller.read(bytes));
+    if read.is_continue() && includes_keys(range, view) {
+        let keys = stored.key_faults(range, &mut |bytes| reporter.on_read(bytes));
         faults.extend(keys.into_iter().filter(|fault| !fault.missing));
     }
     read.is_continue().then_some(faults)
 }
 
-fn reading(request: &v1::VerifyRequest, stored: Option<&Stored>) -> Reading {
+fn verify_range(request: &v1::VerifyRequest, stored: Option<&FlushedFiles>) -> VerifyRange {
     let (from, end) = (Offset(request.from_offset), stored.map_or(Offset(request.to_offset), |stored| stored.next));
     let to = Offset(request.to_offset).non_zero().map_or(end, |to| to.min(end));
-    Reading { from: from.min(to), to, every: request.every }
+    VerifyRange { from: from.min(to), to, digest_interval: request.digest_interval }
 }
 
 fn replaced(view: &PartitionView) -> Refusal {
@@ -187,7 +196,7 @@ fn replaced(view: &PartitionView) -> Refusal {
 }
 
 /// Until the replica has applied everything before `to`.
-async fn applied(view: &PartitionView, to: Offset) {
+async fn wait_until_applied(view: &PartitionView, to: Offset) {
     loop {
         let changed = view.changed.notified();
         tokio::pin!(changed);
@@ -201,67 +210,76 @@ async fn applied(view: &PartitionView, to: Offset) {
 }
 
 /// Batches findings into messages, and enforces the rate limit.
-struct Teller {
-    out: Out,
+struct Reporter {
+    out: ResponseSender,
     next: VerifyResponse,
-    told: Instant,
-    begun: Instant,
+    last_sent: Instant,
+    started_at: Instant,
     bytes_per_second: u64,
     /// Dropping this admits the next verification.
-    _turn: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Teller {
-    fn new(out: Out, replica: v1::ReplicaIdentity, turn: OwnedSemaphorePermit, bytes_per_second: u64) -> Self {
-        let bytes_per_second = if bytes_per_second == 0 { PACE } else { bytes_per_second.max(SLOWEST) };
+impl Reporter {
+    fn new(
+        out: ResponseSender,
+        replica: v1::ReplicaIdentity,
+        permit: OwnedSemaphorePermit,
+        bytes_per_second: u64,
+    ) -> Self {
+        let bytes_per_second = if bytes_per_second == 0 { DEFAULT_RATE } else { bytes_per_second.max(MIN_RATE) };
         let next = VerifyResponse { replica: Some(replica), ..VerifyResponse::default() };
         let now = Instant::now();
-        Self { out, next, told: now, begun: now, bytes_per_second, _turn: turn }
+        Self { out, next, last_sent: now, started_at: now, bytes_per_second, _permit: permit }
     }
 
     fn digest(&mut self, offset: Offset, digest: bytes::Bytes) -> ControlFlow<()> {
         self.next.digests.push(v1::DigestPoint { offset: offset.get(), digest });
-        if self.next.digests.len() < TOLD {
+        if self.next.digests.len() < MAX_DIGESTS_PER_MESSAGE {
             return ControlFlow::Continue(());
         }
-        self.tell()
+        self.send()
     }
 
-    fn read(&mut self, bytes: u64) -> ControlFlow<()> {
-        self.next.read += bytes;
-        let nanos = u128::from(self.next.read) * 1_000_000_000 / u128::from(self.bytes_per_second);
+    fn on_read(&mut self, bytes: u64) -> ControlFlow<()> {
+        self.next.bytes_read += bytes;
+        let nanos = u128::from(self.next.bytes_read) * 1_000_000_000 / u128::from(self.bytes_per_second);
         let due = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        std::thread::sleep(due.saturating_sub(self.begun.elapsed()));
-        if self.told.elapsed() < TELL_EVERY {
+        std::thread::sleep(due.saturating_sub(self.started_at.elapsed()));
+        if self.last_sent.elapsed() < PROGRESS_INTERVAL {
             return ControlFlow::Continue(());
         }
-        self.tell()
+        self.send()
     }
 
     fn message(&mut self) -> VerifyResponse {
-        self.told = Instant::now();
-        let rest = VerifyResponse { read: self.next.read, total: self.next.total, ..VerifyResponse::default() };
+        self.last_sent = Instant::now();
+        let rest = VerifyResponse {
+            bytes_read: self.next.bytes_read,
+            total_bytes: self.next.total_bytes,
+            ..VerifyResponse::default()
+        };
         std::mem::replace(&mut self.next, rest)
     }
 
     /// Returns `Break` if the client has gone away.
-    fn tell(&mut self) -> ControlFlow<()> {
+    fn send(&mut self) -> ControlFlow<()> {
         let mut message = Ok(self.message());
-        let waits = Instant::now();
+        let waiting_since = Instant::now();
         loop {
             message = match self.out.try_send(message) {
                 Ok(()) => return ControlFlow::Continue(()),
-                Err(TrySendError::Full(message)) if waits.elapsed() < TAKEN_WITHIN => message,
+                Err(TrySendError::Full(message)) if waiting_since.elapsed() < SEND_TIMEOUT => message,
                 Err(_) => return ControlFlow::Break(()),
             };
-            std::thread::sleep(TELL_EVERY / 10);
+            std::thread::sleep(PROGRESS_INTERVAL / 10);
         }
     }
 
-    async fn end(mut self) {
+    async fn finish(mut self) {
         let message = VerifyResponse { done: true, ..self.message() };
         // The client may have gone away.
-        let _ = tokio::time::timeout(TAKEN_WITHIN, self.out.send(Ok(message))).await;
+        let _ = tokio::time::timeout(SEND_TIMEOUT, self.out.send(Ok(message))).await;
     }
 }
 

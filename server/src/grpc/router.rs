@@ -19,7 +19,7 @@ use tonic::server::NamedService;
 use tonic::Status;
 use tonic_prost::ProstCodec;
 
-use super::decoder::{Intake, Messages, MESSAGE_MAX, SHORT};
+use super::decoder::{Decoded, RequestDecoder, MESSAGE_MAX, SMALL_MESSAGE_MAX};
 use super::encoder::{self, FetchMessage};
 use super::log::LogService;
 use super::{convert, identity, publish, subscribe};
@@ -52,7 +52,13 @@ impl LogRouter {
             PUBLISH => {
                 let codec = ProstCodec::<v1::PublishResponse, ()>::default().encoder();
                 let responses = publish::start(broker, caller, body);
-                Ok(encoder::grpc(Body::new(EncodeBody::new_server(codec, responses, None, Default::default(), None))))
+                Ok(encoder::grpc_response(Body::new(EncodeBody::new_server(
+                    codec,
+                    responses,
+                    None,
+                    Default::default(),
+                    None,
+                ))))
             }
             SUBSCRIBE => Ok(encoder::response(subscribe::start(broker, caller, small_messages(body)))),
             FETCH => {
@@ -62,15 +68,15 @@ impl LogRouter {
                 Ok(encoder::response(stream::iter([FetchMessage::from(response).into_response()])))
             }
             _ => {
-                let mut messages = Messages::new(body, caller.connection, broker.receive_budget().clone());
-                let length = messages.next().await?.ok_or_else(no_message)?;
+                let mut messages = RequestDecoder::new(body, caller.connection, broker.receive_budget().clone());
+                let length = messages.next_length().await?.ok_or_else(no_message)?;
                 // The receive permit ends here. A publish is charged to its own budget next, or refused.
-                let message = match messages.take(length).await? {
-                    Intake::Taken(message, _permit) => message,
-                    Intake::Refused(_, busy) => return Err(status(*busy)),
+                let message = match messages.read_message(length).await? {
+                    Decoded::Message(message, _permit) => message,
+                    Decoded::Refused(_, busy) => return Err(status(*busy)),
                 };
                 drop(messages);
-                let Ok(response) = unary.call(http::Request::from_parts(head, encoder::body(message))).await;
+                let Ok(response) = unary.call(http::Request::from_parts(head, encoder::request_body(message))).await;
                 Ok(response)
             }
         }
@@ -98,7 +104,7 @@ impl Service<http::Request<Body>> for LogRouter {
 
 /// Decodes messages that are too small to need a memory reservation.
 fn small_messages<M: Message + Default + 'static>(body: Body) -> Streaming<M> {
-    Streaming::new_request(ProstCodec::<(), M>::default().decoder(), body, None, Some(SHORT))
+    Streaming::new_request(ProstCodec::<(), M>::default().decoder(), body, None, Some(SMALL_MESSAGE_MAX))
 }
 
 fn no_message() -> Status {

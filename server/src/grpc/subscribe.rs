@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::convert;
-use super::encoder::{self, FetchMessage, Pieces, Written};
+use super::encoder::{self, Chunks, FetchMessage, Written};
 use crate::broker::{Broker, Caller, FetchRequest, FetchResponse};
 
 /// The long poll behind an idle subscription is repeated after this long.
@@ -25,7 +25,7 @@ pub(super) fn start(
     broker: Arc<Broker>,
     caller: Caller,
     requests: Streaming<v1::SubscribeRequest>,
-) -> ReceiverStream<Pieces> {
+) -> ReceiverStream<Chunks> {
     let (out, messages) = mpsc::channel(1);
     tokio::spawn(async move {
         let kind = match serve(&broker, &caller, requests, &out).await {
@@ -33,7 +33,7 @@ pub(super) fn start(
             Ok(End::NodeClosing) => subscribe_response::Kind::GoingAway(convert::going_away()),
             Err(refusal) => subscribe_response::Kind::Error(refusal.into()),
         };
-        let _ = out.send(encoder::plain(&v1::SubscribeResponse { kind: Some(kind) })).await;
+        let _ = out.send(encoder::encode_message(&v1::SubscribeResponse { kind: Some(kind) })).await;
     });
     ReceiverStream::new(messages)
 }
@@ -48,7 +48,7 @@ async fn serve(
     broker: &Broker,
     caller: &Caller,
     mut requests: Streaming<v1::SubscribeRequest>,
-    out: &mpsc::Sender<Pieces>,
+    out: &mpsc::Sender<Chunks>,
 ) -> Result<End, Refusal> {
     let mut closing = broker.closing();
     let mut position: Option<FetchRequest> = None;

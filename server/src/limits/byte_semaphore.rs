@@ -10,7 +10,7 @@ const UNIT: u64 = 1 << 10;
 /// A budget of bytes. Waiters are served in order of arrival.
 #[derive(Clone, Debug)]
 pub struct ByteSemaphore {
-    room: Arc<Semaphore>,
+    semaphore: Arc<Semaphore>,
     units: u32,
 }
 
@@ -20,8 +20,8 @@ pub struct BytePermit(OwnedSemaphorePermit);
 
 impl BytePermit {
     /// Releases everything beyond `bytes`. Returns false if the permit is smaller than that.
-    pub(super) fn cut(&mut self, bytes: u64, of: &ByteSemaphore) -> bool {
-        let spare = self.0.num_permits().checked_sub(of.units(bytes) as usize);
+    pub(super) fn shrink_to(&mut self, bytes: u64, semaphore: &ByteSemaphore) -> bool {
+        let spare = self.0.num_permits().checked_sub(semaphore.units(bytes) as usize);
         spare.map(|spare| self.0.split(spare)).is_some()
     }
 }
@@ -31,7 +31,7 @@ impl ByteSemaphore {
     #[must_use]
     pub fn new(limit: u64) -> Self {
         let units = u32::try_from(limit / UNIT).unwrap_or(u32::MAX).clamp(1, 1 << 28);
-        Self { room: Arc::new(Semaphore::new(units as usize)), units }
+        Self { semaphore: Arc::new(Semaphore::new(units as usize)), units }
     }
 
     /// A request larger than the whole budget takes the whole budget.
@@ -40,15 +40,15 @@ impl ByteSemaphore {
     }
 
     /// Waits for `bytes`. Cancellation-safe, but the queue position is lost.
-    pub async fn wait(&self, bytes: u64) -> BytePermit {
-        let room = Arc::clone(&self.room).acquire_many_owned(self.units(bytes)).await;
-        BytePermit(room.expect("nobody closes it"))
+    pub async fn acquire(&self, bytes: u64) -> BytePermit {
+        let permit = Arc::clone(&self.semaphore).acquire_many_owned(self.units(bytes)).await;
+        BytePermit(permit.expect("nobody closes it"))
     }
 
     /// Takes `bytes` if they are available and no other task is waiting.
     #[must_use]
-    pub fn take(&self, bytes: u64) -> Option<BytePermit> {
-        Arc::clone(&self.room).try_acquire_many_owned(self.units(bytes)).ok().map(BytePermit)
+    pub fn try_acquire(&self, bytes: u64) -> Option<BytePermit> {
+        Arc::clone(&self.semaphore).try_acquire_many_owned(self.units(bytes)).ok().map(BytePermit)
     }
 
     /// The size of the budget.
@@ -59,8 +59,8 @@ impl ByteSemaphore {
 
     /// The bytes available, approximately.
     #[must_use]
-    pub fn left(&self) -> u64 {
-        self.room.available_permits() as u64 * UNIT
+    pub fn available(&self) -> u64 {
+        self.semaphore.available_permits() as u64 * UNIT
     }
 }
 
@@ -70,17 +70,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_publish_is_not_overtaken_by_small_ones() {
-        let arriving = ByteSemaphore::new(10 * UNIT);
-        let held: Vec<BytePermit> = (0..10).map(|_| arriving.take(1).expect("room")).collect();
-        let mut large = std::pin::pin!(arriving.wait(99 * UNIT));
+        let semaphore = ByteSemaphore::new(10 * UNIT);
+        let held: Vec<BytePermit> = (0..10).map(|_| semaphore.try_acquire(1).expect("room")).collect();
+        let mut large = std::pin::pin!(semaphore.acquire(99 * UNIT));
         assert!(futures::poll!(large.as_mut()).is_pending());
         let mut held = held.into_iter();
         drop(held.next());
-        assert!(arriving.take(1).is_none(), "somebody waits");
+        assert!(semaphore.try_acquire(1).is_none(), "somebody waits");
         drop(held);
         let all = large.await;
-        assert_eq!(arriving.left(), 0);
+        assert_eq!(semaphore.available(), 0);
         drop(all);
-        assert_eq!(arriving.left(), 10 * UNIT);
+        assert_eq!(semaphore.available(), 10 * UNIT);
     }
 }

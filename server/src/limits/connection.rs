@@ -11,29 +11,35 @@ use super::response_budget::ResponseBudget;
 use super::socket_control::SocketControl;
 
 /// A stream may hold this many times the window's free bytes.
-const SHARE: u64 = 4;
+const STREAM_SHARE_FACTOR: u64 = 4;
 
 /// The limits of one client connection.
 #[derive(Debug)]
 pub struct Connection {
     /// The rate limit for fetches.
-    pub sent: QuotaAccount,
+    pub fetch_quota: QuotaAccount,
     /// Memory for unsent fetch responses.
-    pub unread: Arc<ResponseBudget>,
+    pub responses: Arc<ResponseBudget>,
     /// Memory for unanswered publishes.
     pub publishes: Arc<PublishWindow>,
     /// Pauses or closes the socket.
-    pub link: Arc<SocketControl>,
+    pub socket: Arc<SocketControl>,
     /// Held by the one large request that may wait for memory. Concurrent ones get memory at once or are refused.
-    pub receiving: tokio::sync::Mutex<()>,
+    pub large_request_lock: tokio::sync::Mutex<()>,
 }
 
 impl Connection {
     /// `quota` limits the fetch rate, and `publishes` is the window in bytes.
     #[must_use]
-    pub fn new(quota: Quota, unread: Arc<ResponseBudget>, publishes: u64) -> Self {
-        let (sent, publishes) = (QuotaAccount::new(quota), PublishWindow::new(publishes));
-        Self { sent, unread, publishes, link: Arc::default(), receiving: tokio::sync::Mutex::default() }
+    pub fn new(quota: Quota, responses: Arc<ResponseBudget>, publishes: u64) -> Self {
+        let (fetch_quota, publishes) = (QuotaAccount::new(quota), PublishWindow::new(publishes));
+        Self {
+            fetch_quota,
+            responses,
+            publishes,
+            socket: Arc::default(),
+            large_request_lock: tokio::sync::Mutex::default(),
+        }
     }
 }
 
@@ -50,7 +56,7 @@ pub struct PublishWindow {
 }
 
 /// Waiters are woken each time this fraction of the window is freed, not for every response.
-const STEPS: u64 = 16;
+const WAKEUP_STEPS: u64 = 16;
 
 impl PublishWindow {
     /// About `limit` bytes.
@@ -59,26 +65,29 @@ impl PublishWindow {
         Arc::new(Self { limit, used: AtomicU64::new(0), freed: Notify::new() })
     }
 
-    fn take_if(&self, fits: impl Fn(u64) -> bool, cost: u64) -> bool {
+    fn reserve_if(&self, fits: impl Fn(u64) -> bool, cost: u64) -> bool {
         let taken = |used: u64| fits(self.limit.saturating_sub(used)).then_some(used + cost);
         self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, taken).is_ok()
     }
 
     /// Reserves `cost` for a stream, given what it already holds. A stream's only request always fits.
-    pub fn take(&self, own: u64, cost: u64) -> bool {
-        self.take_if(|left| own == 0 || own + cost <= left.saturating_mul(SHARE), cost)
+    pub fn try_reserve(&self, stream_bytes: u64, cost: u64) -> bool {
+        self.reserve_if(
+            |left| stream_bytes == 0 || stream_bytes + cost <= left.saturating_mul(STREAM_SHARE_FACTOR),
+            cost,
+        )
     }
 
     /// Reserves `cost` for a unary call, until the permit is dropped.
-    pub fn call(self: &Arc<Self>, cost: u64) -> Option<WindowPermit> {
-        let fits = self.take_if(|left| left == self.limit || cost <= left, cost);
-        fits.then(|| WindowPermit { line: Arc::clone(self), cost })
+    pub fn try_acquire(self: &Arc<Self>, cost: u64) -> Option<WindowPermit> {
+        let fits = self.reserve_if(|left| left == self.limit || cost <= left, cost);
+        fits.then(|| WindowPermit { window: Arc::clone(self), cost })
     }
 
     /// Releases bytes that a stream reserved.
-    pub fn free(&self, cost: u64) {
+    pub fn release(&self, cost: u64) {
         let before = self.used.fetch_sub(cost, Ordering::Relaxed);
-        let step = (self.limit / STEPS).max(1);
+        let step = (self.limit / WAKEUP_STEPS).max(1);
         if before / step != (before - cost) / step {
             self.freed.notify_waiters();
         }
@@ -105,13 +114,13 @@ impl PublishWindow {
 /// A unary call's part of the window.
 #[derive(Debug)]
 pub struct WindowPermit {
-    line: Arc<PublishWindow>,
+    window: Arc<PublishWindow>,
     cost: u64,
 }
 
 impl Drop for WindowPermit {
     fn drop(&mut self) {
-        self.line.free(self.cost);
+        self.window.release(self.cost);
     }
 }
 
@@ -120,32 +129,32 @@ mod tests {
     use super::*;
 
     /// How much a stream gets by requests of 10 bytes.
-    fn fill(line: &PublishWindow) -> u64 {
-        let mut own = 0;
-        while line.take(own, 10) {
-            own += 10;
+    fn fill(window: &PublishWindow) -> u64 {
+        let mut stream_bytes = 0;
+        while window.try_reserve(stream_bytes, 10) {
+            stream_bytes += 10;
         }
-        own
+        stream_bytes
     }
 
     #[test]
     fn streams_that_take_no_answers_leave_some_to_the_others() {
-        let line = PublishWindow::new(10_000);
-        let first = fill(&line);
+        let window = PublishWindow::new(10_000);
+        let first = fill(&window);
         assert!((7_500..=8_000).contains(&first), "{first}");
-        let all: Vec<u64> = (0..5).map(|_| fill(&line)).collect();
-        assert!(all.iter().all(|own| *own >= 10) && line.used() <= 10_050, "{all:?}");
-        line.free(first);
-        assert!(fill(&line) > 5_000);
+        let all: Vec<u64> = (0..5).map(|_| fill(&window)).collect();
+        assert!(all.iter().all(|stream_bytes| *stream_bytes >= 10) && window.used() <= 10_050, "{all:?}");
+        window.release(first);
+        assert!(fill(&window) > 5_000);
     }
 
     #[test]
     fn calls_share_what_is_there_and_one_always_fits() {
-        let line = PublishWindow::new(100);
-        let large = line.call(500).expect("nothing else is on its way");
-        assert!(line.call(1).is_none());
+        let window = PublishWindow::new(100);
+        let large = window.try_acquire(500).expect("nothing else is on its way");
+        assert!(window.try_acquire(1).is_none());
         drop(large);
-        let _held = (line.call(60).expect("fits"), line.call(40).expect("fits"));
-        assert!(line.call(1).is_none() && line.take(0, 1), "a stream that has nothing gets on");
+        let _held = (window.try_acquire(60).expect("fits"), window.try_acquire(40).expect("fits"));
+        assert!(window.try_acquire(1).is_none() && window.try_reserve(0, 1), "a stream that has nothing gets on");
     }
 }

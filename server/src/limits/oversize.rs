@@ -12,32 +12,32 @@ use super::socket_control::SocketControl;
 
 /// A response is stalled if none of its chunks was written for this long. The responses of one connection share its
 /// socket, so while any of them progresses, the timeout is multiplied by their number.
-const STUCK: Duration = Duration::from_secs(1);
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A waiting fetch checks for stalled responses this often.
-const LOOK: Duration = Duration::from_millis(100);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The node's budget for oversize responses.
 #[derive(Debug)]
 pub struct OversizeBudget {
-    room: ByteSemaphore,
+    memory: ByteSemaphore,
     /// The part that catch-up reads may hold while they read. They are slow, and must not block consumers at the tail.
-    reading: ByteSemaphore,
-    held: Mutex<Vec<Weak<OversizePermit>>>,
+    catch_up_share: ByteSemaphore,
+    in_flight: Mutex<Vec<Weak<OversizePermit>>>,
 }
 
 /// Memory for a response that has yet to be read.
 #[derive(Debug)]
-pub struct Reserved {
-    room: BytePermit,
+pub struct OversizeReservation {
+    permit: BytePermit,
     _reading: Option<BytePermit>,
 }
 
 /// The memory of one oversize response, until this is dropped.
 #[derive(Debug)]
 pub struct OversizePermit {
-    _room: BytePermit,
-    link: Arc<SocketControl>,
-    moved: Mutex<Instant>,
+    _permit: BytePermit,
+    socket: Arc<SocketControl>,
+    progress: Mutex<Instant>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -46,8 +46,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl OversizePermit {
     /// Records that a chunk was written.
-    pub fn moved(&self) {
-        *lock(&self.moved) = Instant::now();
+    pub fn progress(&self) {
+        *lock(&self.progress) = Instant::now();
     }
 }
 
@@ -55,72 +55,80 @@ impl OversizeBudget {
     /// About `limit` bytes.
     #[must_use]
     pub fn new(limit: u64) -> Self {
-        Self { room: ByteSemaphore::new(limit), reading: ByteSemaphore::new(limit / 4), held: Mutex::default() }
+        Self {
+            memory: ByteSemaphore::new(limit),
+            catch_up_share: ByteSemaphore::new(limit / 4),
+            in_flight: Mutex::default(),
+        }
     }
 
     /// Takes `bytes` from the reservation, or else from the budget if no other task is waiting.
     #[must_use]
-    pub fn take(&self, bytes: u64, reserved: Option<Reserved>) -> Option<BytePermit> {
-        let cut = |mut room: BytePermit| room.cut(bytes, &self.room).then_some(room);
-        reserved.and_then(|reserved| cut(reserved.room)).or_else(|| self.room.take(bytes))
+    pub fn try_acquire(&self, bytes: u64, reserved: Option<OversizeReservation>) -> Option<BytePermit> {
+        let cut = |mut permit: BytePermit| permit.shrink_to(bytes, &self.memory).then_some(permit);
+        reserved.and_then(|reserved| cut(reserved.permit)).or_else(|| self.memory.try_acquire(bytes))
     }
 
     /// Waits for memory for a response that will be read from the segments.
-    pub async fn wait_behind(&self, bytes: u64, link: &SocketControl) -> Reserved {
-        let _alone = link.behind_in_line.lock().await;
-        let reading = self.reading.wait(bytes).await;
-        Reserved { _reading: Some(reading), ..self.wait(bytes, link).await }
+    pub async fn reserve_for_catch_up(&self, bytes: u64, socket: &SocketControl) -> OversizeReservation {
+        let _queued_once = socket.catch_up_oversize_lock.lock().await;
+        let reading = self.catch_up_share.acquire(bytes).await;
+        OversizeReservation { _reading: Some(reading), ..self.reserve(bytes, socket).await }
     }
 
     /// Waits for memory. A connection has one position in the queue, however many of its fetches wait.
     /// Cancellation-safe, but the position is lost.
-    pub async fn wait(&self, bytes: u64, link: &SocketControl) -> Reserved {
-        let _alone = link.in_line.lock().await;
+    pub async fn reserve(&self, bytes: u64, socket: &SocketControl) -> OversizeReservation {
+        let _queued_once = socket.oversize_lock.lock().await;
         // Close no connection while memory is available.
-        if let Some(room) = self.room.take(bytes) {
-            return Reserved { room, _reading: None };
+        if let Some(permit) = self.memory.try_acquire(bytes) {
+            return OversizeReservation { permit, _reading: None };
         }
-        let mut turn = std::pin::pin!(self.room.wait(bytes));
+        let mut acquiring = std::pin::pin!(self.memory.acquire(bytes));
         loop {
-            self.close_stuck();
-            if let Ok(room) = tokio::time::timeout(LOOK, &mut turn).await {
-                return Reserved { room, _reading: None };
+            self.close_stalled();
+            if let Ok(permit) = tokio::time::timeout(STALL_CHECK_INTERVAL, &mut acquiring).await {
+                return OversizeReservation { permit, _reading: None };
             }
         }
     }
 
     /// Starts to watch a response that is being handed to its socket.
     #[must_use]
-    pub fn hold(&self, room: BytePermit, link: &Arc<SocketControl>) -> Arc<OversizePermit> {
-        let held = Arc::new(OversizePermit { _room: room, link: Arc::clone(link), moved: Mutex::new(Instant::now()) });
-        let mut all = lock(&self.held);
+    pub fn track(&self, permit: BytePermit, socket: &Arc<SocketControl>) -> Arc<OversizePermit> {
+        let held = Arc::new(OversizePermit {
+            _permit: permit,
+            socket: Arc::clone(socket),
+            progress: Mutex::new(Instant::now()),
+        });
+        let mut all = lock(&self.in_flight);
         all.retain(|held| held.strong_count() > 0);
         all.push(Arc::downgrade(&held));
         held
     }
 
-    fn close_stuck(&self) {
-        let (mut all, now) = (lock(&self.held), Instant::now());
+    fn close_stalled(&self) {
+        let (mut all, now) = (lock(&self.in_flight), Instant::now());
         let held: Vec<Arc<OversizePermit>> = all.iter().filter_map(Weak::upgrade).collect();
-        let still = |held: &OversizePermit| now.saturating_duration_since(*lock(&held.moved));
+        let idle_for = |held: &OversizePermit| now.saturating_duration_since(*lock(&held.progress));
         // Per connection: the number of responses, and the time since any of them progressed.
-        let mut links = HashMap::new();
+        let mut sockets = HashMap::new();
         for held in &held {
-            let (count, least) = links.entry(Arc::as_ptr(&held.link)).or_insert((0_u32, Duration::MAX));
-            (*count, *least) = (*count + 1, still(held).min(*least));
+            let (count, min_idle) = sockets.entry(Arc::as_ptr(&held.socket)).or_insert((0_u32, Duration::MAX));
+            (*count, *min_idle) = (*count + 1, idle_for(held).min(*min_idle));
         }
         all.clear();
         for held in &held {
-            let (count, least) = links[&Arc::as_ptr(&held.link)];
-            if least >= STUCK || still(held) >= STUCK * count {
-                held.link.close();
+            let (count, min_idle) = sockets[&Arc::as_ptr(&held.socket)];
+            if min_idle >= STALL_TIMEOUT || idle_for(held) >= STALL_TIMEOUT * count {
+                held.socket.close();
             } else {
                 all.push(Arc::downgrade(held));
             }
         }
-        let answers = held.len() - all.len();
-        if answers > 0 {
-            tracing::warn!(answers, "closed the connections of consumers that read nothing: others need their room");
+        let responses = held.len() - all.len();
+        if responses > 0 {
+            tracing::warn!(responses, "closed the connections of consumers that read nothing: others need their room");
         }
     }
 }
@@ -134,46 +142,49 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_takes_nothing_is_closed_once_another_needs_its_room_and_who_is_slow_is_not() {
         let oversize = OversizeBudget::new(2 << 20);
-        let links: [Arc<SocketControl>; 2] = Default::default();
+        let sockets: [Arc<SocketControl>; 2] = Default::default();
         let [stuck, slow] =
-            links.each_ref().map(|link| oversize.hold(oversize.take(1 << 20, None).expect("room"), link));
-        let [stuck_closed, slow_closed] = links.each_ref().map(|link| link.closed());
+            sockets.each_ref().map(|socket| oversize.track(oversize.try_acquire(1 << 20, None).expect("room"), socket));
+        let [stuck_closed, slow_closed] = sockets.each_ref().map(|socket| socket.closed());
         let mut stuck_closed = std::pin::pin!(stuck_closed);
-        tokio::time::sleep(STUCK * 60).await;
+        tokio::time::sleep(STALL_TIMEOUT * 60).await;
         assert!((&mut stuck_closed).now_or_never().is_none(), "it is in nobody's way");
-        slow.moved();
-        assert!(oversize.take(1, None).is_none());
+        slow.progress();
+        assert!(oversize.try_acquire(1, None).is_none());
         let other = SocketControl::default();
         let connection = async move {
             stuck_closed.await;
             drop(stuck);
         };
-        tokio::join!(oversize.wait(1 << 20, &other), connection);
+        tokio::join!(oversize.reserve(1 << 20, &other), connection);
         assert!(slow_closed.now_or_never().is_none());
     }
 
     #[tokio::test(start_paused = true)]
     async fn answers_that_are_still_read_leave_room_for_the_tail_and_keep_only_what_they_need() {
-        let (oversize, link) = (OversizeBudget::new(4 << 20), SocketControl::default());
-        let first = oversize.wait_behind(1 << 20, &link).await;
-        let mut second = std::pin::pin!(oversize.wait_behind(1 << 20, &link));
+        let (oversize, socket) = (OversizeBudget::new(4 << 20), SocketControl::default());
+        let first = oversize.reserve_for_catch_up(1 << 20, &socket).await;
+        let mut second = std::pin::pin!(oversize.reserve_for_catch_up(1 << 20, &socket));
         assert!((&mut second).now_or_never().is_none());
-        assert!(oversize.wait(3 << 20, &link).now_or_never().is_some(), "also on the same connection");
-        let _first = oversize.take(1 << 19, Some(first)).expect("it was reserved");
-        assert_eq!(oversize.room.left(), 7 << 19);
-        assert!(oversize.take(4 << 20, Some(second.await)).is_none(), "too little was reserved: nothing is overdrawn");
+        assert!(oversize.reserve(3 << 20, &socket).now_or_never().is_some(), "also on the same connection");
+        let _first = oversize.try_acquire(1 << 19, Some(first)).expect("it was reserved");
+        assert_eq!(oversize.memory.available(), 7 << 19);
+        assert!(
+            oversize.try_acquire(4 << 20, Some(second.await)).is_none(),
+            "too little was reserved: nothing is overdrawn"
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn answers_that_share_a_slow_socket_are_not_stuck_but_none_hides_behind_the_others_for_long() {
-        let (oversize, link) = (OversizeBudget::new(4 << 20), Arc::<SocketControl>::default());
-        let held = [(); 4].map(|()| oversize.hold(oversize.take(1 << 20, None).expect("room"), &link));
-        let mut closed = std::pin::pin!(link.closed());
+        let (oversize, socket) = (OversizeBudget::new(4 << 20), Arc::<SocketControl>::default());
+        let held = [(); 4].map(|()| oversize.track(oversize.try_acquire(1 << 20, None).expect("room"), &socket));
+        let mut closed = std::pin::pin!(socket.closed());
         for (moving, stuck) in [(&held[..], false), (&held[1..], true)] {
             for answer in moving.iter().cycle().take(12) {
-                tokio::time::sleep(STUCK / 2).await;
-                answer.moved();
-                oversize.close_stuck();
+                tokio::time::sleep(STALL_TIMEOUT / 2).await;
+                answer.progress();
+                oversize.close_stalled();
             }
             assert_eq!((&mut closed).now_or_never().is_some(), stuck);
         }
@@ -183,9 +194,10 @@ mod tests {
     async fn a_connection_that_wants_many_answers_is_before_another_with_one_of_them() {
         let (oversize, greedy, other) =
             (OversizeBudget::new(1 << 20), SocketControl::default(), SocketControl::default());
-        let all = oversize.take(1 << 20, None);
-        let mut many = Box::pin(futures::future::select_all((0..9).map(|_| Box::pin(oversize.wait(1 << 20, &greedy)))));
-        let mut one = Box::pin(oversize.wait(1 << 20, &other));
+        let all = oversize.try_acquire(1 << 20, None);
+        let mut many =
+            Box::pin(futures::future::select_all((0..9).map(|_| Box::pin(oversize.reserve(1 << 20, &greedy)))));
+        let mut one = Box::pin(oversize.reserve(1 << 20, &other));
         assert!((&mut many).now_or_never().is_none() && (&mut one).now_or_never().is_none());
         drop(all);
         let (first, _, _rest) = many.await;

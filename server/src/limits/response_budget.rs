@@ -7,14 +7,14 @@ use std::sync::Arc;
 use super::oversize::{OversizeBudget, OversizePermit};
 
 /// Every response gets at least this much. A batch larger than its reservation uses the oversize budget.
-const LEAST: u64 = 64 << 10;
+const MIN_RESERVATION: u64 = 64 << 10;
 
 /// The response budget of the node or of one connection.
 #[derive(Debug)]
 pub struct ResponseBudget {
     limit: u64,
     used: AtomicU64,
-    within: Option<Arc<ResponseBudget>>,
+    parent: Option<Arc<ResponseBudget>>,
     /// The node's budget for responses that exceed their reservation.
     pub oversize: Arc<OversizeBudget>,
 }
@@ -23,30 +23,30 @@ impl ResponseBudget {
     /// Responses may use about `limit` bytes together, and oversize responses as much again.
     #[must_use]
     pub fn new(limit: u64) -> Arc<Self> {
-        Arc::new(Self { limit, used: AtomicU64::new(0), within: None, oversize: Arc::new(OversizeBudget::new(limit)) })
+        Arc::new(Self { limit, used: AtomicU64::new(0), parent: None, oversize: Arc::new(OversizeBudget::new(limit)) })
     }
 
     /// Creates one connection's budget within this one.
     #[must_use]
-    pub fn part(self: &Arc<Self>, limit: u64) -> Arc<Self> {
+    pub fn child(self: &Arc<Self>, limit: u64) -> Arc<Self> {
         let oversize = Arc::clone(&self.oversize);
-        Arc::new(Self { limit, used: AtomicU64::new(0), within: Some(Arc::clone(self)), oversize })
+        Arc::new(Self { limit, used: AtomicU64::new(0), parent: Some(Arc::clone(self)), oversize })
     }
 
     /// This budget and the budgets that contain it.
-    fn all(&self) -> impl Iterator<Item = &Self> {
-        std::iter::successors(Some(self), |room| room.within.as_deref())
+    fn with_ancestors(&self) -> impl Iterator<Item = &Self> {
+        std::iter::successors(Some(self), |budget| budget.parent.as_deref())
     }
 
     /// Reserves at most `wanted` bytes, and at most a quarter of the free bytes.
     #[must_use]
-    pub fn share(self: &Arc<Self>, wanted: u64) -> ResponseReservation {
-        let share = |room: &Self| (room.limit.saturating_sub(room.used()) / 4).max(LEAST);
-        let bytes = self.all().map(share).fold(wanted, u64::min);
-        for room in self.all() {
-            room.used.fetch_add(bytes, Ordering::Relaxed);
+    pub fn reserve(self: &Arc<Self>, wanted: u64) -> ResponseReservation {
+        let share = |budget: &Self| (budget.limit.saturating_sub(budget.used()) / 4).max(MIN_RESERVATION);
+        let bytes = self.with_ancestors().map(share).fold(wanted, u64::min);
+        for budget in self.with_ancestors() {
+            budget.used.fetch_add(bytes, Ordering::Relaxed);
         }
-        ResponseReservation { room: Arc::clone(self), bytes, oversize: None }
+        ResponseReservation { budget: Arc::clone(self), bytes, oversize: None }
     }
 
     /// Bytes in use.
@@ -59,7 +59,7 @@ impl ResponseBudget {
 /// The memory of one response, until this is dropped.
 #[derive(Debug)]
 pub struct ResponseReservation {
-    room: Arc<ResponseBudget>,
+    budget: Arc<ResponseBudget>,
     bytes: u64,
     /// Set if the response exceeds the reservation.
     pub oversize: Option<Arc<OversizePermit>>,
@@ -75,15 +75,15 @@ impl ResponseReservation {
     /// Whether a response of this length needs no oversize memory.
     #[must_use]
     pub fn fits(&self, length: usize) -> bool {
-        length as u64 <= self.bytes.max(LEAST)
+        length as u64 <= self.bytes.max(MIN_RESERVATION)
     }
 
     /// Adjusts the reservation to the response's actual length.
-    pub fn settle(&mut self, length: usize) {
+    pub fn resize(&mut self, length: usize) {
         let length = length as u64;
-        for room in self.room.all() {
-            room.used.fetch_add(length, Ordering::Relaxed);
-            room.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        for budget in self.budget.with_ancestors() {
+            budget.used.fetch_add(length, Ordering::Relaxed);
+            budget.used.fetch_sub(self.bytes, Ordering::Relaxed);
         }
         self.bytes = length;
     }
@@ -91,8 +91,8 @@ impl ResponseReservation {
 
 impl Drop for ResponseReservation {
     fn drop(&mut self) {
-        for room in self.room.all() {
-            room.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        for budget in self.budget.with_ancestors() {
+            budget.used.fetch_sub(self.bytes, Ordering::Relaxed);
         }
     }
 }
@@ -103,25 +103,25 @@ mod tests {
 
     #[test]
     fn clients_that_stopped_reading_leave_room() {
-        let room = ResponseBudget::new(64 << 20);
-        let stuck: Vec<ResponseReservation> = (0..200).map(|_| room.share(4 << 20)).collect();
-        assert!(room.used() <= (64 << 20) + 200 * LEAST, "{}", room.used());
-        let mut next = room.share(4 << 20);
-        assert!(next.bytes >= LEAST);
-        next.settle(9 << 20);
+        let budget = ResponseBudget::new(64 << 20);
+        let stuck: Vec<ResponseReservation> = (0..200).map(|_| budget.reserve(4 << 20)).collect();
+        assert!(budget.used() <= (64 << 20) + 200 * MIN_RESERVATION, "{}", budget.used());
+        let mut next = budget.reserve(4 << 20);
+        assert!(next.bytes >= MIN_RESERVATION);
+        next.resize(9 << 20);
         drop((stuck, next));
-        assert_eq!(room.used(), 0);
-        assert_eq!(room.share(4 << 20).bytes(), 4 << 20);
+        assert_eq!(budget.used(), 0);
+        assert_eq!(budget.reserve(4 << 20).bytes(), 4 << 20);
     }
 
     #[test]
     fn one_client_takes_no_more_than_its_part() {
-        let room = ResponseBudget::new(64 << 20);
-        let (greedy, modest) = (room.part(8 << 20), room.part(8 << 20));
-        let stuck: Vec<ResponseReservation> = (0..50).map(|_| greedy.share(4 << 20)).collect();
-        assert!((7 << 20..=(8 << 20) + 50 * LEAST).contains(&room.used()), "{}", room.used());
-        assert_eq!(modest.share(2 << 20).bytes(), 2 << 20);
+        let budget = ResponseBudget::new(64 << 20);
+        let (greedy, modest) = (budget.child(8 << 20), budget.child(8 << 20));
+        let stuck: Vec<ResponseReservation> = (0..50).map(|_| greedy.reserve(4 << 20)).collect();
+        assert!((7 << 20..=(8 << 20) + 50 * MIN_RESERVATION).contains(&budget.used()), "{}", budget.used());
+        assert_eq!(modest.reserve(2 << 20).bytes(), 2 << 20);
         drop(stuck);
-        assert_eq!((greedy.used(), room.used()), (0, 0));
+        assert_eq!((greedy.used(), budget.used()), (0, 0));
     }
 }

@@ -73,7 +73,7 @@ impl<T, E> ResponseQueue<T, E> {
 
     fn release(&self, state: &mut State<T, E>, cost: u64) {
         state.reserved -= cost;
-        self.window.free(cost);
+        self.window.release(cost);
         self.changed.notify_waiters();
     }
 
@@ -116,7 +116,7 @@ impl<T, E> ResponseQueue<T, E> {
                 if state.closed {
                     return false;
                 }
-                if self.window.take(state.reserved, cost) {
+                if self.window.try_reserve(state.reserved, cost) {
                     state.reserved += cost;
                     state.pending += 1;
                     return true;

@@ -12,20 +12,20 @@ use tokio::sync::Notify;
 #[derive(Debug, Default)]
 pub struct SocketControl {
     /// The number of requests that wait for memory.
-    waiting: AtomicUsize,
+    pauses: AtomicUsize,
     reader: AtomicWaker,
     closed: Notify,
     /// Held by the connection's one response that waits for oversize memory.
-    pub(super) in_line: tokio::sync::Mutex<()>,
+    pub(super) oversize_lock: tokio::sync::Mutex<()>,
     /// The same, among responses from the segments.
-    pub(super) behind_in_line: tokio::sync::Mutex<()>,
+    pub(super) catch_up_oversize_lock: tokio::sync::Mutex<()>,
 }
 
-struct Waits<'a>(&'a SocketControl);
+struct PauseGuard<'a>(&'a SocketControl);
 
-impl Drop for Waits<'_> {
+impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
-        if self.0.waiting.fetch_sub(1, Ordering::SeqCst) == 1 {
+        if self.0.pauses.fetch_sub(1, Ordering::SeqCst) == 1 {
             self.0.reader.wake();
         }
     }
@@ -34,15 +34,15 @@ impl Drop for Waits<'_> {
 impl SocketControl {
     /// Pauses reading from the socket until the future completes. Otherwise HTTP/2 would buffer a whole window per
     /// connection. Pings are not read either, so the future must complete soon and must not depend on the client.
-    pub async fn paused_for<T>(&self, room: impl Future<Output = T>) -> T {
-        self.waiting.fetch_add(1, Ordering::SeqCst);
-        let _waits = Waits(self);
-        room.await
+    pub async fn pause_during<T>(&self, memory: impl Future<Output = T>) -> T {
+        self.pauses.fetch_add(1, Ordering::SeqCst);
+        let _pause = PauseGuard(self);
+        memory.await
     }
 
     /// Ready while the socket may be read.
     pub fn poll_readable(&self, context: &Context<'_>) -> Poll<()> {
-        let open = || self.waiting.load(Ordering::SeqCst) == 0;
+        let open = || self.pauses.load(Ordering::SeqCst) == 0;
         if !open() {
             self.reader.register(context.waker());
             if !open() {

@@ -11,25 +11,26 @@ use quorate_consensus::replica::ObserverLoss;
 use quorate_host::clock::{Clock, SystemClock};
 use quorate_host::data_dir::{DataDir, NodeKind};
 use quorate_host::event_loop::{mailbox, Mailbox};
-use quorate_host::listen::Usage;
-use quorate_host::space::Gauge;
+use quorate_host::listen::ConnectionUsage;
+use quorate_host::space::DiskSpaceSampler;
 use quorate_host::transport::{PeerSink, Transport, TransportConfig};
 use quorate_proto::control::Hello;
 use quorate_proto::ids::{DirectoryVersion, NodeId};
 
-use super::directory_backup::{self, Keeper};
-use super::events::{self, FromPeers, FromWal, ShellEvent, MAILBOX};
+use super::directory_backup::{self, DirectoryBackup};
+use super::events::{self, PeerEvents, ShellEvent, WalEvents, MAILBOX_CAPACITY};
 use super::listeners::Services;
 use super::metrics::NodeMetrics;
 use super::recovery::{self, WalVerdict, PARTITIONS_DIR};
 use super::shell::{DiskMonitor, HostedReplicas, Lifecycle, ObserverSessions, PendingRequests, ReadThrottle, Shell};
 use crate::broker::{Backend, Broker};
-use crate::config::{ObserverLossSetting, ReadsSetting, ServerConfig};
+use crate::config::{ObserverLossSetting, ReadMode, ServerConfig};
 use crate::error::ServerError;
 use crate::grpc::ReplicaService;
-use crate::read::catch_up::{CatchUp, Throttle};
+use crate::read::catch_up::{CatchUpReader, Throttle};
 use crate::storage::{
-    self, DataKeys, KeyIndex, ScrubSettings, StagingLimits, Stagings, Storage, StorageSettings, Turns,
+    self, IncomingTransfers, KeyIndex, ScrubSettings, SnapshotReceiver, StagingLimits, Storage, StorageIds,
+    StorageSettings,
 };
 use crate::supervisor::{ENV_SUPERVISOR_HASH, INCARNATION_LINE};
 
@@ -47,17 +48,18 @@ pub(super) struct Node {
 }
 
 /// Builds the node. Call it on the core's runtime.
-pub(super) fn boot(config: &ServerConfig, client_connections: Usage) -> Result<Node, ServerError> {
+pub(super) fn boot(config: &ServerConfig, client_connections: ConnectionUsage) -> Result<Node, ServerError> {
     let no_thread = |error| ServerError::io("cannot start a thread", error);
-    let ballast_released = config.disks()?.make_room().map_err(|e| ServerError::io("cannot release the ballast", e))?;
+    let ballast_released =
+        config.disks()?.release_ballast_if_full().map_err(|e| ServerError::io("cannot release the ballast", e))?;
     let mut data_dir = DataDir::open(&config.data_dir, NodeKind::Server, config.cluster(), config.node())
         .map_err(|error| ServerError::data_dir(&config.data_dir, &error))?;
     report_incarnation(&data_dir);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-    let (post, mailbox) = mailbox(MAILBOX);
+    let (post, mailbox) = mailbox(MAILBOX_CAPACITY);
 
     // Recover.
-    let wal_notices = Arc::new(FromWal { post: post.clone(), data_dir: config.data_dir.clone() });
+    let wal_notices = Arc::new(WalEvents { post: post.clone(), data_dir: config.data_dir.clone() });
     let (wal, recovered, verdict) = recovery::open_wal(config, &mut data_dir, &clock, wal_notices)?;
     let wal = Arc::new(wal);
     let partitions = config.data_dir.join(PARTITIONS_DIR);
@@ -65,12 +67,12 @@ pub(super) fn boot(config: &ServerConfig, client_connections: Usage) -> Result<N
     let mut core = NodeCore::new(core_config(config, hello(config, &data_dir, fresh)?, &verdict), clock.now());
     let mut storage =
         Storage::open(StorageSettings { partitions: partitions.clone(), segment_bytes: config.segment_bytes })?;
-    let space_level = storage.room();
+    let space_level = storage.space_level();
     let panicked = recovery::last_exit() == Some(PANIC_EXIT_STATUS);
     let (key_index, key_work) = KeyIndex::open(&config.data_dir.join("index"), panicked, Arc::clone(&space_level));
     storage.set_key_index(key_index.clone());
-    let storage_ids = DataKeys::default();
-    storage_ids.lose(verdict.orphaned_files.iter().copied());
+    let storage_ids = StorageIds::default();
+    storage_ids.mark_orphaned(verdict.orphaned_files.iter().copied());
     let effects = recovery::open_replicas(recovered, &mut core, &mut storage, &storage_ids, clock.as_ref())?;
 
     // Start the background threads.
@@ -82,36 +84,42 @@ pub(super) fn boot(config: &ServerConfig, client_connections: Usage) -> Result<N
         tracing::warn!("the disk was full at the start: the ballast is released");
     }
     let sender = post.clone();
-    let on_measurement = move |disks| sender.push(ShellEvent::Core(NodeEvent::Space(disks)));
-    let gauge = Gauge::start(config.disks()?, on_measurement).map_err(no_thread)?;
+    let on_measurement = move |disks| sender.push(ShellEvent::Core(NodeEvent::DiskSpaceMeasured(disks)));
+    let gauge = DiskSpaceSampler::start(config.disks()?, on_measurement).map_err(no_thread)?;
     let scrub = ScrubSettings {
         wal: config.wal_dir(),
         bytes_per_second: config.scrub_bytes_per_second,
-        every: config.scrub_every(),
+        interval: config.scrub_interval(),
     };
     let (sender, dir) = (post.clone(), config.data_dir.clone());
-    let on_wal_damage = move |damage| events::log_damaged(&sender, &dir, damage);
+    let on_wal_damage = move |damage| events::on_wal_damage(&sender, &dir, damage);
     let scrubber = storage::start_scrub(storage.clone(), scrub, on_wal_damage).map_err(no_thread)?;
     let catch_up =
-        Arc::new(CatchUp::start(storage.clone(), Arc::clone(&clock), &config.catch_up()).map_err(no_thread)?);
+        Arc::new(CatchUpReader::start(storage.clone(), Arc::clone(&clock), &config.catch_up()).map_err(no_thread)?);
 
     // Connect to the peers.
-    let peer_sink: Arc<dyn PeerSink> = Arc::new(FromPeers {
+    let peer_sink: Arc<dyn PeerSink> = Arc::new(PeerEvents {
         post: post.clone(),
         wal: Arc::downgrade(&wal),
-        keys: storage_ids.clone(),
+        storage_ids: storage_ids.clone(),
         scrubber: scrubber.clone(),
     });
     let mut transport = TransportConfig::new(config.cluster(), config.node(), data_dir.incarnation());
     transport.snapshot_bytes_per_second = config.snapshot_bytes_per_second;
     let limits = StagingLimits {
-        room: Arc::clone(&space_level),
-        reserve: config.marks().soft_bytes,
+        space_level: Arc::clone(&space_level),
+        reserve: config.disk_thresholds().soft_bytes,
         bytes_per_second: config.snapshot_bytes_per_second,
     };
-    let incoming = Turns::default();
-    let snapshot_receiver =
-        Stagings::new(partitions, storage.clone(), storage_ids.clone(), key_index.clone(), limits, incoming.clone());
+    let incoming = IncomingTransfers::default();
+    let snapshot_receiver = SnapshotReceiver::new(
+        partitions,
+        storage.clone(),
+        storage_ids.clone(),
+        key_index.clone(),
+        limits,
+        incoming.clone(),
+    );
 
     let degraded_after = Duration::from_millis(config.degraded_after_ms);
     let throttle = Throttle::new(config.catch_up_bytes_per_second, degraded_after, clock.now());
@@ -123,10 +131,10 @@ pub(super) fn boot(config: &ServerConfig, client_connections: Usage) -> Result<N
         requests: PendingRequests::default(),
         replicas: HostedReplicas::new(storage_ids, storage.clone(), key_index, incoming, config.tail_cache_bytes),
         observers: ObserverSessions::new(client_connections),
-        read_throttle: ReadThrottle::new(throttle, Arc::clone(&catch_up), Arc::clone(&transport.copies)),
+        read_throttle: ReadThrottle::new(throttle, Arc::clone(&catch_up), Arc::clone(&transport.copy_throttle)),
         disk: DiskMonitor::new(gauge, space_level, verdict),
-        lifecycle: Lifecycle::new(config.drain_within(), config.close_within()),
-        directory_backup: Keeper::start(config.data_dir.clone()).map_err(no_thread)?,
+        lifecycle: Lifecycle::new(config.drain_timeout(), config.shutdown_timeout()),
+        directory_backup: DirectoryBackup::start(config.data_dir.clone()).map_err(no_thread)?,
         metrics: NodeMetrics::register(),
         effects,
         follow_ups: Vec::new(),
@@ -170,13 +178,13 @@ fn core_config(config: &ServerConfig, hello: Hello, verdict: &WalVerdict) -> Nod
         seed: rand::random(),
         suspect_log: verdict.suspect,
         lost_groups: verdict.orphaned_files.clone(),
-        directory: directory_backup::load(&config.data_dir),
+        cached_directory: directory_backup::load(&config.data_dir),
         log_lost: verdict.log_lost,
         observer_loss: match config.observer_loss {
             ObserverLossSetting::Stop => ObserverLoss::Stop,
             ObserverLossSetting::ReadIndex => ObserverLoss::ReadIndex,
         },
-        lease_reads: config.reads == ReadsSetting::Lease,
+        lease_reads: config.reads == ReadMode::Lease,
     }
 }
 
@@ -195,8 +203,8 @@ fn hello(config: &ServerConfig, data_dir: &DataDir, fresh: bool) -> Result<Hello
         version: env!("CARGO_PKG_VERSION").to_owned(),
         pid: std::process::id(),
         fresh,
-        knows: DirectoryVersion::ZERO,
-        knows_born: quorate_proto::time::LogTime::ZERO,
-        level: quorate_proto::entry::FEATURE_LEVEL,
+        cached_directory_version: DirectoryVersion::ZERO,
+        cached_directory_created_at: quorate_proto::time::LogTime::ZERO,
+        feature_level: quorate_proto::entry::FEATURE_LEVEL,
     })
 }

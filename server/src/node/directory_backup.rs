@@ -15,7 +15,7 @@ use bytes::Bytes;
 use quorate_proto::file_header::{FileHeader, FileKind, FILE_HEADER_LEN};
 
 const FILE: &str = "DIRECTORY";
-const FIXED: usize = FILE_HEADER_LEN + 8 + 4;
+const PREAMBLE_LEN: usize = FILE_HEADER_LEN + 8 + 4;
 
 /// Loads the backup. Empty if there is none.
 pub fn load(dir: &Path) -> Bytes {
@@ -30,11 +30,11 @@ pub fn load(dir: &Path) -> Bytes {
 
 /// Writes the backup in the background.
 #[derive(Debug)]
-pub struct Keeper {
+pub struct DirectoryBackup {
     jobs: mpsc::Sender<Bytes>,
 }
 
-impl Keeper {
+impl DirectoryBackup {
     /// Starts the thread, which ends when this is dropped.
     ///
     /// # Errors
@@ -55,29 +55,29 @@ impl Keeper {
     }
 
     /// Replaces the backup.
-    pub fn keep(&self, directory: Bytes) {
+    pub fn store(&self, directory: Bytes) {
         // The thread lives as long as this queue.
         let _ = self.jobs.send(directory);
     }
 }
 
 fn save(dir: &Path, directory: &[u8]) -> io::Result<()> {
-    let (path, beside) = (dir.join(FILE), dir.join("DIRECTORY.new"));
-    let mut file = File::create(&beside)?;
+    let (path, temporary) = (dir.join(FILE), dir.join("DIRECTORY.new"));
+    let mut file = File::create(&temporary)?;
     file.write_all(&FileHeader::current(FileKind::DirectorySnapshot).encode())?;
     file.write_all(&(directory.len() as u64).to_le_bytes())?;
     file.write_all(&crc32c::crc32c(directory).to_le_bytes())?;
     file.write_all(directory)?;
     file.sync_all()?;
-    fs::rename(&beside, &path)?;
+    fs::rename(&temporary, &path)?;
     File::open(dir)?.sync_all()
 }
 
 fn parse(bytes: &[u8]) -> Option<Bytes> {
     FileHeader::parse(FileKind::DirectorySnapshot, bytes).ok()?;
     let length = u64::from_le_bytes(bytes.get(FILE_HEADER_LEN..FILE_HEADER_LEN + 8)?.try_into().ok()?);
-    let stored = u32::from_le_bytes(bytes.get(FIXED - 4..FIXED)?.try_into().ok()?);
-    let directory = bytes.get(FIXED..)?;
+    let stored = u32::from_le_bytes(bytes.get(PREAMBLE_LEN - 4..PREAMBLE_LEN)?.try_into().ok()?);
+    let directory = bytes.get(PREAMBLE_LEN..)?;
     (directory.len() as u64 == length && crc32c::crc32c(directory) == stored).then(|| Bytes::copy_from_slice(directory))
 }
 
@@ -93,14 +93,14 @@ mod tests {
         save(dir.path(), b"the directory").expect("saves");
         assert_eq!(load(dir.path()).as_ref(), b"the directory");
         let path = dir.path().join(FILE);
-        let whole = fs::read(&path).expect("there");
-        for at in 0..whole.len() {
-            let mut bytes = whole.clone();
+        let intact = fs::read(&path).expect("there");
+        for at in 0..intact.len() {
+            let mut bytes = intact.clone();
             bytes[at] ^= 0x10;
             fs::write(&path, bytes).expect("writes");
             assert!(load(dir.path()).is_empty(), "byte {at}");
         }
-        fs::write(&path, &whole[..whole.len() - 1]).expect("writes");
+        fs::write(&path, &intact[..intact.len() - 1]).expect("writes");
         assert!(load(dir.path()).is_empty());
     }
 }

@@ -3,22 +3,22 @@
 use std::path::PathBuf;
 use std::sync::Weak;
 
-use quorate_consensus::envelope::Lane;
+use quorate_consensus::envelope::TrafficClass;
 use quorate_consensus::node::NodeEvent;
-use quorate_host::event_loop::Post;
+use quorate_host::event_loop::MailboxSender;
 use quorate_host::transport::{Envelopes, PeerSink};
-use quorate_host::wal::{exit_on_hang, exit_on_poison, Wal, WalNotice, WalNotices};
+use quorate_host::wal::{exit_on_hang, exit_on_poison, Wal, WalListener, WalNotice};
 use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
 
 use super::recovery::SUSPECT_FILE;
 use crate::broker::CoreRequest;
 use crate::session::SessionEvent;
-use crate::storage::DataKeys;
 use crate::storage::KeyNotice;
+use crate::storage::StorageIds;
 use crate::storage::{Scrubber, StorageNotice};
 
 /// Peer connections are not read while this many events are queued.
-pub(super) const MAILBOX: usize = 65_536;
+pub(super) const MAILBOX_CAPACITY: usize = 65_536;
 
 /// An input of the event loop.
 pub enum ShellEvent {
@@ -35,9 +35,9 @@ pub enum ShellEvent {
     /// From the write-ahead log.
     Wal(WalNotice),
     /// The WAL or the storage failed. The process exits within 200 ms (protocol B3).
-    Poisoned(String),
+    DiskFailed(String),
     /// The WAL was found damaged (protocol B6).
-    LogDamaged(String),
+    WalDamaged(String),
     /// A write failed for lack of space, and is being retried (protocol B5).
     DiskFull,
     /// Drain and shut down.
@@ -51,29 +51,29 @@ impl From<CoreRequest> for ShellEvent {
 }
 
 /// Time allowed for writing the last log line.
-const LAST_LINE: std::time::Duration = std::time::Duration::from_millis(50);
+const FINAL_LOG_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(50);
 
 /// Posts the WAL's notices.
-pub(super) struct FromWal {
-    pub post: Post<ShellEvent>,
+pub(super) struct WalEvents {
+    pub post: MailboxSender<ShellEvent>,
     pub data_dir: PathBuf,
 }
 
-impl WalNotices for FromWal {
+impl WalListener for WalEvents {
     fn completed(&self, notices: Vec<WalNotice>) {
         self.post.push_all(notices.into_iter().map(ShellEvent::Wal));
     }
 
     fn poisoned(&self, reason: &str) {
-        fail(&self.post, &self.data_dir, reason);
+        on_disk_failure(&self.post, &self.data_dir, reason);
     }
 
-    fn full(&self) {
+    fn disk_full(&self) {
         self.post.push(ShellEvent::DiskFull);
     }
 
     fn damaged(&self, what: &str) {
-        log_damaged(&self.post, &self.data_dir, what.to_owned());
+        on_wal_damage(&self.post, &self.data_dir, what.to_owned());
     }
 
     fn hung(&self, since: std::time::Duration) {
@@ -81,7 +81,7 @@ impl WalNotices for FromWal {
         // thread.
         let line = move || tracing::error!(?since, "a flush of the write-ahead log hangs: leaving with status 75");
         let _ = std::thread::Builder::new().name("last-line".to_owned()).spawn(line).map(|line| {
-            std::thread::sleep(LAST_LINE);
+            std::thread::sleep(FINAL_LOG_TIMEOUT);
             line.is_finished()
         });
         exit_on_hang();
@@ -89,18 +89,18 @@ impl WalNotices for FromWal {
 }
 
 /// Posts the storage thread's notices.
-pub(super) fn from_storage(post: Post<ShellEvent>, data_dir: PathBuf) -> impl Fn(StorageNotice) + Send {
+pub(super) fn from_storage(post: MailboxSender<ShellEvent>, data_dir: PathBuf) -> impl Fn(StorageNotice) + Send {
     move |notice| match notice {
         // Bypass the mailbox: the event loop may be busy, and the process must exit within 200 ms (protocol B3).
-        StorageNotice::Failed(error) => fail(&post, &data_dir, &error.to_string()),
+        StorageNotice::Failed(error) => on_disk_failure(&post, &data_dir, &error.to_string()),
         notice => post.push(ShellEvent::Storage(notice)),
     }
 }
 
 /// Closes the fences, marks the WAL as suspect, and exits with status 74 within 200 ms (protocol B3).
-fn fail(post: &Post<ShellEvent>, data_dir: &std::path::Path, reason: &str) {
+fn on_disk_failure(post: &MailboxSender<ShellEvent>, data_dir: &std::path::Path, reason: &str) {
     exit_on_poison();
-    post.push(ShellEvent::Poisoned(reason.to_owned()));
+    post.push(ShellEvent::DiskFailed(reason.to_owned()));
     let marker = data_dir.join(SUSPECT_FILE);
     let reason = reason.to_owned();
     // The failed disk may hang, so do not wait. The exit status carries the same information to the supervisor.
@@ -110,30 +110,30 @@ fn fail(post: &Post<ShellEvent>, data_dir: &std::path::Path, reason: &str) {
 }
 
 /// Marks the WAL as suspect for the next start, and stops this process from leading (protocol B6).
-pub(super) fn log_damaged(post: &Post<ShellEvent>, dir: &std::path::Path, damage: String) {
+pub(super) fn on_wal_damage(post: &MailboxSender<ShellEvent>, dir: &std::path::Path, damage: String) {
     let marker = dir.join(SUSPECT_FILE);
     let written = std::fs::write(&marker, &damage).and_then(|()| std::fs::File::open(&marker)?.sync_all());
     if let Err(error) = written {
         tracing::error!(%error, "cannot write the marker of a suspect log");
     }
-    post.push(ShellEvent::LogDamaged(damage));
+    post.push(ShellEvent::WalDamaged(damage));
 }
 
 /// Posts the transport's events.
-pub(super) struct FromPeers {
-    pub post: Post<ShellEvent>,
+pub(super) struct PeerEvents {
+    pub post: MailboxSender<ShellEvent>,
     pub wal: Weak<Wal>,
-    pub keys: DataKeys,
+    pub storage_ids: StorageIds,
     pub scrubber: Scrubber,
 }
 
-impl PeerSink for FromPeers {
-    fn deliver(&self, from: NodeId, _lane: Lane, envelopes: Envelopes) {
+impl PeerSink for PeerEvents {
+    fn deliver(&self, from: NodeId, _lane: TrafficClass, envelopes: Envelopes) {
         let event = |envelope| ShellEvent::Core(NodeEvent::Peer { from, envelope });
         self.post.push_all(envelopes.into_iter().map(event));
     }
 
-    fn lost(&self, peer: NodeId) {
+    fn peer_lost(&self, peer: NodeId) {
         self.post.push(ShellEvent::Core(NodeEvent::PeerLost(peer)));
     }
 
@@ -143,14 +143,14 @@ impl PeerSink for FromPeers {
 
     fn snapshot_refused(&self, _peer: NodeId, group: GroupId) {
         // The receiver verifies every file, so a refusal hints at local damage. Scrub now, not in the next daily pass.
-        self.scrubber.look_at(self.keys.of(group));
+        self.scrubber.request(self.storage_ids.current(group));
     }
 
     fn snapshot_resumed(&self, _peer: NodeId, bytes: u64) {
-        metrics::counter!("quorate_snapshot_bytes_kept_total").increment(bytes);
+        metrics::counter!("quorate_snapshot_resumed_bytes_total").increment(bytes);
     }
 
-    fn has_room(&self) -> bool {
-        self.post.has_room() && self.wal.upgrade().is_none_or(|wal| wal.has_room())
+    fn has_capacity(&self) -> bool {
+        self.post.has_capacity() && self.wal.upgrade().is_none_or(|wal| wal.has_capacity())
     }
 }

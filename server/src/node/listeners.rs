@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 
 use crate::broker::Broker;
 use crate::grpc::{self, ReplicaService};
-use crate::storage::Stagings;
+use crate::storage::SnapshotReceiver;
 
 /// What the node offers to clients and to peers.
 pub(super) struct Services {
@@ -16,7 +16,7 @@ pub(super) struct Services {
     pub replica: ReplicaService,
     pub transport: TransportConfig,
     pub peer_sink: Arc<dyn PeerSink>,
-    pub snapshot_receiver: Stagings,
+    pub snapshot_receiver: SnapshotReceiver,
 }
 
 impl Services {

@@ -22,7 +22,7 @@ use std::time::Duration;
 use quorate_host::event_loop;
 use quorate_host::listen;
 use quorate_host::signals;
-use quorate_host::space::allow_open_files;
+use quorate_host::space::raise_open_file_limit;
 use quorate_host::telemetry::{self, LogTarget};
 use quorate_host::wal::install_abort_hook;
 use tokio::runtime::Handle;
@@ -32,12 +32,12 @@ use shell::{ExitReason, Shell};
 
 use crate::config::ServerConfig;
 use crate::error::ServerError;
-use crate::supervisor::{end_with, ENV_DIE_WITH};
+use crate::supervisor::{exit_with, ENV_DIE_WITH};
 
 /// The core's tick interval. Its finest deadline is a candidate's retry after 50 ms (protocol P2).
 const TICK: Duration = Duration::from_millis(10);
 /// Time allowed for each runtime's threads to stop.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a data node until it receives SIGTERM or SIGINT, or has to stop.
 ///
@@ -47,11 +47,11 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
     install_abort_hook();
     config.validate()?;
     if let Some(pid) = std::env::var(ENV_DIE_WITH).ok().and_then(|pid| pid.parse().ok()) {
-        end_with(pid)?;
+        exit_with(pid)?;
     }
     let target = config.log_file.clone().map_or(LogTarget::Stderr, LogTarget::File);
     telemetry::init_logs(&target, &config.log_filter).map_err(|e| ServerError::Config(e.to_string()))?;
-    allow_open_files();
+    raise_open_file_limit();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         // These threads receive snapshots.
@@ -65,9 +65,9 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
         .build()
         .map_err(|e| ServerError::io("cannot start the client threads", e))?;
     let result = runtime.block_on(run(config, client_io.handle().clone()));
-    client_io.shutdown_timeout(LAST_WORDS);
+    client_io.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     // Only peer connections and abandoned blocking reads remain.
-    runtime.shutdown_timeout(LAST_WORDS);
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     if let Err(error) = &result {
         tracing::error!(%error, "stopped");
     }
@@ -88,14 +88,14 @@ async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError>
     let boot::Node { mailbox, mut shell, services, storage_thread, mut data_dir } =
         boot::boot(&config, clients.usage())?;
     services.start(clients, peers, &client_io);
-    let post = mailbox.post();
+    let post = mailbox.sender();
     for observer in &config.observers {
         let (post, id) = (post.clone(), quorate_proto::ids::NodeId(observer.id));
-        let tell = move |event| post.push(ShellEvent::Session(event));
-        tokio::spawn(crate::session::keep(id, observer.address.clone(), tell));
+        let on_event = move |event| post.push(ShellEvent::Session(event));
+        tokio::spawn(crate::session::maintain(id, observer.address.clone(), on_event));
     }
-    let told = post.clone();
-    signals::listen(move || told.push(ShellEvent::Terminate))
+    let signal_sender = post.clone();
+    signals::on_shutdown(move || signal_sender.push(ShellEvent::Terminate))
         .map_err(|e| ServerError::io("cannot listen for signals", e))?;
     tracing::info!(
         node = config.node_id, name = %config.name, incarnation = %data_dir.incarnation(),
@@ -114,7 +114,7 @@ async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError>
     }
     tracing::info!("closed");
     if let Some(ExitReason::NewDisk(above)) = exit_reason {
-        data_dir.raise_above(above).map_err(|e| ServerError::data_dir(&config.data_dir, &e))?;
+        data_dir.raise_incarnation_above(above).map_err(|e| ServerError::data_dir(&config.data_dir, &e))?;
         return Err(ServerError::NewDisk);
     }
     Ok(())

@@ -10,10 +10,10 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_consensus::effect::Restored;
+use quorate_consensus::effect::RecoveredLog;
 use quorate_consensus::node::stored::{decode_assignment, ASSIGNMENT};
-use quorate_host::data_dir::{Identity, Idle, NodeKind};
-use quorate_host::wal::{log_files, look, read_back, RecoveredGroup};
+use quorate_host::data_dir::{Identity, NodeKind, OfflineDataDir};
+use quorate_host::wal::{inspect, log_files, verify_file, RecoveredGroup};
 use quorate_proto::batch::BatchView;
 use quorate_proto::entry::EntryView;
 use quorate_proto::ids::{GroupId, Offset, ReplicaId};
@@ -21,7 +21,7 @@ use raft::eraftpb::EntryType;
 
 use super::recovery::{files_ahead_of_wal, orphaned_files, FLUSH_COUNT_FILE, PARTITIONS_DIR, SUSPECT_FILE};
 use crate::error::ServerError;
-use crate::storage::{self, Checkpoint, Fault, Found, Reading, Stored, CHECKPOINT_KEY};
+use crate::storage::{self, Checkpoint, Fault, Finding, FlushedFiles, VerifyRange, CHECKPOINT_KEY};
 
 /// What was found in a data directory.
 #[derive(Clone, Debug)]
@@ -54,7 +54,7 @@ pub struct CheckedPartition {
     /// The offset after the last checkpointed record.
     pub end: Offset,
     /// Later records, which were checked in the WAL. Includes those that may turn out to be duplicates.
-    pub logged: u64,
+    pub wal_records: u64,
     /// The digest chain at `end`, computed from the files, in hexadecimal; `None`: no records, or damage before it.
     pub digest: Option<String>,
     /// Damaged or missing ranges.
@@ -64,7 +64,7 @@ pub struct CheckedPartition {
 impl CheckedDir {
     /// Whether everything was checked and nothing is damaged.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_intact(&self) -> bool {
         self.faults.is_empty() && self.unchecked.is_empty() && self.partitions.iter().all(|p| p.faults.is_empty())
     }
 }
@@ -76,8 +76,8 @@ impl CheckedDir {
 pub fn check(dir: &Path, wal: &Path, progress: &mut dyn FnMut(u64, u64)) -> Result<CheckedDir, ServerError> {
     let fault = |what: String| ServerError::DataDir { path: dir.to_owned(), what };
     // Holding this prevents a node from starting meanwhile.
-    let idle = Idle::open(dir).map_err(|error| fault(error.to_string()))?;
-    let identity = idle.identity().clone();
+    let offline = OfflineDataDir::open(dir).map_err(|error| fault(error.to_string()))?;
+    let identity = offline.identity().clone();
     if identity.kind != NodeKind::Server {
         return Err(fault("it is an observer's; only those of data nodes can be checked".to_owned()));
     }
@@ -92,7 +92,7 @@ pub fn check(dir: &Path, wal: &Path, progress: &mut dyn FnMut(u64, u64)) -> Resu
         read += bytes;
         progress(read, read);
     })?;
-    let recovered = match look(wal, &dir.join(FLUSH_COUNT_FILE)) {
+    let recovered = match inspect(wal, &dir.join(FLUSH_COUNT_FILE)) {
         Ok(recovered) => recovered,
         Err(error) => {
             found.faults.push(error.to_string());
@@ -100,10 +100,10 @@ pub fn check(dir: &Path, wal: &Path, progress: &mut dyn FnMut(u64, u64)) -> Resu
             return Ok(found);
         }
     };
-    if let Some(cut) = &recovered.tail_cut {
-        let (file, kept, dropped) = (cut.file.display(), cut.kept, cut.dropped);
+    if let Some(cut) = &recovered.tail_truncation {
+        let (file, kept, dropped) = (cut.file.display(), cut.valid_bytes, cut.dropped_bytes);
         let what = format!("{file} ends after byte {kept}: the {dropped} bytes behind it are no whole write");
-        if cut.lost {
+        if cut.lost_flushed {
             found.faults.push(format!("{what}, and flushed ones are among them"));
         } else {
             found.remarks.push(format!("{what}; the next start cuts them off"));
@@ -117,7 +117,7 @@ pub fn check(dir: &Path, wal: &Path, progress: &mut dyn FnMut(u64, u64)) -> Resu
     found.unchecked.extend(orphaned);
     let mut replicas = Vec::new();
     for (key, log) in recovered.groups {
-        replicas.extend(Replica::of(&partitions, key, log, &mut found));
+        replicas.extend(Replica::from_wal(&partitions, key, log, &mut found));
     }
     let total = read + replicas.iter().map(Replica::bytes).sum::<u64>();
     for replica in replicas {
@@ -131,20 +131,21 @@ pub fn check(dir: &Path, wal: &Path, progress: &mut dyn FnMut(u64, u64)) -> Resu
 }
 
 /// Every checksum in the log's files.
-fn check_log(wal: &Path, found: &mut CheckedDir, spend: &mut dyn FnMut(u64)) -> Result<(), ServerError> {
+fn check_log(wal: &Path, found: &mut CheckedDir, on_read: &mut dyn FnMut(u64)) -> Result<(), ServerError> {
     let io = |error| ServerError::io("cannot read the write-ahead log", error);
     let files = log_files(wal).map_err(io)?;
     for (at, file) in files.iter().enumerate() {
-        let damage = read_back(file, at + 1 < files.len(), spend).map_err(io)?;
+        let damage = verify_file(file, at + 1 < files.len(), on_read).map_err(io)?;
         found.faults.extend(damage.map(|damage| damage.to_string()));
     }
     Ok(())
 }
 
 /// Checks what the next start will apply, and counts its records.
-fn records(log: &Restored) -> Result<u64, String> {
-    let ahead = log.entries.iter().filter(|entry| entry.index > log.applied.get());
-    let publishes = ahead.filter(|entry| entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty());
+fn count_unapplied_records(log: &RecoveredLog) -> Result<u64, String> {
+    let unapplied = log.entries.iter().filter(|entry| entry.index > log.applied.get());
+    let publishes =
+        unapplied.filter(|entry| entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty());
     let mut count = 0;
     for entry in publishes {
         let damaged = |what: &dyn Display| format!("entry {} of its log is damaged: {what}", entry.index);
@@ -159,12 +160,12 @@ fn records(log: &Restored) -> Result<u64, String> {
 /// A replica as its log knows it.
 struct Replica {
     checked: CheckedPartition,
-    stored: Option<Stored>,
+    stored: Option<FlushedFiles>,
 }
 
 impl Replica {
     /// Returns `None`, and reports why in `found`, if the log belongs to no replica.
-    fn of(partitions: &Path, key: GroupId, mut log: RecoveredGroup, found: &mut CheckedDir) -> Option<Self> {
+    fn from_wal(partitions: &Path, key: GroupId, mut log: RecoveredGroup, found: &mut CheckedDir) -> Option<Self> {
         let assignment = log.kv.remove(ASSIGNMENT).map(decode_assignment);
         let assignment = match assignment {
             Some(Ok(assignment)) => assignment,
@@ -184,66 +185,66 @@ impl Replica {
             replica: assignment.replica,
             first: Offset::ZERO,
             end: Offset::ZERO,
-            logged: 0,
+            wal_records: 0,
             digest: None,
             faults: Vec::new(),
         };
         let checkpoint: Option<Bytes> = log.kv.remove(CHECKPOINT_KEY);
-        let mut whole =
+        let mut add_fault =
             |what: String| checked.faults.push(Fault { from: Offset::ZERO, to: Offset::ZERO, what, missing: false });
-        let logged = match log.restored() {
-            Ok(restored) => restored.map_or(Ok(0), |restored| records(&restored)),
+        let wal_records = match log.restored() {
+            Ok(restored) => restored.map_or(Ok(0), |restored| count_unapplied_records(&restored)),
             Err(quarantine) => Err(quarantine.reason),
         };
-        let logged = logged.unwrap_or_else(|damage| {
-            whole(damage);
+        let wal_records = wal_records.unwrap_or_else(|damage| {
+            add_fault(damage);
             0
         });
-        if let Some(what) = storage::marked(partitions, key) {
-            whole(format!("found earlier: {what}"));
+        if let Some(what) = storage::damage_marker(partitions, key) {
+            add_fault(format!("found earlier: {what}"));
         }
         let folder = partitions.join(key.get().to_string());
         let (mut first, mut end) = (Offset::ZERO, Offset::ZERO);
         let stored = match checkpoint.map(|stored| Checkpoint::from_bytes(stored, &folder)) {
             Some(Ok(checkpoint)) => {
-                let stored = Stored::of(&folder, &checkpoint);
+                let stored = FlushedFiles::from_checkpoint(&folder, &checkpoint);
                 (first, end) = (checkpoint.low_watermark(), stored.next);
                 Some(stored)
             }
             Some(Err(error)) => {
-                whole(error.to_string());
+                add_fault(error.to_string());
                 None
             }
             // Nothing was flushed yet: everything stands in the log.
             None => None,
         };
-        (checked.first, checked.end, checked.logged) = (first, end, logged);
+        (checked.first, checked.end, checked.wal_records) = (first, end, wal_records);
         Some(Self { checked, stored })
     }
 
-    fn reading(&self) -> Reading {
-        Reading { from: self.checked.first, to: self.checked.end, every: 0 }
+    fn range(&self) -> VerifyRange {
+        VerifyRange { from: self.checked.first, to: self.checked.end, digest_interval: 0 }
     }
 
     fn bytes(&self) -> u64 {
-        self.stored.as_ref().map_or(0, |stored| stored.bytes(&self.reading()) + stored.key_bytes())
+        self.stored.as_ref().map_or(0, |stored| stored.bytes(&self.range()) + stored.key_bytes())
     }
 
-    fn check(self, spend: &mut dyn FnMut(u64)) -> CheckedPartition {
-        let reading = self.reading();
+    fn check(self, on_read: &mut dyn FnMut(u64)) -> CheckedPartition {
+        let range = self.range();
         let Self { mut checked, stored } = self;
         let Some(stored) = stored else { return checked };
-        let _ = stored.read_back(&reading, &mut |found| {
+        let _ = stored.verify(&range, &mut |found| {
             match found {
-                Found::Digest(point) if point.offset == reading.to => checked.digest = Some(point.digest.to_string()),
-                Found::Digest(_) => {}
-                Found::Fault(fault) => checked.faults.push(fault),
-                Found::Read(bytes) => spend(bytes),
+                Finding::Digest(point) if point.offset == range.to => checked.digest = Some(point.digest.to_string()),
+                Finding::Digest(_) => {}
+                Finding::Fault(fault) => checked.faults.push(fault),
+                Finding::Progress(bytes) => on_read(bytes),
             }
             ControlFlow::Continue(())
         });
-        checked.faults.extend(stored.key_faults(&reading, &mut |bytes| {
-            spend(bytes);
+        checked.faults.extend(stored.key_faults(&range, &mut |bytes| {
+            on_read(bytes);
             ControlFlow::Continue(())
         }));
         checked

@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_consensus::node::stored::{decode_assignment, ASSIGNMENT};
-use quorate_consensus::node::{first_members, NodeCore, NodeEffect};
+use quorate_consensus::node::{initial_members, NodeCore, NodeEffect};
 use quorate_consensus::replica::bootstrap;
 use quorate_host::clock::Clock;
-use quorate_host::data_dir::{DataDir, SinceJudged, UNJUDGED};
-use quorate_host::wal::{self, NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalNotices, WalProfile};
+use quorate_host::data_dir::{DataDir, SinceLogCheck, LOG_CHECK_INTERRUPTED};
+use quorate_host::wal::{self, NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalListener, WalProfile};
 use quorate_proto::control::Assignment;
 use quorate_proto::ids::{GroupId, Incarnation, LogIndex};
 
 use crate::config::{ServerConfig, WalSize};
 use crate::error::{ServerError, EXIT_DISK};
-use crate::storage::{self, Checkpoint, DataKeys, Storage, StorageError, CHECKPOINT_KEY};
+use crate::storage::{self, Checkpoint, Storage, StorageError, StorageIds, CHECKPOINT_KEY};
 use crate::supervisor::ENV_LAST_EXIT;
 
 /// The folder of all replicas' files, in the data directory.
@@ -43,7 +43,7 @@ pub(super) fn open_wal(
     config: &ServerConfig,
     data_dir: &mut DataDir,
     clock: &Arc<dyn Clock>,
-    notices: Arc<impl WalNotices + 'static>,
+    notices: Arc<impl WalListener + 'static>,
 ) -> Result<(Wal, Recovered, WalVerdict), ServerError> {
     let profile = match config.wal_size {
         WalSize::Production => WalProfile::Production,
@@ -51,7 +51,7 @@ pub(super) fn open_wal(
     };
     let flush_count = config.data_dir.join(FLUSH_COUNT_FILE);
     let has_flush_count = flush_count.exists();
-    let wal_config = WalConfig { mark: Some(flush_count), ..WalConfig::new(config.wal_dir(), profile) };
+    let wal_config = WalConfig { flush_counter: Some(flush_count), ..WalConfig::new(config.wal_dir(), profile) };
     let open = || Wal::open(wal_config.clone(), Arc::new(NoFaults), Arc::clone(clock), notices.clone());
     let (opened, replaced) = match open() {
         Err(WalError::Damaged { dir, reason }) => {
@@ -66,11 +66,11 @@ pub(super) fn open_wal(
     // A replica applies entries that two others have flushed, so after a crash its files may be ahead of its own WAL.
     // Without a reboot in between, the flush count tells exactly whether anything is missing.
     let count_is_exact =
-        has_flush_count && data_dir.since_judged() == SinceJudged::SameBoot && orphaned_files.is_empty();
+        has_flush_count && data_dir.since_log_check() == SinceLogCheck::SameBoot && orphaned_files.is_empty();
     let files_ahead = if count_is_exact { None } else { files_ahead_of_wal(&partitions, &recovered, &orphaned_files)? };
     let log_lost = recovered.flushes_missing > 0 || replaced.is_some();
-    let suspect = mark_if_suspect(&config.data_dir, &recovered, replaced.or(files_ahead), data_dir.since_judged())?;
-    data_dir.judged().map_err(|error| ServerError::data_dir(&config.data_dir, &error))?;
+    let suspect = mark_if_suspect(&config.data_dir, &recovered, replaced.or(files_ahead), data_dir.since_log_check())?;
+    data_dir.mark_log_checked().map_err(|error| ServerError::data_dir(&config.data_dir, &error))?;
     Ok((wal, recovered, WalVerdict { suspect, marker: config.data_dir.join(SUSPECT_FILE), log_lost, orphaned_files }))
 }
 
@@ -98,21 +98,23 @@ fn mark_if_suspect(
     dir: &Path,
     recovered: &Recovered,
     found: Option<String>,
-    since: SinceJudged,
+    since: SinceLogCheck,
 ) -> Result<bool, ServerError> {
     let marker = dir.join(SUSPECT_FILE);
     let after_disk_error = last_exit() == Some(EXIT_DISK);
     let why = if after_disk_error {
         "the last process met a disk error".to_owned()
-    } else if let Some(cut) = recovered.tail_cut.as_ref().filter(|cut| cut.lost || since != SinceJudged::SameBoot) {
-        let how = if cut.lost { "flushed records are damaged" } else { "it was cut off by a power loss" };
-        format!("{how}: {} bytes of {} after byte {}", cut.dropped, cut.file.display(), cut.kept)
+    } else if let Some(cut) =
+        recovered.tail_truncation.as_ref().filter(|cut| cut.lost_flushed || since != SinceLogCheck::SameBoot)
+    {
+        let how = if cut.lost_flushed { "flushed records are damaged" } else { "it was cut off by a power loss" };
+        format!("{how}: {} bytes of {} after byte {}", cut.dropped_bytes, cut.file.display(), cut.valid_bytes)
     } else if recovered.flushes_missing > 0 {
         format!("its last {} flushes are missing", recovered.flushes_missing)
     } else if let Some(found) = found {
         found
-    } else if since == SinceJudged::Interrupted {
-        UNJUDGED.to_owned()
+    } else if since == SinceLogCheck::Interrupted {
+        LOG_CHECK_INTERRUPTED.to_owned()
     } else {
         return Ok(marker.exists());
     };
@@ -150,11 +152,11 @@ pub(super) fn files_ahead_of_wal(
     for (group, log) in &recovered.groups {
         let stored = log.kv.get(CHECKPOINT_KEY).map(|stored| Checkpoint::from_bytes(stored.clone(), partitions));
         let checkpoint = match stored {
-            Some(Err(newer @ StorageError::Newer { .. })) => return Err(newer),
+            Some(Err(newer @ StorageError::NewerFormat { .. })) => return Err(newer),
             // A damaged checkpoint is reported later, when its replica is opened.
             stored => stored.and_then(Result::ok),
         };
-        let Some(newest) = storage::reach(partitions, *group, checkpoint.as_ref())? else {
+        let Some(newest) = storage::newest_index(partitions, *group, checkpoint.as_ref())? else {
             return Ok(Some(format!(
                 "how far the files of {group} reach cannot be read, and they may reach beyond its log"
             )));
@@ -181,7 +183,7 @@ pub(super) fn open_replicas(
     recovered: Recovered,
     core: &mut NodeCore,
     storage: &mut Storage,
-    storage_ids: &DataKeys,
+    storage_ids: &StorageIds,
     clock: &dyn Clock,
 ) -> Result<Vec<NodeEffect>, ServerError> {
     let mut newest: BTreeMap<GroupId, StoredReplica> = BTreeMap::new();
@@ -193,15 +195,15 @@ pub(super) fn open_replicas(
         let assignment =
             decode_assignment(assignment).map_err(|e| ServerError::Storage(format!("{storage_id}: {e}")))?;
         let (group, replica) = (assignment.group, assignment.replica);
-        storage_ids.found(group, replica, storage_id);
+        storage_ids.recovered(group, replica, storage_id);
         let stored = StoredReplica { storage_id, assignment, log };
         let older = match newest.get(&group) {
             Some(other) if other.assignment.replica > replica => Some(stored),
             _ => newest.insert(group, stored),
         };
         if let Some(older) = older {
-            storage.keep(older.storage_id);
-            core.keep(group, older.assignment.replica);
+            storage.preserve(older.storage_id);
+            core.retain_data(group, older.assignment.replica);
         }
     }
     let mut effects = Vec::new();
@@ -221,18 +223,18 @@ fn open_replica(
     effects: &mut Vec<NodeEffect>,
 ) -> Result<(), ServerError> {
     let checkpoint = log.kv.remove(CHECKPOINT_KEY);
-    let members = first_members(&assignment);
+    let members = initial_members(&assignment);
     let restored = log.restored().map(|log| log.unwrap_or_else(|| bootstrap(&members)));
     match (storage.recover(storage_id, checkpoint), restored) {
         (Ok(recovered), Ok(restored)) => {
             core.open(assignment, restored, recovered.map(|r| r.image), clock.now(), effects);
         }
         // The files are lost, or the previous process exited while deleting them.
-        (Err(missing), _) if missing.is_missing() => core.open_aside(assignment, missing.to_string(), effects),
+        (Err(missing), _) if missing.is_missing() => core.open_quarantined(assignment, missing.to_string(), effects),
         // A failing disk and files of a newer version concern the whole node.
-        (Err(error @ (StorageError::Io { .. } | StorageError::Newer { .. })), _) => return Err(error.into()),
-        (Err(damage), _) => core.open_aside(assignment, damage.to_string(), effects),
-        (_, Err(quarantine)) => core.open_aside(assignment, quarantine.reason, effects),
+        (Err(error @ (StorageError::Io { .. } | StorageError::NewerFormat { .. })), _) => return Err(error.into()),
+        (Err(damage), _) => core.open_quarantined(assignment, damage.to_string(), effects),
+        (_, Err(quarantine)) => core.open_quarantined(assignment, quarantine.reason, effects),
     }
     Ok(())
 }

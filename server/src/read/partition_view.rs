@@ -21,27 +21,27 @@ pub struct PartitionView {
     /// Its identity.
     pub assignment: Assignment,
     /// The storage ID of its files.
-    pub key: GroupId,
+    pub storage_id: GroupId,
     /// Notified on new records, a role change, or the end of serving. Long polls wait here.
     pub changed: Notify,
     /// Bytes of this partition that wait for the storage thread.
-    pub storage_waiting: Arc<AtomicU64>,
+    pub storage_queue_bytes: Arc<AtomicU64>,
     serve_until: AtomicU64,
     state: Arc<Mutex<State>>,
-    budget: Arc<TailBudget>,
+    budget: Arc<TailCacheBudget>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     view: View,
-    tail: VecDeque<Cached>,
+    tail: VecDeque<CachedBatch>,
     tail_bytes: u64,
 }
 
 #[derive(Debug)]
-struct Cached {
+struct CachedBatch {
     /// Bytes that all partitions had cached before this batch.
-    at: u64,
+    position: u64,
     batch: StoredBatch,
 }
 
@@ -52,19 +52,19 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 /// The size limit of all tail caches together. The oldest batches are evicted first, whichever partition they belong
 /// to.
 #[derive(Debug)]
-pub struct TailBudget {
+pub struct TailCacheBudget {
     used: AtomicU64,
     limit: u64,
     /// Bytes cached since the start.
-    cached: AtomicU64,
+    total_appended: AtomicU64,
     tails: Mutex<Vec<Weak<Mutex<State>>>>,
 }
 
-impl TailBudget {
+impl TailCacheBudget {
     /// An empty budget.
     #[must_use]
     pub fn new(limit: u64) -> Arc<Self> {
-        Arc::new(Self { used: AtomicU64::new(0), limit, cached: AtomicU64::new(0), tails: Mutex::default() })
+        Arc::new(Self { used: AtomicU64::new(0), limit, total_appended: AtomicU64::new(0), tails: Mutex::default() })
     }
 
     /// Bytes held now.
@@ -78,19 +78,19 @@ impl TailBudget {
     }
 
     /// Frees at least a sixteenth, so that not every append scans all partitions. Call it without holding their locks.
-    fn make_room(&self) {
-        let (cached, enough) = (self.cached.load(Ordering::Relaxed), self.limit - self.limit / 16);
+    fn evict(&self) {
+        let (cached, target) = (self.total_appended.load(Ordering::Relaxed), self.limit - self.limit / 16);
         let mut tails = self.tails();
         tails.retain(|tail| tail.strong_count() > 0);
         // Much of the recent data may be evicted already, so start with a wide window and narrow it.
-        for window in [64, 16, 4, 1].map(|times| enough.saturating_mul(times)) {
+        for window in [64, 16, 4, 1].map(|times| target.saturating_mul(times)) {
             for tail in tails.iter().filter_map(Weak::upgrade) {
                 let mut state = lock(&tail);
-                while state.tail.front().is_some_and(|oldest| oldest.at < cached.saturating_sub(window)) {
+                while state.tail.front().is_some_and(|oldest| oldest.position < cached.saturating_sub(window)) {
                     state.drop_oldest(self);
                 }
             }
-            if self.used() <= enough {
+            if self.used() <= target {
                 return;
             }
         }
@@ -98,7 +98,7 @@ impl TailBudget {
 }
 
 impl State {
-    fn drop_oldest(&mut self, budget: &TailBudget) {
+    fn drop_oldest(&mut self, budget: &TailCacheBudget) {
         if let Some(oldest) = self.tail.pop_front() {
             self.tail_bytes -= size(&oldest.batch);
             budget.used.fetch_sub(size(&oldest.batch), Ordering::Relaxed);
@@ -108,9 +108,9 @@ impl State {
 
 /// What the tail cache has at an offset.
 #[derive(Debug)]
-pub enum Tail {
+pub enum TailRead {
     /// Stored batches, one after the other, and the offset after them.
-    Found(Bytes, Offset),
+    Hit(Bytes, Offset),
     /// Nothing is there yet: the offset is the high watermark, or nearly.
     Empty,
     /// Older than what is cached: read the segments.
@@ -120,14 +120,14 @@ pub enum Tail {
 impl PartitionView {
     /// A partition that does not serve yet.
     #[must_use]
-    pub fn new(assignment: Assignment, key: GroupId, budget: Arc<TailBudget>) -> Self {
+    pub fn new(assignment: Assignment, key: GroupId, budget: Arc<TailCacheBudget>) -> Self {
         let state = Arc::default();
         budget.tails().push(Arc::downgrade(&state));
         Self {
             assignment,
-            key,
+            storage_id: key,
             changed: Notify::new(),
-            storage_waiting: Arc::new(AtomicU64::new(0)),
+            storage_queue_bytes: Arc::new(AtomicU64::new(0)),
             serve_until: AtomicU64::new(0),
             state,
             budget,
@@ -185,20 +185,20 @@ impl PartitionView {
             let bytes = size(batch);
             state.tail_bytes += bytes;
             self.budget.used.fetch_add(bytes, Ordering::Relaxed);
-            let at = self.budget.cached.fetch_add(bytes, Ordering::Relaxed);
-            state.tail.push_back(Cached { at, batch: batch.clone() });
+            let at = self.budget.total_appended.fetch_add(bytes, Ordering::Relaxed);
+            state.tail.push_back(CachedBatch { position: at, batch: batch.clone() });
         }
         while state.tail_bytes > PARTITION_TAIL_BYTES {
             state.drop_oldest(&self.budget);
         }
         drop(state);
         if self.budget.used() > self.budget.limit {
-            self.budget.make_room();
+            self.budget.evict();
         }
     }
 
     /// Empties the tail cache, because the files were replaced.
-    pub fn forget(&self) {
+    pub fn clear_tail_cache(&self) {
         let mut state = self.state();
         self.clear(&mut state);
     }
@@ -212,20 +212,20 @@ impl PartitionView {
     /// Reads about `max` bytes from `offset`, at least one batch, together with the matching view. A read that reaches
     /// the high watermark with fewer than `min` bytes is empty.
     #[must_use]
-    pub fn read(&self, offset: Offset, max: usize, min: usize) -> (View, Tail) {
+    pub fn read(&self, offset: Offset, max: usize, min: usize) -> (View, TailRead) {
         let state = self.state();
         let view = state.view;
         if offset >= view.high_watermark {
-            return (view, Tail::Empty);
+            return (view, TailRead::Empty);
         }
         let first = state.tail.partition_point(|cached| cached.batch.end_offset <= offset);
-        let Some(begin) = state.tail.get(first).map(|cached| &cached.batch) else { return (view, Tail::Miss) };
+        let Some(begin) = state.tail.get(first).map(|cached| &cached.batch) else { return (view, TailRead::Miss) };
         if begin.base_offset > offset {
-            return (view, Tail::Miss);
+            return (view, TailRead::Miss);
         }
         let mut count = 0_usize;
         let mut bytes = 0;
-        for Cached { batch, .. } in state.tail.range(first..) {
+        for CachedBatch { batch, .. } in state.tail.range(first..) {
             // A batch that the view does not cover yet is not served.
             let more = batch.prefix.len() + batch.body.len();
             if batch.end_offset > view.high_watermark || (count > 0 && bytes + more > max) {
@@ -236,15 +236,15 @@ impl PartitionView {
         }
         let last = count.checked_sub(1).and_then(|last| state.tail.get(first + last));
         if bytes < min && last.is_none_or(|last| last.batch.end_offset >= view.high_watermark) {
-            return (view, Tail::Empty);
+            return (view, TailRead::Empty);
         }
-        let Some(next) = last.map(|last| last.batch.end_offset) else { return (view, Tail::Empty) };
+        let Some(next) = last.map(|last| last.batch.end_offset) else { return (view, TailRead::Empty) };
         let batches = state.tail.range(first..first + count);
         let pieces: Vec<Bytes> =
-            batches.flat_map(|Cached { batch, .. }| [&batch.prefix, &batch.body]).cloned().collect();
+            batches.flat_map(|CachedBatch { batch, .. }| [&batch.prefix, &batch.body]).cloned().collect();
         // Copy without the lock, so that the event loop does not wait.
         drop(state);
-        (view, Tail::Found(pieces.concat().into(), next))
+        (view, TailRead::Hit(pieces.concat().into(), next))
     }
 
     /// Whether a read made in `term` may be answered now (protocol F1, F2).
@@ -261,11 +261,11 @@ fn size(batch: &StoredBatch) -> u64 {
 
 /// All hosted partitions, by name.
 #[derive(Debug, Default)]
-pub struct Views {
+pub struct PartitionViews {
     by_name: RwLock<BTreeMap<String, BTreeMap<u32, Arc<PartitionView>>>>,
 }
 
-impl Views {
+impl PartitionViews {
     /// Adds a partition. A re-created topic replaces the old one.
     pub fn insert(&self, view: &Arc<PartitionView>) {
         let mut names = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
@@ -301,10 +301,10 @@ mod tests {
     use quorate_proto::time::LogTime;
 
     fn view_of(limit: u64) -> PartitionView {
-        view_in(&TailBudget::new(limit))
+        view_in(&TailCacheBudget::new(limit))
     }
 
-    fn view_in(budget: &Arc<TailBudget>) -> PartitionView {
+    fn view_in(budget: &Arc<TailCacheBudget>) -> PartitionView {
         let assignment = Assignment {
             partition_count: 1,
             group: GroupId(7),
@@ -347,13 +347,13 @@ mod tests {
         view.set_view(leading(0));
         view.append(&[entry(0, 3, 10), entry(3, 5, 10), entry(5, 6, 10)]);
         view.set_view(leading(5));
-        let (_, Tail::Found(bytes, next)) = view.read(Offset(1), 1000, 0) else { panic!("cached") };
+        let (_, TailRead::Hit(bytes, next)) = view.read(Offset(1), 1000, 0) else { panic!("cached") };
         assert_eq!((bytes.len(), next), (22, Offset(5)), "the third batch is beyond the view");
-        let (_, Tail::Found(bytes, next)) = view.read(Offset(4), 1, 0) else { panic!("cached") };
+        let (_, TailRead::Hit(bytes, next)) = view.read(Offset(4), 1, 0) else { panic!("cached") };
         assert_eq!((bytes.len(), next), (11, Offset(5)), "at least one batch");
-        assert!(matches!(view.read(Offset(5), 1000, 0).1, Tail::Empty));
-        assert!(matches!(view.read(Offset(1), 1000, 23).1, Tail::Empty), "it has 22 bytes, and more may come");
-        assert!(matches!(view.read(Offset(1), 11, 12).1, Tail::Found(..)), "there is more: waiting adds nothing");
+        assert!(matches!(view.read(Offset(5), 1000, 0).1, TailRead::Empty));
+        assert!(matches!(view.read(Offset(1), 1000, 23).1, TailRead::Empty), "it has 22 bytes, and more may come");
+        assert!(matches!(view.read(Offset(1), 11, 12).1, TailRead::Hit(..)), "there is more: waiting adds nothing");
     }
 
     #[test]
@@ -363,13 +363,13 @@ mod tests {
         view.append(&[entry(0, 1, 10), entry(1, 2, 10), entry(2, 3, 10)]);
         view.set_view(leading(3));
         assert!(view.budget.used() <= 25);
-        assert!(matches!(view.read(Offset(0), 1000, 0).1, Tail::Miss));
-        assert!(matches!(view.read(Offset(1), 1000, 0).1, Tail::Found(..)));
+        assert!(matches!(view.read(Offset(0), 1000, 0).1, TailRead::Miss));
+        assert!(matches!(view.read(Offset(1), 1000, 0).1, TailRead::Hit(..)));
     }
 
     #[test]
     fn a_partition_at_rest_gives_way_to_a_busy_one() {
-        let budget = TailBudget::new(100);
+        let budget = TailCacheBudget::new(100);
         let (resting, busy) = (view_in(&budget), view_in(&budget));
         for view in [&resting, &busy] {
             view.set_view(leading(0));
@@ -380,8 +380,8 @@ mod tests {
             view.set_view(leading(8));
         }
         assert!(budget.used() <= 100);
-        assert!(matches!(busy.read(Offset(0), 10, 0).1, Tail::Found(..)), "all that is new");
-        assert!(matches!(resting.read(Offset(0), 10, 0).1, Tail::Miss));
+        assert!(matches!(busy.read(Offset(0), 10, 0).1, TailRead::Hit(..)), "all that is new");
+        assert!(matches!(resting.read(Offset(0), 10, 0).1, TailRead::Miss));
     }
 
     #[test]
@@ -390,7 +390,7 @@ mod tests {
         view.append(&[entry(0, 1, 10)]);
         assert_eq!(view.budget.used(), 0);
         view.set_view(leading(1));
-        assert!(matches!(view.read(Offset(0), 10, 0).1, Tail::Miss));
+        assert!(matches!(view.read(Offset(0), 10, 0).1, TailRead::Miss));
         view.append(&[entry(1, 2, 10)]);
         view.set_view(View { role: Role::Follower, ..leading(2) });
         assert_eq!(view.budget.used(), 0);

@@ -45,7 +45,7 @@ pub struct StoredSegment {
 impl StoredSegment {
     /// The digest chain at its base offset, as far as it is known.
     #[must_use]
-    pub fn begins_with(&self) -> Option<Digest> {
+    pub fn start_digest(&self) -> Option<Digest> {
         if self.id == 0 {
             return Some(Digest::default());
         }
@@ -55,7 +55,7 @@ impl StoredSegment {
 
 /// The fields of the state machine's `PartitionState` that the storage needs, with the same tags.
 #[derive(Clone, PartialEq, Eq, Message)]
-struct Chained {
+struct StateSummary {
     #[prost(uint64, tag = "5")]
     low_watermark: u64,
     #[prost(bytes = "bytes", tag = "7")]
@@ -93,7 +93,7 @@ pub struct Checkpoint {
 
 /// Its applied index, alone.
 #[derive(Clone, PartialEq, Eq, Message)]
-struct Position {
+struct IndexOnly {
     #[prost(uint64, tag = "2")]
     index: u64,
 }
@@ -101,7 +101,7 @@ struct Position {
 /// Applied index of a stored checkpoint; zero if it is none.
 #[must_use]
 pub fn checkpoint_index(stored: &Bytes) -> LogIndex {
-    LogIndex(Position::decode(stored.clone()).map_or(0, |position| position.index))
+    LogIndex(IndexOnly::decode(stored.clone()).map_or(0, |position| position.index))
 }
 
 impl Checkpoint {
@@ -121,17 +121,17 @@ impl Checkpoint {
     ///
     /// # Errors
     /// `Newer`, naming the schema, or `Corrupt`.
-    pub fn from_bytes(bytes: Bytes, place: &Path) -> Result<Self, StorageError> {
+    pub fn from_bytes(bytes: Bytes, location: &Path) -> Result<Self, StorageError> {
         let checkpoint = Self::decode(bytes)
-            .map_err(|error| StorageError::corrupt(place, 0, format!("a checkpoint is unreadable: {error}")))?;
+            .map_err(|error| StorageError::corrupt(location, 0, format!("a checkpoint is unreadable: {error}")))?;
         match checkpoint.schema {
             SCHEMA => Ok(checkpoint),
             newer if newer > SCHEMA => {
                 let what =
                     format!("a checkpoint has schema {newer}; this software reads up to {SCHEMA}: use a newer version");
-                Err(StorageError::Newer { path: place.to_owned(), what })
+                Err(StorageError::NewerFormat { path: location.to_owned(), what })
             }
-            other => Err(StorageError::corrupt(place, 0, format!("a checkpoint has schema {other}"))),
+            other => Err(StorageError::corrupt(location, 0, format!("a checkpoint has schema {other}"))),
         }
     }
 
@@ -150,12 +150,12 @@ impl Checkpoint {
     /// The digest at that offset, as the state machine computed it.
     #[must_use]
     pub fn digest(&self) -> Option<Digest> {
-        Digest::from_slice(&Chained::decode(self.state.clone()).ok()?.digest)
+        Digest::from_slice(&StateSummary::decode(self.state.clone()).ok()?.digest)
     }
 
     /// The state machine's low watermark.
     #[must_use]
     pub fn low_watermark(&self) -> Offset {
-        Offset(Chained::decode(self.state.clone()).map_or(0, |state| state.low_watermark))
+        Offset(StateSummary::decode(self.state.clone()).map_or(0, |state| state.low_watermark))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_host::space::passes;
+use quorate_host::space::is_resource_exhausted;
 
 /// A failed operation of the storage.
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +29,7 @@ pub enum StorageError {
     },
     /// Written by a newer version. The files stay untouched, and the node does not start.
     #[error("{path}: {what}")]
-    Newer {
+    NewerFormat {
         /// Which file.
         path: PathBuf,
         /// What it has and what this software reads.
@@ -65,14 +65,14 @@ impl StorageError {
     /// A failed flush. It is never retried, even if the cause is a full disk (protocol B3, B5).
     pub(super) fn flush(path: &Path) -> impl FnOnce(std::io::Error) -> Self + '_ {
         move |source| {
-            let source = if passes(&source) { std::io::Error::other(source) } else { source };
+            let source = if is_resource_exhausted(&source) { std::io::Error::other(source) } else { source };
             Self::io("cannot flush", path)(source)
         }
     }
 
     /// A failed read counts as damage to that file. The rest of the disk may be healthy (protocol B6).
     pub(super) fn unreadable(path: &Path, position: u64) -> impl FnOnce(std::io::Error) -> Self + '_ {
-        move |error| match passes(&error) {
+        move |error| match is_resource_exhausted(&error) {
             true => Self::io("cannot read", path)(error),
             false => Self::corrupt(path, position, format!("it cannot be read: {error}")),
         }

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_host::space::too_many_files;
+use quorate_host::space::is_out_of_descriptors;
 use quorate_proto::file_header::{BadFileHeader, FileHeader, FileKind, FILE_HEADER_LEN};
 use rustix::fs::{flock, FlockOperation};
 
@@ -29,7 +29,7 @@ pub(super) fn check_header(file: &File, path: &Path, kind: FileKind) -> Result<(
     match FileHeader::parse(kind, &bytes) {
         Ok(_) => Ok(()),
         Err(newer @ (BadFileHeader::Newer { .. } | BadFileHeader::Features { .. })) => {
-            Err(StorageError::Newer { path: path.to_owned(), what: newer.to_string() })
+            Err(StorageError::NewerFormat { path: path.to_owned(), what: newer.to_string() })
         }
         Err(wrong) => Err(StorageError::corrupt(path, 0, wrong.to_string())),
     }
@@ -51,7 +51,7 @@ pub(super) fn sync_dir(dir: &Path) -> Result<(), StorageError> {
     let mut tries = 0;
     let opened = loop {
         match File::open(dir) {
-            Err(error) if too_many_files(&error) && tries < FILES_RETRY.1 => {
+            Err(error) if is_out_of_descriptors(&error) && tries < FILES_RETRY.1 => {
                 tries += 1;
                 std::thread::sleep(FILES_RETRY.0);
             }

@@ -15,41 +15,41 @@ use tokio::sync::oneshot;
 
 use super::checkpoint::{Checkpoint, FileLength};
 use super::error::StorageError;
-use super::hang_detector::Busy;
-use super::integrity::verify::Stored;
+use super::hang_detector::HangDetector;
+use super::integrity::verify::FlushedFiles;
 use super::keys::runs;
 use super::segment::block::SegmentView;
-use super::snapshot::incremental::Own;
+use super::snapshot::incremental::ReusableSegments;
 use super::snapshot::parts::SnapshotFile;
-use super::snapshot::staging::Whole;
+use super::snapshot::staging::CompleteSnapshot;
 
 /// Appends are buffered until the next tick, any other command, or this many bytes.
-const HELD_BYTES: u64 = 128 * 1024;
+const MAX_BUFFERED_BYTES: u64 = 128 * 1024;
 
 /// Appends that the thread was not woken for yet.
 #[derive(Default)]
-struct Held {
+struct BufferedAppends {
     commands: Vec<Command>,
     bytes: u64,
 }
 
 pub(super) enum Command {
     Open { group: GroupId },
-    Place { group: GroupId, whole: Whole, reply: Sender<Result<Checkpoint, StorageError>> },
+    CommitSnapshot { group: GroupId, snapshot: CompleteSnapshot, reply: Sender<Result<Checkpoint, StorageError>> },
     Append { group: GroupId, entries: Vec<AppliedEntry>, bytes: u64, waiting: Arc<AtomicU64> },
     Checkpoint { group: GroupId, index: LogIndex, term: Term, state: Bytes },
     BuildSnapshot { group: GroupId, to: ReplicaId },
     Staged { group: GroupId, checkpoint: Checkpoint },
     Install { group: GroupId, index: LogIndex, state: Bytes },
     Discard { group: GroupId, index: LogIndex },
-    Clean { group: GroupId },
-    Retire { group: GroupId },
-    Covered { group: GroupId, index: LogIndex },
+    PurgeAbandoned { group: GroupId },
+    DeleteOldGenerations { group: GroupId },
+    CheckpointDurable { group: GroupId, index: LogIndex },
     Survey { group: GroupId, low: Offset },
     Roll { group: GroupId },
     Remove { group: GroupId },
     DurableFiles { reply: Sender<Vec<(GroupId, Vec<SnapshotFile>)>> },
-    Flushed { group: GroupId, reply: oneshot::Sender<Result<Stored, StorageError>> },
+    Flush { group: GroupId, reply: oneshot::Sender<Result<FlushedFiles, StorageError>> },
     Damaged { group: GroupId, reason: String },
     Read { group: GroupId, read: Read },
     Stop,
@@ -59,7 +59,7 @@ pub(super) enum Command {
 pub(super) enum Read {
     Segment { offset: Offset, reply: Sender<Result<Option<SegmentView>, StorageError>> },
     KeyRuns { reply: Sender<Result<(PathBuf, Vec<FileLength>), StorageError>> },
-    Own { reply: Sender<Result<Own, StorageError>> },
+    ReusableSegments { reply: Sender<Result<ReusableSegments, StorageError>> },
     OffsetAt { time: LogTime, reply: oneshot::Sender<Result<Offset, StorageError>> },
     OffsetOfLast { bytes: u64, reply: oneshot::Sender<Result<Offset, StorageError>> },
 }
@@ -68,39 +68,39 @@ pub(super) enum Read {
 #[derive(Clone)]
 pub struct StorageHandle {
     commands: Sender<Command>,
-    waiting: Arc<AtomicU64>,
-    held: Arc<Mutex<Held>>,
+    queued_bytes: Arc<AtomicU64>,
+    buffered: Arc<Mutex<BufferedAppends>>,
     stopping: Arc<AtomicBool>,
-    busy: Arc<Busy>,
+    hang_detector: Arc<HangDetector>,
 }
 
 impl StorageHandle {
     /// Whoever holds the other end of `commands` does them in order, and subtracts from `waiting` what it has done.
     pub(super) fn new(
         commands: Sender<Command>,
-        waiting: Arc<AtomicU64>,
+        queued_bytes: Arc<AtomicU64>,
         stopping: Arc<AtomicBool>,
-        busy: Arc<Busy>,
+        hang_detector: Arc<HangDetector>,
     ) -> Self {
-        Self { commands, waiting, held: Arc::default(), stopping, busy }
+        Self { commands, queued_bytes, buffered: Arc::default(), stopping, hang_detector }
     }
 
     /// How long the storage disk has hung, or zero (protocol B4).
     #[must_use]
-    pub fn hung(&self) -> Duration {
-        self.busy.hung()
+    pub fn hung_for(&self) -> Duration {
+        self.hang_detector.hung_for()
     }
 
     /// Everything that was held back, then `command`: the order of the calls is kept.
     fn send(&self, command: Command) {
-        let mut held = self.held.lock().expect("no thread panics while it holds the queue");
-        for command in held.commands.drain(..).chain([command]) {
-            self.hand_over(command);
+        let mut buffered = self.buffered.lock().expect("no thread panics while it holds the queue");
+        for command in buffered.commands.drain(..).chain([command]) {
+            self.enqueue(command);
         }
-        held.bytes = 0;
+        buffered.bytes = 0;
     }
 
-    fn hand_over(&self, command: Command) {
+    fn enqueue(&self, command: Command) {
         // The thread ends only after `stop` or after it reported `Failed`: nothing is lost that was promised.
         let _ = self.commands.send(command);
     }
@@ -111,43 +111,43 @@ impl StorageHandle {
     }
 
     /// Applied entries, in order. `waiting` counts the group's bytes in the queue.
-    pub fn append(&self, group: GroupId, entries: Vec<AppliedEntry>, waiting: &Arc<AtomicU64>) {
+    pub fn append(&self, group: GroupId, entries: Vec<AppliedEntry>, queued_bytes: &Arc<AtomicU64>) {
         let bytes = entries
             .iter()
             .map(|e| 64 + e.keys.len() + e.batches.iter().map(|b| b.prefix.len() + b.body.len()).sum::<usize>())
             .sum::<usize>() as u64;
-        waiting.fetch_add(bytes, Ordering::Relaxed);
-        self.waiting.fetch_add(bytes, Ordering::Relaxed);
-        let command = Command::Append { group, entries, bytes, waiting: Arc::clone(waiting) };
-        let mut held = self.held.lock().expect("no thread panics while it holds the queue");
-        held.bytes += bytes;
-        held.commands.push(command);
-        if held.bytes >= HELD_BYTES {
-            drop(held);
-            self.write_held();
+        queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let command = Command::Append { group, entries, bytes, waiting: Arc::clone(queued_bytes) };
+        let mut buffered = self.buffered.lock().expect("no thread panics while it holds the queue");
+        buffered.bytes += bytes;
+        buffered.commands.push(command);
+        if buffered.bytes >= MAX_BUFFERED_BYTES {
+            drop(buffered);
+            self.flush_buffered();
         }
     }
 
     /// Sends the buffered appends. Call it on every tick. No client waits for these writes, because the WAL and the
     /// tail cache have the entries, so waking the thread for each one would be wasted.
-    pub fn write_held(&self) {
-        let mut held = self.held.lock().expect("no thread panics while it holds the queue");
-        for command in held.commands.drain(..) {
-            self.hand_over(command);
+    pub fn flush_buffered(&self) {
+        let mut buffered = self.buffered.lock().expect("no thread panics while it holds the queue");
+        for command in buffered.commands.drain(..) {
+            self.enqueue(command);
         }
-        held.bytes = 0;
+        buffered.bytes = 0;
     }
 
     /// Whether appends are buffered.
     #[must_use]
-    pub fn holds(&self) -> bool {
-        !self.held.lock().expect("no thread panics while it holds the queue").commands.is_empty()
+    pub fn has_buffered(&self) -> bool {
+        !self.buffered.lock().expect("no thread panics while it holds the queue").commands.is_empty()
     }
 
     /// Bytes in the queue, all groups.
     #[must_use]
-    pub fn waiting(&self) -> u64 {
-        self.waiting.load(Ordering::Relaxed)
+    pub fn queued_bytes(&self) -> u64 {
+        self.queued_bytes.load(Ordering::Relaxed)
     }
 
     /// Flush everything of the group; then `Checkpointed`.
@@ -171,18 +171,18 @@ impl StorageHandle {
     }
 
     /// Deletes the group's abandoned snapshot transfers.
-    pub(super) fn clean(&self, group: GroupId) {
-        self.send(Command::Clean { group });
+    pub(super) fn purge_abandoned(&self, group: GroupId) {
+        self.send(Command::PurgeAbandoned { group });
     }
 
     /// Deletes older generations. Call it once the installed snapshot is durable in the WAL.
-    pub fn retire(&self, group: GroupId) {
-        self.send(Command::Retire { group });
+    pub fn delete_old_generations(&self, group: GroupId) {
+        self.send(Command::DeleteOldGenerations { group });
     }
 
     /// Deletes the files that the checkpoint at `index` omits. Call it once that checkpoint is durable in the WAL.
-    pub fn covered(&self, group: GroupId, index: LogIndex) {
-        self.send(Command::Covered { group, index });
+    pub fn checkpoint_durable(&self, group: GroupId, index: LogIndex) {
+        self.send(Command::CheckpointDurable { group, index });
     }
 
     /// Then `Surveyed`. `low`: the first offset that may still be read.
@@ -202,23 +202,23 @@ impl StorageHandle {
 
     /// Files that checkpoints cover, with the lengths that never change; `None` once the storage has stopped.
     pub(super) fn durable_files(&self) -> Option<Vec<(GroupId, Vec<SnapshotFile>)>> {
-        let (reply, answer) = std::sync::mpsc::channel();
+        let (reply, response) = std::sync::mpsc::channel();
         self.send(Command::DurableFiles { reply });
-        answer.recv().ok()
+        response.recv().ok()
     }
 
     /// Flushes all earlier appends of the group, and describes its files for verification.
     ///
     /// # Errors
     /// `Corrupt` if its files are known to be damaged, `UnknownGroup`, or `Stopped`.
-    pub async fn flushed(&self, group: GroupId) -> Result<Stored, StorageError> {
-        let (reply, answer) = oneshot::channel();
-        self.send(Command::Flushed { group, reply });
-        answer.await.unwrap_or(Err(StorageError::Stopped))
+    pub async fn flush(&self, group: GroupId) -> Result<FlushedFiles, StorageError> {
+        let (reply, response) = oneshot::channel();
+        self.send(Command::Flush { group, reply });
+        response.await.unwrap_or(Err(StorageError::Stopped))
     }
 
     /// The group's files were found damaged (B6).
-    pub fn damaged(&self, group: GroupId, reason: String) {
+    pub fn report_damage(&self, group: GroupId, reason: String) {
         self.send(Command::Damaged { group, reason });
     }
 
@@ -226,10 +226,14 @@ impl StorageHandle {
     ///
     /// # Errors
     /// `UnknownGroup` if the replica is gone, `Stopped`, or an I/O error.
-    pub(super) fn place(&self, group: GroupId, whole: Whole) -> Result<Checkpoint, StorageError> {
-        let (reply, answer) = std::sync::mpsc::channel();
-        self.send(Command::Place { group, whole, reply });
-        answer.recv().unwrap_or(Err(StorageError::Stopped))
+    pub(super) fn commit_snapshot(
+        &self,
+        group: GroupId,
+        snapshot: CompleteSnapshot,
+    ) -> Result<Checkpoint, StorageError> {
+        let (reply, response) = std::sync::mpsc::channel();
+        self.send(Command::CommitSnapshot { group, snapshot, reply });
+        response.recv().unwrap_or(Err(StorageError::Stopped))
     }
 
     /// Registers a snapshot whose files and key index blocks are ready for installation.
@@ -243,19 +247,19 @@ impl StorageHandle {
     /// # Errors
     /// `Corrupt`, `BelowFirst`, `UnknownGroup`, or an I/O error.
     pub fn segment(&self, group: GroupId, offset: Offset) -> Result<Option<SegmentView>, StorageError> {
-        let (reply, answer) = std::sync::mpsc::channel();
+        let (reply, response) = std::sync::mpsc::channel();
         self.send(Command::Read { group, read: Read::Segment { offset, reply } });
-        answer.recv().unwrap_or(Err(StorageError::Stopped))
+        response.recv().unwrap_or(Err(StorageError::Stopped))
     }
 
     /// Closed segments of a sound replica, as its newest durable checkpoint names them. Blocks.
     ///
     /// # Errors
     /// As [`Self::segment`].
-    pub(super) fn own(&self, group: GroupId) -> Result<Own, StorageError> {
-        let (reply, answer) = std::sync::mpsc::channel();
-        self.send(Command::Read { group, read: Read::Own { reply } });
-        answer.recv().unwrap_or(Err(StorageError::Stopped))
+    pub(super) fn reusable_segments(&self, group: GroupId) -> Result<ReusableSegments, StorageError> {
+        let (reply, response) = std::sync::mpsc::channel();
+        self.send(Command::Read { group, read: Read::ReusableSegments { reply } });
+        response.recv().unwrap_or(Err(StorageError::Stopped))
     }
 
     /// The key runs of the entries `from ..= through`. Blocks, and reads them here.
@@ -263,10 +267,10 @@ impl StorageHandle {
     /// # Errors
     /// As [`Self::segment`].
     pub fn key_runs(&self, group: GroupId, range: (LogIndex, LogIndex)) -> Result<Vec<KeyRun>, StorageError> {
-        let (reply, answer) = std::sync::mpsc::channel();
+        let (reply, response) = std::sync::mpsc::channel();
         self.send(Command::Read { group, read: Read::KeyRuns { reply } });
-        let (dir, files) = answer.recv().unwrap_or(Err(StorageError::Stopped))?;
-        runs::between(&dir, &files, range)
+        let (dir, files) = response.recv().unwrap_or(Err(StorageError::Stopped))?;
+        runs::read_range(&dir, &files, range)
     }
 
     /// The offset before the first record that was appended at this log time or later; the end if there is none.
@@ -274,9 +278,9 @@ impl StorageHandle {
     /// # Errors
     /// As [`Self::segment`].
     pub async fn offset_at(&self, group: GroupId, time: LogTime) -> Result<Offset, StorageError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(Command::Read { group, read: Read::OffsetAt { time, reply } });
-        answer.await.unwrap_or(Err(StorageError::Stopped))
+        response.await.unwrap_or(Err(StorageError::Stopped))
     }
 
     /// Approximately the offset at which the newest `bytes` of the group's segments begin.
@@ -284,9 +288,9 @@ impl StorageHandle {
     /// # Errors
     /// As [`Self::segment`].
     pub async fn offset_of_last(&self, group: GroupId, bytes: u64) -> Result<Offset, StorageError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(Command::Read { group, read: Read::OffsetOfLast { bytes, reply } });
-        answer.await.unwrap_or(Err(StorageError::Stopped))
+        response.await.unwrap_or(Err(StorageError::Stopped))
     }
 
     /// Ends the thread once the queue is done.

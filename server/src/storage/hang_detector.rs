@@ -5,17 +5,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// A large flush on a busy disk can take seconds. Only a command that takes longer than this counts as hung.
-const HANGS_AFTER: Duration = Duration::from_secs(10);
+const HANG_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// Written by the storage thread, read by others.
 #[derive(Debug)]
-pub(super) struct Busy {
+pub(super) struct HangDetector {
     base: Instant,
     /// Start of the current command in milliseconds after `base`, plus one. Zero while idle.
     since: AtomicU64,
 }
 
-impl Busy {
+impl HangDetector {
     pub fn new() -> Self {
         Self { base: Instant::now(), since: AtomicU64::new(0) }
     }
@@ -35,15 +35,15 @@ impl Busy {
     }
 
     /// How long the disk has hung. Zero if it does not.
-    pub fn hung(&self) -> Duration {
+    pub fn hung_for(&self) -> Duration {
         self.hung_at(self.now())
     }
 
     fn hung_at(&self, now: u64) -> Duration {
         let since = Some(self.since.load(Ordering::Relaxed)).filter(|since| *since > 0);
-        let span = since.map_or(Duration::ZERO, |since| Duration::from_millis(now.saturating_sub(since)));
-        if span > HANGS_AFTER {
-            span
+        let elapsed = since.map_or(Duration::ZERO, |since| Duration::from_millis(now.saturating_sub(since)));
+        if elapsed > HANG_THRESHOLD {
+            elapsed
         } else {
             Duration::ZERO
         }
@@ -56,14 +56,14 @@ mod tests {
 
     #[test]
     fn only_a_command_that_lasts_for_long_is_a_disk_that_hangs() {
-        let busy = Busy::new();
-        assert_eq!(busy.hung_at(1_000_000), Duration::ZERO, "at rest");
-        busy.since.store(5_000, Ordering::Relaxed);
-        assert_eq!(busy.hung_at(15_000), Duration::ZERO);
-        assert_eq!(busy.hung_at(15_001), Duration::from_millis(10_001));
-        busy.end();
-        assert_eq!(busy.hung_at(99_000), Duration::ZERO);
-        busy.begin();
-        assert_eq!(busy.hung(), Duration::ZERO);
+        let detector = HangDetector::new();
+        assert_eq!(detector.hung_at(1_000_000), Duration::ZERO, "at rest");
+        detector.since.store(5_000, Ordering::Relaxed);
+        assert_eq!(detector.hung_at(15_000), Duration::ZERO);
+        assert_eq!(detector.hung_at(15_001), Duration::from_millis(10_001));
+        detector.end();
+        assert_eq!(detector.hung_at(99_000), Duration::ZERO);
+        detector.begin();
+        assert_eq!(detector.hung_for(), Duration::ZERO);
     }
 }

@@ -10,9 +10,9 @@ use quorate_proto::control::Assignment;
 use quorate_proto::ids::{GroupId, ReplicaId};
 
 /// Set in the IDs of replicas that joined later. Group IDs never reach it.
-const JOINED: u64 = 1 << 63;
+const JOINED_BIT: u64 = 1 << 63;
 /// The position of the bits that count how often the replica started over because its log was lost.
-const ANEW: u32 = 56;
+const RESTART_COUNT_SHIFT: u32 = 56;
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -20,47 +20,51 @@ struct Inner {
     /// The replica of each group that is hosted now, or was last.
     current: BTreeMap<GroupId, ReplicaId>,
     /// IDs of files whose log is lost.
-    lost: BTreeSet<GroupId>,
+    orphaned: BTreeSet<GroupId>,
 }
 
 /// All storage IDs of a node. Shared with the threads that receive snapshots.
 #[derive(Clone, Debug, Default)]
-pub struct DataKeys {
+pub struct StorageIds {
     inner: Arc<RwLock<Inner>>,
 }
 
-impl DataKeys {
+impl StorageIds {
     /// Data of a replica were found at start.
-    pub fn found(&self, group: GroupId, replica: ReplicaId, key: GroupId) {
+    pub fn recovered(&self, group: GroupId, replica: ReplicaId, storage_id: GroupId) {
         let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
-        inner.by_replica.insert((group, replica), key);
+        inner.by_replica.insert((group, replica), storage_id);
     }
 
     /// Marks IDs whose files the WAL does not know. They are not reused, because the WAL's disk may merely be
     /// unmounted.
-    pub fn lose(&self, keys: impl IntoIterator<Item = GroupId>) {
+    pub fn mark_orphaned(&self, storage_ids: impl IntoIterator<Item = GroupId>) {
         let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
-        inner.lost.extend(keys);
+        inner.orphaned.extend(storage_ids);
     }
 
     /// Makes a replica the hosted one of its group, and returns its ID.
-    pub fn host(&self, assignment: &Assignment) -> GroupId {
+    pub fn assign(&self, assignment: &Assignment) -> GroupId {
         let (group, replica) = (assignment.group, assignment.replica);
         let joins = assignment.change.is_some_and(|change| change.add == replica);
         let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
         inner.current.insert(group, replica);
-        let anew = (0..64).map(|times| GroupId(JOINED | (times << ANEW) | replica.get()));
+        let alternatives = (0..64).map(|times| GroupId(JOINED_BIT | (times << RESTART_COUNT_SHIFT) | replica.get()));
         let first = (!joins).then_some(group);
-        let fresh = first.into_iter().chain(anew).find(|key| !inner.lost.contains(key)).unwrap_or(group);
+        let fresh = first
+            .into_iter()
+            .chain(alternatives)
+            .find(|storage_id| !inner.orphaned.contains(storage_id))
+            .unwrap_or(group);
         *inner.by_replica.entry((group, replica)).or_insert(fresh)
     }
 
     /// The ID of the group's hosted replica, or the group ID if there is none.
     #[must_use]
-    pub fn of(&self, group: GroupId) -> GroupId {
+    pub fn current(&self, group: GroupId) -> GroupId {
         let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
-        let key = inner.current.get(&group).and_then(|replica| inner.by_replica.get(&(group, *replica)));
-        key.copied().unwrap_or(group)
+        let storage_id = inner.current.get(&group).and_then(|replica| inner.by_replica.get(&(group, *replica)));
+        storage_id.copied().unwrap_or(group)
     }
 
     /// The ID of this replica, if it is the hosted one.
@@ -73,9 +77,9 @@ impl DataKeys {
 
     /// The group whose hosted replica has this ID. `None` if that replica has been replaced.
     #[must_use]
-    pub fn group(&self, key: GroupId) -> Option<GroupId> {
+    pub fn group(&self, storage_id: GroupId) -> Option<GroupId> {
         let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
-        let mut known = inner.by_replica.iter().filter(|(_, of)| **of == key);
+        let mut known = inner.by_replica.iter().filter(|(_, of)| **of == storage_id);
         known.find(|((group, replica), _)| inner.current.get(group) == Some(replica)).map(|((group, _), _)| *group)
     }
 
@@ -91,13 +95,13 @@ impl DataKeys {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::control::{Change, ChangePhase};
+    use quorate_proto::control::{ChangePhase, MembershipChange};
     use quorate_proto::ids::{ConfigVersion, NodeId, PartitionNo, TaskId, TopicId};
 
     use super::*;
 
     fn assignment(replica: u64, joins: bool) -> Assignment {
-        let change = Change {
+        let change = MembershipChange {
             task: TaskId(1),
             add: ReplicaId(replica),
             node: NodeId(1),
@@ -121,33 +125,36 @@ mod tests {
 
     #[test]
     fn a_replica_that_takes_the_place_of_another_leaves_its_data_alone() {
-        let keys = DataKeys::default();
-        assert_eq!(keys.host(&assignment(1, false)), GroupId(7));
-        assert_eq!(keys.group(GroupId(7)), Some(GroupId(7)));
-        let joined = keys.host(&assignment(12, true));
+        let storage_ids = StorageIds::default();
+        assert_eq!(storage_ids.assign(&assignment(1, false)), GroupId(7));
+        assert_eq!(storage_ids.group(GroupId(7)), Some(GroupId(7)));
+        let joined = storage_ids.assign(&assignment(12, true));
         assert_ne!(joined, GroupId(7));
-        assert_eq!((keys.of(GroupId(7)), keys.group(joined)), (joined, Some(GroupId(7))));
-        assert_eq!(keys.hosted(GroupId(7), ReplicaId(12)), Some(joined));
-        assert_eq!(keys.hosted(GroupId(7), ReplicaId(1)), None, "no snapshot comes in for it any more");
-        assert_eq!(keys.group(GroupId(7)), None, "what the old one still had under way concerns nobody");
-        assert_eq!(keys.retire(GroupId(7), ReplicaId(1)), Some(GroupId(7)));
-        assert_eq!(keys.retire(GroupId(7), ReplicaId(1)), None);
-        assert_eq!(keys.of(GroupId(7)), joined);
+        assert_eq!((storage_ids.current(GroupId(7)), storage_ids.group(joined)), (joined, Some(GroupId(7))));
+        assert_eq!(storage_ids.hosted(GroupId(7), ReplicaId(12)), Some(joined));
+        assert_eq!(storage_ids.hosted(GroupId(7), ReplicaId(1)), None, "no snapshot comes in for it any more");
+        assert_eq!(storage_ids.group(GroupId(7)), None, "what the old one still had under way concerns nobody");
+        assert_eq!(storage_ids.retire(GroupId(7), ReplicaId(1)), Some(GroupId(7)));
+        assert_eq!(storage_ids.retire(GroupId(7), ReplicaId(1)), None);
+        assert_eq!(storage_ids.current(GroupId(7)), joined);
     }
 
     #[test]
     fn files_whose_log_is_gone_are_left_alone() {
-        let keys = DataKeys::default();
-        keys.lose([GroupId(7), GroupId(JOINED | 1)]);
-        let anew = keys.host(&assignment(1, false));
-        assert!(![GroupId(7), GroupId(JOINED | 1)].contains(&anew));
-        assert_eq!((keys.of(GroupId(7)), keys.group(anew)), (anew, Some(GroupId(7))));
+        let storage_ids = StorageIds::default();
+        storage_ids.mark_orphaned([GroupId(7), GroupId(JOINED_BIT | 1)]);
+        let alternatives = storage_ids.assign(&assignment(1, false));
+        assert!(![GroupId(7), GroupId(JOINED_BIT | 1)].contains(&alternatives));
+        assert_eq!(
+            (storage_ids.current(GroupId(7)), storage_ids.group(alternatives)),
+            (alternatives, Some(GroupId(7)))
+        );
     }
 
     #[test]
     fn a_replica_keeps_its_key_over_restarts() {
-        let keys = DataKeys::default();
-        keys.found(GroupId(7), ReplicaId(12), GroupId(JOINED | 12));
-        assert_eq!(keys.host(&assignment(12, false)), GroupId(JOINED | 12));
+        let storage_ids = StorageIds::default();
+        storage_ids.recovered(GroupId(7), ReplicaId(12), GroupId(JOINED_BIT | 12));
+        assert_eq!(storage_ids.assign(&assignment(12, false)), GroupId(JOINED_BIT | 12));
     }
 }

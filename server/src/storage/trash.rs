@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use quorate_host::file_deleter::{last_name, Remover};
-use quorate_proto::control::Room;
+use quorate_host::file_deleter::{tombstone_path, FileDeleter};
+use quorate_proto::control::DiskSpace;
 use rustix::fs::{flock, FlockOperation};
 
 use super::error::StorageError;
@@ -22,76 +22,79 @@ use super::file;
 
 const DIR: &str = "removed";
 /// With more files than these waiting there are no pauses: retention must give back as much as is published.
-const PATIENCE: usize = 64;
+const MAX_THROTTLED_BACKLOG: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Trash {
     dir: PathBuf,
-    remover: Remover,
+    remover: FileDeleter,
     next: u64,
 }
 
 impl Trash {
     /// Below `partitions`; goes on with what is there. `room`: number of the room that the disk has.
-    pub fn open(partitions: &Path, room: Arc<AtomicU32>) -> Result<Self, StorageError> {
+    pub fn open(partitions: &Path, space_level: Arc<AtomicU32>) -> Result<Self, StorageError> {
         let dir = partitions.join(DIR);
         file::create_dir(&dir)?;
-        let left: Vec<PathBuf> = list(&dir).map_err(StorageError::io("cannot list", &dir))?;
+        let leftovers: Vec<PathBuf> = list(&dir).map_err(StorageError::io("cannot list", &dir))?;
         let number = |path: &PathBuf| path.file_stem()?.to_str()?.parse::<u64>().ok();
-        let next = left.iter().filter_map(number).max().map_or(0, |newest| newest + 1);
-        let patient =
-            move |waiting| waiting <= PATIENCE && Room::from_number(room.load(Ordering::Relaxed)) == Room::Ample;
-        let remover = Remover::start_while(&dir, patient).map_err(StorageError::io("cannot empty", &dir))?;
+        let next = leftovers.iter().filter_map(number).max().map_or(0, |newest| newest + 1);
+        let throttled = move |waiting| {
+            waiting <= MAX_THROTTLED_BACKLOG
+                && DiskSpace::from_number(space_level.load(Ordering::Relaxed)) == DiskSpace::Sufficient
+        };
+        let remover =
+            FileDeleter::start_with_throttle(&dir, throttled).map_err(StorageError::io("cannot empty", &dir))?;
         let mut trash = Self { dir, remover, next };
-        left.into_iter().filter(|path| path.extension().is_none()).for_each(|path| trash.take_down(path));
+        leftovers.into_iter().filter(|path| path.extension().is_none()).for_each(|path| trash.delete(path));
         Ok(trash)
     }
 
     /// Files and folders of one folder: gone under their names, for good, when this returns. What is not there is gone
     /// already.
-    pub fn throw(&mut self, paths: &[PathBuf]) -> Result<(), StorageError> {
-        let moved: Vec<PathBuf> = paths.iter().filter_map(|path| self.take_in(path)).collect();
+    pub fn purge(&mut self, paths: &[PathBuf]) -> Result<(), StorageError> {
+        let moved: Vec<PathBuf> = paths.iter().filter_map(|path| self.move_in(path)).collect();
         if let Some(parent) = paths.first().and_then(|path| path.parent()) {
             // None of them may come back, after a crash, with a part of its content.
             file::sync_dir(parent)?;
         }
-        moved.into_iter().for_each(|path| self.take_down(path));
+        moved.into_iter().for_each(|path| self.delete(path));
         Ok(())
     }
 
-    fn take_in(&mut self, path: &Path) -> Option<PathBuf> {
-        let place = self.dir.join(self.next.to_string());
+    fn move_in(&mut self, path: &Path) -> Option<PathBuf> {
+        let target = self.dir.join(self.next.to_string());
         self.next += 1;
-        match fs::rename(path, &place) {
-            Ok(()) => Some(place),
+        match fs::rename(path, &target) {
+            Ok(()) => Some(target),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             // A full disk may have no room for a name: then room counts more than quiet.
             Err(_) => {
                 let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-                removed.unwrap_or_else(|error| complain(path, &error));
+                removed.unwrap_or_else(|error| log_failure(path, &error));
                 None
             }
         }
     }
 
-    fn take_down(&mut self, path: PathBuf) {
+    fn delete(&mut self, path: PathBuf) {
         if !path.is_dir() {
             let unused = unused(&path);
-            self.remover.remove(&path, unused).unwrap_or_else(|error| complain(&path, &error));
+            self.remover.remove(&path, unused).unwrap_or_else(|error| log_failure(&path, &error));
             return;
         }
         for inner in list(&path).unwrap_or_default() {
-            if let Some(inner) = self.take_in(&inner) {
-                self.take_down(inner);
+            if let Some(inner) = self.move_in(&inner) {
+                self.delete(inner);
             }
         }
-        fs::remove_dir(&path).unwrap_or_else(|error| complain(&path, &error));
+        fs::remove_dir(&path).unwrap_or_else(|error| log_failure(&path, &error));
     }
 }
 
 /// Nobody reads the file any more. Opened when its turn comes, under its last name: thousands may wait.
 fn unused(path: &Path) -> impl Fn() -> bool + Send + 'static {
-    let (path, own) = (last_name(path), OnceLock::new());
+    let (path, own) = (tombstone_path(path), OnceLock::new());
     move || {
         let own = own.get_or_init(|| File::open(&path).ok());
         own.as_ref().is_none_or(|file| flock(file, FlockOperation::NonBlockingLockExclusive).is_ok())
@@ -103,7 +106,7 @@ fn list(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
 }
 
 /// What is lost is its room, which the next start gets back.
-fn complain(path: &Path, error: &std::io::Error) {
+fn log_failure(path: &Path, error: &std::io::Error) {
     tracing::warn!(path = %path.display(), %error, "a file that is not needed any more cannot be removed");
 }
 
@@ -129,7 +132,7 @@ mod tests {
         fs::create_dir_all(group.join("0")).unwrap();
         fs::write(group.join("0/a.segment"), vec![7; 2 << 20]).unwrap();
         fs::write(dir.path().join("b.segment"), b"b").unwrap();
-        trash.throw(&[group.clone(), dir.path().join("b.segment"), dir.path().join("never there")]).unwrap();
+        trash.purge(&[group.clone(), dir.path().join("b.segment"), dir.path().join("never there")]).unwrap();
         assert!(!group.exists() && !dir.path().join("b.segment").exists());
         until_empty(dir.path());
     }
@@ -142,7 +145,7 @@ mod tests {
         fs::write(&path, vec![7; 1 << 20]).unwrap();
         let reader = file::open_shared(&path).unwrap();
         let late = File::open(&path).unwrap();
-        trash.throw(std::slice::from_ref(&path)).unwrap();
+        trash.purge(std::slice::from_ref(&path)).unwrap();
         assert_eq!(file::open_shared(&path).unwrap_err().kind(), ErrorKind::NotFound);
         assert_eq!(reader.metadata().unwrap().len(), 1 << 20);
         drop(reader);

@@ -7,16 +7,16 @@ use std::sync::mpsc::Receiver;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_consensus::node::retention::Held;
-use quorate_consensus::node::MachineImage;
-use quorate_host::space::passes;
+use quorate_consensus::node::retention::SegmentSurvey;
+use quorate_consensus::node::StateMachineImage;
+use quorate_host::space::is_resource_exhausted;
 use quorate_proto::ids::{GroupId, LogIndex, ReplicaId};
 
 use super::checkpoint::Checkpoint;
 use super::error::StorageError;
 use super::file;
 use super::handle::{Command, Read, StorageHandle};
-use super::hang_detector::Busy;
+use super::hang_detector::HangDetector;
 use super::integrity::scrub;
 use super::keys::runs::key_blocks;
 use super::partition::PartitionFiles;
@@ -28,10 +28,10 @@ use super::trash::Trash;
 use crate::storage::keys::index::KeyIndex;
 
 /// A shorter queue is not reported.
-const BACKLOG_WORTH_TELLING: u64 = 4 << 20;
+const REPORTED_BACKLOG_BYTES: u64 = 4 << 20;
 
 /// A write that found no room is tried again after this long.
-const ROOM_RETRY: std::time::Duration = std::time::Duration::from_millis(50);
+const DISK_FULL_RETRY: std::time::Duration = std::time::Duration::from_millis(50);
 
 /// Where the storage lives and how it cuts.
 #[derive(Clone, Debug)]
@@ -70,14 +70,14 @@ pub enum StorageNotice {
         /// Its checkpoint, of the new generation.
         checkpoint: Checkpoint,
         /// The state machine in it.
-        image: MachineImage,
+        image: StateMachineImage,
     },
     /// What lies on the disk of the group.
     Surveyed {
         /// The group.
         group: GroupId,
         /// Its segments.
-        held: Held,
+        usage: SegmentSurvey,
     },
     /// The queue of the group shrank to this many bytes.
     Backlog {
@@ -92,7 +92,7 @@ pub enum StorageNotice {
         group: GroupId,
     },
     /// A write failed for lack of space, and is being retried (protocol B5).
-    Full,
+    DiskFull,
     /// The group's files are damaged and are no longer served (protocol B6).
     Damaged {
         /// The group.
@@ -109,14 +109,14 @@ pub struct Storage {
     settings: StorageSettings,
     groups: BTreeMap<GroupId, PartitionFiles>,
     /// Found damaged at start: their files are kept as they are.
-    aside: BTreeSet<GroupId>,
+    preserved: BTreeSet<GroupId>,
     staged: StagedSnapshots,
     /// Found damaged while running (B6): nothing of them is read or served any more.
     damaged: BTreeMap<GroupId, String>,
     trash: Trash,
-    room: Arc<AtomicU32>,
+    space_level: Arc<AtomicU32>,
     /// Holds old keys of the state machines; `None`: every state machine keeps all of its keys in memory.
-    keys: Option<KeyIndex>,
+    key_index: Option<KeyIndex>,
 }
 
 impl Storage {
@@ -126,22 +126,22 @@ impl Storage {
     /// When the disk refuses.
     pub fn open(settings: StorageSettings) -> Result<Self, StorageError> {
         file::create_dir(&settings.partitions)?;
-        let room = Arc::<AtomicU32>::default();
+        let space_level = Arc::<AtomicU32>::default();
         Ok(Self {
-            trash: Trash::open(&settings.partitions, Arc::clone(&room))?,
-            room,
+            trash: Trash::open(&settings.partitions, Arc::clone(&space_level))?,
+            space_level,
             settings,
             groups: BTreeMap::new(),
-            aside: BTreeSet::new(),
+            preserved: BTreeSet::new(),
             staged: StagedSnapshots::default(),
             damaged: BTreeMap::new(),
-            keys: None,
+            key_index: None,
         })
     }
 
     /// Machines are restored with the blocks of this index that their checkpoints name.
     pub fn set_key_index(&mut self, index: KeyIndex) {
-        self.keys = Some(index);
+        self.key_index = Some(index);
     }
 
     /// The files of a checkpoint, and the state machine in it.
@@ -149,22 +149,22 @@ impl Storage {
         &self,
         group: GroupId,
         checkpoint: &Checkpoint,
-    ) -> Result<(PartitionFiles, MachineImage), StorageError> {
+    ) -> Result<(PartitionFiles, StateMachineImage), StorageError> {
         let StorageSettings { partitions, segment_bytes } = &self.settings;
-        let key_blocks = match &self.keys {
+        let key_blocks = match &self.key_index {
             Some(index) => key_blocks(index, partitions, group, checkpoint)?,
             None => Vec::new(),
         };
         let covered = key_blocks.last().map_or(LogIndex::ZERO, |block| block.name().through);
         let (files, key_runs) =
             PartitionFiles::open_after(partitions, group, checkpoint.clone(), *segment_bytes, covered)?;
-        Ok((files, MachineImage { state: checkpoint.state.clone(), key_blocks, key_runs }))
+        Ok((files, StateMachineImage { state: checkpoint.state.clone(), key_blocks, key_runs }))
     }
 
     /// The shared disk space level. While space is low, files are deleted without pauses.
     #[must_use]
-    pub fn room(&self) -> Arc<AtomicU32> {
-        Arc::clone(&self.room)
+    pub fn space_level(&self) -> Arc<AtomicU32> {
+        Arc::clone(&self.space_level)
     }
 
     /// Restores a group's files to its newest checkpoint, and returns the state machine in it. Without a checkpoint the
@@ -175,14 +175,14 @@ impl Storage {
     pub fn recover(&mut self, group: GroupId, checkpoint: Option<Bytes>) -> Result<Option<Recovered>, StorageError> {
         let recovered = self.try_recover(group, checkpoint);
         if recovered.is_err() {
-            self.aside.insert(group);
+            self.preserved.insert(group);
         }
         recovered
     }
 
     fn try_recover(&mut self, group: GroupId, checkpoint: Option<Bytes>) -> Result<Option<Recovered>, StorageError> {
         let partitions = &self.settings.partitions;
-        if let Some(what) = scrub::marked(partitions, group) {
+        if let Some(what) = scrub::damage_marker(partitions, group) {
             return Err(StorageError::corrupt(&group_dir(partitions, group), 0, what));
         }
         let Some(stored) = checkpoint else {
@@ -199,8 +199,8 @@ impl Storage {
 
     /// Leaves a group's files untouched: their replica is being replaced, and is kept until the promotion (protocol
     /// M1).
-    pub fn keep(&mut self, group: GroupId) {
-        self.aside.insert(group);
+    pub fn preserve(&mut self, group: GroupId) {
+        self.preserved.insert(group);
     }
 
     /// Starts the thread. It calls `notify`, which must not block.
@@ -214,11 +214,12 @@ impl Storage {
         let (commands, inbox) = std::sync::mpsc::channel();
         let waiting = Arc::new(AtomicU64::new(0));
         let stopping = Arc::<AtomicBool>::default();
-        let busy = Arc::new(Busy::new());
-        let (counted, told, clock) = (Arc::clone(&waiting), Arc::clone(&stopping), Arc::clone(&busy));
-        let worker = Worker { storage: self, inbox, notify, waiting: counted, stopping: told, busy: clock };
+        let hang_detector = Arc::new(HangDetector::new());
+        let (counted, stop_flag, clock) = (Arc::clone(&waiting), Arc::clone(&stopping), Arc::clone(&hang_detector));
+        let worker =
+            Worker { storage: self, inbox, notify, queued_bytes: counted, stopping: stop_flag, hang_detector: clock };
         let thread = std::thread::Builder::new().name("storage".to_owned()).spawn(move || worker.run())?;
-        Ok((StorageHandle::new(commands, waiting, stopping, busy), thread))
+        Ok((StorageHandle::new(commands, waiting, stopping, hang_detector), thread))
     }
 }
 
@@ -228,28 +229,28 @@ pub struct Recovered {
     /// Position and files.
     pub checkpoint: Checkpoint,
     /// The state machine there.
-    pub image: MachineImage,
+    pub image: StateMachineImage,
 }
 
 struct Worker<F> {
     storage: Storage,
     inbox: Receiver<Command>,
     notify: F,
-    waiting: Arc<AtomicU64>,
+    queued_bytes: Arc<AtomicU64>,
     /// The node closes: what waits for room waits no longer.
     stopping: Arc<AtomicBool>,
-    busy: Arc<Busy>,
+    hang_detector: Arc<HangDetector>,
 }
 
 impl<F: Fn(StorageNotice)> Worker<F> {
     fn run(mut self) {
         loop {
-            self.busy.end();
+            self.hang_detector.end();
             let Ok(command) = self.inbox.recv() else { return };
-            self.busy.begin();
+            self.hang_detector.begin();
             match command {
                 Command::Stop => return,
-                Command::Read { group, read } => self.look(group, read),
+                Command::Read { group, read } => self.serve_read(group, read),
                 command => {
                     if let Err(error) = self.execute(command) {
                         // Nothing more is written: what is on disk is what the last checkpoint says (B3).
@@ -264,7 +265,7 @@ impl<F: Fn(StorageNotice)> Worker<F> {
     }
 
     /// In their turn: they look at an index, the records are read on other threads. Nobody may be waiting any more.
-    fn look(&mut self, group: GroupId, read: Read) {
+    fn serve_read(&mut self, group: GroupId, read: Read) {
         match read {
             Read::Segment { offset, reply } => {
                 let _ = reply.send(self.read(group, |files| files.segment(offset)));
@@ -272,8 +273,8 @@ impl<F: Fn(StorageNotice)> Worker<F> {
             Read::KeyRuns { reply } => {
                 let _ = reply.send(self.read(group, |files| Ok(files.key_runs())));
             }
-            Read::Own { reply } => {
-                let _ = reply.send(self.read(group, |files| Ok(files.own())));
+            Read::ReusableSegments { reply } => {
+                let _ = reply.send(self.read(group, |files| Ok(files.reusable_segments())));
             }
             Read::OffsetAt { time, reply } => {
                 let _ = reply.send(self.read(group, |files| files.offset_at(time)));
@@ -298,44 +299,44 @@ impl<F: Fn(StorageNotice)> Worker<F> {
         }
         let found = read(self.files(group)?);
         if let Err(damage @ StorageError::Corrupt { .. }) = &found {
-            self.damaged(group, damage.to_string());
+            self.mark_damaged(group, damage.to_string());
         }
         found
     }
 
     /// B6: told once. The files stay as they are, for whoever repairs the replica.
-    fn damaged(&mut self, group: GroupId, reason: String) {
+    fn mark_damaged(&mut self, group: GroupId, reason: String) {
         let Some(files) = self.storage.groups.get_mut(&group) else { return };
         if self.storage.damaged.contains_key(&group) {
             return;
         }
-        files.revoke();
-        scrub::mark(&self.storage.settings.partitions, group, &reason);
+        files.invalidate_views();
+        scrub::mark_damaged(&self.storage.settings.partitions, group, &reason);
         self.storage.damaged.insert(group, reason.clone());
         (self.notify)(StorageNotice::Damaged { group, reason });
     }
 
     fn durable_files(&self) -> Vec<(GroupId, Vec<SnapshotFile>)> {
-        let sound = self.storage.groups.iter().filter(|(group, _)| !self.storage.damaged.contains_key(group));
-        sound.filter_map(|(group, files)| files.snapshot().map(|(_, files)| (*group, files))).collect()
+        let intact = self.storage.groups.iter().filter(|(group, _)| !self.storage.damaged.contains_key(group));
+        intact.filter_map(|(group, files)| files.snapshot().map(|(_, files)| (*group, files))).collect()
     }
 
     /// A full disk is not a failed disk (protocol B5). The entries are safe in the WAL, so the write can wait.
     /// Publishes are refused once the queue is long.
-    fn when_there_is_room(
+    fn retry_while_disk_full(
         &mut self,
         mut write: impl FnMut(&mut Self) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         loop {
             match write(self) {
-                Err(StorageError::Io { source, .. }) if passes(&source) => {
+                Err(StorageError::Io { source, .. }) if is_resource_exhausted(&source) => {
                     if self.stopping.load(Ordering::Relaxed) {
                         return Err(StorageError::Stopped);
                     }
-                    (self.notify)(StorageNotice::Full);
-                    self.busy.end();
-                    std::thread::sleep(ROOM_RETRY);
-                    self.busy.begin();
+                    (self.notify)(StorageNotice::DiskFull);
+                    self.hang_detector.end();
+                    std::thread::sleep(DISK_FULL_RETRY);
+                    self.hang_detector.begin();
                 }
                 result => return result,
             }
@@ -345,22 +346,22 @@ impl<F: Fn(StorageNotice)> Worker<F> {
     /// An error means that the disk cannot be trusted.
     fn execute(&mut self, command: Command) -> Result<(), StorageError> {
         match command {
-            Command::Open { group } => self.when_there_is_room(|worker| worker.open(group))?,
-            Command::Place { group, whole, reply } => {
+            Command::Open { group } => self.retry_while_disk_full(|worker| worker.open(group))?,
+            Command::CommitSnapshot { group, snapshot, reply } => {
                 // Whoever received it tries again.
                 let placed = match self.hosts(group) {
-                    true => staging::place(&self.storage.settings.partitions, group, whole),
+                    true => staging::commit(&self.storage.settings.partitions, group, snapshot),
                     false => Err(StorageError::UnknownGroup(group.get())),
                 };
                 let _ = reply.send(placed);
             }
             Command::Append { group, entries, bytes, waiting } => {
-                self.when_there_is_room(|worker| worker.files(group)?.append(&entries))?;
+                self.retry_while_disk_full(|worker| worker.files(group)?.append(&entries))?;
                 drop(entries);
-                self.waiting.fetch_sub(bytes, Ordering::Relaxed);
-                let rest = waiting.fetch_sub(bytes, Ordering::Relaxed) - bytes;
-                if rest + bytes > BACKLOG_WORTH_TELLING {
-                    (self.notify)(StorageNotice::Backlog { group, bytes: rest });
+                self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+                let remaining = waiting.fetch_sub(bytes, Ordering::Relaxed) - bytes;
+                if remaining + bytes > REPORTED_BACKLOG_BYTES {
+                    (self.notify)(StorageNotice::Backlog { group, bytes: remaining });
                 }
             }
             Command::Checkpoint { group, index, term, state } => {
@@ -372,47 +373,47 @@ impl<F: Fn(StorageNotice)> Worker<F> {
             Command::DurableFiles { reply } => {
                 let _ = reply.send(self.durable_files());
             }
-            Command::Flushed { group, reply } => {
+            Command::Flush { group, reply } => {
                 // Damage is an answer; a flush that fails is the end (B3).
                 let known = self.read(group, |_| Ok(()));
                 let stored = match known {
-                    Ok(()) => Ok(self.files(group)?.flushed()?),
+                    Ok(()) => Ok(self.files(group)?.flush()?),
                     Err(error) => Err(error),
                 };
                 let _ = reply.send(stored);
             }
-            Command::Damaged { group, reason } => self.damaged(group, reason),
+            Command::Damaged { group, reason } => self.mark_damaged(group, reason),
             Command::BuildSnapshot { group, to } => {
                 if let Some((checkpoint, files)) = self.files(group)?.snapshot() {
                     (self.notify)(StorageNotice::SnapshotReady { group, to, checkpoint, files });
                 }
             }
             Command::Install { group, index, state } => {
-                self.when_there_is_room(|worker| worker.install(group, index, state.clone()))?;
+                self.retry_while_disk_full(|worker| worker.install(group, index, state.clone()))?;
             }
             Command::Discard { group, index } => {
                 let staged = self.storage.staged.refuse(group, index);
                 self.discard(group, staged);
             }
-            Command::Retire { group } => {
+            Command::DeleteOldGenerations { group } => {
                 let Storage { groups, trash, .. } = &mut self.storage;
                 if let Some(files) = groups.get(&group) {
                     files.remove_older_generations(trash)?;
                 }
             }
-            Command::Covered { group, index } => {
-                let Storage { groups, trash, keys, .. } = &mut self.storage;
+            Command::CheckpointDurable { group, index } => {
+                let Storage { groups, trash, key_index: keys, .. } = &mut self.storage;
                 if let Some(files) = groups.get_mut(&group) {
-                    let needed = files.covered(index, trash)?;
+                    let needed = files.on_checkpoint_durable(index, trash)?;
                     if let (Some(needed), Some(index)) = (needed, keys) {
-                        index.forget_before(group, needed);
+                        index.remove_before(group, needed);
                     }
                 }
             }
             Command::Survey { group, low } => {
                 // A replica that was quarantined keeps its files as they are; damage is told by `read`.
-                if let Ok(held) = self.read(group, |files| files.survey(low)) {
-                    (self.notify)(StorageNotice::Surveyed { group, held });
+                if let Ok(usage) = self.read(group, |files| files.survey(low)) {
+                    (self.notify)(StorageNotice::Surveyed { group, usage });
                 }
             }
             Command::Roll { group } => {
@@ -422,13 +423,13 @@ impl<F: Fn(StorageNotice)> Worker<F> {
             }
             Command::Remove { group } => {
                 self.storage.groups.remove(&group);
-                self.storage.aside.remove(&group);
+                self.storage.preserved.remove(&group);
                 self.storage.damaged.remove(&group);
                 self.storage.staged.forget(group);
                 let dir = group_dir(&self.storage.settings.partitions, group);
-                self.storage.trash.throw(&[dir])?;
-                if let Some(index) = &self.storage.keys {
-                    index.forget(group);
+                self.storage.trash.purge(&[dir])?;
+                if let Some(index) = &self.storage.key_index {
+                    index.remove_group(group);
                 }
                 (self.notify)(StorageNotice::Removed { group });
             }
@@ -436,9 +437,9 @@ impl<F: Fn(StorageNotice)> Worker<F> {
                 let earlier = self.storage.staged.put(group, checkpoint);
                 self.discard(group, earlier);
             }
-            Command::Clean { group } => {
-                let gone = staging::set_away_before(&self.storage.settings.partitions, group);
-                self.throw(&gone);
+            Command::PurgeAbandoned { group } => {
+                let gone = staging::abandoned_dirs(&self.storage.settings.partitions, group);
+                self.purge(&gone);
             }
             Command::Read { .. } | Command::Stop => unreachable!("handled by the loop"),
         }
@@ -446,7 +447,7 @@ impl<F: Fn(StorageNotice)> Worker<F> {
     }
 
     fn hosts(&self, group: GroupId) -> bool {
-        self.storage.groups.contains_key(&group) || self.storage.aside.contains(&group)
+        self.storage.groups.contains_key(&group) || self.storage.preserved.contains(&group)
     }
 
     fn open(&mut self, group: GroupId) -> Result<(), StorageError> {
@@ -459,18 +460,18 @@ impl<F: Fn(StorageNotice)> Worker<F> {
     }
 
     /// Received snapshots that nobody installs any more.
-    fn discard(&mut self, group: GroupId, useless: impl IntoIterator<Item = Checkpoint>) {
+    fn discard(&mut self, group: GroupId, obsolete: impl IntoIterator<Item = Checkpoint>) {
         let dir = group_dir(&self.storage.settings.partitions, group);
-        let dirs: Vec<PathBuf> = useless.into_iter().map(|c| generation_dir(&dir, c.generation)).collect();
-        self.throw(&dirs);
+        let dirs: Vec<PathBuf> = obsolete.into_iter().map(|c| generation_dir(&dir, c.generation)).collect();
+        self.purge(&dirs);
     }
 
     /// What came of snapshots that nobody installs. Of no harm if it stays: the next start takes it down.
-    fn throw(&mut self, dirs: &[PathBuf]) {
+    fn purge(&mut self, dirs: &[PathBuf]) {
         if dirs.is_empty() {
             return;
         }
-        if let Err(error) = self.storage.trash.throw(dirs) {
+        if let Err(error) = self.storage.trash.purge(dirs) {
             tracing::warn!(%error, "a received snapshot that is not needed cannot be removed");
         }
     }
@@ -484,8 +485,8 @@ impl<F: Fn(StorageNotice)> Worker<F> {
         let (files, image) = self.storage.open_files(group, &checkpoint)?;
         self.storage.groups.insert(group, files);
         (self.notify)(StorageNotice::Installed { group, checkpoint, image });
-        let useless = self.storage.staged.installed(group, index);
-        self.discard(group, useless);
+        let obsolete = self.storage.staged.installed(group, index);
+        self.discard(group, obsolete);
         Ok(())
     }
 }

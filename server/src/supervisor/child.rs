@@ -24,7 +24,7 @@ const INCARNATION_WAIT: Duration = Duration::from_millis(100);
 pub(super) struct Child {
     pid: i32,
     pidfd: Arc<OwnedFd>,
-    gone: watch::Receiver<bool>,
+    has_exited: watch::Receiver<bool>,
     /// Absent for an adopted one: its exit status is not ours to collect.
     process: Option<std::process::Child>,
     incarnation: watch::Receiver<Option<Incarnation>>,
@@ -36,7 +36,7 @@ impl Child {
         command: &ChildCommand,
         secret: &str,
         last_exit: Option<i32>,
-        end_with: Option<i32>,
+        exit_with_pid: Option<i32>,
     ) -> Result<Self, ServerError> {
         let mut builder = Command::new(&command.program);
         builder
@@ -49,15 +49,15 @@ impl Child {
         if let Some(status) = last_exit {
             builder.env(ENV_LAST_EXIT, status.to_string());
         }
-        if let Some(pid) = end_with {
+        if let Some(pid) = exit_with_pid {
             builder.env(ENV_DIE_WITH, pid.to_string());
         }
         let program = command.program.display();
         let mut process =
             builder.spawn().map_err(|e| ServerError::Supervisor(format!("cannot start {program}: {e}")))?;
         let (sender, incarnation) = watch::channel(None);
-        match follow(&mut process, sender) {
-            Ok((pid, (pidfd, gone))) => Ok(Self { pid, pidfd, gone, process: Some(process), incarnation }),
+        match watch_child(&mut process, sender) {
+            Ok((pid, (pidfd, has_exited))) => Ok(Self { pid, pidfd, has_exited, process: Some(process), incarnation }),
             Err(error) => {
                 // Nobody would see it end. It is our child: the signal reaches it, and its end is on the way.
                 let _ = process.kill();
@@ -70,8 +70,8 @@ impl Child {
     /// Watches a node that another supervisor started.
     pub fn adopt(pid: i32, incarnation: Incarnation) -> Result<Self, ServerError> {
         let (_, incarnation) = watch::channel(Some(incarnation));
-        let (pidfd, gone) = open(pid)?;
-        Ok(Self { pid, pidfd, gone, process: None, incarnation })
+        let (pidfd, has_exited) = open(pid)?;
+        Ok(Self { pid, pidfd, has_exited, process: None, incarnation })
     }
 
     pub fn pid(&self) -> i32 {
@@ -83,7 +83,7 @@ impl Child {
         use std::os::unix::process::ExitStatusExt;
         let fault = |e| ServerError::io("cannot watch the node", e);
         // The watching thread ends only by saying so.
-        let _ = self.gone.wait_for(|gone| *gone).await;
+        let _ = self.has_exited.wait_for(|has_exited| *has_exited).await;
         let Some(process) = &mut self.process else { return Ok(None) };
         let status = process.wait().map_err(fault)?;
         Ok(status.code().or_else(|| status.signal().map(|signal| -signal)))
@@ -106,13 +106,13 @@ impl Child {
 type Watched = (Arc<OwnedFd>, watch::Receiver<bool>);
 
 /// Everything that hears of a process that was just started.
-fn follow(
+fn watch_child(
     process: &mut std::process::Child,
     incarnation: watch::Sender<Option<Incarnation>>,
 ) -> Result<(i32, Watched), ServerError> {
     let pid = i32::try_from(process.id()).map_err(|e| ServerError::Supervisor(e.to_string()))?;
     if let Some(output) = process.stdout.take() {
-        listen(output, incarnation)?;
+        read_output(output, incarnation)?;
     }
     Ok((pid, open(pid)?))
 }
@@ -123,7 +123,7 @@ pub(super) fn hash(secret: &str) -> String {
 }
 
 /// Reads what the node says, on a thread of its own: it lives as long as the node does.
-fn listen(output: ChildStdout, incarnation: watch::Sender<Option<Incarnation>>) -> Result<(), ServerError> {
+fn read_output(output: ChildStdout, incarnation: watch::Sender<Option<Incarnation>>) -> Result<(), ServerError> {
     let reader = move || {
         for line in BufReader::new(output).lines() {
             let Ok(line) = line else { return };
@@ -142,7 +142,7 @@ fn listen(output: ChildStdout, incarnation: watch::Sender<Option<Incarnation>>) 
 /// Opens a handle on the process and watches it on a thread of its own.
 fn open(pid: i32) -> Result<Watched, ServerError> {
     let fd = Arc::new(pidfd(pid).map_err(|e| ServerError::io(format!("cannot watch process {pid}"), e))?);
-    let (sender, gone) = watch::channel(false);
+    let (sender, has_exited) = watch::channel(false);
     let watched = Arc::clone(&fd);
     let watch = move || {
         wait(&watched);
@@ -150,7 +150,7 @@ fn open(pid: i32) -> Result<Watched, ServerError> {
     };
     let thread = std::thread::Builder::new().name("node-exit".to_owned()).spawn(watch);
     thread.map_err(|e| ServerError::io("cannot start a thread", e))?;
-    Ok((fd, gone))
+    Ok((fd, has_exited))
 }
 
 /// Returns when the process has ended.
@@ -165,17 +165,17 @@ fn pidfd(pid: i32) -> std::io::Result<OwnedFd> {
 }
 
 /// The parent process, which this one will not outlive; `None` if it is gone already and there is only init.
-pub(super) fn end_with_parent() -> Result<Option<i32>, ServerError> {
+pub(super) fn exit_with_parent() -> Result<Option<i32>, ServerError> {
     let parent = rustix::process::getppid().map(Pid::as_raw_pid);
     if let Some(parent) = parent {
-        end_with(parent)?;
+        exit_with(parent)?;
     }
     Ok(parent)
 }
 
 /// Ends this process when process `pid` ends. A parent-death signal would not do: it comes when the parent's
 /// *thread* ends, and not to grandchildren.
-pub(crate) fn end_with(pid: i32) -> Result<(), ServerError> {
+pub(crate) fn exit_with(pid: i32) -> Result<(), ServerError> {
     let watched = pidfd(pid);
     let watch = move || {
         if let Ok(fd) = watched {

@@ -13,9 +13,9 @@ use tokio_stream::StreamExt;
 use crate::config::ServerConfig;
 
 /// A notice is repeated this often until it is acknowledged.
-const REPEAT: Duration = Duration::from_millis(100);
+const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 /// A warm stream says this often that it lives.
-const WARM: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Status that is told when the kernel did not tell us: the node was another supervisor's child.
 const STATUS_UNKNOWN: i32 = 256;
 
@@ -29,7 +29,7 @@ pub(super) struct Exit {
 
 /// The streams.
 #[derive(Debug)]
-pub(super) struct Notices {
+pub(super) struct ExitNotifier {
     exit: watch::Sender<Option<Exit>>,
     logged: watch::Receiver<Option<Incarnation>>,
 }
@@ -49,7 +49,7 @@ impl Logged {
     }
 }
 
-impl Notices {
+impl ExitNotifier {
     /// Opens a stream to each observer; they are kept open for as long as the supervisor lives.
     pub fn start(config: &ServerConfig, secret: &str) -> Self {
         let (exit, exits) = watch::channel(None);
@@ -60,10 +60,10 @@ impl Notices {
             incarnation: 0,
             supervisor_secret: secret.to_owned(),
             exit_status: 0,
-            hello_only: true,
+            keep_alive: true,
         };
         for observer in &config.observers {
-            let stream = Warm {
+            let stream = NoticeStream {
                 address: observer.address.clone(),
                 hello: hello.clone(),
                 exits: exits.clone(),
@@ -75,20 +75,20 @@ impl Notices {
     }
 
     /// Tells all observers, until one has logged it.
-    pub fn tell(&self, exit: Exit) -> Logged {
+    pub fn notify(&self, exit: Exit) -> Logged {
         self.exit.send_replace(Some(exit));
         Logged { incarnation: exit.incarnation, logged: self.logged.clone() }
     }
 }
 
-struct Warm {
+struct NoticeStream {
     address: String,
     hello: ExitNoticeRequest,
     exits: watch::Receiver<Option<Exit>>,
     acknowledge: watch::Sender<Option<Incarnation>>,
 }
 
-impl Warm {
+impl NoticeStream {
     async fn run(mut self) {
         let mut delay = Duration::from_millis(100);
         loop {
@@ -110,8 +110,8 @@ impl Warm {
         // A notice from before this stream is sent on it at once.
         self.exits.mark_changed();
         loop {
-            let open = self.open();
-            let pause = if open.is_some() { REPEAT } else { WARM };
+            let open = self.unacknowledged();
+            let pause = if open.is_some() { RESEND_INTERVAL } else { KEEPALIVE_INTERVAL };
             tokio::select! {
                 answer = answers.next() => match answer {
                     Some(Ok(answer)) => {
@@ -140,18 +140,18 @@ impl Warm {
     }
 
     /// The newest exit that no observer has logged.
-    fn open(&self) -> Option<Exit> {
+    fn unacknowledged(&self) -> Option<Exit> {
         let logged = *self.acknowledge.borrow();
         (*self.exits.borrow()).filter(|exit| logged < Some(exit.incarnation))
     }
 
     /// The notice if one is open, else a sign of life. `None`: the stream takes no more.
     fn send(&self, requests: &mpsc::Sender<ExitNoticeRequest>) -> Option<()> {
-        let message = match self.open() {
+        let message = match self.unacknowledged() {
             Some(exit) => ExitNoticeRequest {
                 incarnation: exit.incarnation.get(),
                 exit_status: exit.status.unwrap_or(STATUS_UNKNOWN),
-                hello_only: false,
+                keep_alive: false,
                 ..self.hello.clone()
             },
             None => self.hello.clone(),

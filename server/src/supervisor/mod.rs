@@ -17,8 +17,8 @@ use tokio::signal::unix::{signal, SignalKind};
 use crate::config::ServerConfig;
 use crate::error::{ServerError, EXIT_CONFIG, EXIT_DISK, EXIT_REFUSED};
 use child::Child;
-pub(crate) use child::{end_with, INCARNATION_LINE};
-use exit_notices::{Exit, Notices};
+pub(crate) use child::{exit_with, INCARNATION_LINE};
+use exit_notices::{Exit, ExitNotifier};
 use state_file::StateFile;
 
 /// Environment of the node process: BLAKE3 of the supervisor's secret, hexadecimal. (Not `QUORATE_…`: those are
@@ -30,12 +30,12 @@ pub const ENV_LAST_EXIT: &str = "QUORATED_LAST_EXIT";
 pub const ENV_DIE_WITH: &str = "QUORATED_DIE_WITH";
 
 /// First delay before a restart; doubled up to the last.
-const RESTART_FIRST: Duration = Duration::from_secs(1);
-const RESTART_LAST: Duration = Duration::from_secs(30);
+const MIN_RESTART_DELAY: Duration = Duration::from_secs(1);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
 /// A node that was up for this long is restarted after the first delay again.
-const RESTART_RESET: Duration = Duration::from_secs(10);
+const STABLE_UPTIME: Duration = Duration::from_secs(10);
 /// The exit notice is worth waiting for this long when the supervisor itself ends.
-const LAST_NOTICE: Duration = Duration::from_secs(2);
+const FINAL_NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How to start the node process: usually this very binary.
 #[derive(Clone, Debug)]
@@ -56,14 +56,14 @@ pub fn run_supervisor(config: &ServerConfig, child: &ChildCommand) -> Result<i32
     // The node appends to the same file.
     let target = config.log_file.clone().map_or(LogTarget::Stderr, LogTarget::File);
     telemetry::init_logs(&target, &config.log_filter).map_err(|e| ServerError::Config(e.to_string()))?;
-    let end_with = if config.die_with_parent { child::end_with_parent()? } else { None };
+    let exit_with = if config.die_with_parent { child::exit_with_parent()? } else { None };
     // B5: its own state file must find room too.
-    config.disks()?.make_room().map_err(|e| ServerError::io("cannot release the ballast", e))?;
+    config.disks()?.release_ballast_if_full().map_err(|e| ServerError::io("cannot release the ballast", e))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|e| ServerError::io("cannot start the runtime", e))?;
-    let ended = runtime.block_on(supervise(config, child, end_with));
+    let ended = runtime.block_on(supervise(config, child, exit_with));
     // Who still waits for a disk that hangs is not waited for.
     runtime.shutdown_background();
     ended
@@ -71,7 +71,7 @@ pub fn run_supervisor(config: &ServerConfig, child: &ChildCommand) -> Result<i32
 
 /// When to start a node again, or not at all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum RestartDecision {
     Restart(Duration),
     /// A restart cannot help: exit with the node's status.
     GiveUp,
@@ -79,25 +79,25 @@ enum Verdict {
 
 /// Restarts after 1, 2, 4 … 30 s, and after 1 s again once the node was up for 10 s. Never after a disk error, a
 /// refused identity or a configuration error (protocol S2).
-fn verdict(status: Option<i32>, up: Duration, last: Duration) -> Verdict {
+fn restart_decision(status: Option<i32>, up: Duration, last: Duration) -> RestartDecision {
     if matches!(status, Some(EXIT_DISK | EXIT_REFUSED | EXIT_CONFIG)) {
-        return Verdict::GiveUp;
+        return RestartDecision::GiveUp;
     }
-    Verdict::Restart(next_delay(if up >= RESTART_RESET { Duration::ZERO } else { last }))
+    RestartDecision::Restart(next_delay(if up >= STABLE_UPTIME { Duration::ZERO } else { last }))
 }
 
 /// 1, 2, 4 … 30 s.
 fn next_delay(last: Duration) -> Duration {
-    (last * 2).clamp(RESTART_FIRST, RESTART_LAST)
+    (last * 2).clamp(MIN_RESTART_DELAY, MAX_RESTART_DELAY)
 }
 
-async fn supervise(config: &ServerConfig, command: &ChildCommand, end_with: Option<i32>) -> Result<i32, ServerError> {
+async fn supervise(config: &ServerConfig, command: &ChildCommand, exit_with: Option<i32>) -> Result<i32, ServerError> {
     let mut file = StateFile::open(&config.data_dir)?;
     let mut adopted = file.orphan(&config.data_dir);
     if adopted.is_none() {
         file.renew_secret()?;
     }
-    let notices = Notices::start(config, file.secret());
+    let notices = ExitNotifier::start(config, file.secret());
     let io = |what: &'static str| move |e| ServerError::io(what, e);
     let mut terminate = signal(SignalKind::terminate()).map_err(io("cannot listen for SIGTERM"))?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(io("cannot listen for SIGINT"))?;
@@ -115,7 +115,7 @@ async fn supervise(config: &ServerConfig, command: &ChildCommand, end_with: Opti
                 }
                 adopted
             }
-            None => Child::start(command, file.secret(), file.last_exit(), end_with).inspect(|child| {
+            None => Child::start(command, file.secret(), file.last_exit(), exit_with).inspect(|child| {
                 if let Err(error) = file.set_node(child.pid()) {
                     tracing::error!(%error, "a later supervisor will not find this node");
                 }
@@ -139,34 +139,34 @@ async fn supervise(config: &ServerConfig, command: &ChildCommand, end_with: Opti
         };
         first = false;
         let started = Instant::now();
-        let mut asked = 0_u32;
+        let mut stop_signals = 0_u32;
         let status = loop {
             tokio::select! {
                 status = child.exited() => break status?,
-                _ = terminate.recv() => asked += 1,
-                _ = interrupt.recv() => asked += 1,
+                _ = terminate.recv() => stop_signals += 1,
+                _ = interrupt.recv() => stop_signals += 1,
             }
             // The node drains at the first signal and stops at once at the second; it needs no third.
             child.terminate();
         };
         let incarnation = child.incarnation().await;
         tracing::warn!(?status, ?incarnation, pid = child.pid(), "the node exited");
-        let logged = incarnation.map(|incarnation| notices.tell(Exit { incarnation, status }));
+        let logged = incarnation.map(|incarnation| notices.notify(Exit { incarnation, status }));
         // On a thread of its own: the notice does not wait for a disk that is busy, or hangs.
-        let remembered = tokio::task::spawn_blocking(move || {
+        let saved = tokio::task::spawn_blocking(move || {
             if let Err(error) = file.set_exit(status) {
                 // On a full disk, say: the node is started again all the same.
                 tracing::error!(%error, "how the node ended is not remembered");
             }
             file
         });
-        let ended = match verdict(status, started.elapsed(), delay) {
-            _ if asked > 0 => Some(status.filter(|s| *s >= 0).unwrap_or(1)),
-            Verdict::GiveUp => {
+        let ended = match restart_decision(status, started.elapsed(), delay) {
+            _ if stop_signals > 0 => Some(status.filter(|s| *s >= 0).unwrap_or(1)),
+            RestartDecision::GiveUp => {
                 tracing::error!(?status, "not starting the node again: a restart cannot help");
                 Some(status.unwrap_or(1))
             }
-            Verdict::Restart(after) => {
+            RestartDecision::Restart(after) => {
                 delay = after;
                 tokio::select! {
                     () = tokio::time::sleep(after) => None,
@@ -177,10 +177,10 @@ async fn supervise(config: &ServerConfig, command: &ChildCommand, end_with: Opti
         };
         if let (Some(_), Some(logged)) = (ended, logged) {
             // Without an observer there is nobody to tell: silence will do it, later.
-            let _ = tokio::time::timeout(LAST_NOTICE, logged.done()).await;
+            let _ = tokio::time::timeout(FINAL_NOTICE_TIMEOUT, logged.done()).await;
         }
         let written = tokio::select! {
-            written = remembered => written.map_err(|e| ServerError::Supervisor(e.to_string()))?,
+            written = saved => written.map_err(|e| ServerError::Supervisor(e.to_string()))?,
             // Its disk hangs: whoever says so once more is not held up by it.
             _ = terminate.recv() => return Ok(ended.unwrap_or_default()),
             _ = interrupt.recv() => return Ok(ended.unwrap_or_default()),
@@ -200,18 +200,18 @@ mod tests {
     #[test]
     fn restarts_wait_longer_each_time_until_the_node_stays_up() {
         let second = Duration::from_secs(1);
-        assert_eq!(verdict(Some(-9), second, Duration::ZERO), Verdict::Restart(second));
-        assert_eq!(verdict(Some(-9), second, second), Verdict::Restart(2 * second));
-        assert_eq!(verdict(Some(1), second, 16 * second), Verdict::Restart(30 * second));
-        assert_eq!(verdict(Some(1), 11 * second, 30 * second), Verdict::Restart(second));
+        assert_eq!(restart_decision(Some(-9), second, Duration::ZERO), RestartDecision::Restart(second));
+        assert_eq!(restart_decision(Some(-9), second, second), RestartDecision::Restart(2 * second));
+        assert_eq!(restart_decision(Some(1), second, 16 * second), RestartDecision::Restart(30 * second));
+        assert_eq!(restart_decision(Some(1), 11 * second, 30 * second), RestartDecision::Restart(second));
         // A disk that hung loses nothing, and may be well by then.
-        assert_eq!(verdict(Some(EXIT_HUNG), 60 * second, Duration::ZERO), Verdict::Restart(second));
+        assert_eq!(restart_decision(Some(EXIT_HUNG), 60 * second, Duration::ZERO), RestartDecision::Restart(second));
     }
 
     #[test]
     fn no_restart_after_a_disk_error_or_a_refused_identity() {
         for status in [EXIT_DISK, EXIT_REFUSED, EXIT_CONFIG] {
-            assert_eq!(verdict(Some(status), Duration::ZERO, Duration::ZERO), Verdict::GiveUp);
+            assert_eq!(restart_decision(Some(status), Duration::ZERO, Duration::ZERO), RestartDecision::GiveUp);
         }
     }
 }

@@ -10,18 +10,18 @@ use crate::time::Instant;
 pub const NAME: &str = "minimum coverage";
 
 /// The per-mode minimum applies to batches of at least this many runs.
-pub const BATCH: u64 = 60;
+pub const MIN_BATCH_RUNS: u64 = 60;
 
 /// Checks the minimum coverage of one run.
 ///
 /// # Errors
 /// A counter is below its minimum.
 pub fn check(now: Instant, coverage: &Coverage, partitions: u32) -> Result<(), Violation> {
-    let floor =
+    let minimums =
         [("effective faults", 1), ("acknowledged", 100), ("reads served", 20), ("elections", u64::from(partitions))];
-    for (what, least) in floor {
-        if coverage.get(what) < least {
-            let text = format!("{what}: {}, expected at least {least}", coverage.get(what));
+    for (what, min) in minimums {
+        if coverage.get(what) < min {
+            let text = format!("{what}: {}, expected at least {min}", coverage.get(what));
             return Err(Violation::new(NAME, now, text));
         }
     }
@@ -31,8 +31,8 @@ pub fn check(now: Instant, coverage: &Coverage, partitions: u32) -> Result<(), V
 /// Returns the coverage counters that a batch of `runs` of `mode` should have hit but did not.
 #[must_use]
 pub fn missing(mode: Mode, runs: u64, coverage: &Coverage) -> Vec<&'static str> {
-    if runs < BATCH {
+    if runs < MIN_BATCH_RUNS {
         return Vec::new();
     }
-    mode.exercises().iter().copied().filter(|what| coverage.get(what) == 0).collect()
+    mode.required_coverage().iter().copied().filter(|what| coverage.get(what) == 0).collect()
 }

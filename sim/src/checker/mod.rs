@@ -27,19 +27,19 @@ pub struct Violation {
     /// Virtual time of the violation.
     pub at: Instant,
     /// Description of the violation.
-    pub what: String,
+    pub message: String,
 }
 
 impl Violation {
     /// Creates a violation reported by `checker`.
     pub fn new(checker: &'static str, at: Instant, what: impl Into<String>) -> Self {
-        Self { checker, at, what: what.into() }
+        Self { checker, at, message: what.into() }
     }
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}` at {} s: {}", self.checker, self.at, self.what)
+        write!(f, "`{}` at {} s: {}", self.checker, self.at, self.message)
     }
 }
 
@@ -51,13 +51,13 @@ pub const NEEDS_BOUNDED_CLOCKS: &[&str] =
 #[derive(Debug, Default)]
 pub struct Checkers {
     /// Serving intervals, including leases.
-    pub serving: single_leader::Serving,
+    pub serving: single_leader::ServingIntervals,
     /// Fence windows, ignoring leases.
-    pub fenced: fence_window::Fenced,
+    pub fence_windows: fence_window::FenceWindows,
     /// Applied entries and their offsets.
     pub offsets: offsets::Offsets,
     /// Acknowledged records.
-    pub durable: acknowledged::Durable,
+    pub acknowledged: acknowledged::AcknowledgedRecords,
     /// Every replica's log as its core wrote it.
     pub logs: replica_logs::Logs,
     /// Written entries by index and term.
@@ -71,7 +71,7 @@ pub struct Checkers {
     /// Lease renewals.
     pub renewals: lease_renewals::Renewals,
     /// Actual quorum contact of each leader.
-    pub answers: fenced_reads::Answers,
+    pub quorum_contact: fenced_reads::QuorumContact,
     /// State machine digests of the partitions.
     pub digests: digests::Digests,
     /// Directory hashes of the observers.
@@ -81,9 +81,9 @@ pub struct Checkers {
     /// Log times.
     pub log_time: log_time::LogTimes,
     /// Replicas that are known to be corrupt.
-    pub sound: corrupt_replicas::Sound,
+    pub corrupt_replicas: corrupt_replicas::CorruptReplicas,
     /// Reads of end offsets.
-    pub linear: linearizability::History,
+    pub read_history: linearizability::History,
     /// Reported key outcomes.
-    pub fates: key_outcomes::Fates,
+    pub key_outcomes: key_outcomes::KeyOutcomes,
 }

@@ -4,28 +4,32 @@ use quorate_proto::ids::LogIndex;
 
 /// The location of a corruption, and whether it was detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Flaw {
+pub struct BadChecksum {
     /// The corrupt entry.
     pub at: LogIndex,
     /// The startup checks detect it.
-    plain: bool,
+    visible_at_startup: bool,
     /// It was detected and recorded for all later starts.
-    known: bool,
+    detected: bool,
 }
 
-impl Flaw {
-    pub(crate) fn new(at: LogIndex, plain: bool) -> Self {
-        Self { at, plain, known: false }
+impl BadChecksum {
+    pub(crate) fn new(at: LogIndex, visible_at_startup: bool) -> Self {
+        Self { at, visible_at_startup, detected: false }
     }
 
     /// Runs a full scrub, or only the startup checks. Returns true if that detects the corruption for the first time.
-    pub(crate) fn find(flaw: &mut Option<Self>, everything: bool) -> bool {
-        let Some(flaw) = flaw.as_mut().filter(|flaw| !flaw.known && (everything || flaw.plain)) else { return false };
-        flaw.known = true;
+    pub(crate) fn detect(marker: &mut Option<Self>, full_scrub: bool) -> bool {
+        let Some(marker) =
+            marker.as_mut().filter(|marker| !marker.detected && (full_scrub || marker.visible_at_startup))
+        else {
+            return false;
+        };
+        marker.detected = true;
         true
     }
 
-    pub(crate) fn is_known(flaw: Option<Self>) -> bool {
-        flaw.is_some_and(|flaw| flaw.known)
+    pub(crate) fn is_detected(marker: Option<Self>) -> bool {
+        marker.is_some_and(|marker| marker.detected)
     }
 }

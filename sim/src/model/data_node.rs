@@ -12,13 +12,13 @@ use quorate_proto::control::{Hello, LockProof};
 use quorate_proto::ids::{ClusterId, DiskId, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 
-use crate::model::bad_checksum::Flaw;
+use crate::model::bad_checksum::BadChecksum;
 use crate::model::disk::{Disk, GroupLog};
-use crate::model::storage::{decode_checkpoint, generation, KeyShelf, Parcel, Segments, CHECKPOINT};
+use crate::model::storage::{decode_checkpoint, generation, KeyIndex, Segments, SnapshotFiles, CHECKPOINT};
 use crate::time::{HostClock, Instant};
 
 /// Publish queue limit of a leader in an overloaded run. Lower than what two producers have in flight.
-const TIGHT: usize = 5;
+const OVERLOADED_QUEUE_LIMIT: usize = 5;
 
 /// Default number of idempotency keys in memory per partition. Older keys are looked up in the key index.
 pub const KEYS_IN_MEMORY: usize = 12;
@@ -37,7 +37,7 @@ pub struct Process<P: Policy> {
     /// Events received but not yet handled.
     pub mailbox: VecDeque<NodeEvent>,
     /// An event-loop iteration is scheduled.
-    pub turn_due: bool,
+    pub iteration_due: bool,
     /// Time of the earliest scheduled tick.
     pub tick_due: Instant,
     /// The latest `serve_until` time per group (F1), as reader threads see it.
@@ -45,41 +45,41 @@ pub struct Process<P: Policy> {
     /// The term in which that time was published.
     pub terms: BTreeMap<GroupId, Term>,
     /// An iteration that was paused partway through.
-    pub open_turn: Option<OpenTurn>,
+    pub paused_iteration: Option<Iteration>,
     /// SIGTERM was received.
-    pub closing: bool,
+    pub shutting_down: bool,
 }
 
 /// An event-loop iteration in progress.
 #[derive(Debug)]
-pub struct OpenTurn {
+pub struct Iteration {
     /// Clock reading at its start. Only a mutant uses it.
     pub began: BootTime,
     /// Number of events that it may still handle.
-    pub left: u64,
+    pub events_left: u64,
     /// Effects so far, executed when the iteration ends.
     pub out: Vec<NodeEffect>,
 }
 
 /// The on-disk data of a replica that is being replaced on the same node.
 #[derive(Debug)]
-pub struct Kept {
+pub struct ReplacedReplica {
     /// The replaced replica.
     pub replica: ReplicaId,
     log: GroupLog,
     segments: Segments,
 }
 
-impl Kept {
+impl ReplacedReplica {
     /// Returns the corruption markers of its log and segments.
-    pub fn flaws(&self) -> [Option<Flaw>; 2] {
-        [self.log.flaw, self.segments.flaw]
+    pub fn bad_checksums(&self) -> [Option<BadChecksum>; 2] {
+        [self.log.bad_checksum, self.segments.bad_checksum]
     }
 }
 
 /// A snapshot of a host's disk.
 #[derive(Debug)]
-pub struct Photo {
+pub struct DiskSnapshot {
     incarnation: Incarnation,
     logs: BTreeMap<GroupId, GroupLog>,
     segments: BTreeMap<GroupId, Segments>,
@@ -98,9 +98,9 @@ pub struct DataNode<P: Policy> {
     /// Its segments. The page cache preserves them across a process crash.
     pub segments: BTreeMap<GroupId, Segments>,
     /// Its key index, rebuilt at every start.
-    pub keys: BTreeMap<GroupId, KeyShelf>,
+    pub keys: BTreeMap<GroupId, KeyIndex>,
     /// Snapshots received, not yet installed.
-    pub parcels: BTreeMap<(GroupId, LogIndex), Vec<Parcel>>,
+    pub received_snapshots: BTreeMap<(GroupId, LogIndex), Vec<SnapshotFiles>>,
     /// Number of process starts.
     pub incarnation: Incarnation,
     /// The process, unless it is down.
@@ -108,23 +108,23 @@ pub struct DataNode<P: Policy> {
     /// Paused (SIGSTOP) until this time.
     pub paused_until: Option<Instant>,
     /// When it was last paused or went down.
-    pub still_since: Instant,
+    pub stopped_since: Instant,
     /// Pause for this long in the middle of the next iteration.
-    pub stop_inside: Option<Duration>,
+    pub pause_in_iteration: Option<Duration>,
     /// Use small queue limits, to provoke overload.
-    pub tight: bool,
+    pub overloaded: bool,
     /// Idempotency keys that each partition keeps in memory.
     pub keys_in_memory: usize,
     /// Its behaviour when the observers are unreachable.
-    pub loss: ObserverLoss,
+    pub observer_loss: ObserverLoss,
     /// Checkpoints made by this process. The log decides which of them survives a crash.
-    pub made: BTreeMap<GroupId, (LogIndex, Term, Bytes)>,
+    pub new_checkpoints: BTreeMap<GroupId, (LogIndex, Term, Bytes)>,
     /// Number of host reboots.
     pub boots: u64,
     /// Term by index of logs that were deliberately destroyed. Everything before the first index was compacted.
-    pub former: BTreeMap<GroupId, BTreeMap<u64, u64>>,
+    pub destroyed_logs: BTreeMap<GroupId, BTreeMap<u64, u64>>,
     /// Data of replaced replicas, kept on disk until the replacement is promoted (M1).
-    pub kept: BTreeMap<GroupId, Kept>,
+    pub replaced: BTreeMap<GroupId, ReplacedReplica>,
     /// Number of times that the disk was replaced by an empty one.
     pub wipes: u64,
     /// The log is suspect (B2), for example after a flush error (B3).
@@ -132,13 +132,13 @@ pub struct DataNode<P: Policy> {
     /// The last process exited during a partial write.
     pub torn: bool,
     /// A scrub found the WAL corrupt (B6), so the next start treats it as suspect.
-    pub log_damaged: bool,
+    pub log_corrupt: bool,
     /// Its cached copy of the directory (M5).
     pub directory: Bytes,
     /// The host is permanently lost.
-    pub gone: bool,
+    pub lost: bool,
     /// The disk snapshot that the host can be rolled back to.
-    pub photo: Option<Photo>,
+    pub disk_snapshot: Option<DiskSnapshot>,
 }
 
 impl<P: Policy> DataNode<P> {
@@ -151,52 +151,52 @@ impl<P: Policy> DataNode<P> {
             disk: Disk::default(),
             segments: BTreeMap::new(),
             keys: BTreeMap::new(),
-            parcels: BTreeMap::new(),
+            received_snapshots: BTreeMap::new(),
             incarnation: Incarnation::ZERO,
             process: None,
             paused_until: None,
-            still_since: Instant::default(),
-            stop_inside: None,
-            tight: false,
+            stopped_since: Instant::default(),
+            pause_in_iteration: None,
+            overloaded: false,
             keys_in_memory: KEYS_IN_MEMORY,
-            loss: ObserverLoss::default(),
-            made: BTreeMap::new(),
+            observer_loss: ObserverLoss::default(),
+            new_checkpoints: BTreeMap::new(),
             boots: 0,
             wipes: 0,
-            former: BTreeMap::new(),
-            kept: BTreeMap::new(),
+            destroyed_logs: BTreeMap::new(),
+            replaced: BTreeMap::new(),
             suspect: false,
             torn: false,
-            log_damaged: false,
+            log_corrupt: false,
             directory: Bytes::new(),
-            gone: false,
-            photo: None,
+            lost: false,
+            disk_snapshot: None,
         }
     }
 
     /// Takes a snapshot of the disk.
-    pub fn photograph(&mut self) {
+    pub fn snapshot_disk(&mut self) {
         let logs = self.disk.groups().map(|(group, log)| (*group, log.clone())).collect();
         let (segments, directory) = (self.segments.clone(), self.directory.clone());
-        self.photo = Some(Photo { incarnation: self.incarnation, logs, segments, directory });
+        self.disk_snapshot = Some(DiskSnapshot { incarnation: self.incarnation, logs, segments, directory });
     }
 
     /// Returns true if the process is running and a disk snapshot exists.
     #[must_use]
-    pub fn is_photographed(&self) -> bool {
-        self.process.is_some() && self.photo.is_some()
+    pub fn has_disk_snapshot(&self) -> bool {
+        self.process.is_some() && self.disk_snapshot.is_some()
     }
 
     /// Rolls the host back to its disk snapshot, with a new boot ID.
-    pub fn put_back(&mut self) {
-        let Some(photo) = self.photo.take() else { return };
+    pub fn roll_back(&mut self) {
+        let Some(snapshot) = self.disk_snapshot.take() else { return };
         let groups: Vec<GroupId> = self.disk.groups().map(|(group, _)| *group).collect();
-        groups.into_iter().for_each(|group| self.lose(group));
-        for (group, log) in photo.logs {
-            self.disk.put_back(group, log);
+        groups.into_iter().for_each(|group| self.destroy_group(group));
+        for (group, log) in snapshot.logs {
+            self.disk.restore_group(group, log);
         }
-        (self.segments, self.directory) = (photo.segments, photo.directory);
-        self.incarnation = photo.incarnation;
+        (self.segments, self.directory) = (snapshot.segments, snapshot.directory);
+        self.incarnation = snapshot.incarnation;
         self.boots += 1;
     }
 
@@ -211,25 +211,25 @@ impl<P: Policy> DataNode<P> {
             // Small, so that checkpoints, compaction and snapshots happen within a run.
             limits: NodeLimits {
                 checkpoint_bytes: 8 * 1024,
-                retain_bytes: 4 * 1024,
+                retained_log_bytes: 4 * 1024,
                 node_cache_bytes: 12 * 1024,
-                survey_every: Duration::from_millis(500),
+                retention_check_interval: Duration::from_millis(500),
                 partition_keys_in_memory: self.keys_in_memory,
-                partition_pending_requests: if self.tight { TIGHT } else { 65_536 },
-                node_unflushed_bytes: if self.tight { 1 } else { NodeLimits::default().node_unflushed_bytes },
+                partition_pending_requests: if self.overloaded { OVERLOADED_QUEUE_LIMIT } else { 65_536 },
+                node_unflushed_bytes: if self.overloaded { 1 } else { NodeLimits::default().node_unflushed_bytes },
                 ..NodeLimits::default()
             },
             seed,
             suspect_log: self.suspect,
             lost_groups: std::collections::BTreeSet::new(),
-            directory: self.directory.clone(),
+            cached_directory: self.directory.clone(),
             log_lost: false,
-            observer_loss: self.loss,
+            observer_loss: self.observer_loss,
             lease_reads: false,
         };
         let mut core = NodeCore::new(config, clock);
-        for (group, kept) in &self.kept {
-            core.keep(*group, kept.replica);
+        for (group, kept) in &self.replaced {
+            core.retain_data(*group, kept.replica);
         }
         let mut out = Vec::new();
         let groups: Vec<GroupId> = self.disk.groups().map(|(group, _)| *group).collect();
@@ -239,12 +239,12 @@ impl<P: Policy> DataNode<P> {
         self.process = Some(Process {
             core,
             mailbox: VecDeque::new(),
-            turn_due: false,
+            iteration_due: false,
             tick_due: Instant(u64::MAX),
             serve_until: BTreeMap::new(),
             terms: BTreeMap::new(),
-            open_turn: None,
-            closing: false,
+            paused_iteration: None,
+            shutting_down: false,
         });
         out
     }
@@ -255,14 +255,14 @@ impl<P: Policy> DataNode<P> {
         let restored = restored.expect("a simulated disk keeps what it acknowledged");
         let Some(assignment) = log.pairs.get(stored::ASSIGNMENT) else { return };
         let assignment = stored::decode_assignment(assignment.clone()).expect("the core wrote it");
-        if let Some(damage) = self.known_damage(group) {
-            core.open_aside(assignment, damage, out);
+        if let Some(damage) = self.known_corruption(group) {
+            core.open_quarantined(assignment, damage, out);
             return;
         }
         let segments = self.segments.entry(group).or_default();
         let image = log.pairs.get(CHECKPOINT).map(|value| {
             let (index, _, state) = decode_checkpoint(value);
-            *segments = std::mem::take(segments).named(generation(value)).up_to(index);
+            *segments = std::mem::take(segments).select_generation(generation(value)).up_to(index);
             let (image, keys) = segments.image(index, state, core.config().seed);
             self.keys.insert(group, keys);
             image
@@ -281,11 +281,11 @@ impl<P: Policy> DataNode<P> {
     }
 
     /// Moves a replica's data aside, because another replica replaces it on this node.
-    pub fn keep(&mut self, group: GroupId, replica: ReplicaId) {
+    pub fn move_aside(&mut self, group: GroupId, replica: ReplicaId) {
         let (log, segments) = (self.disk.group(group).cloned(), self.segments.get(&group).cloned());
-        self.lose(group);
+        self.destroy_group(group);
         if let (Some(log), Some(segments)) = (log, segments) {
-            self.kept.insert(group, Kept { replica, log, segments });
+            self.replaced.insert(group, ReplacedReplica { replica, log, segments });
         }
     }
 
@@ -293,38 +293,38 @@ impl<P: Policy> DataNode<P> {
     /// the replaced replica's data again.
     pub fn retire(&mut self, group: GroupId, replica: ReplicaId, hosted: bool) {
         if hosted {
-            self.lose(group);
-            if let Some(kept) = self.kept.remove(&group) {
-                self.former.remove(&group);
+            self.destroy_group(group);
+            if let Some(kept) = self.replaced.remove(&group) {
+                self.destroyed_logs.remove(&group);
                 self.segments.insert(group, kept.segments);
-                self.disk.put_back(group, kept.log);
+                self.disk.restore_group(group, kept.log);
             }
-        } else if self.kept.get(&group).is_some_and(|kept| kept.replica == replica) {
-            self.kept.remove(&group);
+        } else if self.replaced.get(&group).is_some_and(|kept| kept.replica == replica) {
+            self.replaced.remove(&group);
         }
     }
 
     /// Destroys a group's data. Earlier acknowledgements based on it remain valid.
-    pub fn lose(&mut self, group: GroupId) {
-        self.remember(group);
-        self.made.remove(&group);
-        self.disk.forget(group);
+    pub fn destroy_group(&mut self, group: GroupId) {
+        self.note_flushed_entries(group);
+        self.new_checkpoints.remove(&group);
+        self.disk.delete_group(group);
         self.segments.remove(&group);
         self.keys.remove(&group);
     }
 
     /// Notes which entries of a group were flushed, for the majority checker, before they are destroyed.
-    pub fn remember(&mut self, group: GroupId) {
+    pub fn note_flushed_entries(&mut self, group: GroupId) {
         if let Some(log) = self.disk.group(group) {
             let held = log.entries.values().map(|entry| (entry.index, entry.term)).collect();
-            self.former.insert(group, held);
+            self.destroyed_logs.insert(group, held);
         }
     }
 
     /// Returns true if a destroyed log contained this entry.
     #[must_use]
-    pub fn held(&self, group: GroupId, index: u64, term: u64) -> bool {
-        self.former.get(&group).is_some_and(|held| match held.get(&index) {
+    pub fn had_flushed(&self, group: GroupId, index: u64, term: u64) -> bool {
+        self.destroyed_logs.get(&group).is_some_and(|held| match held.get(&index) {
             Some(of) => *of == term,
             None => held.first_key_value().is_some_and(|(first, _)| *first > index),
         })
@@ -334,7 +334,7 @@ impl<P: Policy> DataNode<P> {
     #[must_use]
     pub fn checkpoint(&self, group: GroupId) -> Option<(LogIndex, Term, Bytes)> {
         let durable = self.disk.group(group).and_then(|log| log.pairs.get(CHECKPOINT)).map(decode_checkpoint);
-        durable.into_iter().chain(self.made.get(&group).cloned()).max_by_key(|(index, ..)| *index)
+        durable.into_iter().chain(self.new_checkpoints.get(&group).cloned()).max_by_key(|(index, ..)| *index)
     }
 
     /// Returns its registration message.
@@ -354,32 +354,32 @@ impl<P: Policy> DataNode<P> {
             version: "sim".into(),
             pid: 1,
             fresh: self.disk.groups().next().is_none(),
-            knows: quorate_proto::ids::DirectoryVersion::ZERO,
-            knows_born: quorate_proto::time::LogTime::ZERO,
-            level: quorate_proto::entry::FEATURE_LEVEL,
+            cached_directory_version: quorate_proto::ids::DirectoryVersion::ZERO,
+            cached_directory_created_at: quorate_proto::time::LogTime::ZERO,
+            feature_level: quorate_proto::entry::FEATURE_LEVEL,
         }
     }
 
     /// Notes the time at which it stops running, unless it is already paused or down.
-    pub fn stands_still(&mut self, now: Instant) {
-        if self.awake(now) {
-            self.still_since = now;
+    pub fn mark_stopped(&mut self, now: Instant) {
+        if self.is_running(now) {
+            self.stopped_since = now;
         }
     }
 
     /// Returns how long it has been paused or down.
     #[must_use]
-    pub fn still_for(&self, now: Instant) -> Duration {
-        if self.awake(now) {
+    pub fn stopped_for(&self, now: Instant) -> Duration {
+        if self.is_running(now) {
             Duration::ZERO
         } else {
-            now.since(self.still_since)
+            now.since(self.stopped_since)
         }
     }
 
     /// Returns true if the process is running and not paused.
     #[must_use]
-    pub fn awake(&self, now: Instant) -> bool {
+    pub fn is_running(&self, now: Instant) -> bool {
         self.process.is_some() && self.paused_until.is_none_or(|until| until <= now)
     }
 }

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::effect::{PersistWrite, Restored};
+use quorate_consensus::effect::{PersistWrite, RecoveredLog};
 use quorate_consensus::{replica, space};
 use quorate_proto::ids::{GroupId, LogIndex, PersistId};
 use raft::eraftpb::{Entry, HardState};
 
-use crate::model::bad_checksum::Flaw;
+use crate::model::bad_checksum::BadChecksum;
 
 /// A job for the next flush.
 #[derive(Clone, Debug)]
@@ -38,27 +38,27 @@ pub enum Done {
 
 /// Free disk space, in bytes (B5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Free(u64);
+pub struct FreeSpace(u64);
 
-impl Default for Free {
+impl Default for FreeSpace {
     fn default() -> Self {
         Self::PLENTY
     }
 }
 
-impl Free {
+impl FreeSpace {
     const MIB: u64 = 1 << 20;
     /// Above both limits.
     pub const PLENTY: Self = Self(100 * 1_024 * Self::MIB);
     /// Below the soft limit.
-    pub const SCARCE: Self = Self(1_536 * Self::MIB);
+    pub const LOW: Self = Self(1_536 * Self::MIB);
     /// Below the hard limit, but enough for the protocol's own writes.
     pub const FULL: Self = Self(512 * Self::MIB);
 
     /// Returns the measurement that a shell would report. The simulated disk has no ballast to release.
     #[must_use]
-    pub fn measured(self) -> Vec<space::Free> {
-        vec![space::Free { bytes: self.0, inodes: None, ballast: space::Marks::default().ballast_bytes }]
+    pub fn measured(self) -> Vec<space::DiskSample> {
+        vec![space::DiskSample { bytes: self.0, inodes: None, ballast: space::DiskThresholds::default().ballast_bytes }]
     }
 }
 
@@ -72,7 +72,7 @@ pub struct GroupLog {
     /// Key–value pairs.
     pub pairs: BTreeMap<&'static str, Bytes>,
     /// A corrupt entry, if any.
-    pub flaw: Option<Flaw>,
+    pub bad_checksum: Option<BadChecksum>,
 }
 
 impl GroupLog {
@@ -94,19 +94,19 @@ impl GroupLog {
             self.hard_state = write.hard_state;
         }
         self.pairs.extend(write.puts);
-        self.flaw = self.flaw.filter(|flaw| self.entries.contains_key(&flaw.at.0));
+        self.bad_checksum = self.bad_checksum.filter(|flaw| self.entries.contains_key(&flaw.at.0));
     }
 
     /// Returns the state that a start recovers; `None` if the group was never completely written.
-    pub fn restored(&self) -> Option<Result<Restored, replica::Quarantine>> {
+    pub fn restored(&self) -> Option<Result<RecoveredLog, replica::Quarantine>> {
         let meta = self.pairs.get(replica::META_KEY)?;
-        Some(replica::restored(meta, self.hard_state.clone(), self.entries.values().cloned().collect()))
+        Some(replica::recover_log(meta, self.hard_state.clone(), self.entries.values().cloned().collect()))
     }
 
     /// Returns entries `from..to`, up to `max_bytes` but at least one. `None` if they are compacted or corrupt.
     #[must_use]
     pub fn fetch(&self, from: LogIndex, to: LogIndex, max_bytes: u64) -> Option<Vec<Entry>> {
-        if self.flaw.is_some_and(|flaw| (from..to).contains(&flaw.at)) {
+        if self.bad_checksum.is_some_and(|flaw| (from..to).contains(&flaw.at)) {
             return None;
         }
         let mut taken = Vec::new();
@@ -132,11 +132,11 @@ pub struct Disk {
     /// The next flush fails (B3).
     pub fail_next: bool,
     /// Extra latency of every flush.
-    pub slow: Duration,
+    pub extra_latency: Duration,
     /// The next flush hangs for this long (B4).
     pub hang: Duration,
     /// Free space.
-    pub free: Free,
+    pub free: FreeSpace,
 }
 
 impl Disk {
@@ -205,7 +205,7 @@ impl Disk {
     }
 
     /// Drops the group's vote, and any term after that of its last entry.
-    pub fn forget_votes(&mut self, group: GroupId) {
+    pub fn lose_votes(&mut self, group: GroupId) {
         let Some(log) = self.groups.get_mut(&group) else { return };
         let term = log.entries.last_key_value().map(|(_, entry)| entry.term);
         if let (Some(hard_state), Some(term)) = (&mut log.hard_state, term) {
@@ -215,7 +215,7 @@ impl Disk {
     }
 
     /// Deletes all data of a group, including queued writes.
-    pub fn forget(&mut self, group: GroupId) {
+    pub fn delete_group(&mut self, group: GroupId) {
         let others = |job: &Job| !matches!(job, Job::Write(write) if write.group == group);
         self.groups.remove(&group);
         self.waiting.retain(others);
@@ -223,8 +223,8 @@ impl Disk {
     }
 
     /// Replaces a group's log with a saved one.
-    pub fn put_back(&mut self, group: GroupId, log: GroupLog) {
-        self.forget(group);
+    pub fn restore_group(&mut self, group: GroupId, log: GroupLog) {
+        self.delete_group(group);
         self.groups.insert(group, log);
     }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::rng::Chance;
+use crate::rng::SimRng;
 use crate::time::Instant;
 
 /// A network endpoint.
@@ -33,7 +33,7 @@ impl std::fmt::Display for Host {
 
 /// Delay and error rates of all links.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct LinkConditions {
     /// Minimum delay.
     pub delay_min: Duration,
     /// Maximum normal delay.
@@ -43,26 +43,26 @@ pub struct Weather {
     /// Share of duplicated messages, per mille.
     pub duplicate: u64,
     /// Share of messages with a long delay, per mille.
-    pub straggle: u64,
+    pub long_delay: u64,
     /// Maximum long delay.
-    pub straggle_max: Duration,
+    pub long_delay_max: Duration,
 }
 
-impl Weather {
+impl LinkConditions {
     /// A healthy local network.
-    pub const CALM: Self = Self {
+    pub const HEALTHY: Self = Self {
         delay_min: Duration::from_micros(80),
         delay_max: Duration::from_micros(400),
         loss: 0,
         duplicate: 0,
-        straggle: 0,
-        straggle_max: Duration::ZERO,
+        long_delay: 0,
+        long_delay_max: Duration::ZERO,
     };
     /// No loss, but many late or repeated messages. Counting contact from the time of receipt would be wrong here (C1).
-    pub const STRAGGLING: Self = Self { straggle: 150, straggle_max: Duration::from_millis(3_000), ..Self::CALM };
+    pub const DELAYED: Self = Self { long_delay: 150, long_delay_max: Duration::from_millis(3_000), ..Self::HEALTHY };
     /// Loss, duplicates and long delays.
-    pub const ROUGH: Self =
-        Self { loss: 20, duplicate: 10, straggle: 10, straggle_max: Duration::from_millis(3_000), ..Self::CALM };
+    pub const LOSSY: Self =
+        Self { loss: 20, duplicate: 10, long_delay: 10, long_delay_max: Duration::from_millis(3_000), ..Self::HEALTHY };
 }
 
 /// A degradation of a link that still delivers everything in order, as TCP does.
@@ -85,7 +85,7 @@ const LOSSES_MAX: u32 = 3;
 #[derive(Debug)]
 pub struct Network {
     /// Current conditions of all links.
-    pub weather: Weather,
+    pub conditions: LinkConditions,
     cut: BTreeSet<(Host, Host)>,
     impaired: BTreeMap<(Host, Host), Impairment>,
     /// Time of the last delivery per connection. A message never overtakes an earlier one of its traffic class.
@@ -97,8 +97,8 @@ pub struct Network {
 impl Network {
     /// Creates a fully connected network.
     #[must_use]
-    pub fn new(weather: Weather) -> Self {
-        Self { weather, cut: BTreeSet::new(), impaired: BTreeMap::new(), last: BTreeMap::new(), dropped_by_cut: 0 }
+    pub fn new(conditions: LinkConditions) -> Self {
+        Self { conditions, cut: BTreeSet::new(), impaired: BTreeMap::new(), last: BTreeMap::new(), dropped_by_cut: 0 }
     }
 
     /// Drops all messages from `from` to `to` until the cut is healed.
@@ -113,9 +113,9 @@ impl Network {
 
     /// Accounts for the size of the next message. On a bandwidth-limited link, it delays that message and all later
     /// ones.
-    pub fn occupy(&mut self, now: Instant, (from, to, lane): (Host, Host, u8), bytes: u64) {
+    pub fn occupy(&mut self, now: Instant, (from, to, traffic_class): (Host, Host, u8), bytes: u64) {
         if let Some(Impairment::Bandwidth(rate)) = self.impaired.get(&(from, to)) {
-            let last = self.last.entry((from, to, lane)).or_default();
+            let last = self.last.entry((from, to, traffic_class)).or_default();
             *last = now.max(*last) + Duration::from_micros(bytes * 1_000_000 / rate);
         }
     }
@@ -138,23 +138,30 @@ impl Network {
 
     /// Returns the arrival times of a datagram: none if it is lost, several if it is duplicated. Messages of one
     /// traffic class stay in order, except for those with a long delay.
-    pub fn datagram(&mut self, chance: &mut Chance, now: Instant, from: Host, to: Host, lane: u8) -> Vec<Instant> {
+    pub fn datagram(
+        &mut self,
+        rng: &mut SimRng,
+        now: Instant,
+        from: Host,
+        to: Host,
+        traffic_class: u8,
+    ) -> Vec<Instant> {
         if self.is_cut(from, to) {
             self.dropped_by_cut += 1;
             return Vec::new();
         }
-        if chance.one_in(self.weather.loss) {
+        if rng.per_mille(self.conditions.loss) {
             return Vec::new();
         }
-        let first = self.ordered(chance, now, from, to, lane);
+        let first = self.ordered(rng, now, from, to, traffic_class);
         let mut arrivals = vec![first];
-        if chance.one_in(self.weather.duplicate) {
-            arrivals.push(first + chance.span(Duration::ZERO, Duration::from_millis(50)));
+        if rng.per_mille(self.conditions.duplicate) {
+            arrivals.push(first + rng.duration(Duration::ZERO, Duration::from_millis(50)));
         }
-        if chance.one_in(self.weather.straggle) {
+        if rng.per_mille(self.conditions.long_delay) {
             // A late, out-of-order delivery.
-            let late = chance.span(Duration::from_millis(10), self.weather.straggle_max);
-            if chance.one_in(500) {
+            let late = rng.duration(Duration::from_millis(10), self.conditions.long_delay_max);
+            if rng.per_mille(500) {
                 arrivals[0] = now + late;
             } else {
                 arrivals.push(now + late);
@@ -164,25 +171,32 @@ impl Network {
     }
 
     /// Returns the arrival time of a message on a reliable stream; `None` if the link is cut.
-    pub fn stream(&mut self, chance: &mut Chance, now: Instant, from: Host, to: Host, lane: u8) -> Option<Instant> {
+    pub fn stream(
+        &mut self,
+        rng: &mut SimRng,
+        now: Instant,
+        from: Host,
+        to: Host,
+        traffic_class: u8,
+    ) -> Option<Instant> {
         if self.is_cut(from, to) {
             self.dropped_by_cut += 1;
             return None;
         }
-        Some(self.ordered(chance, now, from, to, lane))
+        Some(self.ordered(rng, now, from, to, traffic_class))
     }
 
-    fn ordered(&mut self, chance: &mut Chance, now: Instant, from: Host, to: Host, lane: u8) -> Instant {
-        let mut delay = chance.span(self.weather.delay_min, self.weather.delay_max);
+    fn ordered(&mut self, rng: &mut SimRng, now: Instant, from: Host, to: Host, traffic_class: u8) -> Instant {
+        let mut delay = rng.duration(self.conditions.delay_min, self.conditions.delay_max);
         match self.impaired.get(&(from, to)) {
             Some(Impairment::Delay(extra)) => delay += *extra,
             Some(Impairment::Loss(per_mille)) => {
-                let losses = (0..LOSSES_MAX).take_while(|_| chance.one_in(*per_mille));
+                let losses = (0..LOSSES_MAX).take_while(|_| rng.per_mille(*per_mille));
                 delay += losses.map(|earlier| RETRANSMISSION * (1 << earlier)).sum::<Duration>();
             }
             Some(Impairment::Bandwidth(_)) | None => {}
         }
-        let last = self.last.entry((from, to, lane)).or_default();
+        let last = self.last.entry((from, to, traffic_class)).or_default();
         let at = (now + delay).max(Instant(last.0 + 1));
         *last = at;
         at

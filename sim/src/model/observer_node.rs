@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_consensus::observer::{ObserverConfig, ObserverCore, ObserverEvent};
 use quorate_consensus::policy::Policy;
 use quorate_consensus::timing::Timing;
-use quorate_proto::control::{Memory, ObserverInfo};
+use quorate_proto::control::{LogIntegrity, ObserverInfo};
 use quorate_proto::ids::{ClusterId, DiskId, GroupId, Incarnation, LogIndex, NodeId};
 use quorate_proto::time::{BootTime, LogTime};
 
@@ -21,7 +21,7 @@ pub struct Process<P: Policy> {
     /// Events received but not yet handled.
     pub mailbox: VecDeque<ObserverEvent>,
     /// An event-loop iteration is scheduled.
-    pub turn_due: bool,
+    pub iteration_due: bool,
     /// Time of the earliest scheduled tick.
     pub tick_due: Instant,
 }
@@ -48,13 +48,13 @@ pub struct ObserverNode<P: Policy> {
     /// The time reference that it persists for its next start (W5).
     pub steady_time: Option<(LogTime, BootTime)>,
     /// The state of its log according to the on-disk marker (B2).
-    pub memory: Memory,
+    pub log_trust: LogIntegrity,
     /// It has rejoined as a voter since it last lost data.
     pub rejoined: bool,
     /// Number of times that the disk was replaced by an empty one.
     pub wipes: u64,
     /// The applied index that the checkers last inspected.
-    pub looked_at: LogIndex,
+    pub checked_index: LogIndex,
 }
 
 impl<P: Policy> ObserverNode<P> {
@@ -71,10 +71,10 @@ impl<P: Policy> ObserverNode<P> {
             paused_until: None,
             wall_error: 0,
             steady_time: None,
-            memory: Memory::Sound,
+            log_trust: LogIntegrity::Intact,
             rejoined: false,
             wipes: 0,
-            looked_at: LogIndex::ZERO,
+            checked_index: LogIndex::ZERO,
         }
     }
 
@@ -86,7 +86,7 @@ impl<P: Policy> ObserverNode<P> {
             incarnation: self.incarnation,
             name: format!("observer-{}", self.id.0),
             address: format!("observer-{}:9100", self.id.0),
-            level: quorate_proto::entry::FEATURE_LEVEL,
+            feature_level: quorate_proto::entry::FEATURE_LEVEL,
             ..ObserverInfo::default()
         };
         let mut config = ObserverConfig::new(ClusterId(7), me, members.to_vec(), seed);
@@ -95,9 +95,9 @@ impl<P: Policy> ObserverNode<P> {
         config.disk = DiskId(u128::from(self.id.0) + 1_000_000 * u128::from(self.wipes));
         // As in a real start, an empty disk may be new or may have lost a log. The marker stays until it rejoins.
         if self.disk.group(GroupId::DIRECTORY).is_none() {
-            self.memory = Memory::Empty;
+            self.log_trust = LogIntegrity::Empty;
         }
-        config.memory = self.memory;
+        config.log_integrity = self.log_trust;
         config.steady_time = self.steady_time;
         let log = self.disk.group(GroupId::DIRECTORY).and_then(crate::model::disk::GroupLog::restored);
         let restored = log.map(|log| log.expect("a simulated disk keeps what it acknowledged"));
@@ -108,11 +108,12 @@ impl<P: Policy> ObserverNode<P> {
         let snapshot = self.snapshots.iter().rev().find(|(index, _)| *index <= last).map(|(_, data)| data.clone());
         let core = ObserverCore::new(config, restored, snapshot.as_deref(), self.clock.read(now))
             .expect("an observer starts from what its disk holds");
-        self.process = Some(Process { core, mailbox: VecDeque::new(), turn_due: false, tick_due: Instant(u64::MAX) });
+        self.process =
+            Some(Process { core, mailbox: VecDeque::new(), iteration_due: false, tick_due: Instant(u64::MAX) });
     }
 
     /// Destroys data while the process is down: the last `entries` of the log, or the whole disk if `None`.
-    pub fn forget(&mut self, entries: Option<u64>) {
+    pub fn lose_data(&mut self, entries: Option<u64>) {
         let Some(entries) = entries else {
             let free = self.disk.free;
             self.disk = Disk::default();
@@ -121,26 +122,26 @@ impl<P: Policy> ObserverNode<P> {
             self.steady_time = None;
             self.incarnation = Incarnation::ZERO;
             self.wipes += 1;
-            self.looked_at = LogIndex::ZERO;
+            self.checked_index = LogIndex::ZERO;
             return;
         };
         let snapshot = self.snapshots.last().map_or(0, |(index, _)| index.0);
         self.disk
             .lose_tail(entries, |log| log.entries.first_key_value().map_or(0, |(first, _)| first - 1).max(snapshot));
-        self.disk.forget_votes(GroupId::DIRECTORY);
-        self.memory = Memory::Suspect;
-        self.looked_at = LogIndex::ZERO;
+        self.disk.lose_votes(GroupId::DIRECTORY);
+        self.log_trust = LogIntegrity::Suspect;
+        self.checked_index = LogIndex::ZERO;
     }
 
     /// Returns true if its log has everything that it ever acknowledged.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
-        self.memory == Memory::Sound && self.disk.group(GroupId::DIRECTORY).is_some()
+    pub fn is_trusted(&self) -> bool {
+        self.log_trust == LogIntegrity::Intact && self.disk.group(GroupId::DIRECTORY).is_some()
     }
 
     /// Returns true if the process is running and not paused.
     #[must_use]
-    pub fn awake(&self, now: Instant) -> bool {
+    pub fn is_running(&self, now: Instant) -> bool {
         self.process.is_some() && self.paused_until.is_none_or(|until| until <= now)
     }
 }

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 use quorate_consensus::node::effect::{AppliedEntry, StoredBatch};
-use quorate_consensus::node::retention::{Held, HeldSegment, SURVEYED_MAX};
-use quorate_consensus::node::MachineImage;
+use quorate_consensus::node::retention::{ClosedSegment, SegmentSurvey, SURVEY_SEGMENTS_MAX};
+use quorate_consensus::node::StateMachineImage;
 use quorate_consensus::partition::{self, BlockId, KeyBlock, SortedKeys};
 use quorate_proto::batch::StoredBatchView;
 use quorate_proto::ids::{LogIndex, Offset, Term};
 use quorate_proto::internal::PartitionState;
 use quorate_proto::key_run::KeyRun;
 
-use crate::model::bad_checksum::Flaw;
+use crate::model::bad_checksum::BadChecksum;
 
 /// A segment is closed at this length.
 const SEGMENT_BYTES: u64 = 1_024;
@@ -23,7 +23,7 @@ const SEGMENT_BYTES: u64 = 1_024;
 pub const CHECKPOINT: &str = "checkpoint";
 
 /// A replica's key index: for each block, the last entry that it covers and its sorted keys.
-pub type KeyShelf = BTreeMap<BlockId, (LogIndex, SortedKeys)>;
+pub type KeyIndex = BTreeMap<BlockId, (LogIndex, SortedKeys)>;
 
 /// All files of one replica.
 #[derive(Clone, Debug, Default)]
@@ -33,18 +33,18 @@ pub struct Segments {
     /// Entries up to this one were deleted behind the low watermark.
     pub trimmed: LogIndex,
     /// The corrupt entry, if any.
-    pub flaw: Option<Flaw>,
+    pub bad_checksum: Option<BadChecksum>,
     /// Key runs of deleted entries that are still in the key window.
     pub runs: Vec<(LogIndex, Bytes)>,
     /// Incremented by each installed snapshot. The checkpoint in the log references the valid generation.
     pub generation: u64,
     /// The generation that a snapshot replaced, kept until the log references the new one.
-    pub before: Option<Box<Segments>>,
+    pub previous: Option<Box<Segments>>,
 }
 
 /// The files of a snapshot in transit.
 #[derive(Clone, Debug)]
-pub struct Parcel {
+pub struct SnapshotFiles {
     /// The snapshot's log index.
     pub index: LogIndex,
     /// The segments up to that index.
@@ -66,34 +66,41 @@ impl Segments {
     pub fn up_to(&self, index: LogIndex) -> Self {
         let end = self.entries.partition_point(|entry| entry.index <= index);
         let runs = self.runs.iter().filter(|(at, _)| *at <= index).cloned().collect();
-        let flaw = self.flaw.filter(|flaw| flaw.at <= index);
+        let marker = self.bad_checksum.filter(|marker| marker.at <= index);
         let generation = self.generation;
-        Self { entries: self.entries[..end].to_vec(), runs, flaw, trimmed: self.trimmed, generation, before: None }
+        Self {
+            entries: self.entries[..end].to_vec(),
+            runs,
+            bad_checksum: marker,
+            trimmed: self.trimmed,
+            generation,
+            previous: None,
+        }
     }
 
     /// Makes these segments the generation after `old`.
     pub fn replace(&mut self, old: Self) {
         self.generation = old.generation + 1;
-        self.before = Some(Box::new(old));
+        self.previous = Some(Box::new(old));
     }
 
     /// Selects the generation that the log references, and drops the others.
     #[must_use]
-    pub fn named(self, generation: u64) -> Self {
-        match self.before {
-            Some(before) if self.generation != generation => before.named(generation),
-            _ => Self { before: None, ..self },
+    pub fn select_generation(self, generation: u64) -> Self {
+        match self.previous {
+            Some(before) if self.generation != generation => before.select_generation(generation),
+            _ => Self { previous: None, ..self },
         }
     }
 
     /// Builds the state machine image at `index` from `state`, and rebuilds its key index.
     #[must_use]
-    pub fn image(&self, index: LogIndex, state: Bytes, seed: u64) -> (MachineImage, KeyShelf) {
+    pub fn image(&self, index: LogIndex, state: Bytes, seed: u64) -> (StateMachineImage, KeyIndex) {
         let old = self.runs.iter().map(|(at, keys)| (*at, keys));
         let runs = old.chain(self.entries.iter().map(|entry| (entry.index, &entry.keys)));
         let wanted = runs.filter(|(at, keys)| *at <= index && !keys.is_empty());
         let key_runs: Vec<Bytes> = wanted.map(|(_, keys)| keys.clone()).collect();
-        let (mut key_blocks, mut shelf) = (Vec::new(), KeyShelf::new());
+        let (mut key_blocks, mut key_index) = (Vec::new(), KeyIndex::new());
         let names = partition::key_blocks(&state);
         // The runs are in entry order. They only need parsing if there are key blocks.
         let read = key_runs.iter().take_while(|_| !names.is_empty());
@@ -101,26 +108,26 @@ impl Segments {
         for name in names {
             let from = parsed.partition_point(|run| run.index < name.from);
             let own = parsed[from..].iter().take_while(|run| run.index <= name.through).cloned();
-            let (block, keys) = KeyBlock::again(&name, own, seed).expect("the key runs of every block are retained");
+            let (block, keys) = KeyBlock::rebuild(&name, own, seed).expect("the key runs of every block are retained");
             key_blocks.push(Arc::new(block));
-            shelf.insert(name.id, (name.through, keys));
+            key_index.insert(name.id, (name.through, keys));
         }
-        (MachineImage { state, key_blocks, key_runs }, shelf)
+        (StateMachineImage { state, key_blocks, key_runs }, key_index)
     }
 
     /// Deletes whole segments below the low watermark of `state`, and key runs that have left its window. Returns the
     /// first entry whose keys are still needed.
-    pub fn forget_behind(&mut self, state: &Bytes) -> LogIndex {
+    pub fn trim(&mut self, state: &Bytes) -> LogIndex {
         let state = PartitionState::decode(state.clone()).expect("the core wrote it");
         let low = Offset(state.low_watermark);
         let segments = self.segments();
         let closed = segments.len().saturating_sub(1);
-        let behind = |segment: &&&[AppliedEntry]| segment.iter().all(|entry| ends(entry) <= low);
+        let behind = |segment: &&&[AppliedEntry]| segment.iter().all(|entry| end_offset(entry) <= low);
         let gone: usize = segments[..closed].iter().take_while(behind).map(|segment| segment.len()).sum();
-        let forgotten: Vec<AppliedEntry> = self.entries.drain(..gone).collect();
-        self.flaw = self.flaw.filter(|flaw| forgotten.last().is_none_or(|last| flaw.at > last.index));
-        self.trimmed = forgotten.last().map_or(self.trimmed, |last| last.index);
-        self.runs.extend(forgotten.into_iter().map(|entry| (entry.index, entry.keys)));
+        let deleted: Vec<AppliedEntry> = self.entries.drain(..gone).collect();
+        self.bad_checksum = self.bad_checksum.filter(|marker| deleted.last().is_none_or(|last| marker.at > last.index));
+        self.trimmed = deleted.last().map_or(self.trimmed, |last| last.index);
+        self.runs.extend(deleted.into_iter().map(|entry| (entry.index, entry.keys)));
         let needed = LogIndex(if state.key_count == 0 { u64::MAX } else { state.key_runs_from });
         self.runs.retain(|(at, keys)| *at >= needed && !keys.is_empty());
         needed
@@ -142,18 +149,18 @@ impl Segments {
 
     /// Returns the segment sizes and times that the storage layer reports for retention.
     #[must_use]
-    pub fn survey(&self, low: Offset) -> Held {
+    pub fn survey(&self, low: Offset) -> SegmentSurvey {
         let segments = self.segments();
         let length = |segment: &&[AppliedEntry]| segment.iter().map(size).sum::<u64>();
-        let closed = segments.iter().take(segments.len().saturating_sub(1)).take(SURVEYED_MAX).map(|segment| {
+        let closed = segments.iter().take(segments.len().saturating_sub(1)).take(SURVEY_SEGMENTS_MAX).map(|segment| {
             let last = segment.last().expect("no segment is empty");
-            HeldSegment { end: ends(last), bytes: length(segment), newest: last.log_time }
+            ClosedSegment { end: end_offset(last), bytes: length(segment), newest: last.log_time }
         });
-        Held {
+        SegmentSurvey {
             bytes: segments.iter().map(length).sum(),
             closed: closed.collect(),
-            open: segments.last().map(|segment| (segment[0].log_time, length(segment))),
-            oldest: self.entries.iter().find(|entry| ends(entry) > low).map(|entry| entry.log_time),
+            active: segments.last().map(|segment| (segment[0].log_time, length(segment))),
+            oldest: self.entries.iter().find(|entry| end_offset(entry) > low).map(|entry| entry.log_time),
         }
     }
 
@@ -179,7 +186,7 @@ fn size(entry: &AppliedEntry) -> u64 {
 }
 
 /// Offset after the last record of an entry; zero if it has none.
-fn ends(entry: &AppliedEntry) -> Offset {
+fn end_offset(entry: &AppliedEntry) -> Offset {
     entry.batches.last().map_or(Offset::ZERO, |batch| batch.end_offset)
 }
 

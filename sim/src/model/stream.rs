@@ -15,29 +15,29 @@ pub struct Stream<M> {
     /// Connection ID.
     pub id: u64,
     /// The host that opened it.
-    pub a: Host,
+    pub dialer: Host,
     /// The host that accepted it.
-    pub b: Host,
+    pub acceptor: Host,
     cut_since: Option<Instant>,
     stalled: Vec<(bool, M)>,
 }
 
 /// The result of polling a connection.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Upkeep<M> {
+pub enum StreamState<M> {
     /// Nothing to do.
-    Fine,
+    Idle,
     /// The cut has healed. Send these messages now, in order; `true` means from the dialer to the acceptor.
-    Flows(Vec<(bool, M)>),
+    Resumed(Vec<(bool, M)>),
     /// The connection timed out. Notify both sides.
-    Broken,
+    TimedOut,
 }
 
 impl<M> Stream<M> {
     /// Creates a connection.
     #[must_use]
     pub fn new(id: u64, a: Host, b: Host) -> Self {
-        Self { id, a, b, cut_since: None, stalled: Vec::new() }
+        Self { id, dialer: a, acceptor: b, cut_since: None, stalled: Vec::new() }
     }
 
     /// Writes a message. Returns it if it can be sent now, and buffers it otherwise.
@@ -50,20 +50,20 @@ impl<M> Stream<M> {
     }
 
     /// Advances the keep-alive. Call it periodically; `cut` is true if either direction is cut.
-    pub fn upkeep(&mut self, now: Instant, cut: bool) -> Upkeep<M> {
+    pub fn poll(&mut self, now: Instant, cut: bool) -> StreamState<M> {
         if !cut {
             self.cut_since = None;
             return if self.stalled.is_empty() {
-                Upkeep::Fine
+                StreamState::Idle
             } else {
-                Upkeep::Flows(std::mem::take(&mut self.stalled))
+                StreamState::Resumed(std::mem::take(&mut self.stalled))
             };
         }
         let since = *self.cut_since.get_or_insert(now);
         if now.since(since) >= KEEP_ALIVE {
-            Upkeep::Broken
+            StreamState::TimedOut
         } else {
-            Upkeep::Fine
+            StreamState::Idle
         }
     }
 }

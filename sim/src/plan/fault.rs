@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::corruption::Place;
+use crate::model::corruption::CorruptionSite;
 use crate::model::network::{Host, Impairment};
 
 /// The target of a fault. Roles are resolved when the fault is injected.
@@ -24,13 +24,13 @@ pub enum Target {
 
 /// How a leader is kept from leaving joint consensus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hold {
+pub enum JointFailure {
     /// The leader crashes.
-    Death,
+    Crash,
     /// It is cut off from all other data nodes.
     Cut,
     /// It is cut off from the old configuration and reaches only the new member.
-    OldHalf,
+    CutFromOldConfig,
 }
 
 /// A fault to inject. A `duration` of `None` lasts until the faults heal or the run ends.
@@ -51,7 +51,7 @@ pub enum Fault {
         down: Duration,
     },
     /// SIGTERM: the core shuts down, then the process exits and restarts.
-    Stop {
+    Terminate {
         /// The affected host.
         target: Target,
         /// Downtime.
@@ -62,14 +62,14 @@ pub enum Fault {
         /// The affected host.
         target: Target,
         /// Duration.
-        span: Duration,
+        duration: Duration,
         /// Pause between two events of the next iteration (data nodes only), instead of between iterations.
-        inside: bool,
+        mid_iteration: bool,
     },
     /// The next candidate is paused right after it sends its vote requests.
-    StopCandidate {
+    PauseCandidate {
         /// Duration.
-        span: Duration,
+        duration: Duration,
     },
     /// One direction is cut.
     Cut {
@@ -78,21 +78,21 @@ pub enum Fault {
         /// Receiver.
         to: Target,
         /// Duration.
-        span: Option<Duration>,
+        duration: Option<Duration>,
     },
     /// Both directions between a host and the observers are cut.
     CutObservers {
         /// The affected host.
         target: Target,
         /// Duration.
-        span: Option<Duration>,
+        duration: Option<Duration>,
     },
     /// Both directions between a host and all other hosts are cut.
     Isolate {
         /// The affected host.
         target: Target,
         /// Duration.
-        span: Duration,
+        duration: Duration,
     },
     /// All inbound or all outbound traffic of the target is dropped for the rest of the run.
     OneWay {
@@ -122,17 +122,17 @@ pub enum Fault {
         /// How much longer each flush takes.
         extra: Duration,
         /// Duration.
-        span: Duration,
+        duration: Duration,
     },
     /// The next flush hangs (B4).
     Stall {
         /// The affected host.
         target: Target,
         /// Duration.
-        span: Duration,
+        duration: Duration,
     },
     /// An observer crashes and restarts with data loss (B2): on an empty disk, or without the tail of its log.
-    Forget {
+    ObserverDataLoss {
         /// The affected host.
         target: Target,
         /// Downtime. Long enough for all messages in flight to arrive.
@@ -147,7 +147,7 @@ pub enum Fault {
         /// Fill it to the hard limit.
         full: bool,
         /// Duration.
-        span: Duration,
+        duration: Duration,
     },
     /// The process crashes and the disk loses its newest writes, flushed or not, which leaves a suspect log (B2).
     LoseTail {
@@ -159,12 +159,12 @@ pub enum Fault {
         entries: u64,
     },
     /// Takes a snapshot of the host's disk, for a later rollback.
-    Photograph {
+    SnapshotDisk {
         /// The affected host.
         target: Target,
     },
     /// The host with a disk snapshot crashes and is rolled back to it. Nothing on the host reveals the rollback (B2).
-    PutBack {
+    RollBackDisk {
         /// Downtime.
         down: Duration,
     },
@@ -180,14 +180,14 @@ pub enum Fault {
         /// New offset from the initial time base, in seconds.
         seconds: i64,
         /// The new time is correct, and the application's clock shows it too.
-        right: bool,
+        correct: bool,
     },
     /// An operator accepts the cluster time once it is correct.
     AcceptTime,
     /// All hosts are suspended.
-    Sleep {
+    Suspend {
         /// Duration.
-        span: Duration,
+        duration: Duration,
     },
     /// A forged exit notice claims that a running process is dead.
     ForgedNotice {
@@ -226,18 +226,18 @@ pub enum Fault {
         to: Target,
     },
     /// The host is permanently lost, with its disk and its supervisor (M2).
-    Lose {
+    LoseHost {
         /// The affected host.
         target: Target,
     },
     /// Data on the host's disk is corrupted (B6). A scrub detects it, unless a start or a snapshot transfer does first.
-    Damage {
+    Corrupt {
         /// The affected host.
         target: Target,
         /// The part of the disk to corrupt.
-        place: Place,
+        site: CorruptionSite,
         /// Delay until the scrub. For a lost log tail, the node's downtime.
-        found: Duration,
+        detect_after: Duration,
     },
     /// All observers lose their disks at once (M5). An operator rebuilds the directory.
     LoseObservers {
@@ -245,11 +245,11 @@ pub enum Fault {
         down: Duration,
     },
     /// The observers are cut off from all data nodes except the target.
-    HearOnly {
+    ObserversReachOnly {
         /// The affected host.
         target: Target,
         /// Duration.
-        span: Duration,
+        duration: Duration,
     },
     /// The host is permanently lost and the other two get flush errors, so an operator must intervene (B2).
     LoseMajority {
@@ -258,18 +258,18 @@ pub enum Fault {
     },
     /// All data nodes but one fail at once, as soon as the survivor holds all acknowledged records. An operator
     /// recovers from the survivor (B2).
-    LoseOthers {
+    LoseAllButOne {
         /// Downtime.
         down: Duration,
         /// They return with empty disks. Otherwise they return with their data, after they have been abandoned.
         empty: bool,
     },
     /// The next leader that enters joint consensus crashes or is cut off before it can leave it.
-    HoldLeave {
+    FailInJointConsensus {
         /// Duration.
-        span: Duration,
+        duration: Duration,
         /// The kind of failure.
-        by: Hold,
+        by: JointFailure,
     },
     /// The publishing application is killed and restarts.
     KillApplication {
@@ -284,7 +284,7 @@ pub enum Fault {
     /// An operator deletes the topic and re-creates it with the same name.
     DeleteTopic,
     /// A clone of the node's disk starts on another host and registers with the next incarnation.
-    CopiedDisk {
+    CloneDisk {
         /// The affected host.
         target: Target,
     },

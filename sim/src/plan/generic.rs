@@ -1,11 +1,11 @@
 //! Mode `generic`: random, overlapping faults.
 
-use super::{at, often, Fault, Plan, Target, MS};
-use crate::model::network::{Host, Weather};
-use crate::rng::Chance;
+use super::{at, usually, Fault, Plan, Target, MS};
+use crate::model::network::{Host, LinkConditions};
+use crate::rng::SimRng;
 
 /// Coverage counters that a batch of runs must hit.
-pub(super) const EXERCISES: &[&str] = &[
+pub(super) const REQUIRED_COVERAGE: &[&str] = &[
     "veto silence",
     "veto boot",
     "resigned contact",
@@ -31,64 +31,66 @@ pub(super) const EXERCISES: &[&str] = &[
     "replicas with all their records",
 ];
 
-pub(super) fn draw(chance: &mut Chance) -> Plan {
-    let count = chance.between(3, 14);
-    let mut faults: Vec<_> = (0..count).map(|_| (at(chance.between(3_000, 11_000)), random(chance))).collect();
-    if chance.one_in(150) {
-        faults.push((at(chance.between(4_000, 10_000)), Fault::PowerCut { down: MS(chance.between(200, 2_000)) }));
+pub(super) fn draw(rng: &mut SimRng) -> Plan {
+    let count = rng.between(3, 14);
+    let mut faults: Vec<_> = (0..count).map(|_| (at(rng.between(3_000, 11_000)), random(rng))).collect();
+    if rng.per_mille(150) {
+        faults.push((at(rng.between(4_000, 10_000)), Fault::PowerCut { down: MS(rng.between(200, 2_000)) }));
     }
-    let weather = often(chance, Weather::ROUGH);
-    Plan { tight: chance.one_in(400), ..Plan::healing(faults, 13_000, weather) }
+    let conditions = usually(rng, LinkConditions::LOSSY);
+    Plan { overloaded: rng.per_mille(400), ..Plan::healing(faults, 13_000, conditions) }
 }
 
-fn host(chance: &mut Chance) -> Host {
-    if chance.one_in(650) {
-        Host::Node(chance.between(1, 3))
+fn host(rng: &mut SimRng) -> Host {
+    if rng.per_mille(650) {
+        Host::Node(rng.between(1, 3))
     } else {
-        Host::Observer(chance.between(1, 3))
+        Host::Observer(rng.between(1, 3))
     }
 }
 
-fn node(chance: &mut Chance) -> Target {
-    if chance.one_in(500) {
+fn node(rng: &mut SimRng) -> Target {
+    if rng.per_mille(500) {
         Target::Leader
     } else {
-        Target::Host(Host::Node(chance.between(1, 3)))
+        Target::Host(Host::Node(rng.between(1, 3)))
     }
 }
 
-fn observer(chance: &mut Chance) -> Target {
-    Target::Host(Host::Observer(chance.between(1, 3)))
+fn observer(rng: &mut SimRng) -> Target {
+    Target::Host(Host::Observer(rng.between(1, 3)))
 }
 
-pub(super) fn random(chance: &mut Chance) -> Fault {
-    match chance.between(0, 14) {
-        0 | 1 => Fault::Crash { target: node(chance), down: MS(chance.between(20, 3_000)), notice: chance.one_in(600) },
-        2 => Fault::Crash { target: observer(chance), down: MS(chance.between(20, 4_000)), notice: false },
-        3 => Fault::Pause { target: node(chance), span: MS(chance.between(50, 7_000)), inside: chance.one_in(500) },
+pub(super) fn random(rng: &mut SimRng) -> Fault {
+    match rng.between(0, 14) {
+        0 | 1 => Fault::Crash { target: node(rng), down: MS(rng.between(20, 3_000)), notice: rng.per_mille(600) },
+        2 => Fault::Crash { target: observer(rng), down: MS(rng.between(20, 4_000)), notice: false },
+        3 => {
+            Fault::Pause { target: node(rng), duration: MS(rng.between(50, 7_000)), mid_iteration: rng.per_mille(500) }
+        }
         4 => {
-            let target = Target::Host(host(chance));
-            Fault::Pause { target, span: MS(chance.between(50, 5_000)), inside: false }
+            let target = Target::Host(host(rng));
+            Fault::Pause { target, duration: MS(rng.between(50, 5_000)), mid_iteration: false }
         }
         5 | 6 => Fault::Cut {
-            from: Target::Host(host(chance)),
-            to: Target::Host(host(chance)),
-            span: Some(MS(chance.between(100, 6_000))),
+            from: Target::Host(host(rng)),
+            to: Target::Host(host(rng)),
+            duration: Some(MS(rng.between(100, 6_000))),
         },
-        7 => Fault::CutObservers { target: node(chance), span: Some(MS(chance.between(500, 6_000))) },
+        7 => Fault::CutObservers { target: node(rng), duration: Some(MS(rng.between(500, 6_000))) },
         8 => Fault::SlowDisk {
-            target: node(chance),
-            extra: MS(chance.between(20, 900)),
-            span: MS(chance.between(200, 3_000)),
+            target: node(rng),
+            extra: MS(rng.between(20, 900)),
+            duration: MS(rng.between(200, 3_000)),
         },
-        9 => Fault::FlushError { target: node(chance) },
-        10 => Fault::Stall { target: node(chance), span: MS(chance.between(900, 5_000)) },
-        11 => Fault::Stop { target: node(chance), down: MS(chance.between(20, 2_000)) },
-        12 => Fault::Isolate { target: Target::Host(host(chance)), span: MS(chance.between(100, 5_000)) },
+        9 => Fault::FlushError { target: node(rng) },
+        10 => Fault::Stall { target: node(rng), duration: MS(rng.between(900, 5_000)) },
+        11 => Fault::Terminate { target: node(rng), down: MS(rng.between(20, 2_000)) },
+        12 => Fault::Isolate { target: Target::Host(host(rng)), duration: MS(rng.between(100, 5_000)) },
         13 => {
-            let seconds = i64::try_from(chance.between(0, 1_200)).expect("small") - 600;
-            Fault::WallStep { target: observer(chance), seconds }
+            let seconds = i64::try_from(rng.between(0, 1_200)).expect("small") - 600;
+            Fault::WallStep { target: observer(rng), seconds }
         }
-        _ => Fault::ForgedNotice { target: node(chance) },
+        _ => Fault::ForgedNotice { target: node(rng) },
     }
 }

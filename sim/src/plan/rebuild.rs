@@ -5,11 +5,11 @@
 use quorate_consensus::replica::ObserverLoss;
 
 use super::{at, Fault, Plan, Target, MS};
-use crate::model::network::{Host, Weather};
-use crate::rng::Chance;
+use crate::model::network::{Host, LinkConditions};
+use crate::rng::SimRng;
 
 /// Coverage counters that a batch of runs must hit.
-pub(super) const EXERCISES: &[&str] = &[
+pub(super) const REQUIRED_COVERAGE: &[&str] = &[
     "directories lost",
     "rebuilds refused",
     "rebuilds that wait for a node",
@@ -19,38 +19,38 @@ pub(super) const EXERCISES: &[&str] = &[
     "exit notices",
 ];
 
-pub(super) fn draw(chance: &mut Chance) -> Plan {
+pub(super) fn draw(rng: &mut SimRng) -> Plan {
     let mut faults = Vec::new();
-    let mut t = chance.between(3_000, 4_500);
-    if chance.one_in(300) {
-        let old = Target::Host(Host::Node(chance.between(1, 3)));
-        let away = chance.between(5_000, 6_500);
-        faults.push((at(t), Fault::Isolate { target: old, span: MS(away + 300) }));
+    let mut t = rng.between(3_000, 4_500);
+    if rng.per_mille(300) {
+        let old = Target::Host(Host::Node(rng.between(1, 3)));
+        let away = rng.between(5_000, 6_500);
+        faults.push((at(t), Fault::Isolate { target: old, duration: MS(away + 300) }));
         t += away;
-        faults.push((at(t), Fault::HearOnly { target: old, span: MS(chance.between(1_500, 4_000)) }));
-    } else if chance.one_in(500) {
+        faults.push((at(t), Fault::ObserversReachOnly { target: old, duration: MS(rng.between(1_500, 4_000)) }));
+    } else if rng.per_mille(500) {
         // Only the replicas have seen the newest permits.
-        faults.push((at(t - chance.between(10, 900)), crash(chance, Target::Leader)));
+        faults.push((at(t - rng.between(10, 900)), crash(rng, Target::Leader)));
     }
-    faults.push((at(t), Fault::LoseObservers { down: MS(chance.between(200, 1_500)) }));
-    for _ in 0..chance.between(0, 3) {
-        let when = at(t + chance.between(0, 9_000));
-        let target = Target::Host(Host::Node(chance.between(1, 4)));
-        let span = MS(chance.between(100, 3_000));
+    faults.push((at(t), Fault::LoseObservers { down: MS(rng.between(200, 1_500)) }));
+    for _ in 0..rng.between(0, 3) {
+        let when = at(t + rng.between(0, 9_000));
+        let target = Target::Host(Host::Node(rng.between(1, 4)));
+        let duration = MS(rng.between(100, 3_000));
         faults.push((
             when,
-            match chance.between(0, 3) {
-                0 | 1 => crash(chance, target),
-                2 => Fault::Isolate { target, span },
-                _ => Fault::Pause { target, span, inside: false },
+            match rng.between(0, 3) {
+                0 | 1 => crash(rng, target),
+                2 => Fault::Isolate { target, duration },
+                _ => Fault::Pause { target, duration, mid_iteration: false },
             },
         ));
     }
-    let loss = if chance.one_in(500) { ObserverLoss::ReadIndex } else { ObserverLoss::Stop };
+    let loss = if rng.per_mille(500) { ObserverLoss::ReadIndex } else { ObserverLoss::Stop };
     // Allow time for the observers to start, old leases and permits to expire, and the operator to review the plan.
-    Plan { spare: true, loss, ..Plan::healing(faults, t + 11_000, Weather::CALM) }
+    Plan { spare: true, observer_loss: loss, ..Plan::healing(faults, t + 11_000, LinkConditions::HEALTHY) }
 }
 
-fn crash(chance: &mut Chance, target: Target) -> Fault {
-    Fault::Crash { target, down: MS(chance.between(50, 3_000)), notice: chance.one_in(700) }
+fn crash(rng: &mut SimRng, target: Target) -> Fault {
+    Fault::Crash { target, down: MS(rng.between(50, 3_000)), notice: rng.per_mille(700) }
 }

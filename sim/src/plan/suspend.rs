@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use super::{at, often, Fault, Plan, Target, MS};
-use crate::model::network::Weather;
-use crate::rng::Chance;
+use super::{at, usually, Fault, Plan, Target, MS};
+use crate::model::network::LinkConditions;
+use crate::rng::SimRng;
 
 /// Coverage counters that a batch of runs must hit.
-pub(super) const EXERCISES: &[&str] = &[
+pub(super) const REQUIRED_COVERAGE: &[&str] = &[
     "suspends",
     "trims",
     "replays acknowledged",
@@ -23,30 +23,30 @@ pub(super) const EXERCISES: &[&str] = &[
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-pub(super) fn draw(chance: &mut Chance) -> Plan {
+pub(super) fn draw(rng: &mut SimRng) -> Plan {
     let mut faults = Vec::new();
-    let mut t = chance.between(3_500, 5_000);
-    for _ in 0..chance.between(1, 2) {
+    let mut t = rng.between(3_500, 5_000);
+    for _ in 0..rng.between(1, 2) {
         // Create several segments, and more keys than the minimum that is kept regardless of age.
         faults.push((at(t - 1_000), Fault::Burst { records: 120 }));
         // Producer state is evicted after a week.
-        let hours = *chance.pick(&[25, 25, 26 * 24]);
-        faults.push((at(t), Fault::Sleep { span: HOUR * hours }));
-        for _ in 0..chance.between(1, 4) {
-            let target = *chance.pick(&[Target::Leader, Target::FirstFollower, Target::SecondFollower]);
-            let when = at(t + chance.between(0, 5_000) - 700);
-            let down = MS(chance.between(50, 3_000));
+        let hours = *rng.pick(&[25, 25, 26 * 24]);
+        faults.push((at(t), Fault::Suspend { duration: HOUR * hours }));
+        for _ in 0..rng.between(1, 4) {
+            let target = *rng.pick(&[Target::Leader, Target::FirstFollower, Target::SecondFollower]);
+            let when = at(t + rng.between(0, 5_000) - 700);
+            let down = MS(rng.between(50, 3_000));
             faults.push((
                 when,
-                match chance.between(0, 4) {
-                    0 | 1 => Fault::Crash { target, down, notice: chance.one_in(700) },
-                    2 => Fault::Isolate { target, span: down },
-                    3 => Fault::Pause { target, span: down, inside: false },
-                    _ => Fault::Stop { target, down },
+                match rng.between(0, 4) {
+                    0 | 1 => Fault::Crash { target, down, notice: rng.per_mille(700) },
+                    2 => Fault::Isolate { target, duration: down },
+                    3 => Fault::Pause { target, duration: down, mid_iteration: false },
+                    _ => Fault::Terminate { target, down },
                 },
             ));
         }
-        t += chance.between(5_000, 8_000);
+        t += rng.between(5_000, 8_000);
     }
-    Plan::healing(faults, t, often(chance, Weather::ROUGH))
+    Plan::healing(faults, t, usually(rng, LinkConditions::LOSSY))
 }

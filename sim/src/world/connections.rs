@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_client::core::effect::Tag;
+use quorate_client::core::effect::RequestTag;
 use quorate_consensus::node::NodeEvent;
 use quorate_consensus::observer::ObserverEvent;
 use quorate_consensus::policy::Policy;
@@ -10,34 +10,34 @@ use quorate_proto::ids::{NodeId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 
 use super::observer::{host as observer_host, id_of};
-use super::{Asked, Message, What, World, OBSERVERS, TOPIC};
+use super::{Event, Message, PendingPublish, World, OBSERVERS, TOPIC};
 use crate::model::network::Host;
-use crate::model::stream::{Stream, Upkeep};
+use crate::model::stream::{Stream, StreamState};
 
 /// Share of publishes that a shell refuses in an overloaded run, per mille.
-const SHELL_REFUSES: u64 = 80;
+const SHELL_REFUSAL_PER_MILLE: u64 = 80;
 
 impl<P: Policy> World<P> {
     /// Writes a message to a stream. It is sent, buffered until a cut heals, or lost with the stream.
     pub(crate) fn write(&mut self, stream: u64, forward: bool, message: Message) {
         let Some(entry) = self.streams.get_mut(&stream) else { return };
-        let (from, to) = if forward { (entry.a, entry.b) } else { (entry.b, entry.a) };
+        let (from, to) = if forward { (entry.dialer, entry.acceptor) } else { (entry.acceptor, entry.dialer) };
         let cut = self.net.is_cut(from, to);
         self.net.dropped_by_cut += u64::from(cut);
         if let Some(message) = entry.write(forward, cut, message) {
-            self.travel(stream, forward, message, from, to);
+            self.send_on_stream(stream, forward, message, from, to);
         }
     }
 
-    fn travel(&mut self, stream: u64, forward: bool, message: Message, from: Host, to: Host) {
-        if let Some(at) = self.net.stream(&mut self.chance, self.now, from, to, 3) {
-            self.at(at, What::Arrive(stream, forward, message));
+    fn send_on_stream(&mut self, stream: u64, forward: bool, message: Message, from: Host, to: Host) {
+        if let Some(at) = self.net.stream(&mut self.rng, self.now, from, to, 3) {
+            self.at(at, Event::Arrive(stream, forward, message));
         }
     }
 
     pub(crate) fn arrive(&mut self, stream: u64, forward: bool, message: Message) {
         let Some(entry) = self.streams.get(&stream) else { return };
-        let (a, b) = (entry.a, entry.b);
+        let (a, b) = (entry.dialer, entry.acceptor);
         match (message, forward) {
             (Message::Up(message), true) => {
                 let session = Ticket(stream);
@@ -49,13 +49,14 @@ impl<P: Policy> World<P> {
             }
             (Message::Publish(message), true) => {
                 let Host::Node(id) = b else { return };
-                if self.plan.tight && self.chance.one_in(SHELL_REFUSES) {
-                    self.refuse_at_shell(stream, message.tag, message.maker);
+                if self.plan.overloaded && self.rng.per_mille(SHELL_REFUSAL_PER_MILLE) {
+                    self.refuse_at_shell(stream, message.tag, message.producer);
                     return;
                 }
                 let ticket = Ticket(self.fresh_id());
-                let asked = Asked { stream, tag: message.tag, maker: message.maker, group: message.group };
-                self.tickets.insert((NodeId(id), ticket), asked);
+                let pending =
+                    PendingPublish { stream, tag: message.tag, producer: message.producer, group: message.group };
+                self.tickets.insert((NodeId(id), ticket), pending);
                 let deadline = self.nodes[&NodeId(id)].clock.read(self.now) + message.deadline;
                 self.post_to_node(NodeId(id), super::publish_event(ticket, &message, deadline));
             }
@@ -63,53 +64,53 @@ impl<P: Policy> World<P> {
                 let Host::Node(id) = b else { return };
                 let ticket = Ticket(self.fresh_id());
                 self.read_tickets.insert((NodeId(id), ticket), (stream, read));
-                self.post_to_node(NodeId(id), NodeEvent::ReadLatest { ticket, group });
+                self.post_to_node(NodeId(id), NodeEvent::ReadEndOffset { ticket, group });
             }
             (Message::Key(number, question), true) => {
                 let Host::Node(id) = b else { return };
-                self.key_asked(NodeId(id), stream, number, &question);
+                self.on_key_request(NodeId(id), stream, number, &question);
             }
-            (Message::Take(number, question), true) => {
+            (Message::Takeover(number, question), true) => {
                 let Host::Node(id) = b else { return };
-                self.take_asked(NodeId(id), stream, number, *question);
+                self.on_takeover_request(NodeId(id), stream, number, *question);
             }
-            (Message::Taken(number, answer), false) => self.take_answered(number, &answer),
-            (Message::KeyAnswer(number, result), false) => self.key_answered(number, &result),
-            (Message::ReadAnswer(read, result), false) => self.read_answered(read, *result),
-            (Message::Answer(tag, maker, result), false) => {
+            (Message::TakeoverResponse(number, answer), false) => self.on_takeover_response(number, &answer),
+            (Message::KeyResponse(number, result), false) => self.on_key_response(number, &result),
+            (Message::ReadResponse(read, result), false) => self.on_read_response(read, *result),
+            (Message::PublishResponse(tag, producer, result), false) => {
                 let Host::Node(id) = b else { return };
                 if a != Host::Client {
                     let fenced = result.is_err_and(|refusal| refusal.reason == Reason::ProducerFenced);
                     self.coverage.add("batches of fenced sessions refused", u64::from(fenced));
                     return;
                 }
-                self.client_response(NodeId(id), tag, *result, maker);
+                self.client_response(NodeId(id), tag, *result, producer);
             }
             _ => unreachable!("each message type has one direction"),
         }
     }
 
     /// Refuses a publish because the shell's queue is full. The core never sees it, but may see the next one.
-    fn refuse_at_shell(&mut self, stream: u64, tag: Tag, maker: u64) {
+    fn refuse_at_shell(&mut self, stream: u64, tag: RequestTag, producer: u64) {
         self.coverage.count("refused by the shell");
         let (what, action) = ("this connection's queue is full", "retry later");
         let refusal = Refusal::new(Reason::Busy, what, TOPIC, action).retry_after(Duration::from_millis(20));
-        self.write(stream, false, Message::Answer(tag, maker, Box::new(Err(refusal))));
+        self.write(stream, false, Message::PublishResponse(tag, producer, Box::new(Err(refusal))));
     }
 
     /// Opens a stream if both ends are running and the link is not cut.
     pub(crate) fn open_stream(&mut self, a: Host, b: Host) -> bool {
-        if self.net.is_cut(a, b) || self.net.is_cut(b, a) || !self.runs(a) || !self.runs(b) {
+        if self.net.is_cut(a, b) || self.net.is_cut(b, a) || !self.is_up(a) || !self.is_up(b) {
             return false;
         }
         let id = self.fresh_id();
         self.streams.insert(id, Stream::new(id, a, b));
-        let delay = self.chance.span(Duration::from_micros(200), Duration::from_millis(2));
-        self.after(delay, What::StreamUp(id));
+        let delay = self.rng.duration(Duration::from_micros(200), Duration::from_millis(2));
+        self.after(delay, Event::StreamUp(id));
         true
     }
 
-    fn runs(&self, host: Host) -> bool {
+    fn is_up(&self, host: Host) -> bool {
         match host {
             Host::Node(id) => self.nodes[&NodeId(id)].process.is_some(),
             Host::Observer(_) => self.observers[&id_of(host)].process.is_some(),
@@ -119,10 +120,10 @@ impl<P: Policy> World<P> {
 
     pub(crate) fn stream_up(&mut self, stream: u64) {
         let Some(entry) = self.streams.get(&stream) else { return };
-        match (entry.a, entry.b) {
+        match (entry.dialer, entry.acceptor) {
             (Host::Node(id), b @ Host::Observer(_)) => {
                 self.post_to_observer(id_of(b), ObserverEvent::SessionOpened { session: Ticket(stream) });
-                self.post_to_node(NodeId(id), NodeEvent::SessionUp(id_of(b)));
+                self.post_to_node(NodeId(id), NodeEvent::SessionOpened(id_of(b)));
             }
             (Host::Client, Host::Node(id)) => self.client_link(NodeId(id), true),
             (Host::Reader, Host::Node(_)) => {}
@@ -132,7 +133,7 @@ impl<P: Policy> World<P> {
 
     fn close(&mut self, stream: u64) {
         let Some(entry) = self.streams.remove(&stream) else { return };
-        match (entry.a, entry.b) {
+        match (entry.dialer, entry.acceptor) {
             (Host::Node(id), b @ Host::Observer(_)) => {
                 self.post_to_observer(id_of(b), ObserverEvent::SessionClosed { session: Ticket(stream) });
                 self.post_to_node(NodeId(id), NodeEvent::SessionLost(id_of(b)));
@@ -144,7 +145,8 @@ impl<P: Policy> World<P> {
 
     /// Resets all connections of a process that has exited.
     pub(crate) fn break_streams_of(&mut self, host: Host) {
-        let ids: Vec<u64> = self.streams.values().filter(|s| s.a == host || s.b == host).map(|s| s.id).collect();
+        let ids: Vec<u64> =
+            self.streams.values().filter(|s| s.dialer == host || s.acceptor == host).map(|s| s.id).collect();
         for id in ids {
             self.close(id);
         }
@@ -155,20 +157,20 @@ impl<P: Policy> World<P> {
     }
 
     /// Polls every connection: sends buffered messages, closes timed-out connections and opens missing sessions.
-    pub(crate) fn upkeep(&mut self) {
+    pub(crate) fn poll_connections(&mut self) {
         let now = self.now;
         let ids: Vec<u64> = self.streams.keys().copied().collect();
         for id in ids {
             let Some(stream) = self.streams.get_mut(&id) else { continue };
-            let (a, b) = (stream.a, stream.b);
+            let (a, b) = (stream.dialer, stream.acceptor);
             let cut = self.net.is_cut(a, b) || self.net.is_cut(b, a);
-            match stream.upkeep(now, cut) {
-                Upkeep::Fine => {}
-                Upkeep::Broken => self.close(id),
-                Upkeep::Flows(messages) => {
+            match stream.poll(now, cut) {
+                StreamState::Idle => {}
+                StreamState::TimedOut => self.close(id),
+                StreamState::Resumed(messages) => {
                     for (forward, message) in messages {
                         let (from, to) = if forward { (a, b) } else { (b, a) };
-                        self.travel(id, forward, message, from, to);
+                        self.send_on_stream(id, forward, message, from, to);
                     }
                 }
             }
@@ -176,19 +178,19 @@ impl<P: Policy> World<P> {
         for node in self.data_nodes() {
             for observer in OBSERVERS {
                 let (a, b) = (Host::Node(node.0), observer_host(observer));
-                if !self.streams.values().any(|s| s.a == a && s.b == b) {
+                if !self.streams.values().any(|s| s.dialer == a && s.acceptor == b) {
                     self.open_stream(a, b);
                 }
             }
         }
         for node in self.data_nodes() {
             let (a, b) = (Host::Reader, Host::Node(node.0));
-            if !self.streams.values().any(|s| s.a == a && s.b == b) {
+            if !self.streams.values().any(|s| s.dialer == a && s.acceptor == b) {
                 self.open_stream(a, b);
             }
         }
         self.push_routes();
-        self.look_for_majority();
-        self.after(Duration::from_millis(100), What::Upkeep);
+        self.count_observer_quorum_loss();
+        self.after(Duration::from_millis(100), Event::PollConnections);
     }
 }

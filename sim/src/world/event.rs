@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_client::core::effect::Tag;
-use quorate_client::core::takeover::Answer;
+use quorate_client::core::effect::RequestTag;
+use quorate_client::core::takeover::TakeoverResponse;
 use quorate_consensus::envelope::Envelope;
 use quorate_consensus::node::effect::KeyReport;
 use quorate_consensus::node::event::Publish;
@@ -15,12 +15,12 @@ use quorate_proto::ids::{GroupId, Incarnation, NodeId, Offset, PartitionNo, Term
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Receipt;
 
-use super::workload::key_lookups::KeyQuestion;
-use super::workload::named_producer::TakeQuestion;
+use super::workload::key_lookups::KeyRequest;
+use super::workload::named_producer::TakeoverCall;
 use super::World;
-use crate::model::disk::Free;
+use crate::model::disk::FreeSpace;
 use crate::model::network::Host;
-use crate::model::storage::Parcel;
+use crate::model::storage::SnapshotFiles;
 use crate::plan::Fault;
 
 /// A message on a stream.
@@ -29,24 +29,24 @@ pub(crate) enum Message {
     Up(Box<SessionUp>),
     Down(Box<SessionDown>),
     Publish(Box<PublishMessage>),
-    Answer(Tag, u64, Box<Result<Receipt, Refusal>>),
+    PublishResponse(RequestTag, u64, Box<Result<Receipt, Refusal>>),
     /// A request for a partition's end offset: read ID and group.
     Read(u64, GroupId),
-    ReadAnswer(u64, Box<Result<(Offset, Term), Refusal>>),
+    ReadResponse(u64, Box<Result<(Offset, Term), Refusal>>),
     /// A key lookup or resolve, with its request ID.
-    Key(u64, Box<KeyQuestion>),
-    KeyAnswer(u64, Box<Result<KeyReport, Refusal>>),
+    Key(u64, Box<KeyRequest>),
+    KeyResponse(u64, Box<Result<KeyReport, Refusal>>),
     /// A takeover request of the named producer, with its request ID.
-    Take(u64, Box<TakeQuestion>),
-    Taken(u64, Box<Result<Answer, Refusal>>),
+    Takeover(u64, Box<TakeoverCall>),
+    TakeoverResponse(u64, Box<Result<TakeoverResponse, Refusal>>),
 }
 
 /// A batch in flight to a node. Only the producer that sent it gets the response: 0 is the main producer, and n is the
 /// n-th replay producer.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct PublishMessage {
-    pub tag: Tag,
-    pub maker: u64,
+    pub tag: RequestTag,
+    pub producer: u64,
     pub group: GroupId,
     pub batch: bytes::Bytes,
     pub deadline: Duration,
@@ -54,31 +54,31 @@ pub(crate) struct PublishMessage {
 
 impl PublishMessage {
     /// Wraps a batch that is sent as a unary call.
-    pub(crate) fn alone(group: GroupId, batch: bytes::Bytes) -> Self {
-        Self { tag: Tag(0), maker: 0, group, batch, deadline: Duration::ZERO }
+    pub(crate) fn unary(group: GroupId, batch: bytes::Bytes) -> Self {
+        Self { tag: RequestTag(0), producer: 0, group, batch, deadline: Duration::ZERO }
     }
 }
 
 /// A publish that awaits its response.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct PendingPublish {
     pub stream: u64,
-    pub tag: Tag,
-    pub maker: u64,
+    pub tag: RequestTag,
+    pub producer: u64,
     pub group: GroupId,
 }
 
 /// A scheduled event.
 #[derive(Debug)]
-pub(crate) enum What {
+pub(crate) enum Event {
     /// A process runs one event-loop iteration.
-    Turn(Host, Incarnation),
+    Iteration(Host, Incarnation),
     /// A process's timer fires.
     Tick(Host, Incarnation),
     /// A flush completes.
     Flushed(Host, Incarnation),
     /// A Raft message of one data node arrives at another one.
-    Peer(NodeId, NodeId, Box<Envelope>, Option<Parcel>),
+    Peer(NodeId, NodeId, Box<Envelope>, Option<SnapshotFiles>),
     /// A Raft message arrives at an observer.
     ObserverPeer(NodeId, Box<Envelope>),
     /// A last-heard table arrives at an observer.
@@ -104,21 +104,21 @@ pub(crate) enum What {
     EndCut(Host, Host),
     EndSlow(NodeId),
     /// A data node's disk is scrubbed (B6).
-    ReadBack(NodeId),
+    Scrub(NodeId),
     /// The operator takes the next runbook step.
-    Operate,
+    OperatorStep,
     /// The operator checks the cluster time.
     AcceptTime,
     /// Space is freed on a disk.
-    Emptied(Host),
-    Upkeep,
+    FreeDisk(Host),
+    PollConnections,
     Heal,
     Produce,
     Read,
     /// The workload looks up or resolves a key.
-    AskKey,
-    Decide,
-    AskAgain(Box<KeyQuestion>),
+    LookUpKey,
+    ResolveAbandoned,
+    DuplicateKeyRequest(Box<KeyRequest>),
     ClientWake,
     /// A connection attempt of the client was refused.
     LinkRefused(NodeId),
@@ -126,57 +126,57 @@ pub(crate) enum What {
     /// The application starts. Carries the number of the start.
     Launch(u64),
     /// A takeover request times out: start number, partition and request ID.
-    AskToTake(u64, PartitionNo, u64),
+    TakeoverTimeout(u64, PartitionNo, u64),
 }
 
 impl<P: Policy> World<P> {
-    pub(crate) fn happen(&mut self, what: What) {
-        match what {
-            What::Turn(Host::Node(id), incarnation) => self.node_turn(NodeId(id), incarnation),
-            What::Turn(Host::Observer(id), incarnation) => self.observer_turn(NodeId(id), incarnation),
-            What::Tick(host, incarnation) => self.tick(host, incarnation),
-            What::Flushed(Host::Node(id), incarnation) => self.node_flushed(NodeId(id), incarnation),
-            What::Flushed(Host::Observer(id), incarnation) => self.observer_flushed(NodeId(id), incarnation),
-            What::Turn(..) | What::Flushed(..) => unreachable!("applications have no event loop or disk"),
-            What::Peer(from, to, envelope, parcel) => self.node_peer(from, to, envelope, parcel),
-            What::ObserverPeer(to, envelope) => self.post_to_observer(to, ObserverEvent::Peer(envelope)),
-            What::Gossip(to, table) => self.post_to_observer(to, ObserverEvent::LastHeard(table)),
-            What::ToNode(to, incarnation, event) => {
+    pub(crate) fn dispatch(&mut self, scheduled: Event) {
+        match scheduled {
+            Event::Iteration(Host::Node(id), incarnation) => self.node_iteration(NodeId(id), incarnation),
+            Event::Iteration(Host::Observer(id), incarnation) => self.observer_iteration(NodeId(id), incarnation),
+            Event::Tick(host, incarnation) => self.tick(host, incarnation),
+            Event::Flushed(Host::Node(id), incarnation) => self.node_flushed(NodeId(id), incarnation),
+            Event::Flushed(Host::Observer(id), incarnation) => self.observer_flushed(NodeId(id), incarnation),
+            Event::Iteration(..) | Event::Flushed(..) => unreachable!("applications have no event loop or disk"),
+            Event::Peer(from, to, envelope, parcel) => self.node_peer(from, to, envelope, parcel),
+            Event::ObserverPeer(to, envelope) => self.post_to_observer(to, ObserverEvent::Peer(envelope)),
+            Event::Gossip(to, table) => self.post_to_observer(to, ObserverEvent::Gossip(table)),
+            Event::ToNode(to, incarnation, event) => {
                 if self.nodes[&to].incarnation == incarnation {
                     self.post_to_node(to, *event);
                 }
             }
-            What::ToObserver(to, incarnation, event) => {
+            Event::ToObserver(to, incarnation, event) => {
                 if self.observers[&to].incarnation == incarnation {
                     self.post_to_observer(to, *event);
                 }
             }
-            What::Arrive(stream, forward, message) => self.arrive(stream, forward, message),
-            What::Emptied(host) => self.set_free(host, Free::PLENTY),
-            What::StreamUp(stream) => self.stream_up(stream),
-            What::Close(stream) => self.break_stream(stream),
-            What::Notice(notice, again) => self.notice(notice, again),
-            What::Kill(id, incarnation, down) => self.kill(id, incarnation, down),
-            What::Start(host) => self.start(host),
-            What::Resume(host) => self.resume(host),
-            What::Fault(fault) => self.strike(fault),
-            What::EndCut(from, to) => self.end_cut(from, to),
-            What::EndSlow(id) => self.node_mut(id).disk.slow = Duration::ZERO,
-            What::ReadBack(id) => self.read_back(id),
-            What::Operate => self.operate(),
-            What::AcceptTime => self.accept_time(),
-            What::Upkeep => self.upkeep(),
-            What::Heal => self.heal(),
-            What::Produce => self.produce(),
-            What::Read => self.read(),
-            What::AskKey => self.ask_key(),
-            What::Decide => self.decide_given_up(),
-            What::AskAgain(question) => self.ask_about(*question),
-            What::ClientWake => self.client_wake(),
-            What::LinkRefused(node) => self.client_link(node, false),
-            What::Replay => self.replay(),
-            What::Launch(start) => self.launch(start),
-            What::AskToTake(start, partition, number) => self.ask_to_take_again(start, partition, number),
+            Event::Arrive(stream, forward, message) => self.arrive(stream, forward, message),
+            Event::FreeDisk(host) => self.set_free_space(host, FreeSpace::PLENTY),
+            Event::StreamUp(stream) => self.stream_up(stream),
+            Event::Close(stream) => self.break_stream(stream),
+            Event::Notice(notice, again) => self.notice(notice, again),
+            Event::Kill(id, incarnation, down) => self.kill(id, incarnation, down),
+            Event::Start(host) => self.start(host),
+            Event::Resume(host) => self.resume(host),
+            Event::Fault(fault) => self.inject(fault),
+            Event::EndCut(from, to) => self.end_cut(from, to),
+            Event::EndSlow(id) => self.node_mut(id).disk.extra_latency = Duration::ZERO,
+            Event::Scrub(id) => self.scrub(id),
+            Event::OperatorStep => self.operator_step(),
+            Event::AcceptTime => self.accept_time(),
+            Event::PollConnections => self.poll_connections(),
+            Event::Heal => self.heal(),
+            Event::Produce => self.produce(),
+            Event::Read => self.read(),
+            Event::LookUpKey => self.look_up_key(),
+            Event::ResolveAbandoned => self.resolve_abandoned(),
+            Event::DuplicateKeyRequest(question) => self.send_key_request(*question),
+            Event::ClientWake => self.client_wake(),
+            Event::LinkRefused(node) => self.client_link(node, false),
+            Event::Replay => self.replay(),
+            Event::Launch(start) => self.launch(start),
+            Event::TakeoverTimeout(start, partition, number) => self.retry_takeover(start, partition, number),
         }
     }
 }

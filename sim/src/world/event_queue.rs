@@ -3,40 +3,40 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::What;
+use super::Event;
 use crate::time::Instant;
 
 /// Scheduled events. The events stay in their slots; only small keys move in the heap.
 #[derive(Debug, Default)]
-pub(super) struct Queue {
+pub(super) struct EventQueue {
     /// Time, insertion number and slot of each event.
     heap: BinaryHeap<Reverse<(Instant, u64, usize)>>,
-    places: Vec<Option<What>>,
+    slots: Vec<Option<Event>>,
     free: Vec<usize>,
-    asked: u64,
+    inserted: u64,
 }
 
-impl Queue {
-    pub(super) fn push(&mut self, at: Instant, what: What) {
-        let place = match self.free.pop() {
-            Some(place) => {
-                self.places[place] = Some(what);
-                place
+impl EventQueue {
+    pub(super) fn push(&mut self, at: Instant, event: Event) {
+        let slot = match self.free.pop() {
+            Some(slot) => {
+                self.slots[slot] = Some(event);
+                slot
             }
             None => {
-                self.places.push(Some(what));
-                self.places.len() - 1
+                self.slots.push(Some(event));
+                self.slots.len() - 1
             }
         };
-        self.asked += 1;
-        self.heap.push(Reverse((at, self.asked, place)));
+        self.inserted += 1;
+        self.heap.push(Reverse((at, self.inserted, slot)));
     }
 
-    pub(super) fn pop(&mut self) -> Option<(Instant, What)> {
-        let Reverse((at, _, place)) = self.heap.pop()?;
-        self.free.push(place);
-        let what = self.places[place].take().expect("every heap entry has a filled slot");
-        Some((at, what))
+    pub(super) fn pop(&mut self) -> Option<(Instant, Event)> {
+        let Reverse((at, _, slot)) = self.heap.pop()?;
+        self.free.push(slot);
+        let event = self.slots[slot].take().expect("every heap entry has a filled slot");
+        Some((at, event))
     }
 }
 
@@ -46,14 +46,14 @@ mod tests {
 
     #[test]
     fn events_are_ordered_by_time_and_then_by_insertion() {
-        let mut queue = Queue::default();
+        let mut queue = EventQueue::default();
         for (at, read) in [(5, 1), (3, 2), (5, 3), (3, 4)] {
-            queue.push(Instant(at), What::StreamUp(read));
+            queue.push(Instant(at), Event::StreamUp(read));
         }
         let mut seen = Vec::new();
-        while let Some((at, What::StreamUp(read))) = queue.pop() {
+        while let Some((at, Event::StreamUp(read))) = queue.pop() {
             if read == 2 {
-                queue.push(Instant(4), What::StreamUp(9));
+                queue.push(Instant(4), Event::StreamUp(9));
             }
             seen.push((at.0, read));
         }

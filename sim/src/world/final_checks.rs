@@ -14,33 +14,37 @@ use crate::plan::{Fault, Mode};
 use crate::time::Instant;
 
 /// Bound on recovery after a permanent fault: the objective of 2.0 s, plus 1 s for the coarseness of the workload.
-const SERVE_AGAIN: Duration = Duration::from_millis(3_000);
+const RECOVERY_BOUND: Duration = Duration::from_millis(3_000);
 /// Bound on recovery after the leader loses the observers: 7.75 s for the lease to expire, plus the bound above.
-const SERVE_AGAIN_BY_LEASE: Duration = Duration::from_millis(11_000);
+const LEASE_RECOVERY_BOUND: Duration = Duration::from_millis(11_000);
 /// Longest allowed gap in acknowledgements after a one-way cut. The objective is 2.0 s in 99 % of runs.
-const PAUSE: Duration = Duration::from_millis(2_250);
+const MAX_ACK_GAP: Duration = Duration::from_millis(2_250);
 /// Bound on recovery after all faults have healed.
-const SERVE_HEALED: Duration = Duration::from_secs(15);
+const HEALED_RECOVERY_BOUND: Duration = Duration::from_secs(15);
 /// A record sent at most this long before the end of sending must be acknowledged.
 const SLACK: Duration = Duration::from_millis(500);
 /// The same limit in an overloaded run, where the backlog from the faults is served first.
-const TIGHT_SLACK: Duration = Duration::from_millis(4_000);
+const OVERLOADED_SLACK: Duration = Duration::from_millis(4_000);
 
 /// Time after the last outcome for the followers to apply all entries before the final checks.
-const AFTERMATH: Duration = Duration::from_millis(1_000);
+const SETTLE_TIME: Duration = Duration::from_millis(1_000);
 
 impl<P: Policy> World<P> {
     /// Returns true once every record has an outcome and the cluster has had time to settle.
     pub(crate) fn is_over(&mut self) -> bool {
-        if self.now < self.plan.stop || self.awaits_members() {
+        if self.now < self.plan.stop || self.checks_membership() {
             return false;
         }
-        if self.client.waiting() > 0 || !self.questions.all_decided() || self.is_starting() || self.healed.is_none() {
+        if self.client.buffered_records() > 0
+            || !self.key_requests.all_resolved()
+            || self.is_starting()
+            || self.healed.is_none()
+        {
             self.settled = None;
             return false;
         }
         let settled = *self.settled.get_or_insert(self.now);
-        self.now >= settled + AFTERMATH
+        self.now >= settled + SETTLE_TIME
     }
 
     pub(crate) fn finish(&mut self) {
@@ -56,13 +60,13 @@ impl<P: Policy> World<P> {
         for (_, groups) in self.client.topics.clone() {
             groups.into_iter().for_each(|group| self.check_partition(group));
         }
-        self.groups.clone().into_iter().for_each(|group| self.check_kept(group));
-        self.check_namesakes();
-        self.check_ageing();
+        self.groups.clone().into_iter().for_each(|group| self.check_retained(group));
+        self.check_topic_isolation();
+        self.check_expiry_resumed();
         self.check_source();
         self.check_liveness();
         self.check_slow_links();
-        self.check_decided();
+        self.check_resolved();
         self.check_caught_up();
         self.check_members();
         let result = match self.mode {
@@ -78,15 +82,15 @@ impl<P: Policy> World<P> {
         let log = checkers.offsets.log(group);
         let client = &self.client;
         let append = |offset, value: &bytes::Bytes| {
-            let began = client.began.get(value).copied().unwrap_or_default();
-            linearizability::Append { began, ended: checkers.durable.first(group, offset) }
+            let began = client.first_sent_at.get(value).copied().unwrap_or_default();
+            linearizability::Append { began, ended: checkers.acknowledged.first_acknowledged_at(group, offset) }
         };
         let results = [
-            checkers.durable.check(now, group, &log),
+            checkers.acknowledged.check(now, group, &log),
             duplicates::check(now, group, &log, &client.refused),
-            checkers.fates.check(now, group, &log),
+            checkers.key_outcomes.check(now, group, &log),
             ordering::check(now, group, &log, &client.raced),
-            checkers.linear.check(now, group, &log, append),
+            checkers.read_history.check(now, group, &log, append),
         ];
         for result in results {
             self.check(result);
@@ -101,9 +105,9 @@ impl<P: Policy> World<P> {
         for no in 0..PARTITIONS {
             let Some(group) = self.group_of(PartitionNo(no)) else { continue };
             let Some(leader) = self.checkers.serving.holder(self.now, group) else { continue };
-            let end = |id: NodeId| self.nodes[&id].process.as_ref()?.core.range(group).map(|(.., high)| high);
+            let end = |id: NodeId| self.nodes[&id].process.as_ref()?.core.applied_range(group).map(|(.., high)| high);
             let Some(high) = end(leader) else { continue };
-            let members = self.data_nodes().iter().copied().filter(|id| self.ought_to_have_all(*id, group));
+            let members = self.data_nodes().iter().copied().filter(|id| self.must_be_caught_up(*id, group));
             let members: Vec<_> = members.map(|id| (id, end(id).unwrap_or_default())).collect();
             self.coverage.add("members that caught up", members.len() as u64);
             let result = catch_up::check(self.now, group, high, members);
@@ -112,14 +116,15 @@ impl<P: Policy> World<P> {
     }
 
     /// Returns true if the member is running and no disk fault excuses it from having all records.
-    fn ought_to_have_all(&self, id: NodeId, group: GroupId) -> bool {
+    fn must_be_caught_up(&self, id: NodeId, group: GroupId) -> bool {
         let node = &self.nodes[&id];
         let status = node.process.as_ref().and_then(|process| process.core.partition(group, node.clock.read(self.now)));
         let Some(report) = status.map(|status| status.report) else { return false };
         // A rolled-back host may have lost entries that only its leader knew it had. It is quarantined and replaced
         // after 30 s (M1), which is after these runs end.
-        let forgot = self.mode == Mode::PutBack && report.role == Role::Quarantined;
-        let excused = self.awaits_members() && (report.role == Role::Quarantined || node.known_damage(group).is_some());
+        let forgot = self.mode == Mode::DiskRollback && report.role == Role::Quarantined;
+        let excused =
+            self.checks_membership() && (report.role == Role::Quarantined || node.known_corruption(group).is_some());
         !report.learner && !report.suspect_log && !excused && !forgot
     }
 
@@ -131,30 +136,30 @@ impl<P: Policy> World<P> {
         };
         for group in self.groups.clone() {
             let leader = self.checkers.serving.holder(self.now, group);
-            let changed = self.changed_at.get(&group).copied().unwrap_or_default();
+            let changed = self.leader_changed_at.get(&group).copied().unwrap_or_default();
             self.check(slow_links::moved(self.now, group, (victim, began), (leader, changed)));
         }
     }
 
     fn check_liveness(&mut self) {
         let bound = match (self.healed, self.fault_began, self.mode) {
-            (Some(at), ..) => at + SERVE_HEALED,
-            (None, Some(at), Mode::Deaf) if self.leader_lost_observers() => at + SERVE_AGAIN_BY_LEASE,
-            (None, Some(at), Mode::Deaf) => at + SERVE_AGAIN,
+            (Some(at), ..) => at + HEALED_RECOVERY_BOUND,
+            (None, Some(at), Mode::OneWayCut) if self.leader_lost_observers() => at + LEASE_RECOVERY_BOUND,
+            (None, Some(at), Mode::OneWayCut) => at + RECOVERY_BOUND,
             (None, Some(at), Mode::SlowLinks) if self.slow_leader.is_some() => at + slow_links::BOUND,
             // The leader must serve to the end, long after its last lease.
             (None, Some(_), Mode::ReadIndex) => self.plan.end,
             _ => return,
         };
-        let slack = if self.plan.tight { TIGHT_SLACK } else { SLACK };
+        let slack = if self.plan.overloaded { OVERLOADED_SLACK } else { SLACK };
         let due = bound.min(Instant(self.plan.stop.0 - u64::try_from(slack.as_nanos()).expect("small")));
         let mut all_serve = true;
         for no in 0..PARTITIONS {
             let partition = PartitionNo(no);
             // Only modes that lose or corrupt disks may leave a partition unable to elect a leader.
-            if self.healed.is_some() && self.awaits_members() && !self.could_serve(partition) {
+            if self.healed.is_some() && self.checks_membership() && !self.could_serve(partition) {
                 self.coverage.count("left without a majority");
-                self.check_told(partition);
+                self.check_explanation(partition);
                 all_serve = false;
                 continue;
             }
@@ -164,26 +169,28 @@ impl<P: Policy> World<P> {
                 self.coverage.count("served without a lease");
             }
             self.check(result);
-            if self.mode == Mode::Deaf {
+            if self.mode == Mode::OneWayCut {
                 let pause = self.client.pauses.get(&partition).copied().unwrap_or_default();
-                self.check(availability::paused(self.now, partition, pause, PAUSE));
+                self.check(availability::check_pause(self.now, partition, pause, MAX_ACK_GAP));
             }
         }
-        if self.healed.is_some() && all_serve && !self.plan.tight {
-            let result = availability::settled(self.now, self.client.waiting(), || self.client.waits_for());
+        if self.healed.is_some() && all_serve && !self.plan.overloaded {
+            let result = availability::check_completed(self.now, self.client.buffered_records(), || {
+                self.client.describe_buffered()
+            });
             self.check(result);
         }
     }
 
     /// Checks the observer leader's explanation for a partition that cannot elect a leader.
-    fn check_told(&mut self, partition: PartitionNo) {
+    fn check_explanation(&mut self, partition: PartitionNo) {
         let Some(group) = self.group_of(partition).filter(|group| self.is_between_memberships(*group)) else { return };
         let says = self.observers.values().find_map(|observer| {
             let core = observer.process.as_ref().map(|process| &process.core).filter(|core| core.is_leading())?;
-            core.why(group, observer.clock.read(self.now))
+            core.explain(group, observer.clock.read(self.now))
         });
         if let Some(explanation) = says {
-            self.check(availability::told(self.now, partition, explanation.state));
+            self.check(availability::check_explanation(self.now, partition, explanation.state));
         }
     }
 
@@ -203,10 +210,10 @@ impl<P: Policy> World<P> {
     }
 
     /// Removes the suspect-log marker once the core trusts its log again (B2). This holds for all later starts.
-    pub(crate) fn trust_log_again(&mut self, id: NodeId) {
+    pub(crate) fn clear_suspect_marker(&mut self, id: NodeId) {
         let node = &self.nodes[&id];
         let clock = node.clock.read(self.now);
-        if node.suspect && node.process.as_ref().is_some_and(|process| process.core.trusts_its_log(clock)) {
+        if node.suspect && node.process.as_ref().is_some_and(|process| process.core.all_logs_trusted(clock)) {
             self.node_mut(id).suspect = false;
             self.coverage.count("suspect logs cleared");
         }

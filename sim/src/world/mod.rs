@@ -26,21 +26,21 @@ use quorate_consensus::timing::Timing;
 use quorate_proto::ids::{GroupId, Incarnation, NodeId, ReplicaId, Term, Ticket};
 
 pub use crate::hosts::{NODES, OBSERVERS, SPARE};
-pub(crate) use event::{publish_event, Asked, Message, PublishMessage, What};
+pub(crate) use event::{publish_event, Event, Message, PendingPublish, PublishMessage};
 
-use event_queue::Queue;
+use event_queue::EventQueue;
 
 use crate::checker::{Checkers, Violation, NEEDS_BOUNDED_CLOCKS};
 use crate::coverage::Coverage;
 use crate::model::client::Client;
 use crate::model::data_node::DataNode;
-use crate::model::network::{Host, Network, Weather};
+use crate::model::network::{Host, LinkConditions, Network};
 use crate::model::observer_node::ObserverNode;
 use crate::model::stream::Stream;
-use crate::plan::{Hold, Mode, Plan};
-use crate::rng::Chance;
+use crate::plan::{JointFailure, Mode, Plan};
+use crate::rng::SimRng;
 use crate::time::{HostClock, Instant};
-use crate::trace::{Lines, Trace};
+use crate::trace::{Trace, TraceMode};
 
 /// The data nodes including the spare, which has its own fault domain and starts after the topic is created.
 const WITH_SPARE: [NodeId; 4] = [NODES[0], NODES[1], NODES[2], SPARE];
@@ -49,11 +49,11 @@ pub const TOPIC: &str = "default/orders";
 /// Its number of partitions.
 pub const PARTITIONS: u32 = 2;
 /// The assumed bound on clock drift, in parts per million. Above it, only clock-independent invariants are checked.
-const BOUND_PPM: i64 = 10_000;
+const MAX_DRIFT_PPM: i64 = 10_000;
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct RunResult {
     /// The seed.
     pub seed: u64,
     /// The mode.
@@ -72,18 +72,18 @@ pub struct World<P: Policy> {
     pub(crate) mode: Mode,
     pub(crate) plan: Plan,
     pub(crate) now: Instant,
-    pub(crate) chance: Chance,
+    pub(crate) rng: SimRng,
     pub(crate) net: Network,
     pub(crate) timing: Timing,
-    queue: Queue,
+    queue: EventQueue,
     pub(crate) nodes: BTreeMap<NodeId, DataNode<P>>,
     pub(crate) observers: BTreeMap<NodeId, ObserverNode<P>>,
     pub(crate) client: Client,
     pub(crate) streams: BTreeMap<u64, Stream<Message>>,
     pub(crate) next_id: u64,
     /// Publishes that await a response from a node.
-    pub(crate) tickets: BTreeMap<(NodeId, Ticket), Asked>,
-    pub(crate) noticed: BTreeMap<NodeId, Incarnation>,
+    pub(crate) tickets: BTreeMap<(NodeId, Ticket), PendingPublish>,
+    pub(crate) acked_exits: BTreeMap<NodeId, Incarnation>,
     /// Exit notices in flight.
     pub(crate) notices: BTreeMap<Ticket, (NodeId, Incarnation)>,
     pub(crate) newest_routes: Option<(u64, Arc<TopicRoutes>)>,
@@ -91,7 +91,7 @@ pub struct World<P: Policy> {
     pub(crate) read_tickets: BTreeMap<(NodeId, Ticket), (u64, u64)>,
     pub(crate) reads: BTreeMap<u64, (GroupId, NodeId, Instant)>,
     /// Key lookups and resolves in flight.
-    pub(crate) questions: workload::key_lookups::Questions,
+    pub(crate) key_requests: workload::key_lookups::KeyRequests,
     /// Clock jumps and suspends so far.
     pub(crate) clocks: faults::clocks::Clocks,
     /// Startup state of the application with a named producer.
@@ -103,15 +103,15 @@ pub struct World<P: Policy> {
     /// Group of each partition, once known.
     pub(crate) groups: Vec<GroupId>,
     /// When each group's leader was last elected or handed off.
-    pub(crate) changed_at: BTreeMap<GroupId, Instant>,
+    pub(crate) leader_changed_at: BTreeMap<GroupId, Instant>,
     /// ID of the next topic. All topics have the same name.
-    pub(crate) topics: u64,
+    pub(crate) next_topic_id: u64,
     /// The leader whose own links were impaired.
     pub(crate) slow_leader: Option<NodeId>,
     /// Pause the next candidate for this long.
-    pub(crate) stop_candidate: Option<Duration>,
+    pub(crate) pause_candidate: Option<Duration>,
     /// Fail the next leader that enters joint consensus.
-    pub(crate) hold_leave: Option<(Duration, Hold)>,
+    pub(crate) joint_failure: Option<(Duration, JointFailure)>,
     /// The simulated operator, who follows the runbooks.
     pub(crate) operator: Option<faults::operator::Operator>,
     /// Elections won in the current iteration. They are checked after its writes.
@@ -134,7 +134,9 @@ fn timing_of(mode: Mode) -> Timing {
     let (ms, usual) = (Duration::from_millis, Timing::default());
     let repairs = Timing { repair_after: ms(1_500), ..usual.clone() };
     match mode {
-        Mode::Repair | Mode::Joint | Mode::Damage | Mode::Move | Mode::Operator | Mode::Survivor => repairs,
+        Mode::Repair | Mode::JointConsensus | Mode::Corruption | Mode::Move | Mode::BreakGlass | Mode::SoleSurvivor => {
+            repairs
+        }
         Mode::Rebuild => Timing { lease: ms(4_000), lease_renew: ms(2_000), permit_valid: ms(2_000), ..repairs },
         _ => usual,
     }
@@ -143,71 +145,72 @@ fn timing_of(mode: Mode) -> Timing {
 impl<P: Policy> World<P> {
     /// Creates a run, fully determined by the seed and the mode.
     #[must_use]
-    pub fn new(seed: u64, mode: Mode, lines: Lines) -> Self {
-        let mut chance = Chance::new(seed);
-        let plan = Plan::draw(mode, &mut chance);
-        Self::with(seed, mode, plan, chance, lines)
+    pub fn new(seed: u64, mode: Mode, lines: TraceMode) -> Self {
+        let mut rng = SimRng::new(seed);
+        let plan = Plan::draw(mode, &mut rng);
+        Self::with(seed, mode, plan, rng, lines)
     }
 
     /// Creates a fault-free run.
     #[must_use]
-    pub fn quiet(seed: u64, plan: Plan, lines: Lines) -> Self {
-        Self::with(seed, Mode::Quiet, plan, Chance::new(seed), lines)
+    pub fn quiet(seed: u64, plan: Plan, lines: TraceMode) -> Self {
+        Self::with(seed, Mode::Quiet, plan, SimRng::new(seed), lines)
     }
 
     /// Creates a run of `count` consecutive failovers with one producer.
     #[must_use]
-    pub fn failovers(seed: u64, count: u64, impatient: bool, lines: Lines) -> Self {
-        let mut chance = Chance::new(seed);
-        let plan = Plan::failovers(count, impatient, &mut chance);
-        Self::with(seed, Mode::Failovers, plan, chance, lines)
+    pub fn failovers(seed: u64, count: u64, short_timeout: bool, lines: TraceMode) -> Self {
+        let mut rng = SimRng::new(seed);
+        let plan = Plan::failovers(count, short_timeout, &mut rng);
+        Self::with(seed, Mode::Failovers, plan, rng, lines)
     }
 
-    fn with(seed: u64, mode: Mode, plan: Plan, mut chance: Chance, lines: Lines) -> Self {
+    fn with(seed: u64, mode: Mode, plan: Plan, mut rng: SimRng, lines: TraceMode) -> Self {
         let drift = plan.drift_ppm;
         let mut clock = || {
-            let rate = i64::try_from(chance.between(0, 2 * drift.unsigned_abs())).expect("small") - drift;
-            HostClock::new(chance.between(1_000_000_000_000, 9_000_000_000_000), rate)
+            let rate = i64::try_from(rng.between(0, 2 * drift.unsigned_abs())).expect("small") - drift;
+            HostClock::new(rng.between(1_000_000_000_000, 9_000_000_000_000), rate)
         };
-        let (tight, loss, keys_in_memory) = (plan.tight, plan.loss, plan.keys_in_memory);
-        let nodes = NODES.map(|id| (id, DataNode { tight, loss, keys_in_memory, ..DataNode::new(id, clock()) }));
+        let (overloaded, loss, keys_in_memory) = (plan.overloaded, plan.observer_loss, plan.keys_in_memory);
+        let nodes = NODES
+            .map(|id| (id, DataNode { overloaded, observer_loss: loss, keys_in_memory, ..DataNode::new(id, clock()) }));
         let observers = OBSERVERS.map(|id| (id, ObserverNode::new(id, clock())));
         let mut client = Client::new(clock());
-        (client.batch_bytes, client.deadline) = (plan.batch_bytes, plan.deadline);
+        (client.batch_bytes, client.delivery_timeout) = (plan.batch_bytes, plan.delivery_timeout);
         let mut nodes = BTreeMap::from(nodes);
         if plan.spare {
-            nodes.insert(SPARE, DataNode { loss: plan.loss, ..DataNode::new(SPARE, clock()) });
+            nodes.insert(SPARE, DataNode { observer_loss: plan.observer_loss, ..DataNode::new(SPARE, clock()) });
         }
         let mut world = Self {
             mode,
             plan,
             now: Instant::default(),
-            chance,
-            net: Network::new(Weather::CALM),
+            rng,
+            net: Network::new(LinkConditions::HEALTHY),
             timing: timing_of(mode),
-            queue: Queue::default(),
+            queue: EventQueue::default(),
             nodes,
             observers: observers.into(),
             client,
             streams: BTreeMap::new(),
             next_id: 1,
             tickets: BTreeMap::new(),
-            noticed: BTreeMap::new(),
+            acked_exits: BTreeMap::new(),
             notices: BTreeMap::new(),
             newest_routes: None,
             read_tickets: BTreeMap::new(),
             reads: BTreeMap::new(),
-            questions: workload::key_lookups::Questions::default(),
+            key_requests: workload::key_lookups::KeyRequests::default(),
             clocks: faults::clocks::Clocks::default(),
             application: workload::named_producer::Application::default(),
             members: BTreeMap::new(),
             hosted: BTreeMap::new(),
             groups: Vec::new(),
-            changed_at: BTreeMap::new(),
-            topics: 43,
+            leader_changed_at: BTreeMap::new(),
+            next_topic_id: 43,
             slow_leader: None,
-            stop_candidate: None,
-            hold_leave: None,
+            pause_candidate: None,
+            joint_failure: None,
             operator: None,
             elected: Vec::new(),
             checkers: Checkers::default(),
@@ -226,18 +229,18 @@ impl<P: Policy> World<P> {
 
     fn set_up(&mut self) {
         for id in OBSERVERS {
-            self.after(Duration::ZERO, What::Start(Host::Observer(id.0)));
+            self.after(Duration::ZERO, Event::Start(Host::Observer(id.0)));
         }
         for id in NODES {
-            self.after(Duration::from_millis(100), What::Start(Host::Node(id.0)));
+            self.after(Duration::from_millis(100), Event::Start(Host::Node(id.0)));
         }
         if self.plan.spare {
-            self.after(Duration::from_millis(2_000), What::Start(Host::Node(SPARE.0)));
+            self.after(Duration::from_millis(2_000), Event::Start(Host::Node(SPARE.0)));
         }
-        self.after(Duration::from_millis(150), What::Upkeep);
-        self.after(Duration::from_millis(1_500), What::Produce);
-        self.after(Duration::from_millis(1_500), What::Read);
-        if matches!(self.mode, Mode::Leap | Mode::Sleep) {
+        self.after(Duration::from_millis(150), Event::PollConnections);
+        self.after(Duration::from_millis(1_500), Event::Produce);
+        self.after(Duration::from_millis(1_500), Event::Read);
+        if matches!(self.mode, Mode::ClockJump | Mode::Suspend) {
             // Also replay and look up old records.
             self.client.recent = usize::MAX;
         }
@@ -245,36 +248,36 @@ impl<P: Policy> World<P> {
             // No other workload replays or voids its records, so all of them must reach the log.
             self.application.named = true;
             self.client.named = true;
-            self.after(Duration::from_millis(1_400), What::Launch(0));
-        } else if self.plan.deadline.is_some() {
+            self.after(Duration::from_millis(1_400), Event::Launch(0));
+        } else if self.plan.delivery_timeout.is_some() {
             // Include the abandoned records in the lookups.
             self.client.recent = 2 * crate::plan::IN_FLIGHT as usize;
-            self.after(Duration::from_millis(1_800), What::Decide);
-            self.after(Duration::from_millis(1_800), What::AskKey);
-        } else if !matches!(self.mode, Mode::Failovers | Mode::Namesake) {
-            self.after(Duration::from_millis(2_500), What::Replay);
-            self.after(Duration::from_millis(1_800), What::AskKey);
+            self.after(Duration::from_millis(1_800), Event::ResolveAbandoned);
+            self.after(Duration::from_millis(1_800), Event::LookUpKey);
+        } else if !matches!(self.mode, Mode::Failovers | Mode::RecreateTopic) {
+            self.after(Duration::from_millis(2_500), Event::Replay);
+            self.after(Duration::from_millis(1_800), Event::LookUpKey);
         }
         for (at, fault) in self.plan.faults.clone() {
-            self.at(at, What::Fault(fault));
+            self.at(at, Event::Fault(fault));
         }
         if let Some(at) = self.plan.heal_at {
-            self.at(at, What::Heal);
+            self.at(at, Event::Heal);
         }
     }
 
     /// Runs to the end or to the first violation.
     #[must_use]
-    pub fn run(mut self) -> Outcome {
+    pub fn run(mut self) -> RunResult {
         while let Some((at, what)) = self.queue.pop() {
             if at > self.plan.end || self.violation.is_some() || self.is_over() {
                 break;
             }
             self.now = at;
-            self.happen(what);
+            self.dispatch(what);
         }
         self.finish();
-        Outcome {
+        RunResult {
             seed: self.seed,
             mode: self.mode,
             violation: self.violation,
@@ -283,12 +286,12 @@ impl<P: Policy> World<P> {
         }
     }
 
-    pub(crate) fn at(&mut self, at: Instant, what: What) {
+    pub(crate) fn at(&mut self, at: Instant, what: Event) {
         self.queue.push(at.max(self.now), what);
     }
 
-    pub(crate) fn after(&mut self, span: Duration, what: What) {
-        self.at(self.now + span, what);
+    pub(crate) fn after(&mut self, duration: Duration, what: Event) {
+        self.at(self.now + duration, what);
     }
 
     pub(crate) fn fresh_id(&mut self) -> u64 {
@@ -312,7 +315,7 @@ impl<P: Policy> World<P> {
     /// Records the first violation.
     pub(crate) fn check(&mut self, result: Result<(), Violation>) {
         if let Err(violation) = result {
-            if self.plan.drift_ppm > BOUND_PPM && NEEDS_BOUNDED_CLOCKS.contains(&violation.checker) {
+            if self.plan.drift_ppm > MAX_DRIFT_PPM && NEEDS_BOUNDED_CLOCKS.contains(&violation.checker) {
                 self.coverage.count(format!("expected with excess drift: {}", violation.checker));
                 return;
             }
@@ -321,7 +324,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    pub(crate) fn say(&mut self, text: std::fmt::Arguments<'_>) {
+    pub(crate) fn log(&mut self, text: std::fmt::Arguments<'_>) {
         self.trace.line(self.now, text);
     }
 }

@@ -10,21 +10,21 @@ use quorate_consensus::effect::PersistWrite;
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::observer::{ObserverCore, ObserverEffect, ObserverEvent};
 use quorate_consensus::policy::Policy;
-use quorate_proto::control::{LeaseVerdict, Memory, PermitKind, Room, SessionDown};
+use quorate_proto::control::{DiskSpace, LeaseVerdict, LogIntegrity, PermitKind, SessionDown};
 use quorate_proto::ids::{GroupId, Incarnation, NodeId, OperationId, PartitionNo, Ticket, TopicId};
 use quorate_proto::time::BootTime;
 
-use super::{Message, What, World, OBSERVERS, PARTITIONS, TOPIC};
+use super::{Event, Message, World, OBSERVERS, PARTITIONS, TOPIC};
 use crate::checker::leadership::handoff_target;
 use crate::checker::observers::admin_calls;
 use crate::model::disk::{Done, Job};
 use crate::model::network::Host;
 
 /// Retry delay of a lost admin call.
-const REPEATED: Duration = Duration::from_millis(100);
+const ADMIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Time for a closing session to deliver the messages already written to it.
-const FLUSHED: Duration = Duration::from_millis(2);
+const SESSION_CLOSE_DELAY: Duration = Duration::from_millis(2);
 
 /// Returns an observer's network endpoint.
 #[must_use]
@@ -44,7 +44,7 @@ pub(crate) fn id_of(host: Host) -> NodeId {
 /// Returns the directory version and the topic's routes, as this observer has applied them.
 pub(crate) fn routes<P: Policy>(core: &ObserverCore<P>) -> Option<(u64, Arc<TopicRoutes>)> {
     let directory = core.directory();
-    let topic = directory.topic_named(TOPIC)?;
+    let topic = directory.topic_by_name(TOPIC)?;
     let mut partitions = BTreeMap::new();
     for group in &topic.groups {
         let partition = directory.partition(*group)?;
@@ -52,7 +52,7 @@ pub(crate) fn routes<P: Policy>(core: &ObserverCore<P>) -> Option<(u64, Arc<Topi
         let route = PartitionRoute { group: *group, leader, epoch, handed_over };
         partitions.insert(partition.number, route);
     }
-    Some((directory.version().0, Arc::new(TopicRoutes::even(topic.id, TOPIC, partitions))))
+    Some((directory.version().0, Arc::new(TopicRoutes::round_robin(topic.id, TOPIC, partitions))))
 }
 
 impl<P: Policy> World<P> {
@@ -64,20 +64,20 @@ impl<P: Policy> World<P> {
         if self.observers[&id].process.is_some() {
             return;
         }
-        let seed = self.chance.word();
+        let seed = self.rng.next_u64();
         let (now, timing) = (self.now, self.timing.clone());
         let observer = self.observer_mut(id);
         observer.start(now, &OBSERVERS, &timing, seed);
         let incarnation = observer.incarnation;
         let free = observer.disk.free;
-        self.say(format_args!("observer-{} starts, {incarnation}", id.0));
-        self.post_to_observer(id, ObserverEvent::Space(free.measured()));
+        self.log(format_args!("observer-{} starts, {incarnation}", id.0));
+        self.post_to_observer(id, ObserverEvent::DiskSpaceMeasured(free.measured()));
         self.observer_tick(id);
     }
 
     pub(crate) fn observer_crash(&mut self, id: NodeId) {
         let in_flight = self.observers[&id].disk.in_flight() as u64;
-        let keep = usize::try_from(self.chance.between(0, in_flight)).expect("few jobs");
+        let keep = usize::try_from(self.rng.between(0, in_flight)).expect("few jobs");
         let observer = self.observer_mut(id);
         if observer.process.take().is_none() {
             return;
@@ -86,7 +86,7 @@ impl<P: Policy> World<P> {
         observer.paused_until = None;
         self.coverage.count("observer crashes");
         self.coverage.count("effective faults");
-        self.say(format_args!("observer-{} is down", id.0));
+        self.log(format_args!("observer-{} is down", id.0));
         self.break_streams_of(host(id));
     }
 
@@ -98,84 +98,84 @@ impl<P: Policy> World<P> {
     }
 
     pub(crate) fn post_to_observer(&mut self, id: NodeId, event: ObserverEvent) {
-        let delay = self.wait_for_a_processor();
+        let delay = self.scheduling_delay();
         let now = self.now;
         let observer = self.observer_mut(id);
-        let (awake, incarnation) = (observer.awake(now), observer.incarnation);
+        let (awake, incarnation) = (observer.is_running(now), observer.incarnation);
         let Some(process) = &mut observer.process else { return };
         process.mailbox.push_back(event);
-        if awake && !process.turn_due {
-            process.turn_due = true;
-            self.after(delay, What::Turn(host(id), incarnation));
+        if awake && !process.iteration_due {
+            process.iteration_due = true;
+            self.after(delay, Event::Iteration(host(id), incarnation));
         }
     }
 
-    pub(crate) fn observer_turn(&mut self, id: NodeId, incarnation: Incarnation) {
+    pub(crate) fn observer_iteration(&mut self, id: NodeId, incarnation: Incarnation) {
         let now = self.now;
         let observer = self.observer_mut(id);
-        if observer.incarnation != incarnation || !observer.awake(now) {
+        if observer.incarnation != incarnation || !observer.is_running(now) {
             if let Some(process) = &mut observer.process {
-                process.turn_due = false;
+                process.iteration_due = false;
             }
             return;
         }
         let clock = observer.clock.read(now);
         let Some(process) = &mut observer.process else { return };
-        process.turn_due = false;
+        process.iteration_due = false;
         let mut out = Vec::new();
         while let Some(event) = process.mailbox.pop_front() {
             process.core.handle(clock, event, &mut out);
         }
-        self.look_at_directory(id);
-        self.look_at_leader(id, clock);
+        self.check_directory(id);
+        self.check_observer_leader(id, clock);
         self.observer_effects(id, out);
-        self.make_topic(id);
+        self.create_topic(id);
         let observer = self.observer_mut(id);
         let clocks = observer.clock;
         let Some(process) = &mut observer.process else { return };
         let due = clocks.when(process.core.next_deadline(clock), now).max(now + Duration::from_micros(50));
         if due < process.tick_due || process.tick_due <= now {
             process.tick_due = due;
-            self.at(due, What::Tick(host(id), incarnation));
+            self.at(due, Event::Tick(host(id), incarnation));
         }
     }
 
     /// Records the observer leader for the checkers, and checks the handoffs that it started in this iteration.
-    fn look_at_leader(&mut self, id: NodeId, clock: BootTime) {
+    fn check_observer_leader(&mut self, id: NodeId, clock: BootTime) {
         let Some(process) = self.observers[&id].process.as_ref().filter(|process| process.core.is_leading()) else {
             return;
         };
         self.checkers.renewals.leads(self.now, process.core.term());
         let judge = |(group, to, call)| {
-            handoff_target::handed(self.now, group, to, self.nodes[&to].still_for(self.now))?;
+            handoff_target::check(self.now, group, to, self.nodes[&to].stopped_for(self.now))?;
             admin_calls::executes(self.now, call, process.core.directory())
         };
-        let result = process.core.handoffs(clock).try_for_each(judge);
+        let result = process.core.handoffs_begun_at(clock).try_for_each(judge);
         self.check(result);
     }
 
     /// Checks the permits, leases and directory that this observer has applied.
-    fn look_at_directory(&mut self, id: NodeId) {
-        self.look_for_rebuilt(id);
+    fn check_directory(&mut self, id: NodeId) {
+        self.check_rebuilt_directory(id);
         let now = self.now;
         let Self { observers, checkers, coverage, .. } = self;
         let observer = observers.get_mut(&id).expect("observers are fixed");
         let Some(process) = &observer.process else { return };
         let directory = process.core.directory();
         let applied = directory.applied().0;
-        if std::mem::replace(&mut observer.looked_at, applied) == applied {
+        if std::mem::replace(&mut observer.checked_index, applied) == applied {
             return;
         }
         let mut result = checkers.directory.at(now, id, directory);
         for partition in directory.partitions().values() {
-            for permit in partition.uncleared.iter().chain(&partition.newest) {
+            for permit in partition.open_permits.iter().chain(&partition.newest_permit) {
                 let Some(node) = partition.node_of(permit.candidate) else { continue };
                 match checkers.permits.applied(now, permit, node) {
-                    Ok(news) => {
-                        coverage.add("permits issued", u64::from(news));
-                        coverage.add("handoffs permitted", u64::from(news && permit.planned.is_some()));
-                        let longest = permit.kind == PermitKind::FullAttendance;
-                        coverage.add("permits for the longest log", u64::from(news && longest));
+                    Ok(is_new) => {
+                        coverage.add("permits issued", u64::from(is_new));
+                        coverage.add("handoffs permitted", u64::from(is_new && permit.handoff.is_some()));
+                        let longest = permit.kind == PermitKind::AllReplicaRecovery;
+                        coverage.add("permits for the longest log", u64::from(is_new && longest));
                     }
                     Err(violation) => result = Err(violation),
                 }
@@ -183,26 +183,27 @@ impl<P: Policy> World<P> {
             if let Some((lease, node)) = partition.lease.and_then(|l| Some((l, partition.node_of(l.replica)?))) {
                 let winner = checkers.permits.winner(partition.group, lease.epoch);
                 match checkers.leases.applied(now, partition.group, node, lease, winner) {
-                    Ok(news) => coverage.add("leases granted", u64::from(news)),
+                    Ok(is_new) => coverage.add("leases granted", u64::from(is_new)),
                     Err(violation) => result = Err(violation),
                 }
             }
         }
-        let groups = directory.topic_named(TOPIC).map(|topic| topic.groups.clone()).unwrap_or_default();
+        let groups = directory.topic_by_name(TOPIC).map(|topic| topic.groups.clone()).unwrap_or_default();
         self.learn_groups(&groups);
         self.check(result);
     }
 
-    fn look_at_lease_answers(&mut self, id: NodeId, session: Ticket, message: &SessionDown) {
+    fn check_lease_responses(&mut self, id: NodeId, session: Ticket, message: &SessionDown) {
         if let SessionDown::Lease(answer) = message {
-            let asker = self.streams.get(&session.0).and_then(|stream| self.nodes.get(&id_of(stream.a)));
+            let requester = self.streams.get(&session.0).and_then(|stream| self.nodes.get(&id_of(stream.dialer)));
             let term = self.observers[&id].process.as_ref().map(|process| process.core.term());
-            if let Some((asker, term)) = asker.zip(term) {
-                let asked_after = |at| answer.sent > asker.clock.read(at);
+            if let Some((requester, term)) = requester.zip(term) {
+                let requested_after = |at| answer.sent > requester.clock.read(at);
                 let mut granted = answer.results.iter().filter(|(.., verdict)| *verdict == LeaseVerdict::Granted);
                 let renewals = &mut self.checkers.renewals;
-                let result = granted
-                    .try_for_each(|(group, of, _)| renewals.granted(self.now, (id, term), (*group, *of), asked_after));
+                let result = granted.try_for_each(|(group, of, _)| {
+                    renewals.granted(self.now, (id, term), (*group, *of), requested_after)
+                });
                 self.check(result);
             }
             let refused = answer.results.iter().filter(|(.., verdict)| *verdict != LeaseVerdict::Granted).count();
@@ -211,41 +212,41 @@ impl<P: Policy> World<P> {
         }
     }
 
-    pub(crate) fn look_for_majority(&mut self) {
-        let awake = OBSERVERS.iter().filter(|id| self.observers[id].awake(self.now)).count();
+    pub(crate) fn count_observer_quorum_loss(&mut self) {
+        let awake = OBSERVERS.iter().filter(|id| self.observers[id].is_running(self.now)).count();
         self.coverage.add("no observer majority", u64::from(awake * 2 < OBSERVERS.len()));
     }
 
     /// Sends an admin call to every observer. Only the leader executes it. The network may duplicate and delay it.
-    pub(crate) fn ask_observers(&mut self, request: &AdminRequest) {
+    pub(crate) fn send_admin_request(&mut self, request: &AdminRequest) {
         let operation = OperationId(u128::from(self.fresh_id()) << 64);
         for id in OBSERVERS {
-            let mut arrivals = self.net.datagram(&mut self.chance, self.now, Host::Client, host(id), 0);
+            let mut arrivals = self.net.datagram(&mut self.rng, self.now, Host::Client, host(id), 0);
             if arrivals.is_empty() {
                 // The caller retries a lost call.
-                arrivals.push(self.now + REPEATED);
+                arrivals.push(self.now + ADMIN_RETRY_DELAY);
             }
             for at in arrivals {
                 let ticket = Ticket(self.fresh_id());
-                let request = AdminRequest::Once { operation, request: Box::new(request.clone()) };
+                let request = AdminRequest::Idempotent { operation, request: Box::new(request.clone()) };
                 let event = Box::new(ObserverEvent::Admin { ticket, request });
-                self.at(at, What::ToObserver(id, self.observers[&id].incarnation, event));
+                self.at(at, Event::ToObserver(id, self.observers[&id].incarnation, event));
             }
         }
     }
 
     /// Creates the topic once all data nodes have registered.
-    fn make_topic(&mut self, id: NodeId) {
+    fn create_topic(&mut self, id: NodeId) {
         let Some(process) = &self.observers[&id].process else { return };
         let directory = process.core.directory();
         let ready = process.core.is_leading() && directory.nodes().len() >= super::NODES.len();
-        if ready && directory.topic_named(TOPIC).is_none() && self.chance.one_in(50) {
+        if ready && directory.topic_by_name(TOPIC).is_none() && self.rng.per_mille(50) {
             self.coverage.count("topic creations requested");
             let request = AdminRequest::CreateTopic {
                 name: TOPIC.into(),
                 partitions: PARTITIONS,
-                operation: OperationId(u128::from(self.topics)),
-                topic_id: TopicId(u128::from(self.topics)),
+                operation: OperationId(u128::from(self.next_topic_id)),
+                topic_id: TopicId(u128::from(self.next_topic_id)),
                 retention: self.retention(),
             };
             let ticket = Ticket(self.fresh_id());
@@ -259,7 +260,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    fn show_write(&mut self, id: NodeId, write: &PersistWrite) {
+    fn trace_write(&mut self, id: NodeId, write: &PersistWrite) {
         let ends = write.entries.first().zip(write.entries.last());
         let ends = ends.map(|(first, last)| ((first.index, first.term), (last.index, last.term)));
         let state = write.hard_state.as_ref().map(|state| (state.term, state.vote, state.commit));
@@ -276,7 +277,7 @@ impl<P: Policy> World<P> {
     fn observer_effect(&mut self, id: NodeId, effect: ObserverEffect) {
         match effect {
             ObserverEffect::Persist(write) => {
-                self.show_write(id, &write);
+                self.trace_write(id, &write);
                 if self.observer_mut(id).disk.submit(Job::Write(write)) {
                     self.observer_flush(id);
                 }
@@ -294,32 +295,32 @@ impl<P: Policy> World<P> {
                         message.entries.len()
                     ),
                 );
-                for at in self.net.datagram(&mut self.chance, self.now, host(id), host(node), 0) {
-                    self.at(at, What::ObserverPeer(node, envelope.clone()));
+                for at in self.net.datagram(&mut self.rng, self.now, host(id), host(node), 0) {
+                    self.at(at, Event::ObserverPeer(node, envelope.clone()));
                 }
             }
             ObserverEffect::Gossip(table) => {
                 for other in OBSERVERS.into_iter().filter(|other| *other != id) {
-                    for at in self.net.datagram(&mut self.chance, self.now, host(id), host(other), 0) {
-                        self.at(at, What::Gossip(other, table.clone()));
+                    for at in self.net.datagram(&mut self.rng, self.now, host(id), host(other), 0) {
+                        self.at(at, Event::Gossip(other, table.clone()));
                     }
                 }
             }
             ObserverEffect::Session { session, message } => {
-                self.look_at_lease_answers(id, session, &message);
+                self.check_lease_responses(id, session, &message);
                 self.write(session.0, false, Message::Down(message));
             }
             // Messages already written are still delivered.
-            ObserverEffect::CloseSession { session } => self.after(FLUSHED, What::Close(session.0)),
+            ObserverEffect::CloseSession { session } => self.after(SESSION_CLOSE_DELAY, Event::Close(session.0)),
             ObserverEffect::DirectoryChanged { version } => {
                 self.push_routes();
                 let incarnation = self.observers[&id].incarnation;
                 let event = ObserverEvent::RoutesPushed { version };
-                self.after(Duration::from_micros(100), What::ToObserver(id, incarnation, Box::new(event)));
+                self.after(Duration::from_micros(100), Event::ToObserver(id, incarnation, Box::new(event)));
             }
             ObserverEffect::ExitAnswer { ticket, result } => {
                 if let (Some((node, incarnation)), true) = (self.notices.remove(&ticket), result.is_ok()) {
-                    let seen = self.noticed.entry(node).or_default();
+                    let seen = self.acked_exits.entry(node).or_default();
                     *seen = (*seen).max(incarnation);
                 }
             }
@@ -332,29 +333,29 @@ impl<P: Policy> World<P> {
                 observer.snapshots.drain(..excess);
                 let incarnation = observer.incarnation;
                 let event = ObserverEvent::SnapshotSaved { index, term, data };
-                self.after(Duration::from_millis(2), What::ToObserver(id, incarnation, Box::new(event)));
+                self.after(Duration::from_millis(2), Event::ToObserver(id, incarnation, Box::new(event)));
             }
             ObserverEffect::LeaderChanged { leader } => {
                 self.coverage.count("observer leader changes");
-                self.say(format_args!("observer-{} sees {leader:?} as the observer leader", id.0));
+                self.log(format_args!("observer-{} sees {leader:?} as the observer leader", id.0));
             }
-            ObserverEffect::Room(room) => {
-                self.say(format_args!("observer-{} has disk space level {room}", id.0));
-                if room == Room::Full {
+            ObserverEffect::DiskSpaceChanged(level) => {
+                self.log(format_args!("observer-{} has disk space level {level}", id.0));
+                if level == DiskSpace::Full {
                     self.coverage.count("observers' disks full");
                 }
             }
-            ObserverEffect::KeepTime(time) => self.observer_mut(id).steady_time = Some(time),
+            ObserverEffect::SaveSteadyTime(time) => self.observer_mut(id).steady_time = Some(time),
             ObserverEffect::Note(_) | ObserverEffect::Ballast(_) => {}
-            ObserverEffect::Memory { memory, text } => {
-                self.say(format_args!("observer-{}: {text}", id.0));
-                if memory == Memory::Sound {
+            ObserverEffect::RejoinStatus { integrity: memory, text } => {
+                self.log(format_args!("observer-{}: {text}", id.0));
+                if memory == LogIntegrity::Intact {
                     self.coverage.count("observers rejoined");
                     let observer = self.observer_mut(id);
-                    (observer.memory, observer.rejoined) = (Memory::Sound, true);
+                    (observer.log_trust, observer.rejoined) = (LogIntegrity::Intact, true);
                 }
             }
-            ObserverEffect::StartAgain { above, forgot } => {
+            ObserverEffect::Restart { above_incarnation: above, suspect_reason: forgot } => {
                 if let Some(why) = forgot {
                     // Here an observer always knows of its data loss at startup, so it must never discover one later.
                     let what = format!("observer-{} does not trust its log: {why}", id.0);
@@ -365,7 +366,7 @@ impl<P: Policy> World<P> {
                 self.observer_crash(id);
                 let observer = self.observer_mut(id);
                 observer.incarnation = observer.incarnation.max(above);
-                self.after(Duration::from_millis(100), What::Start(host(id)));
+                self.after(Duration::from_millis(100), Event::Start(host(id)));
             }
             ObserverEffect::Fatal(why) => {
                 let what = format!("observer-{} has a fatal error: {why}", id.0);
@@ -377,12 +378,12 @@ impl<P: Policy> World<P> {
     }
 
     fn observer_flush(&mut self, id: NodeId) {
-        let span =
-            self.chance.span(Duration::from_micros(300), Duration::from_micros(2_500)) + self.plan.burden.flush();
+        let duration = self.rng.duration(Duration::from_micros(300), Duration::from_micros(2_500))
+            + self.plan.background_load.flush_delay();
         let observer = self.observer_mut(id);
         if observer.disk.start() {
             let incarnation = observer.incarnation;
-            self.after(span, What::Flushed(host(id), incarnation));
+            self.after(duration, Event::Flushed(host(id), incarnation));
         }
     }
 

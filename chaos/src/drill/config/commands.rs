@@ -169,9 +169,9 @@ impl Commands {
         if status.success() {
             return Ok(());
         }
-        let mut shown = Vec::new();
-        output.rewind().and_then(|()| output.take(SHOWN_OUTPUT).read_to_end(&mut shown)).map_err(failed)?;
-        Err(Error::new(format!("`{line}` failed ({status}) {}", String::from_utf8_lossy(&shown)).trim_end()))
+        let mut excerpt = Vec::new();
+        output.rewind().and_then(|()| output.take(SHOWN_OUTPUT).read_to_end(&mut excerpt)).map_err(failed)?;
+        Err(Error::new(format!("`{line}` failed ({status}) {}", String::from_utf8_lossy(&excerpt)).trim_end()))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, PartitionNo, Reason, Retention};
-use quorate_proto::limits::KEYS_FEWEST;
+use quorate_proto::limits::KEYS_MIN_FLOOR;
 use quorate_proto::v1::PartitionDescription;
 
 use super::topology::{summarise, Topology};
@@ -20,13 +20,13 @@ const POLL: Duration = Duration::from_millis(200);
 
 /// Creates one of the drills' own topics unless it exists, and waits until this client has its routes.
 pub(super) async fn ensure_topic(client: &Client, topic: &str, partitions: u32) -> Result<(), Error> {
-    let retention = Retention { age: Some(RETENTION), bytes: None, keys: Some(KEYS_FEWEST) };
-    match client.admin().create_topic_keeping(topic, partitions, retention).await {
+    let retention = Retention { age: Some(RETENTION), bytes: None, keys: Some(KEYS_MIN_FLOOR) };
+    match client.admin().create_topic_with_retention(topic, partitions, retention).await {
         Err(refusal) if refusal.reason != Reason::AlreadyExists => return Err(refusal.into()),
         _ => {}
     }
     let started = Instant::now();
-    while client.partitions(topic).is_none() && started.elapsed() < SETUP_TIMEOUT {
+    while client.partition_count(topic).is_none() && started.elapsed() < SETUP_TIMEOUT {
         tokio::time::sleep(POLL / 10).await;
     }
     Ok(())

@@ -99,7 +99,7 @@ impl LockLog {
 }
 
 async fn record_before(client: &Client, end: Offset) -> Result<Option<String>, Error> {
-    let mut consumer = client.consumer(TOPIC).from(StartAt::Offset(Offset(end.get() - 1))).build().await?;
+    let mut consumer = client.consumer(TOPIC).start_at(StartAt::Offset(Offset(end.get() - 1))).build().await?;
     let record = tokio::time::timeout(EXPIRY, consumer.next()).await;
     let record = record.map_err(|_| Error::new(format!("cannot read {TOPIC}: timed out")))?.transpose()?;
     Ok(record.map(|record| String::from_utf8_lossy(&record.value).into_owned()))

@@ -61,10 +61,10 @@ impl Monitor {
                 if let Ok(topic) = admin.describe_topic(&topic).await {
                     topic.partition.iter().for_each(|partition| lock(&shared).observe_partition(partition));
                 }
-                let asked = load.now();
+                let sent_at = load.now();
                 if let Ok(answer) = admin.explain(Some(&topic), None).await {
                     let samples = &mut lock(&shared).why_samples;
-                    samples.extend(WhySample::new(asked..load.now(), &answer).filter(|_| samples.len() < MAX_EVENTS));
+                    samples.extend(WhySample::new(sent_at..load.now(), &answer).filter(|_| samples.len() < MAX_EVENTS));
                 }
                 tokio::time::sleep(INTERVAL).await;
             }

@@ -154,8 +154,8 @@ fn partition_problem(partition: &PartitionDescription) -> Option<String> {
     if partition.replicas.len() != REPLICAS {
         return Some(format!("{} replicas", partition.replicas.len()));
     }
-    if !partition.refused.is_empty() {
-        return Some(format!("the leader refuses {}", partition.refused));
+    if !partition.shed_priorities.is_empty() {
+        return Some(format!("the leader refuses {}", partition.shed_priorities));
     }
     partition.replicas.iter().find_map(|replica| match replica.state.as_str() {
         "leader" | "follower" if replica.lag <= MAX_LAG => None,

@@ -12,8 +12,8 @@ use quorate_chaos::bench::{
 };
 use quorate_chaos::cluster::{LaunchOptions, DEV_WAL_SIZE};
 use quorate_client::{Client, RetentionChange};
-use quorate_host::space::allow_open_files;
-use quorate_proto::limits::KEYS_FEWEST;
+use quorate_host::space::raise_open_file_limit;
+use quorate_proto::limits::KEYS_MIN_FLOOR;
 
 use self::args::{BenchArgs, BenchCommand};
 use crate::support::connect::{observers, observers_flag_given};
@@ -24,7 +24,7 @@ use crate::support::signals::Signals;
 
 pub async fn run(args: BenchArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     // The processes of a private cluster inherit the limit.
-    allow_open_files();
+    raise_open_file_limit();
     let BenchArgs { private, wal_size, command } = args;
     // clap's `requires` would need both flags on the same side of the subcommand.
     if wal_size.is_some() && !private {
@@ -130,8 +130,9 @@ async fn delete_topic(observers: Vec<String>, report: &Report, output: &Output) 
     let delete = async {
         let admin = Client::builder().observers(observers).build().await.map_err(|e| e.to_string())?.admin();
         // A deleted topic keeps its reserved key capacity, so shrink that first. This is only an optimisation.
-        let _ =
-            admin.alter_topic(topic, RetentionChange { keys: Some(KEYS_FEWEST), ..RetentionChange::default() }).await;
+        let _ = admin
+            .alter_topic(topic, RetentionChange { keys: Some(KEYS_MIN_FLOOR), ..RetentionChange::default() })
+            .await;
         let plan = admin.delete_topic(topic, None).await.map_err(|e| e.to_string())?.plan;
         admin.delete_topic(topic, Some(&plan)).await.map_err(|e| e.to_string())
     };

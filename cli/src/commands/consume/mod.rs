@@ -133,7 +133,7 @@ impl Reader<'_> {
         let bounded = self.args.until.is_some() || self.args.count.is_some();
         for outage in outages.iter().filter(|outage| outage.since.elapsed() >= REPORT_AFTER) {
             if self.reported.insert(outage.partition) {
-                let Refusal { reason, what, .. } = self.describe(outage);
+                let Refusal { reason, message: what, .. } = self.describe(outage);
                 print_stderr(&format!("warning: {what} ({}); retrying", reason.as_str_name()));
             }
             if bounded && self.global.timeout.is_none() && outage.since.elapsed() >= OUTAGE_TIMEOUT {
@@ -146,8 +146,8 @@ impl Reader<'_> {
     fn describe(&self, outage: &Outage) -> Refusal {
         let Outage { partition, address, cause, .. } = outage;
         let from = address.as_ref().map_or_else(String::new, |address| format!(" from {address}"));
-        let what = format!("cannot read {}/{}{from}: {}", self.args.topic, partition.get(), cause.what);
-        Refusal { what, ..cause.clone() }
+        let what = format!("cannot read {}/{}{from}: {}", self.args.topic, partition.get(), cause.message);
+        Refusal { message: what, ..cause.clone() }
     }
 
     /// Fails if the output may lack records that were asked for.

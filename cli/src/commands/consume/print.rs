@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use quorate_client::ConsumedRecord;
+use quorate_client::ConsumerRecord;
 use serde_json::{json, Value};
 
 use super::args::ConsumeArgs;
@@ -61,9 +61,9 @@ impl Template {
                 Some('h') => Part::Headers,
                 Some('T') => Part::Time,
                 other => {
-                    let shown = other.map(String::from).unwrap_or_default();
+                    let specifier = other.map(String::from).unwrap_or_default();
                     return Err(CliError::usage(format!(
-                        "--format: %{shown} is unknown; known are %v %k %i %o %p %h %T %%"
+                        "--format: %{specifier} is unknown; known are %v %k %i %o %p %h %T %%"
                     )));
                 }
             };
@@ -78,7 +78,7 @@ impl Template {
         Ok(Self(parts))
     }
 
-    fn render(&self, record: &ConsumedRecord, into: &mut Vec<u8>) {
+    fn render(&self, record: &ConsumerRecord, into: &mut Vec<u8>) {
         for part in &self.0 {
             match part {
                 Part::Text(text) => into.extend_from_slice(text.as_bytes()),
@@ -129,7 +129,7 @@ impl Printer {
     }
 
     /// Returns false if the reader has closed the pipe.
-    pub fn print(&mut self, record: &ConsumedRecord) -> Result<bool, CliError> {
+    pub fn print(&mut self, record: &ConsumerRecord) -> Result<bool, CliError> {
         match &self.style {
             Style::Template(template) => template.render(record, &mut self.buffer),
             Style::Raw => self.buffer.extend_from_slice(&record.value),
@@ -170,9 +170,9 @@ fn put(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
     }
 }
 
-fn as_json(topic: &str, record: &ConsumedRecord) -> Value {
+fn as_json(topic: &str, record: &ConsumerRecord) -> Value {
     // Without `..`, a new field of the record does not compile until it is printed.
-    let ConsumedRecord {
+    let ConsumerRecord {
         partition,
         offset,
         key,
@@ -183,7 +183,7 @@ fn as_json(topic: &str, record: &ConsumedRecord) -> Value {
         key_created_at,
         not_after,
         log_time,
-        epoch,
+        leader_epoch: epoch,
     } = record;
     let header = |(name, value): &(String, bytes::Bytes)| {
         let mut pair = json!({ "name": name });
@@ -214,8 +214,8 @@ mod tests {
 
     use super::*;
 
-    fn record() -> ConsumedRecord {
-        ConsumedRecord {
+    fn record() -> ConsumerRecord {
+        ConsumerRecord {
             partition: PartitionNo(2),
             offset: Offset(41),
             key: Some("k".into()),
@@ -226,7 +226,7 @@ mod tests {
             key_created_at: None,
             not_after: Some(LogTime(9)),
             log_time: LogTime(0),
-            epoch: Term(3),
+            leader_epoch: Term(3),
         }
     }
 

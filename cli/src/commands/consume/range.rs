@@ -5,7 +5,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use quorate_client::{Client, ConsumedRecord, Consumer, LogTime, Offset, PartitionNo, Reason, Refusal, StartAt};
+use quorate_client::{Client, Consumer, ConsumerRecord, LogTime, Offset, PartitionNo, Reason, Refusal, StartAt};
 
 use super::args::ConsumeArgs;
 use super::position::Position;
@@ -32,10 +32,10 @@ impl<'a> OffsetLookup<'a> {
 
     async fn get(&self, partition: PartitionNo, at: StartAt) -> Result<Offset, CliError> {
         let limit = || self.global.time_left().unwrap_or(LOOKUP_TIMEOUT);
-        let ask = |limit| self.client.list_offset_within(self.topic, partition, at, limit);
+        let ask = |limit| self.client.list_offset_with_timeout(self.topic, partition, at, limit);
         let answer = match ask(limit().min(WARN_AFTER)).await {
             Err(refusal) if is_transient(&refusal) && limit() > WARN_AFTER / 10 => {
-                let Refusal { reason, what, subject, .. } = refusal;
+                let Refusal { reason, message: what, subject, .. } = refusal;
                 let reason = reason.as_str_name();
                 self.warning.call_once(|| print_stderr(&format!("warning: {subject}: {what} ({reason}); retrying")));
                 ask(limit()).await
@@ -115,7 +115,7 @@ pub async fn open(args: &ConsumeArgs, offsets: &OffsetLookup<'_>) -> Result<(Con
     // For `earliest` the consumer finds the start itself, and moves it if retention deletes it meanwhile.
     if args.from != Position::Earliest {
         for (partition, cursor) in &open {
-            builder = builder.from_in(*partition, StartAt::Offset(cursor.next));
+            builder = builder.start_partition_at(*partition, StartAt::Offset(cursor.next));
         }
     }
     let mut consumer = with_timeout(global, "offset lookup", async { Ok(builder.build().await?) }).await?;
@@ -136,7 +136,7 @@ impl Range {
     }
 
     /// Advances past a record. Returns whether it is to be printed.
-    pub fn take(&mut self, record: &ConsumedRecord, consumer: &mut Consumer) -> bool {
+    pub fn take(&mut self, record: &ConsumerRecord, consumer: &mut Consumer) -> bool {
         let Some(cursor) = self.open.get_mut(&record.partition) else { return false };
         let beyond = cursor.until.is_some_and(|until| record.offset >= until)
             || self.until_time.is_some_and(|until| record.log_time >= until);

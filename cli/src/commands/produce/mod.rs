@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_client::{OnGap, Producer, Resumed};
+use quorate_client::{OnGap, Producer, ResumePoint};
 
 use crate::support::connect::client;
 use crate::support::error::{CliError, Exit};
@@ -66,11 +66,11 @@ pub async fn run(args: ProduceArgs, global: &GlobalArgs, output: &Output) -> Res
 }
 
 /// Builds the producer. For a named one, also finds out what its earlier runs committed.
-async fn connect(args: &ProduceArgs, global: &GlobalArgs) -> Result<(Producer, Option<Resumed>), CliError> {
+async fn connect(args: &ProduceArgs, global: &GlobalArgs) -> Result<(Producer, Option<ResumePoint>), CliError> {
     let on_gap = if args.keep_going { OnGap::HaltKey } else { OnGap::HaltProducer };
     let mut builder = client(global).await?.producer(args.topic.as_str()).on_gap(on_gap);
     if let Some(left) = global.time_left() {
-        builder = builder.deadline(left.clamp(RECORD_LIMITS.0, RECORD_LIMITS.1));
+        builder = builder.delivery_timeout(left.clamp(RECORD_LIMITS.0, RECORD_LIMITS.1));
     }
     if let Some(name) = &args.producer {
         builder = builder.name(name.as_str())?;
@@ -78,7 +78,7 @@ async fn connect(args: &ProduceArgs, global: &GlobalArgs) -> Result<(Producer, O
     let start = async {
         let producer = builder.build().await?;
         let resumed = match args.producer {
-            Some(_) if args.first_run => Some(producer.resume().await?.first_run()),
+            Some(_) if args.first_run => Some(producer.resume().await?.assume_first_run()),
             Some(_) => Some(producer.resume().await?),
             None => None,
         };

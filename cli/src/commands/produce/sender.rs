@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use futures::FutureExt;
-use quorate_client::{Pending, Producer, Reason, Receipt, Record, Resumed, SendError};
+use quorate_client::{DeliveryFuture, Producer, Reason, Receipt, Record, ResumePoint, SendError};
 use tokio::time::Instant;
 
 use super::args::ProduceArgs;
@@ -42,7 +42,7 @@ struct Answer {
 
 pub struct Sender {
     /// What earlier runs under the producer's name have committed.
-    resumed: Option<Resumed>,
+    resumed: Option<ResumePoint>,
     keep_going: bool,
     /// The log may refuse single rows, so each record key has at most one row in flight.
     one_per_key: bool,
@@ -60,7 +60,7 @@ pub struct Sender {
 }
 
 impl Sender {
-    pub fn new(args: &ProduceArgs, resumed: Option<Resumed>, summary: Summary) -> Self {
+    pub fn new(args: &ProduceArgs, resumed: Option<ResumePoint>, summary: Summary) -> Self {
         let refusable = args.idempotency_field.is_some() || args.not_after.is_some();
         Self {
             resumed,
@@ -126,7 +126,7 @@ impl Sender {
         };
         if let Some(resumed) = &self.resumed {
             record = record.position(line);
-            if resumed.has(&record).map_err(|refusal| refusal.to_string())? {
+            if resumed.contains(&record).map_err(|refusal| refusal.to_string())? {
                 self.summary.already_published(line);
                 return Ok(None);
             }
@@ -147,7 +147,7 @@ impl Sender {
             && row.record.record_key().is_none_or(|key| !self.keys_in_flight.contains(key))
     }
 
-    fn sent(&mut self, row: &Queued, sent: Result<Pending, SendError>) -> Result<(), String> {
+    fn sent(&mut self, row: &Queued, sent: Result<DeliveryFuture, SendError>) -> Result<(), String> {
         let (line, key, now) = (row.line, row.record.record_key().cloned(), Instant::now());
         let pending = match sent {
             Ok(pending) => pending,
@@ -215,7 +215,7 @@ impl Sender {
     /// An input that ends before the last row of an earlier run is not the same input.
     fn check_input_is_complete(&self) -> Result<(), String> {
         let last = self.summary.last_line();
-        match self.resumed.as_ref().and_then(Resumed::position).filter(|position| *position > last) {
+        match self.resumed.as_ref().and_then(ResumePoint::position).filter(|position| *position > last) {
             Some(position) => Err(format!(
                 "row {position} was published under this producer's name, and this input ends at {last}: publish \
                  another input under another name"
@@ -231,7 +231,7 @@ async fn send(
     row: Option<&Queued>,
     due: Instant,
     expiry: Option<Expiry>,
-) -> Option<Result<Pending, SendError>> {
+) -> Option<Result<DeliveryFuture, SendError>> {
     let row = row?;
     if due > Instant::now() {
         tokio::time::sleep_until(due).await;

@@ -114,7 +114,7 @@ impl Summary {
         match outcome {
             Ok(receipt) => {
                 self.committed += 1;
-                if let Some(original) = receipt.duplicate {
+                if let Some(original) = receipt.duplicate_of {
                     self.duplicates += 1;
                     self.record_original(receipt.partition.0, original.0);
                 }
@@ -127,7 +127,7 @@ impl Summary {
                     error.reason(),
                     Reason::KeyConflict | Reason::KeyVoid | Reason::KeyTooOld | Reason::Expired
                 );
-                if error.decisive() {
+                if error.is_definite() {
                     self.failed += 1;
                 } else {
                     self.unresolved += 1;
@@ -135,7 +135,7 @@ impl Summary {
                 match error {
                     // A row with an idempotency key can safely be published again, so it is not resolved here.
                     SendError::Unresolved(record)
-                        if record.key().is_none() && self.unanswered.len() < MAX_UNANSWERED =>
+                        if record.key_lookup().is_none() && self.unanswered.len() < MAX_UNANSWERED =>
                     {
                         self.print(line, &format!("no answer; its outcome is looked up at the end: {record}"));
                         self.unanswered.push((line, record));
@@ -183,7 +183,7 @@ impl Summary {
 
     /// The offsets of the originals of duplicate rows, such as `1/0-41` and `2/7`.
     fn original_ranges(&self) -> Vec<String> {
-        let place = |(partition, (first, last)): (u32, (&u64, &u64))| {
+        let format_range = |(partition, (first, last)): (u32, (&u64, &u64))| {
             if first == last {
                 format!("{partition}/{first}")
             } else {
@@ -191,7 +191,7 @@ impl Summary {
             }
         };
         let ranges = self.originals.iter().flat_map(|(p, ranges)| ranges.iter().map(|range| (*p, range)));
-        ranges.map(place).collect()
+        ranges.map(format_range).collect()
     }
 
     /// Prints a line about a row, unless many were printed just now. Returns whether it did.
@@ -302,17 +302,17 @@ mod tests {
         let refusal = Refusal::new(Reason::Busy, "a", "b", "c");
         if maybe_applied {
             let record = quorate_client::core::Unresolved {
-                refusal: refusal.of_unknown_fate(),
+                refusal: refusal.with_unknown_outcome(),
                 partition: quorate_client::PartitionNo(0),
                 producer: quorate_proto::ids::ProducerId::NONE,
                 epoch: quorate_proto::ids::ProducerEpoch(0),
                 sequence: quorate_proto::ids::Sequence(0),
                 idempotency_key: None,
                 key_created_at: quorate_client::LogTime(0),
-                admitted: quorate_proto::time::BootTime(0),
-                after: None,
+                enqueued_at: quorate_proto::time::BootTime(0),
+                min_offset: None,
                 named: false,
-                payload: quorate_proto::hash::PayloadHash::NONE,
+                payload_hash: quorate_proto::hash::PayloadHash::NONE,
             };
             SendError::Unresolved(std::sync::Arc::new(record.into()))
         } else {
@@ -331,7 +331,7 @@ mod tests {
         let partition = quorate_client::PartitionNo(0);
         let offset = quorate_client::Offset(7);
         let open = summary.take_unanswered();
-        summary.resolved(1, &open[0].1, Some(KeyOutcome::Committed { partition, offset, at: None }));
+        summary.resolved(1, &open[0].1, Some(KeyOutcome::Committed { partition, offset, epoch_and_time: None }));
         summary.resolved(2, &open[1].1, None);
         assert_eq!((summary.exit(), summary.committed, summary.unresolved), (Exit::OutcomeUnknown, 1, 2));
         summary.resolved(3, &open[2].1, Some(KeyOutcome::Voided { partition }));

@@ -48,7 +48,7 @@ impl<'a> Change<'a> {
     pub fn new(topic: &'a TopicDescription, requested: RetentionChange) -> Self {
         let before = super::retention_of(topic);
         let now = topic.partition.iter().map(|partition| partition.as_of_us).max().unwrap_or_default();
-        Self { topic, requested, before, after: requested.of(before), now }
+        Self { topic, requested, before, after: requested.apply_to(before), now }
     }
 
     /// `None` if the change deletes nothing, or if it is invalid and the observers will refuse it.
@@ -80,14 +80,14 @@ impl<'a> Change<'a> {
     }
 
     fn keeps_fewer_keys(&self) -> bool {
-        self.after.keys_kept().least < self.before.keys_kept().least
+        self.after.key_window_limits().min < self.before.key_window_limits().min
     }
 
     /// Upper bound for a partition that has had `ever` records, `recent` of them within the key window.
     fn keys_forgotten(&self, ever: u64, recent: u64) -> u64 {
         let remembered = |retention: Retention| {
-            let kept = retention.keys_kept();
-            recent.clamp(kept.least.into(), kept.most.into()).min(ever)
+            let window = retention.key_window_limits();
+            recent.clamp(window.min.into(), window.max.into()).min(ever)
         };
         remembered(self.before).saturating_sub(remembered(self.after))
     }

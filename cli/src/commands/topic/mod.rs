@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use quorate_client::{Admin, Reason, Retention, RetentionChange, TopicId};
-use quorate_proto::control::KeysKept;
+use quorate_proto::control::KeyWindowLimits;
 use quorate_proto::v1::{DeleteTopicResponse, ListTopicsResponse, TopicDescription};
 use serde_json::{json, Value};
 
@@ -26,14 +26,14 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
     let admin = client.admin();
     match command {
         TopicCommand::Create { topic, partitions, if_not_exists, retention } => {
-            let keep = retention_change(retention).of(Retention::default());
-            let call = async { Ok(admin.create_topic_keeping(&topic, partitions, keep).await?) };
+            let keep = retention_change(retention).apply_to(Retention::default());
+            let call = async { Ok(admin.create_topic_with_retention(&topic, partitions, keep).await?) };
             match with_timeout(global, "topic create", call).await {
                 Err(failed) if if_not_exists && failed.has_reason(Reason::AlreadyExists) => {
                     let found =
                         with_timeout(global, "topic create", async { Ok(admin.describe_topic(&topic).await?) }).await?;
                     if found.partitions != partitions
-                        || retention_change(retention).of(retention_of(&found)) != retention_of(&found)
+                        || retention_change(retention).apply_to(retention_of(&found)) != retention_of(&found)
                     {
                         output.note("warning: the topic has other settings than those given; it was not changed");
                     }
@@ -118,14 +118,17 @@ struct KeyWindowCost {
 
 impl KeyWindowCost {
     fn of(topic: &TopicDescription) -> Self {
-        let KeysKept { least, most } = KeysKept::at_least(topic.keys_min);
+        let KeyWindowLimits { min: least, max: most } = KeyWindowLimits::with_min(topic.keys_min);
         let mut held = BTreeMap::<&str, u64>::new();
         for replica in topic.partition.iter().flat_map(|partition| &partition.replicas) {
             *held.entry(&replica.node_name).or_default() += 1;
         }
         let held = held.into_values().max().unwrap_or_default();
         let keys = [least, most].map(|each| held * u64::from(each));
-        Self { disk: keys.map(KeysKept::disk_bytes), memory: keys.map(|keys| KeysKept::memory_bytes(keys, held)) }
+        Self {
+            disk: keys.map(KeyWindowLimits::disk_bytes),
+            memory: keys.map(|keys| KeyWindowLimits::memory_bytes(keys, held)),
+        }
     }
 }
 
@@ -134,7 +137,8 @@ fn print_key_window(output: &Output, topic: &TopicDescription) {
     if output.json || output.quiet || topic.keys_min == 0 {
         return;
     }
-    let (KeysKept { least, most }, cost) = (KeysKept::at_least(topic.keys_min), KeyWindowCost::of(topic));
+    let (KeyWindowLimits { min: least, max: most }, cost) =
+        (KeyWindowLimits::with_min(topic.keys_min), KeyWindowCost::of(topic));
     let [disk, memory] = [cost.disk, cost.memory].map(|bytes| bytes.map(format_size).join(" to "));
     output.line(&format!("idempotency keys: those of 24 h, {least} to {most} of each partition;"));
     output.line(&format!("  {disk} of disk and {memory} of memory on a node,"));
@@ -229,7 +233,7 @@ fn to_json(schema: &str, topic: &TopicDescription) -> Value {
     value["schema"] = schema.into();
     value["directory_version"] = topic.directory_version.into();
     let cost = KeyWindowCost::of(topic);
-    value["keys_max"] = KeysKept::at_least(topic.keys_min).most.into();
+    value["keys_max"] = KeyWindowLimits::with_min(topic.keys_min).max.into();
     for (name, [least, most]) in [("keys_disk_bytes", cost.disk), ("keys_memory_bytes", cost.memory)] {
         value[name] = json!({ "min": least, "max": most });
     }

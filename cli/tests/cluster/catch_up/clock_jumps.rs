@@ -74,9 +74,9 @@ fn wait_for_all_nodes(cluster: &Cluster) {
 fn accept_time(cluster: &Cluster) {
     let plan = until("the observers to show the time that was set", || {
         let output = quorate(cluster, &["cluster", "accept-time", "--output", "json"]);
-        let shown: Value = serde_json::from_str(&output.text()).ok()?;
-        let ahead = shown["cluster_time_us"].as_i64()? / 1_000_000 - unix_seconds().cast_signed();
-        shown["plan"].as_str().filter(|_| (ahead - clock_offset(cluster)).abs() < 60).map(str::to_owned)
+        let preview: Value = serde_json::from_str(&output.text()).ok()?;
+        let ahead = preview["cluster_time_us"].as_i64()? / 1_000_000 - unix_seconds().cast_signed();
+        preview["plan"].as_str().filter(|_| (ahead - clock_offset(cluster)).abs() < 60).map(str::to_owned)
     });
     assert_eq!(json(cluster, &["cluster", "accept-time", "--plan", &plan])["done"], true);
 }
@@ -100,7 +100,7 @@ fn unix_seconds() -> u64 {
 
 /// The alarm of `docs/runbooks/time-leap.md`.
 fn expiry_paused(cluster: &Cluster) -> [bool; 3] {
-    [1, 2, 3].map(|id| sample(&scrape(cluster.ports().node_metrics(id)), "quorate_ageing_stopped") > Some(0.0))
+    [1, 2, 3].map(|id| sample(&scrape(cluster.ports().node_metrics(id)), "quorate_expiry_paused") > Some(0.0))
 }
 
 /// The low watermark from the leader's last report.
@@ -151,12 +151,12 @@ pub fn steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(cl
     }
     assert_eq!((low(cluster, TOPIC), expiry_paused(cluster)), (Some(0), [true; 3]), "no record went");
 
-    let shown = json(cluster, &["cluster", "accept-time"]);
+    let preview = json(cluster, &["cluster", "accept-time"]);
     let now = unix_seconds();
-    let ahead = shown["cluster_time_us"].as_i64().expect("a time") / 1_000_000 - now.cast_signed();
-    assert!((ahead - off).abs() < 60, "{ahead} s ahead, set by {off} s: {shown}");
-    assert_eq!((&shown["done"], expiry_paused(cluster)), (&false.into(), [true; 3]), "showing it does nothing");
-    let plan = shown["plan"].as_str().expect("a token");
+    let ahead = preview["cluster_time_us"].as_i64().expect("a time") / 1_000_000 - now.cast_signed();
+    assert!((ahead - off).abs() < 60, "{ahead} s ahead, set by {off} s: {preview}");
+    assert_eq!((&preview["done"], expiry_paused(cluster)), (&false.into(), [true; 3]), "showing it does nothing");
+    let plan = preview["plan"].as_str().expect("a token");
     assert_eq!(json(cluster, &["cluster", "accept-time", "--plan", plan])["done"], true);
     until("the end of the alarm", || (expiry_paused(cluster) == [false; 3]).then_some(()));
     // The same producer continues, whether or not its state has expired.

@@ -77,31 +77,31 @@ fn a_node_that_missed_more_than_the_log_holds_catches_up_by_snapshot_and_leads_w
     quorate(&cluster, &["topic", "create", TOPIC, "--partitions", "1"]).ok();
     publish(&cluster, 0, BEFORE);
     let led = until(&cluster, "a leader", |p| !p["leader"].is_null() && p["authoritative"] == true);
-    let away = (1..=3).find(|id| replica(&led, *id)["state"] == "follower").expect("two follow");
-    let name = format!("node-{away}");
-    kill_nodes(&cluster, &[away]);
+    let victim = (1..=3).find(|id| replica(&led, *id)["state"] == "follower").expect("two follow");
+    let name = format!("node-{victim}");
+    kill_nodes(&cluster, &[victim]);
     std::thread::sleep(LOG_RETAINED_FOR);
     publish(&cluster, BEFORE, BEFORE + MISSED);
-    let behind = until(&cluster, "the node is missed", |p| replica(p, away)["state"] == "down");
+    let behind = until(&cluster, "the node is missed", |p| replica(p, victim)["state"] == "down");
     assert!(!behind["leader"].is_null(), "two replicas go on: {behind}");
 
     cluster.dev_pid().expect("runs").signal(Signal::CONT).expect("our child");
     until(&cluster, "a healthy follower with everything", |p| {
         let last = p["replicas"].as_array().into_iter().flatten().filter_map(|r| r["last_index"].as_u64()).max();
-        let back = replica(p, away);
+        let back = replica(p, victim);
         back["state"] == "follower"
             && back["lag"] == 0
             && back["last_index"].as_u64() == last
             && p["authoritative"] == true
     });
-    let page = scrape(cluster.ports().node_metrics(away));
+    let page = scrape(cluster.ports().node_metrics(victim));
     assert_eq!(sample(&page, "quorate_snapshots_installed_total"), Some(1.0), "not from the log: {page}");
     let output = std::fs::read_to_string(cluster.files().log(&name)).unwrap_or_default();
     assert!(output.contains("snapshot installed"), "the operator is told: {output}");
 
     hand_off(&cluster, &name);
     let now = until(&cluster, "it leads", |p| p["leader"] == name.as_str());
-    assert_eq!(replica(&now, away)["state"], "leader", "{now}");
+    assert_eq!(replica(&now, victim)["state"], "leader", "{now}");
     let count = (BEFORE + MISSED).to_string();
     let read = quorate(&cluster, &["consume", TOPIC, "--from", "earliest", "--count", &count, "--timeout", "60s"]).ok();
     let mut rows: Vec<String> = read.text().lines().map(str::to_owned).collect();

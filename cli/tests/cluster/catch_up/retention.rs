@@ -111,7 +111,7 @@ pub fn a_topic_remembers_as_many_keys_as_it_says(cluster: &Cluster) {
         let described = json(cluster, &["partition", "describe", "few/0"]);
         let next = described["high_watermark"].as_u64().and_then(|end| u32::try_from(end).ok())?;
         publish_keyed(cluster, "few", next..next + 100);
-        (described["keys_short"] == true && described["keys_since_us"].is_i64()).then_some(())
+        (described["key_window_shortened"] == true && described["keys_since_us"].is_i64()).then_some(())
     });
     let end = json(cluster, &["partition", "describe", "few/0"])["high_watermark"].as_u64().expect("published");
     let end = u32::try_from(end).expect("some hundred thousand");
@@ -120,10 +120,10 @@ pub fn a_topic_remembers_as_many_keys_as_it_says(cluster: &Cluster) {
 }
 
 fn delete(cluster: &Cluster) {
-    let shown = json(cluster, &["topic", "delete", TOPIC]);
-    assert!(shown["done"] == false && shown["effect"].as_array().is_some_and(|lines| lines.len() > 3), "{shown}");
+    let preview = json(cluster, &["topic", "delete", TOPIC]);
+    assert!(preview["done"] == false && preview["effect"].as_array().is_some_and(|lines| lines.len() > 3), "{preview}");
     assert_eq!(refused(cluster, &["topic", "delete", TOPIC, "--plan", "0000-00"])["reason"], "PLAN_STALE");
-    let plan = shown["plan"].as_str().expect("a token");
+    let plan = preview["plan"].as_str().expect("a token");
     assert_eq!(json(cluster, &["topic", "delete", TOPIC, "--plan", plan])["done"], true);
 }
 

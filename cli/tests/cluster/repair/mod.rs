@@ -261,7 +261,7 @@ fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm(
     let sender = (1..=3).find(|id| format!("node-{id}") == leader).expect("one of them");
     let kept = quorate_chaos::measure::metrics::sample(
         &common::scrape(cluster.ports().node_metrics(sender)),
-        "quorate_snapshot_bytes_kept_total",
+        "quorate_snapshot_resumed_bytes_total",
     );
     println!("bytes not sent again: {kept:?}");
     assert!(kept.unwrap_or_default() >= 1_000_000.0, "{kept:?} {after}");

@@ -35,8 +35,8 @@ fn an_operator_goes_on_from_the_only_disk_that_is_left() {
         quorate(cluster, &[&args[..], more].concat())
     };
     let plan: Value = until("a plan", || {
-        let shown = break_glass(&cluster, &left, &[]);
-        (shown.code() == 0).then(|| shown.json())
+        let preview = break_glass(&cluster, &left, &[]);
+        (preview.code() == 0).then(|| preview.json())
     });
     let why = quorate(&cluster, &["why", "safe/0"]).text();
     assert!(why.contains("needs operator"), "{why}");

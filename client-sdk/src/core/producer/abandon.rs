@@ -7,12 +7,12 @@ use quorate_proto::ids::Sequence;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 
-use super::partition_queue::{Batch, Lane, Queued};
-use super::shared::Shared;
+use super::partition_queue::{InFlightBatch, PartitionQueue, QueuedRecord};
+use super::shared::ProducerState;
 use crate::core::effect::Effect;
 use crate::core::error::{SendError, Unresolved};
 
-impl<T> Lane<T> {
+impl<T> PartitionQueue<T> {
     /// Fails the records whose deadline has passed.
     ///
     /// A record in a batch that may be applied becomes unresolved at its own deadline. The batch is still retried with
@@ -21,171 +21,177 @@ impl<T> Lane<T> {
     ///
     /// The epoch is bumped immediately if the expired record halts a later one in the window. The application may void
     /// the expired record now, and a retry would commit the later record past that gap.
-    pub(super) fn expire(&mut self, now: BootTime, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
-        let due = |batch: &Batch<T>| batch.next_expiry().is_some_and(|at| at <= now);
+    pub(super) fn expire(&mut self, now: BootTime, shared: &mut ProducerState, out: &mut Vec<Effect<T>>) {
+        let due = |batch: &InFlightBatch<T>| batch.next_expiry().is_some_and(|at| at <= now);
         // A fully expired batch is kept only for later batches, which may have completed since.
-        let over = |batch: &Batch<T>| batch.may_be_applied() && batch.deadline <= now;
+        let over = |batch: &InFlightBatch<T>| batch.may_be_applied() && batch.deadline <= now;
         if self.window.iter().any(|batch| due(batch) || over(batch)) {
-            if self.window.iter().any(Batch::may_be_applied) {
+            if self.window.iter().any(InFlightBatch::may_be_applied) {
                 self.expire_window(now, shared, out);
             } else {
                 // Every attempt was refused, so nothing was stored. Requeue the records with new sequences.
-                self.raise_epoch(shared, out);
+                self.bump_epoch(shared, out);
             }
         }
         let mut expired = false;
         while self.queue.front().is_some_and(|queued| queued.deadline <= now) {
             let Some(queued) = self.queue.pop_front() else { break };
-            let refusal = self.out_of_time(shared, "it was never sent");
-            shared.gap(queued.record.record_key());
+            let refusal = self.timeout_refusal(shared, "it was never sent");
+            shared.record_gap(queued.record.record_key());
             expired = true;
             if let Some(token) = queued.token {
-                shared.resolve(token, queued.size, Err(SendError::refused(refusal)), out);
+                shared.complete(token, queued.size, Err(SendError::refused(refusal)), out);
             }
         }
         if expired {
-            self.sweep(shared, out);
+            self.fail_halted(shared, out);
         }
     }
 
-    fn expire_window(&mut self, now: BootTime, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
-        let refusal = self.out_of_time(shared, "it was sent, but no response arrived");
+    fn expire_window(&mut self, now: BootTime, shared: &mut ProducerState, out: &mut Vec<Effect<T>>) {
+        let refusal = self.timeout_refusal(shared, "it was sent, but no response arrived");
         let refusal = Arc::new(Refusal { action: String::new(), ..refusal });
         for index in 0..self.window.len() {
             while self.window[index].next_expiry().is_some_and(|at| at <= now) {
-                let at = self.window[index].resolved;
-                self.unresolved(index, at, &refusal, shared, out);
-                self.window[index].resolved += 1;
+                let at = self.window[index].completed;
+                self.abandon_record(index, at, &refusal, shared, out);
+                self.window[index].completed += 1;
             }
         }
-        let worth_it = |batch: &&Batch<T>| batch.may_be_applied() && batch.deadline > now;
-        let halted = |queued: &Queued<T>| queued.token.is_some() && shared.halted.contains(queued.record.record_key());
+        let has_time_left = |batch: &&InFlightBatch<T>| batch.may_be_applied() && batch.deadline > now;
+        let halted =
+            |queued: &QueuedRecord<T>| queued.token.is_some() && shared.halted.contains(queued.record.record_key());
         let overtakes = self.window.iter().flat_map(|batch| &batch.records).any(halted);
-        if overtakes || self.window.iter().find(worth_it).is_none() {
-            self.give_up(&refusal, shared, out);
+        if overtakes || self.window.iter().find(has_time_left).is_none() {
+            self.abandon_window(&refusal, shared, out);
         } else {
-            self.sweep(shared, out);
+            self.fail_halted(shared, out);
         }
     }
 
     /// Abandons every batch that may be applied, and bumps the epoch to settle their outcomes.
-    pub(super) fn give_up(&mut self, why: &Arc<Refusal>, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
+    pub(super) fn abandon_window(
+        &mut self,
+        cause: &Arc<Refusal>,
+        shared: &mut ProducerState,
+        out: &mut Vec<Effect<T>>,
+    ) {
         for index in 0..self.window.len() {
             if self.window[index].may_be_applied() {
                 for at in 0..self.window[index].records.len() {
-                    self.unresolved(index, at, why, shared, out);
+                    self.abandon_record(index, at, cause, shared, out);
                 }
             }
         }
         for batch in self.window.iter().filter(|batch| batch.may_be_applied()) {
-            shared.serials.remove(&batch.serial);
+            shared.batch_partitions.remove(&batch.serial);
         }
         self.window.retain(|batch| !batch.may_be_applied());
-        self.raise_epoch(shared, out);
-        self.sweep(shared, out);
+        self.bump_epoch(shared, out);
+        self.fail_halted(shared, out);
     }
 
     /// Starts a new epoch. Batches that may be applied are abandoned. The others return to the front of the queue, in
     /// order.
-    pub(super) fn raise_epoch(&mut self, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
-        if self.window.iter().any(Batch::may_be_applied) {
-            let why = Arc::new(self.given_up(shared));
-            self.give_up(&why, shared, out);
+    pub(super) fn bump_epoch(&mut self, shared: &mut ProducerState, out: &mut Vec<Effect<T>>) {
+        if self.window.iter().any(InFlightBatch::may_be_applied) {
+            let cause = Arc::new(self.abandoned_refusal(shared));
+            self.abandon_window(&cause, shared, out);
             return;
         }
-        let by = self.raise_by.take().unwrap_or(1);
+        let by = self.pending_epoch_bump.take().unwrap_or(1);
         while let Some(batch) = self.window.pop_back() {
-            shared.serials.remove(&batch.serial);
+            shared.batch_partitions.remove(&batch.serial);
             for queued in batch.records.into_iter().rev().filter(|queued| queued.token.is_some()) {
                 self.queue.push_front(queued);
             }
         }
         self.begin_epoch(by);
-        self.sweep(shared, out);
+        self.fail_halted(shared, out);
     }
 
     /// Fails the queued records that are halted by a gap.
-    pub(super) fn sweep(&mut self, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
+    pub(super) fn fail_halted(&mut self, shared: &mut ProducerState, out: &mut Vec<Effect<T>>) {
         if shared.halted.is_empty() {
             return;
         }
         let refusal = Arc::new(shared.halted_refusal());
         let mut kept = std::collections::VecDeque::with_capacity(self.queue.len());
         for queued in std::mem::take(&mut self.queue) {
-            let Queued { record, token, size, deadline } = queued;
+            let QueuedRecord { record, token, size, deadline } = queued;
             match token {
                 Some(token) if shared.halted.contains(record.record_key()) => {
-                    shared.resolve(token, size, Err(SendError::Refused(Arc::clone(&refusal))), out);
+                    shared.complete(token, size, Err(SendError::Refused(Arc::clone(&refusal))), out);
                 }
-                token => kept.push_back(Queued { record, token, size, deadline }),
+                token => kept.push_back(QueuedRecord { record, token, size, deadline }),
             }
         }
         self.queue = kept;
     }
 
     /// Fails all records, because the producer is closing or the topic was deleted.
-    pub(super) fn abort(&mut self, why: &Arc<Refusal>, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
-        if self.window.iter().any(Batch::may_be_applied) {
-            self.give_up(why, shared, out);
+    pub(super) fn abort(&mut self, cause: &Arc<Refusal>, shared: &mut ProducerState, out: &mut Vec<Effect<T>>) {
+        if self.window.iter().any(InFlightBatch::may_be_applied) {
+            self.abandon_window(cause, shared, out);
         } else if !self.window.is_empty() {
-            self.raise_epoch(shared, out);
+            self.bump_epoch(shared, out);
         }
         for queued in std::mem::take(&mut self.queue) {
             if let Some(token) = queued.token {
-                shared.resolve(token, queued.size, Err(SendError::Refused(Arc::clone(why))), out);
+                shared.complete(token, queued.size, Err(SendError::Refused(Arc::clone(cause))), out);
             }
         }
     }
 
     /// Completes record `at` of batch `index` as unresolved. The gap is recorded only once, so that a later release of
     /// the key stays in effect.
-    fn unresolved(
+    fn abandon_record(
         &mut self,
         index: usize,
         at: usize,
-        why: &Arc<Refusal>,
-        shared: &mut Shared,
+        cause: &Arc<Refusal>,
+        shared: &mut ProducerState,
         out: &mut Vec<Effect<T>>,
     ) {
         let batch = &mut self.window[index];
-        let sequence = Sequence(batch.first.0 + at as u64);
+        let sequence = Sequence(batch.base_sequence.0 + at as u64);
         let queued = &mut batch.records[at];
         let Some(token) = queued.token.take() else { return };
         let size = queued.size;
-        shared.gap(queued.record.record_key());
-        let error = self.of_unknown_fate(&self.window[index].records[at], sequence, Refusal::clone(why), shared);
-        shared.resolve(token, size, Err(error), out);
+        shared.record_gap(queued.record.record_key());
+        let error = self.unresolved_error(&self.window[index].records[at], sequence, Refusal::clone(cause), shared);
+        shared.complete(token, size, Err(error), out);
     }
 
     /// Builds the error for a record of this epoch that may be in the log. Adds advice if the refusal has none.
-    pub(super) fn of_unknown_fate(
+    pub(super) fn unresolved_error(
         &self,
-        queued: &Queued<T>,
+        queued: &QueuedRecord<T>,
         sequence: Sequence,
-        mut why: Refusal,
-        shared: &Shared,
+        mut cause: Refusal,
+        shared: &ProducerState,
     ) -> SendError {
-        if why.action.is_empty() {
-            why.action = what_next(queued, shared).to_owned();
+        if cause.action.is_empty() {
+            cause.action = retry_advice(queued, shared).to_owned();
         }
         SendError::Unresolved(Arc::new(Unresolved {
-            refusal: why.of_unknown_fate(),
+            refusal: cause.with_unknown_outcome(),
             partition: self.partition,
             producer: shared.identity.id,
             epoch: self.epoch,
             sequence,
             idempotency_key: queued.record.content.idempotency_key.clone(),
-            payload: payload_hash(queued.record.content.key.as_deref(), &queued.record.content.value),
+            payload_hash: payload_hash(queued.record.content.key.as_deref(), &queued.record.content.value),
             key_created_at: queued.record.content.key_created_at,
-            admitted: queued.deadline - shared.config.deadline,
-            after: self.decided_to,
+            enqueued_at: queued.deadline - shared.config.delivery_timeout,
+            min_offset: self.min_offset,
             named: shared.identity.named,
         }))
     }
 
     /// Describes the partition and its leader, for error messages.
-    pub(super) fn subject(&self, shared: &Shared) -> String {
-        let route = self.target.route();
+    pub(super) fn subject(&self, shared: &ProducerState) -> String {
+        let route = self.leader.route();
         let leader = match route.leader {
             Some(node) => format!("the leader is {node} in {}", route.epoch),
             None => format!("no leader is known after {}", route.epoch),
@@ -193,30 +199,36 @@ impl<T> Lane<T> {
         format!("{}/{}; {leader}", shared.topic, self.partition.get())
     }
 
-    fn last_trouble(&self) -> String {
-        self.trouble.as_ref().map_or_else(String::new, |t| format!("; last: {} ({})", t.what, t.reason.as_str_name()))
+    fn last_error_text(&self) -> String {
+        self.last_error
+            .as_ref()
+            .map_or_else(String::new, |t| format!("; last: {} ({})", t.message, t.reason.as_str_name()))
     }
 
-    fn out_of_time(&self, shared: &Shared, how_far: &str) -> Refusal {
+    fn timeout_refusal(&self, shared: &ProducerState, progress: &str) -> Refusal {
         // Report `UNREACHABLE` if a leader exists but this client cannot reach it.
-        let unreachable = self.trouble.as_ref().filter(|t| t.reason == Reason::Unreachable);
-        let reason = match (unreachable, self.target.route().leader) {
+        let unreachable = self.last_error.as_ref().filter(|t| t.reason == Reason::Unreachable);
+        let reason = match (unreachable, self.leader.route().leader) {
             (Some(_), Some(_)) => Reason::Unreachable,
             _ => Reason::Deadline,
         };
         Refusal::new(
             reason,
-            format!("the delivery timeout of {:?} expired: {how_far}{}", shared.config.deadline, self.last_trouble()),
+            format!(
+                "the delivery timeout of {:?} expired: {progress}{}",
+                shared.config.delivery_timeout,
+                self.last_error_text()
+            ),
             self.subject(shared),
             "send it again",
         )
     }
 
-    pub(super) fn given_up(&self, shared: &Shared) -> Refusal {
-        let reason = self.trouble.as_ref().map_or(Reason::Unreachable, |trouble| trouble.reason);
+    pub(super) fn abandoned_refusal(&self, shared: &ProducerState) -> Refusal {
+        let reason = self.last_error.as_ref().map_or(Reason::Unreachable, |trouble| trouble.reason);
         Refusal::new(
             reason,
-            format!("the record was abandoned after it had been sent{}", self.last_trouble()),
+            format!("the record was abandoned after it had been sent{}", self.last_error_text()),
             self.subject(shared),
             "",
         )
@@ -224,7 +236,7 @@ impl<T> Lane<T> {
 }
 
 /// Returns advice for a record that may be in the log.
-fn what_next<T>(queued: &Queued<T>, shared: &Shared) -> &'static str {
+fn retry_advice<T>(queued: &QueuedRecord<T>, shared: &ProducerState) -> &'static str {
     if queued.record.content.idempotency_key.is_some() {
         "retry with the same idempotency key, or call `resolve` to get the outcome"
     } else if shared.identity.named {

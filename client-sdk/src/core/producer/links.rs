@@ -33,7 +33,7 @@ pub(super) struct Links {
 impl Links {
     /// Returns true if the link is up. Otherwise registers `partition` as waiting, and connects once the backoff
     /// allows.
-    pub(super) fn want<T>(
+    pub(super) fn ensure_connected<T>(
         &mut self,
         now: BootTime,
         node: NodeId,
@@ -68,7 +68,7 @@ impl Links {
     }
 
     /// Resets the backoff, so that the node can be dialled immediately.
-    pub(super) fn forgive(&mut self, node: NodeId) {
+    pub(super) fn reset_backoff(&mut self, node: NodeId) {
         if let Some(link) = self.links.get_mut(&node) {
             link.failures = 0;
             if let State::Down { retry_at } = &mut link.state {
@@ -78,7 +78,7 @@ impl Links {
     }
 
     /// Resets the failure count after any response from the node.
-    pub(super) fn on_answer(&mut self, node: NodeId) {
+    pub(super) fn on_response(&mut self, node: NodeId) {
         if let Some(link) = self.links.get_mut(&node) {
             link.failures = 0;
         }
@@ -94,7 +94,7 @@ impl Links {
     }
 
     /// Removes the partition from all wait lists.
-    pub(super) fn forget(&mut self, partition: PartitionNo) {
+    pub(super) fn remove_waiter(&mut self, partition: PartitionNo) {
         for link in self.links.values_mut() {
             link.waiting.remove(&partition);
         }

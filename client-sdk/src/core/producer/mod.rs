@@ -12,4 +12,4 @@ mod responses;
 mod shared;
 mod state_machine;
 
-pub use state_machine::{NotAdmitted, ProducerCore};
+pub use state_machine::{EnqueueError, ProducerCore};

@@ -7,60 +7,60 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1;
 
-use super::partition_queue::{Lane, EPOCHS};
-use super::shared::Shared;
-use crate::core::effect::{Effect, Tag};
+use super::partition_queue::{PartitionQueue, EPOCH_STEP};
+use super::shared::ProducerState;
+use crate::core::effect::{Effect, RequestTag};
 use crate::core::error::SendError;
-use crate::core::leader_tracker::Class;
+use crate::core::leader_tracker::RetryClass;
 use crate::core::receipt::Receipt;
 use crate::core::routes::PartitionRoute;
 
 /// Maximum number of retries after attempts with an unknown outcome.
-const RETRIES: u32 = 5;
+const MAX_RETRIES: u32 = 5;
 
-impl<T> Lane<T> {
+impl<T> PartitionQueue<T> {
     /// Completes a batch. A receipt for any attempt counts.
     pub(super) fn on_receipt(
         &mut self,
         now: BootTime,
-        tag: Tag,
+        tag: RequestTag,
         receipt: v1::Receipt,
-        shared: &mut Shared,
+        shared: &mut ProducerState,
         out: &mut Vec<Effect<T>>,
     ) {
         let Some(index) = self.window.iter().position(|batch| batch.serial == tag.serial()) else { return };
         let Some(batch) = self.window.remove(index) else { return };
-        shared.serials.remove(&batch.serial);
-        self.established = true;
-        self.fenced_step = EPOCHS;
-        self.last_use = now;
-        self.trouble = None;
-        self.target.on_success();
-        shared.well(now, self.partition, out);
-        let answer = BatchAnswer::read(receipt, &shared.topic, self.partition);
+        shared.batch_partitions.remove(&batch.serial);
+        self.epoch_established = true;
+        self.fenced_epoch_step = EPOCH_STEP;
+        self.last_ack_at = now;
+        self.last_error = None;
+        self.leader.on_success();
+        shared.mark_recovered(now, self.partition, out);
+        let answer = BatchReceipt::from_wire(receipt, &shared.topic, self.partition);
         if index == 0 {
             // A later batch can be acknowledged first if an old leader forwarded some batches (H1).
-            self.decided_to = answer.base.or(self.decided_to);
+            self.min_offset = answer.base_offset.or(self.min_offset);
         }
-        let mut next = answer.base;
+        let mut next = answer.base_offset;
         let mut exceptions = answer.exceptions.into_iter().peekable();
         for (at, queued) in batch.records.into_iter().enumerate() {
             let exception = exceptions.next_if(|(index, _)| *index == at).map(|(_, kind)| kind);
             let outcome = match exception {
                 // The partition no longer has the per-record results, so this record may have been refused.
-                None if answer.forgotten && queued.record.may_be_refused() => {
-                    let sequence = Sequence(batch.first.0 + at as u64);
+                None if answer.results_evicted && queued.record.may_be_refused() => {
+                    let sequence = Sequence(batch.base_sequence.0 + at as u64);
                     let what = "the batch was applied, but the partition no longer knows which records it refused";
                     let refusal = Refusal::new(Reason::Deadline, what, self.subject(shared), "");
-                    Err(self.of_unknown_fate(&queued, sequence, refusal, shared))
+                    Err(self.unresolved_error(&queued, sequence, refusal, shared))
                 }
                 // This copy was not applied, but an earlier one that has left the key window may have been.
-                Some(Exception::Refused(refusal)) if refusal.maybe_applied => {
-                    let sequence = Sequence(batch.first.0 + at as u64);
-                    Err(self.of_unknown_fate(&queued, sequence, refusal, shared))
+                Some(RecordException::Refused(refusal)) if refusal.maybe_applied => {
+                    let sequence = Sequence(batch.base_sequence.0 + at as u64);
+                    Err(self.unresolved_error(&queued, sequence, refusal, shared))
                 }
-                Some(Exception::Refused(refusal)) => Err(SendError::refused(refusal)),
-                Some(Exception::DuplicateOf(offset)) => Ok((Some(offset), Some(offset))),
+                Some(RecordException::Refused(refusal)) => Err(SendError::refused(refusal)),
+                Some(RecordException::DuplicateOf(offset)) => Ok((Some(offset), Some(offset))),
                 None => {
                     let offset = next;
                     next = next.map(Offset::next);
@@ -70,13 +70,13 @@ impl<T> Lane<T> {
             let outcome = outcome.map(|(offset, duplicate)| Receipt {
                 partition: self.partition,
                 offset,
-                epoch: answer.epoch,
+                leader_epoch: answer.epoch,
                 log_time: answer.log_time,
                 durable_on: Arc::clone(&answer.durable_on),
-                duplicate,
+                duplicate_of: duplicate,
             });
             if let Some(token) = queued.token {
-                shared.resolve(token, queued.size, outcome, out);
+                shared.complete(token, queued.size, outcome, out);
             }
         }
     }
@@ -85,22 +85,24 @@ impl<T> Lane<T> {
     pub(super) fn on_refusal(
         &mut self,
         now: BootTime,
-        tag: Tag,
+        tag: RequestTag,
         refusal: Refusal,
-        shared: &mut Shared,
+        shared: &mut ProducerState,
         out: &mut Vec<Effect<T>>,
     ) {
-        let found =
-            |batch: &super::partition_queue::Batch<T>| batch.serial == tag.serial() && batch.attempt == tag.attempt();
+        let found = |batch: &super::partition_queue::InFlightBatch<T>| {
+            batch.serial == tag.serial() && batch.attempt == tag.attempt()
+        };
         let Some(index) = self.window.iter().position(found) else { return };
         let batch = &mut self.window[index];
         let Some(node) = batch.sent_to.take() else { return };
         // The client can learn of a new leader slightly before that leader learns of its lease.
-        let by_successor = self.target.names(node) && self.target.route().handed_over;
+        let by_successor = self.leader.is_routed_leader(node) && self.leader.route().handed_over;
         // The refusal is younger than the attempt. If the release is older than both, it preceded the attempt.
-        batch.late = by_successor || refusal.released.is_some_and(|ago| now.since(batch.sent_at) < ago);
+        batch.sent_after_release =
+            by_successor || refusal.released_ago.is_some_and(|ago| now.since(batch.sent_at) < ago);
         // `PRODUCER_FENCED` proves that this attempt was not applied. It says nothing about earlier attempts.
-        batch.unknown |= refusal.maybe_applied && refusal.reason != Reason::ProducerFenced;
+        batch.outcome_unknown |= refusal.maybe_applied && refusal.reason != Reason::ProducerFenced;
         let (head, retries) = (batch.sent_as_head, batch.retries);
         let refusal = Arc::new(refusal);
         match refusal.reason {
@@ -108,7 +110,7 @@ impl<T> Lane<T> {
             // partition expects a different sequence, so a new epoch is needed (I4).
             Reason::OutOfSequence => {
                 if head {
-                    self.raise_by.get_or_insert(1);
+                    self.pending_epoch_bump.get_or_insert(1);
                 }
                 return;
             }
@@ -119,41 +121,49 @@ impl<T> Lane<T> {
             }
             Reason::ProducerFenced => {
                 // Every batch of the epoch is refused, but the epoch is bumped only once.
-                if self.raise_by.is_none_or(|by| by < EPOCHS) {
-                    self.raise_by = Some(self.fenced_step);
-                    self.fenced_step = self.fenced_step.saturating_mul(2);
+                if self.pending_epoch_bump.is_none_or(|by| by < EPOCH_STEP) {
+                    self.pending_epoch_bump = Some(self.fenced_epoch_step);
+                    self.fenced_epoch_step = self.fenced_epoch_step.saturating_mul(2);
                 }
             }
-            _ => match Class::of(&refusal) {
-                Class::Elsewhere | Class::Later => self.target.on_refusal(now, node, &refusal, &mut shared.jitter),
-                Class::Broken => {
-                    self.target.wait_until(now + shared.jitter.delay(retries));
+            _ => match RetryClass::of(&refusal) {
+                RetryClass::Redirect | RetryClass::Backoff => {
+                    self.leader.on_refusal(now, node, &refusal, &mut shared.jitter)
+                }
+                RetryClass::Interrupted => {
+                    self.leader.back_off_until(now + shared.jitter.delay(retries));
                     if refusal.maybe_applied {
-                        self.use_retry(index, node, &refusal, shared, out);
+                        self.charge_retry(index, node, &refusal, shared, out);
                     }
                 }
-                Class::Final => self.refuse(index, &refusal, shared, out),
+                RetryClass::Permanent => self.fail_batch(index, &refusal, shared, out),
             },
         }
-        self.trouble = Some(Arc::clone(&refusal));
-        shared.trouble(now, self.partition, &refusal, out);
+        self.last_error = Some(Arc::clone(&refusal));
+        shared.mark_stalled(now, self.partition, &refusal, out);
     }
 
     /// Fails a permanently refused batch. Later sequences of this epoch cannot be accepted, so a new epoch begins.
-    fn refuse(&mut self, index: usize, refusal: &Arc<Refusal>, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
-        self.raise_by.get_or_insert(1);
-        if self.window[index].unknown {
+    fn fail_batch(
+        &mut self,
+        index: usize,
+        refusal: &Arc<Refusal>,
+        shared: &mut ProducerState,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        self.pending_epoch_bump.get_or_insert(1);
+        if self.window[index].outcome_unknown {
             return; // It is abandoned as unresolved when the epoch is bumped.
         }
         let Some(batch) = self.window.remove(index) else { return };
-        shared.serials.remove(&batch.serial);
+        shared.batch_partitions.remove(&batch.serial);
         for queued in batch.records {
             if let Some(token) = queued.token {
-                shared.gap(queued.record.record_key());
-                shared.resolve(token, queued.size, Err(SendError::Refused(Arc::clone(refusal))), out);
+                shared.record_gap(queued.record.record_key());
+                shared.complete(token, queued.size, Err(SendError::Refused(Arc::clone(refusal))), out);
             }
         }
-        self.sweep(shared, out);
+        self.fail_halted(shared, out);
     }
 
     /// Handles a link to `node` that was lost or could not be opened.
@@ -161,78 +171,78 @@ impl<T> Lane<T> {
         &mut self,
         now: BootTime,
         node: NodeId,
-        why: &str,
-        shared: &mut Shared,
+        cause: &str,
+        shared: &mut ProducerState,
         out: &mut Vec<Effect<T>>,
     ) {
-        let mut touched = self.target.node() == Some(node) && !self.is_idle();
+        let mut affected = self.leader.node() == Some(node) && !self.is_idle();
         for batch in self.window.iter_mut().filter(|batch| batch.sent_to == Some(node)) {
             batch.sent_to = None;
-            batch.unknown = true;
-            touched = true;
+            batch.outcome_unknown = true;
+            affected = true;
         }
-        if !touched {
+        if !affected {
             return;
         }
         let refusal = Refusal::new(
             Reason::Unreachable,
-            format!("this client has no connection to {node}: {why}"),
+            format!("this client has no connection to {node}: {cause}"),
             self.subject(shared),
             "no action needed; the client retries and follows the leader",
         );
         let refusal = Arc::new(refusal);
-        self.trouble = Some(Arc::clone(&refusal));
-        shared.trouble(now, self.partition, &refusal, out);
-        if let Some(index) = self.window.iter().position(|batch| batch.unknown) {
-            self.use_retry(index, node, &refusal, shared, out);
+        self.last_error = Some(Arc::clone(&refusal));
+        shared.mark_stalled(now, self.partition, &refusal, out);
+        if let Some(index) = self.window.iter().position(|batch| batch.outcome_unknown) {
+            self.charge_retry(index, node, &refusal, shared, out);
         }
     }
 
     /// Charges a retry to the batches of an attempt with an unknown outcome, and abandons them when one has none left.
     /// A retry is charged only while the routes name `node` as leader. Otherwise a failover is in progress.
-    fn use_retry(
+    fn charge_retry(
         &mut self,
         from: usize,
         node: NodeId,
-        why: &Arc<Refusal>,
-        shared: &mut Shared,
+        cause: &Arc<Refusal>,
+        shared: &mut ProducerState,
         out: &mut Vec<Effect<T>>,
     ) {
-        if !shared.routes_live || !self.target.names(node) {
+        if !shared.routes_live || !self.leader.is_routed_leader(node) {
             return;
         }
-        let whole_link = why.reason == Reason::Unreachable;
-        let mut spent = false;
+        let whole_link = cause.reason == Reason::Unreachable;
+        let mut exhausted = false;
         for (index, batch) in self.window.iter_mut().enumerate().skip(from) {
-            if batch.unknown && (whole_link || index == from) {
+            if batch.outcome_unknown && (whole_link || index == from) {
                 batch.retries += 1;
-                spent |= batch.retries > RETRIES;
+                exhausted |= batch.retries > MAX_RETRIES;
             }
         }
-        if spent {
-            let why = Arc::new(self.given_up(shared));
-            self.give_up(&why, shared, out);
+        if exhausted {
+            let cause = Arc::new(self.abandoned_refusal(shared));
+            self.abandon_window(&cause, shared, out);
         }
     }
 
     /// Applies a pushed route. All unacknowledged batches are resent to a new leader immediately, in order.
-    pub(super) fn on_route(&mut self, route: PartitionRoute, shared: &mut Shared, out: &mut Vec<Effect<T>>) {
-        let old = *self.target.route();
-        let followed_hint = self.target.node() == route.leader && old.leader != route.leader;
-        if !self.target.on_route(route) {
+    pub(super) fn on_route(&mut self, route: PartitionRoute, shared: &mut ProducerState, out: &mut Vec<Effect<T>>) {
+        let old = *self.leader.route();
+        let followed_hint = self.leader.node() == route.leader && old.leader != route.leader;
+        if !self.leader.on_route(route) {
             return;
         }
         if route.group != old.group {
             // A new incarnation of the partition has no state for this producer.
-            self.decided_to = None;
-            let why = Arc::new(self.given_up(shared));
-            self.give_up(&why, shared, out);
+            self.min_offset = None;
+            let cause = Arc::new(self.abandoned_refusal(shared));
+            self.abandon_window(&cause, shared, out);
             return;
         }
         let Some(leader) = route.leader else { return };
         if route.epoch > old.epoch {
             // Failures of earlier leaders, or of an earlier process on this node, do not count against the new leader.
-            shared.links.forgive(leader);
+            shared.links.reset_backoff(leader);
             self.window.iter_mut().for_each(|batch| batch.retries = 0);
         }
         for batch in &mut self.window {
@@ -241,41 +251,41 @@ impl<T> Lane<T> {
             let superseded = batch.sent_to == Some(leader) && route.epoch > old.epoch && !followed_hint;
             if moved || superseded {
                 batch.sent_to = None;
-                batch.unknown = true;
+                batch.outcome_unknown = true;
             }
         }
     }
 }
 
-enum Exception {
+enum RecordException {
     DuplicateOf(Offset),
     Refused(Refusal),
 }
 
 /// A decoded batch receipt.
-struct BatchAnswer {
-    base: Option<Offset>,
+struct BatchReceipt {
+    base_offset: Option<Offset>,
     /// The batch is a duplicate, and the partition no longer has its per-record results.
-    forgotten: bool,
+    results_evicted: bool,
     epoch: Term,
     log_time: LogTime,
     durable_on: Arc<[NodeId]>,
-    exceptions: Vec<(usize, Exception)>,
+    exceptions: Vec<(usize, RecordException)>,
 }
 
-impl BatchAnswer {
-    fn read(receipt: v1::Receipt, topic: &str, partition: PartitionNo) -> Self {
+impl BatchReceipt {
+    fn from_wire(receipt: v1::Receipt, topic: &str, partition: PartitionNo) -> Self {
         let known = !receipt.duplicate_batch || receipt.offsets_known;
         let read = |e: v1::RecordException| {
             let kind = match e.kind {
-                Some(v1::record_exception::Kind::DuplicateOf(offset)) => Exception::DuplicateOf(Offset(offset)),
+                Some(v1::record_exception::Kind::DuplicateOf(offset)) => RecordException::DuplicateOf(Offset(offset)),
                 // A newer server may report other kinds. All that is known is that it was not a plain append.
                 None => {
                     let subject = format!("{topic}/{}, record {} of the batch", partition.get(), e.index);
                     let what = "the server returned a record outcome that this client does not know";
                     let action = "call `resolve` to get the record's outcome, and upgrade the client";
-                    Exception::Refused(
-                        Refusal::new(Reason::UnsupportedVersion, what, subject, action).of_unknown_fate(),
+                    RecordException::Refused(
+                        Refusal::new(Reason::UnsupportedVersion, what, subject, action).with_unknown_outcome(),
                     )
                 }
                 Some(v1::record_exception::Kind::Refused(error)) => {
@@ -286,11 +296,11 @@ impl BatchAnswer {
                     };
                     // The server omits the partition, without which an offset is ambiguous.
                     refusal.subject = format!("{topic}/{}, {record}", partition.get());
-                    if refusal.what.is_empty() {
-                        refusal.what =
+                    if refusal.message.is_empty() {
+                        refusal.message =
                             "refused for the same reason as an earlier record of the batch; see that error".to_owned();
                     }
-                    Exception::Refused(refusal)
+                    RecordException::Refused(refusal)
                 }
             };
             (e.index as usize, kind)
@@ -298,8 +308,8 @@ impl BatchAnswer {
         let mut exceptions: Vec<_> = receipt.exceptions.into_iter().map(read).collect();
         exceptions.sort_by_key(|(index, _)| *index);
         Self {
-            base: known.then_some(Offset(receipt.base_offset)),
-            forgotten: !known,
+            base_offset: known.then_some(Offset(receipt.base_offset)),
+            results_evicted: !known,
             epoch: Term(receipt.epoch),
             log_time: LogTime(receipt.log_time_us),
             durable_on: receipt.durable_on.into_iter().map(NodeId).collect(),

@@ -14,22 +14,22 @@ use quorate_proto::time::BootTime;
 use super::links::Links;
 use crate::core::backoff::Jitter;
 use crate::core::config::{OnGap, ProducerConfig};
-use crate::core::effect::{Effect, Incident, Outcome};
-use crate::core::receipt::CloseReport;
-use crate::core::takeover::Identity;
+use crate::core::effect::{DeliveryResult, Effect, StallEvent};
+use crate::core::receipt::ProducerStats;
+use crate::core::takeover::ProducerIdentity;
 
 /// Above this many halted keys the whole producer halts, which bounds memory without missing a gap. At a million
 /// distinct keys per minute, that takes four minutes without a leader.
 const HALTED_KEYS_MAX: usize = 1 << 22;
 
 /// Interval between log lines for a continuing stall.
-const INCIDENT_EVERY: Duration = Duration::from_secs(10);
+const STALL_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct ProducerState {
     pub(super) config: ProducerConfig,
     pub(super) options: BatchOptions,
-    pub(super) identity: Identity,
+    pub(super) identity: ProducerIdentity,
     /// Another process has taken over the producer's name. The next `poll` aborts the producer.
     pub(super) taken_over: bool,
     pub(super) topic: Arc<str>,
@@ -37,28 +37,28 @@ pub(super) struct Shared {
     pub(super) links: Links,
     /// At least one observer's route stream is connected.
     pub(super) routes_live: bool,
-    pub(super) totals: CloseReport,
+    pub(super) stats: ProducerStats,
     /// Number of records without an outcome.
-    pub(super) waiting: u32,
+    pub(super) buffered_records: u32,
     /// Total size of those records, in bytes.
-    pub(super) bytes: usize,
-    pub(super) halted: Halted,
+    pub(super) buffered_bytes: usize,
+    pub(super) halted: HaltedKeys,
     /// Partition of each unacknowledged batch, by batch serial.
-    pub(super) serials: BTreeMap<u64, PartitionNo>,
+    pub(super) batch_partitions: BTreeMap<u64, PartitionNo>,
     pub(super) next_serial: u64,
-    pub(super) incident: Option<Trouble>,
+    pub(super) stall: Option<Stall>,
 }
 
 /// The record keys that are halted after a gap, or all of them.
 #[derive(Debug, Default)]
-pub(super) struct Halted {
+pub(super) struct HaltedKeys {
     keys: BTreeSet<RecordKeyHash>,
     pub(super) all: bool,
     /// Every partition's queue has been drained since `all` was set.
-    pub(super) swept: bool,
+    pub(super) queues_drained: bool,
 }
 
-impl Halted {
+impl HaltedKeys {
     pub(super) fn contains(&self, key: Option<&Bytes>) -> bool {
         self.all || (!self.keys.is_empty() && key.is_some_and(|key| self.keys.contains(&record_key_hash(key))))
     }
@@ -73,31 +73,31 @@ impl Halted {
 }
 
 #[derive(Debug)]
-pub(super) struct Trouble {
+pub(super) struct Stall {
     since: BootTime,
     next_report: BootTime,
-    lanes: BTreeSet<PartitionNo>,
+    partitions: BTreeSet<PartitionNo>,
     cause: Arc<Refusal>,
 }
 
-impl Shared {
+impl ProducerState {
     /// Delivers a record's outcome and frees its buffer space.
-    pub(super) fn resolve<T>(&mut self, token: T, size: u32, outcome: Outcome, out: &mut Vec<Effect<T>>) {
+    pub(super) fn complete<T>(&mut self, token: T, size: u32, outcome: DeliveryResult, out: &mut Vec<Effect<T>>) {
         match &outcome {
             Ok(receipt) => {
-                self.totals.committed += 1;
-                self.totals.duplicates += u64::from(receipt.duplicate.is_some());
+                self.stats.committed += 1;
+                self.stats.duplicates += u64::from(receipt.duplicate_of.is_some());
             }
-            Err(error) if error.decisive() => self.totals.refused += 1,
-            Err(_) => self.totals.unresolved += 1,
+            Err(error) if error.is_definite() => self.stats.refused += 1,
+            Err(_) => self.stats.unresolved += 1,
         }
-        self.waiting -= 1;
-        self.bytes -= size as usize;
-        out.push(Effect::Resolve { token, size, outcome });
+        self.buffered_records -= 1;
+        self.buffered_bytes -= size as usize;
+        out.push(Effect::Complete { token, size, outcome });
     }
 
     /// Applies the [`OnGap`] policy after a record was abandoned.
-    pub(super) fn gap(&mut self, key: Option<&Bytes>) {
+    pub(super) fn record_gap(&mut self, key: Option<&Bytes>) {
         match (self.config.on_gap, key) {
             (OnGap::Continue, _) | (OnGap::HaltKey, None) => {}
             (OnGap::HaltProducer, _) => self.halted.all = true,
@@ -118,44 +118,49 @@ impl Shared {
         Refusal::new(Reason::RefusedUnsafe, what, &*self.topic, action)
     }
 
-    pub(super) fn trouble<T>(
+    pub(super) fn mark_stalled<T>(
         &mut self,
         now: BootTime,
         partition: PartitionNo,
         cause: &Arc<Refusal>,
         out: &mut Vec<Effect<T>>,
     ) {
-        let trouble = self.incident.get_or_insert_with(|| {
-            out.push(Effect::Incident(Incident::Began { partition, cause: Arc::clone(cause) }));
-            Trouble { since: now, next_report: now + INCIDENT_EVERY, lanes: BTreeSet::new(), cause: Arc::clone(cause) }
+        let stall = self.stall.get_or_insert_with(|| {
+            out.push(Effect::Stall(StallEvent::Started { partition, cause: Arc::clone(cause) }));
+            Stall {
+                since: now,
+                next_report: now + STALL_REPORT_INTERVAL,
+                partitions: BTreeSet::new(),
+                cause: Arc::clone(cause),
+            }
         });
-        trouble.lanes.insert(partition);
-        trouble.cause = Arc::clone(cause);
+        stall.partitions.insert(partition);
+        stall.cause = Arc::clone(cause);
     }
 
     /// Removes a partition from the stall, because it acknowledged a batch or has nothing left to send.
-    pub(super) fn well<T>(&mut self, now: BootTime, partition: PartitionNo, out: &mut Vec<Effect<T>>) {
-        let Some(trouble) = &mut self.incident else { return };
-        trouble.lanes.remove(&partition);
-        if trouble.lanes.is_empty() {
-            out.push(Effect::Incident(Incident::Ended { lasted: now.since(trouble.since) }));
-            self.incident = None;
+    pub(super) fn mark_recovered<T>(&mut self, now: BootTime, partition: PartitionNo, out: &mut Vec<Effect<T>>) {
+        let Some(stall) = &mut self.stall else { return };
+        stall.partitions.remove(&partition);
+        if stall.partitions.is_empty() {
+            out.push(Effect::Stall(StallEvent::Ended { duration: now.since(stall.since) }));
+            self.stall = None;
         }
     }
 
-    pub(super) fn report_incident<T>(&mut self, now: BootTime, out: &mut Vec<Effect<T>>) {
-        let waiting = self.waiting;
-        let Some(trouble) = self.incident.as_mut().filter(|trouble| trouble.next_report <= now) else { return };
-        trouble.next_report = now + INCIDENT_EVERY;
-        out.push(Effect::Incident(Incident::Continues {
-            lasted: now.since(trouble.since),
-            partitions: trouble.lanes.len(),
-            waiting,
-            cause: Arc::clone(&trouble.cause),
+    pub(super) fn report_stall<T>(&mut self, now: BootTime, out: &mut Vec<Effect<T>>) {
+        let waiting = self.buffered_records;
+        let Some(stall) = self.stall.as_mut().filter(|stall| stall.next_report <= now) else { return };
+        stall.next_report = now + STALL_REPORT_INTERVAL;
+        out.push(Effect::Stall(StallEvent::Ongoing {
+            duration: now.since(stall.since),
+            partitions: stall.partitions.len(),
+            buffered_records: waiting,
+            cause: Arc::clone(&stall.cause),
         }));
     }
 
-    pub(super) fn incident_deadline(&self) -> Option<BootTime> {
-        self.incident.as_ref().map(|trouble| trouble.next_report)
+    pub(super) fn stall_report_deadline(&self) -> Option<BootTime> {
+        self.stall.as_ref().map(|stall| stall.next_report)
     }
 }

@@ -11,20 +11,20 @@ use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 
 use super::links::Links;
-use super::partition_queue::{Lane, Queued};
-use super::shared::{Halted, Shared};
+use super::partition_queue::{PartitionQueue, QueuedRecord};
+use super::shared::{HaltedKeys, ProducerState};
 use crate::core::backoff::Jitter;
 use crate::core::config::ProducerConfig;
-use crate::core::effect::{Effect, Tag};
+use crate::core::effect::{Effect, RequestTag};
 use crate::core::error::SendError;
-use crate::core::receipt::CloseReport;
+use crate::core::receipt::ProducerStats;
 use crate::core::record::Record;
 use crate::core::routes::{PartitionRoute, TopicRoutes};
-use crate::core::takeover::{taken_over, Identity};
+use crate::core::takeover::{superseded_error, ProducerIdentity};
 
 /// A record that `send` did not accept, returned with its token.
 #[derive(Debug)]
-pub struct NotAdmitted<T> {
+pub struct EnqueueError<T> {
     /// The record, unchanged.
     pub record: Record,
     /// The token, unchanged.
@@ -46,14 +46,14 @@ pub struct NotAdmitted<T> {
 /// `PRODUCER_FENCED`.
 #[derive(Debug)]
 pub struct ProducerCore<T> {
-    lanes: BTreeMap<PartitionNo, Lane<T>>,
+    partitions: BTreeMap<PartitionNo, PartitionQueue<T>>,
     routes: Arc<TopicRoutes>,
-    shared: Shared,
+    shared: ProducerState,
     /// Partitions to process in the next `poll`.
     ready: BTreeSet<PartitionNo>,
     timers: BTreeSet<(BootTime, PartitionNo)>,
     /// The sticky partition: it receives all records without keys until a batch is formed.
-    sticky: PartitionNo,
+    sticky_partition: PartitionNo,
     closed: Option<Arc<Refusal>>,
 }
 
@@ -65,14 +65,16 @@ impl<T> ProducerCore<T> {
         config: ProducerConfig,
         options: BatchOptions,
         routes: Arc<TopicRoutes>,
-        identity: impl Into<Identity>,
+        identity: impl Into<ProducerIdentity>,
         seed: u64,
     ) -> Self {
         let identity = identity.into();
-        let lane = |(no, route): (&PartitionNo, &PartitionRoute)| (*no, Lane::new(*no, *route, identity.epoch));
-        let lanes = routes.partitions.iter().map(lane).collect();
+        let queue = |(number, route): (&PartitionNo, &PartitionRoute)| {
+            (*number, PartitionQueue::new(*number, *route, identity.epoch))
+        };
+        let lanes = routes.partitions.iter().map(queue).collect();
         let sticky = routes.partitions.keys().next().copied().unwrap_or_default();
-        let shared = Shared {
+        let shared = ProducerState {
             config,
             options,
             identity,
@@ -81,15 +83,23 @@ impl<T> ProducerCore<T> {
             jitter: Jitter::new(seed),
             links: Links::default(),
             routes_live: true,
-            totals: CloseReport::default(),
-            waiting: 0,
-            bytes: 0,
-            halted: Halted::default(),
-            serials: BTreeMap::new(),
+            stats: ProducerStats::default(),
+            buffered_records: 0,
+            buffered_bytes: 0,
+            halted: HaltedKeys::default(),
+            batch_partitions: BTreeMap::new(),
             next_serial: 1,
-            incident: None,
+            stall: None,
         };
-        Self { lanes, routes, shared, ready: BTreeSet::new(), timers: BTreeSet::new(), sticky, closed: None }
+        Self {
+            partitions: lanes,
+            routes,
+            shared,
+            ready: BTreeSet::new(),
+            timers: BTreeSet::new(),
+            sticky_partition: sticky,
+            closed: None,
+        }
     }
 
     /// Adds a record to the buffer.
@@ -102,43 +112,47 @@ impl<T> ProducerCore<T> {
         record: Record,
         token: T,
         out: &mut Vec<Effect<T>>,
-    ) -> Result<(), NotAdmitted<T>> {
+    ) -> Result<(), EnqueueError<T>> {
         let size = record.size();
-        if let Err(refusal) = self.may_admit(&record, size) {
-            return Err(NotAdmitted { record, token, refusal });
+        if let Err(refusal) = self.check_enqueue(&record, size) {
+            return Err(EnqueueError { record, token, refusal });
         }
         let size = u32::try_from(size).expect("records are at most 1 MiB");
-        self.shared.waiting += 1;
-        self.shared.bytes += size as usize;
+        self.shared.buffered_records += 1;
+        self.shared.buffered_bytes += size as usize;
         if self.shared.halted.contains(record.record_key()) {
             let refusal = self.shared.halted_refusal();
-            self.shared.resolve(token, size, Err(SendError::refused(refusal)), out);
+            self.shared.complete(token, size, Err(SendError::refused(refusal)), out);
             return Ok(());
         }
         let keys = (record.content.key.as_deref(), record.content.idempotency_key.as_deref());
-        let partition = self.routes.partition_of(keys.0, keys.1).unwrap_or(self.sticky);
-        let lane = self.lanes.get_mut(&partition).expect("every slot has a partition with a route");
-        let deadline = now + self.shared.config.deadline;
-        lane.queue.push_back(Queued { record, token: Some(token), size, deadline });
+        let partition = self.routes.partition_of(keys.0, keys.1).unwrap_or(self.sticky_partition);
+        let queue = self.partitions.get_mut(&partition).expect("every slot has a partition with a route");
+        let deadline = now + self.shared.config.delivery_timeout;
+        queue.queue.push_back(QueuedRecord { record, token: Some(token), size, deadline });
         self.ready.insert(partition);
         Ok(())
     }
 
-    fn may_admit(&self, record: &Record, size: usize) -> Result<(), Refusal> {
+    fn check_enqueue(&self, record: &Record, size: usize) -> Result<(), Refusal> {
         if let Some(closed) = &self.closed {
             return Err(Refusal::clone(closed));
         }
         record.content.check().map_err(|bad| bad.refusal(&*self.shared.topic))?;
         let config = &self.shared.config;
-        let full = self.shared.waiting >= config.max_in_flight
-            || (self.shared.waiting > 0 && self.shared.bytes + size > config.max_bytes as usize);
+        let full = self.shared.buffered_records >= config.max_buffered_records
+            || (self.shared.buffered_records > 0
+                && self.shared.buffered_bytes + size > config.max_buffered_bytes as usize);
         if !full {
             return Ok(());
         }
         Err(Refusal::new(
             Reason::Busy,
             "the producer's buffer is full",
-            format!("{}: {} records, {} bytes buffered", self.shared.topic, self.shared.waiting, self.shared.bytes),
+            format!(
+                "{}: {} records, {} bytes buffered",
+                self.shared.topic, self.shared.buffered_records, self.shared.buffered_bytes
+            ),
             "wait for buffered records to complete, then retry",
         ))
     }
@@ -146,11 +160,11 @@ impl<T> ProducerCore<T> {
     /// Applies new routes for the topic.
     pub fn on_routes(&mut self, routes: Arc<TopicRoutes>, out: &mut Vec<Effect<T>>) {
         let epoch = self.shared.identity.epoch;
-        for (no, route) in &routes.partitions {
-            let lane = self.lanes.entry(*no).or_insert_with(|| Lane::new(*no, *route, epoch));
-            lane.on_route(*route, &mut self.shared, out);
-            if !lane.is_idle() {
-                self.ready.insert(*no);
+        for (number, route) in &routes.partitions {
+            let queue = self.partitions.entry(*number).or_insert_with(|| PartitionQueue::new(*number, *route, epoch));
+            queue.on_route(*route, &mut self.shared, out);
+            if !queue.is_idle() {
+                self.ready.insert(*number);
             }
         }
         self.routes = routes;
@@ -167,12 +181,12 @@ impl<T> ProducerCore<T> {
     }
 
     /// Reports that the link to `node` was lost or could not be opened.
-    pub fn on_link_lost(&mut self, now: BootTime, node: NodeId, why: &str, out: &mut Vec<Effect<T>>) {
+    pub fn on_link_lost(&mut self, now: BootTime, node: NodeId, cause: &str, out: &mut Vec<Effect<T>>) {
         self.shared.links.on_lost(now, node, &mut self.shared.jitter);
-        for (no, lane) in &mut self.lanes {
-            lane.on_link_lost(now, node, why, &mut self.shared, out);
-            if !lane.is_idle() {
-                self.ready.insert(*no);
+        for (number, queue) in &mut self.partitions {
+            queue.on_link_lost(now, node, cause, &mut self.shared, out);
+            if !queue.is_idle() {
+                self.ready.insert(*number);
             }
         }
     }
@@ -180,10 +194,10 @@ impl<T> ProducerCore<T> {
     /// Reports that the node is shutting down. Nothing more is sent to it until the next route update. Batches in
     /// flight get a response or fail with the link.
     pub fn on_going_away(&mut self, now: BootTime, node: NodeId) {
-        for (no, lane) in &mut self.lanes {
-            if lane.target.node() == Some(node) {
-                lane.target.on_going_away(now, node);
-                self.ready.insert(*no);
+        for (number, queue) in &mut self.partitions {
+            if queue.leader.node() == Some(node) {
+                queue.leader.on_going_away(now, node);
+                self.ready.insert(*number);
             }
         }
     }
@@ -193,76 +207,77 @@ impl<T> ProducerCore<T> {
         &mut self,
         now: BootTime,
         node: NodeId,
-        tag: Tag,
-        answer: Result<v1::Receipt, Refusal>,
+        tag: RequestTag,
+        response: Result<v1::Receipt, Refusal>,
         out: &mut Vec<Effect<T>>,
     ) {
-        self.shared.links.on_answer(node);
-        let Some(partition) = self.shared.serials.get(&tag.serial()).copied() else { return };
-        let Some(lane) = self.lanes.get_mut(&partition) else { return };
-        match answer {
-            Ok(receipt) => lane.on_receipt(now, tag, receipt, &mut self.shared, out),
-            Err(refusal) => lane.on_refusal(now, tag, refusal, &mut self.shared, out),
+        self.shared.links.on_response(node);
+        let Some(partition) = self.shared.batch_partitions.get(&tag.serial()).copied() else { return };
+        let Some(queue) = self.partitions.get_mut(&partition) else { return };
+        match response {
+            Ok(receipt) => queue.on_receipt(now, tag, receipt, &mut self.shared, out),
+            Err(refusal) => queue.on_refusal(now, tag, refusal, &mut self.shared, out),
         }
         self.ready.insert(partition);
     }
 
     /// Transmits what can be sent and expires overdue records. Call it after every burst of events.
-    pub fn pump(&mut self, now: BootTime, out: &mut Vec<Effect<T>>) {
+    pub fn poll(&mut self, now: BootTime, out: &mut Vec<Effect<T>>) {
         if std::mem::take(&mut self.shared.taken_over) {
-            self.abort(taken_over(self.shared.identity.id), out);
-            self.ready.extend(self.lanes.keys());
+            self.abort(superseded_error(self.shared.identity.id), out);
+            self.ready.extend(self.partitions.keys());
         }
         while let Some((at, partition)) = self.timers.first().copied() {
             if at > now {
                 break;
             }
             self.timers.remove(&(at, partition));
-            if let Some(lane) = self.lanes.get_mut(&partition) {
-                lane.timer = None;
+            if let Some(queue) = self.partitions.get_mut(&partition) {
+                queue.timer = None;
             }
             self.ready.insert(partition);
         }
         self.shared.links.retry(now, out);
         for partition in std::mem::take(&mut self.ready) {
-            self.pump_lane(now, partition, out);
+            self.poll_partition(now, partition, out);
         }
-        if self.shared.halted.all && !self.shared.halted.swept {
-            self.shared.halted.swept = true;
-            for lane in self.lanes.values_mut() {
-                lane.sweep(&mut self.shared, out);
+        if self.shared.halted.all && !self.shared.halted.queues_drained {
+            self.shared.halted.queues_drained = true;
+            for queue in self.partitions.values_mut() {
+                queue.fail_halted(&mut self.shared, out);
             }
         }
-        self.shared.report_incident(now, out);
+        self.shared.report_stall(now, out);
     }
 
-    fn pump_lane(&mut self, now: BootTime, partition: PartitionNo, out: &mut Vec<Effect<T>>) {
-        let Some(lane) = self.lanes.get_mut(&partition) else { return };
-        let queued = lane.queue.len();
-        lane.pump(now, &mut self.shared, out);
-        let closed_a_batch = lane.queue.len() < queued;
-        let timer = lane.deadline(now);
-        if timer != lane.timer {
-            if let Some(old) = lane.timer {
+    fn poll_partition(&mut self, now: BootTime, partition: PartitionNo, out: &mut Vec<Effect<T>>) {
+        let Some(queue) = self.partitions.get_mut(&partition) else { return };
+        let queued = queue.queue.len();
+        queue.poll(now, &mut self.shared, out);
+        let closed_a_batch = queue.queue.len() < queued;
+        let timer = queue.deadline(now);
+        if timer != queue.timer {
+            if let Some(old) = queue.timer {
                 self.timers.remove(&(old, partition));
             }
             if let Some(at) = timer {
                 self.timers.insert((at, partition));
             }
-            lane.timer = timer;
+            queue.timer = timer;
         }
-        if partition == self.sticky && (closed_a_batch || lane.target.node().is_none()) {
-            self.move_on();
+        if partition == self.sticky_partition && (closed_a_batch || queue.leader.node().is_none()) {
+            self.rotate_sticky_partition();
         }
     }
 
     /// Moves the sticky partition to the next one that has a leader, round-robin.
-    fn move_on(&mut self) {
-        let after = self.lanes.range((std::ops::Bound::Excluded(self.sticky), std::ops::Bound::Unbounded));
-        let before = self.lanes.range(..=self.sticky);
-        let led = after.chain(before).find(|(_, lane)| lane.target.node().is_some());
-        if let Some((no, _)) = led {
-            self.sticky = *no;
+    fn rotate_sticky_partition(&mut self) {
+        let after =
+            self.partitions.range((std::ops::Bound::Excluded(self.sticky_partition), std::ops::Bound::Unbounded));
+        let before = self.partitions.range(..=self.sticky_partition);
+        let led = after.chain(before).find(|(_, queue)| queue.leader.node().is_some());
+        if let Some((number, _)) = led {
+            self.sticky_partition = *number;
         }
     }
 
@@ -270,18 +285,18 @@ impl<T> ProducerCore<T> {
     #[must_use]
     pub fn next_deadline(&self) -> Option<BootTime> {
         let lanes = self.timers.first().map(|(at, _)| *at);
-        let rest = [lanes, self.shared.links.deadline(), self.shared.incident_deadline()];
+        let rest = [lanes, self.shared.links.deadline(), self.shared.stall_report_deadline()];
         rest.into_iter().flatten().min()
     }
 
     /// Accepts records with this key again after a gap.
-    pub fn release(&mut self, key: &Bytes) {
+    pub fn release_key(&mut self, key: &Bytes) {
         self.shared.halted.release(key);
     }
 
     /// Accepts all records again after a gap.
     pub fn release_all(&mut self) {
-        self.shared.halted = Halted::default();
+        self.shared.halted = HaltedKeys::default();
     }
 
     /// Stops accepting records. Buffered records are still delivered.
@@ -296,30 +311,30 @@ impl<T> ProducerCore<T> {
     }
 
     /// Fails every buffered record: as unresolved if it may be applied, otherwise as refused.
-    pub fn abort(&mut self, why: Refusal, out: &mut Vec<Effect<T>>) {
-        let why = Arc::new(why);
-        self.closed = Some(Arc::clone(&why));
-        for lane in self.lanes.values_mut() {
-            lane.abort(&why, &mut self.shared, out);
+    pub fn abort(&mut self, cause: Refusal, out: &mut Vec<Effect<T>>) {
+        let cause = Arc::new(cause);
+        self.closed = Some(Arc::clone(&cause));
+        for queue in self.partitions.values_mut() {
+            queue.abort(&cause, &mut self.shared, out);
         }
     }
 
     /// Returns the outcome counts so far.
     #[must_use]
-    pub fn totals(&self) -> CloseReport {
-        self.shared.totals
+    pub fn stats(&self) -> ProducerStats {
+        self.shared.stats
     }
 
     /// Returns the number of records without an outcome.
     #[must_use]
-    pub fn waiting(&self) -> u32 {
-        self.shared.waiting
+    pub fn buffered_records(&self) -> u32 {
+        self.shared.buffered_records
     }
 
     /// Returns the total size of the records without an outcome, in bytes.
     #[must_use]
-    pub fn bytes(&self) -> usize {
-        self.shared.bytes
+    pub fn buffered_bytes(&self) -> usize {
+        self.shared.buffered_bytes
     }
 
     /// Returns the topic's full name.

@@ -18,7 +18,7 @@ use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 
 use super::config::ProducerConfig;
-use super::effect::{Effect, Outcome, Transmit};
+use super::effect::{DeliveryResult, Effect, Transmit};
 use super::producer::ProducerCore;
 use super::record::Record;
 use super::routes::{PartitionRoute, TopicRoutes};
@@ -35,7 +35,7 @@ fn routes(partitions: u32, leader: u64, epoch: u64) -> Arc<TopicRoutes> {
         handed_over: false,
     };
     let partitions: BTreeMap<_, _> = (0..partitions).map(|n| (PartitionNo(n), route(n))).collect();
-    Arc::new(TopicRoutes::even(TopicId(7), "default/orders", partitions))
+    Arc::new(TopicRoutes::round_robin(TopicId(7), "default/orders", partitions))
 }
 
 fn refusal(reason: Reason) -> Refusal {
@@ -57,60 +57,60 @@ fn values(batch: &Transmit) -> Vec<String> {
 }
 
 /// A producer core with a manually advanced clock.
-struct Bench {
+struct Harness {
     core: ProducerCore<u64>,
     now: BootTime,
     effects: Vec<Effect<u64>>,
-    outcomes: BTreeMap<u64, Outcome>,
-    next: u64,
+    outcomes: BTreeMap<u64, DeliveryResult>,
+    next_token: u64,
 }
 
-impl Bench {
+impl Harness {
     fn new(config: ProducerConfig) -> Self {
         let core = ProducerCore::new(config, BatchOptions::default(), routes(1, 1, 1), ProducerId(5), 11);
-        Self { core, now: BootTime(1_000_000_000), effects: Vec::new(), outcomes: BTreeMap::new(), next: 0 }
+        Self { core, now: BootTime(1_000_000_000), effects: Vec::new(), outcomes: BTreeMap::new(), next_token: 0 }
     }
 
     /// Creates a harness whose link to node 1 is up and whose first batch is acknowledged.
     fn established(config: ProducerConfig) -> Self {
-        let mut bench = Self::new(config);
-        bench.send("k", "first");
-        bench.pump();
-        bench.up(1);
-        let sent = bench.sent();
-        bench.answer(&sent[0], Ok(receipt(0)));
-        bench.pump();
-        bench
+        let mut harness = Self::new(config);
+        harness.send("k", "first");
+        harness.poll();
+        harness.link_up(1);
+        let sent = harness.sent();
+        harness.respond(&sent[0], Ok(receipt(0)));
+        harness.poll();
+        harness
     }
 
     fn send(&mut self, key: &str, value: &str) -> u64 {
-        self.offer(Record::new(value.to_owned()).key(key.to_owned()))
+        self.send_record(Record::new(value.to_owned()).key(key.to_owned()))
     }
 
-    fn offer(&mut self, record: Record) -> u64 {
-        let token = self.next;
-        self.next += 1;
+    fn send_record(&mut self, record: Record) -> u64 {
+        let token = self.next_token;
+        self.next_token += 1;
         self.core.send(self.now, record, token, &mut self.effects).expect("admitted");
         token
     }
 
-    fn pump(&mut self) {
-        self.core.pump(self.now, &mut self.effects);
+    fn poll(&mut self) {
+        self.core.poll(self.now, &mut self.effects);
     }
 
-    fn up(&mut self, node: u64) {
+    fn link_up(&mut self, node: u64) {
         self.core.on_link_up(NodeId(node));
-        self.pump();
+        self.poll();
     }
 
-    fn lose(&mut self, node: u64) {
+    fn link_lost(&mut self, node: u64) {
         self.core.on_link_lost(self.now, NodeId(node), "reset", &mut self.effects);
-        self.pump();
+        self.poll();
     }
 
     fn route(&mut self, leader: u64, epoch: u64) {
         self.core.on_routes(routes(1, leader, epoch), &mut self.effects);
-        self.pump();
+        self.poll();
     }
 
     /// Pushes the route that follows a planned handoff.
@@ -118,24 +118,24 @@ impl Bench {
         let mut routes = TopicRoutes::clone(&routes(1, leader, epoch));
         routes.partitions.values_mut().for_each(|route| route.handed_over = true);
         self.core.on_routes(Arc::new(routes), &mut self.effects);
-        self.pump();
+        self.poll();
     }
 
-    fn answer(&mut self, batch: &Transmit, answer: Result<v1::Receipt, Refusal>) {
+    fn respond(&mut self, batch: &Transmit, answer: Result<v1::Receipt, Refusal>) {
         self.core.on_response(self.now, batch.node, batch.tag, answer, &mut self.effects);
-        self.pump();
+        self.poll();
     }
 
-    fn pass(&mut self, span: Duration) {
-        self.now += span;
-        self.pump();
+    fn advance(&mut self, duration: Duration) {
+        self.now += duration;
+        self.poll();
     }
 
     /// Moves to the next deadline.
-    fn step(&mut self) -> bool {
+    fn advance_to_deadline(&mut self) -> bool {
         let Some(at) = self.core.next_deadline() else { return false };
         self.now = self.now.max(at);
-        self.pump();
+        self.poll();
         true
     }
 
@@ -145,10 +145,10 @@ impl Bench {
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Transmit(batch) => sent.push(batch),
-                Effect::Resolve { token, outcome, .. } => {
+                Effect::Complete { token, outcome, .. } => {
                     assert!(self.outcomes.insert(token, outcome).is_none(), "record {token} has two outcomes");
                 }
-                Effect::Connect { .. } | Effect::Incident(_) => {}
+                Effect::Connect { .. } | Effect::Stall(_) => {}
             }
         }
         sent
@@ -160,7 +160,7 @@ impl Bench {
         before - self.effects.len()
     }
 
-    fn outcome(&mut self, token: u64) -> Option<Outcome> {
+    fn outcome(&mut self, token: u64) -> Option<DeliveryResult> {
         let sent = self.sent();
         assert!(sent.is_empty(), "unexpected batches: {sent:?}");
         self.outcomes.get(&token).cloned()

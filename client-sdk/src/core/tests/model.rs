@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_proto::batch::{BatchView, StoredPrefix, Suppressed};
-use quorate_proto::ids::{Offset, ProducerId, ProducerRun, Term};
+use quorate_proto::ids::{Offset, ProducerId, ProducerSession, Term};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1;
@@ -37,9 +37,9 @@ impl Partition {
         let header = *view.header();
         let base = header.identity.base_sequence.0;
         let producer = header.identity.producer;
-        let epoch = (producer.run().0, header.identity.epoch.0);
-        let known = self.producers.contains_key(&producer.any_run());
-        let state = self.producers.entry(producer.any_run()).or_default();
+        let epoch = (producer.session().0, header.identity.epoch.0);
+        let known = self.producers.contains_key(&producer.without_session());
+        let state = self.producers.entry(producer.without_session()).or_default();
         if !known {
             *state = ProducerState { epoch, next: base, floor: base, ..ProducerState::default() };
         } else if epoch > state.epoch {
@@ -93,10 +93,10 @@ impl Partition {
 
     /// Returns the leader's response to `DescribeProducer`.
     pub(crate) fn describe(&self, producer: ProducerId) -> v1::DescribeProducerResponse {
-        let Some(state) = self.producers.get(&producer.any_run()) else { return Default::default() };
+        let Some(state) = self.producers.get(&producer.without_session()) else { return Default::default() };
         let (run, epoch) = state.epoch;
         v1::DescribeProducerResponse {
-            producer_id: Bytes::copy_from_slice(&producer.in_run(ProducerRun(run)).to_bytes()),
+            producer_id: Bytes::copy_from_slice(&producer.with_session(ProducerSession(run)).to_bytes()),
             producer_epoch: epoch,
             next_sequence: state.next,
             newest: state.newest.clone(),
@@ -111,6 +111,6 @@ fn receipt(base_offset: u64, count: u32, duplicate_batch: bool) -> v1::Receipt {
 
 fn out_of_sequence(expected: u64) -> Refusal {
     let mut refusal = Refusal::new(Reason::OutOfSequence, "", "", "");
-    refusal.expected = Some(quorate_proto::ids::Sequence(expected));
+    refusal.expected_sequence = Some(quorate_proto::ids::Sequence(expected));
     refusal
 }

@@ -19,7 +19,7 @@ const NODES: u64 = 3;
 struct Wire {
     up: bool,
     requests: VecDeque<Transmit>,
-    answers: VecDeque<(Transmit, Result<v1::Receipt, Refusal>)>,
+    responses: VecDeque<(Transmit, Result<v1::Receipt, Refusal>)>,
 }
 
 struct World {
@@ -30,20 +30,21 @@ struct World {
     wires: BTreeMap<NodeId, Wire>,
     connecting: Vec<NodeId>,
     /// Requests on lost connections that the node may still read.
-    ghosts: Vec<Transmit>,
+    orphaned_requests: Vec<Transmit>,
     partitions: Vec<Partition>,
     leader: u64,
     term: u64,
     /// Route updates in flight.
-    pushes: VecDeque<Arc<TopicRoutes>>,
-    outcomes: BTreeMap<u64, Outcome>,
+    route_updates: VecDeque<Arc<TopicRoutes>>,
+    outcomes: BTreeMap<u64, DeliveryResult>,
     /// Number of records submitted so far; also the next record's ID.
     submitted: u64,
 }
 
 impl World {
     fn new(seed: u64, on_gap: OnGap) -> Self {
-        let config = ProducerConfig { on_gap, batch_bytes: 1_024, deadline: ms(6_000), ..ProducerConfig::default() };
+        let config =
+            ProducerConfig { on_gap, batch_bytes: 1_024, delivery_timeout: ms(6_000), ..ProducerConfig::default() };
         let core = ProducerCore::new(config, BatchOptions::default(), routes(PARTITIONS, 1, 1), ProducerId(5), seed);
         Self {
             core,
@@ -52,11 +53,11 @@ impl World {
             effects: Vec::new(),
             wires: (1..=NODES).map(|n| (NodeId(n), Wire::default())).collect(),
             connecting: Vec::new(),
-            ghosts: Vec::new(),
+            orphaned_requests: Vec::new(),
             partitions: (0..PARTITIONS).map(|_| Partition::default()).collect(),
             leader: 1,
             term: 1,
-            pushes: VecDeque::new(),
+            route_updates: VecDeque::new(),
             outcomes: BTreeMap::new(),
             submitted: 0,
         }
@@ -66,8 +67,8 @@ impl World {
         self.random.next_u64() % below
     }
 
-    fn settle(&mut self) {
-        self.core.pump(self.now, &mut self.effects);
+    fn run_effects(&mut self) {
+        self.core.poll(self.now, &mut self.effects);
         for effect in std::mem::take(&mut self.effects) {
             match effect {
                 Effect::Connect { node } => self.connecting.push(node),
@@ -76,32 +77,32 @@ impl World {
                     assert!(wire.up, "a batch for a link that is down");
                     wire.requests.push_back(batch);
                 }
-                Effect::Resolve { token, outcome, .. } => {
+                Effect::Complete { token, outcome, .. } => {
                     assert!(self.outcomes.insert(token, outcome).is_none(), "record {token} has two outcomes");
                 }
-                Effect::Incident(_) => {}
+                Effect::Stall(_) => {}
             }
         }
         for (node, wire) in &self.wires {
-            assert!(wire.requests.len() + wire.answers.len() <= 64, "{node}: unbounded");
+            assert!(wire.requests.len() + wire.responses.len() <= 64, "{node}: unbounded");
         }
     }
 
     /// Returns the response of `node` to a request.
-    fn serve(&mut self, node: NodeId, request: &Transmit, calm: bool) -> Result<v1::Receipt, Refusal> {
+    fn serve(&mut self, node: NodeId, request: &Transmit, fault_free: bool) -> Result<v1::Receipt, Refusal> {
         if node.get() != self.leader {
             let hint = (self.draw(2) == 0).then_some(NodeId(self.leader));
-            return Err(refusal(Reason::NotLeader).led_by(hint));
+            return Err(refusal(Reason::NotLeader).with_leader(hint));
         }
         let partition = &mut self.partitions[request.partition.get() as usize];
-        match if calm { 99 } else { self.random.next_u64() % 20 } {
+        match if fault_free { 99 } else { self.random.next_u64() % 20 } {
             0 => Err(refusal(Reason::Busy).retry_after(ms(20))),
             1 => Err(refusal(Reason::Fenced)),
-            2 => Err(refusal(Reason::Fenced).of_unknown_fate()),
+            2 => Err(refusal(Reason::Fenced).with_unknown_outcome()),
             3 => {
                 // Appended, but leadership ended before the response.
                 let _ = partition.publish(&request.batch);
-                Err(refusal(Reason::NoLeader).of_unknown_fate())
+                Err(refusal(Reason::NoLeader).with_unknown_outcome())
             }
             _ => partition.publish(&request.batch),
         }
@@ -111,17 +112,17 @@ impl World {
         match self.draw(16) {
             0..=2 => self.submit(),
             3..=5 => self.deliver_request(),
-            6..=8 => self.deliver_answer(),
+            6..=8 => self.deliver_response(),
             9 => self.connect(),
             10 if self.draw(4) == 0 => self.break_link(),
             11 if self.draw(6) == 0 => self.elect(),
             12 => self.push(),
             13 => self.now += ms(self.random.next_u64() % 200),
-            14 => self.ghost(),
+            14 => self.deliver_orphan(),
             15 if self.draw(20) == 0 => self.now += ms(3_000),
             _ => self.now += ms(1),
         }
-        self.settle();
+        self.run_effects();
     }
 
     fn submit(&mut self) {
@@ -135,20 +136,20 @@ impl World {
         }
     }
 
-    fn some_node(&mut self) -> NodeId {
+    fn random_node(&mut self) -> NodeId {
         NodeId(1 + self.draw(NODES))
     }
 
     fn deliver_request(&mut self) {
-        let node = self.some_node();
+        let node = self.random_node();
         let Some(request) = self.wires.get_mut(&node).and_then(|wire| wire.requests.pop_front()) else { return };
         let answer = self.serve(node, &request, false);
-        self.wires.get_mut(&node).expect("a node").answers.push_back((request, answer));
+        self.wires.get_mut(&node).expect("a node").responses.push_back((request, answer));
     }
 
-    fn deliver_answer(&mut self) {
-        let node = self.some_node();
-        let Some((request, answer)) = self.wires.get_mut(&node).and_then(|wire| wire.answers.pop_front()) else {
+    fn deliver_response(&mut self) {
+        let node = self.random_node();
+        let Some((request, answer)) = self.wires.get_mut(&node).and_then(|wire| wire.responses.pop_front()) else {
             return;
         };
         self.core.on_response(self.now, node, request.tag, answer, &mut self.effects);
@@ -168,21 +169,21 @@ impl World {
     }
 
     fn break_link(&mut self) {
-        let node = self.some_node();
+        let node = self.random_node();
         let wire = self.wires.get_mut(&node).expect("a node");
         if wire.up {
-            self.ghosts.extend(std::mem::take(wire).requests);
+            self.orphaned_requests.extend(std::mem::take(wire).requests);
             self.core.on_link_lost(self.now, node, "reset", &mut self.effects);
         }
     }
 
     /// The leader reads a request from a connection that the client has abandoned.
-    fn ghost(&mut self) {
-        if self.ghosts.is_empty() {
+    fn deliver_orphan(&mut self) {
+        if self.orphaned_requests.is_empty() {
             return;
         }
-        let at = self.draw(self.ghosts.len() as u64) as usize;
-        let request = self.ghosts.remove(at);
+        let at = self.draw(self.orphaned_requests.len() as u64) as usize;
+        let request = self.orphaned_requests.remove(at);
         if request.node.get() == self.leader {
             let _ = self.partitions[request.partition.get() as usize].publish(&request.batch);
         }
@@ -191,15 +192,15 @@ impl World {
     fn elect(&mut self) {
         self.term += 1;
         if self.draw(2) == 0 {
-            self.pushes.push_back(routes(PARTITIONS, 0, self.term));
+            self.route_updates.push_back(routes(PARTITIONS, 0, self.term));
             self.term += 1;
         }
         self.leader = 1 + self.draw(NODES);
-        self.pushes.push_back(routes(PARTITIONS, self.leader, self.term));
+        self.route_updates.push_back(routes(PARTITIONS, self.leader, self.term));
     }
 
     fn push(&mut self) {
-        if let Some(routes) = self.pushes.pop_front() {
+        if let Some(routes) = self.route_updates.pop_front() {
             self.core.on_routes(routes, &mut self.effects);
         }
     }
@@ -215,7 +216,7 @@ impl World {
             }
             for node in (1..=NODES).map(NodeId) {
                 let wire = self.wires.get_mut(&node).expect("a node");
-                for (request, answer) in std::mem::take(&mut wire.answers) {
+                for (request, answer) in std::mem::take(&mut wire.responses) {
                     self.core.on_response(self.now, node, request.tag, answer, &mut self.effects);
                 }
                 for request in std::mem::take(&mut self.wires.get_mut(&node).expect("a node").requests) {
@@ -223,24 +224,24 @@ impl World {
                     self.core.on_response(self.now, node, request.tag, answer, &mut self.effects);
                 }
             }
-            self.settle();
-            if self.core.waiting() == 0 {
+            self.run_effects();
+            if self.core.buffered_records() == 0 {
                 return;
             }
             if self.wires.values().all(|wire| wire.requests.is_empty()) && self.connecting.is_empty() {
                 let at = self.core.next_deadline().expect("a timer is pending");
-                assert!(at > self.now || self.core.waiting() == 0, "a deadline in the past would spin");
+                assert!(at > self.now || self.core.buffered_records() == 0, "a deadline in the past would spin");
                 self.now = self.now.max(at);
-                self.settle();
+                self.run_effects();
             }
         }
-        panic!("{} records have no outcome", self.core.waiting());
+        panic!("{} records have no outcome", self.core.buffered_records());
     }
 
     fn check(&mut self) {
         // Late requests from lost connections must not change the result.
-        while !self.ghosts.is_empty() {
-            self.ghost();
+        while !self.orphaned_requests.is_empty() {
+            self.deliver_orphan();
         }
         assert_eq!(self.outcomes.len() as u64, self.submitted, "every record has its outcome");
         let mut found = BTreeMap::new();
@@ -256,7 +257,7 @@ impl World {
                     let place = (receipt.partition.get(), receipt.offset.expect("known").get());
                     assert_eq!(found.get(id), Some(&place), "record {id} is not at its acknowledged offset");
                 }
-                Err(error) if error.decisive() => {
+                Err(error) if error.is_definite() => {
                     assert_eq!(found.get(id), None, "record {id} was refused: {error}");
                 }
                 Err(_) => {}
@@ -287,12 +288,12 @@ proptest! {
 #[test]
 fn random_faults_produce_every_kind_of_outcome() {
     let worlds: Vec<World> = (0..60).map(|seed| run(seed, 600, OnGap::Continue)).collect();
-    let count = |pick: fn(&Outcome) -> bool| -> usize {
+    let count = |pick: fn(&DeliveryResult) -> bool| -> usize {
         worlds.iter().flat_map(|world| world.outcomes.values()).filter(|outcome| pick(outcome)).count()
     };
     assert!(count(Result::is_ok) > 1_000);
     assert!(count(|outcome| outcome.as_ref().is_err_and(|error| error.maybe_applied())) > 20);
-    assert!(count(|outcome| outcome.as_ref().is_err_and(|error| error.decisive())) > 20);
+    assert!(count(|outcome| outcome.as_ref().is_err_and(|error| error.is_definite())) > 20);
     assert!(worlds.iter().any(|world| world.term > 5));
 }
 

@@ -15,19 +15,19 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::core::backoff::Jitter;
-use crate::net::context::{full_name, Inner};
+use crate::net::context::{full_name, ClientContext};
 use crate::net::transport::channels::{Purpose, MESSAGE_MAX};
 use crate::net::transport::status;
 
 /// Default timeout of a call, across all observers and retries.
-const CALL_LIMIT: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of one attempt on one observer.
-const ATTEMPT_LIMIT: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for the observer leader once another observer has responded.
-const LEADER_LIMIT: Duration = Duration::from_millis(300);
+const LEADER_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Returns a random operation ID. All attempts of a call share it, which makes retries idempotent.
-pub(crate) fn operation() -> Bytes {
+pub(crate) fn new_operation_id() -> Bytes {
     Bytes::copy_from_slice(&rand::random::<[u8; 16]>())
 }
 
@@ -38,19 +38,19 @@ pub(crate) fn operation() -> Bytes {
 /// may still have been applied.
 #[derive(Clone, Debug)]
 pub struct Admin {
-    inner: Arc<Inner>,
-    limit: Duration,
+    context: Arc<ClientContext>,
+    call_timeout: Duration,
 }
 
 impl Admin {
-    pub(crate) fn new(inner: Arc<Inner>) -> Self {
-        Self { inner, limit: CALL_LIMIT }
+    pub(crate) fn new(context: Arc<ClientContext>) -> Self {
+        Self { context, call_timeout: CALL_TIMEOUT }
     }
 
     /// Sets the timeout of each call, including retries. Default 10 s.
     #[must_use]
-    pub fn timeout(mut self, limit: Duration) -> Self {
-        self.limit = limit;
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.call_timeout = timeout;
         self
     }
 
@@ -58,7 +58,7 @@ impl Admin {
     /// node remains the preferred leader until [`Self::unpin_leader`]. Returns once the target is the leader.
     ///
     /// # Errors
-    /// `LAGGING`; `REFUSED_UNSAFE` if the target is draining, unhealthy, or had a fault in the last 30 s; `HANDOFF` if
+    /// `MAX_HEALTHY_LAG`; `REFUSED_UNSAFE` if the target is draining, unhealthy, or had a fault in the last 30 s; `HANDOFF` if
     /// it did not take over; `BUSY`; `NO_LEADER`; `INVALID_ARGUMENT`.
     pub async fn handoff(
         &self,
@@ -72,15 +72,15 @@ impl Admin {
             partition: partition.get(),
             to_node: to_node.to_owned(),
             pin,
-            operation_id: operation(),
+            operation_id: new_operation_id(),
         };
-        let answer = self
+        let response = self
             .call(|channel| {
                 let request = request.clone();
                 async move { AdminClient::new(channel).handoff(request).await }
             })
             .await?;
-        Ok(answer.partition.unwrap_or_default())
+        Ok(response.partition.unwrap_or_default())
     }
 
     /// Starts or stops draining a node. A draining node hands off its leaderships and receives no new ones. Returns
@@ -89,14 +89,14 @@ impl Admin {
     /// # Errors
     /// As [`Self::create_topic`]; `INVALID_ARGUMENT` if there is no such node.
     pub async fn drain_node(&self, node: &str, drain: bool) -> Result<v1::NodeDescription, Refusal> {
-        let request = v1::DrainNodeRequest { node: node.to_owned(), drain, operation_id: operation() };
-        let answer = self
+        let request = v1::DrainNodeRequest { node: node.to_owned(), drain, operation_id: new_operation_id() };
+        let response = self
             .call(|channel| {
                 let request = request.clone();
                 async move { AdminClient::new(channel).drain_node(request).await }
             })
             .await?;
-        Ok(answer.node.unwrap_or_default())
+        Ok(response.node.unwrap_or_default())
     }
 
     /// Removes a leader pin, so that the cluster chooses the partition's leader again.
@@ -105,14 +105,14 @@ impl Admin {
     /// As [`Self::describe_partition`].
     pub async fn unpin_leader(&self, topic: &str, partition: PartitionNo) -> Result<v1::PartitionDescription, Refusal> {
         let topic = full_name(topic)?;
-        let request = v1::UnpinLeaderRequest { topic, partition: partition.get(), operation_id: operation() };
-        let answer = self
+        let request = v1::UnpinLeaderRequest { topic, partition: partition.get(), operation_id: new_operation_id() };
+        let response = self
             .call(|channel| {
                 let request = request.clone();
                 async move { AdminClient::new(channel).unpin_leader(request).await }
             })
             .await?;
-        Ok(answer.partition.unwrap_or_default())
+        Ok(response.partition.unwrap_or_default())
     }
 
     /// Starts replacing the replica on `from_node` with a new one on `to_node`, which may be the same node. Returns
@@ -133,7 +133,7 @@ impl Admin {
             partition: partition.get(),
             from_node: from_node.to_owned(),
             to_node: to_node.to_owned(),
-            operation_id: operation(),
+            operation_id: new_operation_id(),
         };
         self.call(|channel| {
             let request = request.clone();
@@ -146,8 +146,11 @@ impl Admin {
     ///
     /// # Errors
     /// As [`Self::create_topic`].
-    pub async fn list_tasks(&self, limit: u32) -> Result<v1::ListTasksResponse, Refusal> {
-        self.look(|channel| async move { directory(channel).list_tasks(v1::ListTasksRequest { limit }).await }).await
+    pub async fn list_tasks(&self, timeout: u32) -> Result<v1::ListTasksResponse, Refusal> {
+        self.query(
+            |channel| async move { directory(channel).list_tasks(v1::ListTasksRequest { limit: timeout }).await },
+        )
+        .await
     }
 
     /// Describes one task.
@@ -177,7 +180,7 @@ impl Admin {
             node: node.to_owned(),
             plan: plan.unwrap_or_default().to_owned(),
         };
-        self.call_unnumbered(|channel| {
+        self.call_non_idempotent(|channel| {
             let request = request.clone();
             async move { AdminClient::new(channel).break_glass(request).await }
         })
@@ -192,7 +195,7 @@ impl Admin {
     /// `PLAN_STALE` if the state changed since the dry run.
     pub async fn rebuild_directory(&self, plan: Option<&str>) -> Result<v1::RebuildDirectoryResponse, Refusal> {
         let request = v1::RebuildDirectoryRequest { plan: plan.unwrap_or_default().to_owned() };
-        self.call_unnumbered(|channel| {
+        self.call_non_idempotent(|channel| {
             let request = request.clone();
             async move { AdminClient::new(channel).rebuild_directory(request).await }
         })
@@ -205,10 +208,10 @@ impl Admin {
     /// # Errors
     /// `REFUSED_UNSAFE`, listing the nodes that still run an older version.
     pub async fn finalize(&self) -> Result<u32, Refusal> {
-        let answer = self
+        let response = self
             .call(|channel| async move { AdminClient::new(channel).finalize(v1::FinalizeRequest {}).await })
             .await?;
-        Ok(answer.feature_level)
+        Ok(response.feature_level)
     }
 
     /// Accepts a jump of cluster time and resumes expiry. Without `plan` this is a dry run that returns the current
@@ -229,11 +232,11 @@ impl Admin {
     ///
     /// # Errors
     /// As [`Self::create_topic`].
-    pub async fn list_audit(&self, limit: u32) -> Result<Vec<v1::AuditRecord>, Refusal> {
-        let answer = self
-            .call(|channel| async move { directory(channel).list_audit(v1::ListAuditRequest { limit }).await })
+    pub async fn list_audit(&self, timeout: u32) -> Result<Vec<v1::AuditRecord>, Refusal> {
+        let response = self
+            .call(|channel| async move { directory(channel).list_audit(v1::ListAuditRequest { limit: timeout }).await })
             .await?;
-        Ok(answer.records)
+        Ok(response.records)
     }
 
     /// Cancels a membership change while the new replica is still a learner.
@@ -241,7 +244,7 @@ impl Admin {
     /// # Errors
     /// As [`Self::describe_task`]; `REFUSED_UNSAFE` if the replica is being promoted or the task has finished.
     pub async fn cancel_task(&self, task: u64) -> Result<v1::TaskDescription, Refusal> {
-        let request = v1::CancelTaskRequest { task, operation_id: operation() };
+        let request = v1::CancelTaskRequest { task, operation_id: new_operation_id() };
         self.call(|channel| {
             let request = request.clone();
             async move { AdminClient::new(channel).cancel_task(request).await }
@@ -259,7 +262,7 @@ impl Admin {
         partition: PartitionNo,
     ) -> Result<v1::PartitionDescription, Refusal> {
         let topic = full_name(topic)?;
-        self.look(|channel| {
+        self.query(|channel| {
             let request = v1::DescribePartitionRequest { topic: topic.clone(), partition: partition.get() };
             async move { directory(channel).describe_partition(request).await }
         })
@@ -271,7 +274,7 @@ impl Admin {
     /// # Errors
     /// As [`Self::create_topic`].
     pub async fn list_nodes(&self) -> Result<v1::ListNodesResponse, Refusal> {
-        self.look(|channel| async move { directory(channel).list_nodes(v1::ListNodesRequest {}).await }).await
+        self.query(|channel| async move { directory(channel).list_nodes(v1::ListNodesRequest {}).await }).await
     }
 
     /// Explains the state of a partition in words. Without `partition`, covers every partition of the topic that is not
@@ -287,7 +290,7 @@ impl Admin {
     ) -> Result<v1::ExplainResponse, Refusal> {
         let topic = topic.map(full_name).transpose()?.unwrap_or_default();
         let request = v1::ExplainRequest { topic, partition: partition.map(PartitionNo::get) };
-        self.look(|channel| {
+        self.query(|channel| {
             let request = request.clone();
             async move { directory(channel).explain(request).await }
         })
@@ -298,56 +301,60 @@ impl Admin {
     ///
     /// # Errors
     /// As [`Self::create_topic`].
-    pub async fn list_failovers(&self, limit: u32) -> Result<v1::ListFailoversResponse, Refusal> {
-        self.call(|channel| async move { directory(channel).list_failovers(v1::ListFailoversRequest { limit }).await })
-            .await
+    pub async fn list_failovers(&self, timeout: u32) -> Result<v1::ListFailoversResponse, Refusal> {
+        self.call(|channel| async move {
+            directory(channel).list_failovers(v1::ListFailoversRequest { limit: timeout }).await
+        })
+        .await
     }
 
     /// Runs a query that any observer can serve. Prefers the leader's response if it arrives promptly, and otherwise
     /// returns another observer's. Just after an election or a restart, that observer's view may be incomplete.
-    async fn look<R, F, Fut>(&self, ask: F) -> Result<R, Refusal>
+    async fn query<R, F, Fut>(&self, send: F) -> Result<R, Refusal>
     where
-        R: Sourced,
+        R: Authoritative,
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
-        let first = self.call(&ask).await?;
+        let first = self.call(&send).await?;
         if first.is_authoritative() {
             return Ok(first);
         }
-        let ask = &ask;
+        let send = &send;
         let all = self.addresses().into_iter().map(|address| {
-            Box::pin(async move { self.attempt(&address, ask).await.ok().filter(Sourced::is_authoritative).ok_or(()) })
+            Box::pin(async move {
+                self.attempt(&address, send).await.ok().filter(Authoritative::is_authoritative).ok_or(())
+            })
         });
-        match tokio::time::timeout(LEADER_LIMIT, select_ok(all)).await {
-            Ok(Ok((answer, _))) => Ok(answer),
+        match tokio::time::timeout(LEADER_TIMEOUT, select_ok(all)).await {
+            Ok(Ok((response, _))) => Ok(response),
             _ => Ok(first),
         }
     }
 
     /// Tries the observers in order, leader first, until one responds or the timeout expires.
-    pub(crate) async fn call<R, F, Fut>(&self, ask: F) -> Result<R, Refusal>
+    pub(crate) async fn call<R, F, Fut>(&self, send: F) -> Result<R, Refusal>
     where
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
-        self.ask_in_turn(ask, &mut false).await
+        self.call_with_retries(send, &mut false).await
     }
 
     /// Like [`Self::call`], for changes without an operation ID. If an earlier attempt got no response, it may have
     /// been applied, so a later refusal is reported with an unknown outcome.
-    async fn call_unnumbered<R, F, Fut>(&self, ask: F) -> Result<R, Refusal>
+    async fn call_non_idempotent<R, F, Fut>(&self, send: F) -> Result<R, Refusal>
     where
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
         let mut unanswered = false;
-        let answer = self.ask_in_turn(ask, &mut unanswered).await;
-        answer.map_err(|refusal| if unanswered { refusal.of_unknown_fate() } else { refusal })
+        let response = self.call_with_retries(send, &mut unanswered).await;
+        response.map_err(|refusal| if unanswered { refusal.with_unknown_outcome() } else { refusal })
     }
 
     /// Sets `unanswered` if an observer may have received the request without responding.
-    async fn ask_in_turn<R, F, Fut>(&self, ask: F, unanswered: &mut bool) -> Result<R, Refusal>
+    async fn call_with_retries<R, F, Fut>(&self, send: F, unanswered: &mut bool) -> Result<R, Refusal>
     where
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,
@@ -357,81 +364,81 @@ impl Admin {
         let rounds = async {
             for round in 0.. {
                 for address in self.addresses() {
-                    let refusal = match self.attempt(&address, &ask).await {
-                        Ok(answer) => return Ok(answer),
+                    let refusal = match self.attempt(&address, &send).await {
+                        Ok(response) => return Ok(response),
                         Err(refusal) => refusal,
                     };
-                    if !elsewhere(refusal.reason) {
+                    if !is_retriable(refusal.reason) {
                         return Err(refusal);
                     }
                     *unanswered |= refusal.maybe_applied;
                     tried.retain(|(known, _)| *known != address);
-                    tried.push((address, format!("{} ({})", refusal.what, refusal.reason.as_str_name())));
+                    tried.push((address, format!("{} ({})", refusal.message, refusal.reason.as_str_name())));
                 }
                 tokio::time::sleep(jitter.delay(round)).await;
             }
             unreachable!("the loop is infinite")
         };
-        match tokio::time::timeout(self.limit, rounds).await {
-            Ok(answer) => answer,
+        match tokio::time::timeout(self.call_timeout, rounds).await {
+            Ok(response) => response,
             Err(_) => Err(Refusal::new(
                 Reason::Unreachable,
-                format!("no observer responded within {:?}", self.limit),
+                format!("no observer responded within {:?}", self.call_timeout),
                 tried.iter().map(|(address, why)| format!("{address}: {why}")).collect::<Vec<_>>().join("; "),
                 "check that a majority of the observers is running (quorate node list)",
             )
-            .of_unknown_fate()),
+            .with_unknown_outcome()),
         }
     }
 
-    async fn attempt<R, F, Fut>(&self, address: &str, ask: &F) -> Result<R, Refusal>
+    async fn attempt<R, F, Fut>(&self, address: &str, send: &F) -> Result<R, Refusal>
     where
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
-        let broken = |why: String| Refusal::new(Reason::Unreachable, why, address, "try again");
-        let channel = self.inner.channels.get(Purpose::Observe, address).map_err(broken)?;
-        match tokio::time::timeout(ATTEMPT_LIMIT, ask(channel)).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
+        let unreachable_error = |why: String| Refusal::new(Reason::Unreachable, why, address, "try again");
+        let channel = self.context.channels.get(Purpose::Observe, address).map_err(unreachable_error)?;
+        match tokio::time::timeout(ATTEMPT_TIMEOUT, send(channel)).await {
+            Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => {
                 let refusal = status::refusal(&status, address);
                 // Only a failure to connect proves that the request was not received.
                 let source = std::error::Error::source(&status);
-                let unheard =
+                let not_connected =
                     std::iter::successors(source, |error| error.source()).any(|e| e.is::<tonic::ConnectError>());
-                let arrived = refusal.reason == Reason::Unreachable && !unheard;
-                Err(if arrived { refusal.of_unknown_fate() } else { refusal })
+                let arrived = refusal.reason == Reason::Unreachable && !not_connected;
+                Err(if arrived { refusal.with_unknown_outcome() } else { refusal })
             }
-            Err(_) => Err(broken(format!("no response within {ATTEMPT_LIMIT:?}")).of_unknown_fate()),
+            Err(_) => Err(unreachable_error(format!("no response within {ATTEMPT_TIMEOUT:?}")).with_unknown_outcome()),
         }
     }
 
     /// Returns true if the observer leader reports that the topic does not exist. Other observers may lag.
     pub(crate) async fn leader_denies_topic(&self, topic: &str) -> bool {
-        let leader = self.inner.table().observer_leader.clone();
-        let ask = |channel| async move {
+        let leader = self.context.table().observer_leader.clone();
+        let send = |channel| async move {
             directory(channel).describe_topic(v1::DescribeTopicRequest { topic: topic.to_owned() }).await
         };
-        !leader.is_empty() && self.attempt(&leader, &ask).await.is_err_and(|why| why.reason == Reason::UnknownTopic)
+        !leader.is_empty() && self.attempt(&leader, &send).await.is_err_and(|why| why.reason == Reason::UnknownTopic)
     }
 
     /// Returns the observer addresses, leader first.
     fn addresses(&self) -> Vec<String> {
-        let leader = self.inner.table().observer_leader.clone();
-        let candidates = self.inner.routes.borrow().candidates(&self.inner.observers);
+        let leader = self.context.table().observer_leader.clone();
+        let candidates = self.context.routes.borrow().candidates(&self.context.observers);
         let others = candidates.into_iter().filter(|address| *address != leader);
         (!leader.is_empty()).then(|| leader.clone()).into_iter().chain(others).collect()
     }
 }
 
 /// A response that states whether it came from the observer leader.
-trait Sourced {
+trait Authoritative {
     fn is_authoritative(&self) -> bool;
 }
 
 macro_rules! sourced {
     ($($answer:ident),+) => {
-        $(impl Sourced for v1::$answer {
+        $(impl Authoritative for v1::$answer {
             fn is_authoritative(&self) -> bool {
                 self.authoritative
             }
@@ -442,7 +449,7 @@ macro_rules! sourced {
 sourced!(PartitionDescription, ListNodesResponse, ListTasksResponse, ExplainResponse);
 
 /// Returns true if another observer, or the same one later, may serve the request.
-fn elsewhere(reason: Reason) -> bool {
+fn is_retriable(reason: Reason) -> bool {
     matches!(
         reason,
         Reason::NotLeader

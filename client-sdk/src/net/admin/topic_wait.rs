@@ -7,30 +7,30 @@ use quorate_proto::refusal::{Reason, Refusal};
 
 use super::cluster::Admin;
 use crate::core::routes::TopicRoutes;
-use crate::net::context::{full_name, Inner};
+use crate::net::context::{full_name, ClientContext};
 
 /// How long to wait for the routes of an unknown topic, which may have just been created.
-const TOPIC_WAIT: Duration = Duration::from_secs(5);
+const TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Wait this long for pushed routes before asking the observer leader whether the topic exists.
 const ROUTES_DELAY: Duration = Duration::from_millis(100);
 
-impl Inner {
+impl ClientContext {
     /// Waits for the topic's routes. Fails early if the observer leader does not know the topic.
     pub(crate) async fn topic(self: &Arc<Self>, topic: &str) -> Result<Arc<TopicRoutes>, Refusal> {
-        self.topic_within(topic, TOPIC_WAIT).await
+        self.topic_with_timeout(topic, TOPIC_TIMEOUT).await
     }
 
     /// Like [`Self::topic`], with a custom timeout.
-    pub(crate) async fn topic_within(
+    pub(crate) async fn topic_with_timeout(
         self: &Arc<Self>,
         topic: &str,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Arc<TopicRoutes>, Refusal> {
         let name = full_name(topic)?;
         let mut routes = self.routes.clone();
         let known = routes.wait_for(|state| state.table.topic(&name).is_some());
         let known = async { known.await.ok()?.table.topic(&name).cloned() };
-        let admin = Admin::new(Arc::clone(self)).timeout(limit.min(TOPIC_WAIT));
+        let admin = Admin::new(Arc::clone(self)).timeout(timeout.min(TOPIC_TIMEOUT));
         let denied = async {
             tokio::time::sleep(ROUTES_DELAY).await;
             admin.leader_denies_topic(&name).await
@@ -39,16 +39,16 @@ impl Inner {
             biased;
             Some(found) = known => return Ok(found),
             true = denied => {}
-            () = tokio::time::sleep(limit.min(TOPIC_WAIT)) => {}
+            () = tokio::time::sleep(timeout.min(TOPIC_TIMEOUT)) => {}
         }
         // Ask the observers, to distinguish a lost directory from a topic that does not exist.
-        let asked = admin.describe_topic(&name).await;
+        let described = admin.describe_topic(&name).await;
         let unknown = Refusal::new(
             Reason::UnknownTopic,
             "the directory has no such topic",
             name,
             "check the name, or create the topic (quorate topic create)",
         );
-        Err(asked.err().filter(|refusal| refusal.reason == Reason::NeedsOperator).unwrap_or(unknown))
+        Err(described.err().filter(|refusal| refusal.reason == Reason::NeedsOperator).unwrap_or(unknown))
     }
 }

@@ -7,7 +7,7 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
 use quorate_proto::v1::admin_client::AdminClient;
 
-use super::cluster::{directory, operation, Admin};
+use super::cluster::{directory, new_operation_id, Admin};
 use crate::net::context::full_name;
 
 impl Admin {
@@ -17,7 +17,7 @@ impl Admin {
     /// `ALREADY_EXISTS` if the name is taken, another refusal from the observers, or `UNREACHABLE` with each address
     /// tried.
     pub async fn create_topic(&self, topic: &str, partitions: u32) -> Result<v1::TopicDescription, Refusal> {
-        self.create_topic_keeping(topic, partitions, Retention::default()).await
+        self.create_topic_with_retention(topic, partitions, Retention::default()).await
     }
 
     /// Creates a topic with retention limits by age or size, or with a key window other than the default of a million
@@ -26,7 +26,7 @@ impl Admin {
     /// # Errors
     /// As [`Self::create_topic`]; `INVALID_ARGUMENT` if a limit is below one minute or 1 MiB, or if the nodes lack the
     /// capacity for that many keys.
-    pub async fn create_topic_keeping(
+    pub async fn create_topic_with_retention(
         &self,
         topic: &str,
         partitions: u32,
@@ -35,7 +35,7 @@ impl Admin {
         let request = v1::CreateTopicRequest {
             topic: full_name(topic)?,
             partitions,
-            operation_id: operation(),
+            operation_id: new_operation_id(),
             retention_age_ms: retention.age_ms(),
             retention_bytes: retention.bytes_or_zero(),
             keys_min: retention.keys_or_zero(),
@@ -54,13 +54,13 @@ impl Admin {
     /// As [`Self::create_topic_with_retention`]; `UNKNOWN_TOPIC`.
     pub async fn alter_topic(&self, topic: &str, change: RetentionChange) -> Result<v1::TopicDescription, Refusal> {
         // Send only the settings that change.
-        let bounds = change.of(Retention::default());
+        let bounds = change.apply_to(Retention::default());
         let request = v1::AlterTopicRequest {
             topic: full_name(topic)?,
             retention_age_ms: change.age.map(|_| bounds.age_ms()),
             retention_bytes: change.bytes.map(|_| bounds.bytes_or_zero()),
             keys_min: change.keys,
-            operation_id: operation(),
+            operation_id: new_operation_id(),
         };
         self.call(|channel| {
             let request = request.clone();
@@ -78,7 +78,7 @@ impl Admin {
         let request = v1::DeleteTopicRequest {
             topic: full_name(topic)?,
             plan: plan.unwrap_or_default().to_owned(),
-            operation_id: operation(),
+            operation_id: new_operation_id(),
         };
         self.call(|channel| {
             let request = request.clone();
@@ -96,7 +96,7 @@ impl Admin {
         let request = v1::RestoreTopicRequest {
             topic: full_name(topic)?,
             topic_id: id.map(|id| Bytes::copy_from_slice(&id.to_bytes())).unwrap_or_default(),
-            operation_id: operation(),
+            operation_id: new_operation_id(),
         };
         self.call(|channel| {
             let request = request.clone();

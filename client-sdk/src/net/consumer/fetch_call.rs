@@ -18,7 +18,7 @@ const METHOD: &str = "/quorate.v1.Log/Fetch";
 /// The field `batches` of a `FetchResponse`.
 const BATCHES: u32 = 1;
 /// Length of the gRPC message prefix: the compression flag and the message length.
-const PREFIX: usize = 5;
+const GRPC_PREFIX_LEN: usize = 5;
 /// Error text for a response that carries decoded records.
 pub(crate) const NO_BATCHES: &str = "the response contains records instead of batches";
 
@@ -27,18 +27,21 @@ pub(crate) const NO_BATCHES: &str = "the response contains records instead of ba
 pub(crate) struct Fetched {
     pub batches: Vec<StoredBatchView>,
     /// All other fields of the response.
-    pub rest: v1::FetchResponse,
+    pub metadata: v1::FetchResponse,
 }
 
 /// Fetches stored batches. The inner error describes a corrupt response.
 ///
 /// # Errors
 /// The gRPC status of a failed call, as the generated client would return it.
-pub(crate) async fn fetch(mut channel: Channel, asked: &v1::FetchRequest) -> Result<Result<Fetched, String>, Status> {
+pub(crate) async fn fetch(
+    mut channel: Channel,
+    fetch_request: &v1::FetchRequest,
+) -> Result<Result<Fetched, String>, Status> {
     let failed = |error| Status::from_error(Box::new(error));
     std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(failed)?;
-    let (head, body) = channel.call(request(asked)).await.map_err(failed)?.into_parts();
-    let body = Limited::new(body, PREFIX + MESSAGE_MAX).collect().await.map_err(Status::from_error)?;
+    let (head, body) = channel.call(request(fetch_request)).await.map_err(failed)?.into_parts();
+    let body = Limited::new(body, GRPC_PREFIX_LEN + MESSAGE_MAX).collect().await.map_err(Status::from_error)?;
     // A refusal without a body carries its status in the headers.
     match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {
         Some(status) if status.code() == Code::Ok => Ok(decode(body.aggregate())),
@@ -56,12 +59,12 @@ pub(crate) async fn fetch(mut channel: Channel, asked: &v1::FetchRequest) -> Res
     }
 }
 
-fn request(asked: &v1::FetchRequest) -> http::Request<Body> {
-    let length = asked.encoded_len();
-    let mut message = Vec::with_capacity(PREFIX + length);
+fn request(fetch_request: &v1::FetchRequest) -> http::Request<Body> {
+    let length = fetch_request.encoded_len();
+    let mut message = Vec::with_capacity(GRPC_PREFIX_LEN + length);
     message.put_u8(0);
     message.put_u32(u32::try_from(length).expect("a fetch request is small"));
-    asked.encode(&mut message).expect("the buffer grows");
+    fetch_request.encode(&mut message).expect("the buffer grows");
     http::Request::post(METHOD)
         .version(http::Version::HTTP_2)
         .header(http::header::TE, "trailers")
@@ -71,7 +74,10 @@ fn request(asked: &v1::FetchRequest) -> http::Request<Body> {
 }
 
 fn decode(mut message: impl Buf) -> Result<Fetched, String> {
-    if message.remaining() < PREFIX || message.get_u8() != 0 || message.get_u32() as usize != message.remaining() {
+    if message.remaining() < GRPC_PREFIX_LEN
+        || message.get_u8() != 0
+        || message.get_u32() as usize != message.remaining()
+    {
         return Err("the response is not a single uncompressed message".to_owned());
     }
     let bad = |error: prost::DecodeError| error.to_string();
@@ -82,21 +88,21 @@ fn decode(mut message: impl Buf) -> Result<Fetched, String> {
                 let length = usize::try_from(decode_varint(&mut message).map_err(bad)?).ok();
                 let length =
                     length.filter(|length| *length <= message.remaining()).ok_or("the response is truncated")?;
-                fetched.batches = batches((&mut message).take(length))?;
+                fetched.batches = parse_batches((&mut message).take(length))?;
             }
             (field, wire) => {
-                fetched.rest.merge_field(field, wire, &mut message, DecodeContext::default()).map_err(bad)?;
+                fetched.metadata.merge_field(field, wire, &mut message, DecodeContext::default()).map_err(bad)?;
             }
         }
     }
-    match fetched.rest.payload {
+    match fetched.metadata.payload {
         Some(_) => Err(NO_BATCHES.to_owned()),
         None => Ok(fetched),
     }
 }
 
 /// Parses and verifies stored batches. Only a batch that spans HTTP/2 frames is copied.
-pub(crate) fn batches(mut stored: impl Buf) -> Result<Vec<StoredBatchView>, String> {
+pub(crate) fn parse_batches(mut stored: impl Buf) -> Result<Vec<StoredBatchView>, String> {
     let mut batches = Vec::new();
     while stored.has_remaining() {
         // If a frame ends inside a batch's length prefix, copy all remaining bytes at once.
@@ -142,7 +148,7 @@ mod tests {
     fn decoding_does_not_depend_on_frame_boundaries() {
         let whole = decode(two()).unwrap();
         let offsets: Vec<u64> = whole.batches.iter().map(|batch| batch.base_offset().get()).collect();
-        assert_eq!((offsets, whole.rest.next_offset), (vec![7, 8], 9));
+        assert_eq!((offsets, whole.metadata.next_offset), (vec![7, 8], 9));
         for cut in 0..two().len() {
             assert_eq!(decode(two().slice(..cut).chain(two().slice(cut..))).as_ref(), Ok(&whole), "{cut}");
         }
@@ -151,7 +157,7 @@ mod tests {
     #[test]
     fn batches_within_one_frame_are_not_copied() {
         let frames = [7, 8].map(|offset| Bytes::from(stored(offset)));
-        let found = batches(frames[0].clone().chain(frames[1].clone())).unwrap();
+        let found = parse_batches(frames[0].clone().chain(frames[1].clone())).unwrap();
         for (frame, batch) in frames.iter().zip(found) {
             assert!(frame.as_ptr_range().contains(&batch.batch().bytes().as_ptr()));
         }
@@ -159,12 +165,12 @@ mod tests {
 
     #[test]
     fn truncated_modified_or_mistyped_responses_are_detected() {
-        let (whole, sound) = (two(), decode(two()));
+        let (whole, intact) = (two(), decode(two()));
         for at in 0..whole.len() {
             assert!(decode(whole.slice(..at)).is_err(), "cut at {at}");
             let mut changed = whole.to_vec();
             changed[at] ^= 0x40;
-            assert_ne!(decode(&changed[..]), sound, "changed at {at}");
+            assert_ne!(decode(&changed[..]), intact, "changed at {at}");
         }
         assert!(decode(message(Payload::Records(v1::Records::default()))).is_err());
     }

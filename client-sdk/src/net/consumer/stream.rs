@@ -17,20 +17,20 @@ use tokio::task::AbortHandle;
 
 use super::fetcher::{corrupt, Chunk, Fetcher};
 use super::outage::{Outage, Outages};
-use crate::net::context::Inner;
-use crate::net::routing::leader_client::LeaderPath;
-use crate::net::start_at::{StartAt, START_LIMIT};
+use crate::net::context::ClientContext;
+use crate::net::routing::leader_client::LeaderClient;
+use crate::net::start_at::{StartAt, START_OFFSET_TIMEOUT};
 use crate::net::transport::channels::Channels;
 
 /// Lower bound for the `max_bytes` of a fetch.
-pub(crate) const FETCH_BYTES: u32 = 1 << 20;
+pub(crate) const FETCH_BYTES_MIN: u32 = 1 << 20;
 /// Upper bound for the `max_bytes` of a fetch.
 const FETCH_BYTES_MAX: u32 = 4 << 20;
 
 /// Configures a [`Consumer`]. Created by [`crate::net::Client::consumer`].
 #[derive(Clone, Debug)]
 pub struct ConsumerBuilder {
-    inner: Arc<Inner>,
+    context: Arc<ClientContext>,
     topic: String,
     start: StartAt,
     starts: BTreeMap<PartitionNo, StartAt>,
@@ -39,9 +39,9 @@ pub struct ConsumerBuilder {
 }
 
 impl ConsumerBuilder {
-    pub(crate) fn new(inner: Arc<Inner>, topic: String) -> Self {
+    pub(crate) fn new(context: Arc<ClientContext>, topic: String) -> Self {
         Self {
-            inner,
+            context,
             topic,
             start: StartAt::Earliest,
             starts: BTreeMap::new(),
@@ -52,14 +52,14 @@ impl ConsumerBuilder {
 
     /// Sets the start position in all partitions. Default [`StartAt::Earliest`].
     #[must_use]
-    pub fn from(mut self, start: StartAt) -> Self {
+    pub fn start_at(mut self, start: StartAt) -> Self {
         self.start = start;
         self
     }
 
     /// Overrides the start position for one partition.
     #[must_use]
-    pub fn from_in(mut self, partition: PartitionNo, start: StartAt) -> Self {
+    pub fn start_partition_at(mut self, partition: PartitionNo, start: StartAt) -> Self {
         self.starts.insert(partition, start);
         self
     }
@@ -85,31 +85,40 @@ impl ConsumerBuilder {
     /// # Errors
     /// `UNKNOWN_TOPIC`, `INVALID_ARGUMENT`, or a leader's refusal of the offset lookup.
     pub async fn build(self) -> Result<Consumer, Refusal> {
-        let topic = self.inner.topic(&self.topic).await?;
+        let topic = self.context.topic(&self.topic).await?;
         let partitions = self.partitions.unwrap_or_else(|| topic.partitions.keys().copied().collect());
         let mut starts = Vec::new();
         // Nodes limit reads per connection, so each consumer gets its own connections.
         let channels = Arc::new(Channels::default());
         for partition in partitions {
-            let mut path = LeaderPath::new(Arc::clone(&self.inner), &topic, partition)?.over(&channels);
+            let mut leader = LeaderClient::new(Arc::clone(&self.context), &topic, partition)?.with_channels(&channels);
             let start = self.starts.get(&partition).copied().unwrap_or(self.start);
-            starts.push(async move { path.list_offset(start, START_LIMIT).await.map(|offset| (path, offset, start)) });
+            starts.push(async move {
+                leader.list_offset(start, START_OFFSET_TIMEOUT).await.map(|offset| (leader, offset, start))
+            });
         }
         let starts = futures::future::try_join_all(starts).await?;
         // Fetch one half of the prefetch buffer while the application reads the other.
-        let bytes = (self.prefetch_bytes / 2).clamp(FETCH_BYTES, FETCH_BYTES_MAX);
+        let bytes = (self.prefetch_bytes / 2).clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX);
         let ahead = (self.prefetch_bytes / bytes).max(1) as usize;
         let (chunks, fetched) = mpsc::channel(ahead * starts.len().max(1));
         let mut tasks = BTreeMap::new();
         let mut high_watermarks = BTreeMap::new();
-        let start_offsets = starts.iter().map(|(path, offset, _)| (path.partition, *offset)).collect();
+        let start_offsets = starts.iter().map(|(leader, offset, _)| (leader.partition, *offset)).collect();
         let outages = Outages::default();
-        for (path, offset, start) in starts {
-            let mark = Arc::new(AtomicU64::new(offset.get()));
-            high_watermarks.insert(path.partition, Arc::clone(&mark));
-            let partition = path.partition;
-            let fetcher =
-                Fetcher::new(path, offset, bytes, chunks.clone(), mark, start == StartAt::Earliest, outages.clone());
+        for (leader, offset, start) in starts {
+            let high_watermark = Arc::new(AtomicU64::new(offset.get()));
+            high_watermarks.insert(leader.partition, Arc::clone(&high_watermark));
+            let partition = leader.partition;
+            let fetcher = Fetcher::new(
+                leader,
+                offset,
+                bytes,
+                chunks.clone(),
+                high_watermark,
+                start == StartAt::Earliest,
+                outages.clone(),
+            );
             tasks.insert(partition, tokio::spawn(fetcher.run()).abort_handle());
         }
         Ok(Consumer { fetched, current: None, ended: BTreeSet::new(), high_watermarks, start_offsets, outages, tasks })
@@ -121,7 +130,7 @@ impl ConsumerBuilder {
 /// Its bytes share the buffer of the fetch response, which can be several MiB. To keep a few records for a long time,
 /// copy them with [`detached`](Self::detached).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConsumedRecord {
+pub struct ConsumerRecord {
     /// The record's partition.
     pub partition: PartitionNo,
     /// The record's offset.
@@ -143,10 +152,10 @@ pub struct ConsumedRecord {
     /// Log time at which the record was appended, like Kafka's `LogAppendTime`.
     pub log_time: LogTime,
     /// Leader epoch (Raft term) in which the record was committed.
-    pub epoch: Term,
+    pub leader_epoch: Term,
 }
 
-impl ConsumedRecord {
+impl ConsumerRecord {
     /// Returns a copy that owns its bytes and does not keep the fetch response in memory.
     #[must_use]
     pub fn detached(&self) -> Self {
@@ -169,7 +178,7 @@ impl ConsumedRecord {
 #[derive(Debug)]
 pub struct Consumer {
     fetched: mpsc::Receiver<Chunk>,
-    current: Option<Open>,
+    current: Option<ChunkCursor>,
     /// Partitions that failed to decode or that the application stopped.
     ended: BTreeSet<PartitionNo>,
     high_watermarks: BTreeMap<PartitionNo, Arc<AtomicU64>>,
@@ -180,7 +189,7 @@ pub struct Consumer {
 
 /// Read position within a fetched chunk.
 #[derive(Debug)]
-struct Open {
+struct ChunkCursor {
     partition: PartitionNo,
     /// Records below this offset were already delivered or were not requested.
     from: Offset,
@@ -193,14 +202,14 @@ impl Consumer {
     /// Waits for the next record. Returns `None` when every partition has ended with an error.
     ///
     /// Cancellation: safe, no record is lost.
-    pub async fn next(&mut self) -> Option<Result<ConsumedRecord, Refusal>> {
+    pub async fn next(&mut self) -> Option<Result<ConsumerRecord, Refusal>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
     /// Returns the offset after the partition's last committed record, as of the latest fetch.
     #[must_use]
     pub fn high_watermark(&self, partition: PartitionNo) -> Option<Offset> {
-        self.high_watermarks.get(&partition).map(|mark| Offset(mark.load(Ordering::Relaxed)))
+        self.high_watermarks.get(&partition).map(|high_watermark| Offset(high_watermark.load(Ordering::Relaxed)))
     }
 
     /// Returns the start offset of each partition that this consumer reads.
@@ -222,17 +231,17 @@ impl Consumer {
     pub fn stop(&mut self, partition: PartitionNo) {
         self.ended.insert(partition);
         self.tasks.remove(&partition).inspect(AbortHandle::abort);
-        self.current.take_if(|open| open.partition == partition);
+        self.current.take_if(|cursor| cursor.partition == partition);
     }
 
     /// Returns the next record of the current chunk.
-    fn next_of_current(&mut self) -> Option<Result<ConsumedRecord, Refusal>> {
-        let open = self.current.as_mut()?;
-        let next = open.next();
+    fn next_of_current(&mut self) -> Option<Result<ConsumerRecord, Refusal>> {
+        let cursor = self.current.as_mut()?;
+        let next = cursor.next();
         match &next {
             None => self.current = None,
             Some(Err(_)) => {
-                let partition = open.partition;
+                let partition = cursor.partition;
                 self.stop(partition);
             }
             Some(Ok(_)) => {}
@@ -241,8 +250,8 @@ impl Consumer {
     }
 }
 
-impl Open {
-    fn next(&mut self) -> Option<Result<ConsumedRecord, Refusal>> {
+impl ChunkCursor {
+    fn next(&mut self) -> Option<Result<ConsumerRecord, Refusal>> {
         loop {
             if let Some((records, log_time, epoch)) = &mut self.records {
                 for read in records.by_ref() {
@@ -253,7 +262,7 @@ impl Open {
                     if offset < self.from {
                         continue;
                     }
-                    return Some(Ok(ConsumedRecord {
+                    return Some(Ok(ConsumerRecord {
                         partition: self.partition,
                         offset,
                         key: record.key,
@@ -264,7 +273,7 @@ impl Open {
                         key_created_at: Some(record.key_created_at).filter(|at| *at != LogTime::ZERO),
                         not_after: Some(record.not_after).filter(|at| *at != LogTime::ZERO),
                         log_time: *log_time,
-                        epoch: *epoch,
+                        leader_epoch: *epoch,
                     }));
                 }
             }
@@ -278,7 +287,7 @@ impl Open {
 }
 
 impl Stream for Consumer {
-    type Item = Result<ConsumedRecord, Refusal>;
+    type Item = Result<ConsumerRecord, Refusal>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
@@ -291,7 +300,7 @@ impl Stream for Consumer {
                 Poll::Ready(Some(chunk)) if self.ended.contains(&chunk.partition) => {}
                 Poll::Ready(Some(Chunk { partition, content: Ok((from, mut batches)) })) => {
                     batches.reverse();
-                    self.current = Some(Open { partition, from, batches, records: None });
+                    self.current = Some(ChunkCursor { partition, from, batches, records: None });
                 }
                 Poll::Ready(Some(Chunk { content: Err(refusal), .. })) => return Poll::Ready(Some(Err(refusal))),
             }

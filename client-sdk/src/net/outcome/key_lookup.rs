@@ -7,21 +7,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::ids::PartitionNo;
-use quorate_proto::limits::TIME_LEAP;
+use quorate_proto::limits::CLOCK_JUMP_THRESHOLD;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1;
 use tokio::time::Instant;
 
-use super::log_scan::Place;
+use super::log_scan::LogScan;
 use crate::core::error;
 use crate::core::key_outcome::KeyOutcome;
 use crate::core::routes::TopicRoutes;
-use crate::net::context::Inner;
-use crate::net::routing::leader_client::{LeaderPath, Unanswered};
+use crate::net::context::ClientContext;
+use crate::net::routing::leader_client::{CallError, LeaderClient};
 
 /// Default timeout of a lookup.
-const LIMIT: Duration = Duration::from_secs(15);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A query for the record with a given idempotency key. Created by [`crate::net::Client::key_lookup`].
 ///
@@ -29,30 +29,39 @@ const LIMIT: Duration = Duration::from_secs(15);
 /// time.
 #[derive(Clone, Debug)]
 pub struct KeyLookup {
-    inner: Arc<Inner>,
+    context: Arc<ClientContext>,
     topic: String,
     /// The topic that the record was sent to, if known. A re-created topic with the same name must not be queried.
     sent_to: Option<Arc<TopicRoutes>>,
     key: Bytes,
     record_key: Option<Bytes>,
     partition: Option<PartitionNo>,
-    made: Made,
-    limit: Duration,
+    key_creation: KeyCreation,
+    timeout: Duration,
 }
 
 /// When the key was created. The earlier of the two times is used, because the application's clock may be ahead.
 #[derive(Clone, Copy, Debug, Default)]
-struct Made {
+struct KeyCreation {
     /// The time given by the application; zero if none.
-    at: LogTime,
+    declared: LogTime,
     /// A time on the client's monotonic clock before the record was first sent, if known.
-    here: Option<BootTime>,
+    enqueued_at: Option<BootTime>,
 }
 
 impl KeyLookup {
-    pub(crate) fn new(inner: Arc<Inner>, topic: String, key: Bytes) -> Self {
-        let made = Made::default();
-        Self { inner, topic, sent_to: None, key, record_key: None, partition: None, made, limit: LIMIT }
+    pub(crate) fn new(context: Arc<ClientContext>, topic: String, key: Bytes) -> Self {
+        let created_at = KeyCreation::default();
+        Self {
+            context,
+            topic,
+            sent_to: None,
+            key,
+            record_key: None,
+            partition: None,
+            key_creation: created_at,
+            timeout: DEFAULT_TIMEOUT,
+        }
     }
 
     /// Sets the record key, which determines the partition. If the record had a key and it is not set here, the lookup
@@ -75,14 +84,14 @@ impl KeyLookup {
     /// is ignored.
     #[must_use]
     pub fn created_at(mut self, at: LogTime) -> Self {
-        self.made.at = at;
+        self.key_creation.declared = at;
         self
     }
 
     /// Sets the timeout, including the wait for a leader. Default 15 s.
     #[must_use]
-    pub fn within(mut self, limit: Duration) -> Self {
-        self.limit = limit;
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
@@ -94,32 +103,32 @@ impl KeyLookup {
     /// # Errors
     /// `UNKNOWN_TOPIC`, `INVALID_ARGUMENT`, or another permanent refusal.
     pub async fn outcome(&self) -> Result<KeyOutcome, Refusal> {
-        let mut path = self.path().await?;
-        let until = Instant::now() + self.limit;
-        let answer = match self.made(&mut path, until).await {
-            Ok(made) => self.look(&mut path, made, until).await,
+        let mut leader = self.leader_client().await?;
+        let deadline = Instant::now() + self.timeout;
+        let response = match self.key_creation(&mut leader, deadline).await {
+            Ok(created_at) => self.query(&mut leader, created_at, deadline).await,
             Err(why) => Err(why),
         };
-        told(path.partition, answer)
+        into_outcome(leader.partition, response)
     }
 
-    async fn look(
+    async fn query(
         &self,
-        path: &mut LeaderPath,
-        made: LogTime,
-        until: Instant,
-    ) -> Result<v1::OutcomeResponse, Unanswered> {
+        leader: &mut LeaderClient,
+        created_at: LogTime,
+        deadline: Instant,
+    ) -> Result<v1::OutcomeResponse, CallError> {
         let request = v1::OutcomeRequest {
             partition: None,
             idempotency_key: self.key.clone(),
-            key_created_at_us: made.0,
-            cluster_id: path.cluster_id(),
+            key_created_at_us: created_at.0,
+            cluster_id: leader.cluster_id(),
         };
-        let answer = path.ask(until.saturating_duration_since(Instant::now()), |mut log, partition| {
+        let response = leader.call(deadline.saturating_duration_since(Instant::now()), |mut log, partition| {
             let request = v1::OutcomeRequest { partition: Some(partition), ..request.clone() };
             async move { log.outcome(request).await }
         });
-        answer.await
+        response.await
     }
 
     /// Returns a lower bound for the key's creation time, in cluster time. It must not be too late: a partition that
@@ -127,13 +136,15 @@ impl KeyLookup {
     ///
     /// The bound is the leader's current time, minus the locally elapsed time, minus the largest undetected clock jump
     /// (W5). The local wall-clock time is used if it is earlier, because a paused host may not count the pause.
-    async fn made(&self, path: &mut LeaderPath, until: Instant) -> Result<LogTime, Unanswered> {
-        let Made { at, here: Some(since) } = self.made else { return Ok(self.made.at) };
-        let now = self.look(path, LogTime::ZERO, until).await?.as_of_us;
-        let passed = self.inner.now().since(since) + TIME_LEAP;
-        let made = LogTime(now.saturating_sub(i64::try_from(passed.as_micros()).unwrap_or(i64::MAX)).max(0));
-        let made = made.min(self.inner.wall(since));
-        Ok(if at == LogTime::ZERO { made } else { made.min(at) })
+    async fn key_creation(&self, leader: &mut LeaderClient, deadline: Instant) -> Result<LogTime, CallError> {
+        let KeyCreation { declared: at, enqueued_at: Some(since) } = self.key_creation else {
+            return Ok(self.key_creation.declared);
+        };
+        let now = self.query(leader, LogTime::ZERO, deadline).await?.as_of_us;
+        let passed = self.context.now().since(since) + CLOCK_JUMP_THRESHOLD;
+        let created_at = LogTime(now.saturating_sub(i64::try_from(passed.as_micros()).unwrap_or(i64::MAX)).max(0));
+        let created_at = created_at.min(self.context.wall_time_at(since));
+        Ok(if at == LogTime::ZERO { created_at } else { created_at.min(at) })
     }
 
     /// Makes the record's outcome final. If the record is not committed, its key is voided and late copies are refused
@@ -144,33 +155,33 @@ impl KeyLookup {
     /// # Errors
     /// As [`Self::outcome`].
     pub async fn resolve(&self) -> Result<KeyOutcome, Refusal> {
-        let (answer, partition) = self.decide().await?;
-        told(partition, answer)
+        let (response, partition) = self.send_resolve().await?;
+        into_outcome(partition, response)
     }
 
-    async fn decide(&self) -> Result<(Result<v1::OutcomeResponse, Unanswered>, PartitionNo), Refusal> {
-        let mut path = self.path().await?;
-        let until = Instant::now() + self.limit;
-        let made = match self.made(&mut path, until).await {
-            Ok(made) => made,
-            Err(why) => return Ok((Err(why), path.partition)),
+    async fn send_resolve(&self) -> Result<(Result<v1::OutcomeResponse, CallError>, PartitionNo), Refusal> {
+        let mut leader = self.leader_client().await?;
+        let deadline = Instant::now() + self.timeout;
+        let created_at = match self.key_creation(&mut leader, deadline).await {
+            Ok(created_at) => created_at,
+            Err(why) => return Ok((Err(why), leader.partition)),
         };
         let request = v1::ResolveRequest {
             partition: None,
             idempotency_key: self.key.clone(),
-            key_created_at_us: made.0,
-            cluster_id: path.cluster_id(),
+            key_created_at_us: created_at.0,
+            cluster_id: leader.cluster_id(),
             deadline_ms: 0,
-            client_id: self.inner.client_id.clone(),
+            client_id: self.context.client_id.clone(),
         };
-        let answer = path.ask(until.saturating_duration_since(Instant::now()), |mut log, partition| {
-            let left = until.saturating_duration_since(Instant::now()).as_millis();
+        let response = leader.call(deadline.saturating_duration_since(Instant::now()), |mut log, partition| {
+            let left = deadline.saturating_duration_since(Instant::now()).as_millis();
             let deadline_ms = u32::try_from(left).unwrap_or(u32::MAX).max(1);
             let request = v1::ResolveRequest { partition: Some(partition), deadline_ms, ..request.clone() };
             async move { log.resolve(request).await }
         });
-        let answer = answer.await;
-        Ok((answer, path.partition))
+        let response = response.await;
+        Ok((response, leader.partition))
     }
 
     /// Runs [`Self::outcome`] concurrently on all other partitions of the topic. Use it if the record key is unknown.
@@ -179,9 +190,9 @@ impl KeyLookup {
     ///
     /// # Errors
     /// As [`Self::outcome`].
-    pub async fn elsewhere(&self) -> Result<Vec<KeyOutcome>, Refusal> {
-        let asked = self.others().await?.into_iter().map(|lookup| async move { lookup.outcome().await });
-        futures::future::try_join_all(asked).await
+    pub async fn outcome_in_other_partitions(&self) -> Result<Vec<KeyOutcome>, Refusal> {
+        let lookups = self.other_partitions().await?.into_iter().map(|lookup| async move { lookup.outcome().await });
+        futures::future::try_join_all(lookups).await
     }
 
     /// Runs [`Self::resolve`] on all other partitions of the topic. Use it if the record key is unknown and no copy may
@@ -191,42 +202,45 @@ impl KeyLookup {
     ///
     /// # Errors
     /// As [`Self::resolve`].
-    pub async fn resolve_elsewhere(&self) -> Result<Vec<KeyOutcome>, Refusal> {
-        let asked = self.others().await?.into_iter().map(|lookup| async move { lookup.resolve().await });
-        futures::future::try_join_all(asked).await
+    pub async fn resolve_in_other_partitions(&self) -> Result<Vec<KeyOutcome>, Refusal> {
+        let lookups = self.other_partitions().await?.into_iter().map(|lookup| async move { lookup.resolve().await });
+        futures::future::try_join_all(lookups).await
     }
 
-    async fn others(&self) -> Result<Vec<Self>, Refusal> {
-        let (topic, own) = self.place().await?;
+    async fn other_partitions(&self) -> Result<Vec<Self>, Refusal> {
+        let (topic, own) = self.locate().await?;
         let others = topic.partitions.keys().filter(|partition| **partition != own);
         Ok(others.map(|partition| self.clone().partition(*partition)).collect())
     }
 
-    async fn path(&self) -> Result<LeaderPath, Refusal> {
-        let (topic, partition) = self.place().await?;
-        LeaderPath::new(Arc::clone(&self.inner), &topic, partition)
+    async fn leader_client(&self) -> Result<LeaderClient, Refusal> {
+        let (topic, partition) = self.locate().await?;
+        LeaderClient::new(Arc::clone(&self.context), &topic, partition)
     }
 
     /// Returns the topic and the partition to query.
-    async fn place(&self) -> Result<(Arc<TopicRoutes>, PartitionNo), Refusal> {
+    async fn locate(&self) -> Result<(Arc<TopicRoutes>, PartitionNo), Refusal> {
         if self.key.is_empty() {
             let action = "pass the idempotency key that the record was published with";
             return Err(Refusal::new(Reason::InvalidArgument, "the idempotency key is empty", &*self.topic, action));
         }
         let topic = match &self.sent_to {
             Some(topic) => Arc::clone(topic),
-            None => self.inner.topic_within(&self.topic, self.limit).await?,
+            None => self.context.topic_with_timeout(&self.topic, self.timeout).await?,
         };
         let by_keys = topic.partition_of(self.record_key.as_deref(), Some(&self.key));
         Ok((topic, self.partition.or(by_keys).unwrap_or_default()))
     }
 }
 
-fn told(partition: PartitionNo, answer: Result<v1::OutcomeResponse, Unanswered>) -> Result<KeyOutcome, Refusal> {
-    match answer {
-        Ok(answer) => Ok(KeyOutcome::read(partition, &answer)),
-        Err(Unanswered::Late(why)) => Ok(KeyOutcome::Indeterminate { partition, why: why.of_unknown_fate() }),
-        Err(Unanswered::Refused(refusal)) => Err(refusal),
+fn into_outcome(
+    partition: PartitionNo,
+    response: Result<v1::OutcomeResponse, CallError>,
+) -> Result<KeyOutcome, Refusal> {
+    match response {
+        Ok(response) => Ok(KeyOutcome::from_response(partition, &response)),
+        Err(CallError::TimedOut(why)) => Ok(KeyOutcome::Indeterminate { partition, cause: why.with_unknown_outcome() }),
+        Err(CallError::Refused(refusal)) => Err(refusal),
     }
 }
 
@@ -237,27 +251,27 @@ pub type SendError = error::SendError<Unresolved>;
 #[derive(Clone, Debug)]
 pub struct Unresolved {
     record: Arc<error::Unresolved>,
-    way: Option<Way>,
+    resolver: Option<Resolver>,
 }
 
 /// How an unresolved record is looked up.
 #[derive(Clone, Debug)]
-enum Way {
-    Key(Box<KeyLookup>),
-    Place(Place),
+enum Resolver {
+    ByKey(Box<KeyLookup>),
+    ByLogScan(LogScan),
 }
 
 impl Unresolved {
-    pub(crate) fn new(record: Arc<error::Unresolved>, inner: &Arc<Inner>, topic: &Arc<TopicRoutes>) -> Self {
+    pub(crate) fn new(record: Arc<error::Unresolved>, context: &Arc<ClientContext>, topic: &Arc<TopicRoutes>) -> Self {
         let Some(key) = record.idempotency_key.clone() else {
-            let way = Some(Way::Place(Place::new(inner, topic)));
-            return Self { record, way };
+            let resolver = Some(Resolver::ByLogScan(LogScan::new(context, topic)));
+            return Self { record, resolver };
         };
-        let mut lookup = KeyLookup::new(Arc::clone(inner), topic.name.to_string(), key).partition(record.partition);
+        let mut lookup = KeyLookup::new(Arc::clone(context), topic.name.to_string(), key).partition(record.partition);
         lookup.sent_to = Some(Arc::clone(topic));
         // No copy from this send can be older than the time at which it was buffered.
-        lookup.made = Made { at: record.key_created_at, here: Some(record.admitted) };
-        Self { record, way: Some(Way::Key(Box::new(lookup))) }
+        lookup.key_creation = KeyCreation { declared: record.key_created_at, enqueued_at: Some(record.enqueued_at) };
+        Self { record, resolver: Some(Resolver::ByKey(Box::new(lookup))) }
     }
 
     /// Makes the record's outcome final: committed, or never to be committed. Never returns `NotSeenYet`.
@@ -278,14 +292,14 @@ impl Unresolved {
     /// - `INVALID_ARGUMENT`: the client's runtime was shut down.
     /// - `UNKNOWN_TOPIC`: the topic was deleted, even if another topic now has its name.
     /// - Any error of [`KeyLookup::resolve`].
-    pub async fn resolve(&self, limit: Duration) -> Result<KeyOutcome, Refusal> {
-        match &self.way {
-            Some(Way::Key(lookup)) => {
-                let (answer, partition) = lookup.as_ref().clone().within(limit).decide().await?;
-                self.is_own(partition, &answer)?;
-                told(partition, answer)
+    pub async fn resolve(&self, timeout: Duration) -> Result<KeyOutcome, Refusal> {
+        match &self.resolver {
+            Some(Resolver::ByKey(lookup)) => {
+                let (response, partition) = lookup.as_ref().clone().timeout(timeout).send_resolve().await?;
+                self.check_payload(partition, &response)?;
+                into_outcome(partition, response)
             }
-            Some(Way::Place(place)) => place.resolve(&self.record, limit).await,
+            Some(Resolver::ByLogScan(scan)) => scan.resolve(&self.record, timeout).await,
             None => Err(Refusal::new(
                 Reason::InvalidArgument,
                 "the client was shut down before or while the record was sent",
@@ -296,21 +310,27 @@ impl Unresolved {
     }
 
     /// Fails with `KEY_CONFLICT` if the committed record with this idempotency key has a different payload.
-    fn is_own(&self, partition: PartitionNo, answer: &Result<v1::OutcomeResponse, Unanswered>) -> Result<(), Refusal> {
-        let Ok(answer) = answer else { return Ok(()) };
-        if answer.outcome() != v1::KeyOutcome::Committed || [0, self.record.payload.0].contains(&answer.payload_hash) {
+    fn check_payload(
+        &self,
+        partition: PartitionNo,
+        response: &Result<v1::OutcomeResponse, CallError>,
+    ) -> Result<(), Refusal> {
+        let Ok(response) = response else { return Ok(()) };
+        if response.outcome() != v1::KeyOutcome::Committed
+            || [0, self.record.payload_hash.0].contains(&response.payload_hash)
+        {
             return Ok(());
         }
         let what = "the idempotency key was already used with a different payload; this record is not in the log";
         let action = "compare the two records; a new record needs a new idempotency key";
-        Err(Refusal::new(Reason::KeyConflict, what, format!("{partition}, offset {}", answer.offset), action))
+        Err(Refusal::new(Reason::KeyConflict, what, format!("{partition}, offset {}", response.offset), action))
     }
 
     /// Returns the lookup for the record's idempotency key; `None` if it has no such key.
     #[must_use]
-    pub fn key(&self) -> Option<&KeyLookup> {
-        match &self.way {
-            Some(Way::Key(lookup)) => Some(lookup),
+    pub fn key_lookup(&self) -> Option<&KeyLookup> {
+        match &self.resolver {
+            Some(Resolver::ByKey(lookup)) => Some(lookup),
             _ => None,
         }
     }
@@ -319,7 +339,7 @@ impl Unresolved {
 impl From<error::Unresolved> for Unresolved {
     /// Wraps a record that has no client and therefore cannot be resolved.
     fn from(record: error::Unresolved) -> Self {
-        Self { record: Arc::new(record), way: None }
+        Self { record: Arc::new(record), resolver: None }
     }
 }
 

@@ -17,178 +17,192 @@ use tokio::time::Instant;
 use crate::core::error::Unresolved;
 use crate::core::key_outcome::KeyOutcome;
 use crate::core::routes::TopicRoutes;
-use crate::core::takeover::{fence, Answer, Question};
-use crate::net::consumer::fetch_call::{batches, NO_BATCHES};
+use crate::core::takeover::{fence_batch, TakeoverRequest, TakeoverResponse};
+use crate::net::consumer::fetch_call::{parse_batches, NO_BATCHES};
 use crate::net::consumer::fetcher::corrupt;
-use crate::net::consumer::stream::FETCH_BYTES;
-use crate::net::context::Inner;
-use crate::net::producer::resume::ask;
-use crate::net::routing::leader_client::{LeaderPath, Unanswered};
+use crate::net::consumer::stream::FETCH_BYTES_MIN;
+use crate::net::context::ClientContext;
+use crate::net::producer::resume::send_takeover_request;
+use crate::net::routing::leader_client::{CallError, LeaderClient};
 use crate::net::start_at::StartAt;
 
 /// Delay before retrying a fence while a later epoch's batch is uncommitted.
-const AGAIN: Duration = Duration::from_millis(20);
+const FENCE_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long producer state is certain to exist. It is kept for ten minutes of log time (I5), which can jump by five.
-const REMEMBERED: Duration = Duration::from_secs(4 * 60);
+const PRODUCER_STATE_MIN_AGE: Duration = Duration::from_secs(4 * 60);
 
 /// Searches a topic's log for unresolved records.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
-    inner: Arc<Inner>,
+pub(crate) struct LogScan {
+    context: Arc<ClientContext>,
     topic: Arc<TopicRoutes>,
 }
 
-impl Place {
-    pub(crate) fn new(inner: &Arc<Inner>, topic: &Arc<TopicRoutes>) -> Self {
-        Self { inner: Arc::clone(inner), topic: Arc::clone(topic) }
+impl LogScan {
+    pub(crate) fn new(context: &Arc<ClientContext>, topic: &Arc<TopicRoutes>) -> Self {
+        Self { context: Arc::clone(context), topic: Arc::clone(topic) }
     }
 
     /// Makes the outcome of `record` final. Cancellation: safe.
-    pub(crate) async fn resolve(&self, record: &Unresolved, limit: Duration) -> Result<KeyOutcome, Refusal> {
+    pub(crate) async fn resolve(&self, record: &Unresolved, timeout: Duration) -> Result<KeyOutcome, Refusal> {
         let partition = record.partition;
-        match self.decide(record, Instant::now() + limit).await {
+        match self.scan(record, Instant::now() + timeout).await {
             Ok(Some((offset, batch))) => {
                 let at = Some((batch.prefix().epoch, batch.prefix().log_time));
-                Ok(KeyOutcome::Committed { partition, offset, at })
+                Ok(KeyOutcome::Committed { partition, offset, epoch_and_time: at })
             }
             Ok(None) => Ok(KeyOutcome::Voided { partition }),
-            Err(Unanswered::Late(why)) => Ok(KeyOutcome::Indeterminate { partition, why }),
+            Err(CallError::TimedOut(why)) => Ok(KeyOutcome::Indeterminate { partition, cause: why }),
             // Retention has deleted that part of the log, so the outcome cannot be determined.
-            Err(Unanswered::Refused(why)) if why.reason == Reason::OffsetOutOfRange => {
-                Ok(KeyOutcome::Indeterminate { partition, why })
+            Err(CallError::Refused(why)) if why.reason == Reason::OffsetOutOfRange => {
+                Ok(KeyOutcome::Indeterminate { partition, cause: why })
             }
-            Err(Unanswered::Refused(refusal)) => Err(refusal),
+            Err(CallError::Refused(refusal)) => Err(refusal),
         }
     }
 
-    async fn decide(
+    async fn scan(
         &self,
         record: &Unresolved,
-        until: Instant,
-    ) -> Result<Option<(Offset, StoredBatchView)>, Unanswered> {
-        let path = LeaderPath::new(Arc::clone(&self.inner), &self.topic, record.partition);
-        let mut path = path.map_err(Unanswered::Refused)?;
-        let earliest = path.offset(StartAt::Earliest, left(until)).await?;
-        let mut from = record.after.unwrap_or(earliest);
+        deadline: Instant,
+    ) -> Result<Option<(Offset, StoredBatchView)>, CallError> {
+        let leader = LeaderClient::new(Arc::clone(&self.context), &self.topic, record.partition);
+        let mut leader = leader.map_err(CallError::Refused)?;
+        let earliest = leader.offset(StartAt::Earliest, remaining(deadline)).await?;
+        let mut from = record.min_offset.unwrap_or(earliest);
         // Whether the scan covers every offset that the record can have. A later deletion makes the fetch fail.
-        let whole = record.after.is_some() || earliest == Offset::ZERO;
+        let range_retained = record.min_offset.is_some() || earliest == Offset::ZERO;
         let mut fenced = false;
         loop {
-            let end = path.offset(StartAt::Latest, left(until)).await?;
+            let end = leader.offset(StartAt::Latest, remaining(deadline)).await?;
             while from < end {
-                let (batches, next) = read(&mut path, from, left(until)).await?;
+                let (batches, next) = read(&mut leader, from, remaining(deadline)).await?;
                 for batch in batches {
-                    match Found::of(record, &batch) {
-                        Found::Here(offset) => return Ok(Some((offset, batch))),
-                        Found::Refused => return Ok(None),
-                        Found::Later if whole => return Ok(None),
-                        Found::Later => return Err(deleted(&path)),
-                        Found::GoOn => {}
+                    match ScanResult::of(record, &batch) {
+                        ScanResult::Found(offset) => return Ok(Some((offset, batch))),
+                        ScanResult::Refused => return Ok(None),
+                        ScanResult::LaterEpoch if range_retained => return Ok(None),
+                        ScanResult::LaterEpoch => return Err(deleted(&leader)),
+                        ScanResult::Continue => {}
                     }
                 }
                 from = next;
             }
             if fenced {
-                return if whole { Ok(None) } else { self.was_never_there(&mut path, record, until).await };
+                return if range_retained {
+                    Ok(None)
+                } else {
+                    self.check_producer_state(&mut leader, record, deadline).await
+                };
             }
             if record.named {
                 let action = "restart the producer with the same name and call `resume`";
-                return Err(Unanswered::Late(undecided(&path, "the record is not in the log yet", action)));
+                return Err(CallError::TimedOut(indeterminate(&leader, "the record is not in the log yet", action)));
             }
-            self.fence(&mut path, record, until).await?;
+            self.fence(&mut leader, record, deadline).await?;
             fenced = true;
         }
     }
 
     /// Fences the record's epoch. On return, all its appended batches are committed and no more can be appended.
-    async fn fence(&self, path: &mut LeaderPath, record: &Unresolved, until: Instant) -> Result<(), Unanswered> {
-        let me = &self.inner.client_id;
-        let batch = fence(record.producer, ProducerEpoch(record.epoch.0.saturating_add(1)));
+    async fn fence(&self, leader: &mut LeaderClient, record: &Unresolved, deadline: Instant) -> Result<(), CallError> {
+        let client_id = &self.context.client_id;
+        let batch = fence_batch(record.producer, ProducerEpoch(record.epoch.0.saturating_add(1)));
         loop {
-            if let Answer::Fenced(_) = ask(path, me, Question::Fence(batch.clone()), until).await? {
+            if let TakeoverResponse::FenceCommitted(_) =
+                send_takeover_request(leader, client_id, TakeoverRequest::Fence(batch.clone()), deadline).await?
+            {
                 return Ok(());
             }
             // A batch of a later epoch has been appended after this epoch's batches, but it may not commit.
-            if let Answer::Known(known) = ask(path, me, Question::Known(record.producer), until).await? {
+            if let TakeoverResponse::Described(known) =
+                send_takeover_request(leader, client_id, TakeoverRequest::Describe(record.producer), deadline).await?
+            {
                 if known.producer_epoch > record.epoch.0 {
                     return Ok(());
                 }
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(FENCE_RETRY_DELAY).await;
         }
     }
 
     /// Decides from the partition's producer state, because retention has deleted the start of the log.
-    async fn was_never_there<T>(
+    async fn check_producer_state<T>(
         &self,
-        path: &mut LeaderPath,
+        leader: &mut LeaderClient,
         record: &Unresolved,
-        until: Instant,
-    ) -> Result<Option<T>, Unanswered> {
-        let answer = ask(path, &self.inner.client_id, Question::Known(record.producer), until).await?;
+        deadline: Instant,
+    ) -> Result<Option<T>, CallError> {
+        let response = send_takeover_request(
+            leader,
+            &self.context.client_id,
+            TakeoverRequest::Describe(record.producer),
+            deadline,
+        )
+        .await?;
         let own = (record.epoch.0, record.sequence.0);
         let before = |newest: &v1::ProducedRecord| (newest.producer_epoch, newest.sequence) < own;
-        let never = matches!(&answer, Answer::Known(known) if known.newest.as_ref().is_none_or(before));
-        if never && self.inner.now().since(record.admitted) < REMEMBERED {
+        let never = matches!(&response, TakeoverResponse::Described(known) if known.newest.as_ref().is_none_or(before));
+        if never && self.context.now().since(record.enqueued_at) < PRODUCER_STATE_MIN_AGE {
             return Ok(None);
         }
-        Err(deleted(path))
+        Err(deleted(leader))
     }
 }
 
-fn deleted(path: &LeaderPath) -> Unanswered {
+fn deleted(leader: &LeaderClient) -> CallError {
     let what = "retention has deleted the part of the log that could contain the record";
-    Unanswered::Late(undecided(path, what, "use idempotency keys for records that must be resolvable later"))
+    CallError::TimedOut(indeterminate(leader, what, "use idempotency keys for records that must be resolvable later"))
 }
 
-fn undecided(path: &LeaderPath, what: &str, action: &str) -> Refusal {
-    Refusal::new(Reason::OffsetOutOfRange, what, path.subject(), action).of_unknown_fate()
+fn indeterminate(leader: &LeaderClient, what: &str, action: &str) -> Refusal {
+    Refusal::new(Reason::OffsetOutOfRange, what, leader.subject(), action).with_unknown_outcome()
 }
 
-fn left(until: Instant) -> Duration {
-    until.saturating_duration_since(Instant::now())
+fn remaining(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
 }
 
 async fn read(
-    path: &mut LeaderPath,
+    leader: &mut LeaderClient,
     from: Offset,
-    limit: Duration,
-) -> Result<(Vec<StoredBatchView>, Offset), Unanswered> {
-    let cluster_id = path.cluster_id();
-    let answer = path.ask(limit, |mut log, partition| {
+    timeout: Duration,
+) -> Result<(Vec<StoredBatchView>, Offset), CallError> {
+    let cluster_id = leader.cluster_id();
+    let response = leader.call(timeout, |mut log, partition| {
         let request = v1::FetchRequest {
             partition: Some(partition),
             offset: from.get(),
             max_wait_ms: 50,
             min_bytes: 1,
-            max_bytes: FETCH_BYTES,
+            max_bytes: FETCH_BYTES_MIN,
             as_records: false,
             cluster_id: cluster_id.clone(),
         };
         async move { log.fetch(request).await }
     });
-    let answer = answer.await?;
-    let batches = match answer.payload {
+    let response = response.await?;
+    let batches = match response.payload {
         None => Ok(Vec::new()),
-        Some(Payload::Batches(stored)) => batches(stored),
+        Some(Payload::Batches(stored)) => parse_batches(stored),
         Some(Payload::Records(_)) => Err(NO_BATCHES.to_owned()),
     };
-    let batches = batches.map_err(|what| Unanswered::Refused(corrupt(path.partition, &what)))?;
-    Ok((batches, Offset(answer.next_offset)))
+    let batches = batches.map_err(|what| CallError::Refused(corrupt(leader.partition, &what)))?;
+    Ok((batches, Offset(response.next_offset)))
 }
 
 /// The result of checking one batch for the record.
 #[derive(Debug, PartialEq, Eq)]
-enum Found {
-    Here(Offset),
+enum ScanResult {
+    Found(Offset),
     /// The batch contains the record, but the partition refused it.
     Refused,
     /// The batch is from a later epoch, so the record cannot follow.
-    Later,
-    GoOn,
+    LaterEpoch,
+    Continue,
 }
 
-impl Found {
+impl ScanResult {
     fn of(record: &Unresolved, batch: &StoredBatchView) -> Self {
         let identity = batch.batch().header().identity;
         let first = identity.base_sequence.0;
@@ -196,13 +210,13 @@ impl Found {
         let within = own && (first..first + u64::from(batch.prefix().count)).contains(&record.sequence.0);
         if !within {
             let later = identity.producer == record.producer && identity.epoch > record.epoch;
-            return if later { Self::Later } else { Self::GoOn };
+            return if later { Self::LaterEpoch } else { Self::Continue };
         }
         let at = u32::try_from(record.sequence.0 - first).expect("the index is within a batch");
         if batch.is_suppressed(at) {
             return Self::Refused;
         }
         let before = (0..at).filter(|index| !batch.is_suppressed(*index)).count() as u64;
-        Self::Here(Offset(batch.base_offset().get() + before))
+        Self::Found(Offset(batch.base_offset().get() + before))
     }
 }

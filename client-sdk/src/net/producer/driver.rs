@@ -16,12 +16,12 @@ use tokio::sync::{oneshot, watch, Notify, Semaphore};
 
 use super::publish_stream::{Link, LinkEvent, LinkSender};
 use super::telemetry::Telemetry;
-use crate::core::effect::{self, Effect, Tag, Transmit};
+use crate::core::effect::{self, Effect, RequestTag, Transmit};
 use crate::core::producer::ProducerCore;
-use crate::core::receipt::{CloseReport, Receipt};
+use crate::core::receipt::{ProducerStats, Receipt};
 use crate::core::record::Record;
 use crate::core::routes::TopicRoutes;
-use crate::net::context::Inner;
+use crate::net::context::ClientContext;
 use crate::net::outcome::key_lookup::{SendError, Unresolved};
 use crate::net::routing::route_watch::RouteState;
 use crate::net::transport::channels::Purpose;
@@ -30,16 +30,16 @@ use crate::net::transport::channels::Purpose;
 pub(crate) type Outcome = Result<Receipt, SendError>;
 
 /// Delivers a record's outcome to the application.
-pub(crate) type Slot = oneshot::Sender<Outcome>;
+pub(crate) type OutcomeSender = oneshot::Sender<Outcome>;
 
 /// A command from the producer handle to its driver. Commands are processed in order.
-pub(crate) enum Item {
-    Send(Record, Slot),
+pub(crate) enum Command {
+    Send(Record, OutcomeSender),
     Flush(oneshot::Sender<()>),
     Release(Bytes),
     ReleaseAll,
     /// The last command: fail all buffered records and report the totals.
-    End(Refusal, Option<oneshot::Sender<CloseReport>>),
+    Close(Refusal, Option<oneshot::Sender<ProducerStats>>),
 }
 
 /// State shared by a producer handle and its driver.
@@ -48,19 +48,19 @@ pub(crate) struct Mailbox {
     inbox: Mutex<Inbox>,
     wake: Notify,
     /// Buffer capacity in records.
-    pub(crate) records: Semaphore,
+    pub(crate) record_permits: Semaphore,
     /// Buffer capacity in bytes.
-    pub(crate) bytes: Semaphore,
-    pub(crate) totals: Mutex<CloseReport>,
+    pub(crate) byte_permits: Semaphore,
+    pub(crate) stats: Mutex<ProducerStats>,
     /// Number of records in retried batches.
-    pub(crate) resent: AtomicU64,
+    pub(crate) retries: AtomicU64,
     /// Number of those records that were sent after the old leader's release in a handoff.
-    pub(crate) resent_late: AtomicU64,
+    pub(crate) retries_after_handoff: AtomicU64,
 }
 
 #[derive(Default)]
 struct Inbox {
-    items: Vec<Item>,
+    commands: Vec<Command>,
     /// The driver has been notified and has not yet taken the commands.
     woken: bool,
     closed: bool,
@@ -68,7 +68,7 @@ struct Inbox {
 
 impl std::fmt::Debug for Inbox {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Inbox").field("items", &self.items.len()).field("closed", &self.closed).finish()
+        f.debug_struct("Inbox").field("items", &self.commands.len()).field("closed", &self.closed).finish()
     }
 }
 
@@ -77,22 +77,22 @@ impl Mailbox {
         Self {
             inbox: Mutex::default(),
             wake: Notify::new(),
-            records: Semaphore::new(records as usize),
-            bytes: Semaphore::new(bytes as usize),
-            totals: Mutex::default(),
-            resent: AtomicU64::new(0),
-            resent_late: AtomicU64::new(0),
+            record_permits: Semaphore::new(records as usize),
+            byte_permits: Semaphore::new(bytes as usize),
+            stats: Mutex::default(),
+            retries: AtomicU64::new(0),
+            retries_after_handoff: AtomicU64::new(0),
         }
     }
 
     /// Queues a command, or returns it if the producer is closed. Wakes the driver once per burst.
-    pub(crate) fn push(&self, item: Item) -> Result<(), Item> {
+    pub(crate) fn push(&self, command: Command) -> Result<(), Command> {
         let mut inbox = self.inbox.lock().unwrap_or_else(PoisonError::into_inner);
         if inbox.closed {
-            return Err(item);
+            return Err(command);
         }
-        inbox.closed = matches!(item, Item::End(..));
-        inbox.items.push(item);
+        inbox.closed = matches!(command, Command::Close(..));
+        inbox.commands.push(command);
         let wake = !std::mem::replace(&mut inbox.woken, true);
         drop(inbox);
         if wake {
@@ -105,29 +105,29 @@ impl Mailbox {
     fn close(&self) {
         let mut inbox = self.inbox.lock().unwrap_or_else(PoisonError::into_inner);
         inbox.closed = true;
-        let left = std::mem::take(&mut inbox.items);
+        let left = std::mem::take(&mut inbox.commands);
         drop(inbox);
         drop(left);
-        self.records.close();
-        self.bytes.close();
+        self.record_permits.close();
+        self.byte_permits.close();
     }
 
-    fn take(&self, into: &mut Vec<Item>) {
+    fn take(&self, into: &mut Vec<Command>) {
         let mut inbox = self.inbox.lock().unwrap_or_else(PoisonError::into_inner);
         inbox.woken = false;
-        std::mem::swap(&mut inbox.items, into);
+        std::mem::swap(&mut inbox.commands, into);
     }
 }
 
 /// Links a record to the future that awaits its outcome.
 pub(crate) struct Token {
-    slot: Slot,
+    sender: OutcomeSender,
     /// Number of flushes requested before the record was sent.
     generation: u64,
 }
 
 pub(crate) struct Driver {
-    inner: Arc<Inner>,
+    context: Arc<ClientContext>,
     mailbox: Arc<Mailbox>,
     routes: watch::Receiver<RouteState>,
     topic: Arc<TopicRoutes>,
@@ -135,13 +135,13 @@ pub(crate) struct Driver {
     links: SelectAll<Link>,
     senders: BTreeMap<NodeId, LinkSender>,
     /// Destination and send time of each attempt in flight.
-    sent: BTreeMap<Tag, (NodeId, BootTime)>,
+    sent: BTreeMap<RequestTag, (NodeId, BootTime)>,
     generation: u64,
     /// Number of records without an outcome, by flush generation.
     outstanding: BTreeMap<u64, u64>,
     flushes: VecDeque<(u64, oneshot::Sender<()>)>,
     /// Number of records without an outcome when the producer stopped.
-    given_up: u32,
+    abandoned: u32,
     telemetry: Telemetry,
 }
 
@@ -154,16 +154,16 @@ impl Drop for Driver {
 
 impl Driver {
     pub(crate) fn new(
-        inner: Arc<Inner>,
+        context: Arc<ClientContext>,
         mailbox: Arc<Mailbox>,
         topic: Arc<TopicRoutes>,
         core: ProducerCore<Token>,
     ) -> Self {
-        let mut routes = inner.routes.clone();
+        let mut routes = context.routes.clone();
         routes.mark_changed();
         let telemetry = Telemetry::new(&topic.name);
         Self {
-            inner,
+            context,
             mailbox,
             routes,
             topic,
@@ -174,14 +174,14 @@ impl Driver {
             generation: 0,
             outstanding: BTreeMap::new(),
             flushes: VecDeque::new(),
-            given_up: 0,
+            abandoned: 0,
             telemetry,
         }
     }
 
     /// Runs until the producer is closed or dropped.
     pub(crate) async fn run(mut self) {
-        let mut items = Vec::new();
+        let mut commands = Vec::new();
         let mut effects = Vec::new();
         let timer = tokio::time::sleep(Duration::ZERO);
         tokio::pin!(timer);
@@ -190,7 +190,7 @@ impl Driver {
             let due = self.core.next_deadline();
             if due != armed {
                 if let Some(at) = due {
-                    timer.as_mut().reset(self.inner.instant(at).into());
+                    timer.as_mut().reset(self.context.instant(at).into());
                 }
                 armed = due;
             }
@@ -204,45 +204,45 @@ impl Driver {
             while let Some(Some(event)) = self.links.next().now_or_never() {
                 self.on_link(event, &mut effects);
             }
-            self.mailbox.take(&mut items);
+            self.mailbox.take(&mut commands);
             let mut ended = None;
-            for item in items.drain(..) {
-                self.on_item(item, &mut ended, &mut effects);
+            for command in commands.drain(..) {
+                self.on_command(command, &mut ended, &mut effects);
             }
-            self.core.pump(self.inner.now(), &mut effects);
+            self.core.poll(self.context.now(), &mut effects);
             self.execute(&mut effects);
             if let Some(report) = ended {
-                self.end(report);
+                self.finish(report);
                 return;
             }
         }
     }
 
-    fn on_item(
+    fn on_command(
         &mut self,
-        item: Item,
-        ended: &mut Option<Option<oneshot::Sender<CloseReport>>>,
+        command: Command,
+        ended: &mut Option<Option<oneshot::Sender<ProducerStats>>>,
         effects: &mut Vec<Effect<Token>>,
     ) {
-        match item {
-            Item::Send(record, slot) => {
-                let token = Token { slot, generation: self.generation };
+        match command {
+            Command::Send(record, slot) => {
+                let token = Token { sender: slot, generation: self.generation };
                 *self.outstanding.entry(self.generation).or_default() += 1;
-                if let Err(refused) = self.core.send(self.inner.now(), record, token, effects) {
+                if let Err(refused) = self.core.send(self.context.now(), record, token, effects) {
                     // The handle has checked capacity and size, so the core must have been aborted.
-                    self.mailbox.records.add_permits(1);
-                    self.mailbox.bytes.add_permits(refused.record.size());
-                    self.settle(refused.token, Err(crate::core::SendError::refused(refused.refusal)));
+                    self.mailbox.record_permits.add_permits(1);
+                    self.mailbox.byte_permits.add_permits(refused.record.size());
+                    self.complete(refused.token, Err(crate::core::SendError::refused(refused.refusal)));
                 }
             }
-            Item::Flush(done) => {
+            Command::Flush(done) => {
                 self.flushes.push_back((self.generation, done));
                 self.generation += 1;
             }
-            Item::Release(key) => self.core.release(&key),
-            Item::ReleaseAll => self.core.release_all(),
-            Item::End(why, report) => {
-                self.given_up = self.core.waiting();
+            Command::Release(key) => self.core.release_key(&key),
+            Command::ReleaseAll => self.core.release_all(),
+            Command::Close(why, report) => {
+                self.abandoned = self.core.buffered_records();
                 self.core.abort(why, effects);
                 *ended = Some(report);
             }
@@ -250,7 +250,7 @@ impl Driver {
     }
 
     fn on_link(&mut self, event: LinkEvent, effects: &mut Vec<Effect<Token>>) {
-        let now = self.inner.now();
+        let now = self.context.now();
         match event {
             LinkEvent::Up(node) => {
                 tracing::debug!(%node, "connected");
@@ -260,15 +260,15 @@ impl Driver {
                 tracing::debug!(%node, %why, "connection lost");
                 self.senders.remove(&node);
                 self.sent.retain(|_, (to, _)| *to != node);
-                self.telemetry.links_lost.increment(1);
+                self.telemetry.connections_lost.increment(1);
                 self.core.on_link_lost(now, node, &why, effects);
             }
-            LinkEvent::Answer(node, answer) => {
-                let tag = Tag(answer.tag);
+            LinkEvent::Response(node, response) => {
+                let tag = RequestTag(response.tag);
                 if let Some((_, sent)) = self.sent.remove(&tag) {
-                    self.telemetry.batch_seconds.record(now.since(sent).as_secs_f64());
+                    self.telemetry.batch_latency.record(now.since(sent).as_secs_f64());
                 }
-                match answer.result {
+                match response.result {
                     Some(v1::publish_response::Result::Receipt(receipt)) => {
                         self.core.on_response(now, node, tag, Ok(receipt), effects);
                     }
@@ -287,7 +287,7 @@ impl Driver {
 
     fn on_routes(&mut self, effects: &mut Vec<Effect<Token>>) {
         let state = self.routes.borrow_and_update().clone();
-        self.core.on_routes_live(state.live > 0);
+        self.core.on_routes_live(state.connected_observers > 0);
         match state.table.topics.get(&self.topic.id) {
             Some(topic) if *topic != self.topic => {
                 tracing::debug!(partitions = ?topic.partitions, "new routes");
@@ -313,32 +313,32 @@ impl Driver {
             match effect {
                 Effect::Connect { node } => self.connect(node),
                 Effect::Transmit(batch) => self.transmit(batch),
-                Effect::Resolve { token, size, outcome } => {
+                Effect::Complete { token, size, outcome } => {
                     records += 1;
                     bytes += size as usize;
-                    self.settle(token, outcome);
+                    self.complete(token, outcome);
                 }
-                Effect::Incident(incident) => self.telemetry.incident(&incident),
+                Effect::Stall(incident) => self.telemetry.log_stall(&incident),
             }
         }
         if records > 0 {
-            self.mailbox.records.add_permits(records);
-            self.mailbox.bytes.add_permits(bytes);
-            let totals = self.core.totals();
-            self.telemetry.totals(&totals);
-            *self.mailbox.totals.lock().unwrap_or_else(PoisonError::into_inner) = totals;
+            self.mailbox.record_permits.add_permits(records);
+            self.mailbox.byte_permits.add_permits(bytes);
+            let totals = self.core.stats();
+            self.telemetry.record_stats(&totals);
+            *self.mailbox.stats.lock().unwrap_or_else(PoisonError::into_inner) = totals;
         }
         self.finish_flushes();
-        self.telemetry.buffered.set(self.core.bytes() as f64);
+        self.telemetry.buffered.set(self.core.buffered_bytes() as f64);
     }
 
     fn connect(&mut self, node: NodeId) {
-        let table = self.inner.table();
+        let table = self.context.table();
         let address = table.nodes.get(&node).map(|info| info.address.clone()).unwrap_or_default();
         let log = if address.is_empty() {
             Err("the routes have no address for this node".to_owned())
         } else {
-            self.inner.channels.log(Purpose::Publish, &address)
+            self.context.channels.log(Purpose::Publish, &address)
         };
         let (link, sender) = Link::open(node, address, log);
         self.senders.insert(node, sender);
@@ -348,13 +348,13 @@ impl Driver {
     fn transmit(&mut self, batch: Transmit) {
         let Some(sender) = self.senders.get(&batch.node) else { return };
         self.telemetry.batches.increment(1);
-        if batch.again {
-            self.telemetry.repeated.increment(1);
-            self.mailbox.resent.fetch_add(u64::from(batch.records), Ordering::Relaxed);
-            let late = if batch.late { batch.records } else { 0 };
-            self.mailbox.resent_late.fetch_add(u64::from(late), Ordering::Relaxed);
+        if batch.is_retry {
+            self.telemetry.retries.increment(1);
+            self.mailbox.retries.fetch_add(u64::from(batch.record_count), Ordering::Relaxed);
+            let late = if batch.sent_after_release { batch.record_count } else { 0 };
+            self.mailbox.retries_after_handoff.fetch_add(u64::from(late), Ordering::Relaxed);
         }
-        self.sent.insert(batch.tag, (batch.node, self.inner.now()));
+        self.sent.insert(batch.tag, (batch.node, self.context.now()));
         let request = v1::PublishRequest {
             tag: batch.tag.0,
             partition: Some(v1::Partition {
@@ -362,25 +362,25 @@ impl Driver {
                 partition: batch.partition.get(),
                 group_id: batch.group.get(),
             }),
-            deadline_ms: u32::try_from(batch.deadline.as_millis()).unwrap_or(u32::MAX).max(1),
-            cluster_id: self.inner.table().cluster.to_string(),
-            client_id: self.inner.client_id.clone(),
+            deadline_ms: u32::try_from(batch.timeout.as_millis()).unwrap_or(u32::MAX).max(1),
+            cluster_id: self.context.table().cluster.to_string(),
+            client_id: self.context.client_id.clone(),
             payload: Some(v1::publish_request::Payload::Batch(batch.batch)),
         };
         // A closed link reports its loss in a separate event.
         let _ = sender.send(request);
     }
 
-    fn settle(&mut self, token: Token, outcome: effect::Outcome) {
+    fn complete(&mut self, token: Token, outcome: effect::DeliveryResult) {
         if let Some(count) = self.outstanding.get_mut(&token.generation) {
             *count -= 1;
             if *count == 0 {
                 self.outstanding.remove(&token.generation);
             }
         }
-        let outcome = outcome.map_err(|error| error.map(|record| Unresolved::new(record, &self.inner, &self.topic)));
+        let outcome = outcome.map_err(|error| error.map(|record| Unresolved::new(record, &self.context, &self.topic)));
         // The application may have dropped the future.
-        let _ = token.slot.send(outcome);
+        let _ = token.sender.send(outcome);
     }
 
     fn finish_flushes(&mut self) {
@@ -392,12 +392,12 @@ impl Driver {
         }
     }
 
-    fn end(mut self, report: Option<oneshot::Sender<CloseReport>>) {
+    fn finish(mut self, report: Option<oneshot::Sender<ProducerStats>>) {
         self.finish_flushes();
-        let totals = self.core.totals();
-        *self.mailbox.totals.lock().unwrap_or_else(PoisonError::into_inner) = totals;
-        if self.given_up > 0 {
-            let (topic, records) = (&self.topic.name, self.given_up);
+        let totals = self.core.stats();
+        *self.mailbox.stats.lock().unwrap_or_else(PoisonError::into_inner) = totals;
+        if self.abandoned > 0 {
+            let (topic, records) = (&self.topic.name, self.abandoned);
             tracing::warn!(%topic, records, "producer stopped; abandoning its buffered records");
         }
         if let Some(report) = report {

@@ -10,27 +10,27 @@ use bytes::Bytes;
 use quorate_proto::batch::{BatchOptions, ClientTime, Codec};
 use quorate_proto::hash::PayloadHash;
 use quorate_proto::ids::{PartitionNo, ProducerEpoch, ProducerId, Sequence};
-use quorate_proto::limits::{NAME_MAX, TIME_LEAP};
+use quorate_proto::limits::{CLOCK_JUMP_THRESHOLD, NAME_MAX};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 use tokio::sync::oneshot;
 
-use super::driver::{Driver, Item, Mailbox, Outcome};
-use super::resume::{take_over, Former, Resumed};
+use super::driver::{Command, Driver, Mailbox, Outcome};
+use super::resume::{take_over, ResumePoint, TopicTakeover};
 use crate::core::config::{OnGap, ProducerConfig};
 use crate::core::error;
 use crate::core::key_outcome::KeyOutcome;
 use crate::core::producer::ProducerCore;
-use crate::core::receipt::{CloseReport, Receipt};
+use crate::core::receipt::{ProducerStats, Receipt};
 use crate::core::record::Record;
-use crate::core::takeover::Identity;
-use crate::net::context::Inner;
+use crate::core::takeover::ProducerIdentity;
+use crate::net::context::ClientContext;
 use crate::net::outcome::key_lookup::{KeyLookup, SendError};
 
 /// Configures a [`Producer`]. Created by [`crate::net::Client::producer`].
 #[derive(Clone, Debug)]
 pub struct ProducerBuilder {
-    inner: Arc<Inner>,
+    context: Arc<ClientContext>,
     topic: String,
     config: ProducerConfig,
     name: Option<String>,
@@ -39,8 +39,8 @@ pub struct ProducerBuilder {
 }
 
 impl ProducerBuilder {
-    pub(crate) fn new(inner: Arc<Inner>, topic: String) -> Self {
-        Self { inner, topic, config: ProducerConfig::default(), name: None, on_gap: None, codec: Codec::None }
+    pub(crate) fn new(context: Arc<ClientContext>, topic: String) -> Self {
+        Self { context, topic, config: ProducerConfig::default(), name: None, on_gap: None, codec: Codec::None }
     }
 
     /// Gives the producer a stable name, similar to Kafka's `transactional.id`, so that a restarted application can
@@ -61,23 +61,23 @@ impl ProducerBuilder {
 
     /// Sets the maximum time from `send` to a record's outcome, including retries. Default 15 s; range 10 ms to 5 min.
     #[must_use]
-    pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.config.deadline = deadline;
+    pub fn delivery_timeout(mut self, deadline: Duration) -> Self {
+        self.config.delivery_timeout = deadline;
         self
     }
 
     /// Sets the maximum number of records that are queued or in flight. Default 65 536.
     #[must_use]
-    pub fn max_in_flight(mut self, records: u32) -> Self {
-        self.config.max_in_flight = records;
+    pub fn max_buffered_records(mut self, records: u32) -> Self {
+        self.config.max_buffered_records = records;
         self
     }
 
     /// Sets the maximum total size of the records that are queued or in flight. Default 32 MiB; range 1.25 MiB to
     /// 1 GiB.
     #[must_use]
-    pub fn max_bytes(mut self, bytes: u32) -> Self {
-        self.config.max_bytes = bytes;
+    pub fn max_buffered_bytes(mut self, bytes: u32) -> Self {
+        self.config.max_buffered_bytes = bytes;
         self
     }
 
@@ -125,27 +125,27 @@ impl ProducerBuilder {
             }
         };
         self.config.validate()?;
-        let topic = self.inner.topic(&self.topic).await?;
-        let (identity, former) = match &self.name {
+        let topic = self.context.topic(&self.topic).await?;
+        let (identity, takeover) = match &self.name {
             Some(name) => {
-                let (identity, former) = take_over(&self.inner, &topic, name, self.config.deadline).await?;
-                (identity, Some(former))
+                let (identity, takeover) = take_over(&self.context, &topic, name, self.config.delivery_timeout).await?;
+                (identity, Some(takeover))
             }
-            None => (Identity::from(ProducerId(rand::random())), None),
+            None => (ProducerIdentity::from(ProducerId(rand::random())), None),
         };
-        let mailbox = Arc::new(Mailbox::new(self.config.max_in_flight, self.config.max_bytes));
+        let mailbox = Arc::new(Mailbox::new(self.config.max_buffered_records, self.config.max_buffered_bytes));
         let options = BatchOptions { codec: self.codec, ..BatchOptions::default() };
         let core = ProducerCore::new(self.config, options, Arc::clone(&topic), identity, rand::random());
         let name = Arc::clone(&topic.name);
-        let driver = Driver::new(Arc::clone(&self.inner), Arc::clone(&mailbox), topic, core);
+        let driver = Driver::new(Arc::clone(&self.context), Arc::clone(&mailbox), topic, core);
         tokio::spawn(driver.run());
-        Ok(Producer { mailbox, topic: name, id: identity.id(), former, inner: self.inner, warned: Once::new() })
+        Ok(Producer { mailbox, topic: name, id: identity.id(), takeover, context: self.context, warned: Once::new() })
     }
 }
 
 /// The error of [`Producer::try_send`]. It returns the record to the caller.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Rejected {
+pub struct TrySendError {
     /// The record, unchanged.
     pub record: Record,
     /// `BUSY` (the buffer is full), `TOO_LARGE`, or `INVALID_ARGUMENT` (for example, the producer is closed).
@@ -162,8 +162,8 @@ pub struct Producer {
     topic: Arc<str>,
     id: ProducerId,
     /// The takeover results, if the producer is named.
-    former: Option<Former>,
-    inner: Arc<Inner>,
+    takeover: Option<TopicTakeover>,
+    context: Arc<ClientContext>,
     pub(crate) warned: Once,
 }
 
@@ -206,9 +206,9 @@ impl Producer {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the producer has no name, or the error from reading the last records.
-    pub async fn resume(&self) -> Result<Resumed, Refusal> {
-        match &self.former {
-            Some(former) => former.resume(&self.inner).await,
+    pub async fn resume(&self) -> Result<ResumePoint, Refusal> {
+        match &self.takeover {
+            Some(takeover) => takeover.resume(&self.context).await,
             None => {
                 let (what, action) = ("only a named producer can resume", "set a name on the builder");
                 Err(Refusal::new(Reason::InvalidArgument, what, &*self.topic, action))
@@ -218,16 +218,16 @@ impl Producer {
 
     /// Returns the number of record retries so far, caused by refusals, lost connections or unplanned leader changes.
     #[must_use]
-    pub fn resent(&self) -> u64 {
-        self.mailbox.resent.load(std::sync::atomic::Ordering::Relaxed)
+    pub fn retries(&self) -> u64 {
+        self.mailbox.retries.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Returns how many of the [`Self::retries`] were for records sent after the release in a planned handoff: to the
     /// old leader, which redirected them, or to its successor before it could serve. A handoff causes no other retries
     /// (protocol H1).
     #[must_use]
-    pub fn resent_late(&self) -> u64 {
-        self.mailbox.resent_late.load(std::sync::atomic::Ordering::Relaxed)
+    pub fn retries_after_handoff(&self) -> u64 {
+        self.mailbox.retries_after_handoff.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Buffers a record and returns a future for its outcome. Waits while the buffer is full, which provides
@@ -238,14 +238,14 @@ impl Producer {
     /// # Errors
     /// Only definite errors: `TOO_LARGE`, or `INVALID_ARGUMENT` if the idempotency key is empty or the producer is
     /// closed.
-    pub async fn send(&self, record: Record) -> Result<Pending, SendError> {
+    pub async fn send(&self, record: Record) -> Result<DeliveryFuture, SendError> {
         let size = self.check(&record).map_err(SendError::refused)?;
-        let room = self.mailbox.records.acquire().await;
-        let bytes = self.mailbox.bytes.acquire_many(size).await;
-        let (Ok(room), Ok(bytes)) = (room, bytes) else {
+        let permit = self.mailbox.record_permits.acquire().await;
+        let bytes = self.mailbox.byte_permits.acquire_many(size).await;
+        let (Ok(permit), Ok(bytes)) = (permit, bytes) else {
             return Err(SendError::refused(self.closed()));
         };
-        room.forget();
+        permit.forget();
         bytes.forget();
         self.push(record).map_err(|rejected| SendError::refused(rejected.refusal))
     }
@@ -254,18 +254,18 @@ impl Producer {
     ///
     /// # Errors
     /// [`TrySendError`], which contains the record.
-    pub fn try_send(&self, record: Record) -> Result<Pending, Rejected> {
+    pub fn try_send(&self, record: Record) -> Result<DeliveryFuture, TrySendError> {
         let size = match self.check(&record) {
             Ok(size) => size,
-            Err(refusal) => return Err(Rejected { record, refusal }),
+            Err(refusal) => return Err(TrySendError { record, refusal }),
         };
-        let room = self.mailbox.records.try_acquire();
-        let bytes = self.mailbox.bytes.try_acquire_many(size);
-        let (Ok(room), Ok(bytes)) = (room, bytes) else {
-            let refusal = if self.mailbox.records.is_closed() { self.closed() } else { self.busy() };
-            return Err(Rejected { record, refusal });
+        let permit = self.mailbox.record_permits.try_acquire();
+        let bytes = self.mailbox.byte_permits.try_acquire_many(size);
+        let (Ok(permit), Ok(bytes)) = (permit, bytes) else {
+            let refusal = if self.mailbox.record_permits.is_closed() { self.closed() } else { self.busy() };
+            return Err(TrySendError { record, refusal });
         };
-        room.forget();
+        permit.forget();
         bytes.forget();
         self.push(record)
     }
@@ -279,25 +279,25 @@ impl Producer {
         Ok(u32::try_from(record.size()).expect("a checked record is at most 1 MiB"))
     }
 
-    fn push(&self, mut record: Record) -> Result<Pending, Rejected> {
+    fn push(&self, mut record: Record) -> Result<DeliveryFuture, TrySendError> {
         if record.content.timestamp == ClientTime::NONE {
             record.content.timestamp = ClientTime(wall_micros());
         }
-        self.warn_of_future(record.content.key_created_at);
+        self.warn_if_future(record.content.key_created_at);
         let (slot, outcome) = oneshot::channel();
-        match self.mailbox.push(Item::Send(record, slot)) {
-            Err(Item::Send(record, _)) => Err(Rejected { record, refusal: self.closed() }),
-            _ => Ok(Pending { outcome }),
+        match self.mailbox.push(Command::Send(record, slot)) {
+            Err(Command::Send(record, _)) => Err(TrySendError { record, refusal: self.closed() }),
+            _ => Ok(DeliveryFuture { outcome }),
         }
     }
 
     /// Warns once. The record is still sent, because this host's clock may be the wrong one (W5).
-    fn warn_of_future(&self, made: LogTime) {
-        if made == LogTime::ZERO {
+    fn warn_if_future(&self, created_at: LogTime) {
+        if created_at == LogTime::ZERO {
             return;
         }
-        let ahead = made.since(LogTime(wall_micros()));
-        if ahead > TIME_LEAP {
+        let ahead = created_at.since(LogTime(wall_micros()));
+        if ahead > CLOCK_JUMP_THRESHOLD {
             self.warned.call_once(|| {
                 let what = "`key_created_at` is in the future, so a late retry may not be detected as a duplicate";
                 tracing::warn!(topic = %self.topic, ?ahead, "{what}; check clocks and time zones");
@@ -322,12 +322,12 @@ impl Producer {
     /// Waits until every record sent before this call has an outcome. Returns false if the timeout expires first.
     ///
     /// Cancellation: safe, nothing is lost.
-    pub async fn flush(&self, limit: Duration) -> bool {
+    pub async fn flush(&self, timeout: Duration) -> bool {
         let (done, waiting) = oneshot::channel();
-        if self.mailbox.push(Item::Flush(done)).is_err() {
+        if self.mailbox.push(Command::Flush(done)).is_err() {
             return true;
         }
-        matches!(tokio::time::timeout(limit, waiting).await, Ok(Ok(())))
+        matches!(tokio::time::timeout(timeout, waiting).await, Ok(Ok(())))
     }
 
     /// Looks up the outcome of any producer's record in this topic by its idempotency key, without changing anything.
@@ -338,7 +338,7 @@ impl Producer {
     /// # Errors
     /// As [`KeyLookup::outcome`].
     pub async fn outcome(&self, record_key: Option<Bytes>, key: impl Into<Bytes>) -> Result<KeyOutcome, Refusal> {
-        self.key(record_key, key.into()).outcome().await
+        self.key_lookup(record_key, key.into()).outcome().await
     }
 
     /// Makes the outcome of a record in this topic final: it is committed, or its idempotency key is voided.
@@ -348,11 +348,11 @@ impl Producer {
     /// # Errors
     /// As [`KeyLookup::resolve`].
     pub async fn resolve(&self, record_key: Option<Bytes>, key: impl Into<Bytes>) -> Result<KeyOutcome, Refusal> {
-        self.key(record_key, key.into()).resolve().await
+        self.key_lookup(record_key, key.into()).resolve().await
     }
 
-    fn key(&self, record_key: Option<Bytes>, key: Bytes) -> KeyLookup {
-        let lookup = KeyLookup::new(Arc::clone(&self.inner), self.topic.to_string(), key);
+    fn key_lookup(&self, record_key: Option<Bytes>, key: Bytes) -> KeyLookup {
+        let lookup = KeyLookup::new(Arc::clone(&self.context), self.topic.to_string(), key);
         match record_key {
             Some(key) => lookup.record_key(key),
             None => lookup,
@@ -360,36 +360,36 @@ impl Producer {
     }
 
     /// Accepts records with this record key again after a gap ([`OnGap::HaltKey`]).
-    pub fn release(&self, key: &Bytes) {
+    pub fn release_key(&self, key: &Bytes) {
         // A closed producer sends nothing, so there is nothing to release.
-        let _ = self.mailbox.push(Item::Release(key.clone()));
+        let _ = self.mailbox.push(Command::Release(key.clone()));
     }
 
     /// Accepts all records again after a gap.
     pub fn release_all(&self) {
-        let _ = self.mailbox.push(Item::ReleaseAll);
+        let _ = self.mailbox.push(Command::ReleaseAll);
     }
 
     /// Returns the outcome counts so far.
     #[must_use]
-    pub fn report(&self) -> CloseReport {
-        *self.mailbox.totals.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn stats(&self) -> ProducerStats {
+        *self.mailbox.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Flushes for at most `timeout`, abandons the remaining records and returns the final counts. The
     /// [`DeliveryFuture`] of an abandoned record completes as refused or unresolved.
     ///
     /// Cancellation: abandons the remaining records immediately, like dropping the producer.
-    pub async fn close(self, limit: Duration) -> CloseReport {
-        self.flush(limit).await;
+    pub async fn close(self, timeout: Duration) -> ProducerStats {
+        self.flush(timeout).await;
         let (report, reported) = oneshot::channel();
-        let what = format!("the producer was closed, and the record did not complete within {limit:?}");
-        let why = Refusal::new(Reason::Deadline, what, &*self.topic, "close with a longer timeout");
+        let what = format!("the producer was closed, and the record did not complete within {timeout:?}");
+        let cause = Refusal::new(Reason::Deadline, what, &*self.topic, "close with a longer timeout");
         // The mailbox is still open: only `close` and `drop` end the producer, and both own it.
-        let _ = self.mailbox.push(Item::End(why, Some(report)));
+        let _ = self.mailbox.push(Command::Close(cause, Some(report)));
         match reported.await {
             Ok(report) => report,
-            Err(_) => self.report(),
+            Err(_) => self.stats(),
         }
     }
 }
@@ -397,20 +397,20 @@ impl Producer {
 impl Drop for Producer {
     fn drop(&mut self) {
         let what = "the producer was dropped before the record completed";
-        let why = Refusal::new(Reason::Deadline, what, &*self.topic, "close the producer before dropping it");
+        let cause = Refusal::new(Reason::Deadline, what, &*self.topic, "close the producer before dropping it");
         // After `close` the driver is gone already.
-        let _ = self.mailbox.push(Item::End(why, None));
+        let _ = self.mailbox.push(Command::Close(cause, None));
     }
 }
 
 /// A future for the outcome of one record. Dropping it does not cancel the send.
 #[derive(Debug)]
 #[must_use = "await this to learn whether the record was committed"]
-pub struct Pending {
+pub struct DeliveryFuture {
     outcome: oneshot::Receiver<Outcome>,
 }
 
-impl Pending {
+impl DeliveryFuture {
     /// Blocks the thread until the outcome is known. Panics if called inside an async runtime.
     ///
     /// # Errors
@@ -420,7 +420,7 @@ impl Pending {
     }
 }
 
-impl Future for Pending {
+impl Future for DeliveryFuture {
     type Output = Result<Receipt, SendError>;
 
     /// Cancellation: safe. The record is still delivered.
@@ -434,17 +434,17 @@ fn abandoned() -> SendError {
     let what = "the client's runtime was shut down while the record was in flight";
     let refusal = Refusal::new(Reason::Unreachable, what, "", "close the producer before shutting down its runtime");
     let record = error::Unresolved {
-        refusal: refusal.of_unknown_fate(),
+        refusal: refusal.with_unknown_outcome(),
         partition: PartitionNo::ZERO,
         producer: ProducerId::NONE,
         epoch: ProducerEpoch::ZERO,
         sequence: Sequence::ZERO,
         idempotency_key: None,
         key_created_at: LogTime::ZERO,
-        admitted: BootTime::ZERO,
-        after: None,
+        enqueued_at: BootTime::ZERO,
+        min_offset: None,
         named: false,
-        payload: PayloadHash::NONE,
+        payload_hash: PayloadHash::NONE,
     };
     SendError::Unresolved(Arc::new(record.into()))
 }

@@ -17,14 +17,14 @@ use tonic::{Status, Streaming};
 use crate::net::transport::status::describe;
 
 /// The node counts as unreachable if it does not accept the stream within this time.
-const OPEN_LIMIT: Duration = Duration::from_secs(2);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends batches on a link. The channel is unbounded, but the producer limits the batches in flight per partition.
 pub(crate) type LinkSender = mpsc::UnboundedSender<v1::PublishRequest>;
 
 pub(crate) enum LinkEvent {
     Up(NodeId),
-    Answer(NodeId, v1::PublishResponse),
+    Response(NodeId, v1::PublishResponse),
     /// The last event of a link.
     Lost(NodeId, String),
 }
@@ -47,10 +47,10 @@ impl Link {
         let open = async move {
             let mut log = log.map_err(|why| format!("{address}: {why}"))?;
             let open = log.publish(UnboundedReceiverStream::new(requests));
-            match tokio::time::timeout(OPEN_LIMIT, open).await {
-                Ok(Ok(answers)) => Ok(answers.into_inner()),
+            match tokio::time::timeout(OPEN_TIMEOUT, open).await {
+                Ok(Ok(responses)) => Ok(responses.into_inner()),
                 Ok(Err(status)) => Err(format!("{address}: {}", describe(&status))),
-                Err(_) => Err(format!("{address}: the stream was not accepted within {OPEN_LIMIT:?}")),
+                Err(_) => Err(format!("{address}: the stream was not accepted within {OPEN_TIMEOUT:?}")),
             }
         };
         (Self { node, state: State::Opening(Box::pin(open)) }, sender)
@@ -73,15 +73,15 @@ impl Stream for Link {
         match &mut self.state {
             State::Opening(open) => match open.as_mut().poll(context) {
                 Poll::Pending => Poll::Pending,
-                Poll::Ready(Ok(answers)) => {
-                    self.state = State::Open(Box::new(answers));
+                Poll::Ready(Ok(responses)) => {
+                    self.state = State::Open(Box::new(responses));
                     Poll::Ready(Some(LinkEvent::Up(self.node)))
                 }
                 Poll::Ready(Err(why)) => self.lost(why),
             },
-            State::Open(answers) => match Pin::new(answers.as_mut()).poll_next(context) {
+            State::Open(responses) => match Pin::new(responses.as_mut()).poll_next(context) {
                 Poll::Pending => Poll::Pending,
-                Poll::Ready(Some(Ok(answer))) => Poll::Ready(Some(LinkEvent::Answer(self.node, answer))),
+                Poll::Ready(Some(Ok(response))) => Poll::Ready(Some(LinkEvent::Response(self.node, response))),
                 Poll::Ready(Some(Err(status))) => self.lost(ended(Some(&status))),
                 Poll::Ready(None) => self.lost(ended(None)),
             },

@@ -15,87 +15,90 @@ use quorate_proto::v1::{self, publish_request::Payload, publish_response};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use crate::core::progress::{Progress, POSITION};
+use crate::core::progress::{SourceProgress, POSITION_HEADER};
 use crate::core::receipt::Receipt;
-use crate::core::record::{read_position, Record};
+use crate::core::record::{parse_position, Record};
 use crate::core::routes::TopicRoutes;
-use crate::core::takeover::{Answer, Identity, Question, TakeOver, Taken};
-use crate::net::context::Inner;
-use crate::net::routing::leader_client::{LeaderPath, Unanswered};
+use crate::core::takeover::{ProducerIdentity, Takeover, TakeoverRequest, TakeoverResponse, TakeoverResult};
+use crate::net::context::ClientContext;
+use crate::net::routing::leader_client::{CallError, LeaderClient};
 use crate::net::transport::status;
-use crate::net::{ConsumedRecord, ConsumerBuilder, StartAt};
+use crate::net::{ConsumerBuilder, ConsumerRecord, StartAt};
 
 /// The takeover results for every partition of a topic.
 #[derive(Debug)]
-pub(crate) struct Former {
+pub(crate) struct TopicTakeover {
     topic: Arc<TopicRoutes>,
-    taken: BTreeMap<PartitionNo, Taken>,
-    limit: Duration,
+    results: BTreeMap<PartitionNo, TakeoverResult>,
+    timeout: Duration,
 }
 
 /// Takes over a named producer in every partition. The lowest partition goes first and allocates the session number.
 ///
 /// Cancellation: safe, but earlier sessions may already be fenced.
 pub(crate) async fn take_over(
-    inner: &Arc<Inner>,
+    context: &Arc<ClientContext>,
     topic: &Arc<TopicRoutes>,
     name: &str,
-    limit: Duration,
-) -> Result<(Identity, Former), Refusal> {
-    let until = Instant::now() + limit;
+    timeout: Duration,
+) -> Result<(ProducerIdentity, TopicTakeover), Refusal> {
+    let deadline = Instant::now() + timeout;
     let mut partitions = topic.partitions.keys().copied();
     let lowest = partitions.next().unwrap_or_default();
-    let begun = TakeOver::begin(named_producer(topic.id, name));
-    let first = take(inner, topic, lowest, begun, until).await?;
-    let others = partitions.map(|no| take(inner, topic, no, TakeOver::go_on(first.1.producer), until));
+    let begun = Takeover::begin(named_producer(topic.id, name));
+    let first = take_over_partition(context, topic, lowest, begun, deadline).await?;
+    let others = partitions
+        .map(|no| take_over_partition(context, topic, no, Takeover::with_session(first.1.producer), deadline));
     let taken = try_join_all(others).await?.into_iter().chain([first]).collect();
-    Ok((first.1.identity(), Former { topic: Arc::clone(topic), taken, limit }))
+    Ok((first.1.identity(), TopicTakeover { topic: Arc::clone(topic), results: taken, timeout }))
 }
 
-async fn take(
-    inner: &Arc<Inner>,
+async fn take_over_partition(
+    context: &Arc<ClientContext>,
     topic: &Arc<TopicRoutes>,
     partition: PartitionNo,
-    mut one: TakeOver,
-    until: Instant,
-) -> Result<(PartitionNo, Taken), Refusal> {
-    let mut path = LeaderPath::new(Arc::clone(inner), topic, partition)?;
+    mut takeover: Takeover,
+    deadline: Instant,
+) -> Result<(PartitionNo, TakeoverResult), Refusal> {
+    let mut leader = LeaderClient::new(Arc::clone(context), topic, partition)?;
     loop {
-        let answer = ask(&mut path, &inner.client_id, one.question(), until).await.map_err(Unanswered::refusal)?;
-        if let Some(taken) = one.answered(&answer)? {
+        let answer = send_takeover_request(&mut leader, &context.client_id, takeover.request(), deadline)
+            .await
+            .map_err(CallError::refusal)?;
+        if let Some(taken) = takeover.on_response(&answer)? {
             return Ok((partition, taken));
         }
     }
 }
 
 /// Sends a takeover request to the partition's current leader.
-pub(crate) async fn ask(
-    path: &mut LeaderPath,
-    me: &str,
-    question: Question,
-    until: Instant,
-) -> Result<Answer, Unanswered> {
-    let left = until.saturating_duration_since(Instant::now());
-    let cluster_id = path.cluster_id();
-    match question {
-        Question::Known(producer) => {
+pub(crate) async fn send_takeover_request(
+    leader: &mut LeaderClient,
+    client_id: &str,
+    takeover_request: TakeoverRequest,
+    deadline: Instant,
+) -> Result<TakeoverResponse, CallError> {
+    let left = deadline.saturating_duration_since(Instant::now());
+    let cluster_id = leader.cluster_id();
+    match takeover_request {
+        TakeoverRequest::Describe(producer) => {
             let producer_id = Bytes::copy_from_slice(&producer.to_bytes());
             let request = v1::DescribeProducerRequest { partition: None, producer_id, cluster_id };
-            let known = path.ask(left, |mut log, partition| {
+            let known = leader.call(left, |mut log, partition| {
                 let request = v1::DescribeProducerRequest { partition: Some(partition), ..request.clone() };
                 async move { log.describe_producer(request).await }
             });
-            known.await.map(Answer::Known)
+            known.await.map(TakeoverResponse::Described)
         }
-        Question::Fence(batch) => {
+        TakeoverRequest::Fence(batch) => {
             let request = v1::PublishRequest {
                 payload: Some(Payload::Batch(batch)),
                 deadline_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1),
                 cluster_id,
-                client_id: me.to_owned(),
+                client_id: client_id.to_owned(),
                 ..v1::PublishRequest::default()
             };
-            let fenced = path.ask(left, |mut log, partition| {
+            let fenced = leader.call(left, |mut log, partition| {
                 let request = v1::PublishRequest { partition: Some(partition), ..request.clone() };
                 async move { fenced(log.publish_once(request).await) }
             });
@@ -105,14 +108,16 @@ pub(crate) async fn ask(
 }
 
 /// Converts the result of publishing a fence. `PRODUCER_FENCED` is a valid response here, not a failure to retry.
-fn fenced(answer: Result<Response<v1::PublishResponse>, Status>) -> Result<Response<Answer>, Status> {
+fn fenced(answer: Result<Response<v1::PublishResponse>, Status>) -> Result<Response<TakeoverResponse>, Status> {
     match answer {
         Ok(response) => match response.into_inner().result {
-            Some(publish_response::Result::Receipt(receipt)) => Ok(Response::new(Answer::Fenced(receipt))),
+            Some(publish_response::Result::Receipt(receipt)) => {
+                Ok(Response::new(TakeoverResponse::FenceCommitted(receipt)))
+            }
             _ => Err(Status::unavailable("the response has no receipt")),
         },
         Err(status) if status::refusal(&status, "").reason == Reason::ProducerFenced => {
-            Ok(Response::new(Answer::TakenOver))
+            Ok(Response::new(TakeoverResponse::Superseded))
         }
         Err(status) => Err(status),
     }
@@ -128,19 +133,19 @@ pub struct LastCommitted {
     /// The sequence number of the record.
     pub sequence: Sequence,
     /// The record; `None` if retention has deleted it.
-    pub record: Option<ConsumedRecord>,
+    pub record: Option<ConsumerRecord>,
 }
 
 /// What earlier sessions of a named producer committed. Final, because they are fenced. Returned by
 /// [`crate::net::Producer::resume`].
 #[derive(Clone, Debug)]
-pub struct Resumed {
+pub struct ResumePoint {
     last: BTreeMap<PartitionNo, LastCommitted>,
-    progress: Progress,
-    remembers_since: LogTime,
+    progress: SourceProgress,
+    tracked_since: LogTime,
 }
 
-impl Resumed {
+impl ResumePoint {
     /// Returns true if an earlier session settled this record: it is in the log or was permanently refused. No other
     /// record is in the log; send those now, in order.
     ///
@@ -149,8 +154,8 @@ impl Resumed {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if this cannot be determined, or if the source has changed.
-    pub fn has(&self, record: &Record) -> Result<bool, Refusal> {
-        self.progress.has(record)
+    pub fn contains(&self, record: &Record) -> Result<bool, Refusal> {
+        self.progress.contains(record)
     }
 
     /// Declares that this producer name has never published before.
@@ -158,8 +163,8 @@ impl Resumed {
     /// Partitions evict producers that are idle for a week. If a partition has evicted any producer and has no state
     /// for this one, [`Self::contains`] fails unless this method was called.
     #[must_use]
-    pub fn first_run(mut self) -> Self {
-        self.progress.nothing_forgotten();
+    pub fn assume_first_run(mut self) -> Self {
+        self.progress.clear_evictions();
         self
     }
 
@@ -179,43 +184,48 @@ impl Resumed {
     /// producer is evicted after a week without a record, or after ten minutes if the partition has 100 000 other
     /// producers.
     #[must_use]
-    pub fn remembers_since(&self) -> LogTime {
-        self.remembers_since
+    pub fn tracked_since(&self) -> LogTime {
+        self.tracked_since
     }
 }
 
-impl Former {
+impl TopicTakeover {
     /// Reads each partition's last record back from the log.
-    pub(crate) async fn resume(&self, inner: &Arc<Inner>) -> Result<Resumed, Refusal> {
-        let last = self.taken.iter().filter_map(|(no, taken)| Some((*no, taken.last?)));
+    pub(crate) async fn resume(&self, context: &Arc<ClientContext>) -> Result<ResumePoint, Refusal> {
+        let last = self.results.iter().filter_map(|(no, taken)| Some((*no, taken.last_record?)));
         let last = last.map(|(no, last)| async move {
-            let read = self.read(inner, no, last);
+            let read = self.read(context, no, last);
             let late =
                 |_| Refusal::new(Reason::Deadline, "timed out reading the last record", self.subject(no), "try again");
-            Ok::<_, Refusal>((no, tokio::time::timeout(self.limit, read).await.map_err(late)??))
+            Ok::<_, Refusal>((no, tokio::time::timeout(self.timeout, read).await.map_err(late)??))
         });
         let last: BTreeMap<PartitionNo, LastCommitted> = try_join_all(last).await?.into_iter().collect();
-        let mut progress = Progress::new(Arc::clone(&self.topic));
+        let mut progress = SourceProgress::new(Arc::clone(&self.topic));
         for (no, LastCommitted { receipt, record, .. }) in &last {
             let content = record.as_ref().and_then(|record| {
-                let (_, position) = record.headers.iter().find(|(name, _)| name == POSITION)?;
-                Some((read_position(position)?, record.key.as_ref(), &record.value))
+                let (_, position) = record.headers.iter().find(|(name, _)| name == POSITION_HEADER)?;
+                Some((parse_position(position)?, record.key.as_ref(), &record.value))
             });
-            progress.reach(*no, (receipt.offset.unwrap_or_default(), receipt.log_time), content);
+            progress.set_last_record(*no, (receipt.offset.unwrap_or_default(), receipt.log_time), content);
         }
-        for (no, taken) in &self.taken {
-            if taken.remembers_since > LogTime::ZERO {
-                progress.forgets(*no, taken.remembers_since);
+        for (no, taken) in &self.results {
+            if taken.tracked_since > LogTime::ZERO {
+                progress.note_eviction(*no, taken.tracked_since);
             }
         }
-        let remembers_since = self.taken.values().map(|taken| taken.remembers_since).max().unwrap_or_default();
-        Ok(Resumed { last, progress, remembers_since })
+        let remembers_since = self.results.values().map(|taken| taken.tracked_since).max().unwrap_or_default();
+        Ok(ResumePoint { last, progress, tracked_since: remembers_since })
     }
 
-    async fn read(&self, inner: &Arc<Inner>, no: PartitionNo, last: ProducedRecord) -> Result<LastCommitted, Refusal> {
-        let builder = ConsumerBuilder::new(Arc::clone(inner), self.topic.name.to_string());
+    async fn read(
+        &self,
+        context: &Arc<ClientContext>,
+        no: PartitionNo,
+        last: ProducedRecord,
+    ) -> Result<LastCommitted, Refusal> {
+        let builder = ConsumerBuilder::new(Arc::clone(context), self.topic.name.to_string());
         let mut consumer =
-            builder.partitions([no]).from(StartAt::Offset(last.offset)).prefetch_bytes(1).build().await?;
+            builder.partitions([no]).start_at(StartAt::Offset(last.offset)).prefetch_bytes(1).build().await?;
         let record = match consumer.next().await.transpose() {
             Ok(record) => record,
             Err(refusal) if refusal.reason == Reason::OffsetOutOfRange => None,
@@ -224,10 +234,10 @@ impl Former {
         let receipt = Receipt {
             partition: no,
             offset: Some(last.offset),
-            epoch: last.epoch,
+            leader_epoch: last.epoch,
             log_time: last.log_time,
             durable_on: Arc::new([]),
-            duplicate: None,
+            duplicate_of: None,
         };
         Ok(LastCommitted { receipt, producer_epoch: last.producer_epoch, sequence: last.sequence, record })
     }

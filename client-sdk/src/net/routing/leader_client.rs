@@ -15,38 +15,38 @@ use tonic::{Response, Status};
 
 use super::route_watch::RouteState;
 use crate::core::backoff::Jitter;
-use crate::core::leader_tracker::{Class, Target};
+use crate::core::leader_tracker::{LeaderTracker, RetryClass};
 use crate::core::routes::TopicRoutes;
-use crate::net::context::Inner;
+use crate::net::context::ClientContext;
 use crate::net::transport::channels::{log, Channels, Purpose};
 use crate::net::transport::status;
 use crate::net::StartAt;
 
-pub(crate) struct LeaderPath {
-    inner: Arc<Inner>,
+pub(crate) struct LeaderClient {
+    context: Arc<ClientContext>,
     channels: Arc<Channels>,
     routes: watch::Receiver<RouteState>,
     topic: Arc<TopicRoutes>,
     pub(crate) partition: PartitionNo,
-    target: Target,
+    tracker: LeaderTracker,
     jitter: Jitter,
     /// Number of consecutive interrupted attempts.
-    broken: u32,
-    pub(crate) trouble: Option<Refusal>,
+    interruptions: u32,
+    pub(crate) last_error: Option<Refusal>,
 }
 
 /// Why a request failed.
-pub(crate) enum Unanswered {
+pub(crate) enum CallError {
     /// A permanent refusal.
     Refused(Refusal),
     /// No leader responded in time. Holds the latest failure.
-    Late(Refusal),
+    TimedOut(Refusal),
 }
 
-impl Unanswered {
+impl CallError {
     pub(crate) fn refusal(self) -> Refusal {
         match self {
-            Self::Refused(refusal) | Self::Late(refusal) => refusal,
+            Self::Refused(refusal) | Self::TimedOut(refusal) => refusal,
         }
     }
 }
@@ -57,8 +57,12 @@ pub(crate) struct Leader {
     pub(crate) channel: Channel,
 }
 
-impl LeaderPath {
-    pub(crate) fn new(inner: Arc<Inner>, topic: &Arc<TopicRoutes>, partition: PartitionNo) -> Result<Self, Refusal> {
+impl LeaderClient {
+    pub(crate) fn new(
+        context: Arc<ClientContext>,
+        topic: &Arc<TopicRoutes>,
+        partition: PartitionNo,
+    ) -> Result<Self, Refusal> {
         let route = topic.partitions.get(&partition).ok_or_else(|| {
             Refusal::new(
                 Reason::InvalidArgument,
@@ -67,16 +71,26 @@ impl LeaderPath {
                 "use a partition number below the partition count",
             )
         })?;
-        let target = Target::new(*route);
+        let target = LeaderTracker::new(*route);
         let jitter = Jitter::new(rand::random());
-        let routes = inner.routes.clone();
+        let routes = context.routes.clone();
         let topic = Arc::clone(topic);
-        let channels = Arc::clone(&inner.channels);
-        Ok(Self { inner, channels, routes, topic, partition, target, jitter, broken: 0, trouble: None })
+        let channels = Arc::clone(&context.channels);
+        Ok(Self {
+            context,
+            channels,
+            routes,
+            topic,
+            partition,
+            tracker: target,
+            jitter,
+            interruptions: 0,
+            last_error: None,
+        })
     }
 
     /// Uses these connections instead of the client's shared ones.
-    pub(crate) fn over(mut self, channels: &Arc<Channels>) -> Self {
+    pub(crate) fn with_channels(mut self, channels: &Arc<Channels>) -> Self {
         self.channels = Arc::clone(channels);
         self
     }
@@ -85,7 +99,7 @@ impl LeaderPath {
         v1::Partition {
             topic: self.topic.name.to_string(),
             partition: self.partition.get(),
-            group_id: self.target.route().group.get(),
+            group_id: self.tracker.route().group.get(),
         }
     }
 
@@ -94,18 +108,18 @@ impl LeaderPath {
     }
 
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
-        self.inner.table().nodes.get(&node).map(|info| info.address.clone())
+        self.context.table().nodes.get(&node).map(|info| info.address.clone())
     }
 
     pub(crate) fn cluster_id(&self) -> String {
-        self.inner.table().cluster.to_string()
+        self.context.table().cluster.to_string()
     }
 
     /// Applies the latest routes. Returns true if this partition's route changed.
     fn refresh(&mut self) -> bool {
         let state = self.routes.borrow_and_update();
         let route = state.table.topics.get(&self.topic.id).and_then(|topic| topic.partitions.get(&self.partition));
-        route.copied().is_some_and(|route| self.target.on_route(route))
+        route.copied().is_some_and(|route| self.tracker.on_route(route))
     }
 
     /// Waits until a leader can be contacted. Cancellation: safe.
@@ -121,9 +135,9 @@ impl LeaderPath {
                     "see `quorate topic list`; a new topic with the same name does not contain the old records";
                 return Err(Refusal::new(Reason::UnknownTopic, what, self.subject(), action));
             }
-            let now = self.inner.now();
-            if let Some(node) = self.target.choose(now) {
-                let table = self.inner.table();
+            let now = self.context.now();
+            if let Some(node) = self.tracker.choose(now) {
+                let table = self.context.table();
                 let address = table.nodes.get(&node).map(|info| info.address.clone());
                 match address.map(|address| self.channels.get(Purpose::Consume, &address)) {
                     Some(Ok(channel)) => return Ok(Leader { node, channel }),
@@ -131,7 +145,7 @@ impl LeaderPath {
                     None => self.unreachable(node, "the routes have no address for this node"),
                 }
             }
-            let wake = self.target.deadline(self.inner.now()).map(|at| self.inner.instant(at));
+            let wake = self.tracker.deadline(self.context.now()).map(|at| self.context.instant(at));
             let sleep = async {
                 match wake {
                     Some(at) => tokio::time::sleep_until(at.into()).await,
@@ -149,7 +163,7 @@ impl LeaderPath {
     }
 
     /// Completes when the route changes after [`Self::leader`] has returned. Cancellation: safe.
-    pub(crate) async fn moved(&mut self) {
+    pub(crate) async fn route_changed(&mut self) {
         loop {
             if self.routes.changed().await.is_err() {
                 std::future::pending::<()>().await;
@@ -162,17 +176,17 @@ impl LeaderPath {
 
     fn unreachable(&mut self, node: NodeId, why: &str) {
         let refusal = Refusal::new(Reason::Unreachable, why, format!("{}, {node}", self.subject()), "try again");
-        self.refused(node, refusal);
+        self.on_refusal(node, refusal);
     }
 
     /// Handles a failed call. Returns an error if the refusal is permanent.
-    pub(crate) fn failed(&mut self, node: NodeId, status: &tonic::Status) -> Result<(), Refusal> {
+    pub(crate) fn on_failure(&mut self, node: NodeId, status: &tonic::Status) -> Result<(), Refusal> {
         let address = self.address_of(node).unwrap_or_default();
         let refusal = status::refusal(status, &format!("{}, {node} at {address}", self.subject()));
-        if Class::of(&refusal) == Class::Final || self.is_gone(&refusal) {
+        if RetryClass::of(&refusal) == RetryClass::Permanent || self.confirms_deletion(&refusal) {
             return Err(refusal);
         }
-        self.refused(node, refusal);
+        self.on_refusal(node, refusal);
         Ok(())
     }
 
@@ -183,62 +197,62 @@ impl LeaderPath {
     }
 
     /// Returns true if neither the node nor the routes know the topic, which means that it was deleted.
-    fn is_gone(&self, refusal: &Refusal) -> bool {
+    fn confirms_deletion(&self, refusal: &Refusal) -> bool {
         let known = self.routes.borrow().table.topics.contains_key(&self.topic.id);
         !known && matches!(refusal.reason, Reason::UnknownTopic | Reason::StaleIncarnation)
     }
 
-    pub(crate) fn refused(&mut self, node: NodeId, refusal: Refusal) {
-        let now = self.inner.now();
-        if Class::of(&refusal) == Class::Broken {
-            self.target.wait_until(now + self.jitter.delay(self.broken));
-            self.broken = self.broken.saturating_add(1);
+    pub(crate) fn on_refusal(&mut self, node: NodeId, refusal: Refusal) {
+        let now = self.context.now();
+        if RetryClass::of(&refusal) == RetryClass::Interrupted {
+            self.tracker.back_off_until(now + self.jitter.delay(self.interruptions));
+            self.interruptions = self.interruptions.saturating_add(1);
         } else {
-            self.target.on_refusal(now, node, &refusal, &mut self.jitter);
+            self.tracker.on_refusal(now, node, &refusal, &mut self.jitter);
         }
-        self.trouble = Some(refusal);
+        self.last_error = Some(refusal);
     }
 
-    pub(crate) fn succeeded(&mut self) {
-        self.broken = 0;
-        self.trouble = None;
-        self.target.on_success();
+    pub(crate) fn on_success(&mut self) {
+        self.interruptions = 0;
+        self.last_error = None;
+        self.tracker.on_success();
     }
 
     /// Calls the current leader, with retries, until one responds or the timeout expires. A route update cancels the
     /// attempt in progress.
-    pub(crate) async fn ask<T, F, Fut>(&mut self, limit: Duration, call: F) -> Result<T, Unanswered>
+    pub(crate) async fn call<T, F, Fut>(&mut self, timeout: Duration, call: F) -> Result<T, CallError>
     where
         F: Fn(LogClient<Channel>, v1::Partition) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let ask = async {
             loop {
-                let leader = self.leader().await.map_err(Unanswered::Refused)?;
+                let leader = self.leader().await.map_err(CallError::Refused)?;
                 let attempt = call(log(leader.channel), self.wire_partition());
-                let answer = tokio::select! {
-                    answer = attempt => answer,
-                    () = self.moved() => continue,
+                let response = tokio::select! {
+                    response = attempt => response,
+                    () = self.route_changed() => continue,
                 };
-                match answer {
-                    Ok(answer) => return Ok(answer.into_inner()),
-                    Err(status) => self.failed(leader.node, &status).map_err(Unanswered::Refused)?,
+                match response {
+                    Ok(response) => return Ok(response.into_inner()),
+                    Err(status) => self.on_failure(leader.node, &status).map_err(CallError::Refused)?,
                 }
             }
         };
-        match tokio::time::timeout(limit, ask).await {
-            Ok(answer) => answer,
-            Err(_) => Err(Unanswered::Late(self.out_of_time(limit))),
+        match tokio::time::timeout(timeout, ask).await {
+            Ok(response) => response,
+            Err(_) => Err(CallError::TimedOut(self.timeout_refusal(timeout))),
         }
     }
 
     /// Looks up the offset for a position.
-    pub(crate) async fn list_offset(&mut self, at: StartAt, limit: Duration) -> Result<Offset, Refusal> {
-        self.offset(at, limit).await.map_err(Unanswered::refusal)
+    pub(crate) async fn list_offset(&mut self, at: StartAt, timeout: Duration) -> Result<Offset, Refusal> {
+        self.offset(at, timeout).await.map_err(CallError::refusal)
     }
 
     /// Like [`Self::list_offset`], but distinguishes a timeout from a refusal.
-    pub(crate) async fn offset(&mut self, at: StartAt, limit: Duration) -> Result<Offset, Unanswered> {
+    pub(crate) async fn offset(&mut self, at: StartAt, timeout: Duration) -> Result<Offset, CallError> {
         use v1::list_offsets_request::At;
         let at = match at {
             StartAt::Offset(offset) => return Ok(offset),
@@ -248,22 +262,22 @@ impl LeaderPath {
             StartAt::LastBytes(bytes) => At::LastBytes(bytes),
         };
         let cluster_id = self.cluster_id();
-        let answer = self.ask(limit, |mut log, partition| {
+        let response = self.call(timeout, |mut log, partition| {
             let request =
                 v1::ListOffsetsRequest { partition: Some(partition), at: Some(at), cluster_id: cluster_id.clone() };
             async move { log.list_offsets(request).await }
         });
-        Ok(Offset(answer.await?.offset))
+        Ok(Offset(response.await?.offset))
     }
 
-    fn out_of_time(&self, limit: Duration) -> Refusal {
-        match &self.trouble {
+    fn timeout_refusal(&self, timeout: Duration) -> Refusal {
+        match &self.last_error {
             Some(last) => {
-                Refusal { what: format!("no response within {limit:?}; last: {}", last.what), ..last.clone() }
+                Refusal { message: format!("no response within {timeout:?}; last: {}", last.message), ..last.clone() }
             }
             None => Refusal::new(
                 Reason::NoLeader,
-                format!("no leader became known within {limit:?}"),
+                format!("no leader became known within {timeout:?}"),
                 self.subject(),
                 "see `quorate partition describe` and `quorate node list`",
             ),

@@ -14,16 +14,16 @@ use crate::net::transport::channels::{Channels, Purpose, MESSAGE_MAX};
 use crate::net::transport::status;
 
 /// A `WatchRoutes` call fails if its first snapshot does not arrive within this time.
-const FIRST_PICTURE: Duration = Duration::from_secs(2);
+const FIRST_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The client's current routing state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RouteState {
     pub(crate) table: Arc<RouteTable>,
     /// Number of observers whose stream is connected.
-    pub(crate) live: usize,
+    pub(crate) connected_observers: usize,
     /// Whether a full snapshot has arrived.
-    pub(crate) known: bool,
+    pub(crate) has_snapshot: bool,
     /// The addresses of each observer name that has several.
     pub(crate) resolved: BTreeMap<String, BTreeSet<String>>,
 }
@@ -48,13 +48,13 @@ pub(crate) struct Watchers {
 }
 
 impl Watchers {
-    pub(crate) fn note(&self, address: &str, failure: String) {
+    pub(crate) fn record_failure(&self, address: &str, failure: String) {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner).insert(address.to_owned(), failure);
     }
 }
 
 /// Watches one observer for the lifetime of the client, reconnecting with backoff.
-pub(crate) async fn follow(
+pub(crate) async fn watch_observer(
     watchers: Arc<Watchers>,
     channels: Arc<Channels>,
     address: String,
@@ -71,7 +71,7 @@ pub(crate) async fn follow(
             tracing::info!(observer = %address, reason = %ended, "route stream ended; reconnecting");
         }
         drop(connected);
-        watchers.note(&address, ended);
+        watchers.record_failure(&address, ended);
         tokio::time::sleep(jitter.delay(failures)).await;
         failures += 1;
     }
@@ -86,7 +86,7 @@ struct Connected<'a> {
 impl Drop for Connected<'_> {
     fn drop(&mut self) {
         if self.counted {
-            self.watchers.state.send_modify(|state| state.live -= 1);
+            self.watchers.state.send_modify(|state| state.connected_observers -= 1);
         }
     }
 }
@@ -108,13 +108,13 @@ async fn stream(
         let first = routes.message().await?;
         Ok::<_, tonic::Status>((routes, first))
     };
-    let (mut routes, mut message) = match tokio::time::timeout(FIRST_PICTURE, open).await {
+    let (mut routes, mut message) = match tokio::time::timeout(FIRST_SNAPSHOT_TIMEOUT, open).await {
         Ok(Ok(opened)) => opened,
         Ok(Err(status)) => return status::describe(&status),
-        Err(_) => return format!("no routes within {FIRST_PICTURE:?}"),
+        Err(_) => return format!("no routes within {FIRST_SNAPSHOT_TIMEOUT:?}"),
     };
     while let Some(pushed) = message {
-        if let Err(why) = take(connected, &pushed) {
+        if let Err(why) = apply_update(connected, &pushed) {
             return format!("its routes were refused: {why}");
         }
         message = match routes.message().await {
@@ -125,13 +125,13 @@ async fn stream(
     "the observer closed the stream".to_owned()
 }
 
-fn take(connected: &mut Connected<'_>, pushed: &v1::Routes) -> Result<(), String> {
+fn apply_update(connected: &mut Connected<'_>, pushed: &v1::Routes) -> Result<(), String> {
     let mut refused = None;
     let counted = &mut connected.counted;
     connected.watchers.state.send_if_modified(|state| {
         let mut table = RouteTable::clone(&state.table);
-        let news = match table.apply(pushed) {
-            Ok(news) => news,
+        let changed = match table.apply(pushed) {
+            Ok(changed) => changed,
             Err(why) => {
                 refused = Some(why);
                 return false;
@@ -140,13 +140,13 @@ fn take(connected: &mut Connected<'_>, pushed: &v1::Routes) -> Result<(), String
         let first = !*counted;
         if first {
             *counted = true;
-            state.live += 1;
+            state.connected_observers += 1;
         }
-        if news {
-            state.known = true;
+        if changed {
+            state.has_snapshot = true;
             state.table = Arc::new(table);
         }
-        news || first
+        changed || first
     });
     refused.map_or(Ok(()), Err)
 }

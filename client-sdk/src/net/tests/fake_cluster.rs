@@ -26,7 +26,7 @@ pub(super) const CLUSTER: ClusterId = ClusterId(77);
 /// The fake cluster time, deliberately far from any host's clock.
 pub(super) const NOW: LogTime = LogTime(1_000_000_000_000_000);
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[derive(Default)]
 pub(super) struct State {
@@ -37,21 +37,21 @@ pub(super) struct State {
     /// Voided idempotency keys.
     pub(super) voids: BTreeSet<Bytes>,
     /// The `key_created_at` of the latest resolve request.
-    pub(super) made: LogTime,
+    pub(super) last_key_created_at: LogTime,
     /// If set, publishes get no response.
-    pub(super) silence: Option<Silence>,
+    pub(super) dropped_responses: Option<DroppedResponse>,
     addresses: BTreeMap<u64, SocketAddr>,
 }
 
 /// What happens to a publish that gets no response.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Silence {
+pub(super) enum DroppedResponse {
     Committed,
     Lost,
 }
 
 /// Handle to the cluster. Dropping it stops the servers.
-pub(super) struct Fake {
+pub(super) struct FakeCluster {
     state: Arc<Mutex<State>>,
     changed: watch::Sender<u64>,
     /// One runtime per server, so that killing a server also closes its connections.
@@ -59,7 +59,7 @@ pub(super) struct Fake {
     pub(super) observers: Vec<String>,
 }
 
-impl Fake {
+impl FakeCluster {
     /// Starts two data nodes, with node 1 as leader, and `observers` observers, with the last one as leader.
     pub(super) async fn start(observers: u64) -> Self {
         let state = State { leader: 1, term: 1, ..State::default() };
@@ -109,7 +109,7 @@ impl Fake {
     }
 }
 
-impl Drop for Fake {
+impl Drop for FakeCluster {
     fn drop(&mut self) {
         std::mem::take(&mut self.servers).into_values().for_each(Runtime::shutdown_background);
     }
@@ -138,7 +138,7 @@ impl Node {
         }
         let refusal =
             Refusal::new(Reason::NotLeader, "this node does not lead", "default/orders/0", "follow the routes");
-        Err(refusal.led_by(NodeId(state.leader).non_zero()))
+        Err(refusal.with_leader(NodeId(state.leader).non_zero()))
     }
 }
 
@@ -158,7 +158,7 @@ impl Node {
 
 impl State {
     /// Returns the outcome for an idempotency key.
-    fn fate(&self, key: &Bytes) -> v1::OutcomeResponse {
+    fn key_outcome(&self, key: &Bytes) -> v1::OutcomeResponse {
         let mut response = v1::OutcomeResponse { epoch: self.term, as_of_us: NOW.0, ..v1::OutcomeResponse::default() };
         let batches =
             self.partition.stored.iter().map(|(_, _, bytes)| StoredBatchView::parse(bytes).expect("stored").0);
@@ -177,7 +177,7 @@ impl State {
     }
 }
 
-fn answer(node: &Node, request: v1::PublishRequest) -> v1::PublishResponse {
+fn handle_publish(node: &Node, request: v1::PublishRequest) -> v1::PublishResponse {
     let Some(v1::publish_request::Payload::Batch(batch)) = request.payload else { panic!("the client sends batches") };
     assert_eq!(request.cluster_id, CLUSTER.to_string());
     let published = node.lead().and_then(|mut state| state.partition.publish(&batch));
@@ -195,8 +195,8 @@ fn status(refusal: Refusal) -> Status {
 
 #[tonic::async_trait]
 impl log_server::Log for Node {
-    type PublishStream = Answers<v1::PublishResponse>;
-    type SubscribeStream = Answers<v1::SubscribeResponse>;
+    type PublishStream = ResponseStream<v1::PublishResponse>;
+    type SubscribeStream = ResponseStream<v1::SubscribeResponse>;
 
     async fn publish(
         &self,
@@ -204,10 +204,10 @@ impl log_server::Log for Node {
     ) -> Result<Response<Self::PublishStream>, Status> {
         let node = Self { node: self.node, state: Arc::clone(&self.state), changed: self.changed.clone() };
         let answers = request.into_inner().filter_map(move |request| {
-            let silence = node.state.lock().expect("no test panics while it holds it").silence;
+            let silence = node.state.lock().expect("no test panics while it holds it").dropped_responses;
             let answer = match silence {
-                Some(Silence::Lost) => None,
-                _ => Some(request.map(|request| answer(&node, request))),
+                Some(DroppedResponse::Lost) => None,
+                _ => Some(request.map(|request| handle_publish(&node, request))),
             };
             std::future::ready(answer.filter(|_| silence.is_none()))
         });
@@ -215,7 +215,7 @@ impl log_server::Log for Node {
     }
 
     async fn publish_once(&self, call: Request<v1::PublishRequest>) -> Result<Response<v1::PublishResponse>, Status> {
-        let response = answer(self, call.into_inner());
+        let response = handle_publish(self, call.into_inner());
         match response.result {
             Some(v1::publish_response::Result::Error(error)) => Err(status(error.into())),
             _ => Ok(Response::new(response)),
@@ -253,17 +253,17 @@ impl log_server::Log for Node {
 
     async fn outcome(&self, request: Request<v1::OutcomeRequest>) -> Result<Response<v1::OutcomeResponse>, Status> {
         let state = self.lead().map_err(status)?;
-        Ok(Response::new(state.fate(&request.into_inner().idempotency_key)))
+        Ok(Response::new(state.key_outcome(&request.into_inner().idempotency_key)))
     }
 
     async fn resolve(&self, request: Request<v1::ResolveRequest>) -> Result<Response<v1::OutcomeResponse>, Status> {
         let mut state = self.lead().map_err(status)?;
         let v1::ResolveRequest { idempotency_key: key, key_created_at_us, .. } = request.into_inner();
-        state.made = LogTime(key_created_at_us);
-        if state.fate(&key).outcome() == v1::KeyOutcome::NotSeenYet {
+        state.last_key_created_at = LogTime(key_created_at_us);
+        if state.key_outcome(&key).outcome() == v1::KeyOutcome::NotSeenYet {
             state.voids.insert(key.clone());
         }
-        Ok(Response::new(state.fate(&key)))
+        Ok(Response::new(state.key_outcome(&key)))
     }
 
     async fn describe_producer(
@@ -283,7 +283,7 @@ struct Observer {
     leads: bool,
 }
 
-fn picture(state: &Mutex<State>, version: u64) -> v1::Routes {
+fn routes_snapshot(state: &Mutex<State>, version: u64) -> v1::Routes {
     let state = state.lock().expect("no test panics while it holds it");
     let node = |(id, address): (&u64, &SocketAddr)| v1::Node {
         id: *id,
@@ -302,7 +302,7 @@ fn picture(state: &Mutex<State>, version: u64) -> v1::Routes {
             name: "default/orders".into(),
             hash: SLOT_HASH.into(),
             slot_count: u32::from(SLOT_COUNT),
-            slots: vec![v1::SlotRun { first: 0, count: u32::from(SLOT_COUNT), partition: 0 }],
+            slots: vec![v1::SlotRange { first: 0, count: u32::from(SLOT_COUNT), partition: 0 }],
             partitions: vec![v1::PartitionRoute {
                 partition: 0,
                 group_id: 2,
@@ -317,7 +317,7 @@ fn picture(state: &Mutex<State>, version: u64) -> v1::Routes {
 
 #[tonic::async_trait]
 impl directory_server::Directory for Observer {
-    type WatchRoutesStream = Answers<v1::Routes>;
+    type WatchRoutesStream = ResponseStream<v1::Routes>;
 
     async fn watch_routes(
         &self,
@@ -328,7 +328,7 @@ impl directory_server::Directory for Observer {
         let next = |(mut changed, state): (watch::Receiver<u64>, Arc<Mutex<State>>)| async move {
             changed.changed().await.ok()?;
             let version = *changed.borrow_and_update();
-            let routes = picture(&state, version);
+            let routes = routes_snapshot(&state, version);
             Some((Ok(routes), (changed, state)))
         };
         Ok(Response::new(Box::pin(futures::stream::unfold((changed, Arc::clone(&self.state)), next))))

@@ -11,7 +11,7 @@ async fn publish(client: &Client, numbers: std::ops::Range<u64>) -> Vec<Result<u
     let mut pending = Vec::new();
     for n in numbers {
         let record = record(n).position(n);
-        if !before.has(&record).expect("the same source") {
+        if !before.contains(&record).expect("the same source") {
             pending.push((n, producer.send(record).await.expect("admitted")));
         }
     }
@@ -24,20 +24,20 @@ async fn publish(client: &Client, numbers: std::ops::Range<u64>) -> Vec<Result<u
 
 #[tokio::test]
 async fn a_new_session_resumes_where_the_killed_one_stopped() {
-    let fake = Fake::start(1).await;
+    let fake = FakeCluster::start(1).await;
     let first = client(&fake).await;
     let nothing = first.producer("orders").name("gw-3").expect("a name").build().await.expect("taken over");
     let resumed = nothing.resume().await.expect("read");
     assert_eq!((resumed.position(), resumed.last(PartitionNo(0)).is_none()), (None, true));
     assert_eq!(publish(&first, 1..101).await.len(), 100);
     // The killed session's in-flight records get no response, whether or not they commit.
-    for silence in [fake_cluster::Silence::Committed, fake_cluster::Silence::Lost] {
-        fake.state().silence = Some(silence);
+    for silence in [fake_cluster::DroppedResponse::Committed, fake_cluster::DroppedResponse::Lost] {
+        fake.state().dropped_responses = Some(silence);
         let end = fake.state().partition.log.len() as u64 + 50;
         let killed = client(&fake).await;
         let run = tokio::time::timeout(Duration::from_millis(400), publish(&killed, 1..end + 1));
         assert!(run.await.is_err(), "it waits for answers");
-        fake.state().silence = None;
+        fake.state().dropped_responses = None;
     }
     let next = client(&fake).await;
     let sent = publish(&next, 1..301).await;
@@ -48,7 +48,7 @@ async fn a_new_session_resumes_where_the_killed_one_stopped() {
 
 #[tokio::test]
 async fn the_older_of_two_processes_with_the_same_name_is_fenced() {
-    let fake = Fake::start(1).await;
+    let fake = FakeCluster::start(1).await;
     let client = client(&fake).await;
     let build = || async { client.producer("orders").name("gw-3").expect("a name").build().await.expect("taken over") };
     let older = build().await;
@@ -58,7 +58,7 @@ async fn the_older_of_two_processes_with_the_same_name_is_fenced() {
     assert_eq!(last.last(PartitionNo(0)).expect("one record").record.as_ref().map(|r| r.offset), Some(Offset(0)));
     for n in 2..4 {
         let error = older.send(record(n)).await.expect("admitted").await.expect_err("fenced");
-        assert_eq!((error.reason(), error.decisive()), (Reason::ProducerFenced, true), "{error}");
+        assert_eq!((error.reason(), error.is_definite()), (Reason::ProducerFenced, true), "{error}");
     }
     newer.send(record(4)).await.expect("admitted").await.expect("committed");
     assert_eq!(fake.state().partition.log, [1, 4]);

@@ -13,14 +13,14 @@ fn fresh(node: u64, incarnation: u64, disk: u128) -> Hello {
     hello
 }
 
-impl Machine {
+impl Fixture {
     fn with_topic() -> Self {
-        let mut machine = Self::new();
-        machine.cluster();
-        machine.register(hello(4, 1)).result.expect("registers");
+        let mut fixture = Self::new();
+        fixture.cluster();
+        fixture.register(hello(4, 1)).result.expect("registers");
         // The topic lies on the first three: they have the fewest replicas and the smallest numbers.
-        machine.topic("default/t", 1).result.expect("made");
-        machine
+        fixture.topic("default/t", 1).result.expect("made");
+        fixture
     }
 
     fn begin(&mut self, remove: ReplicaId, node: u64) -> Result<Applied, quorate_proto::refusal::Refusal> {
@@ -30,7 +30,7 @@ impl Machine {
 
     fn advance(&mut self, task: TaskId, phase: ChangePhase) -> Applied {
         let why = String::new();
-        self.apply(CommandKind::AdvanceChange { group: GROUP, task, phase, why }).result.expect("never refused")
+        self.apply(CommandKind::AdvanceChange { group: GROUP, task, phase, reason: why }).result.expect("never refused")
     }
 
     fn finish(&mut self, task: TaskId) -> Applied {
@@ -40,21 +40,21 @@ impl Machine {
 
 #[test]
 fn an_empty_disk_takes_the_place_of_a_lost_one_and_its_replicas_are_lost() {
-    let mut machine = Machine::with_topic();
-    let old = machine.replica(2);
+    let mut fixture = Fixture::with_topic();
+    let old = fixture.replica(2);
     let foreign = Hello { fresh: false, ..fresh(2, 5, 99) };
-    assert_eq!(machine.register(foreign).result.expect_err("a disk with data").reason, Reason::RefusedUnsafe);
-    let low = machine.0.check_registration(&fresh(2, 0, 99)).expect_err("an older incarnation");
+    assert_eq!(fixture.register(foreign).result.expect_err("a disk with data").reason, Reason::RefusedUnsafe);
+    let low = fixture.0.check_registration(&fresh(2, 0, 99)).expect_err("an older incarnation");
     assert_eq!(low.reason, Reason::StaleIncarnation);
-    machine.register(fresh(2, 5, 99)).result.expect("an empty disk");
-    assert!(machine.0.partition(GROUP).expect("there").lost.contains(&old));
+    fixture.register(fresh(2, 5, 99)).result.expect("an empty disk");
+    assert!(fixture.0.partition(GROUP).expect("there").lost.contains(&old));
     // It hosts nothing until its successor is made: never again under its old id.
-    assert!(machine.0.assignments_for(NodeId(2)).replicas.is_empty());
-    let task = match machine.begin(old, 2) {
+    assert!(fixture.0.assignments_for(NodeId(2)).replicas.is_empty());
+    let task = match fixture.begin(old, 2) {
         Ok(Applied::ChangeBegun(task)) => task,
         other => panic!("{other:?}"),
     };
-    let hosted = machine.0.assignments_for(NodeId(2)).replicas;
+    let hosted = fixture.0.assignments_for(NodeId(2)).replicas;
     assert_eq!(hosted.len(), 1);
     assert!(hosted[0].replica > old && hosted[0].change.is_some_and(|c| c.task == task && c.remove == old));
     assert_eq!(hosted[0].members.len(), 4, "all members hear of the learner");
@@ -62,98 +62,98 @@ fn an_empty_disk_takes_the_place_of_a_lost_one_and_its_replicas_are_lost() {
 
 #[test]
 fn a_change_ends_with_the_new_replica_in_the_old_one_s_place() {
-    let mut machine = Machine::with_topic();
-    let old = machine.replica(3);
-    machine.permit(1, 3);
-    machine.begin(old, 4).expect("node 4 is free");
+    let mut fixture = Fixture::with_topic();
+    let old = fixture.replica(3);
+    fixture.permit(1, 3);
+    fixture.begin(old, 4).expect("node 4 is free");
     let task = TaskId(1);
-    assert_eq!(machine.finish(task), Applied::Unchanged, "it only learns");
-    assert_eq!(machine.advance(task, ChangePhase::Promote), Applied::ChangeAdvanced);
-    assert_eq!(machine.advance(task, ChangePhase::Cancel), Applied::Unchanged, "what is promoted is finished");
-    let version = machine.0.partition(GROUP).expect("there").config_version;
-    assert_eq!(machine.finish(task), Applied::ChangeFinished(task));
-    let partition = machine.0.partition(GROUP).expect("there");
+    assert_eq!(fixture.finish(task), Applied::Unchanged, "it only learns");
+    assert_eq!(fixture.advance(task, ChangePhase::Promote), Applied::ChangeAdvanced);
+    assert_eq!(fixture.advance(task, ChangePhase::Cancel), Applied::Unchanged, "what is promoted is finished");
+    let version = fixture.0.partition(GROUP).expect("there").config_version;
+    assert_eq!(fixture.finish(task), Applied::ChangeFinished(task));
+    let partition = fixture.0.partition(GROUP).expect("there");
     assert_eq!(partition.replicas[2].1, NodeId(4));
     assert!(partition.config_version > version && partition.change.is_none());
-    assert!(partition.uncleared.is_empty(), "a permit of a removed replica elects nobody");
-    assert_eq!(machine.0.assignments_for(NodeId(3)).retired, [(GROUP, old)]);
-    assert!(machine.0.assignments_for(NodeId(3)).replicas.is_empty());
-    let ended = machine.0.task(task).expect("kept");
-    assert!(ended.ended.is_some() && ended.cancelled.is_empty());
+    assert!(partition.open_permits.is_empty(), "a permit of a removed replica elects nobody");
+    assert_eq!(fixture.0.assignments_for(NodeId(3)).retired, [(GROUP, old)]);
+    assert!(fixture.0.assignments_for(NodeId(3)).replicas.is_empty());
+    let ended = fixture.0.task(task).expect("kept");
+    assert!(ended.ended_at.is_some() && ended.cancel_reason.is_empty());
 }
 
 #[test]
 fn a_cancelled_change_leaves_the_members_and_retires_the_learner() {
-    let mut machine = Machine::with_topic();
-    let old = machine.replica(3);
-    machine.begin(old, 4).expect("node 4 is free");
-    let learner = machine.replica(4);
-    machine.advance(TaskId(1), ChangePhase::Cancel);
-    machine.finish(TaskId(1));
-    assert_eq!(machine.replica(3), old);
-    assert_eq!(machine.0.assignments_for(NodeId(4)).retired, [(GROUP, learner)]);
+    let mut fixture = Fixture::with_topic();
+    let old = fixture.replica(3);
+    fixture.begin(old, 4).expect("node 4 is free");
+    let learner = fixture.replica(4);
+    fixture.advance(TaskId(1), ChangePhase::Cancel);
+    fixture.finish(TaskId(1));
+    assert_eq!(fixture.replica(3), old);
+    assert_eq!(fixture.0.assignments_for(NodeId(4)).retired, [(GROUP, learner)]);
 }
 
 #[test]
 fn who_was_given_up_neither_decides_nor_gets_a_lease_also_after_the_first_replacement() {
-    let mut machine = Machine::with_topic();
-    let (given_up, alone) = (machine.replica(1), machine.replica(2));
-    machine.begin(machine.replica(3), 4).expect("node 4 is free");
-    let permit = Permit { kind: PermitKind::Alone, ..machine.permit(1, 2).remove(0) };
+    let mut fixture = Fixture::with_topic();
+    let (given_up, alone) = (fixture.replica(1), fixture.replica(2));
+    fixture.begin(fixture.replica(3), 4).expect("node 4 is free");
+    let permit = Permit { kind: PermitKind::SoleSurvivor, ..fixture.permit(1, 2).remove(0) };
     let permit = Permit { epoch: PermitEpoch(2), ..permit };
     let (principal, effect) = ("somebody".to_owned(), "it goes on alone".to_owned());
-    machine.apply(CommandKind::BreakGlass { permit, principal, effect }).result.expect("issued");
-    let partition = machine.0.partition(GROUP).expect("there");
-    assert_eq!((partition.alone, partition.majority(), partition.change), (Some(alone), 1, None));
-    assert!(machine.0.task(TaskId(1)).expect("kept").ended.is_some(), "a change under way is over");
-    assert_eq!(Directory::decode(&machine.0.encode()).expect("own encoding"), machine.0);
-    assert!(matches!(machine.lease(2, 5, 2), Applied::LeaseGranted(_)));
-    assert_eq!(machine.lease(1, 6, 2), Applied::LeaseRefused);
+    fixture.apply(CommandKind::BreakGlass { permit, principal, effect }).result.expect("issued");
+    let partition = fixture.0.partition(GROUP).expect("there");
+    assert_eq!((partition.sole_survivor, partition.majority(), partition.change), (Some(alone), 1, None));
+    assert!(fixture.0.task(TaskId(1)).expect("kept").ended_at.is_some(), "a change under way is over");
+    assert_eq!(Directory::decode(&fixture.0.encode()).expect("own encoding"), fixture.0);
+    assert!(matches!(fixture.lease(2, 5, 2), Applied::LeaseGranted(_)));
+    assert_eq!(fixture.lease(1, 6, 2), Applied::LeaseRefused);
 
-    machine.begin(machine.replica(3), 4).expect("node 4 is free again");
-    machine.advance(TaskId(2), ChangePhase::Promote);
-    let partition = machine.0.partition(GROUP).expect("there");
-    assert!(partition.alone.is_none() && partition.majority() == 2 && partition.lost.contains(&given_up));
-    assert_eq!(machine.lease(1, 7, 2), Applied::LeaseRefused, "it is still no member");
+    fixture.begin(fixture.replica(3), 4).expect("node 4 is free again");
+    fixture.advance(TaskId(2), ChangePhase::Promote);
+    let partition = fixture.0.partition(GROUP).expect("there");
+    assert!(partition.sole_survivor.is_none() && partition.majority() == 2 && partition.lost.contains(&given_up));
+    assert_eq!(fixture.lease(1, 7, 2), Applied::LeaseRefused, "it is still no member");
 }
 
 #[test]
 fn changes_that_make_no_sense_are_refused() {
-    let mut machine = Machine::with_topic();
-    let (second, third) = (machine.replica(2), machine.replica(3));
-    assert!(machine.begin(ReplicaId(99), 4).is_err(), "no member");
-    assert!(machine.begin(third, 2).is_err(), "the node hosts another replica");
-    assert!(machine.begin(third, 9).is_err(), "no such node");
-    machine.register(Hello { fault_domain: "d1".to_owned(), ..hello(5, 1) }).result.expect("registers");
-    assert!(machine.begin(third, 5).is_err(), "a shared fault domain");
-    machine.begin(third, 4).expect("fits");
-    assert!(machine.begin(second, 2).is_err(), "one change at a time");
+    let mut fixture = Fixture::with_topic();
+    let (second, third) = (fixture.replica(2), fixture.replica(3));
+    assert!(fixture.begin(ReplicaId(99), 4).is_err(), "no member");
+    assert!(fixture.begin(third, 2).is_err(), "the node hosts another replica");
+    assert!(fixture.begin(third, 9).is_err(), "no such node");
+    fixture.register(Hello { fault_domain: "d1".to_owned(), ..hello(5, 1) }).result.expect("registers");
+    assert!(fixture.begin(third, 5).is_err(), "a shared fault domain");
+    fixture.begin(third, 4).expect("fits");
+    assert!(fixture.begin(second, 2).is_err(), "one change at a time");
 }
 
 #[test]
 fn changes_survive_a_snapshot() {
-    let mut machine = Machine::with_topic();
-    let (second, third) = (machine.replica(2), machine.replica(3));
-    machine.begin(third, 4).expect("fits");
-    machine.advance(TaskId(1), ChangePhase::Promote);
-    machine.finish(TaskId(1));
-    machine.register(fresh(2, 5, 99)).result.expect("an empty disk");
-    machine.begin(second, 2).expect("fits");
-    assert_eq!(Directory::decode(&machine.0.encode()), Ok(machine.0));
+    let mut fixture = Fixture::with_topic();
+    let (second, third) = (fixture.replica(2), fixture.replica(3));
+    fixture.begin(third, 4).expect("fits");
+    fixture.advance(TaskId(1), ChangePhase::Promote);
+    fixture.finish(TaskId(1));
+    fixture.register(fresh(2, 5, 99)).result.expect("an empty disk");
+    fixture.begin(second, 2).expect("fits");
+    assert_eq!(Directory::decode(&fixture.0.encode()), Ok(fixture.0));
 }
 
 #[test]
 fn a_leader_hands_over_before_another_replica_takes_its_place_on_its_node() {
-    let mut machine = Machine::with_topic();
-    let old = machine.replica(2);
-    machine.permit(1, 2);
-    assert!(matches!(machine.lease(2, 3, 1), Applied::LeaseGranted(_)));
-    machine.begin(old, 2).expect("the same node");
-    let hosted = |machine: &Machine| machine.0.assignments_for(NodeId(2)).replicas[0].replica;
-    assert_eq!(hosted(&machine), old, "it leads");
-    let topology = machine.0.topology();
-    machine.permit(2, 3);
-    assert!(matches!(machine.lease(3, 4, 2), Applied::LeaseGranted(_)));
-    assert!(hosted(&machine) > old);
-    assert!(machine.0.topology() > topology, "the node is told");
+    let mut fixture = Fixture::with_topic();
+    let old = fixture.replica(2);
+    fixture.permit(1, 2);
+    assert!(matches!(fixture.lease(2, 3, 1), Applied::LeaseGranted(_)));
+    fixture.begin(old, 2).expect("the same node");
+    let hosted = |fixture: &Fixture| fixture.0.assignments_for(NodeId(2)).replicas[0].replica;
+    assert_eq!(hosted(&fixture), old, "it leads");
+    let topology = fixture.0.topology_version();
+    fixture.permit(2, 3);
+    assert!(matches!(fixture.lease(3, 4, 2), Applied::LeaseGranted(_)));
+    assert!(hosted(&fixture) > old);
+    assert!(fixture.0.topology_version() > topology, "the node is told");
 }

@@ -6,7 +6,7 @@ mod topics;
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use quorate_proto::control::{Ended, Hello, LockProof, Permit, PermitKind, Retention};
+use quorate_proto::control::{Hello, LeadershipEnd, LockProof, Permit, PermitKind, Retention};
 use quorate_proto::ids::*;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{Failover, Reason};
@@ -16,15 +16,15 @@ use super::*;
 impl Directory {
     /// A topic whose only partition is `group`, for tests of other modules.
     pub(crate) fn apply_test_topic(&mut self, group: GroupId, _number: PartitionNo) {
-        let mut machine = Machine(std::mem::take(self));
-        machine.cluster();
-        machine.topic("default/t", 1);
-        *self = machine.0;
+        let mut fixture = Fixture(std::mem::take(self));
+        fixture.cluster();
+        fixture.topic("default/t", 1);
+        *self = fixture.0;
         assert!(self.partition(group).is_some());
     }
 }
 
-struct Machine(Directory);
+struct Fixture(Directory);
 
 pub(crate) fn hello(node: u64, incarnation: u64) -> Hello {
     Hello {
@@ -41,22 +41,22 @@ pub(crate) fn hello(node: u64, incarnation: u64) -> Hello {
         version: String::new(),
         pid: 0,
         fresh: false,
-        knows: quorate_proto::ids::DirectoryVersion::ZERO,
-        knows_born: quorate_proto::time::LogTime::ZERO,
-        level: quorate_proto::entry::FIRST_LEVEL,
+        cached_directory_version: quorate_proto::ids::DirectoryVersion::ZERO,
+        cached_directory_created_at: quorate_proto::time::LogTime::ZERO,
+        feature_level: quorate_proto::entry::FIRST_LEVEL,
     }
 }
 
-impl Machine {
+impl Fixture {
     fn new() -> Self {
         Self(Directory::default())
     }
 
-    fn apply(&mut self, kind: CommandKind) -> Outcome {
+    fn apply(&mut self, kind: CommandKind) -> ApplyOutcome {
         self.apply_as(OperationId::NONE, kind)
     }
 
-    fn apply_as(&mut self, operation: OperationId, kind: CommandKind) -> Outcome {
+    fn apply_as(&mut self, operation: OperationId, kind: CommandKind) -> ApplyOutcome {
         let command = DirectoryCommand { at: LogTime(5), operation, kind };
         let decoded = DirectoryCommand::decode(command.encode()).expect("own encoding");
         assert_eq!(decoded_without_cluster(&decoded), decoded_without_cluster(&command));
@@ -71,13 +71,13 @@ impl Machine {
         }
     }
 
-    fn register(&mut self, hello: Hello) -> Outcome {
+    fn register(&mut self, hello: Hello) -> ApplyOutcome {
         self.apply(CommandKind::Register(Box::new(hello)))
     }
 
-    fn topic(&mut self, name: &str, partitions: u32) -> Outcome {
+    fn topic(&mut self, name: &str, partitions: u32) -> ApplyOutcome {
         let live: BTreeSet<NodeId> = self.0.nodes().keys().copied().collect();
-        let partitions = place(&self.0, &live, partitions).expect("three domains");
+        let partitions = place_partitions(&self.0, &live, partitions).expect("three domains");
         let topic = TopicId(u128::from(self.0.next_group.get()));
         self.apply(CommandKind::CreateTopic {
             name: name.to_owned(),
@@ -96,12 +96,12 @@ impl Machine {
             candidate: replica,
             candidate_incarnation: incarnation,
             config_version: ConfigVersion(1),
-            basis: vec![Ended::Released { replica, term: Term(99) }],
-            clear: true,
-            open: Vec::new(),
+            evidence: vec![LeadershipEnd::Released { replica, term: Term(99) }],
+            predecessors_ended: true,
+            open_holders: Vec::new(),
             flushed: Vec::new(),
             kind: PermitKind::Normal,
-            planned: None,
+            handoff: None,
         };
         match self.apply(CommandKind::IssuePermits { death: None, permits: vec![permit] }).result {
             Ok(Applied::Permits { issued, .. }) => issued,
@@ -125,12 +125,12 @@ impl Machine {
 
     fn release(&mut self, node: u64, term: u64) {
         let replica = self.replica(node);
-        let kind = CommandKind::Release { group: GroupId(2), replica, term: Term(term), for_fence: false };
+        let kind = CommandKind::Release { group: GroupId(2), replica, term: Term(term), fenced: false };
         self.apply(kind).result.expect("taken");
     }
 
-    fn die(&mut self, node: u64, incarnation: u64) {
-        let death = Death { node: NodeId(node), incarnation: Incarnation(incarnation), how: "test".to_owned() };
+    fn record_death(&mut self, node: u64, incarnation: u64) {
+        let death = Death { node: NodeId(node), incarnation: Incarnation(incarnation), cause: "test".to_owned() };
         self.apply(CommandKind::Death(death)).result.expect("taken");
     }
 }
@@ -145,30 +145,30 @@ fn decoded_without_cluster(command: &DirectoryCommand) -> DirectoryCommand {
 
 #[test]
 fn replicas_of_a_topic_lie_in_distinct_domains_and_preferred_leaders_rotate() {
-    let mut machine = Machine::new();
-    machine.cluster();
-    machine.topic("default/a", 3).result.expect("made");
-    machine.topic("default/b", 3).result.expect("made");
+    let mut fixture = Fixture::new();
+    fixture.cluster();
+    fixture.topic("default/a", 3).result.expect("made");
+    fixture.topic("default/b", 3).result.expect("made");
     let mut preferred = std::collections::BTreeMap::new();
-    for partition in machine.0.partitions().values() {
+    for partition in fixture.0.partitions().values() {
         let nodes: BTreeSet<NodeId> = partition.replicas.iter().map(|(_, n)| *n).collect();
         assert_eq!(nodes.len(), 3);
         *preferred.entry(partition.replicas[0].1).or_insert(0) += 1;
     }
     assert!(preferred.values().all(|n| *n == 2), "{preferred:?}");
     let replicas: BTreeSet<ReplicaId> =
-        machine.0.partitions().values().flat_map(|p| p.replicas.iter().map(|(r, _)| *r)).collect();
+        fixture.0.partitions().values().flat_map(|p| p.replicas.iter().map(|(r, _)| *r)).collect();
     assert_eq!(replicas.len(), 18, "never reused");
 }
 
 #[test]
 fn a_topic_needs_three_fault_domains_two_of_them_live() {
-    let mut machine = Machine::new();
-    machine.cluster();
+    let mut fixture = Fixture::new();
+    fixture.cluster();
     let two: BTreeSet<NodeId> = [NodeId(1), NodeId(2)].into();
-    let placed = place(&machine.0, &two, 4).expect("a majority is live");
+    let placed = place_partitions(&fixture.0, &two, 4).expect("a majority is live");
     assert!(placed.iter().all(|nodes| nodes[2] == NodeId(3)), "the node that is down never leads first: {placed:?}");
-    assert_eq!(place(&machine.0, &[NodeId(1)].into(), 1).expect_err("refused").reason, Reason::Degraded);
+    assert_eq!(place_partitions(&fixture.0, &[NodeId(1)].into(), 1).expect_err("refused").reason, Reason::Degraded);
     let shared = vec![[NodeId(1), NodeId(1), NodeId(2)]];
     let kind = CommandKind::CreateTopic {
         name: "default/x".to_owned(),
@@ -176,133 +176,133 @@ fn a_topic_needs_three_fault_domains_two_of_them_live() {
         partitions: shared,
         retention: Retention::default(),
     };
-    assert_eq!(machine.apply(kind).result.expect_err("checked at apply").reason, Reason::RefusedUnsafe);
+    assert_eq!(fixture.apply(kind).result.expect_err("checked at apply").reason, Reason::RefusedUnsafe);
 }
 
 #[test]
 fn permit_epochs_grow_by_one_and_basis_and_clear_come_from_the_log() {
-    let mut machine = Machine::new();
-    machine.cluster();
-    machine.topic("default/t", 1).result.expect("made");
-    assert!(machine.permit(2, 1).is_empty(), "not the next epoch");
-    let first = machine.permit(1, 1);
-    assert!(first[0].clear && first[0].basis.is_empty(), "nobody led before: {first:?}");
-    assert!(machine.permit(1, 2).is_empty(), "spent epoch");
-    let second = machine.permit(2, 2);
-    assert!(!second[0].clear, "the first holder may still win");
-    machine.die(1, 1);
-    assert!(!machine.permit(3, 3)[0].clear, "the second may too");
-    machine.die(2, 1);
-    let fourth = machine.permit(4, 3);
-    assert!(fourth[0].clear, "only the candidate itself may still win");
-    assert!(machine.permit(5, 1).is_empty(), "a dead process is no candidate");
+    let mut fixture = Fixture::new();
+    fixture.cluster();
+    fixture.topic("default/t", 1).result.expect("made");
+    assert!(fixture.permit(2, 1).is_empty(), "not the next epoch");
+    let first = fixture.permit(1, 1);
+    assert!(first[0].predecessors_ended && first[0].evidence.is_empty(), "nobody led before: {first:?}");
+    assert!(fixture.permit(1, 2).is_empty(), "spent epoch");
+    let second = fixture.permit(2, 2);
+    assert!(!second[0].predecessors_ended, "the first holder may still win");
+    fixture.record_death(1, 1);
+    assert!(!fixture.permit(3, 3)[0].predecessors_ended, "the second may too");
+    fixture.record_death(2, 1);
+    let fourth = fixture.permit(4, 3);
+    assert!(fourth[0].predecessors_ended, "only the candidate itself may still win");
+    assert!(fixture.permit(5, 1).is_empty(), "a dead process is no candidate");
 }
 
 /// Nobody has proven that the process from before a reboot is dead: it might still win, and only it would know.
 #[test]
 fn an_earlier_process_of_the_candidate_is_not_the_candidate() {
-    let mut machine = Machine::new();
-    machine.cluster();
-    machine.topic("default/t", 1).result.expect("made");
-    machine.permit(1, 1);
+    let mut fixture = Fixture::new();
+    fixture.cluster();
+    fixture.topic("default/t", 1).result.expect("made");
+    fixture.permit(1, 1);
     let mut rebooted = hello(1, 2);
     rebooted.lock.boot_id = "another".to_owned();
-    machine.register(rebooted).result.expect("registers");
+    fixture.register(rebooted).result.expect("registers");
     for epoch in 2..4 {
-        assert!(!machine.permit(epoch, 1)[0].clear, "epoch {epoch}");
+        assert!(!fixture.permit(epoch, 1)[0].predecessors_ended, "epoch {epoch}");
     }
-    machine.die(1, 1);
-    assert!(machine.permit(4, 1)[0].clear);
+    fixture.record_death(1, 1);
+    assert!(fixture.permit(4, 1)[0].predecessors_ended);
 }
 
 #[test]
 fn a_release_clears_the_permit_that_its_term_was_won_with() {
-    let mut machine = Machine::new();
-    machine.cluster();
-    machine.topic("default/t", 1).result.expect("made");
-    machine.permit(1, 1);
-    assert!(matches!(machine.lease(1, 4, 1), Applied::LeaseGranted(_)));
-    machine.release(1, 4);
-    assert_eq!(machine.0.leader_of(GroupId(2)), None);
-    let next = machine.permit(2, 2);
-    assert!(next[0].clear);
-    assert_eq!(next[0].basis, vec![Ended::Released { replica: machine.replica(1), term: Term(4) }]);
+    let mut fixture = Fixture::new();
+    fixture.cluster();
+    fixture.topic("default/t", 1).result.expect("made");
+    fixture.permit(1, 1);
+    assert!(matches!(fixture.lease(1, 4, 1), Applied::LeaseGranted(_)));
+    fixture.release(1, 4);
+    assert_eq!(fixture.0.leader_of(GroupId(2)), None);
+    let next = fixture.permit(2, 2);
+    assert!(next[0].predecessors_ended);
+    assert_eq!(next[0].evidence, vec![LeadershipEnd::Released { replica: fixture.replica(1), term: Term(4) }]);
 }
 
 #[test]
 fn an_unspent_permit_is_not_cleared_by_the_release_of_an_older_term() {
-    let mut machine = Machine::new();
-    machine.cluster();
-    machine.topic("default/t", 1).result.expect("made");
-    machine.permit(1, 1);
-    machine.lease(1, 4, 1);
-    machine.permit(2, 1);
-    machine.release(1, 4);
-    assert!(!machine.permit(3, 2)[0].clear, "its holder may still win a later term with epoch 2");
+    let mut fixture = Fixture::new();
+    fixture.cluster();
+    fixture.topic("default/t", 1).result.expect("made");
+    fixture.permit(1, 1);
+    fixture.lease(1, 4, 1);
+    fixture.permit(2, 1);
+    fixture.release(1, 4);
+    assert!(!fixture.permit(3, 2)[0].predecessors_ended, "its holder may still win a later term with epoch 2");
 }
 
 #[test]
 fn a_lease_goes_to_a_greater_term_only_and_never_to_a_released_or_dead_one() {
-    let mut machine = Machine::new();
-    machine.cluster();
-    machine.topic("default/t", 1).result.expect("made");
-    machine.permit(1, 1);
-    machine.permit(2, 2);
-    assert!(matches!(machine.lease(1, 4, 1), Applied::LeaseGranted(_)), "a newer unused permit does not matter");
-    assert!(matches!(machine.lease(1, 4, 1), Applied::LeaseGranted(_)), "repeated");
-    assert_eq!(machine.lease(2, 4, 2), Applied::LeaseRefused);
-    assert_eq!(machine.lease(2, 3, 2), Applied::LeaseRefused);
-    assert_eq!(machine.lease(2, 5, 3), Applied::LeaseRefused, "an epoch that was never issued");
-    machine.release(2, 5);
-    assert_eq!(machine.lease(2, 5, 2), Applied::LeaseRefused, "released");
-    machine.die(2, 1);
-    assert_eq!(machine.lease(2, 6, 2), Applied::LeaseRefused, "dead");
+    let mut fixture = Fixture::new();
+    fixture.cluster();
+    fixture.topic("default/t", 1).result.expect("made");
+    fixture.permit(1, 1);
+    fixture.permit(2, 2);
+    assert!(matches!(fixture.lease(1, 4, 1), Applied::LeaseGranted(_)), "a newer unused permit does not matter");
+    assert!(matches!(fixture.lease(1, 4, 1), Applied::LeaseGranted(_)), "repeated");
+    assert_eq!(fixture.lease(2, 4, 2), Applied::LeaseRefused);
+    assert_eq!(fixture.lease(2, 3, 2), Applied::LeaseRefused);
+    assert_eq!(fixture.lease(2, 5, 3), Applied::LeaseRefused, "an epoch that was never issued");
+    fixture.release(2, 5);
+    assert_eq!(fixture.lease(2, 5, 2), Applied::LeaseRefused, "released");
+    fixture.record_death(2, 1);
+    assert_eq!(fixture.lease(2, 6, 2), Applied::LeaseRefused, "dead");
 }
 
 #[test]
 fn an_older_incarnation_is_dead_only_by_the_same_lock_on_the_same_boot() {
-    let mut machine = Machine::new();
-    machine.cluster();
-    let proven = machine.register(hello(1, 2)).result;
+    let mut fixture = Fixture::new();
+    fixture.cluster();
+    let proven = fixture.register(hello(1, 2)).result;
     assert_eq!(proven, Ok(Applied::Registered { node: NodeId(1), died: Some(Incarnation(1)) }));
     let mut rebooted = hello(1, 3);
     rebooted.lock.boot_id = "another".to_owned();
-    let unproven = machine.register(rebooted).result;
+    let unproven = fixture.register(rebooted).result;
     assert_eq!(unproven, Ok(Applied::Registered { node: NodeId(1), died: None }));
-    assert_eq!(machine.0.nodes()[&NodeId(1)].dead, Incarnation(1));
+    assert_eq!(fixture.0.nodes()[&NodeId(1)].dead_incarnation, Incarnation(1));
     let mut nameless = hello(2, 2);
     nameless.lock = LockProof::default();
-    machine.register(nameless.clone()).result.expect("registers");
+    fixture.register(nameless.clone()).result.expect("registers");
     nameless.incarnation = Incarnation(3);
-    let empty = machine.register(nameless).result;
+    let empty = fixture.register(nameless).result;
     assert_eq!(empty, Ok(Applied::Registered { node: NodeId(2), died: None }), "an empty proof proves nothing");
 }
 
 #[test]
 fn copies_and_old_incarnations_are_refused() {
-    let mut machine = Machine::new();
-    machine.cluster();
-    machine.register(hello(1, 4)).result.expect("registers");
-    let reason = |m: &mut Machine, h: Hello| m.register(h).result.expect_err("refused").reason;
-    assert_eq!(reason(&mut machine, hello(1, 3)), Reason::StaleIncarnation);
+    let mut fixture = Fixture::new();
+    fixture.cluster();
+    fixture.register(hello(1, 4)).result.expect("registers");
+    let reason = |m: &mut Fixture, h: Hello| m.register(h).result.expect_err("refused").reason;
+    assert_eq!(reason(&mut fixture, hello(1, 3)), Reason::StaleIncarnation);
     let mut clone = hello(1, 4);
     clone.lock.ino = 99;
-    assert_eq!(reason(&mut machine, clone), Reason::StaleIncarnation);
+    assert_eq!(reason(&mut fixture, clone), Reason::StaleIncarnation);
     let mut other_disk = hello(1, 5);
     other_disk.disk = DiskId(99);
-    assert_eq!(reason(&mut machine, other_disk), Reason::RefusedUnsafe);
+    assert_eq!(reason(&mut fixture, other_disk), Reason::RefusedUnsafe);
     let mut copied = hello(3, 9);
     copied.disk = DiskId(1);
-    assert_eq!(reason(&mut machine, copied), Reason::RefusedUnsafe);
-    machine.die(1, 4);
-    assert_eq!(reason(&mut machine, hello(1, 4)), Reason::StaleIncarnation);
+    assert_eq!(reason(&mut fixture, copied), Reason::RefusedUnsafe);
+    fixture.record_death(1, 4);
+    assert_eq!(reason(&mut fixture, hello(1, 4)), Reason::StaleIncarnation);
 }
 
 #[test]
 fn another_cluster_is_refused() {
-    let mut machine = Machine::new();
-    machine.cluster();
-    let other = machine.apply(CommandKind::Bootstrap(ClusterId(8)));
+    let mut fixture = Fixture::new();
+    fixture.cluster();
+    let other = fixture.apply(CommandKind::Bootstrap(ClusterId(8)));
     assert_eq!(other.result.expect_err("refused").reason, Reason::ClusterMismatch);
     assert!(!other.changed);
 }
@@ -316,41 +316,41 @@ fn commands_of_newer_software_stop_the_observer() {
     let unknown = wire::DirectoryCommand { schema: SCHEMA, ..Default::default() };
     assert_eq!(DirectoryCommand::decode(unknown.encode_to_vec().into()), Err(CommandError::UnknownKind));
     let state = wire::DirectoryState { schema: SCHEMA + 1, ..Default::default() }.encode_to_vec().into();
-    let rebuilt = CommandKind::Rebuild { state, principal: "a test".into(), effect: String::new() };
+    let rebuilt = CommandKind::Rebuild { snapshot: state, principal: "a test".into(), effect: String::new() };
     let rebuilt = DirectoryCommand { at: LogTime(1), operation: OperationId::NONE, kind: rebuilt }.encode();
     assert!(matches!(DirectoryCommand::decode(rebuilt), Err(CommandError::State(_))), "the others take it over");
 }
 
 #[test]
 fn the_last_failovers_are_kept_and_none_twice() {
-    let kept = FAILOVERS_KEPT;
-    let mut machine = Machine::new();
-    machine.cluster();
+    let kept = MAX_FAILOVER_RECORDS;
+    let mut fixture = Fixture::new();
+    fixture.cluster();
     for term in 0..(kept as u64 + 10) {
         let failover = Failover { group_id: 2, new_term: term, ..Failover::default() };
-        machine.apply(CommandKind::Failover(Box::new(failover.clone())));
-        let again = machine.apply(CommandKind::Failover(Box::new(failover)));
+        fixture.apply(CommandKind::Failover(Box::new(failover.clone())));
+        let again = fixture.apply(CommandKind::Failover(Box::new(failover)));
         assert_eq!(again.result, Ok(Applied::Unchanged));
     }
-    assert_eq!(machine.0.failovers().len(), kept);
-    assert_eq!(machine.0.failovers().back().map(|f| f.id), Some(kept as u64 + 10));
+    assert_eq!(fixture.0.failovers().len(), kept);
+    assert_eq!(fixture.0.failovers().back().map(|f| f.id), Some(kept as u64 + 10));
 }
 
 #[test]
 fn a_repeated_operation_changes_nothing() {
-    let mut machine = Machine::new();
-    machine.cluster();
+    let mut fixture = Fixture::new();
+    fixture.cluster();
     let make = |topic| CommandKind::CreateTopic {
         name: "default/t".to_owned(),
         topic: TopicId(topic),
         partitions: vec![[NodeId(1), NodeId(2), NodeId(3)]],
         retention: Retention::default(),
     };
-    let first = machine.apply_as(OperationId(5), make(1));
-    assert_eq!(first.result, Ok(Applied::Topic(TopicId(1))));
-    let again = machine.apply_as(OperationId(5), make(2));
-    assert_eq!((again.result, again.changed), (Ok(Applied::Topic(TopicId(1))), false));
-    let other = machine.apply_as(OperationId(6), make(3));
+    let first = fixture.apply_as(OperationId(5), make(1));
+    assert_eq!(first.result, Ok(Applied::TopicCreated(TopicId(1))));
+    let again = fixture.apply_as(OperationId(5), make(2));
+    assert_eq!((again.result, again.changed), (Ok(Applied::TopicCreated(TopicId(1))), false));
+    let other = fixture.apply_as(OperationId(6), make(3));
     assert_eq!(other.result.expect_err("taken").reason, Reason::AlreadyExists);
 }
 
@@ -379,7 +379,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #[test]
     fn a_snapshot_is_the_machine_and_facts_only_accumulate(steps in prop::collection::vec(step(), 0..40)) {
-        let mut machine = Machine::new();
+        let mut machine = Fixture::new();
         machine.cluster();
         machine.topic("default/t", 1).result.expect("made");
         let mut names = 0;
@@ -394,7 +394,7 @@ proptest! {
                 Step::Permit(epoch, node) => drop(machine.permit(epoch, node)),
                 Step::Lease(node, term, epoch) => drop(machine.lease(node, term, epoch)),
                 Step::Release(node, term) => machine.release(node, term),
-                Step::Die(node, incarnation) => machine.die(node, incarnation),
+                Step::Die(node, incarnation) => machine.record_death(node, incarnation),
             }
             prop_assert!(machine.0.version() >= before.version());
             for (group, old) in before.partitions() {
@@ -402,10 +402,10 @@ proptest! {
                 prop_assert!(new.permit_epoch >= old.permit_epoch);
                 prop_assert!(new.lease.map(|l| l.term) >= old.lease.map(|l| l.term));
                 prop_assert!(old.released.iter().all(|(r, t)| new.is_released(*r, *t)));
-                prop_assert!(new.uncleared.len() <= new.replicas.len());
+                prop_assert!(new.open_permits.len() <= new.replicas.len());
             }
             for (node, old) in before.nodes() {
-                prop_assert!(machine.0.nodes()[node].dead >= old.dead);
+                prop_assert!(machine.0.nodes()[node].dead_incarnation >= old.dead_incarnation);
             }
         }
         prop_assert_eq!(Directory::decode(&machine.0.encode()), Ok(machine.0));

@@ -90,7 +90,7 @@ impl Checkpoints {
     /// its own log could not be restored.
     pub(crate) fn start_if_due<P: Policy>(&mut self, threshold: u64, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
         let (index, term) = local.state_machine().applied();
-        let is_due = self.is_due(ctx.now, threshold, ctx.config.limits.checkpoint_every);
+        let is_due = self.is_due(ctx.now, threshold, ctx.config.limits.checkpoint_interval);
         if !is_due || local.failure().is_some() || local.raft().persisted_index() < index {
             return;
         }
@@ -108,7 +108,7 @@ impl Checkpoints {
         ctx: &Context<'_>,
     ) {
         let limits = &ctx.config.limits;
-        let retain = limits.retain_bytes.min(limits.node_retain_bytes / ctx.partitions as u64);
+        let retain = limits.retained_log_bytes.min(limits.node_retained_log_bytes / ctx.partitions as u64);
         if let Some(through) = self.finish(index, retain, self.catch_up(local, ctx)) {
             local.step(|raft, out| raft.compact_through(ctx.now, index, through, puts, out));
         }
@@ -126,8 +126,8 @@ impl Checkpoints {
     /// A follower that is catching up may use the budget that the node's other partitions leave.
     fn catch_up<P: Policy>(&self, local: &LocalReplica<P>, ctx: &Context<'_>) -> Option<CatchUp> {
         let others = ctx.node_usage.retained_log_bytes.saturating_sub(self.retained_bytes());
-        let max_bytes = ctx.config.limits.node_served_bytes.saturating_sub(others);
-        local.raft().served_from(ctx.now).map(|from| CatchUp { from, max_bytes })
+        let max_bytes = ctx.config.limits.node_catch_up_log_bytes.saturating_sub(others);
+        local.raft().oldest_follower_position(ctx.now).map(|from| CatchUp { from, max_bytes })
     }
 
     fn start(&mut self, index: LogIndex, now: BootTime) {

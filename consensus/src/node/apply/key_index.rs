@@ -5,28 +5,33 @@ use std::sync::Arc;
 use quorate_proto::ids::GroupId;
 
 use crate::node::context::Context;
-use crate::node::effect::{KeyQuestion, NodeEffect};
+use crate::node::effect::{KeyLookupId, NodeEffect};
 use crate::node::local::LocalReplica;
-use crate::partition::{KeyBlock, KeyPlace};
+use crate::partition::{KeyBlock, KeyLocation};
 use crate::policy::Policy;
 
 /// Numbers the lookups, and keeps at most one spill in flight.
 #[derive(Debug)]
 pub(crate) struct KeyIndexClient {
-    last_lookup: KeyQuestion,
+    last_lookup: KeyLookupId,
     spilling: bool,
 }
 
 impl KeyIndexClient {
     /// `first_id` must be above the ID of every lookup by an earlier replica of the group on this node.
     pub(crate) fn new(first_id: u64) -> Self {
-        Self { last_lookup: KeyQuestion(first_id), spilling: false }
+        Self { last_lookup: KeyLookupId(first_id), spilling: false }
     }
 
     /// Asks for the keys at `places`. Returns the ID that the answer will carry.
-    pub(crate) fn look_up(&mut self, group: GroupId, places: Vec<KeyPlace>, ctx: &mut Context<'_>) -> KeyQuestion {
+    pub(crate) fn look_up(
+        &mut self,
+        group: GroupId,
+        locations: Vec<KeyLocation>,
+        ctx: &mut Context<'_>,
+    ) -> KeyLookupId {
         self.last_lookup.0 += 1;
-        ctx.out.push(NodeEffect::FindKeys { group, question: self.last_lookup, places });
+        ctx.out.push(NodeEffect::FindKeys { group, lookup: self.last_lookup, locations });
         self.last_lookup
     }
 
@@ -39,7 +44,7 @@ impl KeyIndexClient {
         if self.spilling || local.failure().is_some() {
             return;
         }
-        if let Some(table) = local.state_machine_mut().surplus_keys(max) {
+        if let Some(table) = local.state_machine_mut().keys_to_spill(max) {
             self.spilling = true;
             ctx.out.push(NodeEffect::IndexKeys { group: local.group(), table });
         }
@@ -48,6 +53,6 @@ impl KeyIndexClient {
     pub(crate) fn on_spilled<P: Policy>(&mut self, block: Arc<KeyBlock>, local: &mut LocalReplica<P>) {
         self.spilling = false;
         // The block is ignored if its keys have left the window, or if a snapshot has replaced the state machine.
-        local.state_machine_mut().indexed(block);
+        local.state_machine_mut().on_keys_indexed(block);
     }
 }

@@ -19,9 +19,9 @@ use raft::eraftpb::{Entry, EntryType};
 use crate::node::apply::checkpoints::Checkpoints;
 use crate::node::apply::key_index::KeyIndexClient;
 use crate::node::context::Context;
-use crate::node::effect::{KeyQuestion, NodeEffect};
+use crate::node::effect::{KeyLookupId, NodeEffect};
 use crate::node::local::LocalReplica;
-use crate::partition::{Applied, BatchOutcome, KeyFate, KeyPlace, KeysFound, OldKeys};
+use crate::partition::{Applied, BatchOutcome, KeyIndexResults, KeyLocation, KeyStatus, SpilledKeys};
 use crate::policy::{Policy, Rule};
 
 /// The outcomes of the requests in one applied entry.
@@ -32,13 +32,13 @@ pub(crate) struct EntryResult {
     /// One for each published batch, in order.
     pub(crate) batch_outcomes: Vec<BatchOutcome>,
     /// One for each resolved key, in order.
-    pub(crate) key_outcomes: Vec<KeyFate>,
+    pub(crate) key_outcomes: Vec<KeyStatus>,
 }
 
 /// Why an entry is not applied now.
 enum ApplyHalt {
     /// The keys at these positions of the key index are needed first.
-    NeedsKeys(Vec<KeyPlace>),
+    NeedsKeys(Vec<KeyLocation>),
     /// The entry can never be applied (M3).
     Failed(String),
 }
@@ -49,11 +49,11 @@ pub(crate) struct ApplyQueue {
     entries: VecDeque<Entry>,
     bytes: u64,
     /// The lookup that the first entry waits for.
-    lookup: Option<KeyQuestion>,
+    lookup: Option<KeyLookupId>,
     /// The results of the first entry's lookups so far.
-    found: KeysFound,
+    found: KeyIndexResults,
     /// The positions that those lookups asked for.
-    requested: BTreeSet<KeyPlace>,
+    requested: BTreeSet<KeyLocation>,
 }
 
 impl ApplyQueue {
@@ -71,12 +71,12 @@ impl ApplyQueue {
         *self = Self::default();
     }
 
-    pub(crate) fn awaits(&self, lookup: KeyQuestion) -> bool {
+    pub(crate) fn awaits(&self, lookup: KeyLookupId) -> bool {
         self.lookup == Some(lookup)
     }
 
     /// The key index answered the lookup that the queue [awaits](Self::awaits).
-    pub(crate) fn on_keys_found(&mut self, found: KeysFound) {
+    pub(crate) fn on_keys_found(&mut self, found: KeyIndexResults) {
         self.lookup = None;
         self.found.extend(found);
     }
@@ -103,7 +103,7 @@ impl ApplyQueue {
                     checkpoints.on_applied(index, entry.data.len());
                     let mut result = EntryResult { term, index, batch_outcomes: Vec::new(), key_outcomes: Vec::new() };
                     if let Some(applied) = applied {
-                        (result.batch_outcomes, result.key_outcomes) = (applied.outcomes, applied.fates);
+                        (result.batch_outcomes, result.key_outcomes) = (applied.outcomes, applied.key_outcomes);
                         if !applied.entry.batches.is_empty() || !applied.entry.keys.is_empty() {
                             to_store.push(applied.entry);
                         }
@@ -111,14 +111,16 @@ impl ApplyQueue {
                     results.push(result);
                     continue;
                 }
-                Err(ApplyHalt::NeedsKeys(places)) if places.iter().any(|place| self.requested.contains(place)) => {
+                Err(ApplyHalt::NeedsKeys(locations))
+                    if locations.iter().any(|place| self.requested.contains(place)) =>
+                {
                     local.fail("the key index lacks a block that this replica needs".to_owned());
                 }
-                Err(ApplyHalt::NeedsKeys(places)) => {
+                Err(ApplyHalt::NeedsKeys(locations)) => {
                     self.bytes += entry.data.len() as u64;
                     self.entries.push_front(entry);
-                    self.requested.extend(places.iter().copied());
-                    self.lookup = Some(key_index.look_up(local.group(), places, ctx));
+                    self.requested.extend(locations.iter().copied());
+                    self.lookup = Some(key_index.look_up(local.group(), locations, ctx));
                 }
                 // Skipping the entry would diverge from the other replicas (M3).
                 Err(ApplyHalt::Failed(reason)) => local.fail(reason),
@@ -149,10 +151,10 @@ impl ApplyQueue {
         }
         let view =
             EntryView::parse(entry.data.clone()).map_err(|error| ApplyHalt::Failed(format!("{index}: {error}")))?;
-        let old_keys = if P::keeps(Rule::OldKeysAsked) {
-            state.recall(&view, &self.found).map_err(ApplyHalt::NeedsKeys)?
+        let old_keys = if P::enforces(Rule::KeyIndexLookup) {
+            state.lookup_keys(&view, &self.found).map_err(ApplyHalt::NeedsKeys)?
         } else {
-            OldKeys::default()
+            SpilledKeys::default()
         };
         let applied = state.apply_as::<P>(index, term, &view, &old_keys);
         let applied = applied.map_err(|error| ApplyHalt::Failed(error.to_string()))?;

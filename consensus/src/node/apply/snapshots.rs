@@ -7,7 +7,7 @@ use quorate_proto::ids::{GroupId, LogIndex, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 
 use crate::node::apply::checkpoints::Checkpoints;
-use crate::node::config::MachineImage;
+use crate::node::config::StateMachineImage;
 use crate::node::context::Context;
 use crate::node::effect::NodeEffect;
 use crate::node::local::LocalReplica;
@@ -43,7 +43,7 @@ impl Snapshots {
             ctx.out.push(NodeEffect::BuildSnapshot { group: local.group(), to });
         } else {
             checkpoints.request();
-            local.step(|raft, out| raft.snapshot_built(ctx.now, to, None, out));
+            local.step(|raft, out| raft.on_snapshot_built(ctx.now, to, None, out));
         }
     }
 
@@ -56,16 +56,16 @@ impl Snapshots {
     ) {
         if self.building.remove(&to) {
             image.conf_state = local.raft().membership_at(image.index);
-            local.step(|raft, out| raft.snapshot_built(now, to, Some(image), out));
+            local.step(|raft, out| raft.on_snapshot_built(now, to, Some(image), out));
         }
     }
 
     /// Sending a snapshot has ended, or building it has failed.
     pub(crate) fn on_sent<P: Policy>(&mut self, to: ReplicaId, ok: bool, local: &mut LocalReplica<P>, now: BootTime) {
         if self.building.remove(&to) {
-            local.step(|raft, out| raft.snapshot_built(now, to, None, out));
+            local.step(|raft, out| raft.on_snapshot_built(now, to, None, out));
         } else {
-            local.step(|raft, out| raft.snapshot_sent(now, to, ok, out));
+            local.step(|raft, out| raft.on_snapshot_sent(now, to, ok, out));
         }
     }
 
@@ -83,7 +83,7 @@ impl Snapshots {
     pub(crate) fn on_installed<P: Policy>(
         &mut self,
         index: LogIndex,
-        image: MachineImage,
+        image: StateMachineImage,
         puts: Vec<(&'static str, Bytes)>,
         checkpoints: &mut Checkpoints,
         local: &mut LocalReplica<P>,
@@ -101,7 +101,7 @@ impl Snapshots {
         }
         local.on_log_time_advanced(ctx.now);
         checkpoints.on_snapshot_installed(index, ctx.now);
-        local.step(|raft, out| raft.restored(ctx.now, index, puts, out));
+        local.step(|raft, out| raft.on_restored(ctx.now, index, puts, out));
         local.update_view(ctx);
     }
 }

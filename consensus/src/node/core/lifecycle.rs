@@ -5,8 +5,8 @@ use quorate_proto::ids::{GroupId, ReplicaId};
 use quorate_proto::time::BootTime;
 
 use super::NodeCore;
-use crate::effect::Restored;
-use crate::node::config::MachineImage;
+use crate::effect::RecoveredLog;
+use crate::node::config::StateMachineImage;
 use crate::node::effect::NodeEffect;
 use crate::node::hosting::{AssignmentAction, Hosted, StartPlan};
 use crate::node::limits::load::Usage;
@@ -21,8 +21,8 @@ impl<P: Policy> NodeCore<P> {
     pub fn open(
         &mut self,
         assignment: Assignment,
-        restored: Restored,
-        image: Option<MachineImage>,
+        restored: RecoveredLog,
+        image: Option<StateMachineImage>,
         now: BootTime,
         out: &mut Vec<NodeEffect>,
     ) {
@@ -32,13 +32,13 @@ impl<P: Policy> NodeCore<P> {
 
     /// Hosts a replica whose data cannot be opened as quarantined, so that it is never recreated under its old ID
     /// (protocol M1, M3). Call it before the first event.
-    pub fn open_aside(&mut self, assignment: Assignment, reason: String, out: &mut Vec<NodeEffect>) {
+    pub fn open_quarantined(&mut self, assignment: Assignment, reason: String, out: &mut Vec<NodeEffect>) {
         out.push(NodeEffect::Open(assignment.clone()));
         self.quarantine(assignment, reason, out);
     }
 
     /// Registers a replica whose data was found at start next to its successor's. Call it before the first event.
-    pub fn keep(&mut self, group: GroupId, replica: ReplicaId) {
+    pub fn retain_data(&mut self, group: GroupId, replica: ReplicaId) {
         self.replicas.retain_data(group, replica);
     }
 
@@ -72,7 +72,7 @@ impl<P: Policy> NodeCore<P> {
         let group = assignment.group;
         match self.replicas.plan_start(&assignment, &self.config) {
             StartPlan::Restart => out.push(NodeEffect::Reopen { group, replica: assignment.replica }),
-            StartPlan::Quarantine(reason) => self.open_aside(assignment, reason, out),
+            StartPlan::Quarantine(reason) => self.open_quarantined(assignment, reason, out),
             StartPlan::Create(state) => {
                 self.host(assignment, *state, now, out);
                 self.dispatch(group, now, out, |p, _| p.local_mut().persist_initial_state(now));

@@ -7,7 +7,7 @@ use raft::eraftpb::MessageType;
 
 use super::NodeCore;
 use crate::effect::Note;
-use crate::envelope::{Envelope, Lane};
+use crate::envelope::{Envelope, TrafficClass};
 use crate::node::effect::NodeEffect;
 use crate::node::hosting::Hosted;
 use crate::node::partition_replica::quiescence::receive_quiescent;
@@ -25,8 +25,9 @@ impl<P: Policy> NodeCore<P> {
         let (group, message) = (envelope.group, &envelope.message);
         let snapshot = (message.get_msg_type() == MessageType::MsgSnapshot && !envelope.stale)
             .then(|| LogIndex(message.get_snapshot().get_metadata().index));
-        let is_installing =
-            |core: &Self, index| core.replicas.live(group).is_some_and(|p| p.local().raft().takes_snapshot(index));
+        let is_installing = |core: &Self, index| {
+            core.replicas.live(group).is_some_and(|p| p.local().raft().is_installing_snapshot(index))
+        };
         let is_duplicate = snapshot.is_some_and(|index| is_installing(self, index));
         if let Some(probe) = envelope.probe.take() {
             self.peers.on_probe((from, envelope.from_incarnation), *probe, now, out);
@@ -45,7 +46,7 @@ impl<P: Policy> NodeCore<P> {
         let group = envelope.group;
         if envelope.stale {
             self.counters.stale_answers += 1;
-            return out.push(NodeEffect::Note { group, note: Note::ToldStale { by: from } });
+            return out.push(NodeEffect::Note { group, note: Note::RejectedAsStale { by: from } });
         }
         let addressed = match self.replicas.get_mut(group) {
             // Another incarnation of the partition, or one that is not assigned yet.
@@ -59,7 +60,7 @@ impl<P: Policy> NodeCore<P> {
                 if receive_quiescent(local, from, &envelope, now, out) {
                     return;
                 }
-                if let Err(note) = local.raft_mut().screen(now, &envelope) {
+                if let Err(note) = local.raft_mut().check_plausible(now, &envelope) {
                     return out.push(NodeEffect::Note { group, note });
                 }
                 local.check_addresses(from, &envelope)
@@ -68,10 +69,10 @@ impl<P: Policy> NodeCore<P> {
         match addressed {
             Ok(()) => self.dispatch(group, now, out, |p, ctx| p.receive(*envelope, ctx)),
             Err(why) => {
-                self.counters.strangers += 1;
+                self.counters.misdirected += 1;
                 out.push(NodeEffect::Note { group, note: Note::Dropped(why) });
-                let answer = Box::new(envelope.stale_answer(self.config.hello.incarnation));
-                out.push(NodeEffect::Send { node: from, lane: Lane::Control, envelope: answer });
+                let answer = Box::new(envelope.stale_response(self.config.hello.incarnation));
+                out.push(NodeEffect::Send { node: from, class: TrafficClass::Control, envelope: answer });
             }
         }
     }
@@ -101,7 +102,7 @@ impl<P: Policy> NodeCore<P> {
             SessionDown::Lease(answer) => {
                 let sent = answer.sent;
                 self.cluster_time.on_sample(answer.cluster_time, sent, now);
-                self.cluster_time.on_forward_jump_accepted(answer.leap_accepted, now);
+                self.cluster_time.on_forward_jump_accepted(answer.forward_jump_accepted, now);
                 self.cluster_time.on_steady_time(answer.steady_time, sent, now);
                 for (group, term, verdict) in answer.results {
                     self.dispatch(group, now, out, |p, _| p.local_mut().on_lease_verdict(term, verdict, sent, now));
@@ -113,16 +114,16 @@ impl<P: Policy> NodeCore<P> {
                 seq,
                 sent,
                 cluster_time,
-                nobody_else,
+                no_drain_target,
                 time_accepted,
-                leap_accepted,
-                remembers,
+                forward_jump_accepted,
+                accepts_deltas,
                 ..
             } => {
-                self.sessions.on_heartbeat_ack(from, seq, remembers, nobody_else);
+                self.sessions.on_heartbeat_ack(from, seq, accepts_deltas, no_drain_target);
                 self.cluster_time.on_sample(cluster_time, sent, now);
                 self.cluster_time.on_accepted(time_accepted, now);
-                self.cluster_time.on_forward_jump_accepted(leap_accepted, now);
+                self.cluster_time.on_forward_jump_accepted(forward_jump_accepted, now);
             }
         }
     }

@@ -16,7 +16,7 @@ use quorate_proto::time::BootTime;
 
 use crate::node::config::NodeConfig;
 use crate::node::context::Context;
-use crate::node::effect::{NodeEffect, Observers};
+use crate::node::effect::{NodeEffect, ObserverTarget};
 use crate::node::event::NodeEvent;
 use crate::node::hosting::{Hosted, HostedReplicas};
 use crate::node::limits::key_capacity::KeyCapacity;
@@ -34,7 +34,7 @@ use crate::node::time::cluster_time::ClusterTime;
 use crate::node::wal_health::{WalChange, WalHealth};
 use crate::policy::{Policy, Production, Rule};
 use crate::replica::SnapshotImage;
-use crate::space::{Free, Space};
+use crate::space::{DiskSample, DiskSpaceMonitor};
 
 /// During a shutdown, leaders wait this long for their pending publishes before they release their terms.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
@@ -54,7 +54,7 @@ pub struct NodeCore<P: Policy = Production> {
     peers: Peers,
     cluster_time: ClusterTime,
     wal: WalHealth,
-    disks: Space,
+    disks: DiskSpaceMonitor,
     load: NodeLoad,
     wal_window: WalWindowQueue,
     key_capacity: KeyCapacity,
@@ -69,12 +69,12 @@ impl<P: Policy> NodeCore<P> {
         Self {
             replicas: HostedReplicas::new(config.seed, now),
             scheduler: Scheduler::new(now),
-            sessions: ObserverSessions::new(config.directory.clone()),
+            sessions: ObserverSessions::new(config.cached_directory.clone()),
             leases: LeaseRequester::default(),
             peers: Peers::new::<P>(&config, now),
             cluster_time: ClusterTime::default(),
             wal: WalHealth::default(),
-            disks: Space::default(),
+            disks: DiskSpaceMonitor::default(),
             load: NodeLoad::default(),
             wal_window: WalWindowQueue::default(),
             key_capacity: KeyCapacity::default(),
@@ -102,7 +102,7 @@ impl<P: Policy> NodeCore<P> {
                 let ticket = publish.ticket;
                 if let Err(refusal) = self.request(publish.group, now, out, |p, ctx| p.publish(publish, ctx)) {
                     self.counters.refused += 1;
-                    out.push(NodeEffect::Answer { ticket, result: Err(refusal) });
+                    out.push(NodeEffect::PublishAnswer { ticket, result: Err(refusal) });
                 }
             }
             NodeEvent::Resolve(resolve) => {
@@ -111,8 +111,8 @@ impl<P: Policy> NodeCore<P> {
                     out.push(NodeEffect::KeyAnswer { ticket, result: Err(refusal) });
                 }
             }
-            NodeEvent::ReadLatest { ticket, group } => self.read(group, ticket, Query::EndOffset, now, out),
-            NodeEvent::Outcome { ticket, group, asked: key } => self.read(group, ticket, Query::Key(key), now, out),
+            NodeEvent::ReadEndOffset { ticket, group } => self.read(group, ticket, Query::EndOffset, now, out),
+            NodeEvent::ReadKeyOutcome { ticket, group, key } => self.read(group, ticket, Query::Key(key), now, out),
             NodeEvent::DescribeProducer { ticket, group, producer } => {
                 self.read(group, ticket, Query::Producer(producer), now, out);
             }
@@ -120,7 +120,7 @@ impl<P: Policy> NodeCore<P> {
             // Peers and observers.
             NodeEvent::Peer { from, envelope } => self.on_peer_message(from, envelope, now, out),
             NodeEvent::PeerLost(node) => self.dispatch_all(now, out, |p, ctx| p.on_peer_lost(node, ctx)),
-            NodeEvent::SessionUp(observer) => {
+            NodeEvent::SessionOpened(observer) => {
                 self.sessions.on_opened(observer, &self.config.hello, &self.replicas, now, out);
                 self.wal.heartbeat_soon(now);
             }
@@ -132,7 +132,7 @@ impl<P: Policy> NodeCore<P> {
                 self.wal.on_flushed(at);
                 self.dispatch(group, now, out, |p, _| p.on_persisted(id, now));
             }
-            NodeEvent::TokenBack { seq, age } => {
+            NodeEvent::WalTokenReturned { seq, age } => {
                 if self.wal.on_token(seq, age) {
                     self.check_wal(now, out);
                     let (health, last_heard) = (self.health(seq, now), self.peers.last_heard());
@@ -151,21 +151,21 @@ impl<P: Policy> NodeCore<P> {
                 self.wal.on_poisoned();
                 self.dispatch_all(now, out, |p, ctx| p.on_wal_poisoned(ctx));
             }
-            NodeEvent::LogDamaged => {
+            NodeEvent::WalDamaged => {
                 self.wal.on_damaged();
                 self.check_wal(now, out);
             }
             NodeEvent::EntriesFetched { group, from, entries } => self.dispatch(group, now, out, |p, _| {
-                p.local_mut().step(|raft, out| raft.entries_fetched(now, from, entries, out));
+                p.local_mut().step(|raft, out| raft.on_entries_fetched(now, from, entries, out));
             }),
-            NodeEvent::CompactWanted(groups) => {
+            NodeEvent::CompactionRequested(groups) => {
                 for group in groups {
                     self.dispatch(group, now, out, |p, ctx| p.on_compaction_wanted(ctx));
                 }
             }
 
             // Storage and the key index.
-            NodeEvent::Space(disks) => self.on_disk_space(&disks, now, out),
+            NodeEvent::DiskSpaceMeasured(disks) => self.on_disk_space(&disks, now, out),
             NodeEvent::Checkpointed { group, index, puts } => {
                 self.dispatch(group, now, out, |p, ctx| p.on_checkpointed(index, puts, ctx));
             }
@@ -180,14 +180,14 @@ impl<P: Policy> NodeCore<P> {
                 self.dispatch(group, now, out, |p, ctx| p.on_snapshot_installed(index, image, puts, ctx));
             }
             NodeEvent::KeysIndexed { group, block } => self.dispatch(group, now, out, |p, _| p.on_keys_indexed(block)),
-            NodeEvent::KeysFound { group, question: lookup, found } => {
+            NodeEvent::KeysFound { group, lookup, found } => {
                 self.dispatch(group, now, out, |p, ctx| p.on_keys_found(lookup, found, ctx));
             }
-            NodeEvent::Surveyed { group, held: survey } => {
+            NodeEvent::SegmentsSurveyed { group, survey } => {
                 self.dispatch(group, now, out, |p, ctx| p.on_survey(survey, ctx));
             }
-            NodeEvent::Damaged { group, reason } => {
-                if P::keeps(Rule::DamagedAside) {
+            NodeEvent::StorageDamaged { group, reason } => {
+                if P::enforces(Rule::QuarantineDamaged) {
                     self.dispatch(group, now, out, |p, _| p.local_mut().fail(reason));
                 }
             }
@@ -240,12 +240,12 @@ impl<P: Policy> NodeCore<P> {
     }
 
     /// Sets the bytes that all partitions have queued for the storage thread.
-    pub fn storage_waits(&mut self, bytes: u64) {
+    pub fn set_storage_backlog(&mut self, bytes: u64) {
         self.load.set_storage_backlog(bytes);
     }
 
     /// Sets the snapshots being received, each with the bytes received so far. The next heartbeat reports them.
-    pub fn receives(&mut self, snapshots: Vec<(GroupId, u64)>) {
+    pub fn set_incoming_snapshots(&mut self, snapshots: Vec<(GroupId, u64)>) {
         self.sessions.set_incoming_snapshots(snapshots);
     }
 
@@ -277,7 +277,7 @@ impl<P: Policy> NodeCore<P> {
             node_drain_rate: self.load.drain_rate(),
             partitions,
             shutting_down,
-            disk_space: self.disks.room(),
+            disk_space: self.disks.level(),
             refuses_records: self.disks.refuses_records(now),
             counters: &mut self.counters,
             out,
@@ -387,7 +387,7 @@ impl<P: Policy> NodeCore<P> {
         let windows = self.replicas.iter_live().map(|p| (p.local().group(), key_window_size(p.local())));
         let (keys, max) = (self.load.usage().keys, self.config.limits.node_keys_max);
         for (group, length) in self.key_capacity.windows_to_shrink(keys, max, windows, now) {
-            self.counters.key_cuts += 1;
+            self.counters.key_window_shrinks += 1;
             self.dispatch(group, now, out, |p, ctx| p.request_key_window_shrink(length, ctx));
         }
         if let Some(share) = self.load.entry_cache_share(&self.config.limits, self.replicas.share_count()) {
@@ -403,15 +403,15 @@ impl<P: Policy> NodeCore<P> {
     }
 
     /// Free disk space was measured (B5). Replicas report a change of level at once, so that leaders move elsewhere.
-    fn on_disk_space(&mut self, disks: &[Free], now: BootTime, out: &mut Vec<NodeEffect>) {
-        let thresholds = self.config.limits.marks;
+    fn on_disk_space(&mut self, disks: &[DiskSample], now: BootTime, out: &mut Vec<NodeEffect>) {
+        let thresholds = self.config.limits.disk_thresholds;
         self.sessions.set_free_bytes(disks.first().map_or(0, |disk| disk.bytes));
-        if self.disks.measured(now, disks, &thresholds) {
-            let level = self.disks.room();
-            out.push(NodeEffect::Room(level));
+        if self.disks.update(now, disks, &thresholds) {
+            let level = self.disks.level();
+            out.push(NodeEffect::DiskSpaceChanged(level));
             self.dispatch_all(now, out, |p, _| p.local_mut().set_disk_space(level));
         }
-        out.extend(self.disks.ballast(disks, &thresholds).map(NodeEffect::Ballast));
+        out.extend(self.disks.ballast_action(disks, &thresholds).map(NodeEffect::Ballast));
     }
 
     /// Tells all replicas when the WAL stalls or recovers. A node with a stalled WAL must not lead (B4).
@@ -430,9 +430,9 @@ impl<P: Policy> NodeCore<P> {
         let request = self.leases.next_request(groups, &self.replicas, &mut self.wal, &self.config.timing, now, out);
         let Some(request) = request else { return };
         for item in &request.items {
-            self.dispatch(item.group, now, out, |p, _| p.local_mut().raft_mut().lease_asked(now));
+            self.dispatch(item.group, now, out, |p, _| p.local_mut().raft_mut().on_lease_requested(now));
         }
-        out.push(NodeEffect::session(Observers::All, SessionUp::Lease(request)));
+        out.push(NodeEffect::session(ObserverTarget::All, SessionUp::Lease(request)));
     }
 
     fn report_degraded_peers(&mut self, now: BootTime) {
@@ -449,9 +449,9 @@ impl<P: Policy> NodeCore<P> {
             wal_age: self.wal.queue_age(now),
             disk_ok: self.wal.is_ok(),
             draining: self.shutdown_started.is_some(),
-            room: self.disks.room(),
-            keys_max: self.config.limits.node_keys_max,
-            promised_keys_held: self.load.usage().guaranteed_keys,
+            disk_space: self.disks.level(),
+            key_capacity: self.config.limits.node_keys_max,
+            guaranteed_keys_stored: self.load.usage().guaranteed_keys,
             degraded_peers: self.peers.degraded(),
             ..Heartbeat::default()
         }

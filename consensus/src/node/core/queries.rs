@@ -23,13 +23,13 @@ impl<P: Policy> NodeCore<P> {
 
     /// The cluster's finalized feature level, which every current and future member supports.
     #[must_use]
-    pub const fn level(&self) -> FeatureLevel {
+    pub const fn feature_level(&self) -> FeatureLevel {
         self.sessions.feature_level()
     }
 
     /// Whether a suspect WAL can be trusted again (protocol B2): every replica here is live and has caught up.
     #[must_use]
-    pub fn trusts_its_log(&self, now: BootTime) -> bool {
+    pub fn all_logs_trusted(&self, now: BootTime) -> bool {
         self.replicas.all_logs_trusted(now)
     }
 
@@ -41,8 +41,8 @@ impl<P: Policy> NodeCore<P> {
             leaders: self.replicas.iter_live().filter(|partition| partition.local().is_leader()).count(),
             wal_age: self.wal.queue_age(now),
             disk_ok: self.wal.is_ok(),
-            room: self.disks.room(),
-            nobody_else: self.sessions.has_no_drain_target(),
+            disk_space: self.disks.level(),
+            no_drain_target: self.sessions.has_no_drain_target(),
             pending_bytes: self.load.usage().pending_bytes,
             quarantined: self.groups().filter(|group| self.replicas.live(*group).is_none()).collect(),
             counters: self.counters,
@@ -79,13 +79,13 @@ impl<P: Policy> NodeCore<P> {
 
     /// How long publishes have been held back for a planned handoff (protocol H2).
     #[must_use]
-    pub fn held_for(&self, group: GroupId, now: BootTime) -> Duration {
+    pub fn handoff_elapsed(&self, group: GroupId, now: BootTime) -> Duration {
         self.replicas.live(group).map_or(Duration::ZERO, |partition| partition.handoff_elapsed(now))
     }
 
     /// The term and the permit epoch in which the replica leads.
     #[must_use]
-    pub fn leads(&self, group: GroupId) -> Option<(Term, PermitEpoch)> {
+    pub fn leadership(&self, group: GroupId) -> Option<(Term, PermitEpoch)> {
         self.raft(group).filter(|raft| raft.role() == Role::Leader).map(|raft| (raft.term(), raft.won_epoch()))
     }
 
@@ -97,14 +97,14 @@ impl<P: Policy> NodeCore<P> {
 
     /// The voter sets of which the replica needs a majority: two during a joint configuration (protocol C2).
     #[must_use]
-    pub fn electorates(&self, group: GroupId) -> Vec<Vec<ReplicaId>> {
-        self.raft(group).map(|raft| raft.electorates()).unwrap_or_default()
+    pub fn voter_sets(&self, group: GroupId) -> Vec<Vec<ReplicaId>> {
+        self.raft(group).map(|raft| raft.voter_sets()).unwrap_or_default()
     }
 
     /// The voter sets that may have committed the applied entry at `index`.
     #[must_use]
-    pub fn electorates_at(&self, group: GroupId, index: LogIndex) -> Vec<Vec<ReplicaId>> {
-        self.raft(group).map(|raft| raft.electorates_at(index)).unwrap_or_default()
+    pub fn voter_sets_at(&self, group: GroupId, index: LogIndex) -> Vec<Vec<ReplicaId>> {
+        self.raft(group).map(|raft| raft.voter_sets_at(index)).unwrap_or_default()
     }
 
     /// The state machine's high watermark, and its digest there.
@@ -115,7 +115,7 @@ impl<P: Policy> NodeCore<P> {
 
     /// The state machine's applied index, low watermark and high watermark.
     #[must_use]
-    pub fn range(&self, group: GroupId) -> Option<(LogIndex, Offset, Offset)> {
+    pub fn applied_range(&self, group: GroupId) -> Option<(LogIndex, Offset, Offset)> {
         self.state_machine(group).map(|state| (state.applied().0, state.low_watermark(), state.high_watermark()))
     }
 }

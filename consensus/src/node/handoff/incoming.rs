@@ -6,7 +6,7 @@ use quorate_proto::batch::BatchView;
 use quorate_proto::ids::ReplicaId;
 use quorate_proto::time::BootTime;
 
-use crate::envelope::{Forwarded, ForwardedPublish, Lane};
+use crate::envelope::{Forwarded, ForwardedPublish, TrafficClass};
 use crate::node::context::Context;
 use crate::node::event::Publish;
 use crate::node::handoff::DEADLINE;
@@ -85,7 +85,7 @@ impl IncomingHandoff {
 /// Sends the answers to forwarded publishes back to the replicas that forwarded them.
 pub(crate) fn send_answers<P: Policy>(answers: &mut ForwardedAnswers, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
     for (to, answers) in answers.take_unsent() {
-        let forwarded = Box::new(Forwarded { publishes: Vec::new(), answers });
-        local.send_payload(to, Lane::Bulk, ctx, |envelope| envelope.forwarded = Some(forwarded));
+        let forwarded = Box::new(Forwarded { publishes: Vec::new(), responses: answers });
+        local.send_payload(to, TrafficClass::Bulk, ctx, |envelope| envelope.forwarded = Some(forwarded));
     }
 }

@@ -8,7 +8,7 @@ use quorate_proto::ids::{NodeId, ReplicaId, Term, Ticket};
 use quorate_proto::time::BootTime;
 
 use crate::effect::Note;
-use crate::envelope::{Forwarded, ForwardedAnswer, ForwardedPublish, Lane};
+use crate::envelope::{Forwarded, ForwardedPublish, ForwardedResponse, TrafficClass};
 use crate::node::context::Context;
 use crate::node::event::Publish;
 use crate::node::handoff::DEADLINE;
@@ -53,7 +53,7 @@ struct Transfer {
 impl Transfer {
     /// Whether the replica still leads, and must stop even if the handoff fails (S4).
     fn is_forced(&self) -> bool {
-        self.stage == Stage::Committing && self.permit.planned.is_some_and(|planned| planned.forced)
+        self.stage == Stage::Committing && self.permit.handoff.is_some_and(|planned| planned.forced)
     }
 
     fn in_forwarding_period(&self, now: BootTime) -> bool {
@@ -79,8 +79,8 @@ impl Transfer {
                 bytes += publish.batch.len();
                 publishes.push(to_forwarded(publish, ctx.now));
             }
-            let forwarded = Box::new(Forwarded { publishes, answers: Vec::new() });
-            local.send_payload(winner, Lane::Bulk, ctx, |envelope| envelope.forwarded = Some(forwarded));
+            let forwarded = Box::new(Forwarded { publishes, responses: Vec::new() });
+            local.send_payload(winner, TrafficClass::Bulk, ctx, |envelope| envelope.forwarded = Some(forwarded));
         }
     }
 }
@@ -106,12 +106,12 @@ impl OutgoingHandoff {
 
     /// Starts a handoff if `permit` plans one from this replica's current term.
     pub(crate) fn on_permit<P: Policy>(&mut self, permit: &Permit, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
-        let Some(planned) = permit.planned else { return };
+        let Some(planned) = permit.handoff else { return };
         let is_source = planned.from == local.id() && local.serving_term(ctx.now) == Some(planned.term);
         if !is_source || self.is_active() || local.node_of(permit.candidate).is_none() {
             return;
         }
-        if local.raft().is_lost(permit.candidate) {
+        if local.raft().is_disconnected(permit.candidate) {
             // The target died while its permit was in transit.
             report_failure(TARGET_GONE, planned.forced, local, ctx);
             return;
@@ -169,7 +169,7 @@ impl OutgoingHandoff {
             self.0 = None;
             return false;
         }
-        let caught_up = local.raft().has_flushed(transfer.permit.candidate) >= Some(local.raft().last_index());
+        let caught_up = local.raft().match_index(transfer.permit.candidate) >= Some(local.raft().last_index());
         if !caught_up || in_flight {
             return false;
         }
@@ -190,7 +190,7 @@ impl OutgoingHandoff {
         let Some(transfer) = self.0.as_mut().filter(|t| t.stage != Stage::Committing) else { return };
         if local.is_leader() {
             // The target did not take over and this replica was elected again. It admits the publishes once it serves.
-            if local.raft().serving(ctx.now) {
+            if local.raft().is_serving(ctx.now) {
                 let held = std::mem::take(&mut transfer.held);
                 // They must not count against their own admission.
                 ctx.node_usage.pending_bytes = ctx.node_usage.pending_bytes.saturating_sub(transfer.held_bytes);
@@ -218,7 +218,7 @@ impl OutgoingHandoff {
     /// Relays the new leader's answers to the clients.
     pub(crate) fn on_answers<P: Policy>(
         &mut self,
-        answers: Vec<ForwardedAnswer>,
+        answers: Vec<ForwardedResponse>,
         publisher: &mut Publisher,
         local: &mut LocalReplica<P>,
         ctx: &mut Context<'_>,
@@ -241,7 +241,7 @@ impl OutgoingHandoff {
     ) {
         let Some(transfer) = &self.0 else { return };
         let deadline = if transfer.is_forced() { FORCED_DEADLINE } else { DEADLINE };
-        if ctx.now.since(transfer.started) < deadline || !P::keeps(Rule::HandoffDeadline) {
+        if ctx.now.since(transfer.started) < deadline || !P::enforces(Rule::HandoffDeadline) {
             return;
         }
         let why = match transfer.stage {
@@ -312,7 +312,7 @@ fn refuse_lost<P: Policy>(
     ctx: &mut Context<'_>,
 ) {
     for ticket in tickets {
-        let refusal = refuse::handoff_failed(local.assignment(), local.leader_node()).of_unknown_fate();
+        let refusal = refuse::handoff_failed(local.assignment(), local.leader_node()).with_unknown_outcome();
         publisher.answer(ticket, Err(refusal), local, ctx);
     }
 }

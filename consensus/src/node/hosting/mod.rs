@@ -20,7 +20,7 @@ use crate::node::partition_replica::PartitionReplica;
 use crate::node::refuse;
 use crate::node::status::PartitionStatus;
 use crate::policy::Policy;
-use crate::replica::{bootstrap, learner, Quarantine};
+use crate::replica::{bootstrap, empty_learner, Quarantine};
 use crate::timing::Timing;
 use rng::SplitMix;
 
@@ -29,7 +29,7 @@ const FIRST_CONFIG: ConfigVersion = ConfigVersion(1);
 
 /// The members with which a partition was created: all except one that is joining.
 #[must_use]
-pub fn first_members(assignment: &Assignment) -> Vec<ReplicaId> {
+pub fn initial_members(assignment: &Assignment) -> Vec<ReplicaId> {
     let joining = assignment.change.map(|change| change.add);
     assignment.members.iter().map(|(replica, _)| *replica).filter(|replica| Some(*replica) != joining).collect()
 }
@@ -208,7 +208,7 @@ impl<P: Policy> HostedReplicas<P> {
         }
         let create = |log, suspect_log| StartPlan::Create(Box::new(InitialState { log, image: None, suspect_log }));
         match assignment.change.filter(|change| change.add == assignment.replica) {
-            Some(change) if change.phase != ChangePhase::Promote => create(learner(), false),
+            Some(change) if change.phase != ChangePhase::Promote => create(empty_learner(), false),
             Some(_) => StartPlan::Quarantine("its data are not here, and it may have voted already".to_owned()),
             None if assignment.config_version > FIRST_CONFIG => StartPlan::Quarantine(format!(
                 "its data are not here, and {} is not its first membership",
@@ -216,7 +216,7 @@ impl<P: Policy> HostedReplicas<P> {
             )),
             None => {
                 let log_was_lost = config.log_lost || config.lost_groups.contains(&assignment.group);
-                create(bootstrap(&first_members(assignment)), log_was_lost)
+                create(bootstrap(&initial_members(assignment)), log_was_lost)
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_proto::control::{ElectionMarks, LastServed};
+use quorate_proto::control::{FailoverTimings, LastServed};
 use quorate_proto::ids::{GroupId, LogIndex, PermitEpoch, Term};
 use quorate_proto::time::BootTime;
 
@@ -155,7 +155,7 @@ impl ElectionTimings {
     }
 
     /// A publish was acknowledged. The first one after an election completes the timings.
-    pub(crate) fn on_acknowledged(&mut self, group: GroupId, now: BootTime) -> Option<ElectionMarks> {
+    pub(crate) fn on_acknowledged(&mut self, group: GroupId, now: BootTime) -> Option<FailoverTimings> {
         let election = self.election.take()?;
         let ready = election.noop.max(election.lease).unwrap_or(election.elected);
         let limit = if election.planned { IDLE_AFTER_HANDOFF } else { IDLE_AFTER };
@@ -166,7 +166,7 @@ impl ElectionTimings {
 
     /// Completes the timings if the leader can serve and no client was waiting for it. The first acknowledgement then
     /// counts as immediate.
-    pub(crate) fn finish_if_idle(&mut self, group: GroupId, now: BootTime) -> Option<ElectionMarks> {
+    pub(crate) fn finish_if_idle(&mut self, group: GroupId, now: BootTime) -> Option<FailoverTimings> {
         let election = self.election.as_ref().filter(|election| election.first_publish.is_none())?;
         let ready = election.noop?.max(election.lease?);
         if now.since(ready) <= IDLE_AFTER {
@@ -184,9 +184,9 @@ impl ElectionTimings {
 }
 
 impl Election {
-    fn report(&self, group: GroupId, first_ack: Duration) -> ElectionMarks {
+    fn report(&self, group: GroupId, first_ack: Duration) -> FailoverTimings {
         let since = |at: Option<BootTime>| at.map_or(Duration::ZERO, |at| at.since(self.permitted));
-        ElectionMarks {
+        FailoverTimings {
             group,
             term: self.term,
             permit_epoch: self.epoch,
@@ -194,7 +194,9 @@ impl Election {
             noop_committed: since(self.noop),
             lease: since(self.lease),
             first_ack,
-            served: self.served.map(|(at, waited)| LastServed { last_us: at.micros_after(self.permitted), waited }),
+            last_served: self
+                .served
+                .map(|(at, waited)| LastServed { last_us: at.micros_after(self.permitted), waited }),
         }
     }
 }
@@ -219,7 +221,7 @@ mod tests {
         assert_eq!(report.noop_committed, Duration::from_millis(5));
         assert_eq!(report.lease, Duration::from_millis(6));
         assert_eq!(report.first_ack, Duration::from_millis(10));
-        assert_eq!(report.served, Some(LastServed { last_us: -6_000, waited: true }));
+        assert_eq!(report.last_served, Some(LastServed { last_us: -6_000, waited: true }));
         assert_eq!(timings.on_acknowledged(GroupId(2), BootTime(21 * MS)), None);
     }
 
@@ -228,7 +230,7 @@ mod tests {
         let mut timings = ElectionTimings::default();
         let report = |timings: &mut ElectionTimings| {
             timings.on_elected(Term(7), PermitEpoch(3), false, BootTime(900 * MS));
-            let served = timings.on_acknowledged(GroupId(2), BootTime(901 * MS)).and_then(|report| report.served);
+            let served = timings.on_acknowledged(GroupId(2), BootTime(901 * MS)).and_then(|report| report.last_served);
             served.map(|served| served.last_us / 1_000 + 900)
         };
         timings.on_flushed(LogIndex(5), BootTime(10 * MS));
@@ -282,7 +284,7 @@ mod tests {
             let mut timings = ElectionTimings::default();
             timings.on_elected(Term(7), PermitEpoch(3), false, BootTime(20_000 * MS));
             timings.date_outage(BootTime(created * MS), BootTime(10_000 * MS));
-            timings.on_acknowledged(GroupId(2), BootTime(20_001 * MS)).and_then(|timings| timings.served)
+            timings.on_acknowledged(GroupId(2), BootTime(20_001 * MS)).and_then(|timings| timings.last_served)
         };
         assert_eq!(served(10_002), Some(LastServed { last_us: -10_000_000, waited: true }));
         assert_eq!([served(19_000), served(1_000)], [None, None], "an idle partition, or a wrong clock");

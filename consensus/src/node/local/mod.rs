@@ -8,16 +8,16 @@ pub(crate) mod election_timings;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quorate_proto::control::{Assignment, LeaseItem, LeaseVerdict, Role, Room, SessionUp};
+use quorate_proto::control::{Assignment, DiskSpace, LeaseItem, LeaseVerdict, Role, SessionUp};
 use quorate_proto::entry::EntryTime;
 use quorate_proto::ids::{GroupId, LogIndex, NodeId, PersistId, ReplicaId, Term};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 use raft::eraftpb::{Message, MessageType};
 
-use crate::effect::{Note, PersistWrite, ReplicaEffect, Restored};
-use crate::envelope::{Envelope, Lane};
-use crate::node::config::{MachineImage, NodeConfig};
+use crate::effect::{Note, PersistWrite, RecoveredLog, ReplicaEffect};
+use crate::envelope::{Envelope, TrafficClass};
+use crate::node::config::{NodeConfig, StateMachineImage};
 use crate::node::context::Context;
 use crate::node::effect::{NodeEffect, View};
 use crate::node::refuse;
@@ -25,16 +25,16 @@ use crate::node::stored::{encode_assignment, restore_state_machine, ASSIGNMENT};
 use crate::node::time::log_clock::{self, LogClock};
 use crate::partition::Partition;
 use crate::policy::Policy;
-use crate::replica::{without_records, Mode, Quarantine, Replica, ReplicaConfig, CACHE_BYTES};
+use crate::replica::{truncate_at_records, Mode, Quarantine, Replica, ReplicaConfig, CACHE_BYTES};
 use crate::small_map::SmallMap;
 use election_timings::ElectionTimings;
 
 /// The state from which a replica starts: recovered from disk, or empty.
 #[derive(Debug)]
 pub(crate) struct InitialState {
-    pub(crate) log: Restored,
+    pub(crate) log: RecoveredLog,
     /// The newest checkpoint, if there is one.
-    pub(crate) image: Option<MachineImage>,
+    pub(crate) image: Option<StateMachineImage>,
     /// The log may have lost flushed entries (B2).
     pub(crate) suspect_log: bool,
 }
@@ -98,7 +98,7 @@ impl<P: Policy> LocalReplica<P> {
     ) -> Result<Self, Quarantine> {
         let state_machine = match image {
             Some(image) => restore_state_machine(&assignment, image, config.seed)?,
-            None => Partition::new(refuse::subject(&assignment), log.compacted).seeded(config.seed),
+            None => Partition::new(refuse::subject(&assignment), log.compacted).with_seed(config.seed),
         };
         let checkpoint = state_machine.applied().0;
         if checkpoint != log.applied {
@@ -244,7 +244,7 @@ impl<P: Policy> LocalReplica<P> {
 
     /// The term in which this replica leads, unless it is fenced (F1).
     pub(crate) fn serving_term(&self, now: BootTime) -> Option<Term> {
-        self.leader_term.filter(|_| self.raft.serving(now))
+        self.leader_term.filter(|_| self.raft.is_serving(now))
     }
 
     /// The leader's node, which can be this one.
@@ -265,12 +265,12 @@ impl<P: Policy> LocalReplica<P> {
         if !self.is_leader() {
             // Every leadership ends with a release.
             let released = self.release.map(|release| ctx.now.since(release.at));
-            return Err(self.not_leader_refusal().released(released));
+            return Err(self.not_leader_refusal().released_ago(released));
         }
         if ctx.shutting_down {
             return Err(refuse::shutting_down(&self.assignment, ctx.node()));
         }
-        if !self.raft.serving(ctx.now) {
+        if !self.raft.is_serving(ctx.now) {
             return Err(self.fenced_refusal(ctx));
         }
         Ok(())
@@ -278,10 +278,10 @@ impl<P: Policy> LocalReplica<P> {
 
     /// Refuses writes if this node's disk is nearly full, or if a majority of the replicas would not append them (B5).
     pub(crate) fn check_disk_space(&self, ctx: &Context<'_>) -> Result<(), Refusal> {
-        if ctx.disk_space != Room::Ample {
+        if ctx.disk_space != DiskSpace::Sufficient {
             return Err(refuse::storage_full(&self.assignment, ctx.node(), ctx.disk_space));
         }
-        if !self.raft.majority_has_room() {
+        if !self.raft.majority_has_disk_space() {
             return Err(refuse::replicas_full(&self.assignment));
         }
         Ok(())
@@ -345,7 +345,7 @@ impl<P: Policy> LocalReplica<P> {
     pub(crate) fn release_notice(&self, now: BootTime) -> Option<SessionUp> {
         let Release { term, for_fence, stalled_since, .. } = self.release?;
         let stalled_for = stalled_since.map(|since| now.since(since)).unwrap_or_default();
-        Some(SessionUp::Release { group: self.group(), replica: self.id(), term, for_fence, stood: stalled_for })
+        Some(SessionUp::Release { group: self.group(), replica: self.id(), term, for_fence, flush_stall: stalled_for })
     }
 
     /// The lease to request now.
@@ -358,10 +358,10 @@ impl<P: Policy> LocalReplica<P> {
         match verdict {
             LeaseVerdict::Granted => {
                 self.election.on_lease(term, now);
-                self.raft.lease_granted(now, term, sent, &mut self.effects);
+                self.raft.on_lease_granted(now, term, sent, &mut self.effects);
             }
-            LeaseVerdict::Superseded => self.raft.lease_superseded(now, term, &mut self.effects),
-            LeaseVerdict::NotNow => {}
+            LeaseVerdict::Superseded => self.raft.on_lease_superseded(now, term, &mut self.effects),
+            LeaseVerdict::RetryLater => {}
         }
     }
 
@@ -372,7 +372,7 @@ impl<P: Policy> LocalReplica<P> {
             return;
         }
         if let Some(timings) = self.election.finish_if_idle(self.assignment.group, ctx.now) {
-            ctx.send_to_observers(SessionUp::Phases(timings));
+            ctx.send_to_observers(SessionUp::FailoverTimings(timings));
         }
     }
 }
@@ -389,7 +389,7 @@ impl<P: Policy> LocalReplica<P> {
         while self.writes.front().is_some_and(|(first, _)| *first <= id) {
             self.writes.pop_front();
         }
-        self.raft.persisted(now, id, &mut self.effects);
+        self.raft.on_persisted(now, id, &mut self.effects);
         let flushed = self.raft.persisted_index();
         self.election.on_flushed(flushed, now);
         flushed
@@ -402,7 +402,7 @@ impl<P: Policy> LocalReplica<P> {
 
     /// The WAL has stalled or recovered (B4). A stalled leader stops serving, so that another replica can lead.
     pub(crate) fn set_wal_stalled(&mut self, stalled: bool, now: BootTime) {
-        self.raft.hold_serving(now, stalled, &mut self.effects);
+        self.raft.suspend_serving(now, stalled, &mut self.effects);
         if stalled && self.is_leader() {
             self.release_leadership("wal stall", now);
         }
@@ -410,8 +410,8 @@ impl<P: Policy> LocalReplica<P> {
     }
 
     /// The level of free disk space has changed (B5).
-    pub(crate) fn set_disk_space(&mut self, disk_space: Room) {
-        self.raft.set_room(disk_space);
+    pub(crate) fn set_disk_space(&mut self, disk_space: DiskSpace) {
+        self.raft.set_disk_space(disk_space);
         self.request_report();
     }
 
@@ -432,7 +432,7 @@ impl<P: Policy> LocalReplica<P> {
     /// Adopts and persists a newer assignment of this replica.
     pub(crate) fn reassign(&mut self, assignment: Assignment, ctx: &mut Context<'_>) {
         self.nodes = assignment.members.iter().copied().collect();
-        self.raft.store(ctx.now, vec![(ASSIGNMENT, encode_assignment(&assignment))], &mut self.effects);
+        self.raft.persist_pairs(ctx.now, vec![(ASSIGNMENT, encode_assignment(&assignment))], &mut self.effects);
         self.assignment = assignment;
         self.update_view(ctx);
         self.request_report();
@@ -446,9 +446,9 @@ impl<P: Policy> LocalReplica<P> {
     }
 
     /// Sends a Raft message. It is dropped if the receiver's node is unknown; Raft tolerates lost messages.
-    pub(crate) fn send(&self, lane: Lane, envelope: Box<Envelope>, ctx: &mut Context<'_>) {
+    pub(crate) fn send(&self, class: TrafficClass, envelope: Box<Envelope>, ctx: &mut Context<'_>) {
         if let Some(node) = self.nodes.get(envelope.to) {
-            ctx.out.push(NodeEffect::Send { node, lane, envelope });
+            ctx.out.push(NodeEffect::Send { node, class, envelope });
         }
     }
 
@@ -456,7 +456,7 @@ impl<P: Policy> LocalReplica<P> {
     pub(crate) fn send_payload(
         &self,
         to: ReplicaId,
-        lane: Lane,
+        class: TrafficClass,
         ctx: &mut Context<'_>,
         fill: impl FnOnce(&mut Envelope),
     ) {
@@ -464,9 +464,9 @@ impl<P: Policy> LocalReplica<P> {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgHup);
         (message.from, message.to) = (self.id().0, to.0);
-        let mut envelope = Box::new(self.raft.carrier(message));
+        let mut envelope = Box::new(self.raft.envelope(message));
         fill(&mut envelope);
-        ctx.out.push(NodeEffect::Send { node, lane, envelope });
+        ctx.out.push(NodeEffect::Send { node, class, envelope });
     }
 
     /// Splits the borrow for the quiescent path, which sends directly instead of queuing effects.
@@ -478,7 +478,7 @@ impl<P: Policy> LocalReplica<P> {
     pub(crate) fn update_last_heard(&mut self, last_heard: &BTreeMap<NodeId, BootTime>) {
         for (replica, node) in self.nodes.iter() {
             if let Some(at) = last_heard.get(&node) {
-                self.raft.peer_heard(*at, replica);
+                self.raft.on_peer_frame(*at, replica);
             }
         }
     }
@@ -486,14 +486,14 @@ impl<P: Policy> LocalReplica<P> {
     /// The connection to `node` broke.
     pub(crate) fn on_peer_lost(&mut self, node: NodeId, now: BootTime) {
         for (replica, _) in self.nodes.iter().filter(|(id, on)| *on == node && *id != self.assignment.replica) {
-            self.raft.peer_lost(now, replica, &mut self.effects);
+            self.raft.on_peer_disconnected(now, replica, &mut self.effects);
         }
     }
 
     /// Checks that a message is for this replica and comes from a member (M3). Replica IDs only grow, so a sender above
     /// all known IDs is a new member, and its node is learned from the message.
     pub(crate) fn check_addresses(&mut self, from: NodeId, envelope: &Envelope) -> Result<(), &'static str> {
-        if let Some(why) = self.raft.stranger(envelope) {
+        if let Some(why) = self.raft.stale_reason(envelope) {
             return Err(why);
         }
         if self.nodes.get(envelope.from).is_none() {
@@ -523,7 +523,7 @@ impl<P: Policy> LocalReplica<P> {
                 ctx.note(self.group(), Note::Dropped("snapshot while the disk is full"));
                 return false;
             }
-            without_records(&mut envelope.message);
+            truncate_at_records(&mut envelope.message);
         }
         if is_append && self.raft.committed() == self.raft.last_index() {
             self.election.on_fully_committed(ctx.now);
@@ -555,7 +555,7 @@ impl<P: Policy> LocalReplica<P> {
 
     /// The state machine has applied an entry with a timestamp, or was replaced by a snapshot.
     pub(crate) fn on_log_time_advanced(&mut self, now: BootTime) {
-        self.clock.on_applied(self.state_machine.log_time(), self.state_machine.ageing_stopped(), now);
+        self.clock.on_applied(self.state_machine.log_time(), self.state_machine.expiry_paused(), now);
     }
 }
 

@@ -25,7 +25,7 @@ impl<P: Policy> PartitionReplica<P> {
         let (group, local) = (self.local.group(), &mut self.local);
         match effect {
             ReplicaEffect::Persist(write) => local.persist(write, ctx),
-            ReplicaEffect::Send { lane, envelope } => local.send(lane, envelope, ctx),
+            ReplicaEffect::Send { class, envelope } => local.send(class, envelope, ctx),
             ReplicaEffect::Apply(entries) => {
                 self.apply_queue.push(entries);
                 self.apply_committed(ctx);
@@ -35,17 +35,19 @@ impl<P: Policy> PartitionReplica<P> {
                 self.snapshots.install(group, index, term, data, ctx);
             }
             ReplicaEffect::Fetch { from, to, max_bytes } => {
-                ctx.out.push(NodeEffect::Fetch { group, from, to, max_bytes });
+                ctx.out.push(NodeEffect::FetchEntries { group, from, to, max_bytes });
             }
             ReplicaEffect::BuildSnapshot { to } => self.snapshots.build(to, &mut self.checkpoints, local, ctx),
             ReplicaEffect::ReadReady { read, index } => {
                 self.reader.on_confirmed(read, index, &mut self.key_index, local, ctx);
             }
-            ReplicaEffect::ReadLost { read } => self.reader.on_lost(read, local, ctx),
+            ReplicaEffect::ReadFailed { read } => self.reader.on_lost(read, local, ctx),
             ReplicaEffect::RoleChanged { role, term, leader } => self.on_role_changed(role, term, leader, ctx),
             ReplicaEffect::ServeUntil(until) => ctx.out.push(NodeEffect::ServeUntil { group, until }),
             ReplicaEffect::Released { term, for_fence } => local.on_released(term, for_fence, ctx),
-            ReplicaEffect::AskPermit => ctx.send_to_observers(SessionUp::AskPermit { group, replica: local.id() }),
+            ReplicaEffect::RequestPermit => {
+                ctx.send_to_observers(SessionUp::RequestPermit { group, replica: local.id() })
+            }
             ReplicaEffect::ReportNow => local.request_report(),
             ReplicaEffect::Quarantine(reason) => local.fail(reason),
             ReplicaEffect::Note(note) => {
@@ -73,7 +75,7 @@ impl<P: Policy> PartitionReplica<P> {
         self.publisher.on_applied(&mut results, local, ctx);
         self.resolver.on_applied(&results, local, ctx);
         if let Some(last) = results.last() {
-            local.step(|raft, out| raft.applied(ctx.now, last.index, out));
+            local.step(|raft, out| raft.on_applied(ctx.now, last.index, out));
         }
         self.reader.answer_ready(&mut self.key_index, local, ctx);
     }

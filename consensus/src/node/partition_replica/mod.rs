@@ -19,9 +19,9 @@ use crate::node::apply::checkpoints::Checkpoints;
 use crate::node::apply::key_index::KeyIndexClient;
 use crate::node::apply::queue::ApplyQueue;
 use crate::node::apply::snapshots::Snapshots;
-use crate::node::config::{MachineImage, NodeConfig};
+use crate::node::config::{NodeConfig, StateMachineImage};
 use crate::node::context::Context;
-use crate::node::effect::{KeyQuestion, NodeEffect};
+use crate::node::effect::{KeyLookupId, NodeEffect};
 use crate::node::event::{Publish, Resolve};
 use crate::node::handoff::incoming::{self, IncomingHandoff};
 use crate::node::handoff::outgoing::OutgoingHandoff;
@@ -33,8 +33,8 @@ use crate::node::publish::resolves::Resolver;
 use crate::node::read::{Query, Reader};
 use crate::node::retention::clock_jumps::ClockJumpRecorder;
 use crate::node::retention::key_window::KeyWindowResizer;
-use crate::node::retention::segments::{Held, LogTrimmer};
-use crate::partition::{KeyBlock, KeysFound};
+use crate::node::retention::segments::{LogTrimmer, SegmentSurvey};
+use crate::partition::{KeyBlock, KeyIndexResults};
 use crate::policy::Policy;
 use crate::replica::{Quarantine, SnapshotImage};
 use quiescence::WakeState;
@@ -223,7 +223,7 @@ impl<P: Policy> PartitionReplica<P> {
 /// Events from peers and observers.
 impl<P: Policy> PartitionReplica<P> {
     pub(crate) fn receive(&mut self, mut envelope: Envelope, ctx: &mut Context<'_>) {
-        let (from, to, shrink_to) = (envelope.from, envelope.to, envelope.cut_keys_to);
+        let (from, to, shrink_to) = (envelope.from, envelope.to, envelope.shrink_keys_to);
         let forwarded = envelope.forwarded.take();
         if !self.local.receive(envelope, self.apply_queue.bytes(), ctx) {
             return;
@@ -232,7 +232,7 @@ impl<P: Policy> PartitionReplica<P> {
             self.key_window.shrink(length, self.outgoing.is_active(), &mut self.local, ctx);
         }
         if let Some(forwarded) = forwarded.filter(|_| to == self.local.id()) {
-            self.outgoing.on_answers(forwarded.answers, &mut self.publisher, &mut self.local, ctx);
+            self.outgoing.on_answers(forwarded.responses, &mut self.publisher, &mut self.local, ctx);
             self.incoming.receive(from, forwarded.publishes, self.publisher.forwarded_answers(), &self.local, ctx);
         }
     }
@@ -244,10 +244,10 @@ impl<P: Policy> PartitionReplica<P> {
 
     pub(crate) fn on_permit(&mut self, permit: Permit, ctx: &mut Context<'_>) {
         if permit.candidate == self.local.id() && permit.candidate_incarnation == ctx.config.hello.incarnation {
-            self.local.election_timings().on_permit(permit.epoch, permit.planned.is_some(), ctx.now);
+            self.local.election_timings().on_permit(permit.epoch, permit.handoff.is_some(), ctx.now);
         }
         self.outgoing.on_permit(&permit, &mut self.local, ctx);
-        self.local.step(|raft, out| raft.permit(ctx.now, permit, out));
+        self.local.step(|raft, out| raft.on_permit(ctx.now, permit, out));
     }
 
     pub(crate) fn on_assignment(&mut self, assignment: Assignment, ctx: &mut Context<'_>) {
@@ -271,7 +271,7 @@ impl<P: Policy> PartitionReplica<P> {
 
     /// The WAL has failed (B3). The replica stops for good, so all requests are answered now.
     pub(crate) fn on_wal_poisoned(&mut self, ctx: &mut Context<'_>) {
-        self.local.step(|raft, out| raft.wal_poisoned(ctx.now, out));
+        self.local.step(|raft, out| raft.on_wal_failed(ctx.now, out));
         self.execute_effects(ctx);
         self.end_leadership(None, ctx);
         self.local.request_report();
@@ -296,14 +296,14 @@ impl<P: Policy> PartitionReplica<P> {
     pub(crate) fn on_snapshot_installed(
         &mut self,
         index: LogIndex,
-        image: MachineImage,
+        image: StateMachineImage,
         puts: Vec<(&'static str, Bytes)>,
         ctx: &mut Context<'_>,
     ) {
         self.snapshots.on_installed(index, image, puts, &mut self.checkpoints, &mut self.local, ctx);
     }
 
-    pub(crate) fn on_survey(&mut self, survey: Held, ctx: &mut Context<'_>) {
+    pub(crate) fn on_survey(&mut self, survey: SegmentSurvey, ctx: &mut Context<'_>) {
         self.trimmer.on_survey(survey, self.outgoing.is_active(), &mut self.local, ctx);
     }
 
@@ -311,7 +311,7 @@ impl<P: Policy> PartitionReplica<P> {
         self.key_index.on_spilled(block, &mut self.local);
     }
 
-    pub(crate) fn on_keys_found(&mut self, lookup: KeyQuestion, found: KeysFound, ctx: &mut Context<'_>) {
+    pub(crate) fn on_keys_found(&mut self, lookup: KeyLookupId, found: KeyIndexResults, ctx: &mut Context<'_>) {
         if self.apply_queue.awaits(lookup) {
             self.apply_queue.on_keys_found(found);
             self.apply_committed(ctx);

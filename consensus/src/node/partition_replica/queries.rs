@@ -31,7 +31,7 @@ impl<P: Policy> PartitionReplica<P> {
         self.local.is_leader()
             && !self.is_busy()
             && !self.publisher.needs_ticks()
-            && !self.local.state_machine().ageing_stopped()
+            && !self.local.state_machine().expiry_paused()
             && !self.local.is_newly_elected()
     }
 
@@ -49,7 +49,7 @@ impl<P: Policy> PartitionReplica<P> {
     pub(crate) fn needs_flush(&self, checkpoint_threshold: u64, limits: &NodeLimits, now: BootTime) -> bool {
         self.publisher.has_queued()
             || !self.resolver.is_empty()
-            || self.checkpoints.is_due(now, checkpoint_threshold, limits.checkpoint_every)
+            || self.checkpoints.is_due(now, checkpoint_threshold, limits.checkpoint_interval)
             || self.local.lease_due(now).is_some()
     }
 
@@ -96,12 +96,12 @@ impl<P: Policy> PartitionReplica<P> {
             config_version: self.local.assignment().config_version,
             change: change_report(&self.local, now),
             low_watermark: state.low_watermark(),
-            oldest: self.trimmer.oldest_record(),
+            oldest_record_time: self.trimmer.oldest_record(),
             keys: state.key_horizon(self.local.log_time(now)),
-            strain: self.publisher.overload_level(),
+            overload: self.publisher.overload_level(),
             stall: self.publisher.stalls().newest(),
             shedding: self.publisher.stalls().is_shedding(),
-            ageing_stopped: state.ageing_stopped(),
+            expiry_paused: state.expiry_paused(),
             ..self.local.raft().report(now)
         }
     }
@@ -116,10 +116,10 @@ impl<P: Policy> PartitionReplica<P> {
             assignment: self.local.assignment().clone(),
             report: self.report(now),
             serve_until: raft.serve_until(),
-            contact_age: raft.contact(now).map(|contact| now.since(contact)),
+            contact_age: raft.quorum_contact(now).map(|contact| now.since(contact)),
             pending_bytes: self.publisher.pending_bytes(),
             pending_requests: self.publisher.pending_requests(),
-            unchecked_bytes: self.checkpoints.tail_bytes(),
+            uncheckpointed_bytes: self.checkpoints.tail_bytes(),
             checkpoint: self.checkpoints.durable(),
         }
     }

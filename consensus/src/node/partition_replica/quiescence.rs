@@ -12,11 +12,11 @@ use quorate_proto::control::ReplicaReport;
 use quorate_proto::ids::NodeId;
 use quorate_proto::time::BootTime;
 
-use crate::envelope::{Envelope, Lane};
+use crate::envelope::{Envelope, TrafficClass};
 use crate::node::effect::NodeEffect;
 use crate::node::local::LocalReplica;
 use crate::policy::Policy;
-use crate::replica::AtRest;
+use crate::replica::QuiescentEffect;
 
 /// A quiescent leader takes a full tick this often, like a follower, for retention, checkpoints and the log clock.
 const FULL_TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -78,13 +78,17 @@ impl WakeState {
         let group = local.group();
         let (raft, nodes) = local.raft_and_nodes();
         let emit = |effect| match effect {
-            AtRest::Nothing => {}
-            AtRest::Send(envelope) => {
-                out.extend(nodes.get(envelope.to).map(|node| NodeEffect::Send { node, lane: Lane::Control, envelope }));
+            QuiescentEffect::Nothing => {}
+            QuiescentEffect::Send(envelope) => {
+                out.extend(nodes.get(envelope.to).map(|node| NodeEffect::Send {
+                    node,
+                    class: TrafficClass::Control,
+                    envelope,
+                }));
             }
-            AtRest::ServeUntil(until) => out.push(NodeEffect::ServeUntil { group, until }),
+            QuiescentEffect::ServeUntil(until) => out.push(NodeEffect::ServeUntil { group, until }),
         };
-        now < self.quiescent_until && !self.flush_queued && raft.tick_at_rest(now, emit)
+        now < self.quiescent_until && !self.flush_queued && raft.tick_quiescent(now, emit)
     }
 }
 
@@ -96,18 +100,20 @@ pub(crate) fn receive_quiescent<P: Policy>(
     now: BootTime,
     out: &mut Vec<NodeEffect>,
 ) -> bool {
-    match local.raft_mut().at_rest(now, envelope) {
+    match local.raft_mut().receive_quiescent(now, envelope) {
         None => return false,
-        Some(AtRest::Nothing) => {}
-        Some(AtRest::Send(envelope)) => out.push(NodeEffect::Send { node, lane: Lane::Control, envelope }),
-        Some(AtRest::ServeUntil(until)) => out.push(NodeEffect::ServeUntil { group: envelope.group, until }),
+        Some(QuiescentEffect::Nothing) => {}
+        Some(QuiescentEffect::Send(envelope)) => {
+            out.push(NodeEffect::Send { node, class: TrafficClass::Control, envelope })
+        }
+        Some(QuiescentEffect::ServeUntil(until)) => out.push(NodeEffect::ServeUntil { group: envelope.group, until }),
     }
     true
 }
 
 /// Whether `report` contains nothing that can change between two ticks merely because time passes.
 pub(crate) fn report_is_stable<P: Policy>(report: &ReplicaReport, local: &LocalReplica<P>) -> bool {
-    let expires = report.leader_silent || report.resigned_for_fence || report.keys.short || report.change.is_some();
+    let expires = report.leader_silent || report.resigned_for_fence || report.keys.shortened || report.change.is_some();
     // A voter that the directory has dropped stops being heard, even if the same nodes are.
     let all_placed = local.raft().voters().into_iter().all(|voter| local.node_of(voter).is_some());
     report.leader.is_some() && all_placed && !expires

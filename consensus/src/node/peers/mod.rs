@@ -33,7 +33,7 @@ impl Peers {
             incarnation: config.hello.incarnation,
             addresses: Vec::new(),
             last_heard: BTreeMap::new(),
-            links: LinkMonitor::new(config.timing.tick / 2, P::keeps(Rule::SlowLinkWitness), now),
+            links: LinkMonitor::new(config.timing.tick / 2, P::enforces(Rule::SlowLinkWitness), now),
         }
     }
 
@@ -105,8 +105,12 @@ impl Peers {
 
     fn send(&self, probes: Outgoing, out: &mut Vec<NodeEffect>) {
         for (node, probe) in probes {
-            let lane = probe.lane();
-            out.push(NodeEffect::Send { node, lane, envelope: Box::new(Envelope::of_probe(self.incarnation, probe)) });
+            let class = probe.traffic_class();
+            out.push(NodeEffect::Send {
+                node,
+                class,
+                envelope: Box::new(Envelope::for_probe(self.incarnation, probe)),
+            });
         }
     }
 }

@@ -50,14 +50,14 @@ impl AdmissionControl {
         let batch = BatchView::parse_verified(publish.batch.clone())
             .map_err(|error| refuse::bad_batch(assignment, error.to_string()))?;
         let header = *batch.header();
-        if !P::keeps(Rule::KeysAtApply) && batch.descriptors().all(|record| self.mutant_keys.contains(&record.key)) {
+        if !P::enforces(Rule::KeysAtApply) && batch.descriptors().all(|record| self.mutant_keys.contains(&record.key)) {
             let (base_offset, count) = (local.state_machine().high_watermark().get(), header.count);
             let receipt =
                 Receipt { base_offset, count, duplicate_batch: true, offsets_known: true, ..Receipt::default() };
             return Ok(Accepted::Duplicate(header, receipt));
         }
         match local.state_machine().admit_as::<P>(&header, pipeline.in_flight()) {
-            Admission::Answer(receipt) => return Ok(Accepted::Duplicate(header, receipt)),
+            Admission::Duplicate(receipt) => return Ok(Accepted::Duplicate(header, receipt)),
             Admission::Refuse(refusal) => return Err(refusal),
             Admission::Append => {}
         }
@@ -66,7 +66,7 @@ impl AdmissionControl {
         }
         local.check_disk_space(ctx)?;
         check_queues(publish.batch.len() as u64, header.priority, pipeline, local, ctx)?;
-        if !P::keeps(Rule::KeysAtApply) {
+        if !P::enforces(Rule::KeysAtApply) {
             self.mutant_keys.extend(batch.descriptors().map(|record| record.key).filter(|key| !key.is_none()));
         }
         Ok(Accepted::New(header))

@@ -6,7 +6,7 @@ use quorate_proto::ids::{ReplicaId, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Receipt;
 
-use crate::envelope::ForwardedAnswer;
+use crate::envelope::ForwardedResponse;
 
 /// Set in the tickets of forwarded publishes, so that they differ from the shell's tickets.
 const FORWARDED_BIT: u64 = 1 << 63;
@@ -17,7 +17,7 @@ pub(crate) struct ForwardedAnswers {
     /// By local ticket: the replica that forwarded the publish, and its ticket there.
     origins: BTreeMap<Ticket, (ReplicaId, Ticket)>,
     last_ticket: u64,
-    unsent: BTreeMap<ReplicaId, Vec<ForwardedAnswer>>,
+    unsent: BTreeMap<ReplicaId, Vec<ForwardedResponse>>,
 }
 
 impl ForwardedAnswers {
@@ -35,14 +35,14 @@ impl ForwardedAnswers {
     }
 
     pub(crate) fn push(&mut self, to: ReplicaId, ticket: Ticket, result: Result<Receipt, Refusal>) {
-        self.unsent.entry(to).or_default().push(ForwardedAnswer { ticket, result });
+        self.unsent.entry(to).or_default().push(ForwardedResponse { ticket, result });
     }
 
     pub(super) fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
     }
 
-    pub(crate) fn take_unsent(&mut self) -> BTreeMap<ReplicaId, Vec<ForwardedAnswer>> {
+    pub(crate) fn take_unsent(&mut self) -> BTreeMap<ReplicaId, Vec<ForwardedResponse>> {
         std::mem::take(&mut self.unsent)
     }
 }

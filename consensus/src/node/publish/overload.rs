@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::control::Strain;
+use quorate_proto::control::OverloadLevel;
 
 use crate::effect::Note;
 use crate::node::context::Context;
@@ -17,23 +17,24 @@ use crate::node::local::LocalReplica;
 use crate::policy::Policy;
 
 /// Each level and the multiple of the threshold at which it begins, highest first.
-const LEVELS: [(Strain, u32); 3] = [(Strain::Core, 4), (Strain::Normal, 2), (Strain::Low, 1)];
+const LEVELS: [(OverloadLevel, u32); 3] =
+    [(OverloadLevel::Core, 4), (OverloadLevel::Normal, 2), (OverloadLevel::Low, 1)];
 
-fn next_level(current: Strain, lag: Duration, threshold: Duration) -> Strain {
+fn next_level(current: OverloadLevel, lag: Duration, threshold: Duration) -> OverloadLevel {
     let reached = LEVELS.iter().find(|(_, times)| lag >= threshold * *times);
     let kept = LEVELS.iter().find(|(level, times)| *level <= current && lag * 2 >= threshold * *times);
-    reached.max(kept).map_or(Strain::None, |(level, _)| *level)
+    reached.max(kept).map_or(OverloadLevel::None, |(level, _)| *level)
 }
 
 /// The priorities that one leader currently refuses.
 #[derive(Debug, Default)]
 pub(super) struct LoadShedder {
-    level: Strain,
+    level: OverloadLevel,
     lag: Duration,
 }
 
 impl LoadShedder {
-    pub(super) fn level(&self) -> Strain {
+    pub(super) fn level(&self) -> OverloadLevel {
         self.level
     }
 
@@ -50,7 +51,7 @@ impl LoadShedder {
             local.request_report();
             // A replica that stepped down has not caught up, so it does not announce a recovery.
             if local.is_leader() {
-                ctx.note(local.group(), Note::Strained(level));
+                ctx.note(local.group(), Note::OverloadChanged(level));
             }
         }
     }
@@ -63,13 +64,17 @@ mod tests {
     #[test]
     fn the_lowest_priority_goes_first_and_comes_back_last() {
         let threshold = Duration::from_millis(500);
-        let mut level = Strain::None;
+        let mut level = OverloadLevel::None;
         let waited = [0, 499, 500, 999, 1_000, 1_999, 2_000, 1_000, 999, 500, 499, 250, 249, 0];
         let levels = waited.map(|ms| {
             level = next_level(level, Duration::from_millis(ms), threshold);
             level.number()
         });
         assert_eq!(levels, [0, 0, 1, 1, 2, 2, 3, 3, 2, 2, 1, 1, 0, 0]);
-        assert_eq!(next_level(Strain::Core, Duration::ZERO, threshold), Strain::None, "all at once when nothing waits");
+        assert_eq!(
+            next_level(OverloadLevel::Core, Duration::ZERO, threshold),
+            OverloadLevel::None,
+            "all at once when nothing waits"
+        );
     }
 }

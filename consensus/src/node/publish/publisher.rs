@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_proto::batch::BatchHeader;
-use quorate_proto::control::{SessionUp, Strain};
+use quorate_proto::control::{OverloadLevel, SessionUp};
 use quorate_proto::entry::BatchMeta;
 use quorate_proto::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
@@ -143,7 +143,7 @@ impl Publisher {
         let committed = result.is_ok();
         match self.forwarded.take_origin(ticket) {
             Some((replica, ticket)) => self.forwarded.push(replica, ticket, result),
-            None => ctx.out.push(NodeEffect::Answer { ticket, result }),
+            None => ctx.out.push(NodeEffect::PublishAnswer { ticket, result }),
         }
         if !committed {
             ctx.counters.refused += 1;
@@ -152,7 +152,7 @@ impl Publisher {
         ctx.counters.committed += 1;
         let group = local.group();
         if let Some(timings) = local.election_timings().on_acknowledged(group, ctx.now) {
-            ctx.send_to_observers(SessionUp::Phases(timings));
+            ctx.send_to_observers(SessionUp::FailoverTimings(timings));
         }
     }
 
@@ -213,7 +213,7 @@ impl Publisher {
 
     /// Whether an overload, a stall or a wait for the WAL window is in progress.
     pub(crate) fn needs_ticks(&self) -> bool {
-        self.shedder.level() != Strain::None || self.window_wait.is_some() || !self.stalls.is_idle()
+        self.shedder.level() != OverloadLevel::None || self.window_wait.is_some() || !self.stalls.is_idle()
     }
 
     pub(crate) fn pending_bytes(&self) -> u64 {
@@ -233,7 +233,7 @@ impl Publisher {
         self.pipeline.completed_bytes()
     }
 
-    pub(crate) fn overload_level(&self) -> Strain {
+    pub(crate) fn overload_level(&self) -> OverloadLevel {
         self.shedder.level()
     }
 

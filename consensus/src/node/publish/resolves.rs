@@ -7,7 +7,7 @@
 
 use quorate_proto::entry::{EntryBuilder, KeyToResolve};
 use quorate_proto::ids::{NodeId, Term, Ticket};
-use quorate_proto::limits::TIME_LEAP;
+use quorate_proto::limits::CLOCK_JUMP_THRESHOLD;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
 
@@ -18,7 +18,7 @@ use crate::node::event::Resolve;
 use crate::node::local::LocalReplica;
 use crate::node::publish::proposals::Proposals;
 use crate::node::refuse;
-use crate::partition::{KeyFate, KeysFound};
+use crate::partition::{KeyIndexResults, KeyStatus};
 use crate::policy::Policy;
 
 /// The maximum number of keys in one entry.
@@ -46,9 +46,9 @@ impl Resolver {
     /// Queues a request, or answers it now.
     pub(crate) fn resolve<P: Policy>(&mut self, mut request: Resolve, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
         let now = local.next_entry_time(ctx).log_time;
-        request.asked = without_future_date(request.asked, now);
+        request.key = without_future_date(request.key, now);
         match self.admit(&request, local, ctx) {
-            Ok(KeyFate::Unseen) => {
+            Ok(KeyStatus::Unseen) => {
                 request.meta.received = now;
                 self.queued.push(request);
             }
@@ -64,13 +64,14 @@ impl Resolver {
         request: &Resolve,
         local: &LocalReplica<P>,
         ctx: &Context<'_>,
-    ) -> Result<KeyFate, Refusal> {
+    ) -> Result<KeyStatus, Refusal> {
         local.check_serving(ctx)?;
         if request.deadline <= ctx.now {
             return Err(refuse::deadline_exceeded(local.assignment()));
         }
-        let known = local.state_machine().fate(&request.asked, &KeysFound::new()).unwrap_or(KeyFate::Unseen);
-        if known != KeyFate::Unseen {
+        let known =
+            local.state_machine().key_outcome(&request.key, &KeyIndexResults::new()).unwrap_or(KeyStatus::Unseen);
+        if known != KeyStatus::Unseen {
             return Ok(known);
         }
         local.check_disk_space(ctx)?;
@@ -86,7 +87,7 @@ impl Resolver {
             return;
         }
         let keys: Vec<_> =
-            self.queued.iter().take(ENTRY_KEYS).map(|request| (request.meta.clone(), request.asked)).collect();
+            self.queued.iter().take(ENTRY_KEYS).map(|request| (request.meta.clone(), request.key)).collect();
         if let Some(position) = local.propose(EntryBuilder::resolve(&keys, local.next_entry_time(ctx)), ctx.now) {
             self.proposed.push(position, self.queued.drain(..keys.len()).map(|request| request.ticket).collect());
         }
@@ -133,16 +134,16 @@ impl Resolver {
 /// Treats a creation time in the future as unknown, because the client's clock or time zone is wrong. Otherwise a key
 /// that was committed and later forgotten would be declared void.
 pub(crate) fn without_future_date(key: KeyToResolve, now: LogTime) -> KeyToResolve {
-    let is_future = key.created_at > now.after(TIME_LEAP);
+    let is_future = key.created_at > now.after(CLOCK_JUMP_THRESHOLD);
     KeyToResolve { created_at: if is_future { LogTime::ZERO } else { key.created_at }, ..key }
 }
 
-fn answer<P: Policy>(ticket: Ticket, outcome: KeyFate, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+fn answer<P: Policy>(ticket: Ticket, outcome: KeyStatus, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
     let report = KeyReport {
-        fate: outcome,
+        outcome,
         term: local.raft().term(),
         as_of: local.state_machine().log_time(),
-        remembers_since: local.state_machine().remembers_since(),
+        retained_since: local.state_machine().keys_evicted_through(),
     };
     ctx.out.push(NodeEffect::KeyAnswer { ticket, result: Ok(report) });
 }

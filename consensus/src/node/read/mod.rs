@@ -14,11 +14,11 @@ use quorate_proto::refusal::Refusal;
 
 use crate::node::apply::key_index::KeyIndexClient;
 use crate::node::context::Context;
-use crate::node::effect::{KeyQuestion, KeyReport, NodeEffect, ProducerReport};
+use crate::node::effect::{KeyLookupId, KeyReport, NodeEffect, ProducerReport};
 use crate::node::local::LocalReplica;
 use crate::node::publish::resolves::without_future_date;
 use crate::node::refuse;
-use crate::partition::KeysFound;
+use crate::partition::KeyIndexResults;
 use crate::policy::{Policy, Rule};
 pub(crate) use pending::Query;
 use pending::{PendingReads, Read};
@@ -45,8 +45,8 @@ impl Reader {
         } else if self.pending.len() >= limit {
             let what = "reads of this partition";
             refuse_read(&read, refuse::busy_count(local.assignment(), what, limit, refuse::DEFAULT_RETRY), ctx);
-        } else if !P::keeps(Rule::ReadsWait) {
-            self.answer(read, KeysFound::new(), key_index, local, ctx);
+        } else if !P::enforces(Rule::ReadBarrier) {
+            self.answer(read, KeyIndexResults::new(), key_index, local, ctx);
         } else if ctx.config.lease_reads {
             // The lease stands in for the majority's confirmation. The commit index must still be applied first.
             self.pending.insert(read);
@@ -78,15 +78,15 @@ impl Reader {
         ctx: &mut Context<'_>,
     ) {
         for read in self.pending.take_ready(local.state_machine().applied().0) {
-            self.answer_if_serving(read, KeysFound::new(), key_index, local, ctx);
+            self.answer_if_serving(read, KeyIndexResults::new(), key_index, local, ctx);
         }
     }
 
     /// The key index answered `lookup`. Does nothing unless a read is waiting for it.
     pub(crate) fn on_keys_found<P: Policy>(
         &mut self,
-        lookup: KeyQuestion,
-        found: KeysFound,
+        lookup: KeyLookupId,
+        found: KeyIndexResults,
         key_index: &mut KeyIndexClient,
         local: &LocalReplica<P>,
         ctx: &mut Context<'_>,
@@ -118,7 +118,7 @@ impl Reader {
     fn answer_if_serving<P: Policy>(
         &mut self,
         read: Read,
-        found: KeysFound,
+        found: KeyIndexResults,
         key_index: &mut KeyIndexClient,
         local: &LocalReplica<P>,
         ctx: &mut Context<'_>,
@@ -136,7 +136,7 @@ impl Reader {
     fn answer<P: Policy>(
         &mut self,
         read: Read,
-        found: KeysFound,
+        found: KeyIndexResults,
         key_index: &mut KeyIndexClient,
         local: &LocalReplica<P>,
         ctx: &mut Context<'_>,
@@ -144,20 +144,20 @@ impl Reader {
         let Read { ticket, term, query, as_of } = read;
         let state = local.state_machine();
         let effect = match query {
-            Query::EndOffset => NodeEffect::ReadAnswer { ticket, result: Ok((state.high_watermark(), term)) },
-            Query::Key(key) => match state.fate(&without_future_date(key, as_of), &found) {
+            Query::EndOffset => NodeEffect::EndOffsetAnswer { ticket, result: Ok((state.high_watermark(), term)) },
+            Query::Key(key) => match state.key_outcome(&without_future_date(key, as_of), &found) {
                 Ok(outcome) => {
-                    let report = KeyReport { fate: outcome, term, as_of, remembers_since: state.remembers_since() };
+                    let report = KeyReport { outcome, term, as_of, retained_since: state.keys_evicted_through() };
                     NodeEffect::KeyAnswer { ticket, result: Ok(report) }
                 }
-                Err(places) => {
-                    self.pending.await_lookup(key_index.look_up(local.group(), places, ctx), read, found);
+                Err(locations) => {
+                    self.pending.await_lookup(key_index.look_up(local.group(), locations, ctx), read, found);
                     return;
                 }
             },
             Query::Producer(id) => {
-                let (known, remembers_since) = (state.producer(id), state.producers_since());
-                let report = ProducerReport { known, term, as_of, remembers_since };
+                let (known, retained_since) = (state.producer(id), state.producers_evicted_through());
+                let report = ProducerReport { state: known, term, as_of, retained_since };
                 NodeEffect::ProducerAnswer { ticket, result: Ok(report) }
             }
         };

@@ -7,8 +7,8 @@ use quorate_proto::ids::{LogIndex, ProducerId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
 
-use crate::node::effect::{KeyQuestion, NodeEffect};
-use crate::partition::KeysFound;
+use crate::node::effect::{KeyLookupId, NodeEffect};
+use crate::partition::KeyIndexResults;
 
 /// What a read asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ impl Query {
     /// The effect that refuses this kind of read.
     pub(crate) fn refused(self, ticket: Ticket, refusal: Refusal) -> NodeEffect {
         match self {
-            Self::EndOffset => NodeEffect::ReadAnswer { ticket, result: Err(refusal) },
+            Self::EndOffset => NodeEffect::EndOffsetAnswer { ticket, result: Err(refusal) },
             Self::Key(..) => NodeEffect::KeyAnswer { ticket, result: Err(refusal) },
             Self::Producer(..) => NodeEffect::ProducerAnswer { ticket, result: Err(refusal) },
         }
@@ -49,7 +49,7 @@ pub(super) struct PendingReads {
     /// Those of `reads` that are confirmed, each with the index that must be applied first.
     confirmed: Vec<(Ticket, LogIndex)>,
     /// Reads that wait for the key index, each with the results of its earlier lookups.
-    lookups: BTreeMap<KeyQuestion, (Read, KeysFound)>,
+    lookups: BTreeMap<KeyLookupId, (Read, KeyIndexResults)>,
 }
 
 impl PendingReads {
@@ -79,11 +79,11 @@ impl PendingReads {
         ready
     }
 
-    pub(super) fn await_lookup(&mut self, lookup: KeyQuestion, read: Read, found: KeysFound) {
+    pub(super) fn await_lookup(&mut self, lookup: KeyLookupId, read: Read, found: KeyIndexResults) {
         self.lookups.insert(lookup, (read, found));
     }
 
-    pub(super) fn take_lookup(&mut self, lookup: KeyQuestion) -> Option<(Read, KeysFound)> {
+    pub(super) fn take_lookup(&mut self, lookup: KeyLookupId) -> Option<(Read, KeyIndexResults)> {
         self.lookups.remove(&lookup)
     }
 

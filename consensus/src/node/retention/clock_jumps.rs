@@ -35,7 +35,7 @@ impl ClockJumpRecorder {
     /// the new time.
     fn record_jump<P: Policy>(&mut self, local: &mut LocalReplica<P>, ctx: &Context<'_>) {
         let time = local.next_entry_time(ctx);
-        if time.leapt && !local.state_machine().ageing_stopped() {
+        if time.clock_jumped && !local.state_machine().expiry_paused() {
             propose_once(&mut self.jump_proposed, time, local, ctx.now);
         }
     }
@@ -43,9 +43,9 @@ impl ClockJumpRecorder {
     /// Resumes expiry. The leader got its lease in this term, and cluster time came with it. So it would know of a jump
     /// that paused expiry after the acceptance.
     fn record_acceptance<P: Policy>(&mut self, handing_off: bool, local: &mut LocalReplica<P>, ctx: &Context<'_>) {
-        let time = EntryTime { accepted: true, ..ctx.cluster_time.entry_time(ctx.now) };
-        let is_paused = local.state_machine().ageing_stopped();
-        if time.leapt || !is_paused {
+        let time = EntryTime { jump_accepted: true, ..ctx.cluster_time.entry_time(ctx.now) };
+        let is_paused = local.state_machine().expiry_paused();
+        if time.clock_jumped || !is_paused {
             self.acceptance_proposed = None;
         }
         let may_resume = is_paused && ctx.cluster_time.is_accepted(ctx.now) && !handing_off;

@@ -4,7 +4,7 @@
 use quorate_proto::entry::EntryBuilder;
 use quorate_proto::ids::Term;
 
-use crate::envelope::Lane;
+use crate::envelope::TrafficClass;
 use crate::node::context::Context;
 use crate::node::limits::key_capacity::KeyWindowSize;
 use crate::node::local::LocalReplica;
@@ -17,7 +17,7 @@ pub(crate) fn key_window_size<P: Policy>(local: &LocalReplica<P>) -> KeyWindowSi
 }
 
 fn configured_min<P: Policy>(local: &LocalReplica<P>) -> u32 {
-    local.assignment().retention.keys_kept().least
+    local.assignment().retention.key_window_limits().min
 }
 
 /// Proposes the `config` entries of one partition.
@@ -48,7 +48,7 @@ impl KeyWindowResizer {
         if local.is_leader() {
             self.shrink(length, handing_off, local, ctx);
         } else if let Some(leader) = local.raft().leader() {
-            local.send_payload(leader, Lane::Control, ctx, |envelope| envelope.cut_keys_to = Some(length));
+            local.send_payload(leader, TrafficClass::Control, ctx, |envelope| envelope.shrink_keys_to = Some(length));
         }
     }
 

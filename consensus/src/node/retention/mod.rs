@@ -8,4 +8,4 @@ pub(crate) mod clock_jumps;
 pub(crate) mod key_window;
 pub(crate) mod segments;
 
-pub use segments::{Held, HeldSegment, SURVEYED_MAX};
+pub use segments::{ClosedSegment, SegmentSurvey, SURVEY_SEGMENTS_MAX};

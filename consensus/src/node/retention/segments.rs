@@ -21,7 +21,7 @@ use crate::node::local::LocalReplica;
 use crate::policy::Policy;
 
 /// The maximum number of closed segments in one survey. Later ones are trimmed after the next survey.
-pub const SURVEYED_MAX: usize = 16;
+pub const SURVEY_SEGMENTS_MAX: usize = 16;
 /// A segment covers at most a quarter of each retention limit, which bounds how much is kept beyond that limit.
 const SEGMENTS_PER_LIMIT: u32 = 4;
 /// The survey interval for long retention times.
@@ -29,20 +29,20 @@ const SURVEY_INTERVAL_MAX: Duration = Duration::from_secs(600);
 
 /// The segments that one replica has on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct SegmentSurvey {
     /// The size of all segments, in bytes.
     pub bytes: u64,
-    /// The oldest closed segments, oldest first; at most [`SURVEYED_MAX`].
-    pub closed: Vec<HeldSegment>,
+    /// The oldest closed segments, oldest first; at most [`SURVEY_SEGMENTS_MAX`].
+    pub closed: Vec<ClosedSegment>,
     /// The active segment: the log time of its first entry, and its size in bytes. `None` while it is empty.
-    pub open: Option<(LogTime, u64)>,
+    pub active: Option<(LogTime, u64)>,
     /// The log time of the oldest readable record.
     pub oldest: Option<LogTime>,
 }
 
 /// A segment that is no longer appended to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HeldSegment {
+pub struct ClosedSegment {
     /// The offset after its last record.
     pub end: Offset,
     /// Its size in bytes.
@@ -51,17 +51,17 @@ pub struct HeldSegment {
     pub newest: LogTime,
 }
 
-impl Held {
+impl SegmentSurvey {
     /// Treats everything older than `start` as written at `start` (W5).
     fn no_older_than(mut self, start: LogTime) -> Self {
         self.closed.iter_mut().for_each(|segment| segment.newest = segment.newest.max(start));
-        self.open = self.open.map(|(since, bytes)| (since.max(start), bytes));
+        self.active = self.active.map(|(since, bytes)| (since.max(start), bytes));
         self
     }
 }
 
 /// The end of the last segment that may be deleted.
-fn trim_point(retention: Retention, survey: &Held, now: LogTime) -> Option<Offset> {
+fn trim_point(retention: Retention, survey: &SegmentSurvey, now: LogTime) -> Option<Offset> {
     let mut remaining = survey.bytes;
     let mut low = None;
     for segment in &survey.closed {
@@ -77,8 +77,8 @@ fn trim_point(retention: Retention, survey: &Held, now: LogTime) -> Option<Offse
 }
 
 /// Whether the active segment covers so much of a limit that it could not be deleted in time.
-fn should_roll(retention: Retention, survey: &Held, now: LogTime) -> bool {
-    survey.open.is_some_and(|(since, bytes)| {
+fn should_roll(retention: Retention, survey: &SegmentSurvey, now: LogTime) -> bool {
+    survey.active.is_some_and(|(since, bytes)| {
         retention.age.is_some_and(|age| since.after(age / SEGMENTS_PER_LIMIT) < now)
             || retention.bytes.is_some_and(|limit| bytes >= limit / u64::from(SEGMENTS_PER_LIMIT))
     })
@@ -98,7 +98,7 @@ pub(crate) struct LogTrimmer {
     last_survey: Option<BootTime>,
     /// The active segment was rolled in the current round of surveys.
     rolled: bool,
-    survey: Held,
+    survey: SegmentSurvey,
     /// The newest trim that this replica proposed.
     proposed: Option<(Term, Offset)>,
 }
@@ -108,8 +108,8 @@ impl LogTrimmer {
     pub(crate) fn survey_if_due<P: Policy>(&mut self, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
         let (retention, state) = (local.assignment().retention, local.state_machine());
         let is_empty = state.low_watermark() == state.high_watermark();
-        let is_settled = is_empty || (retention.is_forever() && self.survey.oldest.is_some());
-        let interval = survey_interval(retention, ctx.config.limits.survey_every);
+        let is_settled = is_empty || (retention.is_unlimited() && self.survey.oldest.is_some());
+        let interval = survey_interval(retention, ctx.config.limits.retention_check_interval);
         if !is_settled && self.last_survey.is_none_or(|at| ctx.now.since(at) >= interval) {
             self.rolled = false;
             self.request_survey(local, ctx);
@@ -118,28 +118,31 @@ impl LogTrimmer {
 
     fn request_survey<P: Policy>(&mut self, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
         self.last_survey = Some(ctx.now);
-        ctx.out.push(NodeEffect::Survey { group: local.group(), low: local.state_machine().low_watermark() });
+        ctx.out.push(NodeEffect::SurveySegments {
+            group: local.group(),
+            low_watermark: local.state_machine().low_watermark(),
+        });
     }
 
     /// Storage has answered a survey: rolls the active segment or proposes a trim.
     pub(crate) fn on_survey<P: Policy>(
         &mut self,
-        survey: Held,
+        survey: SegmentSurvey,
         handing_off: bool,
         local: &mut LocalReplica<P>,
         ctx: &mut Context<'_>,
     ) {
         let (retention, state) = (local.assignment().retention, local.state_machine());
-        self.survey = survey.no_older_than(state.ages_from());
+        self.survey = survey.no_older_than(state.expiry_restarted_at());
         let time = local.cluster_time(ctx);
-        if local.assignment().deleted || state.ageing_stopped() || time.leapt {
+        if local.assignment().deleted || state.expiry_paused() || time.clock_jumped {
             return;
         }
         // Cluster time may still be unknown, and log time never decreases.
         let now = time.log_time.max(state.log_time());
         if !self.rolled && should_roll(retention, &self.survey, now) {
             self.rolled = true;
-            ctx.out.push(NodeEffect::Roll(local.group()));
+            ctx.out.push(NodeEffect::RollSegment(local.group()));
             self.request_survey(local, ctx);
         } else if let Some(low) = trim_point(retention, &self.survey, now).filter(|_| !handing_off) {
             self.propose_trim(low.min(state.high_watermark()), time, local, ctx.now);
@@ -187,12 +190,12 @@ mod tests {
     }
 
     /// Closed segments of 100 bytes and ten records, one an hour; the one in use has 10 bytes.
-    fn survey(closed: u32) -> Held {
-        let segment = |n| HeldSegment { end: Offset(u64::from(n) * 10 + 10), bytes: 100, newest: at(n) };
-        Held {
+    fn survey(closed: u32) -> SegmentSurvey {
+        let segment = |n| ClosedSegment { end: Offset(u64::from(n) * 10 + 10), bytes: 100, newest: at(n) };
+        SegmentSurvey {
             bytes: u64::from(closed) * 100 + 10,
             closed: (0..closed).map(segment).collect(),
-            open: Some((at(closed), 10)),
+            active: Some((at(closed), 10)),
             oldest: Some(at(0)),
         }
     }
@@ -221,13 +224,16 @@ mod tests {
 
     #[test]
     fn a_segment_spans_a_quarter_of_a_bound_at_most() {
-        let quiet = Held { closed: Vec::new(), ..survey(0) };
+        let quiet = SegmentSurvey { closed: Vec::new(), ..survey(0) };
         assert!(!should_roll(limits(Some(HOUR * 4), None), &quiet, at(1)));
         assert!(should_roll(limits(Some(HOUR * 4), None), &quiet, at(2)));
         assert!(
             should_roll(limits(None, Some(40)), &quiet, at(0)) && !should_roll(limits(None, Some(44)), &quiet, at(0))
         );
-        assert!(!should_roll(limits(Some(HOUR), None), &Held { open: None, ..quiet }, at(99)), "nothing is in it");
+        assert!(
+            !should_roll(limits(Some(HOUR), None), &SegmentSurvey { active: None, ..quiet }, at(99)),
+            "nothing is in it"
+        );
     }
 
     #[test]

@@ -6,7 +6,7 @@ use quorate_proto::ids::{DirectoryVersion, NodeId};
 use quorate_proto::time::LogTime;
 
 use crate::directory::Directory;
-use crate::node::effect::{NodeEffect, Observers};
+use crate::node::effect::{NodeEffect, ObserverTarget};
 
 /// The newest directory that an observer has sent.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +22,7 @@ impl CachedDirectory {
     pub(super) fn new(snapshot: Bytes) -> Self {
         match Directory::decode(&snapshot) {
             Ok(directory) if !snapshot.is_empty() => {
-                Self { version: directory.version(), created_at: directory.born(), snapshot }
+                Self { version: directory.version(), created_at: directory.created_at(), snapshot }
             }
             _ => Self::default(),
         }
@@ -41,13 +41,13 @@ impl CachedDirectory {
     pub(super) fn on_message(&mut self, from: NodeId, snapshot: Bytes, out: &mut Vec<NodeEffect>) {
         if snapshot.is_empty() {
             if !self.snapshot.is_empty() {
-                out.push(NodeEffect::session(Observers::One(from), SessionUp::Directory(self.snapshot.clone())));
+                out.push(NodeEffect::session(ObserverTarget::One(from), SessionUp::Directory(self.snapshot.clone())));
             }
             return;
         }
         let new = Self::new(snapshot);
         if new.version > self.version && (self.version == DirectoryVersion::ZERO || new.created_at == self.created_at) {
-            out.push(NodeEffect::KeepDirectory(new.snapshot.clone()));
+            out.push(NodeEffect::StoreDirectory(new.snapshot.clone()));
             *self = new;
         }
     }

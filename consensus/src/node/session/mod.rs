@@ -17,7 +17,7 @@ use quorate_proto::entry::FIRST_LEVEL;
 use quorate_proto::ids::{DirectoryVersion, FeatureLevel, GroupId, NodeId};
 use quorate_proto::time::BootTime;
 
-use crate::node::effect::{NodeEffect, Observers};
+use crate::node::effect::{NodeEffect, ObserverTarget};
 use crate::node::hosting::HostedReplicas;
 use crate::node::partition_replica::quiescence::report_is_stable;
 use crate::policy::Policy;
@@ -92,8 +92,12 @@ impl ObserverSessions {
         out: &mut Vec<NodeEffect>,
     ) {
         self.reported.on_session_opened(observer);
-        let to = Observers::One(observer);
-        let hello = Hello { knows: self.directory.version(), knows_born: self.directory.created_at(), ..hello.clone() };
+        let to = ObserverTarget::One(observer);
+        let hello = Hello {
+            cached_directory_version: self.directory.version(),
+            cached_directory_created_at: self.directory.created_at(),
+            ..hello.clone()
+        };
         out.push(NodeEffect::session(to, SessionUp::Hello(hello)));
         let notices = replicas.iter_live().filter_map(|partition| partition.local().release_notice(now));
         out.extend(notices.map(|notice| NodeEffect::session(to, notice)));
@@ -119,7 +123,7 @@ impl ObserverSessions {
         }
         self.assignments_version = assignments.version;
         // A finalized level never decreases.
-        self.feature_level = self.feature_level.max(assignments.level);
+        self.feature_level = self.feature_level.max(assignments.feature_level);
         true
     }
 
@@ -135,7 +139,7 @@ impl ObserverSessions {
         let now = health.sent;
         for local in replicas.iter_live().map(|partition| partition.local()) {
             if local.released_at().is_some_and(|at| now.since(at) < RELEASE_REPEATED_FOR) {
-                out.extend(local.release_notice(now).map(|notice| NodeEffect::session(Observers::All, notice)));
+                out.extend(local.release_notice(now).map(|notice| NodeEffect::session(ObserverTarget::All, notice)));
             }
         }
         let is_full = self.reported.needs_full_report(health.seq, now, |group| replicas.get(group).is_some());
@@ -159,7 +163,7 @@ impl ObserverSessions {
                 reports.push(report);
             }
         }
-        self.send(Heartbeat { rest_as_before: !is_full, ..health }, reports, out);
+        self.send(Heartbeat { delta: !is_full, ..health }, reports, out);
     }
 
     /// Reports `groups` at once, between two periodic heartbeats (P2).
@@ -190,9 +194,9 @@ impl ObserverSessions {
             reports,
             draining: self.draining || heartbeat.draining,
             free_bytes: self.free_bytes,
-            receiving: self.incoming_snapshots.clone(),
+            incoming_snapshots: self.incoming_snapshots.clone(),
             ..heartbeat
         };
-        out.push(NodeEffect::session(Observers::All, SessionUp::Heartbeat(heartbeat)));
+        out.push(NodeEffect::session(ObserverTarget::All, SessionUp::Heartbeat(heartbeat)));
     }
 }

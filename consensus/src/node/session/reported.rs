@@ -205,8 +205,8 @@ mod tests {
                     }
                     let heartbeat = Heartbeat { reports, partial: true, ..heartbeat };
                     assert_eq!(
-                        full_view.heartbeat(NodeId(1), heartbeat.clone(), at),
-                        delta_view.heartbeat(NodeId(1), heartbeat, at)
+                        full_view.on_heartbeat(NodeId(1), heartbeat.clone(), at),
+                        delta_view.on_heartbeat(NodeId(1), heartbeat, at)
                     );
                 } else {
                     let all: Vec<_> = node.reports(now).collect();
@@ -214,9 +214,9 @@ mod tests {
                     let mut news = all.clone();
                     news.retain_mut(|report| reported.record(report, now) || is_full);
                     left_out += all.len() - news.len();
-                    let delta = Heartbeat { reports: news, rest_as_before: !is_full, ..heartbeat.clone() };
-                    let changed = full_view.heartbeat(NodeId(1), Heartbeat { reports: all, ..heartbeat }, at);
-                    assert_eq!(changed, delta_view.heartbeat(NodeId(1), delta, at), "seed {seed}, beat {seq}");
+                    let delta = Heartbeat { reports: news, delta: !is_full, ..heartbeat.clone() };
+                    let changed = full_view.on_heartbeat(NodeId(1), Heartbeat { reports: all, ..heartbeat }, at);
+                    assert_eq!(changed, delta_view.on_heartbeat(NodeId(1), delta, at), "seed {seed}, beat {seq}");
                 }
                 assert_eq!(known(&full_view), known(&delta_view), "seed {seed}, beat {seq}");
                 let served = |view: &ClusterView| (1..=6).map(|g| view.last_served(GroupId(g))).collect::<Vec<_>>();

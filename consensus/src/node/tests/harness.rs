@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, Priority, Record};
 use quorate_proto::control::{
-    Assignment, Assignments, Heartbeat, Hello, LeaseAnswer, LeaseRequest, LeaseVerdict, LockProof, Permit, PermitKind,
-    Planned, ReplicaReport, Retention, SessionDown, SessionUp,
+    Assignment, Assignments, Heartbeat, Hello, LeaseRequest, LeaseResponse, LeaseVerdict, LockProof, Permit,
+    PermitKind, PlannedHandoff, ReplicaReport, Retention, SessionDown, SessionUp,
 };
 use quorate_proto::ids::{
     ClusterId, ConfigVersion, DirectoryVersion, DiskId, GroupId, Incarnation, NodeId, Offset, OperationId, PartitionNo,
@@ -18,13 +18,13 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::Receipt;
 
-use super::host::{name_of, node, runs, Job, Node};
+use super::host::{collect_key_runs, name_of, node, DiskJob, Node};
 use crate::envelope::Envelope;
-use crate::node::effect::Observers;
+use crate::node::effect::ObserverTarget;
 use crate::node::event::Publish;
 use crate::node::stored::{decode_assignment, ASSIGNMENT};
-use crate::node::{MachineImage, NodeConfig, NodeEffect, NodeEvent, NodeLimits};
-use crate::replica::{restored, ObserverLoss, META_KEY};
+use crate::node::{NodeConfig, NodeEffect, NodeEvent, NodeLimits, StateMachineImage};
+use crate::replica::{recover_log, ObserverLoss, META_KEY};
 use crate::timing::Timing;
 
 pub(super) const GROUP: GroupId = GroupId(7);
@@ -81,14 +81,14 @@ pub(super) struct Cluster {
     pub(super) nodes: BTreeMap<u64, Node>,
     pub(super) wire: VecDeque<(u64, u64, Envelope)>,
     /// One-way cuts: from, to.
-    pub(super) cuts: BTreeSet<(u64, u64)>,
+    pub(super) blocked_links: BTreeSet<(u64, u64)>,
     /// Nothing of these groups arrives.
-    pub(super) lost: BTreeSet<GroupId>,
+    pub(super) dropped_groups: BTreeSet<GroupId>,
     /// The observers' answer to lease requests; `None` = none.
     pub(super) verdict: Option<LeaseVerdict>,
     pub(super) lease_requests: Vec<(u64, LeaseRequest)>,
     /// How far the observers' wall clocks were set forward, or back.
-    pub(super) clocks_set_us: i64,
+    pub(super) clock_offset_us: i64,
     epoch: u64,
     tickets: u64,
 }
@@ -109,9 +109,9 @@ pub(super) fn config(node: u64, incarnation: u64, limits: &NodeLimits) -> NodeCo
             version: String::new(),
             pid: 0,
             fresh: false,
-            knows: quorate_proto::ids::DirectoryVersion::ZERO,
-            knows_born: quorate_proto::time::LogTime::ZERO,
-            level: quorate_proto::entry::FEATURE_LEVEL,
+            cached_directory_version: quorate_proto::ids::DirectoryVersion::ZERO,
+            cached_directory_created_at: quorate_proto::time::LogTime::ZERO,
+            feature_level: quorate_proto::entry::FEATURE_LEVEL,
         },
         observers: vec![NodeId(101)],
         timing: Timing::default(),
@@ -119,7 +119,7 @@ pub(super) fn config(node: u64, incarnation: u64, limits: &NodeLimits) -> NodeCo
         seed: node,
         suspect_log: false,
         lost_groups: std::collections::BTreeSet::new(),
-        directory: bytes::Bytes::new(),
+        cached_directory: bytes::Bytes::new(),
         log_lost: false,
         observer_loss: ObserverLoss::Stop,
         lease_reads: false,
@@ -138,28 +138,28 @@ impl Cluster {
             now: start,
             nodes: (1..=3).map(|id| (id, node(id, 1, limits, start))).collect(),
             wire: VecDeque::new(),
-            cuts: BTreeSet::new(),
-            lost: BTreeSet::new(),
+            blocked_links: BTreeSet::new(),
+            dropped_groups: BTreeSet::new(),
             verdict: Some(LeaseVerdict::Granted),
             lease_requests: Vec::new(),
-            clocks_set_us: 0,
+            clock_offset_us: 0,
             epoch: 0,
             tickets: 0,
         };
         for id in 1..=3 {
-            cluster.event(id, NodeEvent::SessionUp(NodeId(101)));
-            cluster.down(id, SessionDown::Assignments(assignments(id, 1)));
+            cluster.event(id, NodeEvent::SessionOpened(NodeId(101)));
+            cluster.observer_sends(id, SessionDown::Assignments(assignments(id, 1)));
         }
         cluster.advance(100);
         cluster
     }
 
     /// The same with node 1 leading and serving.
-    pub(super) fn led() -> Self {
-        Self::led_with(&NodeLimits::default())
+    pub(super) fn with_leader() -> Self {
+        Self::with_leader_and_limits(&NodeLimits::default())
     }
 
-    pub(super) fn led_with(limits: &NodeLimits) -> Self {
+    pub(super) fn with_leader_and_limits(limits: &NodeLimits) -> Self {
         let mut cluster = Self::with_limits(limits);
         cluster.elect(1);
         assert!(cluster.serving(1), "the permitted replica serves");
@@ -176,18 +176,20 @@ impl Cluster {
     pub(super) fn permit(&mut self, id: u64) {
         let permit = self.next_permit(id, None);
         for to in 1..=3 {
-            self.down(to, SessionDown::Permits(vec![permit.clone()]));
+            self.observer_sends(to, SessionDown::Permits(vec![permit.clone()]));
         }
     }
 
     /// A planned handoff from the leader of node `from` to `to`, as the observers permit it.
-    pub(super) fn plan(&mut self, from: u64, to: u64) {
+    pub(super) fn plan_handoff(&mut self, from: u64, to: u64) {
         let term = self.report(from).term;
         let lease_from = self.now;
-        let permit =
-            self.next_permit(to, Some(Planned { from: ReplicaId(10 + from), term, lease_from, forced: false }));
+        let permit = self.next_permit(
+            to,
+            Some(PlannedHandoff { from: ReplicaId(10 + from), term, lease_start: lease_from, forced: false }),
+        );
         for to in 1..=3 {
-            self.down(to, SessionDown::Permits(vec![permit.clone()]));
+            self.observer_sends(to, SessionDown::Permits(vec![permit.clone()]));
         }
     }
 
@@ -195,7 +197,7 @@ impl Cluster {
         self.nodes[&id].core.partition(GROUP, self.now).expect("hosted").report
     }
 
-    pub(super) fn next_permit(&mut self, id: u64, planned: Option<Planned>) -> Permit {
+    pub(super) fn next_permit(&mut self, id: u64, planned: Option<PlannedHandoff>) -> Permit {
         self.epoch += 1;
         Permit {
             group: GROUP,
@@ -203,12 +205,12 @@ impl Cluster {
             candidate: ReplicaId(10 + id),
             candidate_incarnation: self.nodes[&id].core.config().hello.incarnation,
             config_version: ConfigVersion(1),
-            basis: Vec::new(),
-            clear: true,
-            open: Vec::new(),
+            evidence: Vec::new(),
+            predecessors_ended: true,
+            open_holders: Vec::new(),
             flushed: Vec::new(),
             kind: PermitKind::Normal,
-            planned,
+            handoff: planned,
         }
     }
 
@@ -229,7 +231,7 @@ impl Cluster {
     }
 
     /// Several events in one turn.
-    pub(super) fn turn(&mut self, id: u64, events: Vec<NodeEvent>) {
+    pub(super) fn iteration(&mut self, id: u64, events: Vec<NodeEvent>) {
         let mut out = Vec::new();
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
         for event in events {
@@ -239,7 +241,7 @@ impl Cluster {
         self.execute(id, out);
     }
 
-    pub(super) fn down(&mut self, id: u64, message: SessionDown) {
+    pub(super) fn observer_sends(&mut self, id: u64, message: SessionDown) {
         self.event(id, NodeEvent::Session { observer: NodeId(101), message: Box::new(message) });
     }
 
@@ -269,7 +271,7 @@ impl Cluster {
     pub(super) fn read(&mut self, id: u64) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
-        self.event(id, NodeEvent::ReadLatest { ticket, group: GROUP });
+        self.event(id, NodeEvent::ReadEndOffset { ticket, group: GROUP });
         ticket
     }
 
@@ -294,37 +296,38 @@ impl Cluster {
     }
 
     pub(super) fn heartbeats(&self, id: u64) -> Vec<&Heartbeat> {
-        let beats = self.nodes[&id].told.iter();
-        beats.filter_map(|(_, up)| if let SessionUp::Heartbeat(beat) = up { Some(beat) } else { None }).collect()
+        let heartbeats = self.nodes[&id].sent_to_observers.iter();
+        heartbeats.filter_map(|(_, up)| if let SessionUp::Heartbeat(beat) = up { Some(beat) } else { None }).collect()
     }
 
     /// Delivers everything on the wire and finishes everything on the disks that do not hang, until all is quiet.
     pub(super) fn settle(&mut self) {
         for _ in 0..100_000 {
             if let Some((from, to, envelope)) = self.wire.pop_front() {
-                if !self.cuts.contains(&(from, to)) && !self.lost.contains(&envelope.group) {
+                if !self.blocked_links.contains(&(from, to)) && !self.dropped_groups.contains(&envelope.group) {
                     self.event(to, NodeEvent::Peer { from: NodeId(from), envelope: Box::new(envelope) });
                 }
                 continue;
             }
-            let ready = self.nodes.iter().find(|(_, n)| n.up && !n.hang && !n.disk.is_empty()).map(|(id, _)| *id);
+            let ready =
+                self.nodes.iter().find(|(_, n)| n.up && !n.disk_stalled && !n.disk.is_empty()).map(|(id, _)| *id);
             let Some(id) = ready else { return };
-            self.finish_one(id);
+            self.finish_disk_job(id);
         }
         panic!("the cluster does not come to rest");
     }
 
     /// Finishes the oldest job on a node's disk.
-    pub(super) fn finish_one(&mut self, id: u64) {
+    pub(super) fn finish_disk_job(&mut self, id: u64) {
         let at = self.now;
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
         let event = match node.disk.pop_front() {
-            Some(Job::Write(write)) => {
+            Some(DiskJob::Write(write)) => {
                 node.stored.entry(write.group).or_default().write(&write);
                 NodeEvent::Persisted { group: write.group, id: write.id, at }
             }
-            Some(Job::Token(seq)) => NodeEvent::TokenBack { seq, age: Duration::ZERO },
-            Some(Job::Canary) => NodeEvent::CanaryFlushed { at },
+            Some(DiskJob::Token(seq)) => NodeEvent::WalTokenReturned { seq, age: Duration::ZERO },
+            Some(DiskJob::Canary) => NodeEvent::CanaryFlushed { at },
             None => return,
         };
         self.event(id, event);
@@ -358,21 +361,21 @@ impl Cluster {
     }
 
     pub(super) fn cluster_time(&self) -> LogTime {
-        LogTime(EPOCH_US + self.clocks_set_us + i64::try_from(self.now.0 / 1_000).expect("fits"))
+        LogTime(EPOCH_US + self.clock_offset_us + i64::try_from(self.now.0 / 1_000).expect("fits"))
     }
 
-    fn session(&mut self, id: u64, to: Observers, message: SessionUp, later: &mut Vec<NodeEvent>) {
+    fn session(&mut self, id: u64, to: ObserverTarget, message: SessionUp, later: &mut Vec<NodeEvent>) {
         let cluster_time = self.cluster_time();
         if let SessionUp::Lease(request) = &message {
             self.lease_requests.push((id, request.clone()));
             if let Some(verdict) = self.verdict {
                 let results = request.items.iter().map(|item| (item.group, item.term, verdict)).collect();
-                let answer = LeaseAnswer { sent: request.sent, cluster_time, results, ..LeaseAnswer::default() };
+                let answer = LeaseResponse { sent: request.sent, cluster_time, results, ..LeaseResponse::default() };
                 let message = Box::new(SessionDown::Lease(answer));
                 later.push(NodeEvent::Session { observer: NodeId(101), message });
             }
         }
-        self.nodes.get_mut(&id).expect("a node of the cluster").told.push((to, message));
+        self.nodes.get_mut(&id).expect("a node of the cluster").sent_to_observers.push((to, message));
     }
 
     /// Executes effects that a test provoked by hand.
@@ -399,12 +402,12 @@ impl Cluster {
         let mut out = Vec::new();
         for stored in fresh.stored.values() {
             let entries = stored.entries.values().cloned().collect();
-            let log = restored(&stored.puts[META_KEY], stored.hard_state.clone(), entries).expect("readable");
+            let log = recover_log(&stored.puts[META_KEY], stored.hard_state.clone(), entries).expect("readable");
             let assignment = decode_assignment(stored.puts[ASSIGNMENT].clone()).expect("readable");
-            let image = stored.puts.get(STORAGE).map(|state| MachineImage {
+            let image = stored.puts.get(STORAGE).map(|state| StateMachineImage {
                 state: state.clone(),
-                key_runs: runs(&old.appended),
-                ..MachineImage::default()
+                key_runs: collect_key_runs(&old.appended),
+                ..StateMachineImage::default()
             });
             fresh.appended = old.appended.iter().filter(|entry| entry.index <= log.applied).cloned().collect();
             fresh.core.open(assignment, log, image, now, &mut out);
@@ -412,7 +415,7 @@ impl Cluster {
         fresh.core.flush(now, &mut out);
         self.nodes.insert(id, fresh);
         self.execute(id, out);
-        self.event(id, NodeEvent::SessionUp(NodeId(101)));
+        self.event(id, NodeEvent::SessionOpened(NodeId(101)));
     }
 
     /// Offset → first payload byte of every visible batch, as storage holds it: equal on all replicas.
@@ -432,6 +435,6 @@ pub(super) fn assignments(node: u64, version: u64) -> Assignments {
         peers: Vec::new(),
         replicas: vec![assignment(node)],
         retired: Vec::new(),
-        level: quorate_proto::entry::FEATURE_LEVEL,
+        feature_level: quorate_proto::entry::FEATURE_LEVEL,
     }
 }

@@ -13,9 +13,9 @@ use raft::eraftpb::{Entry, HardState};
 
 use super::harness::{config, ReadResult, STORAGE};
 use crate::effect::{Note, PersistWrite};
-use crate::node::effect::{AppliedEntry, KeyReport, Observers, ProducerReport, View};
-use crate::node::{MachineImage, NodeCore, NodeEffect, NodeEvent, NodeLimits};
-use crate::partition::{KeyBlock, KeyPlace, KeysFound};
+use crate::node::effect::{AppliedEntry, KeyReport, ObserverTarget, ProducerReport, View};
+use crate::node::{NodeCore, NodeEffect, NodeEvent, NodeLimits, StateMachineImage};
+use crate::partition::{KeyBlock, KeyIndexResults, KeyLocation};
 
 /// What survives a crash of one group.
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl Stored {
     }
 }
 
-pub(super) enum Job {
+pub(super) enum DiskJob {
     Write(PersistWrite),
     Token(u64),
     Canary,
@@ -54,23 +54,23 @@ pub(super) enum Job {
 pub(super) struct Node {
     pub(super) core: NodeCore,
     pub(super) up: bool,
-    pub(super) disk: VecDeque<Job>,
+    pub(super) disk: VecDeque<DiskJob>,
     /// The disk does not finish anything.
-    pub(super) hang: bool,
+    pub(super) disk_stalled: bool,
     pub(super) stored: BTreeMap<GroupId, Stored>,
     /// Storage: entries appended since the start or the last snapshot, and the newest checkpoint's state.
     pub(super) appended: Vec<AppliedEntry>,
     pub(super) checkpoint: Option<(LogIndex, Term, Bytes)>,
     /// The key index, and what it is to answer once it is let.
-    pub(super) index: KeysFound,
-    pub(super) answers_held: Option<Vec<NodeEvent>>,
+    pub(super) key_index: KeyIndexResults,
+    pub(super) delayed_lookups: Option<Vec<NodeEvent>>,
     /// Storage answers `Checkpoint` by itself.
-    pub(super) checkpoints: bool,
+    pub(super) auto_checkpoint: bool,
     pub(super) answers: Vec<(Ticket, Result<Receipt, Refusal>)>,
     pub(super) reads: Vec<(Ticket, ReadResult)>,
-    pub(super) fates: Vec<(Ticket, Result<KeyReport, Refusal>)>,
+    pub(super) key_outcomes: Vec<(Ticket, Result<KeyReport, Refusal>)>,
     pub(super) producers: Vec<(Ticket, Result<ProducerReport, Refusal>)>,
-    pub(super) told: Vec<(Observers, SessionUp)>,
+    pub(super) sent_to_observers: Vec<(ObserverTarget, SessionUp)>,
     pub(super) serve_until: BootTime,
     pub(super) view: View,
     pub(super) opened: Vec<GroupId>,
@@ -89,18 +89,18 @@ pub(super) fn node(id: u64, incarnation: u64, limits: &NodeLimits, now: BootTime
         core: NodeCore::new(config(id, incarnation, limits), now),
         up: true,
         disk: VecDeque::new(),
-        hang: false,
+        disk_stalled: false,
         stored: BTreeMap::new(),
         appended: Vec::new(),
         checkpoint: None,
-        index: KeysFound::new(),
-        answers_held: None,
-        checkpoints: true,
+        key_index: KeyIndexResults::new(),
+        delayed_lookups: None,
+        auto_checkpoint: true,
         answers: Vec::new(),
         reads: Vec::new(),
-        fates: Vec::new(),
+        key_outcomes: Vec::new(),
         producers: Vec::new(),
-        told: Vec::new(),
+        sent_to_observers: Vec::new(),
         serve_until: BootTime::ZERO,
         view: View::default(),
         opened: Vec::new(),
@@ -117,15 +117,15 @@ pub(super) fn node(id: u64, incarnation: u64, limits: &NodeLimits, now: BootTime
 impl Node {
     pub(super) fn execute(&mut self, effect: NodeEffect, later: &mut Vec<NodeEvent>) {
         match effect {
-            NodeEffect::Persist(write) => self.disk.push_back(Job::Write(write)),
-            NodeEffect::WalToken { seq } => self.disk.push_back(Job::Token(seq)),
+            NodeEffect::Persist(write) => self.disk.push_back(DiskJob::Write(write)),
+            NodeEffect::WalToken { seq } => self.disk.push_back(DiskJob::Token(seq)),
             NodeEffect::Canary => {
                 self.canaries += 1;
-                self.disk.push_back(Job::Canary);
+                self.disk.push_back(DiskJob::Canary);
             }
-            NodeEffect::Answer { ticket, result } => self.answers.push((ticket, result)),
-            NodeEffect::ReadAnswer { ticket, result } => self.reads.push((ticket, result)),
-            NodeEffect::KeyAnswer { ticket, result } => self.fates.push((ticket, result)),
+            NodeEffect::PublishAnswer { ticket, result } => self.answers.push((ticket, result)),
+            NodeEffect::EndOffsetAnswer { ticket, result } => self.reads.push((ticket, result)),
+            NodeEffect::KeyAnswer { ticket, result } => self.key_outcomes.push((ticket, result)),
             NodeEffect::ProducerAnswer { ticket, result } => self.producers.push((ticket, result)),
             NodeEffect::Open(assignment) => {
                 // The data of a replica whose place is taken are not mixed with the new one's.
@@ -145,7 +145,7 @@ impl Node {
             NodeEffect::Quarantined { reason, .. } => self.quarantined.push(reason),
             NodeEffect::Note { note, .. } => self.notes.push(note),
             NodeEffect::Fatal(reason) => self.fatal = Some(reason),
-            NodeEffect::Fetch { group, from, to, .. } => {
+            NodeEffect::FetchEntries { group, from, to, .. } => {
                 let entries = self.stored.get(&group).and_then(|stored| stored.range(from.0, to.0));
                 later.push(NodeEvent::EntriesFetched { group, from, entries });
             }
@@ -157,20 +157,20 @@ impl Node {
         match effect {
             NodeEffect::Checkpoint { group, index, term, state } => {
                 self.checkpoint = Some((index, term, state.clone()));
-                if self.checkpoints {
+                if self.auto_checkpoint {
                     later.push(NodeEvent::Checkpointed { group, index, puts: vec![(STORAGE, state)] });
                 }
             }
             NodeEffect::IndexKeys { group, table } => {
-                let (block, keys) = KeyBlock::of(&table);
+                let (block, keys) = KeyBlock::from_table(&table);
                 let id = block.name().id;
-                self.index.extend(keys.iter().map(|(at, key)| (KeyPlace { block: id, at }, key)));
+                self.key_index.extend(keys.iter().map(|(at, key)| (KeyLocation { block: id, slot: at }, key)));
                 later.push(NodeEvent::KeysIndexed { group, block: Arc::new(block) });
             }
-            NodeEffect::FindKeys { group, question, places } => {
-                let found = places.iter().map(|place| (*place, self.index[place])).collect();
-                let answer = NodeEvent::KeysFound { group, question, found };
-                self.answers_held.as_mut().unwrap_or(later).push(answer);
+            NodeEffect::FindKeys { group, lookup: question, locations } => {
+                let found = locations.iter().map(|place| (*place, self.key_index[place])).collect();
+                let answer = NodeEvent::KeysFound { group, lookup: question, found };
+                self.delayed_lookups.as_mut().unwrap_or(later).push(answer);
             }
             NodeEffect::BuildSnapshot { group, to } => {
                 let (index, term, data) = self.checkpoint.clone().expect("the log was compacted after a checkpoint");
@@ -181,7 +181,7 @@ impl Node {
             NodeEffect::InstallSnapshot { group, index, term, data } => {
                 self.appended.clear();
                 self.checkpoint = Some((index, term, data.clone()));
-                let image = MachineImage { state: data.clone(), ..MachineImage::default() };
+                let image = StateMachineImage { state: data.clone(), ..StateMachineImage::default() };
                 later.push(NodeEvent::SnapshotInstalled { group, index, image, puts: vec![(STORAGE, data)] });
             }
             _ => {}
@@ -199,7 +199,7 @@ impl Stored {
 pub(super) fn name_of(effect: &NodeEffect) -> String {
     match effect {
         NodeEffect::Persist(_) => "persist".into(),
-        NodeEffect::Answer { ticket, result } => format!("answer {} {}", ticket.get(), result.is_ok()),
+        NodeEffect::PublishAnswer { ticket, result } => format!("answer {} {}", ticket.get(), result.is_ok()),
         NodeEffect::Append { .. } => "append".into(),
         NodeEffect::View { view, .. } => format!("view {}", view.high_watermark.get()),
         NodeEffect::ServeUntil { until, .. } if *until == BootTime::ZERO => "serve no more".into(),
@@ -210,8 +210,8 @@ pub(super) fn name_of(effect: &NodeEffect) -> String {
             SessionUp::Heartbeat(_) => "beat".into(),
             SessionUp::Lease(_) => "lease".into(),
             SessionUp::Release { .. } => "release".into(),
-            SessionUp::AskPermit { .. } => "ask".into(),
-            SessionUp::Phases(_) => "phases".into(),
+            SessionUp::RequestPermit { .. } => "ask".into(),
+            SessionUp::FailoverTimings(_) => "phases".into(),
             SessionUp::Directory(_) => "directory".into(),
         },
         NodeEffect::Send { .. } => "send".into(),
@@ -221,6 +221,6 @@ pub(super) fn name_of(effect: &NodeEffect) -> String {
     }
 }
 
-pub(super) fn runs(appended: &[AppliedEntry]) -> Vec<Bytes> {
+pub(super) fn collect_key_runs(appended: &[AppliedEntry]) -> Vec<Bytes> {
     appended.iter().map(|entry| entry.keys.clone()).filter(|keys| !keys.is_empty()).collect()
 }

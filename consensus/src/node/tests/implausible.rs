@@ -1,6 +1,6 @@
 //! One bad message from a peer is refused and logged, and the partition goes on as before.
 
-use quorate_proto::control::{Ended, Role};
+use quorate_proto::control::{LeadershipEnd, Role};
 use quorate_proto::ids::{Incarnation, NodeId, PermitEpoch, ReplicaId, Term};
 use raft::eraftpb::{Entry, Message, MessageType};
 
@@ -16,7 +16,7 @@ fn send_falsified(cluster: &mut Cluster, (from, to): (u64, u64), change: fn(&mut
     message.set_msg_type(if from == 1 { MessageType::MsgHeartbeat } else { MessageType::MsgAppendResponse });
     message.index = leader.last_index.get();
     message.log_term = leader.term.get();
-    let mut envelope = Envelope { won_epoch: leader.won_epoch, ..Envelope::bare(GROUP, Incarnation(1), message) };
+    let mut envelope = Envelope { won_epoch: leader.won_epoch, ..Envelope::new(GROUP, Incarnation(1), message) };
     change(&mut envelope);
     cluster.event(to, NodeEvent::Peer { from: NodeId(from), envelope: Box::new(envelope) });
 }
@@ -32,7 +32,7 @@ fn assert_unharmed(mut cluster: Cluster, case: &str) {
         let report = cluster.report(id);
         assert_eq!((report.role, report.term, report.high_watermark.get()), (Role::Follower, term, 1), "{case}");
     }
-    cluster.plan(1, 2);
+    cluster.plan_handoff(1, 2);
     cluster.advance(300);
     assert!(cluster.serving(2), "{case}");
 }
@@ -52,13 +52,13 @@ fn an_implausible_message_is_refused_and_logged() {
         ("incarnation", 1, |e| e.from_incarnation = Incarnation(1 << 62)),
         ("permit epoch", 1, |e| e.won_epoch = PermitEpoch(1 << 62)),
         ("second epoch of one term", 1, |e| e.won_epoch = PermitEpoch(1_000)),
-        ("released term", 1, |e| e.ended = vec![Ended::Released { replica: ReplicaId(11), term: Term(1_000) }]),
+        ("released term", 1, |e| e.ended = vec![LeadershipEnd::Released { replica: ReplicaId(11), term: Term(1_000) }]),
         ("order of entries", 1, |e| append(e, e.message.index + 2, e.message.term)),
         ("term of an entry", 1, |e| append(e, e.message.index + 1, e.message.term + 1)),
         ("acknowledged index", 2, |e| e.message.index = 1_000),
     ];
     for (field, from, change) in cases {
-        let mut cluster = Cluster::led();
+        let mut cluster = Cluster::with_leader();
         for to in if from == 1 { vec![2, 3] } else { vec![1] } {
             send_falsified(&mut cluster, (from, to), change);
             let note = Note::Implausible { from: ReplicaId(10 + from), field };
@@ -70,7 +70,7 @@ fn an_implausible_message_is_refused_and_logged() {
 
 #[test]
 fn an_incarnation_that_does_not_exist_locks_the_real_peer_out_only_briefly() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     for to in [2, 3] {
         send_falsified(&mut cluster, (1, to), |e| e.from_incarnation = Incarnation(2));
     }

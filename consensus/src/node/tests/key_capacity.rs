@@ -6,33 +6,33 @@ use quorate_proto::ids::Ticket;
 use quorate_proto::time::BootTime;
 
 use super::harness::{assignment, assignments, Cluster, GROUP};
-use super::keys::{asked, keyed};
+use super::keys::{key_to_resolve, keyed_batch};
 use crate::node::event::Resolve;
 use crate::node::{NodeEvent, NodeLimits};
-use crate::partition::KeyFate;
+use crate::partition::KeyStatus;
 
-const PROMISED: u32 = 10;
+const GUARANTEED_KEYS: u32 = 10;
 
-fn tell(cluster: &mut Cluster, version: u64) {
-    let retention = Retention { keys: Some(PROMISED), ..Retention::default() };
+fn send_assignments(cluster: &mut Cluster, version: u64) {
+    let retention = Retention { keys: Some(GUARANTEED_KEYS), ..Retention::default() };
     for id in 1..=3 {
         let replicas = vec![Assignment { retention, ..assignment(id) }];
-        cluster.down(id, SessionDown::Assignments(Assignments { replicas, ..assignments(id, version) }));
+        cluster.observer_sends(id, SessionDown::Assignments(Assignments { replicas, ..assignments(id, version) }));
     }
     cluster.advance(1_500);
 }
 
 /// Whether the key was new.
 fn publish(cluster: &mut Cluster, leader: u64, producer: u128, key: u128) -> bool {
-    let ticket = cluster.publish(leader, keyed(producer, key.to_string().leak()));
+    let ticket = cluster.publish(leader, keyed_batch(producer, key.to_string().leak()));
     cluster.settle();
     cluster.receipt(leader, ticket).exceptions.is_empty()
 }
 
 /// Fifty keys, of which node `small` has room for `most`.
-fn fill(cluster: &mut Cluster, small: u64, most: u64) {
+fn fill(cluster: &mut Cluster, small: u64, max: u64) {
     assert!((1..=50).all(|key| publish(cluster, 1, key, key)));
-    cluster.nodes.get_mut(&small).expect("a node").core.config_mut().limits.node_keys_max = most;
+    cluster.nodes.get_mut(&small).expect("a node").core.config_mut().limits.node_keys_max = max;
     cluster.advance(1_500);
 }
 
@@ -42,43 +42,44 @@ fn keys(cluster: &Cluster) -> [usize; 3] {
 
 #[test]
 fn the_alarm_ends_a_day_after_the_last_key_went_although_nobody_publishes() {
-    let mut cluster = Cluster::led();
-    tell(&mut cluster, 2);
+    let mut cluster = Cluster::with_leader();
+    send_assignments(&mut cluster, 2);
     fill(&mut cluster, 1, 32);
     let short = |hours: u64| {
         let later = cluster.now + std::time::Duration::from_secs(hours * 3_600);
-        [1, 2, 3].map(|id| cluster.nodes[&id].core.partition(GROUP, later).expect("hosted").report.keys.short)
+        [1, 2, 3].map(|id| cluster.nodes[&id].core.partition(GROUP, later).expect("hosted").report.keys.shortened)
     };
     assert_eq!([0, 23, 25].map(short), [[true; 3], [true; 3], [false; 3]]);
 }
 
 #[test]
 fn a_forgotten_key_is_not_declared_void_because_it_is_said_to_be_made_in_the_future() {
-    let mut cluster = Cluster::led();
-    tell(&mut cluster, 2);
+    let mut cluster = Cluster::with_leader();
+    send_assignments(&mut cluster, 2);
     fill(&mut cluster, 1, 32);
     let mut ask = |ticket: u64, key, ahead: u64| {
         let created_at = cluster.cluster_time().after(std::time::Duration::from_secs(ahead));
-        let (asked, meta) = (KeyToResolve { created_at, ..asked(key) }, BatchMeta::default());
-        cluster.event(1, NodeEvent::Outcome { ticket: Ticket(ticket), group: GROUP, asked });
+        let (asked, meta) = (KeyToResolve { created_at, ..key_to_resolve(key) }, BatchMeta::default());
+        cluster.event(1, NodeEvent::ReadKeyOutcome { ticket: Ticket(ticket), group: GROUP, key: asked });
         cluster.settle();
-        let resolve = Resolve { ticket: Ticket(ticket + 1), group: GROUP, asked, meta, deadline: BootTime::MAX };
+        let resolve = Resolve { ticket: Ticket(ticket + 1), group: GROUP, key: asked, meta, deadline: BootTime::MAX };
         cluster.event(1, NodeEvent::Resolve(resolve));
         cluster.settle();
         [ticket, ticket + 1].map(|ticket| cluster.fate(1, ticket).expect("answered").expect("not refused"))
     };
-    assert_eq!(ask(900, "1", 8 * 3_600), [KeyFate::Forgotten; 2]);
-    assert_eq!(ask(902, "never sent", 1), [KeyFate::Unseen, KeyFate::Void]);
+    assert_eq!(ask(900, "1", 8 * 3_600), [KeyStatus::Evicted; 2]);
+    assert_eq!(ask(902, "never sent", 1), [KeyStatus::Unseen, KeyStatus::Void]);
 }
 
 #[test]
 fn whichever_replica_lacks_room_all_forget_the_same_keys_for_good_and_raise_the_alarm() {
     for (small, partition_keys_in_memory) in [(1, 1_000), (3, 1_000), (3, 8)] {
-        let mut cluster = Cluster::led_with(&NodeLimits { partition_keys_in_memory, ..NodeLimits::default() });
-        tell(&mut cluster, 2);
+        let mut cluster =
+            Cluster::with_leader_and_limits(&NodeLimits { partition_keys_in_memory, ..NodeLimits::default() });
+        send_assignments(&mut cluster, 2);
         fill(&mut cluster, small, 32);
         assert_eq!(keys(&cluster), [30; 3]);
-        assert!(cluster.report(1).keys.short);
+        assert!(cluster.report(1).keys.shortened);
 
         cluster.kill(1);
         cluster.restart(1);
@@ -95,14 +96,14 @@ fn whichever_replica_lacks_room_all_forget_the_same_keys_for_good_and_raise_the_
 
 #[test]
 fn nothing_is_cut_that_was_promised() {
-    let mut cluster = Cluster::led();
-    tell(&mut cluster, 2);
+    let mut cluster = Cluster::with_leader();
+    send_assignments(&mut cluster, 2);
     fill(&mut cluster, 2, 1);
     cluster.advance(1_500);
-    assert_eq!(keys(&cluster), [PROMISED as usize; 3]);
+    assert_eq!(keys(&cluster), [GUARANTEED_KEYS as usize; 3]);
     let last = cluster.report(1).last_index;
     cluster.advance(3_000);
     assert_eq!(cluster.report(1).last_index, last, "nothing more is to be had");
-    let beat = cluster.heartbeats(2).pop().expect("it beats");
-    assert_eq!((beat.keys_max, beat.promised_keys_held), (1, PROMISED.into()));
+    let heartbeat = cluster.heartbeats(2).pop().expect("it beats");
+    assert_eq!((heartbeat.key_capacity, heartbeat.guaranteed_keys_stored), (1, GUARANTEED_KEYS.into()));
 }

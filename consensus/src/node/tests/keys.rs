@@ -12,14 +12,14 @@ use quorate_proto::v1::record_exception::Kind;
 use super::harness::{batch, Cluster, GROUP};
 use crate::node::event::Resolve;
 use crate::node::NodeEvent;
-use crate::partition::KeyFate;
+use crate::partition::KeyStatus;
 
-pub(super) fn asked(key: &'static str) -> KeyToResolve {
+pub(super) fn key_to_resolve(key: &'static str) -> KeyToResolve {
     KeyToResolve { key: key_hash(key.as_bytes()), created_at: LogTime::ZERO }
 }
 
 /// One record with this key, from a producer of its own.
-pub(super) fn keyed(producer: u128, key: &'static str) -> Bytes {
+pub(super) fn keyed_batch(producer: u128, key: &'static str) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let record = Record { idempotency_key: Some(Bytes::from_static(key.as_bytes())), ..Record::default() };
     builder.push(&record).expect("it fits");
@@ -29,19 +29,19 @@ pub(super) fn keyed(producer: u128, key: &'static str) -> Bytes {
 
 impl Cluster {
     pub(super) fn outcome(&mut self, id: u64, ticket: u64, key: &'static str) {
-        self.event(id, NodeEvent::Outcome { ticket: Ticket(ticket), group: GROUP, asked: asked(key) });
+        self.event(id, NodeEvent::ReadKeyOutcome { ticket: Ticket(ticket), group: GROUP, key: key_to_resolve(key) });
     }
 
     pub(super) fn resolve(&mut self, id: u64, ticket: u64, key: &'static str) {
         let (ticket, group, deadline) = (Ticket(ticket), GROUP, BootTime::MAX);
-        let resolve = Resolve { ticket, group, asked: asked(key), meta: BatchMeta::default(), deadline };
+        let resolve = Resolve { ticket, group, key: key_to_resolve(key), meta: BatchMeta::default(), deadline };
         self.event(id, NodeEvent::Resolve(resolve));
     }
 
     /// The one answer to a question, if it was given.
-    pub(super) fn fate(&self, id: u64, ticket: u64) -> Option<Result<KeyFate, Refusal>> {
-        let mut answers = self.nodes[&id].fates.iter().filter(|(given, _)| *given == Ticket(ticket));
-        let first = answers.next().map(|(_, result)| result.clone().map(|report| report.fate));
+    pub(super) fn fate(&self, id: u64, ticket: u64) -> Option<Result<KeyStatus, Refusal>> {
+        let mut answers = self.nodes[&id].key_outcomes.iter().filter(|(given, _)| *given == Ticket(ticket));
+        let first = answers.next().map(|(_, result)| result.clone().map(|report| report.outcome));
         assert!(answers.next().is_none(), "answered twice");
         first
     }
@@ -53,33 +53,36 @@ impl Cluster {
 
 #[test]
 fn an_outcome_is_confirmed_by_the_majority_and_says_what_is_applied() {
-    let mut cluster = Cluster::led();
-    cluster.publish(1, keyed(5, "paid"));
+    let mut cluster = Cluster::with_leader();
+    cluster.publish(1, keyed_batch(5, "paid"));
     cluster.settle();
     cluster.outcome(1, 1, "paid");
     cluster.outcome(1, 2, "lost");
     assert_eq!((cluster.fate(1, 1), cluster.fate(1, 2)), (None, None), "not before the majority confirmed (R1)");
     cluster.settle();
-    assert!(matches!(cluster.fate(1, 1), Some(Ok(KeyFate::Committed(Offset(0), _)))));
-    assert_eq!(cluster.fate(1, 2), Some(Ok(KeyFate::Unseen)));
+    assert!(matches!(cluster.fate(1, 1), Some(Ok(KeyStatus::Committed(Offset(0), _)))));
+    assert_eq!(cluster.fate(1, 2), Some(Ok(KeyStatus::Unseen)));
     cluster.outcome(2, 3, "paid");
-    assert_eq!(cluster.fate(2, 3).map(|told| told.map_err(|refusal| refusal.reason)), Some(Err(Reason::NotLeader)));
+    assert_eq!(
+        cluster.fate(2, 3).map(|reported| reported.map_err(|refusal| refusal.reason)),
+        Some(Err(Reason::NotLeader))
+    );
 }
 
 #[test]
 fn a_resolved_key_is_void_on_every_replica_and_asking_again_costs_no_entry() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let before = cluster.proposed(1);
     cluster.resolve(1, 1, "lost");
     cluster.resolve(1, 2, "other");
     assert_eq!(cluster.fate(1, 1), None, "not before it is committed");
     cluster.settle();
     for ticket in [1, 2] {
-        assert_eq!(cluster.fate(1, ticket), Some(Ok(KeyFate::Void)));
+        assert_eq!(cluster.fate(1, ticket), Some(Ok(KeyStatus::Void)));
     }
     assert_eq!(cluster.proposed(1), before + 2, "the second gathered while the first was in flight");
     cluster.resolve(1, 3, "lost");
-    assert_eq!(cluster.fate(1, 3), Some(Ok(KeyFate::Void)));
+    assert_eq!(cluster.fate(1, 3), Some(Ok(KeyStatus::Void)));
     assert_eq!(cluster.proposed(1), before + 2);
     // The next leader knows it, also from its disk.
     cluster.advance(100);
@@ -91,7 +94,7 @@ fn a_resolved_key_is_void_on_every_replica_and_asking_again_costs_no_entry() {
     cluster.kill(1);
     cluster.advance(2_000);
     cluster.elect(2);
-    let late = cluster.publish(2, keyed(6, "lost"));
+    let late = cluster.publish(2, keyed_batch(6, "lost"));
     cluster.settle();
     let refused = cluster.receipt(2, late).exceptions[0].kind.clone();
     let Some(Kind::Refused(error)) = refused else { panic!("{refused:?}") };
@@ -100,46 +103,46 @@ fn a_resolved_key_is_void_on_every_replica_and_asking_again_costs_no_entry() {
 
 #[test]
 fn a_publish_in_flight_is_decided_by_the_log_and_both_are_told_the_same() {
-    let mut cluster = Cluster::led();
-    let publish = cluster.publish(1, keyed(5, "k"));
+    let mut cluster = Cluster::with_leader();
+    let publish = cluster.publish(1, keyed_batch(5, "k"));
     cluster.resolve(1, 1, "k");
     cluster.settle();
     assert!(cluster.receipt(1, publish).exceptions.is_empty());
-    assert!(matches!(cluster.fate(1, 1), Some(Ok(KeyFate::Committed(Offset(0), _)))), "it came first");
+    assert!(matches!(cluster.fate(1, 1), Some(Ok(KeyStatus::Committed(Offset(0), _)))), "it came first");
 }
 
 #[test]
 fn a_leader_that_loses_its_majority_decides_nothing_and_the_next_one_answers() {
-    let mut cluster = Cluster::led();
-    cluster.cuts.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
+    let mut cluster = Cluster::with_leader();
+    cluster.blocked_links.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
     cluster.resolve(1, 1, "k");
     cluster.outcome(1, 2, "k");
     cluster.advance(1_250);
     cluster.resolve(1, 3, "late");
     cluster.outcome(1, 4, "late");
     cluster.advance(400);
-    let told = |ticket| cluster.fate(1, ticket).expect("answered at the resignation").expect_err("refused");
-    assert!(told(1).maybe_applied && !told(3).maybe_applied);
-    assert_eq!((told(3).reason, told(4).reason), (Reason::Fenced, Reason::Fenced));
-    assert_eq!(told(2).reason, Reason::NoLeader);
+    let reported = |ticket| cluster.fate(1, ticket).expect("answered at the resignation").expect_err("refused");
+    assert!(reported(1).maybe_applied && !reported(3).maybe_applied);
+    assert_eq!((reported(3).reason, reported(4).reason), (Reason::Fenced, Reason::Fenced));
+    assert_eq!(reported(2).reason, Reason::NoLeader);
     cluster.elect(2);
     cluster.resolve(2, 5, "k");
     cluster.settle();
-    assert_eq!(cluster.fate(2, 5), Some(Ok(KeyFate::Void)));
+    assert_eq!(cluster.fate(2, 5), Some(Ok(KeyStatus::Void)));
 }
 
 #[test]
 fn a_handoff_waits_for_the_key_that_is_being_decided() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.publish(1, batch(0, 0, 1));
     cluster.settle();
     cluster.resolve(1, 1, "k");
-    cluster.plan(1, 2);
+    cluster.plan_handoff(1, 2);
     cluster.settle();
     cluster.advance(50);
     assert!(cluster.serving(2));
-    assert_eq!(cluster.fate(1, 1), Some(Ok(KeyFate::Void)));
+    assert_eq!(cluster.fate(1, 1), Some(Ok(KeyStatus::Void)));
     cluster.outcome(2, 2, "k");
     cluster.settle();
-    assert_eq!(cluster.fate(2, 2), Some(Ok(KeyFate::Void)));
+    assert_eq!(cluster.fate(2, 2), Some(Ok(KeyStatus::Void)));
 }

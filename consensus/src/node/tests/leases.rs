@@ -4,7 +4,7 @@ use quorate_proto::control::{LeaseVerdict, Role, SessionUp};
 use quorate_proto::refusal::Reason;
 
 use super::harness::{batch, Cluster, GROUP};
-use crate::node::effect::Observers;
+use crate::node::effect::ObserverTarget;
 use crate::node::NodeEvent;
 
 #[test]
@@ -30,15 +30,15 @@ fn a_leader_without_first_lease_resigns_and_tells_it() {
     assert_eq!(cluster.nodes[&1].view.role, Role::Leader);
     cluster.advance(1_100);
     assert_ne!(cluster.nodes[&1].view.role, Role::Leader);
-    let released = |(to, up): &(Observers, SessionUp)| {
-        *to == Observers::All && matches!(up, SessionUp::Release { group: GROUP, for_fence: false, .. })
+    let released = |(to, up): &(ObserverTarget, SessionUp)| {
+        *to == ObserverTarget::All && matches!(up, SessionUp::Release { group: GROUP, for_fence: false, .. })
     };
-    assert!(cluster.nodes[&1].told.iter().any(released));
+    assert!(cluster.nodes[&1].sent_to_observers.iter().any(released));
 }
 
 #[test]
 fn a_superseded_leader_resigns_at_once() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.verdict = Some(LeaseVerdict::Superseded);
     cluster.advance(5_200);
     assert!(!cluster.serving(1));
@@ -47,7 +47,7 @@ fn a_superseded_leader_resigns_at_once() {
 
 #[test]
 fn renewals_begin_at_five_seconds_and_prove_a_recent_flush() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.lease_requests.clear();
     cluster.advance(4_800);
     assert!(cluster.lease_requests.is_empty());
@@ -62,17 +62,17 @@ fn renewals_begin_at_five_seconds_and_prove_a_recent_flush() {
 
 #[test]
 fn without_proof_of_life_no_lease_is_asked_for() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.advance(4_500);
     cluster.lease_requests.clear();
-    cluster.nodes.get_mut(&1).expect("a node").hang = true;
+    cluster.nodes.get_mut(&1).expect("a node").disk_stalled = true;
     cluster.advance(900);
     assert!(cluster.lease_requests.is_empty());
 }
 
 #[test]
 fn a_leader_that_observers_do_not_answer_serves_to_the_end_of_its_lease_only() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.verdict = None;
     cluster.advance(7_500);
     assert!(cluster.serving(1));
@@ -84,7 +84,7 @@ fn a_leader_that_observers_do_not_answer_serves_to_the_end_of_its_lease_only() {
 
 #[test]
 fn serving_stops_before_the_release_is_told() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.nodes.get_mut(&1).expect("a node").trace.clear();
     cluster.event(1, NodeEvent::Shutdown);
     cluster.advance(50);
@@ -95,10 +95,10 @@ fn serving_stops_before_the_release_is_told() {
 
 #[test]
 fn the_phases_of_an_election_are_told_after_the_first_acknowledgement() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let phases = |cluster: &Cluster| {
-        let told = cluster.nodes[&1].told.iter();
-        told.filter_map(|(_, up)| if let SessionUp::Phases(marks) = up { Some(*marks) } else { None })
+        let sent = cluster.nodes[&1].sent_to_observers.iter();
+        sent.filter_map(|(_, up)| if let SessionUp::FailoverTimings(timings) = up { Some(*timings) } else { None })
             .collect::<Vec<_>>()
     };
     assert!(phases(&cluster).is_empty());
@@ -106,8 +106,8 @@ fn the_phases_of_an_election_are_told_after_the_first_acknowledgement() {
         cluster.publish(1, batch(0, n, 1));
         cluster.settle();
     }
-    let marks = phases(&cluster);
-    assert_eq!(marks.len(), 1);
-    assert_eq!(marks[0].group, GROUP);
-    assert!(marks[0].elected <= marks[0].noop_committed && marks[0].noop_committed <= marks[0].first_ack);
+    let timings = phases(&cluster);
+    assert_eq!(timings.len(), 1);
+    assert_eq!(timings[0].group, GROUP);
+    assert!(timings[0].elected <= timings[0].noop_committed && timings[0].noop_committed <= timings[0].first_ack);
 }

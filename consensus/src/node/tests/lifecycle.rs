@@ -9,33 +9,33 @@ use quorate_proto::refusal::Reason;
 use quorate_proto::time::BootTime;
 
 use super::harness::{assignments, batch, ms, Cluster, GROUP};
-use super::host::Job;
+use super::host::DiskJob;
 use crate::effect::Note;
-use crate::node::effect::Observers;
+use crate::node::effect::ObserverTarget;
 use crate::node::NodeEvent;
 
 #[test]
 fn a_session_begins_with_hello_and_a_full_beat_follows() {
-    let mut cluster = Cluster::led();
-    cluster.nodes.get_mut(&1).expect("a node").told.clear();
-    cluster.event(1, NodeEvent::SessionUp(NodeId(102)));
-    let (to, first) = cluster.nodes[&1].told.first().expect("told");
-    assert!(*to == Observers::One(NodeId(102)) && matches!(first, SessionUp::Hello(_)));
+    let mut cluster = Cluster::with_leader();
+    cluster.nodes.get_mut(&1).expect("a node").sent_to_observers.clear();
+    cluster.event(1, NodeEvent::SessionOpened(NodeId(102)));
+    let (to, first) = cluster.nodes[&1].sent_to_observers.first().expect("told");
+    assert!(*to == ObserverTarget::One(NodeId(102)) && matches!(first, SessionUp::Hello(_)));
     cluster.settle();
-    let beats = cluster.heartbeats(1);
-    assert!(!beats[0].partial && beats[0].reports.len() == 1);
-    assert!(beats[0].reports[0].serving);
+    let heartbeats = cluster.heartbeats(1);
+    assert!(!heartbeats[0].partial && heartbeats[0].reports.len() == 1);
+    assert!(heartbeats[0].reports[0].serving);
 }
 
 #[test]
 fn a_beat_needs_its_token_back_through_the_wal_queue() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.advance(1_000);
     let full = |cluster: &Cluster| cluster.heartbeats(2).iter().filter(|beat| !beat.partial).count();
     let before = full(&cluster);
     cluster.advance(1_000);
     assert_eq!(full(&cluster), before + 2, "every 500 ms");
-    cluster.nodes.get_mut(&2).expect("a node").hang = true;
+    cluster.nodes.get_mut(&2).expect("a node").disk_stalled = true;
     let before = full(&cluster);
     cluster.advance(3_000);
     assert_eq!(full(&cluster), before, "B4: no free-running timer");
@@ -43,39 +43,42 @@ fn a_beat_needs_its_token_back_through_the_wal_queue() {
 
 #[test]
 fn a_stalled_wal_stops_serving_releases_and_reports() {
-    let mut cluster = Cluster::led();
-    cluster.nodes.get_mut(&1).expect("a node").hang = true;
-    cluster.nodes.get_mut(&1).expect("a node").told.clear();
+    let mut cluster = Cluster::with_leader();
+    cluster.nodes.get_mut(&1).expect("a node").disk_stalled = true;
+    cluster.nodes.get_mut(&1).expect("a node").sent_to_observers.clear();
     cluster.publish(1, batch(0, 0, 1));
     cluster.advance(1_700);
     assert!(!cluster.serving(1));
-    let told = &cluster.nodes[&1].told;
-    let stood = told.iter().find_map(|(_, up)| match up {
-        SessionUp::Release { group: GROUP, stood, .. } => Some(*stood),
+    let reported = &cluster.nodes[&1].sent_to_observers;
+    let stalled_for = reported.iter().find_map(|(_, up)| match up {
+        SessionUp::Release { group: GROUP, flush_stall: stalled_for, .. } => Some(*stalled_for),
         _ => None,
     });
-    assert!(stood.expect("released") > Duration::from_secs(1), "since then it acknowledged nothing: {stood:?}");
-    let beats = cluster.heartbeats(1);
-    let last = beats.last().expect("reported at once");
+    assert!(
+        stalled_for.expect("released") > Duration::from_secs(1),
+        "since then it acknowledged nothing: {stalled_for:?}"
+    );
+    let heartbeats = cluster.heartbeats(1);
+    let last = heartbeats.last().expect("reported at once");
     assert!(last.partial && !last.disk_ok && last.wal_age > Duration::from_secs(1));
     cluster.elect(2);
     assert!(cluster.serving(2));
-    cluster.nodes.get_mut(&1).expect("a node").hang = false;
+    cluster.nodes.get_mut(&1).expect("a node").disk_stalled = false;
     cluster.advance(1_000);
     assert!(cluster.heartbeats(1).last().expect("beats again").disk_ok);
 }
 
 #[test]
 fn a_paused_process_does_not_take_its_own_pause_for_a_stalled_disk() {
-    let mut cluster = Cluster::led();
-    cluster.nodes.get_mut(&1).expect("a node").hang = true;
+    let mut cluster = Cluster::with_leader();
+    cluster.nodes.get_mut(&1).expect("a node").disk_stalled = true;
     cluster.advance(500);
-    assert!(cluster.nodes[&1].disk.iter().any(|job| matches!(job, Job::Token(_))), "a token is under way");
+    assert!(cluster.nodes[&1].disk.iter().any(|job| matches!(job, DiskJob::Token(_))), "a token is under way");
     // Stopped for 1.1 s; the flush ended meanwhile, but the tick is first in the mailbox.
     cluster.now += Duration::from_millis(1_100);
     cluster.event(1, NodeEvent::Tick);
     assert!(cluster.heartbeats(1).iter().all(|beat| beat.disk_ok));
-    cluster.nodes.get_mut(&1).expect("a node").hang = false;
+    cluster.nodes.get_mut(&1).expect("a node").disk_stalled = false;
     cluster.settle();
     cluster.advance(500);
     assert!(cluster.heartbeats(1).iter().all(|beat| beat.disk_ok));
@@ -83,12 +86,12 @@ fn a_paused_process_does_not_take_its_own_pause_for_a_stalled_disk() {
 
 #[test]
 fn a_failed_wal_serves_no_more_and_releases() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let ticket = cluster.publish(1, batch(0, 0, 1));
     cluster.event(1, NodeEvent::WalPoisoned);
     assert!(!cluster.serving(1));
     assert!(cluster.refusal(1, ticket).maybe_applied);
-    assert!(cluster.nodes[&1].told.iter().any(|(_, up)| matches!(up, SessionUp::Release { .. })));
+    assert!(cluster.nodes[&1].sent_to_observers.iter().any(|(_, up)| matches!(up, SessionUp::Release { .. })));
     assert!(!cluster.heartbeats(1).last().expect("reported").disk_ok);
     let late = cluster.publish(1, batch(0, 1, 1));
     assert!(!cluster.refusal(1, late).maybe_applied);
@@ -97,17 +100,17 @@ fn a_failed_wal_serves_no_more_and_releases() {
 #[test]
 fn a_change_is_reported_at_once() {
     let mut cluster = Cluster::new();
-    cluster.nodes.get_mut(&2).expect("a node").told.clear();
+    cluster.nodes.get_mut(&2).expect("a node").sent_to_observers.clear();
     cluster.permit(1);
     cluster.settle();
-    let beats = cluster.heartbeats(2);
-    let change = beats.iter().find(|beat| beat.partial).expect("without waiting for the beat (P2)");
+    let heartbeats = cluster.heartbeats(2);
+    let change = heartbeats.iter().find(|beat| beat.partial).expect("without waiting for the beat (P2)");
     assert_eq!(change.reports[0].leader, Some(ReplicaId(11)));
 }
 
 #[test]
 fn a_closing_node_takes_nothing_new_finishes_and_releases() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let before = cluster.publish(1, batch(0, 0, 1));
     cluster.event(1, NodeEvent::Shutdown);
     let after = cluster.publish(1, batch(0, 1, 1));
@@ -125,25 +128,25 @@ fn a_closing_node_takes_nothing_new_finishes_and_releases() {
 
 #[test]
 fn a_release_is_told_again_on_every_new_session() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.event(1, NodeEvent::Shutdown);
     cluster.advance(50);
-    cluster.nodes.get_mut(&1).expect("a node").told.clear();
-    cluster.event(1, NodeEvent::SessionUp(NodeId(103)));
-    let again = |(to, up): &(Observers, SessionUp)| {
-        *to == Observers::One(NodeId(103)) && matches!(up, SessionUp::Release { group: GROUP, .. })
+    cluster.nodes.get_mut(&1).expect("a node").sent_to_observers.clear();
+    cluster.event(1, NodeEvent::SessionOpened(NodeId(103)));
+    let again = |(to, up): &(ObserverTarget, SessionUp)| {
+        *to == ObserverTarget::One(NodeId(103)) && matches!(up, SessionUp::Release { group: GROUP, .. })
     };
-    assert!(cluster.nodes[&1].told.iter().any(again));
+    assert!(cluster.nodes[&1].sent_to_observers.iter().any(again));
 }
 
 #[test]
 fn a_release_goes_with_the_beats_for_a_while() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.event(1, NodeEvent::Shutdown);
     cluster.advance(2_000);
     let releases = |cluster: &Cluster| {
-        let told = cluster.nodes[&1].told.iter();
-        told.filter(|(_, up)| matches!(up, SessionUp::Release { .. })).count()
+        let reported = cluster.nodes[&1].sent_to_observers.iter();
+        reported.filter(|(_, up)| matches!(up, SessionUp::Release { .. })).count()
     };
     assert!(releases(&cluster) >= 4, "the observer leader that heard it may be gone");
     cluster.advance(2_000);
@@ -153,8 +156,8 @@ fn a_release_goes_with_the_beats_for_a_while() {
 }
 
 /// Delivers `change`d copies of an append to node 2: none may be stepped, each is answered to where it came from.
-fn stale_after(change: impl FnOnce(&mut crate::envelope::Envelope)) {
-    let mut cluster = Cluster::led();
+fn assert_answered_as_stale(change: impl FnOnce(&mut crate::envelope::Envelope)) {
+    let mut cluster = Cluster::with_leader();
     cluster.publish(1, batch(0, 0, 1));
     let (from, to, mut envelope) = cluster.wire.pop_front().expect("an append is under way");
     cluster.wire.clear();
@@ -162,7 +165,7 @@ fn stale_after(change: impl FnOnce(&mut crate::envelope::Envelope)) {
     change(&mut envelope);
     let (group, sender, receiver) = (envelope.group, envelope.from, envelope.to);
     cluster.event(to, NodeEvent::Peer { from: NodeId(from), envelope: Box::new(envelope) });
-    assert_eq!(cluster.nodes[&to].core.status(cluster.now).counters.strangers, 1);
+    assert_eq!(cluster.nodes[&to].core.status(cluster.now).counters.misdirected, 1);
     let (answerer, asker, answer) = cluster.wire.pop_front().expect("an answer");
     assert_eq!((answerer, asker), (to, from));
     assert!(answer.stale && cluster.wire.is_empty(), "nothing else is sent");
@@ -174,19 +177,19 @@ fn stale_after(change: impl FnOnce(&mut crate::envelope::Envelope)) {
     let before = report(&cluster, from);
     cluster.event(from, NodeEvent::Peer { from: NodeId(to), envelope: Box::new(answer) });
     assert_eq!(cluster.nodes[&from].core.status(cluster.now).counters.stale_answers, 1);
-    assert!(matches!(cluster.nodes[&from].notes.last(), Some(Note::ToldStale { by }) if *by == NodeId(to)));
+    assert!(matches!(cluster.nodes[&from].notes.last(), Some(Note::RejectedAsStale { by }) if *by == NodeId(to)));
     assert_eq!(report(&cluster, from), before);
     assert!(cluster.wire.is_empty(), "an answer was answered");
 }
 
 #[test]
 fn a_message_for_an_unknown_group_is_answered_stale() {
-    stale_after(|envelope| envelope.group = GroupId(99));
+    assert_answered_as_stale(|envelope| envelope.group = GroupId(99));
 }
 
 #[test]
 fn a_message_for_another_replica_is_answered_stale() {
-    stale_after(|envelope| {
+    assert_answered_as_stale(|envelope| {
         envelope.to = ReplicaId(77);
         envelope.message.to = 77;
     });
@@ -194,7 +197,7 @@ fn a_message_for_another_replica_is_answered_stale() {
 
 #[test]
 fn a_message_of_a_replica_that_is_no_member_is_answered_stale() {
-    stale_after(|envelope| {
+    assert_answered_as_stale(|envelope| {
         envelope.from = ReplicaId(5);
         envelope.message.from = 5;
     });
@@ -202,14 +205,14 @@ fn a_message_of_a_replica_that_is_no_member_is_answered_stale() {
 
 #[test]
 fn a_message_of_an_incarnation_that_is_over_is_answered_stale() {
-    stale_after(|envelope| envelope.from_incarnation = quorate_proto::ids::Incarnation(0));
+    assert_answered_as_stale(|envelope| envelope.from_incarnation = quorate_proto::ids::Incarnation(0));
 }
 
 #[test]
 fn an_assignment_opens_a_replica_once() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     for version in [1, 2] {
-        cluster.down(1, SessionDown::Assignments(assignments(1, version)));
+        cluster.observer_sends(1, SessionDown::Assignments(assignments(1, version)));
     }
     assert_eq!(cluster.nodes[&1].opened, [GROUP]);
 }
@@ -217,31 +220,31 @@ fn an_assignment_opens_a_replica_once() {
 /// A directory that forgot a partition is no reason to delete it.
 #[test]
 fn a_replica_that_the_directory_does_not_name_is_kept_goes_on_and_is_reported() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     for id in 1..=3 {
         let blank = Assignments { replicas: Vec::new(), ..assignments(id, 9) };
-        cluster.down(id, SessionDown::Assignments(blank));
+        cluster.observer_sends(id, SessionDown::Assignments(blank));
     }
-    cluster.nodes.get_mut(&1).expect("a node").told.clear();
+    cluster.nodes.get_mut(&1).expect("a node").sent_to_observers.clear();
     let ticket = cluster.publish(1, batch(0, 0, 1));
     cluster.advance(1_000);
     cluster.receipt(1, ticket);
-    let beats = cluster.heartbeats(1);
-    assert!(beats.iter().any(|beat| !beat.partial && beat.reports.iter().any(|report| report.group == GROUP)));
+    let heartbeats = cluster.heartbeats(1);
+    assert!(heartbeats.iter().any(|beat| !beat.partial && beat.reports.iter().any(|report| report.group == GROUP)));
 }
 
 #[test]
 fn a_refused_identity_is_fatal() {
-    let mut cluster = Cluster::led();
-    cluster.down(1, SessionDown::Refused { reason: "busy".into(), fatal: false, raise_above: None });
+    let mut cluster = Cluster::with_leader();
+    cluster.observer_sends(1, SessionDown::Refused { reason: "busy".into(), fatal: false, raise_above: None });
     assert_eq!(cluster.nodes[&1].fatal, None);
-    cluster.down(1, SessionDown::Refused { reason: "foreign disk".into(), fatal: true, raise_above: None });
+    cluster.observer_sends(1, SessionDown::Refused { reason: "foreign disk".into(), fatal: true, raise_above: None });
     assert_eq!(cluster.nodes[&1].fatal.as_deref(), Some("foreign disk"));
 }
 
 #[test]
 fn the_node_asks_to_be_called_within_half_a_tick() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.advance(100);
     let core = &cluster.nodes[&1].core;
     assert!(core.next_deadline() > BootTime::ZERO);
@@ -251,7 +254,7 @@ fn the_node_asks_to_be_called_within_half_a_tick() {
 /// A node with a thousand partitions has time for little more than their messages.
 #[test]
 fn a_partition_at_rest_is_ticked_seldom_and_silence_is_noticed_all_the_same() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.advance(2_000);
     let mut ticks: BTreeMap<u64, usize> = BTreeMap::new();
     for _ in 0..40 {
@@ -267,8 +270,8 @@ fn a_partition_at_rest_is_ticked_seldom_and_silence_is_noticed_all_the_same() {
     cluster.advance(1_000);
     assert!(!cluster.report(2).leader_silent);
     cluster.advance(300);
-    let told = cluster.heartbeats(2).into_iter().rfind(|beat| beat.partial).expect("told at once");
-    assert!(told.reports[0].leader_silent);
+    let reported = cluster.heartbeats(2).into_iter().rfind(|beat| beat.partial).expect("told at once");
+    assert!(reported.reports[0].leader_silent);
     // V4: the time-out counts from the leader's last message.
     cluster.advance(10_500);
     assert!(!cluster.report(2).wants_permit && !cluster.report(3).wants_permit);
@@ -278,7 +281,7 @@ fn a_partition_at_rest_is_ticked_seldom_and_silence_is_noticed_all_the_same() {
 
 #[test]
 fn an_entry_that_cannot_be_applied_sets_the_replica_aside() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let ticket = cluster.publish(1, batch(0, 0, 1));
     cluster.settle();
     cluster.receipt(1, ticket);
@@ -307,23 +310,23 @@ fn an_entry_that_cannot_be_applied_sets_the_replica_aside() {
 
 #[test]
 fn damaged_records_set_their_replica_aside_and_a_damaged_log_takes_all_leaders_away() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let ticket = cluster.publish(1, batch(0, 0, 1));
     cluster.settle();
     cluster.receipt(1, ticket);
-    cluster.event(1, NodeEvent::Damaged { group: GROUP, reason: "a segment".into() });
+    cluster.event(1, NodeEvent::StorageDamaged { group: GROUP, reason: "a segment".into() });
     assert!(!cluster.serving(1));
     assert_eq!(cluster.nodes[&1].quarantined, ["a segment"]);
-    let trusts = |id: u64| cluster.nodes[&id].core.trusts_its_log(cluster.now);
+    let trusts = |id: u64| cluster.nodes[&id].core.all_logs_trusted(cluster.now);
     assert_eq!((trusts(1), trusts(2)), (false, true), "one that is set aside has not caught up");
     assert_eq!(cluster.heartbeats(1).last().expect("told").reports[0].role, Role::Quarantined);
     cluster.elect(2);
     assert!(cluster.serving(2), "the others go on");
 
-    cluster.nodes.get_mut(&2).expect("a node").told.clear();
-    cluster.event(2, NodeEvent::LogDamaged);
+    cluster.nodes.get_mut(&2).expect("a node").sent_to_observers.clear();
+    cluster.event(2, NodeEvent::WalDamaged);
     assert!(!cluster.serving(2));
-    assert!(cluster.nodes[&2].told.iter().any(|(_, up)| matches!(up, SessionUp::Release { .. })));
+    assert!(cluster.nodes[&2].sent_to_observers.iter().any(|(_, up)| matches!(up, SessionUp::Release { .. })));
     cluster.advance(5_000);
     assert!(!cluster.heartbeats(2).last().expect("beats").disk_ok, "it does not pass");
     let last = cluster.report(2).last_index;

@@ -1,7 +1,7 @@
 //! Members change (M1): learner, snapshot, joint consensus, retirement, on several nodes together.
 
 use quorate_proto::control::{
-    Assignment, Assignments, Change, ChangePhase, ChangeReport, Role, SessionDown, SessionUp,
+    Assignment, Assignments, ChangePhase, ChangeReport, MembershipChange, Role, SessionDown, SessionUp,
 };
 use quorate_proto::entry::FIRST_LEVEL;
 use quorate_proto::ids::{ConfigVersion, DirectoryVersion, Incarnation, NodeId, ReplicaId, TaskId};
@@ -9,7 +9,7 @@ use raft::eraftpb::Message;
 
 use super::harness::{assignment, assignments, batch, Cluster, GROUP};
 use super::host::node;
-use super::quiescence::remembers;
+use super::quiescence::enable_delta_heartbeats;
 use crate::envelope::Envelope;
 use crate::node::{NodeEvent, NodeLimits};
 
@@ -17,15 +17,21 @@ const OLD: ReplicaId = ReplicaId(13);
 const NEW: ReplicaId = ReplicaId(20);
 
 /// What the directory says while `NEW` takes the place of `OLD` (on node 3) on node `on`, or once it has.
-struct Plan {
+struct Replacement {
     on: u64,
     version: u64,
 }
 
-impl Plan {
-    fn tell(&mut self, cluster: &mut Cluster, phase: Option<ChangePhase>) {
+impl Replacement {
+    fn send_assignments(&mut self, cluster: &mut Cluster, phase: Option<ChangePhase>) {
         self.version += 1;
-        let change = phase.map(|phase| Change { task: TaskId(1), add: NEW, node: NodeId(self.on), remove: OLD, phase });
+        let change = phase.map(|phase| MembershipChange {
+            task: TaskId(1),
+            add: NEW,
+            node: NodeId(self.on),
+            remove: OLD,
+            phase,
+        });
         let mut members = assignment(1).members;
         match phase {
             Some(_) => members.push((NEW, NodeId(self.on))),
@@ -47,9 +53,9 @@ impl Plan {
                 peers: Vec::new(),
                 replicas: one.into_iter().collect(),
                 retired,
-                level: FIRST_LEVEL,
+                feature_level: FIRST_LEVEL,
             };
-            cluster.down(id, SessionDown::Assignments(all));
+            cluster.observer_sends(id, SessionDown::Assignments(all));
         }
         cluster.settle();
     }
@@ -60,16 +66,16 @@ fn progress(cluster: &Cluster, leader: u64) -> ChangeReport {
 }
 
 /// A led cluster with records, a fourth node, and a plan for `NEW` on node `on`.
-fn begun(on: u64) -> (Cluster, Plan) {
-    let mut cluster = Cluster::led();
+fn start_replacement(on: u64) -> (Cluster, Replacement) {
+    let mut cluster = Cluster::with_leader();
     for sequence in 0..20 {
         let ticket = cluster.publish(1, batch(0, sequence, 1));
         cluster.settle();
         cluster.receipt(1, ticket);
     }
     cluster.nodes.insert(4, node(4, 1, &NodeLimits::default(), cluster.now));
-    let mut plan = Plan { on, version: 10 };
-    plan.tell(&mut cluster, Some(ChangePhase::Learn));
+    let mut plan = Replacement { on, version: 10 };
+    plan.send_assignments(&mut cluster, Some(ChangePhase::Learn));
     (cluster, plan)
 }
 
@@ -79,7 +85,7 @@ fn watermark(cluster: &Cluster, id: u64) -> u64 {
 
 #[test]
 fn a_learner_gets_everything_and_counts_for_nothing() {
-    let (mut cluster, _) = begun(4);
+    let (mut cluster, _) = start_replacement(4);
     cluster.advance(2_000);
     let report = progress(&cluster, 1);
     assert!(report.caught_up && report.learners == [NEW] && report.outgoing.is_empty(), "{report:?}");
@@ -96,27 +102,27 @@ fn a_learner_gets_everything_and_counts_for_nothing() {
 
 #[test]
 fn a_learner_at_rest_tells_whom_its_node_hears_with_the_next_beat() {
-    let (mut cluster, _) = begun(4);
-    remembers(&mut cluster, 4);
+    let (mut cluster, _) = start_replacement(4);
+    enable_delta_heartbeats(&mut cluster, 4);
     // A replica that knows of a change never rests.
     let learner = cluster.nodes.get_mut(&4).expect("a node").core.replica_mut(GROUP);
     learner.local_mut().assignment_mut().change = None;
-    let (mut told, mut changes) = (false, 0);
+    let (mut reported, mut changes) = (false, 0);
     for step in 0..600 {
         // Its leader's node alone is no majority. Occasional frames from another node wake no partition.
         if step % 47 == 46 {
             let envelope =
-                Box::new(Envelope { stale: true, ..Envelope::bare(GROUP, Incarnation(1), Message::default()) });
+                Box::new(Envelope { stale: true, ..Envelope::new(GROUP, Incarnation(1), Message::default()) });
             cluster.event(4, NodeEvent::Peer { from: NodeId(2), envelope });
         }
         cluster.advance(50);
         cluster.event(4, NodeEvent::Tick);
         cluster.settle();
-        for (_, said) in std::mem::take(&mut cluster.nodes.get_mut(&4).expect("a node").told) {
+        for (_, said) in std::mem::take(&mut cluster.nodes.get_mut(&4).expect("a node").sent_to_observers) {
             let SessionUp::Heartbeat(beat) = said else { continue };
-            let hears = beat.reports.first().map_or(told, |report| report.hears_quorum);
-            changes += usize::from(std::mem::replace(&mut told, hears) != hears);
-            assert_eq!(told, cluster.report(4).hears_quorum, "step {step}");
+            let hears = beat.reports.first().map_or(reported, |report| report.has_quorum_contact);
+            changes += usize::from(std::mem::replace(&mut reported, hears) != hears);
+            assert_eq!(reported, cluster.report(4).has_quorum_contact, "step {step}");
         }
     }
     assert!(changes > 20, "{changes}");
@@ -124,15 +130,15 @@ fn a_learner_at_rest_tells_whom_its_node_hears_with_the_next_beat() {
 
 #[test]
 fn a_promoted_replica_takes_the_place_of_the_lost_one() {
-    let (mut cluster, mut plan) = begun(4);
+    let (mut cluster, mut plan) = start_replacement(4);
     cluster.nodes.get_mut(&3).expect("a node").up = false;
     cluster.advance(2_000);
-    plan.tell(&mut cluster, Some(ChangePhase::Promote));
+    plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
     cluster.advance(1_000);
     let report = progress(&cluster, 1);
     assert_eq!((&report.voters[..], &report.outgoing[..]), (&[ReplicaId(11), ReplicaId(12), NEW][..], &[][..]));
     assert!(report.learners.is_empty());
-    plan.tell(&mut cluster, None);
+    plan.send_assignments(&mut cluster, None);
     cluster.nodes.get_mut(&2).expect("a node").up = false;
     let ticket = cluster.publish(1, batch(0, 20, 1));
     cluster.settle();
@@ -145,9 +151,9 @@ fn a_promoted_replica_takes_the_place_of_the_lost_one() {
 
 #[test]
 fn a_cancelled_learner_is_removed_and_its_data_may_go() {
-    let (mut cluster, mut plan) = begun(4);
+    let (mut cluster, mut plan) = start_replacement(4);
     cluster.advance(2_000);
-    plan.tell(&mut cluster, Some(ChangePhase::Cancel));
+    plan.send_assignments(&mut cluster, Some(ChangePhase::Cancel));
     cluster.advance(1_000);
     let report = progress(&cluster, 1);
     assert!(report.learners.is_empty() && !report.voters.contains(&NEW), "{report:?}");
@@ -155,14 +161,14 @@ fn a_cancelled_learner_is_removed_and_its_data_may_go() {
 
 #[test]
 fn a_replica_on_the_same_node_begins_anew_and_is_no_amnesiac_voter() {
-    let (mut cluster, mut plan) = begun(3);
+    let (mut cluster, mut plan) = start_replacement(3);
     let report = cluster.report(3);
     assert_eq!((report.replica, report.learner), (NEW, true), "the old one is not heard of any more");
     cluster.advance(2_000);
     assert_eq!(watermark(&cluster, 3), 20);
-    plan.tell(&mut cluster, Some(ChangePhase::Promote));
+    plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
     cluster.advance(1_000);
-    plan.tell(&mut cluster, None);
+    plan.send_assignments(&mut cluster, None);
     assert!(cluster.nodes[&3].retired.contains(&(GROUP, OLD)));
     assert_eq!(cluster.report(3).role, Role::Follower);
     assert!(!cluster.report(3).learner);
@@ -170,9 +176,9 @@ fn a_replica_on_the_same_node_begins_anew_and_is_no_amnesiac_voter() {
 
 #[test]
 fn two_of_three_elect_as_soon_as_a_replica_has_taken_anothers_place_on_its_node() {
-    let (mut cluster, mut plan) = begun(3);
+    let (mut cluster, mut plan) = start_replacement(3);
     cluster.advance(2_000);
-    plan.tell(&mut cluster, Some(ChangePhase::Promote));
+    plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
     let report = progress(&cluster, 1);
     let voters = [ReplicaId(11), ReplicaId(12), NEW];
     assert_eq!((&report.voters[..], &report.outgoing[..]), (&voters[..], &[][..]), "nobody counts the closed one");
@@ -192,27 +198,27 @@ fn two_of_three_elect_as_soon_as_a_replica_has_taken_anothers_place_on_its_node(
 
 #[test]
 fn a_replica_whose_successor_on_the_same_node_was_given_up_is_opened_again() {
-    let (mut cluster, _) = begun(3);
+    let (mut cluster, _) = start_replacement(3);
     assert_eq!(cluster.report(3).replica, NEW);
-    assert!(!cluster.nodes[&3].core.trusts_its_log(cluster.now), "the closed one may have lost its tail");
+    assert!(!cluster.nodes[&3].core.all_logs_trusted(cluster.now), "the closed one may have lost its tail");
     let back = Assignments {
         version: DirectoryVersion(20),
         peers: Vec::new(),
         replicas: vec![Assignment { config_version: ConfigVersion(2), ..assignment(3) }],
         retired: vec![(GROUP, NEW)],
-        level: FIRST_LEVEL,
+        feature_level: FIRST_LEVEL,
     };
-    cluster.down(3, SessionDown::Assignments(back.clone()));
+    cluster.observer_sends(3, SessionDown::Assignments(back.clone()));
     let node = &cluster.nodes[&3];
     assert_eq!(node.reopened, [(GROUP, OLD)], "a start judges its log and opens it");
     assert_eq!((&node.retired[..], &node.quarantined[..]), (&[(GROUP, NEW)][..], &[][..] as &[String]));
     // Nobody takes part until then, and once its data may go it is not waited for any more.
     assert!(node.core.partition(GROUP, cluster.now).is_none());
-    cluster.down(
+    cluster.observer_sends(
         3,
         SessionDown::Assignments(Assignments {
             retired: vec![(GROUP, NEW), (GROUP, OLD)],
-            level: FIRST_LEVEL,
+            feature_level: FIRST_LEVEL,
             replicas: Vec::new(),
             ..back
         }),
@@ -222,10 +228,10 @@ fn a_replica_whose_successor_on_the_same_node_was_given_up_is_opened_again() {
 
 #[test]
 fn whoever_leads_a_joint_membership_leaves_it() {
-    let (mut cluster, mut plan) = begun(4);
+    let (mut cluster, mut plan) = start_replacement(4);
     cluster.advance(2_000);
     // The leave is held: the leader falls silent as soon as the joint membership is in force.
-    plan.tell(&mut cluster, Some(ChangePhase::Promote));
+    plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
     assert_eq!(progress(&cluster, 1).outgoing.len(), 3, "the next step waits for a tick");
     cluster.nodes.get_mut(&1).expect("a node").up = false;
     cluster.wire.clear();
@@ -238,7 +244,7 @@ fn whoever_leads_a_joint_membership_leaves_it() {
 
 #[test]
 fn a_replica_whose_data_are_gone_is_not_made_anew() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.nodes.insert(4, node(4, 1, &NodeLimits::default(), cluster.now));
     let one = Assignment {
         replica: NEW,
@@ -251,35 +257,35 @@ fn a_replica_whose_data_are_gone_is_not_made_anew() {
         peers: Vec::new(),
         replicas: vec![one],
         retired: Vec::new(),
-        level: FIRST_LEVEL,
+        feature_level: FIRST_LEVEL,
     };
-    cluster.down(4, SessionDown::Assignments(all));
+    cluster.observer_sends(4, SessionDown::Assignments(all));
     assert_eq!(cluster.nodes[&4].quarantined.len(), 1);
     assert_eq!(cluster.report(4).role, Role::Quarantined);
 }
 
 #[test]
 fn a_replica_that_is_being_promoted_and_whose_data_are_gone_is_not_made_anew() {
-    let (mut cluster, mut plan) = begun(3);
+    let (mut cluster, mut plan) = start_replacement(3);
     cluster.advance(2_000);
-    plan.tell(&mut cluster, Some(ChangePhase::Promote));
+    plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
     // Its host comes back with an empty disk: the replica has voted, and remembers nothing of it.
     cluster.nodes.insert(3, node(3, 2, &NodeLimits::default(), cluster.now));
-    plan.tell(&mut cluster, Some(ChangePhase::Promote));
+    plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
     assert_eq!((cluster.report(3).replica, cluster.report(3).role), (NEW, Role::Quarantined));
 }
 
 #[test]
 fn a_learner_that_a_leader_took_for_a_stray_is_added_again() {
-    let (mut cluster, mut plan) = begun(4);
+    let (mut cluster, mut plan) = start_replacement(4);
     cluster.advance(2_000);
     assert_eq!(progress(&cluster, 1).learners, [NEW]);
     // The leader has not heard of the change.
     plan.version += 1;
-    cluster.down(1, SessionDown::Assignments(assignments(1, plan.version)));
+    cluster.observer_sends(1, SessionDown::Assignments(assignments(1, plan.version)));
     cluster.settle();
     cluster.advance(500);
-    plan.tell(&mut cluster, Some(ChangePhase::Promote));
+    plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
     cluster.advance(3_000);
     let report = progress(&cluster, 1);
     assert!(report.voters.contains(&NEW) && !report.voters.contains(&OLD) && report.outgoing.is_empty(), "{report:?}");
@@ -288,15 +294,15 @@ fn a_learner_that_a_leader_took_for_a_stray_is_added_again() {
 
 #[test]
 fn a_leader_that_is_to_go_hands_over_before_it_does_anything_for_its_removal() {
-    let (mut cluster, mut plan) = begun(4);
+    let (mut cluster, mut plan) = start_replacement(4);
     cluster.advance(2_000);
-    cluster.plan(1, 3);
+    cluster.plan_handoff(1, 3);
     cluster.settle();
     cluster.advance(500);
-    plan.tell(&mut cluster, Some(ChangePhase::Promote));
+    plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
     cluster.advance(1_000);
     assert_eq!(progress(&cluster, 3).learners, [NEW], "it does not remove itself (M4)");
-    cluster.plan(3, 1);
+    cluster.plan_handoff(3, 1);
     cluster.settle();
     cluster.advance(1_000);
     let report = progress(&cluster, 1);
@@ -305,9 +311,9 @@ fn a_leader_that_is_to_go_hands_over_before_it_does_anything_for_its_removal() {
 
 #[test]
 fn a_leader_that_is_to_go_stays_in_a_joint_membership_until_it_has_handed_over() {
-    let (mut cluster, mut plan) = begun(4);
+    let (mut cluster, mut plan) = start_replacement(4);
     cluster.advance(2_000);
-    plan.tell(&mut cluster, Some(ChangePhase::Promote));
+    plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
     assert_eq!(progress(&cluster, 1).outgoing.len(), 3, "the leave waits for a tick");
     cluster.nodes.get_mut(&1).expect("a node").up = false;
     cluster.wire.clear();
@@ -316,7 +322,7 @@ fn a_leader_that_is_to_go_stays_in_a_joint_membership_until_it_has_handed_over()
     cluster.advance(1_000);
     assert_eq!(progress(&cluster, 3).outgoing.len(), 3, "it would lead what it is no member of");
     assert!(cluster.serving(3));
-    cluster.plan(3, 2);
+    cluster.plan_handoff(3, 2);
     cluster.settle();
     cluster.advance(1_000);
     let report = progress(&cluster, 2);

@@ -4,28 +4,28 @@ use quorate_proto::ids::{Offset, Ticket};
 use quorate_proto::v1::record_exception::Kind;
 
 use super::harness::{batch, Cluster};
-use super::keys::keyed;
+use super::keys::keyed_batch;
 use crate::node::{NodeEvent, NodeLimits};
-use crate::partition::KeyFate;
+use crate::partition::KeyStatus;
 
 /// Every key goes into the index at once.
 fn cluster() -> Cluster {
     let limits = NodeLimits { partition_keys_in_memory: 0, ..NodeLimits::default() };
-    let mut cluster = Cluster::led_with(&limits);
-    cluster.publish(1, keyed(5, "paid"));
+    let mut cluster = Cluster::with_leader_and_limits(&limits);
+    cluster.publish(1, keyed_batch(5, "paid"));
     cluster.advance(300);
-    assert!((1..=3).all(|id| cluster.nodes[&id].index.len() == 1), "each replica has its own");
+    assert!((1..=3).all(|id| cluster.nodes[&id].key_index.len() == 1), "each replica has its own");
     cluster
 }
 
 impl Cluster {
     /// The key index of a node takes its time from here on.
-    fn hold_index(&mut self, id: u64) {
-        self.nodes.get_mut(&id).expect("a node of the cluster").answers_held = Some(Vec::new());
+    fn delay_lookups(&mut self, id: u64) {
+        self.nodes.get_mut(&id).expect("a node of the cluster").delayed_lookups = Some(Vec::new());
     }
 
-    fn let_index_answer(&mut self, id: u64) -> usize {
-        let held = self.nodes.get_mut(&id).expect("a node of the cluster").answers_held.take().unwrap_or_default();
+    fn release_lookups(&mut self, id: u64) -> usize {
+        let held = self.nodes.get_mut(&id).expect("a node of the cluster").delayed_lookups.take().unwrap_or_default();
         let count = held.len();
         held.into_iter().for_each(|event| self.event(id, event));
         self.settle();
@@ -43,8 +43,8 @@ impl Cluster {
 #[test]
 fn a_copy_of_an_old_key_waits_for_the_index_and_what_follows_waits_behind_it() {
     let mut cluster = cluster();
-    cluster.hold_index(1);
-    let copy = cluster.publish(1, keyed(6, "paid"));
+    cluster.delay_lookups(1);
+    let copy = cluster.publish(1, keyed_batch(6, "paid"));
     cluster.settle();
     let next = cluster.publish(1, batch(0, 0, 1));
     let read = cluster.read(1);
@@ -52,7 +52,7 @@ fn a_copy_of_an_old_key_waits_for_the_index_and_what_follows_waits_behind_it() {
     let waiting = (cluster.answer(1, copy), cluster.answer(1, next), cluster.read_answer(1, read));
     assert!(matches!(waiting, (None, None, None)), "{waiting:?}");
     assert!(cluster.serving(1), "the node goes on");
-    assert_eq!(cluster.let_index_answer(1), 1, "one question");
+    assert_eq!(cluster.release_lookups(1), 1, "one question");
     assert_eq!(cluster.duplicate_of(1, copy), Some(0));
     assert_eq!(cluster.receipt(1, next).base_offset, 1);
     assert_eq!(cluster.read_answer(1, read).expect("answered").expect("served").0, Offset(2));
@@ -64,18 +64,18 @@ fn a_copy_of_an_old_key_waits_for_the_index_and_what_follows_waits_behind_it() {
 #[test]
 fn an_outcome_of_an_old_key_is_told_once_the_index_has_answered_and_only_by_a_leader_that_serves_then() {
     let mut cluster = cluster();
-    cluster.hold_index(1);
+    cluster.delay_lookups(1);
     cluster.outcome(1, 1, "paid");
     cluster.settle();
     assert_eq!(cluster.fate(1, 1), None);
-    cluster.let_index_answer(1);
-    assert!(matches!(cluster.fate(1, 1), Some(Ok(KeyFate::Committed(Offset(0), _)))));
-    cluster.hold_index(1);
+    cluster.release_lookups(1);
+    assert!(matches!(cluster.fate(1, 1), Some(Ok(KeyStatus::Committed(Offset(0), _)))));
+    cluster.delay_lookups(1);
     cluster.outcome(1, 2, "paid");
     cluster.settle();
-    cluster.cuts.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
+    cluster.blocked_links.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
     cluster.advance(1_300);
-    cluster.let_index_answer(1);
+    cluster.release_lookups(1);
     assert!(cluster.fate(1, 2).expect("answered").is_err(), "fenced: another one may lead by now");
 }
 
@@ -84,11 +84,11 @@ fn a_resolve_of_an_old_key_finds_it() {
     let mut cluster = cluster();
     cluster.resolve(1, 1, "paid");
     cluster.settle();
-    assert!(matches!(cluster.fate(1, 1), Some(Ok(KeyFate::Committed(Offset(0), _)))));
+    assert!(matches!(cluster.fate(1, 1), Some(Ok(KeyStatus::Committed(Offset(0), _)))));
     cluster.resolve(1, 2, "lost");
     cluster.settle();
-    assert_eq!(cluster.fate(1, 2), Some(Ok(KeyFate::Void)));
-    let late = cluster.publish(1, keyed(6, "lost"));
+    assert_eq!(cluster.fate(1, 2), Some(Ok(KeyStatus::Void)));
+    let late = cluster.publish(1, keyed_batch(6, "lost"));
     cluster.settle();
     assert!(matches!(cluster.receipt(1, late).exceptions[0].kind, Some(Kind::Refused(_))), "void, also in the index");
 }
@@ -96,19 +96,19 @@ fn a_resolve_of_an_old_key_finds_it() {
 #[test]
 fn a_leader_that_ends_while_an_entry_waits_says_that_its_fate_is_open_and_applies_it_all_the_same() {
     let mut cluster = cluster();
-    cluster.hold_index(1);
-    let copy = cluster.publish(1, keyed(6, "paid"));
+    cluster.delay_lookups(1);
+    let copy = cluster.publish(1, keyed_batch(6, "paid"));
     cluster.settle();
-    cluster.cuts.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
+    cluster.blocked_links.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
     cluster.advance(2_000);
     assert!(cluster.refusal(1, copy).maybe_applied);
     cluster.elect(2);
     assert!(cluster.serving(2));
-    cluster.cuts.clear();
-    let again = cluster.publish(2, keyed(6, "paid"));
+    cluster.blocked_links.clear();
+    let again = cluster.publish(2, keyed_batch(6, "paid"));
     cluster.advance(300);
     assert!(cluster.receipt(2, again).duplicate_batch, "the next leader knows what became of it");
-    assert!(cluster.let_index_answer(1) > 0);
+    assert!(cluster.release_lookups(1) > 0);
     cluster.advance(300);
     assert_eq!(cluster.digest(1), cluster.digest(2));
     assert_eq!(cluster.report(1).applied, cluster.report(2).applied);
@@ -117,13 +117,13 @@ fn a_leader_that_ends_while_an_entry_waits_says_that_its_fate_is_open_and_applie
 #[test]
 fn a_handoff_waits_for_an_entry_that_waits() {
     let mut cluster = cluster();
-    cluster.hold_index(1);
-    let copy = cluster.publish(1, keyed(6, "paid"));
+    cluster.delay_lookups(1);
+    let copy = cluster.publish(1, keyed_batch(6, "paid"));
     cluster.settle();
-    cluster.plan(1, 2);
+    cluster.plan_handoff(1, 2);
     cluster.settle();
     assert!(cluster.serving(1) && !cluster.serving(2), "it still owes an answer");
-    cluster.let_index_answer(1);
+    cluster.release_lookups(1);
     cluster.advance(50);
     assert!(cluster.serving(2));
     assert_eq!(cluster.duplicate_of(1, copy), Some(0));
@@ -132,10 +132,10 @@ fn a_handoff_waits_for_an_entry_that_waits() {
 #[test]
 fn a_late_answer_about_a_machine_that_is_gone_concerns_nobody() {
     let mut cluster = cluster();
-    cluster.hold_index(1);
-    cluster.publish(1, keyed(6, "paid"));
+    cluster.delay_lookups(1);
+    cluster.publish(1, keyed_batch(6, "paid"));
     cluster.settle();
-    let held = cluster.nodes.get_mut(&1).expect("a node of the cluster").answers_held.take().unwrap_or_default();
+    let held = cluster.nodes.get_mut(&1).expect("a node of the cluster").delayed_lookups.take().unwrap_or_default();
     cluster.kill(1);
     cluster.restart(1);
     cluster.advance(2_000);

@@ -1,6 +1,6 @@
 //! What the leader says of a producer (I4).
 
-use quorate_proto::ids::{Offset, ProducerId, ProducerRun, Sequence, Ticket};
+use quorate_proto::ids::{Offset, ProducerId, ProducerSession, Sequence, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 
 use super::harness::{batch, Cluster, GROUP, PRODUCER};
@@ -20,11 +20,11 @@ impl Cluster {
 
 #[test]
 fn what_is_known_of_a_producer_is_confirmed_by_the_majority_and_names_its_newest_record() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.publish(1, batch(0, 0, 2));
     cluster.settle();
     // Whoever asks does not know the run.
-    cluster.describe(1, 1, PRODUCER.in_run(ProducerRun(9)));
+    cluster.describe(1, 1, PRODUCER.with_session(ProducerSession(9)));
     cluster.describe(1, 2, ProducerId(4));
     assert_eq!(
         (cluster.described(1, 1), cluster.described(1, 2)),
@@ -32,12 +32,12 @@ fn what_is_known_of_a_producer_is_confirmed_by_the_majority_and_names_its_newest
         "not before the majority confirmed (R1)"
     );
     cluster.settle();
-    let known = cluster.described(1, 1).expect("answered").expect("told").known.expect("it published");
+    let known = cluster.described(1, 1).expect("answered").expect("told").state.expect("it published");
     assert_eq!(
         (known.id, known.next, known.newest.map(|newest| newest.offset)),
         (PRODUCER, Sequence(2), Some(Offset(1)))
     );
-    assert_eq!(cluster.described(1, 2).expect("answered").expect("told").known, None);
+    assert_eq!(cluster.described(1, 2).expect("answered").expect("told").state, None);
     cluster.describe(2, 3, PRODUCER);
     assert_eq!(cluster.described(2, 3).expect("at once").expect_err("refused").reason, Reason::NotLeader);
 }

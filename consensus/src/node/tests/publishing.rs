@@ -1,7 +1,7 @@
 //! Admission, answers, reads.
 
 use quorate_proto::batch::{BatchIdentity, Priority};
-use quorate_proto::control::Strain;
+use quorate_proto::control::OverloadLevel;
 use quorate_proto::ids::{NodeId, Offset, ProducerId, Sequence, Term};
 use quorate_proto::refusal::Reason;
 use quorate_proto::time::BootTime;
@@ -16,14 +16,14 @@ fn anonymous(priority: Priority, size: usize) -> bytes::Bytes {
 
 #[test]
 fn a_publish_is_answered_once_a_majority_has_flushed_it() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     for id in [2, 3] {
-        cluster.nodes.get_mut(&id).expect("a node").hang = true;
+        cluster.nodes.get_mut(&id).expect("a node").disk_stalled = true;
     }
     let ticket = cluster.publish(1, batch(0, 0, 3));
     cluster.settle();
     assert_eq!(cluster.answer(1, ticket), None, "one flush is no majority (W1)");
-    cluster.nodes.get_mut(&3).expect("a node").hang = false;
+    cluster.nodes.get_mut(&3).expect("a node").disk_stalled = false;
     cluster.settle();
     let receipt = cluster.receipt(1, ticket);
     assert_eq!((receipt.base_offset, receipt.count, receipt.duplicate_batch), (0, 3, false));
@@ -33,8 +33,8 @@ fn a_publish_is_answered_once_a_majority_has_flushed_it() {
 
 #[test]
 fn two_followers_commit_while_the_leaders_own_flush_hangs() {
-    let mut cluster = Cluster::led();
-    cluster.nodes.get_mut(&1).expect("a node").hang = true;
+    let mut cluster = Cluster::with_leader();
+    cluster.nodes.get_mut(&1).expect("a node").disk_stalled = true;
     let ticket = cluster.publish(1, batch(0, 0, 1));
     cluster.settle();
     assert_eq!(cluster.receipt(1, ticket).durable_on, [2, 3]);
@@ -42,7 +42,7 @@ fn two_followers_commit_while_the_leaders_own_flush_hangs() {
 
 #[test]
 fn the_record_is_readable_before_its_publisher_hears_of_it() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.nodes.get_mut(&1).expect("a node").trace.clear();
     cluster.publish(1, batch(0, 0, 2));
     cluster.settle();
@@ -53,10 +53,10 @@ fn the_record_is_readable_before_its_publisher_hears_of_it() {
 
 #[test]
 fn everything_of_a_turn_goes_into_one_entry() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let before = cluster.nodes[&1].core.status(cluster.now).counters.proposed;
     let (tickets, events): (Vec<_>, Vec<_>) = (0..100).map(|n| cluster.publish_event(batch(0, n, 1))).unzip();
-    cluster.turn(1, events);
+    cluster.iteration(1, events);
     cluster.settle();
     for (n, ticket) in tickets.into_iter().enumerate() {
         assert_eq!(cluster.receipt(1, ticket).base_offset, n as u64);
@@ -66,7 +66,7 @@ fn everything_of_a_turn_goes_into_one_entry() {
 
 #[test]
 fn a_follower_names_the_leader() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let ticket = cluster.publish(2, batch(0, 0, 1));
     let refusal = cluster.refusal(2, ticket);
     assert_eq!((refusal.reason, refusal.leader, refusal.maybe_applied), (Reason::NotLeader, Some(NodeId(1)), false));
@@ -81,7 +81,7 @@ fn nobody_leads_and_the_refusal_says_so() {
 
 #[test]
 fn a_partition_that_is_not_here_is_refused() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let (ticket, event) = cluster.publish_event(batch(0, 0, 1));
     let NodeEvent::Publish(mut publish) = event else { panic!("a publish") };
     publish.group = quorate_proto::ids::GroupId(99);
@@ -91,7 +91,7 @@ fn a_partition_that_is_not_here_is_refused() {
 
 #[test]
 fn a_repeated_batch_gets_its_first_result_without_a_new_entry() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let first = cluster.publish(1, batch(0, 0, 3));
     cluster.settle();
     let proposed = cluster.nodes[&1].core.status(cluster.now).counters.proposed;
@@ -104,7 +104,7 @@ fn a_repeated_batch_gets_its_first_result_without_a_new_entry() {
 
 #[test]
 fn a_copy_of_something_in_flight_gets_the_one_true_result() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let first = cluster.publish(1, batch(0, 0, 3));
     let copy = cluster.publish(1, batch(0, 0, 3));
     cluster.settle();
@@ -115,7 +115,7 @@ fn a_copy_of_something_in_flight_gets_the_one_true_result() {
 
 #[test]
 fn the_next_sequence_counts_what_is_in_flight() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let known = cluster.publish(1, batch(0, 0, 1));
     cluster.settle();
     cluster.receipt(1, known);
@@ -123,7 +123,7 @@ fn the_next_sequence_counts_what_is_in_flight() {
     let gap = cluster.publish(1, batch(0, 9, 1));
     let next = cluster.publish(1, batch(0, 4, 1));
     let refusal = cluster.refusal(1, gap);
-    assert_eq!((refusal.reason, refusal.expected), (Reason::OutOfSequence, Some(Sequence(4))));
+    assert_eq!((refusal.reason, refusal.expected_sequence), (Reason::OutOfSequence, Some(Sequence(4))));
     cluster.settle();
     assert_eq!(cluster.receipt(1, first).base_offset, 1);
     assert_eq!(cluster.receipt(1, next).base_offset, 4);
@@ -131,7 +131,7 @@ fn the_next_sequence_counts_what_is_in_flight() {
 
 #[test]
 fn a_late_publish_is_not_admitted() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let (ticket, event) = cluster.publish_event(batch(0, 0, 1));
     let NodeEvent::Publish(mut publish) = event else { panic!("a publish") };
     publish.deadline = BootTime(1);
@@ -143,9 +143,9 @@ fn a_late_publish_is_not_admitted() {
 #[test]
 fn a_full_partition_is_busy_lowest_priority_first() {
     let limits = NodeLimits { partition_pending_bytes: 10_000, ..NodeLimits::default() };
-    let mut cluster = Cluster::led_with(&limits);
+    let mut cluster = Cluster::with_leader_and_limits(&limits);
     for id in [2, 3] {
-        cluster.nodes.get_mut(&id).expect("a node").hang = true;
+        cluster.nodes.get_mut(&id).expect("a node").disk_stalled = true;
     }
     for _ in 0..4 {
         cluster.publish(1, anonymous(Priority::Low, 1_000));
@@ -167,9 +167,10 @@ fn a_full_partition_is_busy_lowest_priority_first() {
 #[test]
 fn a_partition_that_is_stuck_leaves_a_part_of_the_nodes_budget_to_the_others() {
     let stuck = |others: u64| {
-        let mut cluster = Cluster::led_with(&NodeLimits { node_pending_bytes: 100_000, ..NodeLimits::default() });
+        let mut cluster =
+            Cluster::with_leader_and_limits(&NodeLimits { node_pending_bytes: 100_000, ..NodeLimits::default() });
         for id in [2, 3] {
-            cluster.nodes.get_mut(&id).expect("a node").hang = true;
+            cluster.nodes.get_mut(&id).expect("a node").disk_stalled = true;
         }
         let load = cluster.nodes.get_mut(&1).expect("a node").core.load_mut();
         load.update(Usage::default(), Usage { pending_bytes: others, ..Usage::default() });
@@ -188,10 +189,10 @@ fn a_partition_that_is_stuck_leaves_a_part_of_the_nodes_budget_to_the_others() {
 
 #[test]
 fn a_leader_whose_log_is_behind_refuses_low_priority_first_until_it_has_caught_up() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let hang = |cluster: &mut Cluster, hang: bool| {
         for id in [2, 3] {
-            cluster.nodes.get_mut(&id).expect("a node").hang = hang;
+            cluster.nodes.get_mut(&id).expect("a node").disk_stalled = hang;
         }
     };
     hang(&mut cluster, true);
@@ -203,7 +204,7 @@ fn a_leader_whose_log_is_behind_refuses_low_priority_first_until_it_has_caught_u
     assert!(refusal.retry_after.is_some());
     let normal = cluster.publish(1, anonymous(Priority::Normal, 100));
     assert_eq!(cluster.answer(1, normal), None, "taken");
-    assert_eq!(cluster.report(1).strain, Strain::Low);
+    assert_eq!(cluster.report(1).overload, OverloadLevel::Low);
     hang(&mut cluster, false);
     cluster.settle();
     cluster.receipt(1, first);
@@ -211,15 +212,15 @@ fn a_leader_whose_log_is_behind_refuses_low_priority_first_until_it_has_caught_u
     let again = cluster.publish(1, anonymous(Priority::Low, 100));
     cluster.settle();
     cluster.receipt(1, again);
-    assert_eq!(cluster.report(1).strain, Strain::None);
+    assert_eq!(cluster.report(1).overload, OverloadLevel::None);
 }
 
 #[test]
 fn slow_followers_or_a_slow_flush_of_its_own_make_a_leader_refuse_one_priority_after_the_other() {
     for slow in [&[1][..], &[2, 3]] {
         let degraded_after = super::harness::ms(150);
-        let mut cluster = Cluster::led_with(&NodeLimits { degraded_after, ..NodeLimits::default() });
-        slow.iter().for_each(|id| cluster.nodes.get_mut(id).expect("a node").hang = true);
+        let mut cluster = Cluster::with_leader_and_limits(&NodeLimits { degraded_after, ..NodeLimits::default() });
+        slow.iter().for_each(|id| cluster.nodes.get_mut(id).expect("a node").disk_stalled = true);
         for (wait, refused) in
             [(0, [false; 3]), (200, [true, false, false]), (200, [true, true, false]), (300, [true; 3])]
         {
@@ -240,7 +241,7 @@ fn by_default_a_slow_log_refuses_normal_priority_before_it_costs_the_leadership(
 
 #[test]
 fn the_nodes_budget_is_given_back_with_the_answers() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.publish(1, batch(0, 0, 3));
     assert!(cluster.nodes[&1].core.status(cluster.now).pending_bytes > 0);
     cluster.settle();
@@ -249,7 +250,7 @@ fn the_nodes_budget_is_given_back_with_the_answers() {
 
 #[test]
 fn storage_that_is_behind_makes_the_partition_busy() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let bytes = NodeLimits::default().storage_backlog_bytes;
     cluster.event(1, NodeEvent::StorageBacklog { group: super::harness::GROUP, bytes });
     let ticket = cluster.publish(1, batch(0, 0, 1));
@@ -258,7 +259,7 @@ fn storage_that_is_behind_makes_the_partition_busy() {
 
 #[test]
 fn a_read_of_the_end_is_confirmed_by_the_majority() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.publish(1, batch(0, 0, 3));
     cluster.settle();
     let ticket = cluster.read(1);
@@ -271,11 +272,11 @@ fn a_read_of_the_end_is_confirmed_by_the_majority() {
 /// R1, `reads = "lease"`.
 #[test]
 fn a_read_by_lease_asks_nobody_and_ends_with_the_fence() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.nodes.get_mut(&1).expect("a node").core.config_mut().lease_reads = true;
     cluster.publish(1, batch(0, 0, 3));
     cluster.settle();
-    cluster.cuts.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
+    cluster.blocked_links.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
     let read = cluster.read(1);
     assert_eq!(cluster.read_answer(1, read), Some(Ok((Offset(3), cluster.nodes[&1].view.term))));
     cluster.advance(1_250);
@@ -285,10 +286,10 @@ fn a_read_by_lease_asks_nobody_and_ends_with_the_fence() {
 
 #[test]
 fn a_leader_without_majority_answers_no_read_and_decides_nothing() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     cluster.publish(1, batch(0, 0, 1));
     cluster.settle();
-    cluster.cuts.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
+    cluster.blocked_links.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
     let read = cluster.read(1);
     let proposed = cluster.publish(1, batch(0, 1, 1));
     cluster.settle();
@@ -306,25 +307,25 @@ fn a_leader_without_majority_answers_no_read_and_decides_nothing() {
 
 #[test]
 fn what_was_never_proposed_is_refused_decisively() {
-    let mut cluster = Cluster::led();
-    cluster.nodes.get_mut(&1).expect("a node").hang = true;
-    cluster.cuts.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
+    let mut cluster = Cluster::with_leader();
+    cluster.nodes.get_mut(&1).expect("a node").disk_stalled = true;
+    cluster.blocked_links.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
     let tickets: Vec<_> = (0..4).map(|n| cluster.publish(1, batch(0, n, 1))).collect();
     cluster.advance(1_900);
-    let fates: Vec<bool> = tickets.iter().map(|ticket| cluster.refusal(1, *ticket).maybe_applied).collect();
-    assert_eq!(fates, [true, true, false, false], "two entries were in the log");
+    let outcomes: Vec<bool> = tickets.iter().map(|ticket| cluster.refusal(1, *ticket).maybe_applied).collect();
+    assert_eq!(outcomes, [true, true, false, false], "two entries were in the log");
 }
 
 #[test]
 fn a_new_leader_answers_what_the_old_one_left_undecided() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     let lost = cluster.publish(1, batch(0, 0, 2));
     // The followers have it; their answers never reach the leader.
-    cluster.cuts.extend([(2, 1), (3, 1)]);
+    cluster.blocked_links.extend([(2, 1), (3, 1)]);
     cluster.settle();
     cluster.advance(1_600);
     assert!(cluster.refusal(1, lost).maybe_applied);
-    cluster.cuts.clear();
+    cluster.blocked_links.clear();
     cluster.elect(2);
     let again = cluster.publish(2, batch(0, 0, 2));
     cluster.settle();

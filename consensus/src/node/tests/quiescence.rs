@@ -11,13 +11,13 @@ use crate::node::NodeEvent;
 struct Pair {
     clusters: [Cluster; 2],
     /// Steps after which node 1 of the first cluster went on resting.
-    rested: usize,
+    quiescent_steps: usize,
 }
 
 impl Pair {
     fn new() -> Self {
-        let mut pair = Self { clusters: [Cluster::led(), Cluster::led()], rested: 0 };
-        pair.both(|cluster| (1..=3).for_each(|id| remembers(cluster, id)));
+        let mut pair = Self { clusters: [Cluster::with_leader(), Cluster::with_leader()], quiescent_steps: 0 };
+        pair.both(|cluster| (1..=3).for_each(|id| enable_delta_heartbeats(cluster, id)));
         pair
     }
 
@@ -27,31 +27,31 @@ impl Pair {
 
     fn run(&mut self, millis: u64) {
         for _ in 0..millis / 50 {
-            let [resting, awake] = &mut self.clusters;
+            let [quiescent, awake] = &mut self.clusters;
             for node in awake.nodes.values_mut() {
                 node.core.replica_mut(GROUP).wake_state().wake();
             }
-            let [one, other] = [&mut *resting, awake].map(step);
+            let [one, other] = [&mut *quiescent, awake].map(step);
             assert_eq!(one, other);
-            let first = resting.nodes.get_mut(&1).expect("a node").core.replica_mut(GROUP);
-            self.rested += usize::from(first.wake_state().is_report_current(resting.now));
+            let first = quiescent.nodes.get_mut(&1).expect("a node").core.replica_mut(GROUP);
+            self.quiescent_steps += usize::from(first.wake_state().is_report_current(quiescent.now));
         }
     }
 }
 
 /// The node's observer says that it remembers: beats name only what is new from now on.
-pub(super) fn remembers(cluster: &mut Cluster, id: u64) {
+pub(super) fn enable_delta_heartbeats(cluster: &mut Cluster, id: u64) {
     let ack = SessionDown::HeartbeatAck {
         seq: u64::MAX,
         sent: cluster.now,
         cluster_time: cluster.cluster_time(),
         observer_leader: None,
-        nobody_else: false,
+        no_drain_target: false,
         time_accepted: LogTime::ZERO,
-        leap_accepted: LogTime::ZERO,
-        remembers: true,
+        forward_jump_accepted: LogTime::ZERO,
+        accepts_deltas: true,
     };
-    cluster.down(id, ack);
+    cluster.observer_sends(id, ack);
 }
 
 /// 50 ms pass: what was sent to peers and observers, and until when each node serves.
@@ -60,9 +60,12 @@ fn step(cluster: &mut Cluster) -> String {
     (1..=3).for_each(|id| cluster.event(id, NodeEvent::Tick));
     let sent = format!("{:?}", cluster.wire);
     cluster.settle();
-    let told: Vec<_> =
-        cluster.nodes.values_mut().map(|node| (std::mem::take(&mut node.told), node.serve_until)).collect();
-    format!("{sent}\n{told:?}")
+    let to_observers: Vec<_> = cluster
+        .nodes
+        .values_mut()
+        .map(|node| (std::mem::take(&mut node.sent_to_observers), node.serve_until))
+        .collect();
+    format!("{sent}\n{to_observers:?}")
 }
 
 #[test]
@@ -70,7 +73,7 @@ fn peers_and_observers_are_sent_the_same_at_rest() {
     let mut pair = Pair::new();
     // With renewals of the lease, and raft-rs's checks of its quorum.
     pair.run(30_000);
-    assert!(pair.rested > 300, "{} of 600 steps", pair.rested);
+    assert!(pair.quiescent_steps > 300, "{} of 600 steps", pair.quiescent_steps);
     for sequence in 0..5 {
         pair.both(|cluster| {
             cluster.publish(1, batch(1, sequence, 1));
@@ -87,10 +90,10 @@ fn a_cut_is_found_out_as_soon_at_any_moment_of_a_rest() {
         for cut_off in [1, 3] {
             let mut pair = Pair::new();
             pair.run(2_000 + wait);
-            pair.both(|cluster| cluster.cuts.extend((1..=3).flat_map(|id| [(id, cut_off), (cut_off, id)])));
+            pair.both(|cluster| cluster.blocked_links.extend((1..=3).flat_map(|id| [(id, cut_off), (cut_off, id)])));
             pair.run(2_500);
             assert_eq!(pair.clusters[0].serving(1), cut_off != 1);
-            pair.both(|cluster| cluster.cuts.clear());
+            pair.both(|cluster| cluster.blocked_links.clear());
             pair.run(2_000);
         }
     }
@@ -101,7 +104,7 @@ fn a_leader_rests_again_after_a_connection_broke() {
     let mut pair = Pair::new();
     pair.both(|cluster| cluster.event(1, NodeEvent::PeerLost(NodeId(2))));
     pair.run(10_000);
-    assert!(pair.rested > 100, "{} of 200 steps", pair.rested);
+    assert!(pair.quiescent_steps > 100, "{} of 200 steps", pair.quiescent_steps);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::harness::{assignment, assignments, batch, Cluster, GROUP};
 use crate::envelope::Envelope;
-use crate::node::retention::{Held, HeldSegment};
+use crate::node::retention::{ClosedSegment, SegmentSurvey};
 use crate::node::NodeEvent;
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -19,7 +19,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 fn alter(cluster: &mut Cluster, version: u64, retention: Retention, deleted: bool) {
     for id in 1..=3 {
         let replicas = vec![Assignment { retention, deleted, ..assignment(id) }];
-        cluster.down(id, SessionDown::Assignments(Assignments { replicas, ..assignments(id, version) }));
+        cluster.observer_sends(id, SessionDown::Assignments(Assignments { replicas, ..assignments(id, version) }));
     }
     cluster.settle();
 }
@@ -34,12 +34,13 @@ fn publish(cluster: &mut Cluster, sequences: std::ops::Range<u64>) {
 
 /// Ten records in each of four closed segments of 1 000 bytes, the newest of this time.
 fn survey(newest: LogTime) -> NodeEvent {
-    let segment = |n: u64| HeldSegment { end: Offset(n * 10), bytes: 1_000, newest };
-    let held = Held { bytes: 4_500, closed: (1..=4).map(segment).collect(), open: None, oldest: Some(newest) };
-    NodeEvent::Surveyed { group: GROUP, held }
+    let segment = |n: u64| ClosedSegment { end: Offset(n * 10), bytes: 1_000, newest };
+    let held =
+        SegmentSurvey { bytes: 4_500, closed: (1..=4).map(segment).collect(), active: None, oldest: Some(newest) };
+    NodeEvent::SegmentsSurveyed { group: GROUP, survey: held }
 }
 
-fn low(cluster: &Cluster) -> [Offset; 3] {
+fn low_watermarks(cluster: &Cluster) -> [Offset; 3] {
     [1, 2, 3].map(|id| cluster.nodes[&id].view.low_watermark)
 }
 
@@ -49,20 +50,20 @@ fn time_of(cluster: &Cluster) -> LogTime {
 
 #[test]
 fn the_leader_trims_what_is_beyond_a_bound_and_every_replica_follows_the_log() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..45);
     let now = time_of(&cluster);
     cluster.event(1, survey(now));
     cluster.settle();
-    assert_eq!(low(&cluster), [Offset::ZERO; 3], "kept for ever");
+    assert_eq!(low_watermarks(&cluster), [Offset::ZERO; 3], "kept for ever");
     alter(&mut cluster, 2, Retention { age: None, bytes: Some(2_000), keys: None }, false);
     cluster.event(2, survey(now));
     cluster.settle();
-    assert_eq!(low(&cluster), [Offset::ZERO; 3], "a follower trims nothing");
+    assert_eq!(low_watermarks(&cluster), [Offset::ZERO; 3], "a follower trims nothing");
     assert!(cluster.nodes[&2].checkpoint.is_none());
     cluster.event(1, survey(now));
     cluster.advance(300);
-    assert_eq!(low(&cluster), [Offset(20); 3]);
+    assert_eq!(low_watermarks(&cluster), [Offset(20); 3]);
     for id in 1..=3 {
         assert!(cluster.nodes[&id].checkpoint.is_some(), "storage may delete the files behind it");
         assert_eq!(cluster.report(id).low_watermark, Offset(20));
@@ -77,21 +78,21 @@ fn the_leader_trims_what_is_beyond_a_bound_and_every_replica_follows_the_log() {
     cluster.restart(1);
     cluster.advance(1_600);
     cluster.elect(2);
-    assert_eq!(low(&cluster), [Offset(20); 3]);
+    assert_eq!(low_watermarks(&cluster), [Offset(20); 3]);
 }
 
 #[test]
 fn records_age_in_log_time() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..45);
     alter(&mut cluster, 2, Retention { age: Some(HOUR), bytes: None, keys: None }, false);
     let now = time_of(&cluster);
     cluster.event(1, survey(LogTime(now.0 - 3_590_000_000)));
     cluster.settle();
-    assert_eq!(low(&cluster), [Offset::ZERO; 3]);
+    assert_eq!(low_watermarks(&cluster), [Offset::ZERO; 3]);
     cluster.event(1, survey(LogTime(now.0 - 3_610_000_000)));
     cluster.advance(300);
-    assert_eq!(low(&cluster), [Offset(40); 3]);
+    assert_eq!(low_watermarks(&cluster), [Offset(40); 3]);
 }
 
 fn keys_min(cluster: &Cluster) -> [usize; 3] {
@@ -100,7 +101,7 @@ fn keys_min(cluster: &Cluster) -> [usize; 3] {
 
 #[test]
 fn how_many_keys_are_remembered_stands_in_the_log_once_and_for_every_later_leader() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..3);
     assert_eq!(keys_min(&cluster), [1_000_000; 3]);
     let kept = Retention { keys: Some(20_000), ..Retention::default() };
@@ -120,151 +121,151 @@ fn how_many_keys_are_remembered_stands_in_the_log_once_and_for_every_later_leade
 
 #[test]
 fn a_leap_of_cluster_time_deletes_nothing_and_stands_in_the_log_at_once() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..45);
     alter(&mut cluster, 2, Retention { age: Some(HOUR), bytes: Some(1_000), keys: None }, false);
     let now = time_of(&cluster);
-    let leapt = LogTime(now.0 + 25 * 3_600_000_000);
+    let jumped = LogTime(now.0 + 25 * 3_600_000_000);
     let ack = SessionDown::HeartbeatAck {
         seq: 1,
         sent: cluster.now + Duration::from_millis(1),
-        cluster_time: leapt,
+        cluster_time: jumped,
         observer_leader: None,
-        nobody_else: false,
+        no_drain_target: false,
         time_accepted: LogTime::ZERO,
-        leap_accepted: LogTime::ZERO,
-        remembers: false,
+        forward_jump_accepted: LogTime::ZERO,
+        accepts_deltas: false,
     };
-    cluster.down(1, ack);
+    cluster.observer_sends(1, ack);
     cluster.event(1, survey(now));
     cluster.settle();
-    assert_eq!(low(&cluster), [Offset::ZERO; 3]);
+    assert_eq!(low_watermarks(&cluster), [Offset::ZERO; 3]);
     // Nobody publishes. A leader that has started since the leap must know of it all the same.
     cluster.advance(500);
     for id in 1..=3 {
         let status = cluster.nodes[&id].core.partition(GROUP, cluster.now).expect("hosted");
-        assert!(status.report.ageing_stopped, "node {id}");
+        assert!(status.report.expiry_paused, "node {id}");
     }
     cluster.event(1, survey(now));
     cluster.settle();
-    assert_eq!(low(&cluster), [Offset::ZERO; 3]);
+    assert_eq!(low_watermarks(&cluster), [Offset::ZERO; 3]);
 }
 
 /// Observers acknowledge a beat of each node.
 fn acknowledge(cluster: &mut Cluster, time_accepted: LogTime) {
-    acknowledge_leap(cluster, time_accepted, LogTime::ZERO);
+    acknowledge_clock_jump(cluster, time_accepted, LogTime::ZERO);
 }
 
-fn acknowledge_leap(cluster: &mut Cluster, time_accepted: LogTime, leap_accepted: LogTime) {
+fn acknowledge_clock_jump(cluster: &mut Cluster, time_accepted: LogTime, forward_jump_accepted: LogTime) {
     for id in 1..=3 {
         let ack = SessionDown::HeartbeatAck {
             seq: 1,
             sent: cluster.now,
             cluster_time: cluster.cluster_time(),
             observer_leader: None,
-            nobody_else: false,
+            no_drain_target: false,
             time_accepted,
-            leap_accepted,
-            remembers: false,
+            forward_jump_accepted,
+            accepts_deltas: false,
         };
-        cluster.down(id, ack);
+        cluster.observer_sends(id, ack);
     }
     cluster.advance(500);
 }
 
-fn ageing_stopped(cluster: &Cluster) -> [bool; 3] {
-    [1, 2, 3].map(|id| cluster.nodes[&id].core.partition(GROUP, cluster.now).expect("hosted").report.ageing_stopped)
+fn expiry_paused(cluster: &Cluster) -> [bool; 3] {
+    [1, 2, 3].map(|id| cluster.nodes[&id].core.partition(GROUP, cluster.now).expect("hosted").report.expiry_paused)
 }
 
 #[test]
 fn ageing_goes_on_once_an_operator_accepted_the_time_and_stops_again_at_the_next_leap() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..45);
     acknowledge(&mut cluster, LogTime::ZERO);
     let (mut accepted, mut sequence) = (LogTime::ZERO, 45);
     for (hours, busy) in [(25, false), (-26, true), (8 * 24, false), (1, true)] {
-        cluster.clocks_set_us += hours * 3_600_000_000;
+        cluster.clock_offset_us += hours * 3_600_000_000;
         acknowledge(&mut cluster, accepted);
         if busy {
             sequence += 1;
             publish(&mut cluster, sequence - 1..sequence);
         }
-        assert_eq!(ageing_stopped(&cluster), [true; 3], "{hours} h");
+        assert_eq!(expiry_paused(&cluster), [true; 3], "{hours} h");
         acknowledge(&mut cluster, accepted);
-        assert_eq!(ageing_stopped(&cluster), [true; 3], "{hours} h: what was accepted before counts no more");
+        assert_eq!(expiry_paused(&cluster), [true; 3], "{hours} h: what was accepted before counts no more");
         accepted = cluster.cluster_time();
         acknowledge(&mut cluster, accepted);
-        assert_eq!(ageing_stopped(&cluster), [false; 3], "{hours} h");
+        assert_eq!(expiry_paused(&cluster), [false; 3], "{hours} h");
     }
 }
 
 #[test]
 fn clocks_that_were_set_back_while_every_node_was_down_raise_the_alarm_too() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..1);
     let before = time_of(&cluster);
     (1..=3).for_each(|id| cluster.kill(id));
-    cluster.clocks_set_us = -26 * 3_600_000_000;
+    cluster.clock_offset_us = -26 * 3_600_000_000;
     (1..=3).for_each(|id| cluster.restart(id));
     alter(&mut cluster, 2, Retention::default(), false);
     cluster.advance(1_600);
     cluster.elect(1);
     acknowledge(&mut cluster, LogTime::ZERO);
-    assert_eq!(ageing_stopped(&cluster), [true; 3]);
+    assert_eq!(expiry_paused(&cluster), [true; 3]);
     publish(&mut cluster, 1..2);
     assert!(time_of(&cluster) > before, "the log's own time goes on");
     let accepted = cluster.cluster_time();
     acknowledge(&mut cluster, accepted);
     publish(&mut cluster, 2..3);
     cluster.advance(2_000);
-    assert_eq!(ageing_stopped(&cluster), [false; 3], "the log is still ahead, and that is accepted");
+    assert_eq!(expiry_paused(&cluster), [false; 3], "the log is still ahead, and that is accepted");
 }
 
 #[test]
 fn a_partition_without_a_leader_from_a_leap_until_after_its_acceptance_ages_anew_too() {
     for minutes_later in [0, 60] {
-        let mut cluster = Cluster::led();
+        let mut cluster = Cluster::with_leader();
         publish(&mut cluster, 0..45);
         let before = time_of(&cluster);
         (1..=3).for_each(|id| cluster.kill(id));
-        cluster.clocks_set_us = 8 * 24 * 3_600_000_000;
+        cluster.clock_offset_us = 8 * 24 * 3_600_000_000;
         let accepted = cluster.cluster_time();
-        cluster.clocks_set_us += minutes_later * 60_000_000;
+        cluster.clock_offset_us += minutes_later * 60_000_000;
         (1..=3).for_each(|id| cluster.restart(id));
         alter(&mut cluster, 2, Retention { age: Some(HOUR * 24), bytes: None, keys: None }, false);
-        acknowledge_leap(&mut cluster, accepted, accepted);
+        acknowledge_clock_jump(&mut cluster, accepted, accepted);
         cluster.advance(1_600);
         cluster.elect(1);
         cluster.advance(2_000);
-        assert_eq!(ageing_stopped(&cluster), [minutes_later > 0; 3], "who comes late is accepted again");
+        assert_eq!(expiry_paused(&cluster), [minutes_later > 0; 3], "who comes late is accepted again");
         let again = cluster.cluster_time();
         for last in [accepted, again] {
-            acknowledge_leap(&mut cluster, last, accepted);
+            acknowledge_clock_jump(&mut cluster, last, accepted);
             cluster.event(1, survey(before));
             cluster.settle();
-            assert_eq!(low(&cluster), [Offset::ZERO; 3], "{minutes_later} min");
+            assert_eq!(low_watermarks(&cluster), [Offset::ZERO; 3], "{minutes_later} min");
         }
-        assert_eq!(ageing_stopped(&cluster), [false; 3]);
+        assert_eq!(expiry_paused(&cluster), [false; 3]);
     }
 }
 
 /// A record that is valid for an hour (`not_after`) would else expire at once.
 #[test]
 fn clocks_that_are_wrong_for_a_while_leave_no_trace_in_the_log() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..1);
     acknowledge(&mut cluster, LogTime::ZERO);
     for (sequence, hours) in (1..).zip([25, -26, 8 * 24, 0]) {
-        cluster.clocks_set_us = hours * 3_600_000_000;
+        cluster.clock_offset_us = hours * 3_600_000_000;
         acknowledge(&mut cluster, LogTime::ZERO);
-        let right = cluster.cluster_time().0 - cluster.clocks_set_us;
+        let right = cluster.cluster_time().0 - cluster.clock_offset_us;
         publish(&mut cluster, sequence..sequence + 1);
         assert!((time_of(&cluster).0 - right).abs() < 1_000_000, "{hours} h");
     }
     let accepted = cluster.cluster_time();
     acknowledge(&mut cluster, accepted);
     publish(&mut cluster, 5..6);
-    assert_eq!(ageing_stopped(&cluster), [false; 3]);
+    assert_eq!(expiry_paused(&cluster), [false; 3]);
     assert!((time_of(&cluster).0 - cluster.cluster_time().0).abs() < 1_000_000, "nothing aged");
 }
 
@@ -273,9 +274,9 @@ fn a_topic_that_is_made_while_clocks_are_wrong_begins_with_the_right_time() {
     for hours in [8 * 24, -26] {
         let mut cluster = Cluster::new();
         acknowledge(&mut cluster, LogTime::ZERO);
-        cluster.clocks_set_us = hours * 3_600_000_000;
+        cluster.clock_offset_us = hours * 3_600_000_000;
         acknowledge(&mut cluster, LogTime::ZERO);
-        let right = cluster.cluster_time().0 - cluster.clocks_set_us;
+        let right = cluster.cluster_time().0 - cluster.clock_offset_us;
         // As a replica that was just made: neither its log nor its clock knows a time.
         for node in cluster.nodes.values_mut() {
             node.core.replica_mut(GROUP).local_mut().reset_clock();
@@ -285,13 +286,13 @@ fn a_topic_that_is_made_while_clocks_are_wrong_begins_with_the_right_time() {
         assert!((time_of(&cluster).0 - right).abs() < 5_000_000, "{hours} h: {:?}", time_of(&cluster));
         // Followers hear of the commit with the next heartbeat.
         cluster.advance(500);
-        assert_eq!(ageing_stopped(&cluster), [true; 3], "{hours} h");
+        assert_eq!(expiry_paused(&cluster), [true; 3], "{hours} h");
     }
 }
 
 #[test]
 fn a_deleted_topics_replicas_go_on_and_serve_no_client_until_it_is_restored() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..45);
     let bound = Retention { age: None, bytes: Some(1_000), keys: None };
     alter(&mut cluster, 2, bound, true);
@@ -305,7 +306,7 @@ fn a_deleted_topics_replicas_go_on_and_serve_no_client_until_it_is_restored() {
     cluster.advance(2_000);
     let view = cluster.nodes[&1].view;
     assert_eq!((view.deleted, view.role, view.leader), (true, Role::Leader, Some(NodeId(1))));
-    assert_eq!(low(&cluster), [Offset::ZERO; 3], "its records stay");
+    assert_eq!(low_watermarks(&cluster), [Offset::ZERO; 3], "its records stay");
     alter(&mut cluster, 3, bound, false);
     publish(&mut cluster, 45..46);
     assert!(!cluster.nodes[&1].view.deleted);
@@ -314,16 +315,16 @@ fn a_deleted_topics_replicas_go_on_and_serve_no_client_until_it_is_restored() {
 /// The same name and number, another incarnation.
 #[test]
 fn messages_of_a_recreated_partition_reach_no_replica_of_its_namesake() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..5);
     alter(&mut cluster, 2, Retention::default(), true);
     let (before, report) = (cluster.digest(2), cluster.report(1));
     let mut message = Message { from: 11, to: 12, term: report.term.get(), ..Message::default() };
     message.set_msg_type(MessageType::MsgAppend);
     (message.index, message.log_term) = (report.last_index.get(), report.last_term.get());
-    let stray = Envelope::bare(GroupId(GROUP.get() + 1), Incarnation(1), message);
+    let stray = Envelope::new(GroupId(GROUP.get() + 1), Incarnation(1), message);
     cluster.event(2, NodeEvent::Peer { from: NodeId(1), envelope: Box::new(stray) });
     cluster.settle();
     assert_eq!(cluster.digest(2), before);
-    assert_eq!(cluster.nodes[&2].core.status(cluster.now).counters.strangers, 1, "answered STALE_INCARNATION");
+    assert_eq!(cluster.nodes[&2].core.status(cluster.now).counters.misdirected, 1, "answered STALE_INCARNATION");
 }

@@ -3,11 +3,11 @@
 use quorate_proto::ids::{LogIndex, Offset};
 
 use super::harness::{batch, Cluster, GROUP};
-use super::host::Job;
+use super::host::DiskJob;
 use crate::node::{NodeEvent, NodeLimits};
 
 fn small() -> NodeLimits {
-    NodeLimits { checkpoint_bytes: 2_000, retain_bytes: 500, ..NodeLimits::default() }
+    NodeLimits { checkpoint_bytes: 2_000, retained_log_bytes: 500, ..NodeLimits::default() }
 }
 
 fn publish_many(cluster: &mut Cluster, id: u64, sequences: std::ops::Range<u64>) {
@@ -20,7 +20,7 @@ fn publish_many(cluster: &mut Cluster, id: u64, sequences: std::ops::Range<u64>)
 
 #[test]
 fn a_long_tail_is_checkpointed_and_the_log_compacted_in_one_write() {
-    let mut cluster = Cluster::led_with(&small());
+    let mut cluster = Cluster::with_leader_and_limits(&small());
     publish_many(&mut cluster, 1, 0..40);
     let node = &cluster.nodes[&1];
     let (index, _, _) = node.checkpoint.as_ref().expect("asked for");
@@ -29,12 +29,12 @@ fn a_long_tail_is_checkpointed_and_the_log_compacted_in_one_write() {
     assert!(stored.entries.len() < 40);
     let status = node.core.partition(GROUP, cluster.now).expect("hosted");
     assert_eq!(status.checkpoint, *index);
-    assert!(status.unchecked_bytes <= 2_400);
+    assert!(status.uncheckpointed_bytes <= 2_400);
 }
 
 #[test]
 fn an_idle_partition_is_checkpointed_after_a_while() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::with_leader();
     publish_many(&mut cluster, 1, 0..1);
     assert!(cluster.nodes[&1].checkpoint.is_none());
     cluster.advance(31_000);
@@ -46,18 +46,18 @@ fn an_idle_partition_is_checkpointed_after_a_while() {
 
 #[test]
 fn no_checkpoint_reaches_beyond_the_own_flushed_log() {
-    let mut cluster = Cluster::led_with(&small());
+    let mut cluster = Cluster::with_leader_and_limits(&small());
     publish_many(&mut cluster, 1, 0..2);
-    cluster.nodes.get_mut(&1).expect("a node").hang = true;
+    cluster.nodes.get_mut(&1).expect("a node").disk_stalled = true;
     let before = cluster.nodes[&1].checkpoint.as_ref().map(|(index, _, _)| *index);
     let (tickets, events): (Vec<_>, Vec<_>) = (2..42).map(|n| cluster.publish_event(batch(0, n, 1))).unzip();
-    cluster.turn(1, events);
+    cluster.iteration(1, events);
     cluster.settle();
     assert!(cluster.receipt(1, tickets[0]).durable_on == [2, 3]);
     let asked = cluster.nodes[&1].checkpoint.as_ref().map(|(index, _, _)| *index);
     assert_eq!(asked, before, "applied, but not flushed here");
-    assert!(cluster.nodes[&1].disk.iter().any(|job| matches!(job, Job::Write(_))));
-    cluster.nodes.get_mut(&1).expect("a node").hang = false;
+    assert!(cluster.nodes[&1].disk.iter().any(|job| matches!(job, DiskJob::Write(_))));
+    cluster.nodes.get_mut(&1).expect("a node").disk_stalled = false;
     cluster.settle();
     let asked = cluster.nodes[&1].checkpoint.as_ref().map(|(index, _, _)| *index);
     assert!(asked > before);
@@ -65,8 +65,8 @@ fn no_checkpoint_reaches_beyond_the_own_flushed_log() {
 
 #[test]
 fn a_checkpoint_that_storage_did_not_finish_compacts_nothing() {
-    let mut cluster = Cluster::led_with(&small());
-    cluster.nodes.get_mut(&1).expect("a node").checkpoints = false;
+    let mut cluster = Cluster::with_leader_and_limits(&small());
+    cluster.nodes.get_mut(&1).expect("a node").auto_checkpoint = false;
     publish_many(&mut cluster, 1, 0..40);
     let node = &cluster.nodes[&1];
     assert!(node.checkpoint.is_some());
@@ -76,7 +76,7 @@ fn a_checkpoint_that_storage_did_not_finish_compacts_nothing() {
 
 #[test]
 fn a_follower_that_lags_behind_the_log_gets_a_snapshot() {
-    let mut cluster = Cluster::led_with(&small());
+    let mut cluster = Cluster::with_leader_and_limits(&small());
     cluster.kill(3);
     publish_many(&mut cluster, 1, 0..60);
     cluster.restart(3);
@@ -101,7 +101,7 @@ fn a_follower_that_lags_behind_the_log_gets_a_snapshot() {
 
 #[test]
 fn a_follower_a_little_behind_is_served_from_the_log_that_was_kept() {
-    let mut cluster = Cluster::led_with(&NodeLimits { retain_bytes: 100_000, ..small() });
+    let mut cluster = Cluster::with_leader_and_limits(&NodeLimits { retained_log_bytes: 100_000, ..small() });
     publish_many(&mut cluster, 1, 0..2);
     cluster.kill(3);
     publish_many(&mut cluster, 1, 2..60);
@@ -113,11 +113,11 @@ fn a_follower_a_little_behind_is_served_from_the_log_that_was_kept() {
 
 #[test]
 fn a_node_whose_log_needs_room_keeps_nothing_for_followers_that_a_checkpoint_covers() {
-    let mut cluster = Cluster::led_with(&NodeLimits { retain_bytes: 100_000, ..small() });
+    let mut cluster = Cluster::with_leader_and_limits(&NodeLimits { retained_log_bytes: 100_000, ..small() });
     publish_many(&mut cluster, 1, 0..60);
     let kept = cluster.nodes[&1].stored[&GROUP].entries.len();
     assert!(kept > 60, "{kept}");
-    cluster.turn(1, vec![NodeEvent::CompactWanted(vec![GROUP])]);
+    cluster.iteration(1, vec![NodeEvent::CompactionRequested(vec![GROUP])]);
     cluster.settle();
     let checkpoint = cluster.nodes[&1].core.partition(GROUP, cluster.now).expect("hosted").checkpoint;
     assert!(cluster.nodes[&1].stored[&GROUP].entries.keys().all(|index| *index > checkpoint.get()));
@@ -128,7 +128,7 @@ fn a_node_whose_log_needs_room_keeps_nothing_for_followers_that_a_checkpoint_cov
 
 #[test]
 fn a_restarted_node_finds_its_replicas_and_applies_the_rest_again() {
-    let mut cluster = Cluster::led_with(&small());
+    let mut cluster = Cluster::with_leader_and_limits(&small());
     publish_many(&mut cluster, 1, 0..45);
     let (digest, offsets) = (cluster.digest(1), cluster.offsets(1));
     cluster.kill(1);
@@ -147,7 +147,7 @@ fn a_restarted_node_finds_its_replicas_and_applies_the_rest_again() {
 
 #[test]
 fn everything_restarted_at_once_keeps_every_acknowledged_record() {
-    let mut cluster = Cluster::led_with(&small());
+    let mut cluster = Cluster::with_leader_and_limits(&small());
     publish_many(&mut cluster, 1, 0..30);
     for round in 0..5 {
         for id in 1..=3 {
@@ -171,7 +171,7 @@ fn everything_restarted_at_once_keeps_every_acknowledged_record() {
 
 #[test]
 fn a_damaged_checkpoint_sets_the_replica_aside_and_the_others_go_on() {
-    let mut cluster = Cluster::led_with(&small());
+    let mut cluster = Cluster::with_leader_and_limits(&small());
     publish_many(&mut cluster, 1, 0..45);
     cluster.kill(3);
     let stored = cluster.nodes.get_mut(&3).expect("a node").stored.get_mut(&GROUP).expect("stored");

@@ -1,11 +1,11 @@
 //! Many partitions on one disk that is slower than their producers.
 
 use quorate_proto::batch::{BatchIdentity, Priority};
-use quorate_proto::control::{Assignment, Assignments, Permit, SessionDown, Strain};
+use quorate_proto::control::{Assignment, Assignments, OverloadLevel, Permit, SessionDown};
 use quorate_proto::ids::{GroupId, ProducerId, Ticket};
 
 use super::harness::{assignment, assignments, sized_batch, Cluster, GROUP};
-use super::host::Job;
+use super::host::DiskJob;
 use crate::node::{NodeEvent, NodeLimits};
 
 const PARTITIONS: u64 = 40;
@@ -18,17 +18,17 @@ fn group(number: u64) -> GroupId {
 }
 
 /// Node 1 leads all partitions.
-fn many(window: u64) -> Cluster {
+fn cluster_with_window(window: u64) -> Cluster {
     let mut cluster = Cluster::with_limits(&NodeLimits { node_unflushed_bytes: window, ..NodeLimits::default() });
     for id in 1..=3 {
         let replicas = (0..PARTITIONS).map(|n| Assignment { group: group(n), ..assignment(id) }).collect();
-        cluster.down(id, SessionDown::Assignments(Assignments { replicas, ..assignments(id, 2) }));
+        cluster.observer_sends(id, SessionDown::Assignments(Assignments { replicas, ..assignments(id, 2) }));
     }
     cluster.advance(100);
     let permits: Vec<Permit> =
         (0..PARTITIONS).map(|n| Permit { group: group(n), ..cluster.next_permit(1, None) }).collect();
     for id in 1..=3 {
-        cluster.down(id, SessionDown::Permits(permits.clone()));
+        cluster.observer_sends(id, SessionDown::Permits(permits.clone()));
     }
     cluster.advance(100);
     assert_eq!(leaders(&cluster), PARTITIONS);
@@ -50,24 +50,24 @@ fn publish(cluster: &mut Cluster, partition: u64, producer: u128, size: usize) -
 }
 
 /// Partitions whose entries wait for the leader's disk.
-fn in_the_log(cluster: &Cluster) -> Vec<GroupId> {
-    let of = |job: &Job| match job {
-        Job::Write(write) if !write.entries.is_empty() => Some(write.group),
+fn unflushed_groups(cluster: &Cluster) -> Vec<GroupId> {
+    let of = |job: &DiskJob| match job {
+        DiskJob::Write(write) if !write.entries.is_empty() => Some(write.group),
         _ => None,
     };
     cluster.nodes[&1].disk.iter().filter_map(of).collect()
 }
 
 /// Time passes while each disk finishes one write in 50 ms.
-fn slowly(cluster: &mut Cluster, millis: u64) {
-    cluster.nodes.values_mut().for_each(|node| node.hang = true);
+fn advance_with_slow_disks(cluster: &mut Cluster, millis: u64) {
+    cluster.nodes.values_mut().for_each(|node| node.disk_stalled = true);
     for _ in 0..millis / 50 {
         cluster.advance(50);
         for id in 1..=3 {
-            while matches!(cluster.nodes[&id].disk.front(), Some(Job::Token(_) | Job::Canary)) {
-                cluster.finish_one(id);
+            while matches!(cluster.nodes[&id].disk.front(), Some(DiskJob::Token(_) | DiskJob::Canary)) {
+                cluster.finish_disk_job(id);
             }
-            cluster.finish_one(id);
+            cluster.finish_disk_job(id);
         }
     }
 }
@@ -75,9 +75,9 @@ fn slowly(cluster: &mut Cluster, millis: u64) {
 #[test]
 fn a_disk_that_is_merely_busy_costs_no_leadership_and_everybody_is_served_in_turn() {
     let flooded = |window| {
-        let mut cluster = many(window);
+        let mut cluster = cluster_with_window(window);
         let tickets: Vec<Ticket> = (0..PARTITIONS).map(|n| publish(&mut cluster, n, 1, LARGE)).collect();
-        slowly(&mut cluster, 2_500);
+        advance_with_slow_disks(&mut cluster, 2_500);
         (cluster, tickets)
     };
     let (cluster, tickets) = flooded(WINDOW);
@@ -89,35 +89,35 @@ fn a_disk_that_is_merely_busy_costs_no_leadership_and_everybody_is_served_in_tur
 
 #[test]
 fn a_partition_with_little_passes_the_line() {
-    let mut cluster = many(WINDOW);
+    let mut cluster = cluster_with_window(WINDOW);
     for partition in 1..PARTITIONS {
         publish(&mut cluster, partition, 1, LARGE);
     }
     publish(&mut cluster, 0, 1, 100);
-    assert_eq!(in_the_log(&cluster), [1, 2, 3, 0].map(group));
+    assert_eq!(unflushed_groups(&cluster), [1, 2, 3, 0].map(group));
 }
 
 #[test]
 fn whoever_stands_in_line_for_long_is_degraded_and_that_ends_by_itself() {
-    let mut cluster = many(WINDOW);
+    let mut cluster = cluster_with_window(WINDOW);
     for partition in 0..PARTITIONS {
         publish(&mut cluster, partition, 1, LARGE);
     }
-    let strain = |cluster: &Cluster| {
+    let overload = |cluster: &Cluster| {
         let last = cluster.nodes[&1].core.partition(group(PARTITIONS - 1), cluster.now);
-        last.expect("hosted").report.strain
+        last.expect("hosted").report.overload
     };
-    let felt = [300, 250, 450, 1_500].map(|millis| {
-        slowly(&mut cluster, millis);
-        strain(&cluster)
+    let levels = [300, 250, 450, 1_500].map(|millis| {
+        advance_with_slow_disks(&mut cluster, millis);
+        overload(&cluster)
     });
-    assert_eq!(felt, [Strain::None, Strain::Low, Strain::Normal, Strain::None]);
+    assert_eq!(levels, [OverloadLevel::None, OverloadLevel::Low, OverloadLevel::Normal, OverloadLevel::None]);
 }
 
 #[test]
 fn partitions_that_find_no_majority_hold_no_room() {
-    let mut cluster = many(WINDOW);
-    cluster.lost = (1..PARTITIONS).map(group).collect();
+    let mut cluster = cluster_with_window(WINDOW);
+    cluster.dropped_groups = (1..PARTITIONS).map(group).collect();
     let tickets: Vec<Ticket> = (0..PARTITIONS).rev().map(|n| publish(&mut cluster, n, 1, LARGE)).collect();
     cluster.settle();
     let answered: Vec<&Ticket> = tickets.iter().filter(|ticket| cluster.answer(1, **ticket).is_some()).collect();
@@ -126,9 +126,9 @@ fn partitions_that_find_no_majority_hold_no_room() {
 
 #[test]
 fn a_leader_that_hands_over_while_it_stands_in_line_loses_nothing() {
-    let mut cluster = many(WINDOW);
+    let mut cluster = cluster_with_window(WINDOW);
     let tickets: Vec<Ticket> = (0..PARTITIONS).rev().map(|n| publish(&mut cluster, n, 1, LARGE)).collect();
-    cluster.plan(1, 2);
+    cluster.plan_handoff(1, 2);
     cluster.advance(100);
     assert_eq!(leaders(&cluster), PARTITIONS - 1);
     assert!(tickets.iter().all(|ticket| cluster.receipt(1, *ticket).count == 1));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_proto::entry::EntryTime;
-use quorate_proto::limits::TIME_LEAP;
+use quorate_proto::limits::CLOCK_JUMP_THRESHOLD;
 use quorate_proto::time::{BootTime, LogTime};
 
 /// An answer with a longer round trip is ignored as a time sample.
@@ -36,7 +36,7 @@ impl ClusterTime {
             if sent <= known {
                 return;
             }
-            if at.is_leap_from(self.at(sent)) && !self.jumped {
+            if at.is_clock_jump_from(self.at(sent)) && !self.jumped {
                 (self.jumped, self.before_jump) = (true, self.sample);
             }
         }
@@ -54,7 +54,7 @@ impl ClusterTime {
             return;
         }
         let (own, steady) = (self.without_jump(now).unwrap_or(self.at(now)), steady.after(now.since(sent)));
-        if own.is_leap_from(steady) {
+        if own.is_clock_jump_from(steady) {
             (self.jumped, self.before_jump) = (true, Some((own.min(steady), now)));
         }
     }
@@ -71,14 +71,14 @@ impl ClusterTime {
     /// An observer reports when a forward jump was last accepted. It may lag behind an earlier report.
     pub(crate) fn on_forward_jump_accepted(&mut self, at: LogTime, now: BootTime) {
         // A time in the future was accepted before the clocks were set back.
-        let is_past = |time: &LogTime| time.since(self.at(now)) <= TIME_LEAP;
+        let is_past = |time: &LogTime| time.since(self.at(now)) <= CLOCK_JUMP_THRESHOLD;
         self.forward_jump_accepted_at =
             [self.forward_jump_accepted_at, at].into_iter().filter(is_past).max().unwrap_or_default();
     }
 
     /// Whether a forward jump was accepted after the last write to a log that ends at `log`.
     pub(crate) fn missed_jump(&self, log: LogTime) -> bool {
-        log != LogTime::ZERO && self.forward_jump_accepted_at.since(log) > TIME_LEAP
+        log != LogTime::ZERO && self.forward_jump_accepted_at.since(log) > CLOCK_JUMP_THRESHOLD
     }
 
     /// Whether an operator accepted the current time a moment ago, so that expiry may resume. An older acceptance does
@@ -103,7 +103,7 @@ impl ClusterTime {
 
     /// Cluster time as an entry's timestamp. The state machine takes the maximum of it and the previous timestamp.
     pub(crate) fn entry_time(&self, now: BootTime) -> EntryTime {
-        EntryTime { log_time: self.at(now), leapt: self.jumped, accepted: false }
+        EntryTime { log_time: self.at(now), clock_jumped: self.jumped, jump_accepted: false }
     }
 }
 
@@ -145,15 +145,15 @@ mod tests {
     #[test]
     fn a_leap_is_told_from_an_idle_day() {
         let day = Duration::from_secs(86_400);
-        let (mut idle, mut leapt) = (ClusterTime::default(), ClusterTime::default());
+        let (mut idle, mut jumped) = (ClusterTime::default(), ClusterTime::default());
         let sent = BootTime(5_000_000_000);
-        for time in [&mut idle, &mut leapt] {
+        for time in [&mut idle, &mut jumped] {
             time.on_sample(LogTime(1_000_000), sent, sent);
         }
         idle.on_sample(LogTime(1_000_000).after(day), sent + day, sent + day);
-        leapt.on_sample(LogTime(1_000_000).after(JUMP), sent + SECOND / 2, sent + SECOND / 2);
-        assert!(!idle.entry_time(sent + day).leapt);
-        assert!(leapt.entry_time(sent + SECOND).leapt);
+        jumped.on_sample(LogTime(1_000_000).after(JUMP), sent + SECOND / 2, sent + SECOND / 2);
+        assert!(!idle.entry_time(sent + day).clock_jumped);
+        assert!(jumped.entry_time(sent + SECOND).clock_jumped);
     }
 
     #[test]
@@ -192,15 +192,15 @@ mod tests {
         assert!(!time.is_accepted(sent), "nobody accepted anything");
         let right = begun.after(day);
         time.on_sample(right, later, later);
-        assert!(time.entry_time(later).leapt);
+        assert!(time.entry_time(later).clock_jumped);
         time.on_accepted(right, later + SECOND);
-        assert!(!time.entry_time(later + SECOND).leapt && time.is_accepted(later + SECOND));
+        assert!(!time.entry_time(later + SECOND).clock_jumped && time.is_accepted(later + SECOND));
         // Forth and back again: the old word counts for neither, however often it is repeated.
         for (n, wrong) in [(2, right.after(day * 8)), (3, right), (4, begun)] {
             let at = later + SECOND * n;
             time.on_sample(wrong, at, at);
             time.on_accepted(right, at);
-            assert!(time.entry_time(at).leapt && !time.is_accepted(at), "{n}");
+            assert!(time.entry_time(at).clock_jumped && !time.is_accepted(at), "{n}");
         }
     }
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_proto::entry::EntryTime;
-use quorate_proto::limits::TIME_LEAP;
+use quorate_proto::limits::CLOCK_JUMP_THRESHOLD;
 use quorate_proto::time::{BootTime, LogTime};
 
 use crate::node::time::cluster_time::ClusterTime;
@@ -19,10 +19,11 @@ const RESYNC_AFTER: Duration = Duration::from_secs(3_600);
 /// - The partition had no leader from a jump until after its acceptance. The log ends before both.
 pub(crate) fn cluster_time_for<P: Policy>(state: &Partition, cluster: &ClusterTime, now: BootTime) -> EntryTime {
     let (time, log) = (cluster.entry_time(now), state.log_time());
-    let set_back = time.log_time > LogTime::ZERO && log.since(time.log_time.max(state.ages_from())) > TIME_LEAP;
-    let missed = cluster.missed_jump(log) && P::keeps(Rule::MissedLeap);
-    let log_shows_jump = (set_back || missed) && !state.ageing_stopped();
-    EntryTime { leapt: time.leapt || log_shows_jump, ..time }
+    let set_back = time.log_time > LogTime::ZERO
+        && log.since(time.log_time.max(state.expiry_restarted_at())) > CLOCK_JUMP_THRESHOLD;
+    let missed = cluster.missed_jump(log) && P::enforces(Rule::MissedClockJump);
+    let log_shows_jump = (set_back || missed) && !state.expiry_paused();
+    EntryTime { clock_jumped: time.clock_jumped || log_shows_jump, ..time }
 }
 
 /// Extrapolates a log's time between entries.
@@ -40,7 +41,7 @@ impl LogClock {
     /// Follows cluster time while that is trusted.
     pub(crate) fn sync<P: Policy>(&mut self, state: &Partition, cluster: &ClusterTime, now: BootTime) {
         let time = cluster_time_for::<P>(state, cluster, now);
-        if time.leapt || state.ageing_stopped() {
+        if time.clock_jumped || state.expiry_paused() {
             self.start_at(state.log_time(), now);
         } else {
             self.advance_to(time.log_time, now);
@@ -56,12 +57,12 @@ impl LogClock {
         now: BootTime,
     ) -> EntryTime {
         let time = cluster_time_for::<P>(state, cluster, now);
-        if !P::keeps(Rule::OldTimeGoesOn) {
+        if !P::enforces(Rule::ClockJumpIgnored) {
             return time.log_time.into();
         }
-        if time.leapt || state.ageing_stopped() {
+        if time.clock_jumped || state.expiry_paused() {
             // Until the log records the jump, this clock may hold the new time, if the node started after the jump.
-            let without_jump = cluster.without_jump(now).filter(|_| !state.ageing_stopped());
+            let without_jump = cluster.without_jump(now).filter(|_| !state.expiry_paused());
             let own = without_jump.unwrap_or_else(|| self.read(now));
             EntryTime { log_time: own.max(state.log_time()), ..time }
         } else {
@@ -78,7 +79,7 @@ impl LogClock {
         }
         self.expiry_paused = expiry_paused;
         self.advance_to(time, now);
-        if self.read(now).since(time) <= TIME_LEAP {
+        if self.read(now).since(time) <= CLOCK_JUMP_THRESHOLD {
             self.unconfirmed = false;
         }
     }
@@ -92,7 +93,7 @@ impl LogClock {
     fn advance_to(&mut self, time: LogTime, now: BootTime) {
         let is_stale = self.anchor.is_none_or(|(_, at)| now.since(at) >= RESYNC_AFTER);
         if time > LogTime::ZERO && (is_stale || time > self.read(now)) {
-            self.unconfirmed |= time.since(self.read(now)) > TIME_LEAP;
+            self.unconfirmed |= time.since(self.read(now)) > CLOCK_JUMP_THRESHOLD;
             self.anchor = Some((time, now));
         }
     }

@@ -3,7 +3,7 @@
 //! The directory stores the cluster time of the acceptance, and every heartbeat response carries it to the data nodes.
 //! It covers only a few minutes of cluster time, so a later jump needs another acceptance.
 
-use quorate_proto::limits::TIME_LEAP;
+use quorate_proto::limits::CLOCK_JUMP_THRESHOLD;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 
@@ -46,6 +46,6 @@ pub fn execute<P: Policy>(
     let TimePlan { time, effect, .. } = plan(ctx, ctx.now)?;
     plan_token::verify(token, &basis(ctx), time, SUBJECT, "cluster time leapt again, or was accepted")?;
     // An unknown steady time is zero, and so counts as a forward jump.
-    let forward = time.since(ctx.steady.own(ctx.now)) > TIME_LEAP;
+    let forward = time.since(ctx.steady.own(ctx.now)) > CLOCK_JUMP_THRESHOLD;
     ctx.propose_admin(call, CommandKind::AcceptTime { principal, effect: effect.to_owned(), forward }, SUBJECT)
 }

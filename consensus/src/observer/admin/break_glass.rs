@@ -14,7 +14,7 @@ use quorate_proto::time::BootTime;
 
 use super::lookup::{self, PartitionName};
 use super::plan_token;
-use crate::arbiter::{permit_for, present, serving_leader, Arbiter, NEEDS_OPERATOR};
+use crate::arbiter::{permit_for, reporting_member, serving_leader, Arbiter, NEEDS_OPERATOR_AFTER};
 use crate::directory::CommandKind;
 use crate::observer::context::{AdminCall, Context, SharedState};
 use crate::policy::Policy;
@@ -53,8 +53,8 @@ pub fn plan<P: Policy>(
         return refuse("a leader serves", "nothing is to be done");
     }
     let stuck = arbiter.stuck_for(partition.group, now).unwrap_or_default();
-    if stuck < NEEDS_OPERATOR {
-        let left = (NEEDS_OPERATOR - stuck).as_secs() + 1;
+    if stuck < NEEDS_OPERATOR_AFTER {
+        let left = (NEEDS_OPERATOR_AFTER - stuck).as_secs() + 1;
         let action = "let it elect by itself, `quorate why` says what it waits for; repeat the call if it cannot";
         return refuse(&format!("the partition does not need an operator (yet: {left} s)"), action);
     }
@@ -74,11 +74,11 @@ pub fn plan<P: Policy>(
         return refuse("its data are damaged: it cannot lead", "name another one");
     }
     // Once the authoritative log is chosen, every reachable member may vote, even with a suspect log.
-    let votes = |(member, on): &(ReplicaId, NodeId)| present(&inputs, partition, *member, *on).is_some();
+    let votes = |(member, on): &(ReplicaId, NodeId)| reporting_member(&inputs, partition, *member, *on).is_some();
     if !votes(&(replica, node)) {
         return refuse("that node is not heard now", "start the node, or name another one");
     }
-    let sole_survivor = partition.alone.is_some() || members().filter(votes).count() < partition.majority();
+    let sole_survivor = partition.sole_survivor.is_some() || members().filter(votes).count() < partition.majority();
     let incarnation = inputs.view.node(node).map(|view| view.incarnation).unwrap_or_default();
     let mut effect = Vec::new();
     let mut basis = format!("{} {} {}", state.cfg.cluster, partition.group, partition.config_version);
@@ -109,7 +109,7 @@ pub fn plan<P: Policy>(
         effect
             .push("New replicas are made from it on their nodes, or on others, as soon as these are there.".to_owned());
     }
-    let kind = if sole_survivor { PermitKind::Alone } else { PermitKind::BreakGlass };
+    let kind = if sole_survivor { PermitKind::SoleSurvivor } else { PermitKind::BreakGlass };
     let permit = Permit { kind, ..permit_for(partition, replica, incarnation) };
     Ok(BreakGlassPlan { token: plan_token::issue(&basis, state.clock.read(now)), effect, permit, basis })
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_proto::control::{Memory, Role, Room};
+use quorate_proto::control::{DiskSpace, LogIntegrity, Role};
 use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
 
 use crate::arbiter::{
-    assess, full_attendance, next_step, plan, reported_leader, Arbiter, Health, Leader, Next, Scene, Seen,
-    BROKEN_GRACE, NEEDS_OPERATOR,
+    all_replica_recovery, assess, next_step, plan_handoff, reported_leader, Arbiter, ChangeStep, DecisionInputs,
+    Leader, LeaderHealth, ReceivedReport, DISCONNECT_GRACE, NEEDS_OPERATOR_AFTER,
 };
 use crate::directory::Partition;
 use crate::observer::context::SharedState;
@@ -16,8 +16,8 @@ use crate::observer::health::RejoinBarrier;
 use crate::observer::nodes::{Registrar, Sessions};
 use crate::policy::Policy;
 use crate::why::{
-    explain, AtLeast, Bounds, ChangeFacts, Disk, Explanation, Facts, HandoffFacts, LeaderFacts, Observers, PermitFacts,
-    Process, Remark, ReplicaFacts, ReportFacts, StallFacts, Verdict,
+    explain, ChangeFacts, DiskState, Explanation, Facts, HandoffFacts, HealthFacts, LeaderFacts, ObserverFacts,
+    PermitFacts, Precision, ProcessState, Remark, ReplicaFacts, ReportFacts, StallFacts, Timeouts,
 };
 
 /// An observer counts as unreachable after this many rounds without gossip from it.
@@ -26,7 +26,7 @@ const MAX_MISSED_ROUNDS: u32 = 10;
 /// A read-only view of an observer at one instant.
 pub struct Explainer<'a, P: Policy> {
     pub state: &'a SharedState<P>,
-    pub inputs: Scene<'a>,
+    pub inputs: DecisionInputs<'a>,
     pub arbiter: &'a Arbiter,
     pub handoffs: &'a Handoffs,
     pub sessions: &'a Sessions,
@@ -39,8 +39,8 @@ impl<P: Policy> Explainer<'_, P> {
         self.inputs.directory.partition(group).map(|partition| explain(&self.facts(partition)))
     }
 
-    pub fn observers(&self) -> Observers {
-        let Scene { directory, view, timing, now, .. } = self.inputs;
+    pub fn observers(&self) -> ObserverFacts {
+        let DecisionInputs { directory, view, timing, now, .. } = self.inputs;
         let cfg = &self.state.cfg;
         let name = |id: NodeId| {
             let named = self.state.observer_info(id, now).filter(|info| !info.name.is_empty());
@@ -51,28 +51,31 @@ impl<P: Policy> Explainer<'_, P> {
         let others = cfg.members.iter().copied().filter(|id| *id != cfg.node());
         let untrusted = self.rejoin.untrusted_observers(self.state, now);
         let known = std::iter::once(&cfg.me).chain(view.observers(now).map(|(info, _)| info));
-        Observers {
-            asked: cfg.me.name.clone(),
-            leads: self.state.is_leading(),
+        ObserverFacts {
+            responder: cfg.me.name.clone(),
+            is_leader: self.state.is_leading(),
             leader: self.state.log.leader().map(name),
             total: cfg.members.len(),
-            unheard: others.filter(|id| !is_reachable(*id)).map(name).collect(),
-            forgetful: untrusted.into_iter().map(|(id, integrity)| (name(id), integrity)).collect(),
-            damaged: known.filter(|info| info.log_damaged).map(|info| info.name.clone()).collect(),
-            know_more: self.sessions.nodes_with_newer_directory(self.state),
-            blank: directory.is_blank(),
-            waits_for: (self.rejoin.integrity() != Memory::Sound).then(|| self.rejoin.waits_for(self.state, now)),
+            unreachable: others.filter(|id| !is_reachable(*id)).map(name).collect(),
+            untrusted_logs: untrusted.into_iter().map(|(id, integrity)| (name(id), integrity)).collect(),
+            damaged_logs: known.filter(|info| info.log_damaged).map(|info| info.name.clone()).collect(),
+            nodes_ahead: self.sessions.nodes_with_newer_directory(self.state),
+            directory_empty: directory.is_empty(),
+            waits_for: (self.rejoin.integrity() != LogIntegrity::Intact)
+                .then(|| self.rejoin.waits_for(self.state, now)),
         }
     }
 
     /// Problems of data nodes that concern no particular partition.
     pub fn node_remarks(&self) -> Vec<Remark> {
-        let Scene { directory, view, timing, now, .. } = self.inputs;
+        let DecisionInputs { directory, view, timing, now, .. } = self.inputs;
         let mut remarks = Vec::new();
-        for (id, node) in directory.nodes().iter().filter(|(id, _)| self.process(**id) == Process::Up) {
-            let (Some(view), name) = (view.node(*id), &node.registered.name) else { continue };
-            if let Some((duplicate, _)) = view.rival.as_ref().filter(|(_, at)| now.since(*at) < timing.lease) {
-                remarks.push(Remark::duplicate_node(name, id.get(), &node.registered.peer_address, duplicate));
+        for (id, node) in directory.nodes().iter().filter(|(id, _)| self.process(**id) == ProcessState::Up) {
+            let (Some(view), name) = (view.node(*id), &node.registration.name) else { continue };
+            if let Some((duplicate, _)) =
+                view.duplicate_process.as_ref().filter(|(_, at)| now.since(*at) < timing.lease)
+            {
+                remarks.push(Remark::duplicate_node(name, id.get(), &node.registration.peer_address, duplicate));
             }
             remarks.extend(view.connection_limit_reached.map(|limit| Remark::connection_limit(name, limit)));
         }
@@ -83,18 +86,18 @@ impl<P: Policy> Explainer<'_, P> {
     pub fn change_waits_for(&self, group: GroupId) -> Option<&'static str> {
         let partition = self.inputs.directory.partition(group).filter(|_| self.state.is_leading())?;
         match next_step(&self.inputs, partition, partition.change.as_ref()?, false) {
-            Next::Wait(what) => Some(what),
-            Next::HandOff(_) => Some("the leader to hand over"),
-            Next::Promote | Next::Cancel(_) | Next::Finish => None,
+            ChangeStep::Wait(what) => Some(what),
+            ChangeStep::HandOff(_) => Some("the leader to hand over"),
+            ChangeStep::Promote | ChangeStep::Cancel(_) | ChangeStep::Finish => None,
         }
     }
 
     fn facts(&self, partition: &Partition) -> Facts {
-        let Scene { directory, view, timing, now, .. } = self.inputs;
+        let DecisionInputs { directory, view, timing, now, .. } = self.inputs;
         let group = partition.group;
         let reported = reported_leader(&self.inputs, partition);
         let leader_node = directory.leader_of(group).map(|(node, _)| node);
-        let misplaced = partition.pin.filter(|pin| leader_node.is_some_and(|node| node != *pin));
+        let misplaced = partition.pinned_node.filter(|pin| leader_node.is_some_and(|node| node != *pin));
         Facts {
             partition: directory.label(group),
             observers: self.observers(),
@@ -120,60 +123,63 @@ impl<P: Policy> Explainer<'_, P> {
                 phase: change.phase,
                 waits_for: self.change_waits_for(group).map(str::to_owned),
             }),
-            all_logs: full_attendance(&self.inputs, partition).is_some(),
-            stuck: self.arbiter.stuck_for(group, now).filter(|_| self.state.is_leading()),
-            stays: self.handoff_blockers(partition).unwrap_or_default(),
-            misplaced: misplaced.map(|pin| directory.node_name(pin)),
+            all_replicas_report: all_replica_recovery(&self.inputs, partition).is_some(),
+            stuck_for: self.arbiter.stuck_for(group, now).filter(|_| self.state.is_leading()),
+            handoff_blockers: self.handoff_blockers(partition).unwrap_or_default(),
+            pinned_elsewhere: misplaced.map(|pin| directory.node_name(pin)),
             last_served: view.last_served(group).map(|at| now.since(at)),
-            bounds: Bounds {
+            timeouts: Timeouts {
                 silence: timing.fence + timing.margin,
                 lease: timing.lease,
                 heartbeat: timing.node_heartbeat,
-                operator: NEEDS_OPERATOR,
+                needs_operator_after: NEEDS_OPERATOR_AFTER,
             },
         }
     }
 
     /// If the leader should leave its node and no other node can take over, the reason for each of those nodes.
     fn handoff_blockers(&self, partition: &Partition) -> Option<Vec<String>> {
-        let Scene { directory, view, now, .. } = self.inputs;
+        let DecisionInputs { directory, view, now, .. } = self.inputs;
         let (leader, _) = directory.leader_of(partition.group)?;
-        let should_leave = view.draining(directory, leader) || !view.has_room(leader) || view.is_degraded(leader, now);
+        let should_leave =
+            view.is_draining(directory, leader) || !view.has_disk_space(leader) || view.is_degraded(leader, now);
         if !should_leave || !self.state.is_leading() || self.handoffs.running(partition.group).is_some() {
             return None;
         }
         let blocker = |node| {
-            let refusal = plan(&self.inputs, partition, node).err()?;
-            Some(format!("{}: {}", directory.node_name(node), refusal.what))
+            let refusal = plan_handoff(&self.inputs, partition, node).err()?;
+            Some(format!("{}: {}", directory.node_name(node), refusal.message))
         };
         partition.replicas.iter().map(|(_, node)| *node).filter(|node| *node != leader).map(blocker).collect()
     }
 
-    fn health(&self, partition: &Partition) -> Verdict {
-        let Scene { directory, now, .. } = self.inputs;
-        let first_seen = self.arbiter.leader_seen(partition.group);
+    fn health(&self, partition: &Partition) -> HealthFacts {
+        let DecisionInputs { directory, now, .. } = self.inputs;
+        let first_seen = self.arbiter.leader_first_seen(partition.group);
         let elected_at = |leader: Leader| first_seen.filter(|(term, _)| *term == leader.term).map_or(now, |(_, at)| at);
         match assess(&self.inputs, partition, elected_at) {
-            Health::Led(_) => Verdict::Led,
-            Health::New => Verdict::New,
-            Health::Unknown => {
+            LeaderHealth::Healthy(_) => HealthFacts::Healthy,
+            LeaderHealth::New => HealthFacts::New,
+            LeaderHealth::Unknown => {
                 let holder = partition.lease.and_then(|lease| partition.node_of(lease.replica));
-                Verdict::Unknown { holder: holder.map(|node| directory.node_name(node)).unwrap_or_default() }
+                HealthFacts::Unknown { holder: holder.map(|node| directory.node_name(node)).unwrap_or_default() }
             }
-            Health::Leaderless { cause, was, since } => {
+            LeaderHealth::Leaderless { cause, old_leader: was, since } => {
                 // Report the original cause, because the symptoms change during a failover.
                 let first = self.arbiter.suspicion(partition.group).filter(|_| self.state.is_leading());
-                let (cause, was, since) = first.map_or((cause, was, since), |s| (s.cause, s.was, s.since));
+                let (cause, was, since) =
+                    first.map_or((cause, was, since), |s| (s.cause, s.old_leader, s.last_healthy));
                 let was = was.map(|leader| directory.node_name(leader.node));
-                Verdict::Leaderless { cause, was, since: now.since(since) }
+                HealthFacts::Leaderless { cause, old_leader: was, since: now.since(since) }
             }
         }
     }
 
     fn leader_facts(&self, partition: &Partition, leader: Leader) -> Option<LeaderFacts> {
-        let Scene { directory, now, .. } = self.inputs;
+        let DecisionInputs { directory, now, .. } = self.inputs;
         let group = partition.group;
-        let Seen { report, at: received, sent } = self.fresh_report(partition, (leader.replica, leader.node))?;
+        let ReceivedReport { report, received_at: received, sent_at: sent } =
+            self.fresh_report(partition, (leader.replica, leader.node))?;
         let elected = directory.failovers().iter().rev().find(|failover| {
             failover.group_id == group.get() && failover.new_term == leader.term.get() && !failover.withdrawn
         });
@@ -181,19 +187,19 @@ impl<P: Policy> Explainer<'_, P> {
             let duration: u64 = failover.phases.iter().map(|phase| phase.duration_us).sum();
             let ago = self.state.clock.read(now).0.saturating_sub(failover.at_us);
             let ago = u64::try_from(ago).unwrap_or_default().saturating_sub(duration);
-            (Duration::from_micros(ago), AtLeast::Exactly)
+            (Duration::from_micros(ago), Precision::Exact)
         });
         let first_seen =
-            self.arbiter.leader_seen(group).filter(|(term, _)| self.state.is_leading() && *term == leader.term);
+            self.arbiter.leader_first_seen(group).filter(|(term, _)| self.state.is_leading() && *term == leader.term);
         Some(LeaderFacts {
             node: directory.node_name(leader.node),
             term: leader.term,
             serving: report.serving,
-            lease: report.lease_remaining.saturating_sub(now.since(*received)),
+            lease_remaining: report.lease_remaining.saturating_sub(now.since(*received)),
             without_lease: report.serving && report.lease_remaining.is_zero(),
-            leased: partition.lease.is_some_and(|l| (l.replica, l.term) == (leader.replica, leader.term)),
-            keys_short: report.keys.short,
-            strain: report.strain,
+            holds_newest_lease: partition.lease.is_some_and(|l| (l.replica, l.term) == (leader.replica, leader.term)),
+            key_window_shortened: report.keys.shortened,
+            overload: report.overload,
             shedding: report.shedding,
             stall: report.stall.filter(|stall| stall.term == leader.term).map(|stall| {
                 let node_now = *sent + now.since(*received);
@@ -203,8 +209,8 @@ impl<P: Policy> Explainer<'_, P> {
                     ended: stall.until.map(|until| node_now.since(until)),
                 }
             }),
-            ageing_stopped: report.ageing_stopped,
-            since: since.or_else(|| first_seen.map(|(_, at)| (now.since(at), AtLeast::AtLeast))),
+            expiry_paused: report.expiry_paused,
+            since: since.or_else(|| first_seen.map(|(_, at)| (now.since(at), Precision::LowerBound))),
         })
     }
 
@@ -214,25 +220,27 @@ impl<P: Policy> Explainer<'_, P> {
         leader: Option<Leader>,
         (replica, node): (ReplicaId, NodeId),
     ) -> ReplicaFacts {
-        let Scene { directory, timing, now, .. } = self.inputs;
+        let DecisionInputs { directory, timing, now, .. } = self.inputs;
         let view = self.inputs.view.node(node);
         // Check for a stall first, because it also clears `disk_ok` and then silences the node.
         let disk = match view {
-            Some(view) if view.wal_age > timing.wal_stall => Disk::Stalled(view.wal_age + now.since(view.heard)),
-            Some(view) if view.session.is_some() && !view.disk_ok => Disk::Failed,
-            _ => Disk::Healthy,
+            Some(view) if view.wal_age > timing.wal_stall => {
+                DiskState::Stalled(view.wal_age + now.since(view.last_contact))
+            }
+            Some(view) if view.session.is_some() && !view.disk_ok => DiskState::Failed,
+            _ => DiskState::Healthy,
         };
         let lag = leader.filter(|leader| leader.replica != replica).and_then(|leader| {
             let report = &self.fresh_report(partition, (leader.replica, leader.node))?.report;
             let matched = report.matched.iter().find(|(id, _)| *id == replica)?.1;
             Some(report.last_index.get().saturating_sub(matched.get()))
         });
-        let report = self.fresh_report(partition, (replica, node)).map(|Seen { report, .. }| ReportFacts {
-            leads: report.role == Role::Leader,
-            campaigns: report.role == Role::Candidate,
+        let report = self.fresh_report(partition, (replica, node)).map(|ReceivedReport { report, .. }| ReportFacts {
+            is_leader: report.role == Role::Leader,
+            is_candidate: report.role == Role::Candidate,
             quarantined: report.role == Role::Quarantined,
             suspect_log: report.suspect_log,
-            hears_quorum: report.hears_quorum,
+            has_quorum_contact: report.has_quorum_contact,
             leader_silent: report.leader_silent,
             lag,
         });
@@ -240,49 +248,53 @@ impl<P: Policy> Explainer<'_, P> {
             node: directory.node_name(node),
             process: self.process(node),
             disk,
-            room: view.map_or_else(Room::default, |view| view.room),
+            disk_space: view.map_or_else(DiskSpace::default, |view| view.disk_space),
             slow_links: self.inputs.view.is_degraded(node, now),
             lost: partition.lost.contains(&replica),
             draining: directory.node(node).is_some_and(|known| known.draining),
-            closing: view.is_some_and(|view| view.draining),
+            shutting_down: view.is_some_and(|view| view.draining),
             report,
         }
     }
 
-    fn process(&self, node: NodeId) -> Process {
-        let Scene { directory, view: cluster, now, .. } = self.inputs;
+    fn process(&self, node: NodeId) -> ProcessState {
+        let DecisionInputs { directory, view: cluster, now, .. } = self.inputs;
         if self.registrar.rejects_empty_disk(&self.inputs, node) {
-            return Process::Emptied;
+            return ProcessState::EmptyDisk;
         }
         if let Some(dead) = directory.node(node).filter(|node| !node.is_live()) {
-            return Process::Dead { how: cluster.how_died(node, dead.dead).to_owned() };
+            return ProcessState::Dead { cause: cluster.death_cause(node, dead.dead_incarnation).to_owned() };
         }
-        let Some(view) = cluster.node(node) else { return Process::Unconnected };
-        let silence = now.since(view.heard);
+        let Some(view) = cluster.node(node) else { return ProcessState::Disconnected };
+        let silence = now.since(view.last_contact);
         // An isolated observer receives no gossip and never finds a node suspect, so its own observation counts too.
-        let disconnected = view.broken.is_some_and(|at| now.since(at) >= BROKEN_GRACE);
-        if silence >= self.max_report_age() || disconnected || cluster.suspect(node, now) {
-            Process::Silent { span: silence }
+        let disconnected = view.disconnected_at.is_some_and(|at| now.since(at) >= DISCONNECT_GRACE);
+        if silence >= self.max_report_age() || disconnected || cluster.is_suspect(node, now) {
+            ProcessState::Silent { duration: silence }
         } else if view.session.is_some() {
-            Process::Up
+            ProcessState::Up
         } else {
-            Process::Unconnected
+            ProcessState::Disconnected
         }
     }
 
     /// The newest permit, if it is unused and still valid.
     fn permit_facts(&self, partition: &Partition) -> Option<PermitFacts> {
-        let Scene { directory, timing, now, .. } = self.inputs;
-        let permit = partition.newest.as_ref()?;
+        let DecisionInputs { directory, timing, now, .. } = self.inputs;
+        let permit = partition.newest_permit.as_ref()?;
         let used = partition.lease.is_some_and(|lease| lease.epoch >= permit.epoch);
         let age = now.since(self.arbiter.permitted_at(partition.group).filter(|_| self.state.is_leading())?);
         let candidate = directory.node_name(partition.node_of(permit.candidate)?);
-        (!used && age <= timing.permit_valid).then_some(PermitFacts { candidate, age, clear: permit.clear })
+        (!used && age <= timing.permit_valid).then_some(PermitFacts {
+            candidate,
+            age,
+            old_leaders_ended: permit.predecessors_ended,
+        })
     }
 
-    fn fresh_report(&self, partition: &Partition, (replica, node): (ReplicaId, NodeId)) -> Option<&Seen> {
+    fn fresh_report(&self, partition: &Partition, (replica, node): (ReplicaId, NodeId)) -> Option<&ReceivedReport> {
         let latest = self.inputs.view.report(self.inputs.directory, partition.group, replica, node)?;
-        (self.inputs.now.since(latest.at) <= self.max_report_age()).then_some(latest)
+        (self.inputs.now.since(latest.received_at) <= self.max_report_age()).then_some(latest)
     }
 
     /// An older report is not shown as the current state: three heartbeat intervals.

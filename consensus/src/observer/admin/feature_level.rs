@@ -16,13 +16,13 @@ const SUBJECT: &str = "the cluster";
 fn supported_levels<P: Policy>(ctx: &Context<'_, P>) -> Vec<(String, FeatureLevel)> {
     let observers = ctx.cfg.members.iter().map(|member| {
         let info = ctx.observer_info(*member, ctx.now);
-        info.map_or_else(|| (member.to_string(), FIRST_LEVEL), |info| (info.name.clone(), info.level))
+        info.map_or_else(|| (member.to_string(), FIRST_LEVEL), |info| (info.name.clone(), info.feature_level))
     });
     // A disconnected node without replicas may be gone for good. If it returns with an old version, it is rejected.
     let has_replicas = |id: &NodeId| ctx.directory().partitions().values().any(|p| p.replica_on(*id).is_some());
     let counts = |id: &NodeId| ctx.view.node(*id).is_some_and(|view| view.session.is_some()) || has_replicas(id);
-    let registered = ctx.directory().nodes().iter().filter(|(id, _)| counts(id)).map(|(_, node)| &node.registered);
-    let nodes = registered.map(|node| (node.name.clone(), node.level));
+    let registered = ctx.directory().nodes().iter().filter(|(id, _)| counts(id)).map(|(_, node)| &node.registration);
+    let nodes = registered.map(|node| (node.name.clone(), node.feature_level));
     observers.chain(nodes).map(|(name, level)| (name, level.max(FIRST_LEVEL))).collect()
 }
 
@@ -32,7 +32,7 @@ fn common_level<P: Policy>(ctx: &Context<'_, P>) -> FeatureLevel {
 
 pub fn finalize_before_first_topic<P: Policy>(ctx: &mut Context<'_, P>) {
     let level = common_level(ctx);
-    if ctx.directory().is_blank() && level > ctx.directory().level() {
+    if ctx.directory().is_empty() && level > ctx.directory().feature_level() {
         ctx.propose(CommandKind::Finalize(level), Pending::Detached);
     }
 }
@@ -40,8 +40,8 @@ pub fn finalize_before_first_topic<P: Policy>(ctx: &mut Context<'_, P>) {
 /// Raises the finalized level to the highest one that all observers and data nodes support.
 pub fn finalize<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall) -> Result<(), Refusal> {
     ctx.ensure_leading(SUBJECT)?;
-    let (level, own) = (common_level(ctx), ctx.cfg.me.level.max(FIRST_LEVEL));
-    if level > ctx.directory().level() {
+    let (level, own) = (common_level(ctx), ctx.cfg.me.feature_level.max(FIRST_LEVEL));
+    if level > ctx.directory().feature_level() {
         return ctx.propose_admin(call, CommandKind::Finalize(level), SUBJECT);
     }
     if level < own {

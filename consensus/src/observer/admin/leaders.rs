@@ -3,7 +3,7 @@
 use quorate_proto::refusal::{Reason, Refusal};
 
 use super::lookup::{self, PartitionName};
-use crate::arbiter::{plan, serving_leader};
+use crate::arbiter::{plan_handoff, serving_leader};
 use crate::directory::CommandKind;
 use crate::observer::context::{AdminCall, Context};
 use crate::observer::control::{Controller, HandoffRequest, HANDOFF_TIMEOUT};
@@ -28,10 +28,10 @@ pub fn hand_off<P: Policy>(
         return Err(Refusal::new(Reason::Busy, what, subject, "repeat the call").retry_after(HANDOFF_TIMEOUT));
     }
     let already_leads = serving_leader(&inputs, partition).is_some_and(|leader| leader.node == to);
-    if already_leads && pin && partition.pin != Some(to) {
+    if already_leads && pin && partition.pinned_node != Some(to) {
         return ctx.propose_admin(call, CommandKind::SetPin { group, node: Some(to) }, &subject);
     }
-    let permit = plan(&inputs, partition, to)?;
+    let permit = plan_handoff(&inputs, partition, to)?;
     controller.begin_handoff(ctx, (permit, to), HandoffRequest { call, pin });
     Ok(())
 }

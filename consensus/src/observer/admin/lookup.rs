@@ -14,7 +14,7 @@ pub fn label((topic, number): PartitionName<'_>) -> String {
 }
 
 pub fn partition<'a>(directory: &'a Directory, name: PartitionName<'_>) -> Result<&'a Partition, Refusal> {
-    let group = directory.topic_named(name.0).and_then(|topic| topic.groups.get(name.1.get() as usize));
+    let group = directory.topic_by_name(name.0).and_then(|topic| topic.groups.get(name.1.get() as usize));
     group.and_then(|group| directory.partition(*group)).ok_or_else(|| {
         let action = "check it with `quorate topic describe`";
         Refusal::new(Reason::UnknownTopic, "there is no such topic or partition", label(name), action)
@@ -23,8 +23,8 @@ pub fn partition<'a>(directory: &'a Directory, name: PartitionName<'_>) -> Resul
 
 /// Resolves the name or number of a data node.
 pub fn node(directory: &Directory, name: &str) -> Result<NodeId, Refusal> {
-    directory.node_named(name).map(|node| node.registered.node).ok_or_else(|| {
-        let names: Vec<&str> = directory.nodes().values().map(|node| node.registered.name.as_str()).collect();
+    directory.node_by_name(name).map(|node| node.registration.node).ok_or_else(|| {
+        let names: Vec<&str> = directory.nodes().values().map(|node| node.registration.name.as_str()).collect();
         let what = format!("there is no such data node; there are {}", names.join(", "));
         Refusal::new(Reason::InvalidArgument, what, name, "name one of them")
     })

@@ -54,7 +54,7 @@ impl AdminHandler<'_> {
         // A request's own operation ID takes precedence over that of an enclosing `Once`.
         let call_with = |operation| if operation == OperationId::NONE { call } else { AdminCall { operation, ..call } };
         match request {
-            AdminRequest::Once { operation, .. }
+            AdminRequest::Idempotent { operation, .. }
             | AdminRequest::AlterTopic { operation, .. }
             | AdminRequest::DeleteTopic { operation, .. }
             | AdminRequest::RestoreTopic { operation, .. }
@@ -63,7 +63,9 @@ impl AdminHandler<'_> {
                 ctx.answer_admin(call.ticket);
                 Ok(())
             }
-            AdminRequest::Once { operation, request } => self.dispatch(ctx, AdminCall { operation, ..call }, *request),
+            AdminRequest::Idempotent { operation, request } => {
+                self.dispatch(ctx, AdminCall { operation, ..call }, *request)
+            }
             AdminRequest::CreateTopic { name, partitions, operation, topic_id, retention } => {
                 let topic = topics::NewTopic { name, id: topic_id, partitions, retention };
                 topics::create(ctx, call_with(operation), self.disk, self.sessions, topic)
@@ -82,7 +84,7 @@ impl AdminHandler<'_> {
             }
             AdminRequest::Drain { node, draining } => leaders::drain(ctx, call, &node, draining),
             AdminRequest::Unpin { topic, partition } => leaders::unpin(ctx, call, (&topic, partition)),
-            AdminRequest::Replace { topic, partition, from, to } => {
+            AdminRequest::ReplaceReplica { topic, partition, from, to } => {
                 replicas::replace(ctx, call, (&topic, partition), &from, &to)
             }
             AdminRequest::CancelTask(task) => replicas::cancel_task(ctx, call, task),
@@ -100,6 +102,6 @@ impl AdminHandler<'_> {
 
 /// Whether the request is a retry of an operation that has been applied.
 fn is_duplicate<P: Policy>(ctx: &Context<'_, P>, operation: OperationId) -> bool {
-    let applied = ctx.is_leading() && ctx.directory().knows_operation(operation);
-    applied && P::keeps(Rule::CallsOnce)
+    let applied = ctx.is_leading() && ctx.directory().has_applied_operation(operation);
+    applied && P::enforces(Rule::IdempotentAdminCalls)
 }

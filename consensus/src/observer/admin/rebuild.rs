@@ -13,11 +13,11 @@ use bytes::Bytes;
 use quorate_proto::control::{ReplicaReport, Role};
 use quorate_proto::ids::{GroupId, Incarnation, NodeId, PermitEpoch, ReplicaId};
 use quorate_proto::refusal::{Reason, Refusal};
-use quorate_proto::time::{spoken, BootTime};
+use quorate_proto::time::{human_duration, BootTime};
 
 use super::plan_token;
 use crate::arbiter::ClusterView;
-use crate::directory::{CommandKind, Directory, Lease, Partition, Traces};
+use crate::directory::{CommandKind, Directory, Lease, Partition, PartitionEvidence};
 use crate::observer::context::{AdminCall, Context, SharedState};
 use crate::observer::health::RejoinBarrier;
 use crate::observer::nodes::Sessions;
@@ -50,7 +50,7 @@ pub fn ensure_not_needed<P: Policy>(state: &SharedState<P>, sessions: &Sessions,
     if ahead.is_empty() {
         return Ok(());
     }
-    let problem = if state.directory().is_blank() { "lost" } else { "have an old copy of" };
+    let problem = if state.directory().is_empty() { "lost" } else { "have an old copy of" };
     let what = format!("the observers {problem} their directory, {} know a newer one", ahead.join(", "));
     Err(Refusal::new(Reason::NeedsOperator, what, subject, "rebuild it first: docs/runbooks/observers-rebuild.md"))
 }
@@ -63,7 +63,7 @@ pub fn plan<P: Policy>(
 ) -> Result<RebuildPlan, Refusal> {
     state.ensure_leading(SUBJECT)?;
     let (own, ahead) = (state.directory(), sessions.nodes_with_newer_directory(state).join(", "));
-    if !own.is_blank() {
+    if !own.is_empty() {
         let what = format!("the observers have a directory, with {} topics", own.topics().count());
         if ahead.is_empty() {
             return Err(refused(what, "nothing is to be rebuilt"));
@@ -74,7 +74,7 @@ pub fn plan<P: Policy>(
     let sources = Sources::collect(own, &state.view, sessions)?;
     let left = old_grants_remaining(state, now.since(rejoin.history_start()));
     if !left.is_zero() {
-        let what = format!("a lease or permit of the lost observers may last {} more", spoken(left));
+        let what = format!("a lease or permit of the lost observers may last {} more", human_duration(left));
         return Err(refused(what, "repeat the call then").retry_after(left));
     }
     sources.ensure_some_majority()?;
@@ -85,7 +85,7 @@ pub fn plan<P: Policy>(
         sources.newest.partitions().values().partition(|partition| sources.has_majority(partition));
     for (listed, partition) in unavailable.into_iter().chain(available).enumerate() {
         let evidence = sources.evidence(partition);
-        let leader = evidence.leads.map(|lease| (lease.replica, lease.term));
+        let leader = evidence.leader.map(|lease| (lease.replica, lease.term));
         // Writing to a String cannot fail.
         let _ = write!(basis, " {} {} {leader:?}", partition.group, evidence.epoch);
         if listed < MAX_LISTED {
@@ -119,7 +119,7 @@ pub fn execute<P: Policy>(
 ) -> Result<(), Refusal> {
     let plan = plan(ctx, ctx.now, sessions, rejoin)?;
     plan_token::verify(token, &plan.basis, ctx.cluster_time(), SUBJECT, "the directory moved, or the plan is too old")?;
-    let command = CommandKind::Rebuild { state: plan.snapshot, principal, effect: plan.effect.join("; ") };
+    let command = CommandKind::Rebuild { snapshot: plan.snapshot, principal, effect: plan.effect.join("; ") };
     ctx.propose_admin(call, command, SUBJECT)
 }
 
@@ -142,7 +142,8 @@ struct Sources<'a> {
 impl<'a> Sources<'a> {
     fn collect(own: &Directory, view: &'a ClusterView, sessions: &'a Sessions) -> Result<Self, Refusal> {
         let newest = sessions.cached_directories().filter_map(|(_, cached)| cached).max_by_key(|d| d.version());
-        let Some(newest) = newest.filter(|cached| cached.version() > own.version() || cached.born() != own.born())
+        let Some(newest) =
+            newest.filter(|cached| cached.version() > own.version() || cached.created_at() != own.created_at())
         else {
             let action = "start the data nodes; each tells what it keeps as soon as it reaches the observers";
             return Err(refused("no data node has told of a directory".to_owned(), action));
@@ -152,7 +153,7 @@ impl<'a> Sources<'a> {
     }
 
     fn reports<'s>(&'s self, partition: &'s Partition) -> impl Iterator<Item = (NodeId, &'s ReplicaReport)> {
-        partition.all().filter(|(_, node)| self.nodes.contains_key(node)).filter_map(|(replica, node)| {
+        partition.all_replicas().filter(|(_, node)| self.nodes.contains_key(node)).filter_map(|(replica, node)| {
             let report = &self.view.node(node)?.reports.get(&partition.group)?.report;
             (report.replica == replica).then_some((node, report))
         })
@@ -175,8 +176,8 @@ impl<'a> Sources<'a> {
     }
 
     /// The newest permit epoch and the current leader of a partition, according to its replicas.
-    fn evidence(&self, partition: &Partition) -> Traces {
-        let mut evidence = Traces::default();
+    fn evidence(&self, partition: &Partition) -> PartitionEvidence {
+        let mut evidence = PartitionEvidence::default();
         if !self.has_majority(partition) {
             evidence.epoch = PermitEpoch(partition.permit_epoch.get().saturating_add(UNKNOWN_EPOCH_JUMP));
             return evidence;
@@ -185,8 +186,8 @@ impl<'a> Sources<'a> {
             evidence.epoch = evidence.epoch.max(report.seen_epoch).max(report.won_epoch);
             let incarnation = self.nodes.get(&node).copied().unwrap_or_default();
             let lease = Lease { replica: report.replica, term: report.term, epoch: report.won_epoch, incarnation };
-            if report.role == Role::Leader && evidence.leads.is_none_or(|known| lease.term > known.term) {
-                evidence.leads = Some(lease);
+            if report.role == Role::Leader && evidence.leader.is_none_or(|known| lease.term > known.term) {
+                evidence.leader = Some(lease);
             }
         }
         evidence
@@ -198,7 +199,7 @@ impl<'a> Sources<'a> {
     }
 
     fn rebuild<P: Policy>(&self, own: &Directory) -> Directory {
-        if !P::keeps(Rule::RaisedBeyond) {
+        if !P::enforces(Rule::RebuildRaisesCounters) {
             return self.newest.clone();
         }
         let max_group = self.view.reports().map(|report| report.group).max().unwrap_or(GroupId::ZERO);
@@ -207,8 +208,9 @@ impl<'a> Sources<'a> {
             let known = self.newest.node(node).map(|node| node.incarnation()).unwrap_or_default();
             self.nodes.get(&node).copied().unwrap_or(known).max(known)
         };
-        let evidence = |group| self.newest.partition(group).map_or_else(Traces::default, |p| self.evidence(p));
-        self.newest.raised(own.version(), evidence, incarnation, (max_group, max_replica))
+        let evidence =
+            |group| self.newest.partition(group).map_or_else(PartitionEvidence::default, |p| self.evidence(p));
+        self.newest.with_advanced_counters(own.version(), evidence, incarnation, (max_group, max_replica))
     }
 
     /// The first lines of a plan. `cached_by` lists the nodes that have a newer directory.
@@ -221,15 +223,15 @@ impl<'a> Sources<'a> {
             newest.topics().count(),
             newest.partitions().len()
         )];
-        let missing = newest.nodes().values().filter(|node| !self.nodes.contains_key(&node.registered.node));
-        let missing: Vec<&str> = missing.map(|node| node.registered.name.as_str()).collect();
+        let missing = newest.nodes().values().filter(|node| !self.nodes.contains_key(&node.registration.node));
+        let missing: Vec<&str> = missing.map(|node| node.registration.name.as_str()).collect();
         if !missing.is_empty() {
             lines.push(format!("not heard: {}; if one of them knows more, start it first", missing.join(", ")));
         }
         lines
     }
 
-    fn describe_partition(&self, partition: &Partition, evidence: &Traces) -> String {
+    fn describe_partition(&self, partition: &Partition, evidence: &PartitionEvidence) -> String {
         let label = self.newest.label(partition.group);
         let (reporting, of) = (self.reports(partition).count(), partition.replicas.len());
         if !self.has_majority(partition) {
@@ -238,11 +240,11 @@ impl<'a> Sources<'a> {
             );
         }
         let epoch = evidence.epoch.max(partition.permit_epoch);
-        let Some(lease) = evidence.leads else {
+        let Some(lease) = evidence.leader else {
             return format!("{label}: {reporting} of {of} replicas, {epoch}; elects a leader");
         };
         let node = partition.node_of(lease.replica).and_then(|node| self.newest.node(node));
-        let leader = node.map_or_else(|| lease.replica.to_string(), |node| node.registered.name.clone());
+        let leader = node.map_or_else(|| lease.replica.to_string(), |node| node.registration.name.clone());
         format!("{label}: {reporting} of {of} replicas, {epoch}; {leader} of {} goes on", lease.term)
     }
 }

@@ -5,7 +5,7 @@ use quorate_proto::ids::{GroupId, TaskId};
 use quorate_proto::refusal::{Reason, Refusal};
 
 use super::lookup::{self, PartitionName};
-use crate::arbiter::{safe_without, Scene};
+use crate::arbiter::{check_removable, DecisionInputs};
 use crate::directory::CommandKind;
 use crate::observer::context::{AdminCall, Context};
 use crate::observer::control::REQUESTED_BY_OPERATOR;
@@ -29,11 +29,11 @@ pub fn replace<P: Policy>(
         let action = "name one that `quorate partition describe` lists";
         return Err(Refusal::new(Reason::InvalidArgument, what, subject, action));
     };
-    if let Err(what) = safe_without(&inputs, partition, remove) {
+    if let Err(what) = check_removable(&inputs, partition, remove) {
         let action = "wait until the partition is healthy, see `quorate why`, then repeat the call";
         return Err(Refusal::new(Reason::RefusedUnsafe, what, subject, action));
     }
-    if !inputs.view.usable(directory, inputs.timing, inputs.now).any(|node| node == to) {
+    if !inputs.view.placement_candidates(directory, inputs.timing, inputs.now).any(|node| node == to) {
         let what = "the node of the new replica is not connected, draining, or its disk is failing or slow";
         return Err(Refusal::new(Reason::RefusedUnsafe, what, subject, "choose another node"));
     }
@@ -49,8 +49,8 @@ pub fn cancel_task<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, id: Tas
     let Some(task) = ctx.directory().task(id) else {
         return Err(Refusal::new(Reason::InvalidArgument, "there is no such task", subject, "see `quorate task list`"));
     };
-    if task.ended.is_some() || task.phase != ChangePhase::Learn {
-        let what = match task.ended {
+    if task.ended_at.is_some() || task.phase != ChangePhase::Learn {
+        let what = match task.ended_at {
             Some(_) => "the task is over",
             None => "the membership is being changed already, which is finished within moments",
         };
@@ -61,20 +61,20 @@ pub fn cancel_task<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, id: Tas
         return Err(Refusal::new(Reason::RefusedUnsafe, what, subject, action));
     }
     let why = "an operator cancelled it".to_owned();
-    let command = CommandKind::AdvanceChange { group: task.group, task: id, phase: ChangePhase::Cancel, why };
+    let command = CommandKind::AdvanceChange { group: task.group, task: id, phase: ChangePhase::Cancel, reason: why };
     ctx.propose_admin(call, command, &subject)
 }
 
 /// A replica that is being replaced on its own node is closed, and only a restart of the node reopens it. All other
 /// partitions must therefore be able to do without that node (M4).
-fn objection_to_cancelling(inputs: &Scene<'_>, group: GroupId) -> Option<String> {
+fn objection_to_cancelling(inputs: &DecisionInputs<'_>, group: GroupId) -> Option<String> {
     let partition = inputs.directory.partition(group)?;
     let change = partition.change?;
     let node = partition
         .node_of(change.remove)
         .filter(|node| *node == change.node && !partition.lost.contains(&change.remove))?;
     inputs.directory.partitions().values().filter(|other| other.group != group).find_map(|other| {
-        let why = safe_without(inputs, other, other.replica_on(node)?).err()?;
+        let why = check_removable(inputs, other, other.replica_on(node)?).err()?;
         let label = inputs.directory.label(other.group);
         Some(format!("giving it up starts its node again, which {label} cannot spare: {why}"))
     })

@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_proto::control::{KeysKept, Retention, RetentionChange};
+use quorate_proto::control::{KeyWindowLimits, Retention, RetentionChange};
 use quorate_proto::ids::{GroupId, NodeId, TopicId};
-use quorate_proto::limits::{KEYS_FEWEST, NODE_KEYS_MAX};
+use quorate_proto::limits::{KEYS_MIN_FLOOR, NODE_KEYS_MAX};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 
 use super::{feature_level, plan_token, rebuild};
-use crate::arbiter::Scene;
-use crate::directory::{per_node, place, CommandKind, Deleted, Directory, Topic, TopicCommand, PARTITIONS_MAX};
+use crate::arbiter::DecisionInputs;
+use crate::directory::{
+    place_partitions, replicas_per_node, CommandKind, Deletion, Directory, Topic, TopicCommand, MAX_PARTITIONS,
+};
 use crate::observer::context::{AdminCall, Context, SharedState};
 use crate::observer::health::DiskHealth;
 use crate::observer::log::Pending;
@@ -55,17 +57,23 @@ pub fn create<P: Policy>(
     ctx.ensure_leading(&subject)?;
     disk.ensure_space(ctx, &subject)?;
     rebuild::ensure_not_needed(ctx, sessions, &subject)?;
-    if partitions == 0 || partitions > PARTITIONS_MAX {
-        let what = format!("{partitions} partitions, allowed are 1 to {PARTITIONS_MAX}");
+    if partitions == 0 || partitions > MAX_PARTITIONS {
+        let what = format!("{partitions} partitions, allowed are 1 to {MAX_PARTITIONS}");
         return Err(Refusal::new(Reason::InvalidArgument, what, subject, "choose another number"));
     }
     // A retry or a name conflict is decided when the command is applied, and needs no live nodes.
-    let placements = if ctx.directory().topic_named(&name).is_some() {
+    let placements = if ctx.directory().topic_by_name(&name).is_some() {
         Vec::new()
     } else {
-        let live: BTreeSet<NodeId> = ctx.view.usable(ctx.directory(), &ctx.cfg.timing, ctx.now).collect();
-        let placements = place(ctx.directory(), &live, partitions)?;
-        check_key_capacity(&ctx.inputs(), &name, placements.iter().flatten().copied(), 0, retention.keys_kept().least)?;
+        let live: BTreeSet<NodeId> = ctx.view.placement_candidates(ctx.directory(), &ctx.cfg.timing, ctx.now).collect();
+        let placements = place_partitions(ctx.directory(), &live, partitions)?;
+        check_key_capacity(
+            &ctx.inputs(),
+            &name,
+            placements.iter().flatten().copied(),
+            0,
+            retention.key_window_limits().min,
+        )?;
         placements
     };
     feature_level::finalize_before_first_topic(ctx);
@@ -80,7 +88,7 @@ pub fn alter<P: Policy>(
     principal: String,
 ) -> Result<(), Refusal> {
     let topic = live_topic(ctx, name)?;
-    let old_keys = topic.retention.keys_kept().least;
+    let old_keys = topic.retention.key_window_limits().min;
     // A reduction is always accepted, even if the nodes are over their capacity.
     if let Some(new_keys) = change.keys.filter(|keys| *keys > old_keys) {
         let partitions = topic.groups.iter().filter_map(|group| ctx.directory().partition(*group));
@@ -93,7 +101,7 @@ pub fn alter<P: Policy>(
 
 pub fn deletion_plan<P: Policy>(state: &SharedState<P>, now: BootTime, name: &str) -> Result<DeletionPlan, Refusal> {
     let topic = live_topic(state, name)?;
-    let hours = state.cfg.timing.deleted_kept.as_secs().div_ceil(3600);
+    let hours = state.cfg.timing.deleted_topic_retention.as_secs().div_ceil(3600);
     let records: u64 = topic.groups.iter().filter_map(|group| reported_records(state, *group)).sum();
     let short = name.strip_prefix("default/").unwrap_or(name);
     let effect = vec![
@@ -117,8 +125,8 @@ pub fn delete<P: Policy>(
     let (plan, subject) = (deletion_plan(ctx, ctx.now, name)?, subject(name));
     let hint = "the topic was made anew, or the plan is too old";
     plan_token::verify(token, &plan.basis, ctx.cluster_time(), &subject, hint)?;
-    let (keep, effect) = (ctx.cfg.timing.deleted_kept, plan.effect.join(" "));
-    let command = TopicCommand::Delete { topic: plan.topic, keep, principal, effect };
+    let (keep, effect) = (ctx.cfg.timing.deleted_topic_retention, plan.effect.join(" "));
+    let command = TopicCommand::Delete { topic: plan.topic, grace_period: keep, principal, effect };
     ctx.propose_admin(call, CommandKind::Topic(command), &subject)
 }
 
@@ -131,7 +139,7 @@ pub fn restore<P: Policy>(
 ) -> Result<(), Refusal> {
     let subject = subject(name);
     ctx.ensure_leading(&subject)?;
-    let topic = ctx.directory().deleted_named(name, id)?.id;
+    let topic = ctx.directory().deleted_topic_by_name(name, id)?.id;
     ctx.propose_admin(call, CommandKind::Topic(TopicCommand::Restore { topic, principal }), &subject)
 }
 
@@ -139,7 +147,7 @@ pub fn restore<P: Policy>(
 fn live_topic<'a, P: Policy>(state: &'a SharedState<P>, name: &str) -> Result<&'a Topic, Refusal> {
     let subject = subject(name);
     state.ensure_leading(&subject)?;
-    state.directory().topic_named(name).ok_or_else(|| {
+    state.directory().topic_by_name(name).ok_or_else(|| {
         Refusal::new(Reason::UnknownTopic, "there is no such topic", subject, "check the name (`quorate topic list`)")
     })
 }
@@ -147,8 +155,8 @@ fn live_topic<'a, P: Policy>(state: &'a SharedState<P>, name: &str) -> Result<&'
 /// The sorted names of the nodes that host replicas of the topic.
 fn host_names<'a>(directory: &'a Directory, topic: &Topic) -> Vec<&'a str> {
     let partitions = topic.groups.iter().filter_map(|group| directory.partition(*group));
-    let nodes = partitions.flat_map(|partition| partition.all()).filter_map(|(_, node)| directory.node(node));
-    nodes.map(|node| node.registered.name.as_str()).collect::<BTreeSet<_>>().into_iter().collect()
+    let nodes = partitions.flat_map(|partition| partition.all_replicas()).filter_map(|(_, node)| directory.node(node));
+    nodes.map(|node| node.registration.name.as_str()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// The number of readable records in a partition, according to its leader's last report.
@@ -163,23 +171,23 @@ fn reported_records<P: Policy>(state: &SharedState<P>, group: GroupId) -> Option
 ///
 /// The refusal names the number of keys that would fit.
 fn check_key_capacity(
-    inputs: &Scene<'_>,
+    inputs: &DecisionInputs<'_>,
     name: &str,
     holders: impl IntoIterator<Item = NodeId> + Clone,
     old_keys: u32,
     new_keys: u32,
 ) -> Result<(), Refusal> {
-    let reported = |node| inputs.view.node(node).filter(|view| view.keys_max > 0);
-    let max_keys = |node| reported(node).map_or(NODE_KEYS_MAX, |view| view.keys_max);
-    inputs.directory.check_key_room(name, holders.clone(), new_keys, max_keys)?;
+    let reported = |node| inputs.view.node(node).filter(|view| view.max_keys > 0);
+    let max_keys = |node| reported(node).map_or(NODE_KEYS_MAX, |view| view.max_keys);
+    inputs.directory.check_key_capacity(name, holders.clone(), new_keys, max_keys)?;
     // Keys that are promised but not stored yet will need disk space too.
-    let promised = inputs.directory.keys_promised(None);
+    let promised = inputs.directory.reserved_keys(None);
     let reserved = |node| {
         let keys =
-            reported(node).zip(promised.get(&node)).map(|(view, all)| all.saturating_sub(view.promised_keys_held));
-        KeysKept::disk_bytes(keys.unwrap_or_default())
+            reported(node).zip(promised.get(&node)).map(|(view, all)| all.saturating_sub(view.reserved_keys_stored));
+        KeyWindowLimits::disk_bytes(keys.unwrap_or_default())
     };
-    let tightest = per_node(holders)
+    let tightest = replicas_per_node(holders)
         .into_iter()
         .map(|(node, count)| (node, count, inputs.view.node(node).map_or(0, |view| view.free_bytes)))
         .filter(|(.., free)| *free > 0)
@@ -187,7 +195,7 @@ fn check_key_capacity(
         .min_by_key(|(_, count, free)| free / count);
     let Some((node, count, free)) = tightest else { return Ok(()) };
     let keys = new_keys.saturating_sub(old_keys);
-    let needed = KeysKept::disk_bytes(count * u64::from(keys));
+    let needed = KeyWindowLimits::disk_bytes(count * u64::from(keys));
     if needed <= free {
         return Ok(());
     }
@@ -199,9 +207,9 @@ fn check_key_capacity(
         free >> 20,
         reserved(node) >> 20,
     );
-    let fits = free / count / KeysKept::disk_bytes(1) + u64::from(old_keys);
+    let fits = free / count / KeyWindowLimits::disk_bytes(1) + u64::from(old_keys);
     let alternatives = format!("make fewer partitions, or give {host} more room");
-    let action = match fits >= u64::from(KEYS_FEWEST) {
+    let action = match fits >= u64::from(KEYS_MIN_FLOOR) {
         true => format!("`--keys {fits}` fits; or {alternatives}"),
         false => alternatives,
     };
@@ -225,15 +233,18 @@ impl PurgeTimers {
 
     /// Logs the steps that are due.
     pub fn on_round<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
-        let deleted: Vec<(TopicId, Deleted)> =
+        let deleted: Vec<(TopicId, Deletion)> =
             ctx.directory().deleted_topics().filter_map(|topic| Some((topic.id, topic.deleted?))).collect();
         let previous = std::mem::take(&mut self.unlogged_since);
-        for (topic, Deleted { at, left }) in deleted {
+        for (topic, Deletion { at, remaining: left }) in deleted {
             let since = previous.get(&(topic, at)).copied().unwrap_or(ctx.now);
             // The command stores whole milliseconds.
             let by = Duration::from_millis(u64::try_from(ctx.now.since(since).as_millis()).unwrap_or(u64::MAX));
             let logged = by >= left.min(PURGE_LOG_INTERVAL)
-                && ctx.propose(CommandKind::Topic(TopicCommand::Age { topic, by }), Pending::Detached);
+                && ctx.propose(
+                    CommandKind::Topic(TopicCommand::AdvanceGracePeriod { topic, elapsed: by }),
+                    Pending::Detached,
+                );
             self.unlogged_since.insert((topic, at), if logged { since + by } else { since });
         }
     }

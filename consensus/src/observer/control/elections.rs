@@ -6,7 +6,7 @@ use quorate_proto::control::{Permit, SessionDown};
 use quorate_proto::ids::{GroupId, NodeId, OperationId, ReplicaId, Term, Ticket};
 use quorate_proto::time::LogTime;
 
-use crate::arbiter::{Arbiter, Scene, Suspicion};
+use crate::arbiter::{Arbiter, DecisionInputs, Suspicion};
 use crate::directory::{Applied, CommandKind, Death, Directory, DirectoryCommand};
 use crate::observer::context::Context;
 use crate::observer::log::Pending;
@@ -28,13 +28,13 @@ impl Elections {
     /// Resets the permit backoff of partitions about which there is news.
     pub fn mark_changed(&mut self, groups: &[GroupId]) {
         for group in groups {
-            self.arbiter.event(*group);
+            self.arbiter.mark_changed(*group);
         }
     }
 
     /// Lets the partition's next permit skip the backoff.
     pub fn mark_urgent(&mut self, group: GroupId) {
-        self.arbiter.urge(group);
+        self.arbiter.mark_urgent(group);
     }
 
     pub fn forget_purged(&mut self, directory: &Directory) {
@@ -76,7 +76,7 @@ impl Elections {
         let process = death.as_ref().map(|death| (death.node, death.incarnation));
         let pending = Pending::Permits { groups: groups.clone(), death: process };
         let kind = CommandKind::IssuePermits { death, permits };
-        if !P::keeps(Rule::CommittedPermit) {
+        if !P::enforces(Rule::CommittedPermit) {
             send_uncommitted(ctx, &kind);
         }
         let appended = ctx.propose(kind, pending);
@@ -87,9 +87,9 @@ impl Elections {
     }
 
     /// Returns the failover that the permit belongs to, if any.
-    pub fn on_permit_applied(&mut self, inputs: &Scene<'_>, permit: &Permit) -> Option<Suspicion> {
+    pub fn on_permit_applied(&mut self, inputs: &DecisionInputs<'_>, permit: &Permit) -> Option<Suspicion> {
         let leader_ended = inputs.directory.leader_of(permit.group).is_none();
-        self.arbiter.issued(permit, leader_ended, inputs.timing, inputs.now)
+        self.arbiter.on_permit_applied(permit, leader_ended, inputs.timing, inputs.now)
     }
 
     pub fn on_permits_settled(&mut self, groups: &[GroupId]) {
@@ -97,18 +97,18 @@ impl Elections {
     }
 
     /// Marks the partitions that the dead process led as urgent. Returns all partitions of the node.
-    pub fn on_death_applied(&mut self, inputs: &Scene<'_>, node: NodeId) -> Vec<GroupId> {
+    pub fn on_death_applied(&mut self, inputs: &DecisionInputs<'_>, node: NodeId) -> Vec<GroupId> {
         let directory = inputs.directory;
         let groups = directory.groups_on(node);
         for &group in &groups {
             let holder = directory.partition(group).and_then(|p| p.node_of(p.lease?.replica));
             if holder == Some(node) && directory.leader_of(group).is_none() {
                 // A second permit would only supersede one that is about to elect a leader.
-                if !self.arbiter.knew_the_end(group, inputs.now) {
-                    self.arbiter.urge(group);
+                if !self.arbiter.permit_covers_death(group, inputs.now) {
+                    self.arbiter.mark_urgent(group);
                 }
             } else {
-                self.arbiter.event(group);
+                self.arbiter.mark_changed(group);
             }
         }
         groups
@@ -127,7 +127,7 @@ impl Elections {
         if !ctx.is_leading() || !hosts_replica || partition.is_released(replica, term) {
             return;
         }
-        let command = CommandKind::Release { group, replica, term, for_fence };
+        let command = CommandKind::Release { group, replica, term, fenced: for_fence };
         if self.proposed_releases.insert((replica, term)) && !ctx.propose(command, Pending::Release(replica, term)) {
             self.proposed_releases.remove(&(replica, term));
         }
@@ -143,9 +143,10 @@ pub fn send_permits<P: Policy>(ctx: &mut Context<'_, P>, permits: &[Permit]) {
     let mut by_session: BTreeMap<Ticket, Vec<Permit>> = BTreeMap::new();
     for permit in permits {
         let Some(partition) = ctx.directory().partition(permit.group) else { continue };
-        let flushed = partition.all().filter_map(|(replica, node)| ctx.view.flushed(partition.group, replica, node));
+        let flushed =
+            partition.all_replicas().filter_map(|(replica, node)| ctx.view.flushed(partition.group, replica, node));
         let permit = Permit { flushed: flushed.collect(), ..permit.clone() };
-        for session in partition.all().filter_map(|(_, node)| ctx.view.node(node)?.session) {
+        for session in partition.all_replicas().filter_map(|(_, node)| ctx.view.node(node)?.session) {
             by_session.entry(session).or_default().push(permit.clone());
         }
     }

@@ -16,7 +16,7 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 
 use super::elections::Elections;
-use crate::arbiter::{plan, target, Arbiter, Cause, Leader, Scene, Suspicion};
+use crate::arbiter::{automatic_handoff, plan_handoff, Arbiter, Cause, DecisionInputs, Leader, Suspicion};
 use crate::directory::{CommandKind, Directory, Lease, Node, Partition};
 use crate::observer::context::{AdminCall, Context};
 use crate::observer::outages::Failovers;
@@ -57,7 +57,7 @@ impl Handoff {
     /// The refusal for the operator after the handoff has failed.
     fn failure(&self, directory: &Directory, group: GroupId) -> Refusal {
         let target = directory.node(self.to);
-        let to = target.map_or_else(String::new, |node| node.registered.name.clone());
+        let to = target.map_or_else(String::new, |node| node.registration.name.clone());
         let (reason, what, action) = if self.is_released(directory, group) {
             let term = self.from.term;
             let what = format!("the target did not take over from the leader of {term}; another one is elected");
@@ -98,20 +98,21 @@ impl Handoffs {
     }
 
     /// Whether a handoff is in progress and can still succeed.
-    pub fn is_on_track(&self, inputs: &Scene<'_>, group: GroupId) -> bool {
+    pub fn is_on_track(&self, inputs: &DecisionInputs<'_>, group: GroupId) -> bool {
         self.running.get(&group).is_some_and(|handoff| {
             let is_live = |node: NodeId| inputs.directory.node(node).is_some_and(Node::is_live);
-            let target_ok = is_live(handoff.to) && !inputs.view.suspect(handoff.to, inputs.now);
+            let target_ok = is_live(handoff.to) && !inputs.view.is_suspect(handoff.to, inputs.now);
             let source_ok = handoff.is_released(inputs.directory, group) || is_live(handoff.from.node);
             inputs.now.since(handoff.started) < HANDOFF_TIMEOUT && target_ok && source_ok
         })
     }
 
     /// Whether the node leads partitions, and none of them has or can get a handoff.
-    pub fn cannot_drain(&self, inputs: &Scene<'_>, node: NodeId) -> bool {
+    pub fn cannot_drain(&self, inputs: &DecisionInputs<'_>, node: NodeId) -> bool {
         let leads = |p: &&Partition| inputs.directory.leader_of(p.group).is_some_and(|(leader, _)| leader == node);
         let mut led = inputs.directory.partitions().values().filter(leads).peekable();
-        led.peek().is_some() && led.all(|p| !self.running.contains_key(&p.group) && target(inputs, p).is_none())
+        led.peek().is_some()
+            && led.all(|p| !self.running.contains_key(&p.group) && automatic_handoff(inputs, p).is_none())
     }
 
     /// Whether the partition has no handoff in progress, no proposed permit and no backoff.
@@ -132,7 +133,7 @@ impl Handoffs {
         let permits: Vec<(Permit, NodeId)> = partitions
             .filter(|partition| self.may_begin(elections.arbiter(), partition.group, inputs.now))
             .filter_map(|partition| {
-                let permit = target(&inputs, partition)?;
+                let permit = automatic_handoff(&inputs, partition)?;
                 let to = partition.node_of(permit.candidate)?;
                 Some((permit, to))
             })
@@ -156,7 +157,8 @@ impl Handoffs {
         }
         let inputs = ctx.inputs();
         let Some(partition) = inputs.directory.partition(group) else { return };
-        if let Some(permit) = nodes.iter().find_map(|node| Some((plan(&inputs, partition, *node).ok()?, *node))) {
+        if let Some(permit) = nodes.iter().find_map(|node| Some((plan_handoff(&inputs, partition, *node).ok()?, *node)))
+        {
             self.begin(ctx, elections, vec![permit], None);
         }
     }
@@ -171,7 +173,7 @@ impl Handoffs {
     ) {
         let mut permits = Vec::with_capacity(targets.len());
         for (permit, to) in targets {
-            let Some(planned) = permit.planned else { continue };
+            let Some(planned) = permit.handoff else { continue };
             let node = ctx.directory().partition(permit.group).and_then(|p| p.node_of(planned.from));
             let from = Leader { node: node.unwrap_or_default(), replica: planned.from, term: planned.term };
             let (candidate, epoch) = (permit.candidate, permit.epoch);
@@ -184,8 +186,8 @@ impl Handoffs {
     /// The start of a failover record, if `permit` belongs to a handoff and was applied at `now`.
     pub fn failover_of(&self, permit: &Permit, now: BootTime) -> Option<Suspicion> {
         let handoff = self.running.get(&permit.group).filter(|handoff| handoff.epoch == permit.epoch)?;
-        let cause = if permit.planned?.forced { Cause::SlowLinks } else { Cause::Handoff };
-        Some(Suspicion { cause, was: Some(handoff.from), since: now, found: now })
+        let cause = if permit.handoff?.forced { Cause::SlowLinks } else { Cause::Handoff };
+        Some(Suspicion { cause, old_leader: Some(handoff.from), last_healthy: now, detected_at: now })
     }
 
     /// Ends the partition's handoff when a new leader gets its lease.
@@ -266,7 +268,7 @@ impl Handoffs {
     pub fn on_leadership_lost<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
         for (group, handoff) in std::mem::take(&mut self.running) {
             if let Some(request) = handoff.request {
-                let refusal = ctx.not_leader(&ctx.directory().label(group)).of_unknown_fate();
+                let refusal = ctx.not_leader(&ctx.directory().label(group)).with_unknown_outcome();
                 ctx.refuse_admin(request.call.ticket, refusal);
             }
         }

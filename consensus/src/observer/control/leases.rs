@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_proto::control::{LeaseAnswer, LeaseItem, LeaseRequest, LeaseVerdict, SessionDown};
+use quorate_proto::control::{LeaseItem, LeaseRequest, LeaseResponse, LeaseVerdict, SessionDown};
 use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Term, Ticket};
 use quorate_proto::time::BootTime;
 
 use crate::arbiter::Arbiter;
 use crate::directory::{CommandKind, Lease};
 use crate::effect::ReadId;
-use crate::lease::{Asker, Judgement};
+use crate::lease::{LeaseDecision, LeaseRequester};
 use crate::observer::context::Context;
 use crate::observer::log::Pending;
 use crate::observer::nodes::Sessions;
@@ -36,10 +36,11 @@ struct Requester {
 }
 
 impl Requester {
-    fn judge<P: Policy>(self, ctx: &Context<'_, P>, arbiter: &Arbiter, item: &LeaseItem) -> Judgement {
+    fn judge<P: Policy>(self, ctx: &Context<'_, P>, arbiter: &Arbiter, item: &LeaseItem) -> LeaseDecision {
         let Self { node, incarnation, write_proof, .. } = self;
-        let requester = Asker { node, incarnation, write_proof, permit_pending: arbiter.is_pending(item.group) };
-        ctx.lease_table.judge(ctx.directory(), requester, item, ctx.now)
+        let requester =
+            LeaseRequester { node, incarnation, write_proof, permit_pending: arbiter.is_pending(item.group) };
+        ctx.lease_table.decide(ctx.directory(), requester, item, ctx.now)
     }
 
     fn answer<P: Policy>(
@@ -49,11 +50,11 @@ impl Requester {
         results: Vec<(GroupId, Term, LeaseVerdict)>,
     ) {
         if sessions.is_open(self.session) {
-            let answer = LeaseAnswer {
+            let answer = LeaseResponse {
                 sent: self.sent,
                 cluster_time: ctx.cluster_time(),
                 steady_time: ctx.steady.published(ctx.now),
-                leap_accepted: ctx.directory().leap_accepted(),
+                forward_jump_accepted: ctx.directory().clock_jump_accepted(),
                 results,
             };
             ctx.send(self.session, SessionDown::Lease(answer));
@@ -100,7 +101,7 @@ impl Leases {
         let mut items = Vec::new();
         for item in request.items {
             match requester.judge(ctx, arbiter, &item) {
-                Judgement::Grant(lease) => self.propose_grant(ctx, requester, item.group, lease),
+                LeaseDecision::Grant(lease) => self.propose_grant(ctx, requester, item.group, lease),
                 _ => items.push(item),
             }
         }
@@ -110,7 +111,7 @@ impl Leases {
         // A read ID is never reused (protocol R1): this process counts it, and the replica adds the incarnation.
         self.last_read_id += 1;
         let read = Ticket(self.last_read_id);
-        let read_index = (!P::keeps(Rule::RenewalConfirmed)).then_some(LogIndex::ZERO);
+        let read_index = (!P::enforces(Rule::RenewalConfirmed)).then_some(LogIndex::ZERO);
         self.renewals.insert(read, Renewal { requester, items, read_index });
         ctx.with_replica(|replica, fx| replica.read_index(now, read, fx));
     }
@@ -166,12 +167,12 @@ impl Leases {
             let mut results = Vec::with_capacity(items.len());
             for item in &items {
                 let verdict = match requester.judge(ctx, arbiter, item) {
-                    Judgement::Renew => {
+                    LeaseDecision::Renew => {
                         ctx.extend_lease(item.group);
                         LeaseVerdict::Granted
                     }
-                    Judgement::Superseded => LeaseVerdict::Superseded,
-                    Judgement::Grant(_) | Judgement::NotNow => LeaseVerdict::NotNow,
+                    LeaseDecision::Superseded => LeaseVerdict::Superseded,
+                    LeaseDecision::Grant(_) | LeaseDecision::Retry => LeaseVerdict::RetryLater,
                 };
                 results.push((item.group, item.term, verdict));
             }

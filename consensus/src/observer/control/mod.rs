@@ -14,7 +14,7 @@ mod leases;
 mod repairs;
 mod scan;
 
-use quorate_proto::control::{ElectionMarks, Heartbeat, LastHeard, LeaseRequest, LeaseVerdict, Permit};
+use quorate_proto::control::{FailoverTimings, Heartbeat, LastHeard, LeaseRequest, LeaseVerdict, Permit};
 use quorate_proto::ids::{DirectoryVersion, GroupId, LogIndex, NodeId, ReplicaId, Term, Ticket};
 use quorate_proto::time::BootTime;
 
@@ -75,7 +75,8 @@ impl Controller {
     pub fn on_round<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
         self.handoffs.expire(ctx, &mut self.elections, &mut self.failovers);
         let full_scan = self.scan.next_is_full(&ctx.inputs());
-        let unsettled = |group: &GroupId| !self.arbiter().is_led(*group) || ctx.lease_table.lapsed(*group, ctx.now);
+        let unsettled =
+            |group: &GroupId| !self.arbiter().has_healthy_leader(*group) || ctx.lease_table.is_expired(*group, ctx.now);
         let groups = ctx.directory().partitions().keys().copied().filter(|group| full_scan || unsettled(group));
         let groups = groups.collect();
         self.examine(ctx, groups);
@@ -107,12 +108,12 @@ impl Controller {
         let known = ctx.view.node(node);
         let links_changed = known.is_some_and(|known| known.degraded_peers != heartbeat.degraded_peers);
         self.stalls.on_heartbeat((node, known.map(|known| known.incarnation).unwrap_or_default()), &heartbeat, now);
-        let changed = ctx.view_mut().heartbeat(node, heartbeat, now);
+        let changed = ctx.view_mut().on_heartbeat(node, heartbeat, now);
         let cannot_drain = draining && ctx.is_leading() && self.handoffs.cannot_drain(&ctx.inputs(), node);
         acknowledge_heartbeat(ctx, session, (seq, sent), cannot_drain);
         if ctx.is_leading() {
             self.elections.mark_changed(&changed);
-            reported.retain(|group| !self.arbiter().is_led(*group));
+            reported.retain(|group| !self.arbiter().has_healthy_leader(*group));
             self.examine(ctx, reported);
             if draining || links_changed {
                 self.handoffs.begin_automatic(ctx, &mut self.elections);
@@ -124,7 +125,7 @@ impl Controller {
     pub fn on_gossip<P: Policy>(&mut self, ctx: &mut Context<'_, P>, gossip: LastHeard) {
         let now = ctx.now;
         let before = ctx.view.suspects(ctx.directory(), now);
-        ctx.view_mut().table(gossip, now);
+        ctx.view_mut().on_gossip(gossip, now);
         if ctx.is_leading() && ctx.view.suspects(ctx.directory(), now) != before {
             let groups = ctx.directory().partitions().keys().copied().collect();
             self.examine(ctx, groups);
@@ -223,7 +224,7 @@ impl Controller {
                 }
                 self.examine(ctx, vec![group]);
             }
-            (Subject::Death(node), Applied::Died) => self.on_death_applied(ctx, node),
+            (Subject::Death(node), Applied::DeathRecorded) => self.on_death_applied(ctx, node),
             (_, Applied::Registered { node, died }) => {
                 if died.is_some() {
                     self.on_death_applied(ctx, *node);
@@ -233,8 +234,8 @@ impl Controller {
                 self.examine(ctx, groups);
             }
             (_, Applied::Permits { died, issued }) => self.on_permits_applied(ctx, died.map(|(node, _)| node), issued),
-            (_, Applied::Placed) => self.handoffs.begin_automatic(ctx, &mut self.elections),
-            (_, Applied::Altered) => self.elections.forget_purged(ctx.directory()),
+            (_, Applied::LeaderPlacementChanged) => self.handoffs.begin_automatic(ctx, &mut self.elections),
+            (_, Applied::TopicChanged) => self.elections.forget_purged(ctx.directory()),
             _ => {}
         }
     }
@@ -289,14 +290,15 @@ impl Controller {
     /// Notes the time of the node's death in the failovers of the partitions that it led.
     fn record_death<P: Policy>(&mut self, ctx: &Context<'_, P>, node: NodeId) {
         for group in ctx.directory().groups_on(node) {
-            let suspicion = self.arbiter().suspicion(group).filter(|s| s.was.is_some_and(|was| was.node == node));
+            let suspicion =
+                self.arbiter().suspicion(group).filter(|s| s.old_leader.is_some_and(|was| was.node == node));
             if let Some(suspicion) = suspicion {
                 self.failovers.on_death(group, suspicion, ctx.directory(), ctx.now);
             }
         }
     }
 
-    pub fn on_election_timings<P: Policy>(&mut self, ctx: &mut Context<'_, P>, timings: ElectionMarks) {
+    pub fn on_election_timings<P: Policy>(&mut self, ctx: &mut Context<'_, P>, timings: FailoverTimings) {
         self.failovers.on_election_timings(timings);
         self.record_outages(ctx);
     }

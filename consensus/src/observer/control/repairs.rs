@@ -9,13 +9,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_proto::control::{Change, ChangePhase};
+use quorate_proto::control::{ChangePhase, MembershipChange};
 use quorate_proto::ids::{GroupId, NodeId, ReplicaId, TaskId};
 use quorate_proto::time::BootTime;
 
 use super::elections::Elections;
 use super::handoffs::Handoffs;
-use crate::arbiter::{loss, next_step, place, safe_without, Loss, Next, Scene};
+use crate::arbiter::{
+    check_removable, loss_reason, next_step, place_replacement, ChangeStep, DecisionInputs, LossReason,
+};
 use crate::directory::{CommandKind, Partition};
 use crate::observer::context::Context;
 use crate::observer::log::Pending;
@@ -32,7 +34,7 @@ pub const REQUESTED_BY_OPERATOR: &str = "an operator asked for it";
 #[derive(Clone, Debug, Default)]
 pub struct Repairs {
     /// How and since when each member is lost.
-    lost: BTreeMap<(GroupId, ReplicaId), (Loss, BootTime)>,
+    lost: BTreeMap<(GroupId, ReplicaId), (LossReason, BootTime)>,
     /// Since when a task's learner is lost.
     learner_lost: BTreeMap<TaskId, BootTime>,
     /// Since when the node of a task's learner is low on disk space.
@@ -73,13 +75,13 @@ impl Repairs {
                 continue;
             };
             let task = change.task;
-            let advance = |phase, why: &str| CommandKind::AdvanceChange { group, task, phase, why: why.to_owned() };
+            let advance = |phase, why: &str| CommandKind::AdvanceChange { group, task, phase, reason: why.to_owned() };
             match self.next_step(&inputs, partition, change) {
-                Next::Wait(_) => {}
-                Next::Promote => self.propose(ctx, group, advance(ChangePhase::Promote, "")),
-                Next::Cancel(why) => self.propose(ctx, group, advance(ChangePhase::Cancel, why)),
-                Next::Finish => self.propose(ctx, group, CommandKind::FinishChange { group, task }),
-                Next::HandOff(nodes) => handoffs.begin_to_any(ctx, elections, group, &nodes),
+                ChangeStep::Wait(_) => {}
+                ChangeStep::Promote => self.propose(ctx, group, advance(ChangePhase::Promote, "")),
+                ChangeStep::Cancel(why) => self.propose(ctx, group, advance(ChangePhase::Cancel, why)),
+                ChangeStep::Finish => self.propose(ctx, group, CommandKind::FinishChange { group, task }),
+                ChangeStep::HandOff(nodes) => handoffs.begin_to_any(ctx, elections, group, &nodes),
             }
         }
     }
@@ -99,14 +101,14 @@ impl Repairs {
     /// `leaving` does not count as lost, because a replica that is replaced on its own node stops reporting.
     fn overdue_members(
         &mut self,
-        inputs: &Scene<'_>,
+        inputs: &DecisionInputs<'_>,
         partition: &Partition,
         leaving: Option<ReplicaId>,
-    ) -> Vec<(ReplicaId, Loss)> {
+    ) -> Vec<(ReplicaId, LossReason)> {
         let mut overdue = Vec::new();
         for &(replica, node) in &partition.replicas {
             let key = (partition.group, replica);
-            let Some(found) = loss(inputs, partition, replica, node).filter(|_| Some(replica) != leaving) else {
+            let Some(found) = loss_reason(inputs, partition, replica, node).filter(|_| Some(replica) != leaving) else {
                 self.lost.remove(&key);
                 continue;
             };
@@ -122,24 +124,30 @@ impl Repairs {
     /// The first possible replacement of an overdue member. It is not placed on a `restarting` node.
     fn plan_repair(
         &self,
-        inputs: &Scene<'_>,
+        inputs: &DecisionInputs<'_>,
         partition: &Partition,
-        overdue: Vec<(ReplicaId, Loss)>,
+        overdue: Vec<(ReplicaId, LossReason)>,
         restarting: &BTreeSet<NodeId>,
     ) -> Option<CommandKind> {
         let group = partition.group;
         let no_space =
             |node: NodeId| self.no_space.get(&(group, node)).is_some_and(|at| inputs.now.since(*at) < NO_SPACE_BACKOFF);
         overdue.into_iter().find_map(|(remove, found)| {
-            safe_without(inputs, partition, remove).ok()?;
-            let node = place(inputs, partition, remove, found, no_space).filter(|node| !restarting.contains(node))?;
+            check_removable(inputs, partition, remove).ok()?;
+            let node = place_replacement(inputs, partition, remove, found, no_space)
+                .filter(|node| !restarting.contains(node))?;
             inputs.directory.check_change(group, remove, node).ok()?;
             Some(CommandKind::BeginChange { group, remove, node, reason: found.to_string() })
         })
     }
 
     /// Updates the timers of a change in progress, and returns its next step.
-    fn next_step(&mut self, inputs: &Scene<'_>, partition: &Partition, change: Change) -> Next {
+    fn next_step(
+        &mut self,
+        inputs: &DecisionInputs<'_>,
+        partition: &Partition,
+        change: MembershipChange,
+    ) -> ChangeStep {
         let (now, timeout) = (inputs.now, inputs.timing.repair_after);
         let reason = inputs.directory.task(change.task).map(|task| task.reason.as_str());
         let learning = change.phase == ChangePhase::Learn;
@@ -147,13 +155,13 @@ impl Repairs {
         let other_member_overdue = !self.overdue_members(inputs, partition, Some(change.remove)).is_empty();
         let preempted = other_member_overdue && reason == Some(REQUESTED_BY_OPERATOR);
         // The learner is unreachable, quarantined, or has a log that the current leader never trusts (B2).
-        let learner_lost = loss(inputs, partition, change.add, change.node).is_some();
+        let learner_lost = loss_reason(inputs, partition, change.add, change.node).is_some();
         // A replica that was only unreachable is kept if it returns before its replacement has caught up.
         let old = partition.replicas.iter().find(|(replica, _)| *replica == change.remove);
-        let old_is_back = reason.is_some_and(|reason| reason == Loss::Away.to_string())
-            && old.is_some_and(|(replica, node)| loss(inputs, partition, *replica, *node).is_none());
+        let old_is_back = reason.is_some_and(|reason| reason == LossReason::Unreachable.to_string())
+            && old.is_some_and(|(replica, node)| loss_reason(inputs, partition, *replica, *node).is_none());
         // The learner would use up the disk space of the other replicas on its node (B5).
-        let low_on_space = !inputs.view.has_room(change.node) && learning;
+        let low_on_space = !inputs.view.has_disk_space(change.node) && learning;
 
         let has_lasted = |holds: bool, timers: &mut BTreeMap<TaskId, BootTime>| {
             if !holds {
@@ -165,13 +173,13 @@ impl Repairs {
         if has_lasted(low_on_space, &mut self.learner_low_on_space) {
             self.no_space.retain(|_, at| now.since(*at) < NO_SPACE_BACKOFF);
             self.no_space.insert((partition.group, change.node), now);
-            Next::Cancel("the disk of the new replica's node has no room for it")
+            ChangeStep::Cancel("the disk of the new replica's node has no room for it")
         } else if old_is_back && learning {
-            Next::Cancel("the node of the old replica is back")
+            ChangeStep::Cancel("the node of the old replica is back")
         } else if partition.lost.contains(&change.add) && learning {
-            Next::Cancel("the disk of the new replica was replaced")
+            ChangeStep::Cancel("the disk of the new replica was replaced")
         } else if preempted && learning {
-            Next::Cancel("another member is lost, and is repaired first")
+            ChangeStep::Cancel("another member is lost, and is repaired first")
         } else {
             next_step(inputs, partition, &change, learner_overdue)
         }
@@ -179,11 +187,11 @@ impl Repairs {
 
     /// Nodes on which a change is being cancelled, or soon will be. A cancellation may restart the node. A new learner
     /// there would be interrupted and cancelled too, and this could repeat forever.
-    fn nodes_about_to_restart(&self, inputs: &Scene<'_>) -> BTreeSet<NodeId> {
+    fn nodes_about_to_restart(&self, inputs: &DecisionInputs<'_>) -> BTreeSet<NodeId> {
         // A new learner has not reported yet, and one that cannot be cancelled must not block other repairs.
         let timeout = inputs.timing.repair_after;
         let soon = timeout / 2..timeout * 2;
-        let is_cancelled = |change: &Change| {
+        let is_cancelled = |change: &MembershipChange| {
             let lost = self.learner_lost.get(&change.task).is_some_and(|at| soon.contains(&inputs.now.since(*at)));
             lost || change.phase == ChangePhase::Cancel
         };

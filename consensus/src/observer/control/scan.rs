@@ -5,10 +5,10 @@
 //! arrives, or through a change of the directory or of a node, which triggers a full scan. As a safety net, a full scan
 //! also runs every 500 ms.
 
-use quorate_proto::control::Room;
+use quorate_proto::control::DiskSpace;
 use quorate_proto::ids::{Incarnation, LogIndex, NodeId};
 
-use crate::arbiter::Scene;
+use crate::arbiter::DecisionInputs;
 
 /// Rounds between two full scans while nothing changes.
 const FULL_SCAN_INTERVAL: u32 = 5;
@@ -28,7 +28,7 @@ struct NodeState {
     suspect: bool,
     disk_healthy: bool,
     draining: bool,
-    disk_space: Room,
+    disk_space: DiskSpace,
 }
 
 /// Tracks when the next full scan is due.
@@ -40,17 +40,17 @@ pub struct ScanSchedule {
 
 impl ScanSchedule {
     /// Counts a round, and returns whether it must scan all partitions.
-    pub fn next_is_full(&mut self, inputs: &Scene<'_>) -> bool {
+    pub fn next_is_full(&mut self, inputs: &DecisionInputs<'_>) -> bool {
         let nodes = inputs.directory.nodes().keys().map(|node| {
             let view = inputs.view.node(*node);
             NodeState {
                 node: *node,
                 incarnation: view.map_or(Incarnation::ZERO, |view| view.incarnation),
                 connected: view.is_some_and(|view| view.session.is_some()),
-                suspect: inputs.view.suspect(*node, inputs.now),
+                suspect: inputs.view.is_suspect(*node, inputs.now),
                 disk_healthy: view.is_some_and(|view| view.disk_healthy(inputs.timing)),
-                draining: inputs.view.draining(inputs.directory, *node),
-                disk_space: view.map_or(Room::Ample, |view| view.room),
+                draining: inputs.view.is_draining(inputs.directory, *node),
+                disk_space: view.map_or(DiskSpace::Sufficient, |view| view.disk_space),
             }
         });
         let current = ClusterState { applied: inputs.directory.applied().0, nodes: nodes.collect() };

@@ -4,7 +4,7 @@ mod routing;
 
 use std::time::Duration;
 
-use quorate_proto::control::{Memory, ObserverInfo};
+use quorate_proto::control::{LogIntegrity, ObserverInfo};
 use quorate_proto::ids::{GroupId, NodeId, OperationId, PartitionNo, Term};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
@@ -22,10 +22,10 @@ use super::log::DirectoryLog;
 use super::nodes::{ExitNotices, Registrar, Sessions};
 use crate::arbiter::ClusterView;
 use crate::directory::Directory;
-use crate::effect::Restored;
+use crate::effect::RecoveredLog;
 use crate::policy::{Policy, Production};
 use crate::timing::Timing;
-use crate::why::{Explanation, Observers, Remark};
+use crate::why::{Explanation, ObserverFacts, Remark};
 
 /// One observer: a router from events to its parts.
 ///
@@ -53,7 +53,7 @@ impl<P: Policy> ObserverCore<P> {
     /// [`StartError`] if the log, the snapshot and the configuration do not match.
     pub fn new(
         cfg: ObserverConfig,
-        restored: Option<Restored>,
+        restored: Option<RecoveredLog>,
         snapshot: Option<&[u8]>,
         now: BootTime,
     ) -> Result<Self, StartError> {
@@ -65,7 +65,7 @@ impl<P: Policy> ObserverCore<P> {
             controller: Controller::default(),
             purge_timers: PurgeTimers::default(),
             disk: DiskHealth::default(),
-            rejoin: RejoinBarrier::new(cfg.memory, now),
+            rejoin: RejoinBarrier::new(cfg.log_integrity, now),
             leader_transfer: LeaderTransfer::default(),
             next_round: now,
             state: SharedState::new(cfg, log, now),
@@ -104,9 +104,9 @@ impl<P: Policy> ObserverCore<P> {
 
     /// The identity and health of this observer.
     #[must_use]
-    pub fn me(&self) -> ObserverInfo {
-        let (room, stalled) = (self.disk.space_level(), self.disk.is_stalled());
-        ObserverInfo { room, stalled, memory: self.memory(), ..self.state.cfg.me.clone() }
+    pub fn info(&self) -> ObserverInfo {
+        let (disk_space, stalled) = (self.disk.space_level(), self.disk.is_stalled());
+        ObserverInfo { disk_space, stalled, log_integrity: self.log_integrity(), ..self.state.cfg.me.clone() }
     }
 
     /// The protocol's durations.
@@ -129,13 +129,13 @@ impl<P: Policy> ObserverCore<P> {
 
     /// Whether this observer's log can be trusted (protocol B2).
     #[must_use]
-    pub fn memory(&self) -> Memory {
+    pub fn log_integrity(&self) -> LogIntegrity {
         self.rejoin.integrity()
     }
 
     /// Describes what an observer with an untrusted log waits for before it votes again.
     #[must_use]
-    pub fn waits_for(&self, now: BootTime) -> String {
+    pub fn rejoin_waits_for(&self, now: BootTime) -> String {
         self.rejoin.waits_for(&self.state, now)
     }
 
@@ -152,7 +152,7 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     /// The handoffs that began exactly at `since`: the partition, the target node and the operation that requested it.
-    pub fn handoffs(&self, since: BootTime) -> impl Iterator<Item = (GroupId, NodeId, OperationId)> + '_ {
+    pub fn handoffs_begun_at(&self, since: BootTime) -> impl Iterator<Item = (GroupId, NodeId, OperationId)> + '_ {
         self.controller.handoffs().begun_at(since)
     }
 
@@ -164,13 +164,13 @@ impl<P: Policy> ObserverCore<P> {
 
     /// Explains the state of a partition.
     #[must_use]
-    pub fn why(&self, group: GroupId, now: BootTime) -> Option<Explanation> {
+    pub fn explain(&self, group: GroupId, now: BootTime) -> Option<Explanation> {
         self.explainer(now).partition(group)
     }
 
     /// The state of all observers, as this one sees it.
     #[must_use]
-    pub fn observers(&self, now: BootTime) -> Observers {
+    pub fn observers(&self, now: BootTime) -> ObserverFacts {
         self.explainer(now).observers()
     }
 

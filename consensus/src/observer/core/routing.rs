@@ -32,20 +32,22 @@ impl<P: Policy> ObserverCore<P> {
             ObserverEvent::LogDamaged => self.state.cfg.me.log_damaged = true,
             ObserverEvent::Peer(envelope) => self.state.log.receive(now, *envelope, out),
             ObserverEvent::PeerLost(node) => {
-                self.state.log.with_replica(|replica, fx| replica.peer_lost(now, replica_of(node), fx));
+                self.state.log.with_replica(|replica, fx| replica.on_peer_disconnected(now, replica_of(node), fx));
             }
-            ObserverEvent::LastHeard(gossip) => self.on_gossip(now, gossip, out),
+            ObserverEvent::Gossip(gossip) => self.on_gossip(now, gossip, out),
             ObserverEvent::Persisted { group, id } => {
                 debug_assert_eq!(group, GroupId::DIRECTORY, "an observer hosts one group");
                 self.disk.on_flushed(id);
-                self.state.log.with_replica(|replica, fx| replica.persisted(now, id, fx));
+                self.state.log.with_replica(|replica, fx| replica.on_persisted(now, id, fx));
             }
             ObserverEvent::SnapshotSaved { index, .. } => {
                 if self.state.log.on_snapshot_saved(now, index, out) {
                     self.sessions.push_assignments(&mut self.state.context(now, out));
                 }
             }
-            ObserverEvent::Space(disks) => self.disk.on_space_measured(&mut self.state.context(now, out), &disks),
+            ObserverEvent::DiskSpaceMeasured(disks) => {
+                self.disk.on_space_measured(&mut self.state.context(now, out), &disks)
+            }
             ObserverEvent::SessionOpened { session } => self.sessions.open(session),
             ObserverEvent::Session { session, message } => self.on_session_message(now, session, *message, out),
             ObserverEvent::SessionClosed { session } => {
@@ -91,12 +93,18 @@ impl<P: Policy> ObserverCore<P> {
     }
 
     fn send_gossip(&mut self, now: BootTime, wall: LogTime, out: &mut Effects) {
-        let nodes = self.view().own_table(self.directory(), now);
+        let nodes = self.view().contact_ages(self.directory(), now);
         self.advance_rejoin(now, out);
         let accepted = self.directory().time_accepted();
-        out.extend(self.state.steady.advance(&self.state.clock, accepted, now).map(ObserverEffect::KeepTime));
-        let (attendance, steady) = (self.rejoin.own_status(&self.state), self.state.steady.own(now));
-        out.push(ObserverEffect::Gossip(LastHeard { observer: self.me(), wall, steady, nodes, attendance }));
+        out.extend(self.state.steady.advance(&self.state.clock, accepted, now).map(ObserverEffect::SaveSteadyTime));
+        let (rejoin_info, steady) = (self.rejoin.own_status(&self.state), self.state.steady.own(now));
+        out.push(ObserverEffect::Gossip(LastHeard {
+            observer: self.info(),
+            wall,
+            steady_time: steady,
+            nodes,
+            rejoin: rejoin_info,
+        }));
     }
 
     fn on_gossip(&mut self, now: BootTime, gossip: LastHeard, out: &mut Effects) {
@@ -105,7 +113,7 @@ impl<P: Policy> ObserverCore<P> {
             return;
         }
         self.state.clock.observe(from, gossip.wall, now);
-        self.state.steady.observe(from, gossip.steady, now);
+        self.state.steady.observe(from, gossip.steady_time, now);
         if self.rejoin.on_gossip(&mut self.state.context(now, out), &gossip) {
             self.advance_rejoin(now, out);
         }
@@ -141,15 +149,18 @@ impl<P: Policy> ObserverCore<P> {
                 self.controller.on_heartbeat(ctx, session, node, heartbeat);
             }
             (SessionUp::Lease(request), _) => self.controller.on_lease_request(ctx, &self.sessions, session, request),
-            (SessionUp::Release { group, replica, term, for_fence, stood }, Some((node, _))) => {
-                if !stood.is_zero() {
-                    ctx.view_mut().record_flush_stall(group, term, now - stood);
+            (
+                SessionUp::Release { group, replica, term, for_fence, flush_stall: flush_stalled_for },
+                Some((node, _)),
+            ) => {
+                if !flush_stalled_for.is_zero() {
+                    ctx.view_mut().record_flush_stall(group, term, now - flush_stalled_for);
                 }
                 self.controller.on_release(ctx, node, (group, replica, term), for_fence);
             }
-            (SessionUp::AskPermit { group, .. }, _) => self.controller.on_permit_request(ctx, group),
+            (SessionUp::RequestPermit { group, .. }, _) => self.controller.on_permit_request(ctx, group),
             (SessionUp::Directory(snapshot), _) => self.sessions.on_cached_directory(ctx, session, &snapshot),
-            (SessionUp::Phases(timings), _) => self.controller.on_election_timings(ctx, timings),
+            (SessionUp::FailoverTimings(timings), _) => self.controller.on_election_timings(ctx, timings),
         }
     }
 
@@ -208,33 +219,39 @@ impl<P: Policy> ObserverCore<P> {
                 self.disk.on_write(write.id, now);
                 out.push(ObserverEffect::Persist(write));
             }
-            ReplicaEffect::Send { lane, envelope } => log.send(now, lane, envelope, out),
+            ReplicaEffect::Send { class: lane, envelope } => log.send(now, lane, envelope, out),
             ReplicaEffect::Apply(entries) => self.apply(now, entries, out),
             ReplicaEffect::Restore { index, data, term } => log.restore(index, term, data, out),
             // All entries after the snapshot are cached, so these are compacted. The follower gets the snapshot.
             ReplicaEffect::Fetch { from, .. } => {
-                log.with_replica(|replica, fx| replica.entries_fetched(now, from, None, fx));
+                log.with_replica(|replica, fx| replica.on_entries_fetched(now, from, None, fx));
             }
             ReplicaEffect::BuildSnapshot { to } => log.build_snapshot(now, to),
             ReplicaEffect::ReadReady { read, index } => self.controller.on_read_index(read, Some(index)),
-            ReplicaEffect::ReadLost { read } => self.controller.on_read_index(read, None),
+            ReplicaEffect::ReadFailed { read } => self.controller.on_read_index(read, None),
             // The log contradicts those of the other observers. Restart, and rejoin with an untrusted log.
             ReplicaEffect::Quarantine(reason) => {
-                log.stop(ObserverEffect::StartAgain { above: self.state.cfg.incarnation(), forgot: Some(reason) }, out);
+                log.stop(
+                    ObserverEffect::Restart {
+                        above_incarnation: self.state.cfg.incarnation(),
+                        suspect_reason: Some(reason),
+                    },
+                    out,
+                );
             }
             ReplicaEffect::Note(note) => out.push(ObserverEffect::Note(note)),
             // Leadership is polled after every event. The other effects concern only partitions.
             ReplicaEffect::RoleChanged { .. }
             | ReplicaEffect::ServeUntil(_)
             | ReplicaEffect::Released { .. }
-            | ReplicaEffect::AskPermit
+            | ReplicaEffect::RequestPermit
             | ReplicaEffect::ReportNow => {}
         }
         self.controller.answer_renewals(&mut self.state.context(now, out), &self.sessions);
     }
 
     fn apply(&mut self, now: BootTime, entries: Vec<Entry>, out: &mut Effects) {
-        let (version, topology) = (self.directory().version(), self.directory().topology());
+        let (version, topology) = (self.directory().version(), self.directory().topology_version());
         let Some(last) = entries.last().map(|entry| LogIndex(entry.index)) else { return };
         for entry in entries {
             let (index, term) = (LogIndex(entry.index), Term(entry.term));
@@ -250,7 +267,7 @@ impl<P: Policy> ObserverCore<P> {
                 }
             }
         }
-        if self.directory().topology() != topology {
+        if self.directory().topology_version() != topology {
             self.sessions.push_assignments(&mut self.state.context(now, out));
         }
         if self.directory().version() != version {
@@ -328,7 +345,7 @@ impl<P: Policy> ObserverCore<P> {
         self.controller.on_leadership_lost(ctx);
         self.registrar.on_leadership_lost();
         for ticket in admin_requests {
-            let refusal = ctx.not_leader("topic").of_unknown_fate();
+            let refusal = ctx.not_leader("topic").with_unknown_outcome();
             ctx.refuse_admin(ticket, refusal);
         }
         self.exit_notices.on_leadership_lost(ctx);

@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_proto::control::Room;
+use quorate_proto::control::DiskSpace;
 use quorate_proto::ids::PersistId;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
@@ -19,7 +19,7 @@ use quorate_proto::time::BootTime;
 use crate::observer::context::{Context, SharedState};
 use crate::observer::effect::ObserverEffect;
 use crate::policy::Policy;
-use crate::space::{Free, Space};
+use crate::space::{DiskSample, DiskSpaceMonitor};
 use crate::timing::Timing;
 
 /// A gap of more than this many tick intervals means that the process was paused, not the disk.
@@ -35,7 +35,7 @@ pub struct DiskHealth {
     unflushed: VecDeque<(PersistId, BootTime)>,
     last_tick: BootTime,
     stalled: bool,
-    space: Space,
+    space: DiskSpaceMonitor,
 }
 
 impl DiskHealth {
@@ -55,14 +55,14 @@ impl DiskHealth {
         self.stalled
     }
 
-    pub fn space_level(&self) -> Room {
-        self.space.room()
+    pub fn space_level(&self) -> DiskSpace {
+        self.space.level()
     }
 
     pub fn on_tick<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
         let now = ctx.now;
         if self.update_stalled(now, &ctx.cfg.timing) {
-            ctx.with_replica(|replica, fx| replica.hold_serving(now, self.stalled, fx));
+            ctx.with_replica(|replica, fx| replica.suspend_serving(now, self.stalled, fx));
         }
     }
 
@@ -77,14 +77,14 @@ impl DiskHealth {
         std::mem::replace(&mut self.stalled, stalled) != stalled
     }
 
-    pub fn on_space_measured<P: Policy>(&mut self, ctx: &mut Context<'_, P>, disks: &[Free]) {
-        let thresholds = ctx.cfg.marks;
-        if self.space.measured(ctx.now, disks, &thresholds) {
+    pub fn on_space_measured<P: Policy>(&mut self, ctx: &mut Context<'_, P>, disks: &[DiskSample]) {
+        let thresholds = ctx.cfg.space_thresholds;
+        if self.space.update(ctx.now, disks, &thresholds) {
             let level = self.space_level();
-            ctx.emit(ObserverEffect::Room(level));
-            ctx.with_replica(|replica, _| replica.set_room(level));
+            ctx.emit(ObserverEffect::DiskSpaceChanged(level));
+            ctx.with_replica(|replica, _| replica.set_disk_space(level));
         }
-        if let Some(order) = self.space.ballast(disks, &thresholds) {
+        if let Some(order) = self.space.ballast_action(disks, &thresholds) {
             ctx.emit(ObserverEffect::Ballast(order));
         }
     }
@@ -92,8 +92,8 @@ impl DiskHealth {
     /// Refuses to grow the directory while this disk is nearly full, or while a majority of the observers' are full.
     pub fn ensure_space<P: Policy>(&self, state: &SharedState<P>, subject: &str) -> Result<(), Refusal> {
         let what = match self.space_level() {
-            Room::Ample if state.log.replica().majority_has_room() => return Ok(()),
-            Room::Ample => "the disks of a majority of the observers are full".to_owned(),
+            DiskSpace::Sufficient if state.log.replica().majority_has_disk_space() => return Ok(()),
+            DiskSpace::Sufficient => "the disks of a majority of the observers are full".to_owned(),
             level => format!("the disk of the observer that leads is {level}"),
         };
         let action = "make room there, see `quorate node list` and docs/runbooks/disk-full.md";

@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use quorate_proto::control::Room;
+use quorate_proto::control::DiskSpace;
 use quorate_proto::ids::{NodeId, ReplicaId};
 use quorate_proto::time::BootTime;
 
@@ -36,9 +36,9 @@ impl LeaderTransfer {
         let now = ctx.now;
         let members = ctx.cfg.members.iter().copied();
         let reachability: Vec<(NodeId, Ordering)> =
-            members.map(|other| (other, ctx.view.compare_reach(ctx.directory(), other, now))).collect();
+            members.map(|other| (other, ctx.view.compare_reachability(ctx.directory(), other, now))).collect();
         let less_reachable = reachability.iter().any(|(_, theirs)| theirs.is_gt());
-        if !(less_reachable || disk.is_stalled() || disk.space_level() != Room::Ample) {
+        if !(less_reachable || disk.is_stalled() || disk.space_level() != DiskSpace::Sufficient) {
             return;
         }
         let untrusted = rejoin.untrusted_observers(ctx, now);
@@ -48,20 +48,20 @@ impl LeaderTransfer {
             if untrusted.iter().any(|(node, _)| replica_of(*node) == peer) {
                 return false;
             }
-            let space = replica.room_of(peer);
-            let enough_space = space <= disk.space_level().max(Room::Scarce);
+            let space = replica.peer_disk_space(peer);
+            let enough_space = space <= disk.space_level().max(DiskSpace::Low);
             match reachability.iter().find(|(other, _)| *other == observer_of(peer)).map(|(_, theirs)| *theirs) {
                 // The peer would transfer the leadership straight back.
                 None | Some(Ordering::Less) => false,
                 Some(Ordering::Greater) => enough_space,
                 Some(Ordering::Equal) => {
-                    !less_reachable && (space == Room::Ample || (disk.is_stalled() && enough_space))
+                    !less_reachable && (space == DiskSpace::Sufficient || (disk.is_stalled() && enough_space))
                 }
             }
         };
         let Some(to) = replica.successor(is_fitter) else { return };
         if self.try_attempt(now, &ctx.cfg.timing) {
-            ctx.with_replica(|replica, fx| replica.transfer(now, to, fx));
+            ctx.with_replica(|replica, fx| replica.transfer_leadership(now, to, fx));
         }
     }
 

@@ -11,9 +11,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_proto::control::{Attendance, LastHeard, Life, Memory};
+use quorate_proto::control::{LastHeard, LogIntegrity, ObserverIncarnation, RejoinInfo};
 use quorate_proto::ids::{LogIndex, NodeId, Term};
-use quorate_proto::time::{spoken, BootTime};
+use quorate_proto::time::{human_duration, BootTime};
 
 use crate::observer::config::{replica_of, ObserverConfig};
 use crate::observer::context::{Context, SharedState};
@@ -29,12 +29,12 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// The latest gossip of another observer.
 #[derive(Clone, Debug)]
 struct PeerStatus {
-    process: Life,
-    integrity: Memory,
+    process: ObserverIncarnation,
+    integrity: LogIntegrity,
     term: Term,
     last_entry: (Term, LogIndex),
     /// The processes that the peer has heard from.
-    acknowledged: Vec<Life>,
+    acknowledged: Vec<ObserverIncarnation>,
     received: BootTime,
 }
 
@@ -53,18 +53,18 @@ enum Decision {
 /// The integrity of this observer's log, and what its peers report about theirs.
 #[derive(Debug)]
 pub struct RejoinBarrier {
-    integrity: Memory,
+    integrity: LogIntegrity,
     peers: BTreeMap<NodeId, PeerStatus>,
     last_report: Option<BootTime>,
     history_start: BootTime,
 }
 
 impl RejoinBarrier {
-    pub fn new(integrity: Memory, now: BootTime) -> Self {
+    pub fn new(integrity: LogIntegrity, now: BootTime) -> Self {
         Self { integrity, peers: BTreeMap::new(), last_report: None, history_start: now }
     }
 
-    pub fn integrity(&self) -> Memory {
+    pub fn integrity(&self) -> LogIntegrity {
         self.integrity
     }
 
@@ -74,26 +74,28 @@ impl RejoinBarrier {
     }
 
     /// This observer's part of the gossip.
-    pub fn own_status<P: Policy>(&self, state: &SharedState<P>) -> Attendance {
-        let (term, last) = state.log.replica().attendance();
-        Attendance { disk: state.cfg.disk, term, last, heard: self.peers.values().map(|peer| peer.process).collect() }
+    pub fn own_status<P: Policy>(&self, state: &SharedState<P>) -> RejoinInfo {
+        let (term, last) = state.log.replica().rejoin_position();
+        RejoinInfo { disk: state.cfg.disk, term, last, heard: self.peers.values().map(|peer| peer.process).collect() }
     }
 
     /// Records a peer's gossip. Returns `false` if it is stale, or if it forces this observer to restart.
     pub fn on_gossip<P: Policy>(&mut self, ctx: &mut Context<'_, P>, gossip: &LastHeard) -> bool {
-        let (info, status, now) = (&gossip.observer, &gossip.attendance, ctx.now);
-        let process = Life { node: info.node, incarnation: info.incarnation, disk: status.disk };
+        let (info, status, now) = (&gossip.observer, &gossip.rejoin, ctx.now);
+        let process = ObserverIncarnation { node: info.node, incarnation: info.incarnation, disk: status.disk };
         let known = self.peers.get(&process.node).map(|peer| peer.process);
         // The peer raises its incarnation when it finds the known process in this observer's gossip.
         if known.is_some_and(|known| supersedes(known, process)) {
             return false;
         }
-        if info.memory != Memory::Sound && known != Some(process) {
-            ctx.with_replica(|replica, fx| replica.peer_forgot(now, replica_of(process.node), process.incarnation, fx));
+        if info.log_integrity != LogIntegrity::Intact && known != Some(process) {
+            ctx.with_replica(|replica, fx| {
+                replica.on_peer_data_loss(now, replica_of(process.node), process.incarnation, fx)
+            });
         }
         let peer = PeerStatus {
             process,
-            integrity: info.memory,
+            integrity: info.log_integrity,
             term: status.term,
             last_entry: status.last,
             acknowledged: status.heard.clone(),
@@ -106,15 +108,15 @@ impl RejoinBarrier {
         };
         // Peers ignore this incarnation. If the log looked intact, the disk was rolled back and cannot be trusted.
         let looked_intact = !ctx.log.replica().is_suspect();
-        let forgot = looked_intact.then(|| "the other observers know a newer life of this observer".to_owned());
-        ctx.stop(ObserverEffect::StartAgain { above: newer.incarnation, forgot });
+        let suspect_reason = looked_intact.then(|| "the other observers know a newer life of this observer".to_owned());
+        ctx.stop(ObserverEffect::Restart { above_incarnation: newer.incarnation, suspect_reason });
         false
     }
 
     /// Passes the current decision to the replica. If this returns `true`, the caller must execute the replica's
     /// effects and then call [`Self::report_progress`].
     pub fn advance<P: Policy>(&mut self, ctx: &mut Context<'_, P>) -> bool {
-        if self.integrity == Memory::Sound {
+        if self.integrity == LogIntegrity::Intact {
             return false;
         }
         if !ctx.log.replica().is_suspect() {
@@ -128,14 +130,14 @@ impl RejoinBarrier {
                 let last = self.peers.values().map(|peer| peer.last_entry).max().unwrap_or_default();
                 ctx.with_replica(|replica, _| replica.rejoin(term.max(Term(1)), last));
             }
-            Decision::Bootstrap => ctx.with_replica(|replica, fx| replica.begin(now, term, fx)),
+            Decision::Bootstrap => ctx.with_replica(|replica, fx| replica.start_new_group(now, term, fx)),
             Decision::RecoverFromAll => {
                 // Ties go to the highest node ID, so that all observers choose the same log.
-                let own = (ctx.log.replica().attendance().1, ctx.cfg.node());
+                let own = (ctx.log.replica().rejoin_position().1, ctx.cfg.node());
                 let (last, node) = self.peers.values().map(|p| (p.last_entry, p.process.node)).fold(own, Ord::max);
-                ctx.with_replica(|replica, fx| replica.attend(now, term, (replica_of(node), last), fx));
+                ctx.with_replica(|replica, fx| replica.start_group_recovery(now, term, (replica_of(node), last), fx));
             }
-            Decision::Wait(_) => ctx.with_replica(|replica, _| replica.disperse()),
+            Decision::Wait(_) => ctx.with_replica(|replica, _| replica.cancel_group_recovery()),
         }
         true
     }
@@ -147,17 +149,17 @@ impl RejoinBarrier {
         } else if self.last_report.is_none_or(|at| ctx.now.since(at) >= REPORT_INTERVAL) {
             self.last_report = Some(ctx.now);
             let text = format!("it does not vote: {}", self.waits_for(ctx, ctx.now));
-            ctx.emit(ObserverEffect::Memory { memory: self.integrity, text });
+            ctx.emit(ObserverEffect::RejoinStatus { integrity: self.integrity, text });
         }
     }
 
     fn complete<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
-        let before = std::mem::replace(&mut self.integrity, Memory::Sound);
-        if before == Memory::Empty {
+        let before = std::mem::replace(&mut self.integrity, LogIntegrity::Intact);
+        if before == LogIntegrity::Empty {
             self.history_start = ctx.now;
         }
-        let text = format!("its memory, {} at the start, is sound again: it votes", before.word());
-        ctx.emit(ObserverEffect::Memory { memory: Memory::Sound, text });
+        let text = format!("its memory, {} at the start, is sound again: it votes", before.name());
+        ctx.emit(ObserverEffect::RejoinStatus { integrity: LogIntegrity::Intact, text });
     }
 
     /// Describes what the barrier waits for.
@@ -183,21 +185,26 @@ impl RejoinBarrier {
         let mutual =
             peers.iter().all(|a| peers.iter().all(|b| a.process == b.process || a.acknowledged.contains(&b.process)));
         let is_blank = |peer: &&PeerStatus| {
-            peer.integrity == Memory::Empty || (peer.integrity == Memory::Sound && peer.last_entry.1 == BOOTSTRAP_INDEX)
+            peer.integrity == LogIntegrity::Empty
+                || (peer.integrity == LogIntegrity::Intact && peer.last_entry.1 == BOOTSTRAP_INDEX)
         };
-        let has_log = |peer: &&PeerStatus| matches!(peer.integrity, Memory::Sound | Memory::Suspect);
-        if self.integrity == Memory::Empty && state.log.replica().is_blank() && mutual && peers.iter().all(is_blank) {
+        let has_log = |peer: &&PeerStatus| matches!(peer.integrity, LogIntegrity::Intact | LogIntegrity::Suspect);
+        if self.integrity == LogIntegrity::Empty
+            && state.log.replica().is_log_empty()
+            && mutual
+            && peers.iter().all(is_blank)
+        {
             return Decision::Bootstrap;
         }
-        if !peers.is_empty() && peers.iter().all(|peer| peer.integrity == Memory::Sound) {
+        if !peers.is_empty() && peers.iter().all(|peer| peer.integrity == LogIntegrity::Intact) {
             return Decision::Rejoin;
         }
-        if self.integrity == Memory::Suspect && mutual && peers.iter().all(has_log) {
+        if self.integrity == LogIntegrity::Suspect && mutual && peers.iter().all(has_log) {
             return Decision::RecoverFromAll;
         }
-        let untrusted = peers.iter().filter(|peer| peer.integrity != Memory::Sound);
+        let untrusted = peers.iter().filter(|peer| peer.integrity != LogIntegrity::Intact);
         let untrusted: Vec<String> =
-            untrusted.map(|peer| format!("{} ({})", peer.process.node.get(), peer.integrity.word())).collect();
+            untrusted.map(|peer| format!("{} ({})", peer.process.node.get(), peer.integrity.name())).collect();
         if untrusted.is_empty() || !mutual {
             return Decision::Wait("the other observers have not all heard of each other".to_owned());
         }
@@ -205,21 +212,21 @@ impl RejoinBarrier {
             "neither do observers {} remember; nobody can tell what was committed (all answered within {}): \
              see docs/runbooks/observers-rebuild.md",
             untrusted.join(", "),
-            spoken(max_age)
+            human_duration(max_age)
         ))
     }
 
     /// The observers whose log is untrusted, among this one and the peers with recent gossip.
-    pub fn untrusted_observers<P: Policy>(&self, state: &SharedState<P>, now: BootTime) -> Vec<(NodeId, Memory)> {
+    pub fn untrusted_observers<P: Policy>(&self, state: &SharedState<P>, now: BootTime) -> Vec<(NodeId, LogIntegrity)> {
         let own = std::iter::once((state.cfg.node(), self.integrity));
         let peers = self.peers.values().filter(|peer| now.since(peer.received) <= max_age(&state.cfg));
         let all = own.chain(peers.map(|peer| (peer.process.node, peer.integrity)));
-        all.filter(|(_, integrity)| *integrity != Memory::Sound).collect()
+        all.filter(|(_, integrity)| *integrity != LogIntegrity::Intact).collect()
     }
 }
 
-fn own_process(cfg: &ObserverConfig) -> Life {
-    Life { node: cfg.node(), incarnation: cfg.incarnation(), disk: cfg.disk }
+fn own_process(cfg: &ObserverConfig) -> ObserverIncarnation {
+    ObserverIncarnation { node: cfg.node(), incarnation: cfg.incarnation(), disk: cfg.disk }
 }
 
 fn max_age(cfg: &ObserverConfig) -> Duration {
@@ -227,6 +234,6 @@ fn max_age(cfg: &ObserverConfig) -> Duration {
 }
 
 /// Whether the `known` process of an observer has a higher incarnation than `other`, or the same one on another disk.
-fn supersedes(known: Life, other: Life) -> bool {
+fn supersedes(known: ObserverIncarnation, other: ObserverIncarnation) -> bool {
     known.incarnation > other.incarnation || (known.incarnation == other.incarnation && known.disk != other.disk)
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::control::{Memory, Role};
+use quorate_proto::control::{LogIntegrity, Role};
 use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, PersistId, ReplicaId, Term, Ticket};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{Entry, EntryType};
@@ -17,9 +17,9 @@ use raft::eraftpb::{Entry, EntryType};
 pub use self::pending::{AppliedCommand, Pending, Subject};
 use super::config::{observer_of, replica_of, ObserverConfig, StartError};
 use super::effect::ObserverEffect;
-use crate::directory::{CommandError, Directory, DirectoryCommand, StateError};
-use crate::effect::{Note, ReplicaEffect, Restored};
-use crate::envelope::{Envelope, Lane};
+use crate::directory::{CommandError, Directory, DirectoryCommand, SnapshotDecodeError};
+use crate::effect::{Note, RecoveredLog, ReplicaEffect};
+use crate::envelope::{Envelope, TrafficClass};
 use crate::policy::Policy;
 use crate::replica::{
     bootstrap, Mode, ObserverLoss, ProposeError, Replica, ReplicaConfig, SnapshotImage, BOOTSTRAP_INDEX,
@@ -63,7 +63,7 @@ impl<P: Policy> DirectoryLog<P> {
     /// Recovers from the log (`None` on an empty disk) and the newest snapshot that lies within it.
     pub fn open(
         cfg: &ObserverConfig,
-        restored: Option<Restored>,
+        restored: Option<RecoveredLog>,
         snapshot: Option<&[u8]>,
         now: BootTime,
     ) -> Result<Self, StartError> {
@@ -72,18 +72,22 @@ impl<P: Policy> DirectoryLog<P> {
         let start = restored.compacted.0;
         let directory = match snapshot {
             Some(bytes) => Directory::decode(bytes).map_err(|error| match error {
-                StateError::Schema(_) | StateError::Level(_) => StartError::Newer(error.to_string()),
-                StateError::Malformed(_) | StateError::Record(_) => StartError::BadSnapshot(error.to_string()),
+                SnapshotDecodeError::Schema(_) | SnapshotDecodeError::Level(_) => {
+                    StartError::NewerVersion(error.to_string())
+                }
+                SnapshotDecodeError::Malformed(_) | SnapshotDecodeError::Record(_) => {
+                    StartError::BadSnapshot(error.to_string())
+                }
             })?,
             None => Directory::starting_at(restored.compacted.0, restored.compacted.1),
         };
         let applied = directory.applied().0;
         let last = restored.entries.last().map_or(start, |entry| LogIndex(entry.index));
         if snapshot.is_none() && start > BOOTSTRAP_INDEX {
-            return Err(StartError::Gap(format!("the log begins after {start} and there is no snapshot")));
+            return Err(StartError::LogGap(format!("the log begins after {start} and there is no snapshot")));
         }
         if applied < start || applied > last {
-            return Err(StartError::Gap(format!("the snapshot is at {applied}, the log holds {start} to {last}")));
+            return Err(StartError::LogGap(format!("the snapshot is at {applied}, the log holds {start} to {last}")));
         }
         restored.applied = applied;
         let replica = Replica::new(replica_config(cfg, now), restored, now)
@@ -95,7 +99,7 @@ impl<P: Policy> DirectoryLog<P> {
             let ids = |all: &[ReplicaId]| all.iter().map(|id| id.get().to_string()).collect::<Vec<_>>().join(", ");
             let what =
                 format!("the observers of this cluster are {}, the configuration names {}", ids(&voters), ids(&wanted));
-            return Err(StartError::Members(what));
+            return Err(StartError::MembershipMismatch(what));
         }
         Ok(Self {
             replica,
@@ -159,32 +163,32 @@ impl<P: Policy> DirectoryLog<P> {
     pub fn receive(&mut self, now: BootTime, envelope: Envelope, out: &mut Vec<ObserverEffect>) {
         let node = observer_of(envelope.from);
         if envelope.stale {
-            out.push(ObserverEffect::Note(Note::ToldStale { by: node }));
+            out.push(ObserverEffect::Note(Note::RejectedAsStale { by: node }));
             return;
         }
-        if let Err(note) = self.replica.screen(now, &envelope) {
+        if let Err(note) = self.replica.check_plausible(now, &envelope) {
             out.push(ObserverEffect::Note(note));
             return;
         }
-        if let Some(why) = self.replica.stranger(&envelope) {
+        if let Some(why) = self.replica.stale_reason(&envelope) {
             out.push(ObserverEffect::Note(Note::Dropped(why)));
-            let answer = Box::new(envelope.stale_answer(self.incarnation));
-            out.push(ObserverEffect::Send { node, lane: Lane::Control, envelope: answer });
+            let answer = Box::new(envelope.stale_response(self.incarnation));
+            out.push(ObserverEffect::Send { node, lane: TrafficClass::Control, envelope: answer });
             return;
         }
-        self.replica.peer_heard(now, envelope.from);
+        self.replica.on_peer_frame(now, envelope.from);
         self.with_replica(|replica, fx| replica.receive(now, envelope, fx));
     }
 
     /// Sends a Raft message. The directory is small, so a snapshot is a single message among the appends.
-    pub fn send(&mut self, now: BootTime, lane: Lane, envelope: Box<Envelope>, out: &mut Vec<ObserverEffect>) {
+    pub fn send(&mut self, now: BootTime, lane: TrafficClass, envelope: Box<Envelope>, out: &mut Vec<ObserverEffect>) {
         let to = envelope.to;
-        let lane = if lane == Lane::Snapshot { Lane::Bulk } else { lane };
+        let lane = if lane == TrafficClass::Snapshot { TrafficClass::Bulk } else { lane };
         let snapshot = envelope.message.has_snapshot() && !envelope.message.get_snapshot().get_data().is_empty();
         out.push(ObserverEffect::Send { node: observer_of(to), lane, envelope });
         if snapshot {
             // If the message is lost, Raft's probing notices it and builds another snapshot.
-            self.with_replica(|replica, fx| replica.snapshot_sent(now, to, true, fx));
+            self.with_replica(|replica, fx| replica.on_snapshot_sent(now, to, true, fx));
         }
     }
 
@@ -237,7 +241,7 @@ impl<P: Policy> DirectoryLog<P> {
 
     /// Reports the entries up to `last` as applied, and requests a snapshot if one is due.
     pub fn finish_apply(&mut self, now: BootTime, last: LogIndex, out: &mut Vec<ObserverEffect>) {
-        self.with_replica(|replica, fx| replica.applied(now, last, fx));
+        self.with_replica(|replica, fx| replica.on_applied(now, last, fx));
         let (index, term) = self.directory.applied();
         let since_snapshot = index.get().saturating_sub(self.snapshot.get());
         if since_snapshot >= self.snapshot_interval && self.saving.is_none() && self.restoring.is_none() {
@@ -270,7 +274,7 @@ impl<P: Policy> DirectoryLog<P> {
             self.saving = None;
             out.push(ObserverEffect::Restored { index });
             out.push(ObserverEffect::DirectoryChanged { version: self.directory.version() });
-            self.with_replica(|replica, fx| replica.restored(now, index, Vec::new(), fx));
+            self.with_replica(|replica, fx| replica.on_restored(now, index, Vec::new(), fx));
             return true;
         }
         if self.saving == Some(index) {
@@ -289,7 +293,7 @@ impl<P: Policy> DirectoryLog<P> {
         let data = self.directory.encode();
         let conf_state = self.replica.membership_at(index);
         let image = SnapshotImage { index, term, conf_state, data };
-        self.with_replica(|replica, fx| replica.snapshot_built(now, to, Some(image), fx));
+        self.with_replica(|replica, fx| replica.on_snapshot_built(now, to, Some(image), fx));
     }
 }
 
@@ -307,7 +311,7 @@ fn replica_config(cfg: &ObserverConfig, now: BootTime) -> ReplicaConfig {
         mode: Mode::SelfElecting,
         election_ticks: min + jitter,
         started: now,
-        suspect_log: cfg.memory != Memory::Sound,
+        suspect_log: cfg.log_integrity != LogIntegrity::Intact,
         observer_loss: ObserverLoss::default(),
         cache_bytes: CACHE_BYTES,
         first_write: PersistId(1),

@@ -35,7 +35,8 @@ impl ExitNotices {
         let process = (notice.node, notice.incarnation);
         let waiting = self.waiting.entry(process).or_default();
         waiting.push(ticket);
-        if waiting.len() == 1 && !propose(ctx, Death::noticed(notice.node, notice.incarnation, notice.status)) {
+        if waiting.len() == 1 && !propose(ctx, Death::from_exit_notice(notice.node, notice.incarnation, notice.status))
+        {
             // The supervisor repeats its notice.
             let refusal = ctx.not_leader(&notice.node.to_string());
             self.answer(ctx, process, &Err(refusal));
@@ -48,7 +49,7 @@ impl ExitNotices {
 
     pub fn on_leadership_lost<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
         while let Some(process) = self.waiting.keys().next().copied() {
-            let refusal = ctx.not_leader(&subject(process)).of_unknown_fate();
+            let refusal = ctx.not_leader(&subject(process)).with_unknown_outcome();
             self.answer(ctx, process, &Err(refusal));
         }
     }
@@ -77,18 +78,18 @@ fn immediate_answer<P: Policy>(state: &SharedState<P>, notice: &ExitNotice) -> O
         return refuse(Reason::InvalidArgument, "this node never registered", "check the node id");
     };
     let hash = blake3::hash(notice.secret.as_bytes()).to_hex();
-    let expected = node.registered.supervisor_hash.as_str();
+    let expected = node.registration.supervisor_hash.as_str();
     if expected.is_empty() || hash.as_str() != expected {
         let action = "only the supervisor that started the node may report its exit";
         return refuse(Reason::Forbidden, "the secret is not that of the node's supervisor", action);
     }
-    if notice.incarnation <= node.dead {
+    if notice.incarnation <= node.dead_incarnation {
         return Some(Ok(()));
     }
     if !state.is_leading() {
         return Some(Err(state.not_leader(&subject)));
     }
-    if state.directory().older_leads(notice.node, notice.incarnation) && P::keeps(Rule::DeathOfOne) {
+    if state.directory().older_incarnation_leads(notice.node, notice.incarnation) && P::enforces(Rule::DeathPerLock) {
         let what = "an older process of this node led last, and may run elsewhere with another copy of the disk";
         let action = "nothing is to be done: the notice is taken once all that it led has other leaders";
         return refuse(Reason::RefusedUnsafe, what, action);

@@ -11,7 +11,7 @@ use quorate_proto::time::BootTime;
 use quorate_proto::v1::Reason;
 
 use super::sessions::{Rejection, Sessions};
-use crate::arbiter::{serving_leader, Scene};
+use crate::arbiter::{serving_leader, DecisionInputs};
 use crate::directory::{CommandKind, Node, Partition};
 use crate::observer::context::Context;
 use crate::observer::log::Pending;
@@ -46,7 +46,7 @@ impl Registrar {
             return Err(Rejection::retryable(reason));
         }
         let now = ctx.now;
-        ctx.view_mut().reached_by(hello.node, now);
+        ctx.view_mut().record_hello(hello.node, now);
         self.check(ctx, hello)
     }
 
@@ -58,7 +58,7 @@ impl Registrar {
         session: Ticket,
     ) -> Result<(), Rejection> {
         let Some(hello) = sessions.hello(session) else { return Ok(()) };
-        let registered = ctx.directory().node(hello.node).is_some_and(|node| node.registered == *hello);
+        let registered = ctx.directory().node(hello.node).is_some_and(|node| node.registration == *hello);
         if registered || self.proposed.contains(&hello.node) {
             return Ok(());
         }
@@ -83,8 +83,8 @@ impl Registrar {
     }
 
     /// Whether the node was recently rejected because its disk is empty and the registered one may be needed.
-    pub fn rejects_empty_disk(&self, inputs: &Scene<'_>, node: NodeId) -> bool {
-        let registered = inputs.directory.node(node).map(|known| known.registered.disk);
+    pub fn rejects_empty_disk(&self, inputs: &DecisionInputs<'_>, node: NodeId) -> bool {
+        let registered = inputs.directory.node(node).map(|known| known.registration.disk);
         self.claims.get(&node).is_some_and(|claim| {
             let recent = inputs.now.since(claim.last_seen) < inputs.timing.lease;
             claim.old_disk_needed && recent && registered != Some(claim.disk)
@@ -94,7 +94,7 @@ impl Registrar {
     fn check<P: Policy>(&mut self, ctx: &mut Context<'_, P>, hello: &Hello) -> Result<(), Rejection> {
         if let Some(running) = running_elsewhere(&ctx.inputs(), hello) {
             let (address, is_copy, now) = (running.peer_address.clone(), running.disk == hello.disk, ctx.now);
-            ctx.view_mut().rival_seen(hello.node, &hello.peer_address, now);
+            ctx.view_mut().record_duplicate_process(hello.node, &hello.peer_address, now);
             if is_copy {
                 let (what, node) = (Reason::RefusedUnsafe.as_str_name(), hello.node);
                 return Err(Rejection::retryable(format!(
@@ -104,7 +104,7 @@ impl Registrar {
             }
         }
         let inputs = ctx.inputs();
-        let replaced = inputs.directory.node(hello.node).filter(|n| hello.fresh && n.registered.disk != hello.disk);
+        let replaced = inputs.directory.node(hello.node).filter(|n| hello.fresh && n.registration.disk != hello.disk);
         if let Some(node) = replaced {
             if !ctx.is_leading() {
                 // Only the leader decides. A follower that accepted the session would count the node as alive.
@@ -128,7 +128,12 @@ impl Registrar {
     }
 
     /// An empty disk may replace the registered one only when the process on the old disk is gone (M1).
-    fn check_disk_replacement(&mut self, inputs: &Scene<'_>, node: &Node, hello: &Hello) -> Result<(), Rejection> {
+    fn check_disk_replacement(
+        &mut self,
+        inputs: &DecisionInputs<'_>,
+        node: &Node,
+        hello: &Hello,
+    ) -> Result<(), Rejection> {
         let (view, now, lease) = (inputs.view, inputs.now, inputs.timing.lease);
         let what = Reason::RefusedUnsafe.as_str_name();
         let last_incarnation = view.node(hello.node).map(|view| view.incarnation);
@@ -136,7 +141,7 @@ impl Registrar {
         // The claim starts again if it was interrupted, or if the old process is about to stop.
         let continues = |claim: &&EmptyDiskClaim| claim.disk == hello.disk && now.since(claim.last_seen) < lease;
         let first_seen = self.claims.get(&hello.node).filter(continues).map_or(now, |claim| claim.first_seen);
-        let first_seen = if view.draining(inputs.directory, hello.node) { now } else { first_seen };
+        let first_seen = if view.is_draining(inputs.directory, hello.node) { now } else { first_seen };
         let claim = EmptyDiskClaim { disk: hello.disk, first_seen, last_seen: now, old_disk_needed: false };
         self.claims.insert(hello.node, claim);
         // Two disks count their incarnations independently, so both may have the registered one.
@@ -144,7 +149,7 @@ impl Registrar {
         if node.is_live() && old_disk_seen && silence < lease {
             let reason = format!(
                 "{what}: {} runs with another disk at {}; stop that process, or give this one another node id",
-                hello.node, node.registered.peer_address
+                hello.node, node.registration.peer_address
             );
             // If both processes keep running, two hosts share the ID. The new one must exit, or it would replace the
             // old one at that one's next restart.
@@ -159,7 +164,7 @@ impl Registrar {
                 hello.node
             )));
         }
-        let known = node.registered.incarnation.max(node.dead);
+        let known = node.registration.incarnation.max(node.dead_incarnation);
         if hello.incarnation <= known {
             let reason = format!("a new disk of {}: its incarnation must be above {}", hello.node, known.get());
             return Err(Rejection::stale_incarnation(reason, known));
@@ -169,23 +174,23 @@ impl Registrar {
 }
 
 /// The registered process of the node, if it is connected and `hello` comes from a different process.
-fn running_elsewhere<'a>(inputs: &Scene<'a>, hello: &Hello) -> Option<&'a Hello> {
-    let registered = &inputs.directory.node(hello.node).filter(|node| node.is_live())?.registered;
+fn running_elsewhere<'a>(inputs: &DecisionInputs<'a>, hello: &Hello) -> Option<&'a Hello> {
+    let registered = &inputs.directory.node(hello.node).filter(|node| node.is_live())?.registration;
     let view = inputs.view.node(hello.node).filter(|view| view.incarnation == registered.incarnation)?;
-    let is_connected = view.session.is_some() && inputs.now.since(view.heard) < inputs.timing.fence;
+    let is_connected = view.session.is_some() && inputs.now.since(view.last_contact) < inputs.timing.fence;
     let is_other = hello.disk != registered.disk || hello.lock != registered.lock;
     (is_connected && is_other && hello.peer_address != registered.peer_address).then_some(registered)
 }
 
 /// The label of a partition that has a replica on `node` and no serving leader elsewhere. Registering an empty disk is
 /// irreversible, so it must wait while such a partition exists.
-fn partition_needing_disk(inputs: &Scene<'_>, node: NodeId) -> Option<String> {
+fn partition_needing_disk(inputs: &DecisionInputs<'_>, node: NodeId) -> Option<String> {
     let directory = inputs.directory;
     let needs_disk = |partition: &&Partition| {
         // The registered disk does not hold a replica that is already lost.
         let replica = partition.replica_on(node).filter(|replica| !partition.lost.contains(replica));
         let had_leader = replica.is_some() && partition.lease.is_some();
-        let abandoned = partition.alone.is_some() || directory.is_deleted(partition.group);
+        let abandoned = partition.sole_survivor.is_some() || directory.is_deleted(partition.group);
         had_leader && !abandoned && serving_leader(inputs, partition).is_none_or(|leader| leader.node == node)
     };
     directory.partitions().values().find(needs_disk).map(|partition| directory.label(partition.group))
@@ -193,21 +198,21 @@ fn partition_needing_disk(inputs: &Scene<'_>, node: NodeId) -> Option<String> {
 
 /// The node's newest incarnation, if its disk was rolled back to an earlier state and that incarnation is gone. The
 /// replicas' reports reveal which log entries were lost (B2).
-fn rolled_back_from(inputs: &Scene<'_>, hello: &Hello) -> Option<Incarnation> {
-    let node = inputs.directory.node(hello.node).filter(|node| node.registered.disk == hello.disk)?;
-    let known = node.registered.incarnation;
-    let older = hello.incarnation < known || (hello.incarnation == known && hello.lock != node.registered.lock);
+fn rolled_back_from(inputs: &DecisionInputs<'_>, hello: &Hello) -> Option<Incarnation> {
+    let node = inputs.directory.node(hello.node).filter(|node| node.registration.disk == hello.disk)?;
+    let known = node.registration.incarnation;
+    let older = hello.incarnation < known || (hello.incarnation == known && hello.lock != node.registration.lock);
     let gone = !node.is_live() || inputs.view.silent_for(hello.node, inputs.now) >= inputs.timing.lease;
-    (older && gone).then(|| known.max(node.dead))
+    (older && gone).then(|| known.max(node.dead_incarnation))
 }
 
 /// Another node that uses the name in `hello`. A node keeps its registered name, and a suspect node's name is free.
-fn name_owner(inputs: &Scene<'_>, hello: &Hello) -> Option<NodeId> {
-    if inputs.directory.node(hello.node).is_some_and(|node| node.registered.name == hello.name) {
+fn name_owner(inputs: &DecisionInputs<'_>, hello: &Hello) -> Option<NodeId> {
+    if inputs.directory.node(hello.node).is_some_and(|node| node.registration.name == hello.name) {
         return None;
     }
     let owns = |(id, node): &(&NodeId, &Node)| {
-        **id != hello.node && node.registered.name == hello.name && !inputs.view.suspect(**id, inputs.now)
+        **id != hello.node && node.registration.name == hello.name && !inputs.view.is_suspect(**id, inputs.now)
     };
     inputs.directory.nodes().iter().find(owns).map(|(id, _)| *id)
 }

@@ -40,7 +40,7 @@ impl Rejection {
     /// The directory refuses the registration. This is fatal only if a restart cannot help, and only on the leader: a
     /// follower may not have applied the node's new disk yet, and would stop a healthy node.
     pub fn of_registration<P: Policy>(state: &SharedState<P>, hello: &Hello, refusal: &Refusal) -> Self {
-        let dead = state.directory().node(hello.node).is_some_and(|node| hello.incarnation <= node.dead);
+        let dead = state.directory().node(hello.node).is_some_and(|node| hello.incarnation <= node.dead_incarnation);
         Self::new(refusal.to_string(), state.is_leading() && !dead)
     }
 }
@@ -63,7 +63,8 @@ struct Session {
 
 impl Session {
     fn has_newer_directory(&self, directory: &Directory) -> bool {
-        let unrelated = self.cached_version > DirectoryVersion::ZERO && self.cached_created_at != directory.born();
+        let unrelated =
+            self.cached_version > DirectoryVersion::ZERO && self.cached_created_at != directory.created_at();
         unrelated || self.was_ahead || self.cached_version > directory.version()
     }
 }
@@ -111,8 +112,8 @@ impl Sessions {
         mut hello: Hello,
     ) -> Option<Ticket> {
         hello.cluster = ClusterId::NONE;
-        let cached_version = std::mem::take(&mut hello.knows);
-        let cached_created_at = std::mem::take(&mut hello.knows_born);
+        let cached_version = std::mem::take(&mut hello.cached_directory_version);
+        let cached_created_at = std::mem::take(&mut hello.cached_directory_created_at);
         let was_ahead = ctx.is_leading() && cached_version > ctx.directory().version();
         let replaced = ctx.view.node(hello.node).and_then(|view| view.session).filter(|older| *older != session);
         if let Some(replaced) = replaced {
@@ -155,7 +156,7 @@ impl Sessions {
 
     /// Sends the assignments, and a directory to cache, to every registered node that lacks the current topology.
     pub fn push_assignments<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
-        let topology = ctx.directory().topology();
+        let topology = ctx.directory().topology_version();
         let mut encoded: Option<Bytes> = None;
         for (ticket, session) in &mut self.open {
             let Some(hello) = &session.hello else { continue };
@@ -164,7 +165,7 @@ impl Sessions {
                 session.assigned = Some(topology);
                 let assignments = ctx.directory().assignments_for(hello.node);
                 ctx.send(*ticket, SessionDown::Assignments(assignments));
-                let encoded = encoded.get_or_insert_with(|| ctx.directory().for_nodes());
+                let encoded = encoded.get_or_insert_with(|| ctx.directory().encode_for_nodes());
                 ctx.send(*ticket, SessionDown::Directory(encoded.clone()));
             }
         }
@@ -197,7 +198,7 @@ impl Sessions {
 
     /// The sorted names of the nodes that have cached a newer directory than the observers have.
     pub fn nodes_with_newer_directory<P: Policy>(&self, state: &SharedState<P>) -> Vec<String> {
-        if !state.is_leading() && !state.directory().is_blank() {
+        if !state.is_leading() && !state.directory().is_empty() {
             // A follower may simply lag.
             return Vec::new();
         }
@@ -220,10 +221,10 @@ pub fn acknowledge_heartbeat<P: Policy>(
         sent,
         cluster_time: ctx.clock.published(ctx.now, ctx.cfg.members.len()),
         observer_leader: ctx.log.leader(),
-        nobody_else: cannot_drain,
+        no_drain_target: cannot_drain,
         time_accepted: ctx.directory().time_accepted(),
-        leap_accepted: ctx.directory().leap_accepted(),
-        remembers: true,
+        forward_jump_accepted: ctx.directory().clock_jump_accepted(),
+        accepts_deltas: true,
     };
     ctx.send(session, ack);
 }

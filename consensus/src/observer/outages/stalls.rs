@@ -14,7 +14,7 @@ use crate::directory::Directory;
 /// A shorter stall is not recorded, unless a failover followed it.
 const MIN_DURATION: Duration = Duration::from_secs(1);
 /// A stall is not recorded if existing records cover all but this much of it.
-const UNCOVERED_MIN: Duration = Duration::from_millis(500);
+const MIN_UNCOVERED: Duration = Duration::from_millis(500);
 /// Time for the record of a failover to reach the log, before a stall is compared with it.
 const FAILOVER_DELAY: Duration = Duration::from_millis(500);
 /// A stall that ended longer ago than this is left to the observer that led at the time.
@@ -22,7 +22,7 @@ const MAX_AGE: Duration = Duration::from_secs(30);
 /// Stalls that wait to be recorded. Further ones are dropped.
 const MAX_PENDING: usize = 4_096;
 /// Two clocks drift apart by at most one part in this many.
-const DRIFT: i64 = 1_000;
+const MAX_DRIFT_DIVISOR: i64 = 1_000;
 
 /// The stalls that have been reported to this observer.
 #[derive(Clone, Debug, Default)]
@@ -57,7 +57,8 @@ impl Stalls {
     /// Collects the stalls in a node's heartbeat.
     pub fn on_heartbeat(&mut self, (node, incarnation): (NodeId, Incarnation), heartbeat: &Heartbeat, now: BootTime) {
         let known = self.clocks.get(&node).filter(|clock| clock.incarnation == incarnation);
-        let bound = known.map_or(i64::MAX, |clock| clock.micros.saturating_add(now.micros_after(clock.at) / DRIFT));
+        let bound =
+            known.map_or(i64::MAX, |clock| clock.micros.saturating_add(now.micros_after(clock.at) / MAX_DRIFT_DIVISOR));
         let offset = now.micros_after(heartbeat.sent).min(bound);
         self.clocks.insert(node, ClockOffset { incarnation, micros: offset, at: now });
         self.pending.retain(|pending| now.since(pending.until) < MAX_AGE);
@@ -92,7 +93,7 @@ impl Stalls {
         }
         let due = self.pending.extract_if(.., |pending| pending.due <= now);
         let records = due.filter_map(|pending| record(&pending, directory, (time, now)));
-        records.filter(|record| uncovered(record, directory) >= UNCOVERED_MIN).collect()
+        records.filter(|record| uncovered(record, directory) >= MIN_UNCOVERED).collect()
     }
 }
 

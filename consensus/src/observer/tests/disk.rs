@@ -3,105 +3,106 @@
 
 use std::time::Duration;
 
-use quorate_proto::control::{LeaseVerdict, Room};
+use quorate_proto::control::{DiskSpace, LeaseVerdict};
 use quorate_proto::ids::{NodeId, OperationId};
 use quorate_proto::v1::Reason;
 
-use super::harness::World;
+use super::harness::TestCluster;
 use super::{group, led_by};
 use crate::observer::ObserverEvent;
-use crate::space::Free;
+use crate::space::DiskSample;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
 /// A change of the directory, so that there is something to flush.
-fn change(world: &mut World, number: u128) {
-    world.create_topic(&format!("default/t{number}"), 1, OperationId(number));
+fn change_directory(cluster: &mut TestCluster, number: u128) {
+    cluster.create_topic(&format!("default/t{number}"), 1, OperationId(number));
 }
 
 #[test]
 fn a_leader_whose_disk_hangs_passes_its_leadership_on_and_does_not_take_it_back_while_it_hangs() {
-    let mut world = World::serving(3);
-    let sick = world.leader().expect("one leads");
-    world.hung.insert(sick);
-    let since = world.now;
-    change(&mut world, 900);
-    world.until("another leader", |w| w.leader().is_some_and(|leader| leader != sick));
-    assert!(world.now.since(since) <= MS(1_200), "took {:?}", world.now.since(since));
-    assert!(!world.cores[&sick].disk_ok());
-    let verdicts = world.verdicts(since);
+    let mut cluster = TestCluster::serving(3);
+    let sick = cluster.leader().expect("one leads");
+    cluster.hung.insert(sick);
+    let since = cluster.now;
+    change_directory(&mut cluster, 900);
+    cluster.run_until("another leader", |w| w.leader().is_some_and(|leader| leader != sick));
+    assert!(cluster.now.since(since) <= MS(1_200), "took {:?}", cluster.now.since(since));
+    assert!(!cluster.cores[&sick].disk_ok());
+    let verdicts = cluster.verdicts(since);
     assert!(verdicts.iter().all(|(_, verdict)| *verdict == LeaseVerdict::Granted), "no lease was lost: {verdicts:?}");
     for number in 901..920 {
-        change(&mut world, number);
-        world.run(MS(250));
-        assert_ne!(world.leader(), Some(sick));
+        change_directory(&mut cluster, number);
+        cluster.run(MS(250));
+        assert_ne!(cluster.leader(), Some(sick));
     }
-    world.unhang(sick);
-    world.run(MS(1_000));
-    assert!(world.cores[&sick].disk_ok());
-    assert_eq!(world.cores[&sick].directory().version(), world.directory().version(), "it caught up");
+    cluster.resume_flushes(sick);
+    cluster.run(MS(1_000));
+    assert!(cluster.cores[&sick].disk_ok());
+    assert_eq!(cluster.cores[&sick].directory().version(), cluster.directory().version(), "it caught up");
 }
 
 #[test]
 fn an_observer_whose_disk_hangs_is_not_elected_when_the_leader_dies() {
-    let mut world = World::serving(1);
-    let dead = world.leader().expect("one leads");
-    let mut others = world.cores.keys().copied().filter(|node| *node != dead).collect::<Vec<NodeId>>();
+    let mut cluster = TestCluster::serving(1);
+    let dead = cluster.leader().expect("one leads");
+    let mut others = cluster.cores.keys().copied().filter(|node| *node != dead).collect::<Vec<NodeId>>();
     let (sick, sound) = (others.remove(0), others.remove(0));
-    world.hung.insert(sick);
-    change(&mut world, 900);
-    world.run(MS(1_500));
-    world.cores.remove(&dead);
-    world.run(MS(5_000));
-    assert_eq!(world.leader(), None, "neither of the two can be elected without the flush of the other");
-    world.unhang(sick);
-    world.until("a leader", |w| w.leader().is_some());
-    assert!(world.leader() == Some(sound) || world.leader() == Some(sick));
+    cluster.hung.insert(sick);
+    change_directory(&mut cluster, 900);
+    cluster.run(MS(1_500));
+    cluster.cores.remove(&dead);
+    cluster.run(MS(5_000));
+    assert_eq!(cluster.leader(), None, "neither of the two can be elected without the flush of the other");
+    cluster.resume_flushes(sick);
+    cluster.run_until("a leader", |w| w.leader().is_some());
+    assert!(cluster.leader() == Some(sound) || cluster.leader() == Some(sick));
 }
 
-fn free(world: &mut World, observer: NodeId, bytes: u64) {
-    world.send(observer, ObserverEvent::Space(vec![Free { bytes, inodes: None, ballast: 256 << 20 }]));
+fn report_free_space(cluster: &mut TestCluster, observer: NodeId, bytes: u64) {
+    cluster
+        .send(observer, ObserverEvent::DiskSpaceMeasured(vec![DiskSample { bytes, inodes: None, ballast: 256 << 20 }]));
 }
 
 #[test]
 fn a_data_node_with_little_room_hands_its_leaders_over_as_planned() {
-    let mut world = World::serving(3);
-    let scarce = led_by(&world, group());
-    let since = world.now;
-    world.nodes.get_mut(&scarce).expect("there").room = Room::Scarce;
-    world.beat(scarce);
-    world.until("another leader", |w| led_by(w, group()) != scarce);
-    assert!(world.now.since(since) <= MS(200), "took {:?}", world.now.since(since));
-    assert!(world.permits(since).iter().all(|(_, _, permit)| permit.planned.is_some()), "no election");
-    world.nodes.values_mut().for_each(|node| node.room = Room::Full);
+    let mut cluster = TestCluster::serving(3);
+    let scarce = led_by(&cluster, group());
+    let since = cluster.now;
+    cluster.nodes.get_mut(&scarce).expect("there").disk_space = DiskSpace::Low;
+    cluster.send_heartbeat(scarce);
+    cluster.run_until("another leader", |w| led_by(w, group()) != scarce);
+    assert!(cluster.now.since(since) <= MS(200), "took {:?}", cluster.now.since(since));
+    assert!(cluster.permits(since).iter().all(|(_, _, permit)| permit.handoff.is_some()), "no election");
+    cluster.nodes.values_mut().for_each(|node| node.disk_space = DiskSpace::Full);
     // Until all have said so, the last one seems to be a way out.
-    world.run(MS(2_000));
-    let since = world.now;
-    world.run(MS(10_000));
-    assert_eq!(world.permits(since), vec![], "with little room everywhere leaders stay where they are");
+    cluster.run(MS(2_000));
+    let since = cluster.now;
+    cluster.run(MS(10_000));
+    assert_eq!(cluster.permits(since), vec![], "with little room everywhere leaders stay where they are");
 }
 
 #[test]
 fn an_observer_with_little_room_passes_its_leadership_on_and_one_alone_adds_nothing() {
-    let mut world = World::serving(1);
-    let scarce = world.leader().expect("one leads");
-    let since = world.now;
-    free(&mut world, scarce, 1 << 30);
-    world.until("another leader", |w| w.leader().is_some_and(|leader| leader != scarce));
-    assert!(world.now.since(since) <= MS(200), "took {:?}", world.now.since(since));
-    for observer in world.cores.keys().copied().collect::<Vec<NodeId>>() {
-        free(&mut world, observer, 1 << 30);
+    let mut cluster = TestCluster::serving(1);
+    let scarce = cluster.leader().expect("one leads");
+    let since = cluster.now;
+    report_free_space(&mut cluster, scarce, 1 << 30);
+    cluster.run_until("another leader", |w| w.leader().is_some_and(|leader| leader != scarce));
+    assert!(cluster.now.since(since) <= MS(200), "took {:?}", cluster.now.since(since));
+    for observer in cluster.cores.keys().copied().collect::<Vec<NodeId>>() {
+        report_free_space(&mut cluster, observer, 1 << 30);
     }
-    world.run(MS(3_000));
-    let leader = world.leader().expect("one leads all the same");
-    world.run(MS(3_000));
-    assert_eq!(world.leader(), Some(leader), "and nobody passes it round");
-    let ticket = world.create_topic("default/more", 1, OperationId(77));
-    let refusal = world.admin[&ticket].clone().expect_err("refused");
+    cluster.run(MS(3_000));
+    let leader = cluster.leader().expect("one leads all the same");
+    cluster.run(MS(3_000));
+    assert_eq!(cluster.leader(), Some(leader), "and nobody passes it round");
+    let ticket = cluster.create_topic("default/more", 1, OperationId(77));
+    let refusal = cluster.admin[&ticket].clone().expect_err("refused");
     assert_eq!((refusal.reason, refusal.maybe_applied), (Reason::StorageFull, false));
-    assert!(world.all_led());
-    free(&mut world, leader, 10 << 30);
-    let ticket = world.create_topic("default/more", 1, OperationId(78));
-    world.until("the topic", |w| w.admin.contains_key(&ticket));
-    assert!(world.admin[&ticket].is_ok(), "{:?}", world.admin[&ticket]);
+    assert!(cluster.all_led());
+    report_free_space(&mut cluster, leader, 10 << 30);
+    let ticket = cluster.create_topic("default/more", 1, OperationId(78));
+    cluster.run_until("the topic", |w| w.admin.contains_key(&ticket));
+    assert!(cluster.admin[&ticket].is_ok(), "{:?}", cluster.admin[&ticket]);
 }

@@ -6,22 +6,22 @@ use quorate_proto::control::{Stall, StallCause};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1::Failover;
 
-use super::harness::{World, SECRET};
+use super::harness::{TestCluster, SECRET};
 use super::{group, led_by};
-use crate::why::State;
+use crate::why::Diagnosis;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn report_stall(world: &mut World, since: BootTime, until: Option<BootTime>) {
-    let leader = led_by(world, group());
-    let report = world.nodes.get_mut(&leader).and_then(|node| node.reports.get_mut(&group())).expect("hosted");
+fn report_stall(cluster: &mut TestCluster, since: BootTime, until: Option<BootTime>) {
+    let leader = led_by(cluster, group());
+    let report = cluster.nodes.get_mut(&leader).and_then(|node| node.reports.get_mut(&group())).expect("hosted");
     report.stall = Some(Stall { term: report.term, since, until, interrupted: false, cause: StallCause::Commit });
-    world.beat(leader);
-    world.step();
+    cluster.send_heartbeat(leader);
+    cluster.step();
 }
 
-fn state(world: &World) -> State {
-    world.cores[&world.leader().expect("led")].why(group(), world.now).expect("known").state
+fn state(cluster: &TestCluster) -> Diagnosis {
+    cluster.cores[&cluster.leader().expect("led")].explain(group(), cluster.now).expect("known").state
 }
 
 fn seconds(record: &Failover) -> u64 {
@@ -30,29 +30,29 @@ fn seconds(record: &Failover) -> u64 {
 
 #[test]
 fn a_stall_without_a_failover_is_shown_and_recorded_once() {
-    let mut world = World::serving(1);
-    let since = world.now;
-    report_stall(&mut world, since, None);
-    world.run(4 * SECOND);
-    assert_eq!(state(&world), State::Stalled);
-    let until = world.now;
-    report_stall(&mut world, since, Some(until));
-    assert_eq!(state(&world), State::Slow);
-    world.run(5 * SECOND);
-    assert_eq!(state(&world), State::Serving);
-    let records = world.directory().failovers().iter().map(|record| (record.stall, seconds(record)));
+    let mut cluster = TestCluster::serving(1);
+    let since = cluster.now;
+    report_stall(&mut cluster, since, None);
+    cluster.run(4 * SECOND);
+    assert_eq!(state(&cluster), Diagnosis::Stalled);
+    let until = cluster.now;
+    report_stall(&mut cluster, since, Some(until));
+    assert_eq!(state(&cluster), Diagnosis::Slow);
+    cluster.run(5 * SECOND);
+    assert_eq!(state(&cluster), Diagnosis::Serving);
+    let records = cluster.directory().failovers().iter().map(|record| (record.stall, seconds(record)));
     assert_eq!(records.collect::<Vec<_>>(), [(true, 4)]);
 }
 
 #[test]
 fn a_failover_counts_from_the_start_of_the_old_leaders_stall() {
-    let mut world = World::serving(1);
-    let (since, leader) = (world.now, led_by(&world, group()));
-    report_stall(&mut world, since, None);
-    world.run(4 * SECOND);
-    world.silence(leader, true);
-    world.exit_notice(leader, SECRET);
-    world.run(15 * SECOND);
-    let records = world.directory().failovers().iter().map(|record| (record.stall, seconds(record)));
+    let mut cluster = TestCluster::serving(1);
+    let (since, leader) = (cluster.now, led_by(&cluster, group()));
+    report_stall(&mut cluster, since, None);
+    cluster.run(4 * SECOND);
+    cluster.disconnect(leader, true);
+    cluster.exit_notice(leader, SECRET);
+    cluster.run(15 * SECOND);
+    let records = cluster.directory().failovers().iter().map(|record| (record.stall, seconds(record)));
     assert_eq!(records.collect::<Vec<_>>(), [(false, 4)]);
 }

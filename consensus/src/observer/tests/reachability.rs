@@ -5,96 +5,97 @@ use std::time::Duration;
 use quorate_proto::control::{LeaseVerdict, Role};
 use quorate_proto::ids::NodeId;
 
-use super::harness::{hello, World};
+use super::harness::{hello, TestCluster};
 use super::{group, led_by};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
 #[test]
 fn a_leader_that_data_nodes_do_not_reach_passes_its_leadership_on_before_any_lease_ends() {
-    let mut world = World::serving(3);
-    let apart = world.leader().expect("one leads");
-    world.unreachable.insert(apart);
-    let since = world.now;
-    world.until("another leader", |w| w.leader().is_some_and(|leader| leader != apart));
+    let mut cluster = TestCluster::serving(3);
+    let apart = cluster.leader().expect("one leads");
+    cluster.unreachable.insert(apart);
+    let since = cluster.now;
+    cluster.run_until("another leader", |w| w.leader().is_some_and(|leader| leader != apart));
     // A lease is renewed when it is 5 s old, and serves for 7.75 s.
-    assert!(world.now.since(since) <= MS(2_250), "took {:?}", world.now.since(since));
-    let lease = world.cores[&apart].timing().lease;
-    world.run(lease * 3);
-    assert_ne!(world.leader(), Some(apart), "it does not take it back");
-    assert!(world.permits(since).is_empty(), "no partition noticed");
-    let verdicts = world.verdicts(since);
+    assert!(cluster.now.since(since) <= MS(2_250), "took {:?}", cluster.now.since(since));
+    let lease = cluster.cores[&apart].timing().lease;
+    cluster.run(lease * 3);
+    assert_ne!(cluster.leader(), Some(apart), "it does not take it back");
+    assert!(cluster.permits(since).is_empty(), "no partition noticed");
+    let verdicts = cluster.verdicts(since);
     assert!(verdicts.len() > 20 && verdicts.iter().all(|(_, verdict)| *verdict == LeaseVerdict::Granted));
 }
 
 /// Case 23. Only the leader registers a process.
 #[test]
 fn data_nodes_that_all_start_again_out_of_the_leaders_reach_get_another_one() {
-    let mut world = World::serving(3);
-    let apart = world.leader().expect("one leads");
-    let nodes: Vec<NodeId> = world.nodes.keys().copied().collect();
-    let before = world.nodes.clone();
-    nodes.iter().for_each(|node| world.silence(*node, true));
-    world.run(MS(5_000));
-    world.unreachable.insert(apart);
-    let since = world.now;
+    let mut cluster = TestCluster::serving(3);
+    let apart = cluster.leader().expect("one leads");
+    let nodes: Vec<NodeId> = cluster.nodes.keys().copied().collect();
+    let before = cluster.nodes.clone();
+    nodes.iter().for_each(|node| cluster.disconnect(*node, true));
+    cluster.run(MS(5_000));
+    cluster.unreachable.insert(apart);
+    let since = cluster.now;
     for node in &nodes {
-        let again = world.nodes.get_mut(node).expect("there");
+        let again = cluster.nodes.get_mut(node).expect("there");
         (again.hello, again.reports) = (hello(node.get(), 2), before[node].reports.clone());
         for report in again.reports.values_mut() {
             (report.role, report.leader, report.serving) = (Role::Follower, None, false);
         }
-        world.connect(*node);
+        cluster.connect(*node);
     }
-    world.run(MS(1_500));
-    assert_eq!(world.leader(), Some(apart), "a process may reach one observer a little before the other");
-    world.until("another leader", |w| w.leader().is_some_and(|leader| leader != apart));
-    assert!(world.now.since(since) <= MS(2_500), "took {:?}", world.now.since(since));
-    world.until("leaders", |w| w.nodes.values().flat_map(|n| n.reports.values()).filter(|r| r.serving).count() == 3);
-    assert!(world.now.since(since) <= MS(4_000), "took {:?}", world.now.since(since));
+    cluster.run(MS(1_500));
+    assert_eq!(cluster.leader(), Some(apart), "a process may reach one observer a little before the other");
+    cluster.run_until("another leader", |w| w.leader().is_some_and(|leader| leader != apart));
+    assert!(cluster.now.since(since) <= MS(2_500), "took {:?}", cluster.now.since(since));
+    cluster
+        .run_until("leaders", |w| w.nodes.values().flat_map(|n| n.reports.values()).filter(|r| r.serving).count() == 3);
+    assert!(cluster.now.since(since) <= MS(4_000), "took {:?}", cluster.now.since(since));
 }
 
 #[test]
 fn data_nodes_that_nobody_hears_move_no_observer_out_of_office() {
-    let mut world = World::serving(3);
-    let leader = world.leader();
-    let nodes: Vec<NodeId> = world.nodes.keys().copied().collect();
+    let mut cluster = TestCluster::serving(3);
+    let leader = cluster.leader();
+    let nodes: Vec<NodeId> = cluster.nodes.keys().copied().collect();
     for (place, node) in nodes.into_iter().enumerate() {
-        world.silence(node, place % 2 == 0);
-        world.run(MS(200));
-        assert_eq!(world.leader(), leader);
+        cluster.disconnect(node, place % 2 == 0);
+        cluster.run(MS(200));
+        assert_eq!(cluster.leader(), leader);
     }
     for _ in 0..100 {
-        world.run(MS(100));
-        assert_eq!(world.leader(), leader);
+        cluster.run(MS(100));
+        assert_eq!(cluster.leader(), leader);
     }
 }
 
 #[test]
 fn of_two_observers_out_of_reach_neither_hands_over_to_the_other() {
-    let mut world = World::serving(3);
-    let first = world.leader().expect("one leads");
-    let others: Vec<NodeId> = world.cores.keys().copied().filter(|node| *node != first).collect();
-    world.unreachable.extend([first, others[0]]);
-    world.until("the one within reach", |w| w.leader() == Some(others[1]));
-    world.run(MS(10_000));
-    assert_eq!(world.leader(), Some(others[1]));
+    let mut cluster = TestCluster::serving(3);
+    let first = cluster.leader().expect("one leads");
+    let others: Vec<NodeId> = cluster.cores.keys().copied().filter(|node| *node != first).collect();
+    cluster.unreachable.extend([first, others[0]]);
+    cluster.run_until("the one within reach", |w| w.leader() == Some(others[1]));
+    cluster.run(MS(10_000));
+    assert_eq!(cluster.leader(), Some(others[1]));
 }
 
 #[test]
 fn a_leader_that_its_followers_do_not_hear_is_replaced_also_if_they_were_started_again_meanwhile() {
-    let mut world = World::serving(1);
-    let old = led_by(&world, group());
-    world.run(MS(2_000));
-    let since = world.now;
-    let followers: Vec<NodeId> = world.nodes.keys().copied().filter(|node| *node != old).collect();
+    let mut cluster = TestCluster::serving(1);
+    let old = led_by(&cluster, group());
+    cluster.run(MS(2_000));
+    let since = cluster.now;
+    let followers: Vec<NodeId> = cluster.nodes.keys().copied().filter(|node| *node != old).collect();
     for node in followers {
-        let reports = &mut world.nodes.get_mut(&node).expect("there").reports;
+        let reports = &mut cluster.nodes.get_mut(&node).expect("there").reports;
         if let Some(report) = reports.get_mut(&group()) {
             (report.leader, report.leader_silent) = (None, true);
-            world.beat(node);
+            cluster.send_heartbeat(node);
         }
     }
-    world.until("another leader", |w| led_by(w, group()) != old);
-    assert!(world.now.since(since) <= MS(500), "took {:?}", world.now.since(since));
+    cluster.run_until("another leader", |w| led_by(w, group()) != old);
+    assert!(cluster.now.since(since) <= MS(500), "took {:?}", cluster.now.since(since));
 }

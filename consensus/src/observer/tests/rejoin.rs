@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_proto::control::Memory;
+use quorate_proto::control::LogIntegrity;
 use quorate_proto::ids::{NodeId, OperationId};
 
-use super::harness::World;
+use super::harness::TestCluster;
 use super::MS;
 
 const A: NodeId = NodeId(101);
@@ -14,234 +14,234 @@ const B: NodeId = NodeId(102);
 const C: NodeId = NodeId(103);
 
 /// A topic that a majority committed.
-fn topic(world: &mut World, name: &str) {
-    let operation = OperationId(1_000 + u128::from(world.ticket().get()));
-    let ticket = world.create_topic(name, 1, operation);
-    world.until("the topic", |w| w.admin.contains_key(&ticket));
-    assert!(world.admin[&ticket].is_ok(), "{name}: {:?}", world.admin[&ticket]);
+fn topic(cluster: &mut TestCluster, name: &str) {
+    let operation = OperationId(1_000 + u128::from(cluster.ticket().get()));
+    let ticket = cluster.create_topic(name, 1, operation);
+    cluster.run_until("the topic", |w| w.admin.contains_key(&ticket));
+    assert!(cluster.admin[&ticket].is_ok(), "{name}: {:?}", cluster.admin[&ticket]);
 }
 
-fn knows(world: &World, observer: NodeId, name: &str) -> bool {
-    world.cores[&observer].directory().topic_named(name).is_some()
+fn has_topic(cluster: &TestCluster, observer: NodeId, name: &str) -> bool {
+    cluster.cores[&observer].directory().topic_by_name(name).is_some()
 }
 
-fn reconnect(world: &mut World) {
+fn reconnect(cluster: &mut TestCluster) {
     for node in 1..=3 {
-        world.connect(NodeId(node));
+        cluster.connect(NodeId(node));
     }
 }
 
 /// A leads, B missed the last topic and is cut off, C has it.
-fn only_two_have_it(snapshots: u64) -> World {
-    let mut world = World::with_snapshots(snapshots);
-    world.start(1);
+fn only_two_have_it(snapshots: u64) -> TestCluster {
+    let mut cluster = TestCluster::with_snapshots(snapshots);
+    cluster.start(1);
     // Observers' lives with disks from the first write on.
-    let leader = world.leader().expect("leads");
+    let leader = cluster.leader().expect("leads");
     for other in [A, B, C].into_iter().filter(|other| *other != leader && *other != B) {
-        world.cut.insert((B, other));
+        cluster.cut_links.insert((B, other));
     }
     if leader == B {
-        world.kill(B.get());
-        world.until("another leader", |w| w.leader().is_some());
-        world.start_observer(B.get(), Memory::Sound);
-        world.cut.clear();
-        world.run(MS(500));
+        cluster.kill(B.get());
+        cluster.run_until("another leader", |w| w.leader().is_some());
+        cluster.start_observer(B.get(), LogIntegrity::Intact);
+        cluster.cut_links.clear();
+        cluster.run(MS(500));
     }
-    world.cut = [(A, B), (B, C)].into();
-    world.until("A and C go on", |w| w.leader().is_some_and(|leader| leader != B));
-    world.run(MS(2_000));
-    reconnect(&mut world);
-    topic(&mut world, "default/precious");
-    world.run(MS(300));
-    assert!(knows(&world, A, "default/precious") && knows(&world, C, "default/precious"));
-    assert!(!knows(&world, B, "default/precious"));
-    world
+    cluster.cut_links = [(A, B), (B, C)].into();
+    cluster.run_until("A and C go on", |w| w.leader().is_some_and(|leader| leader != B));
+    cluster.run(MS(2_000));
+    reconnect(&mut cluster);
+    topic(&mut cluster, "default/precious");
+    cluster.run(MS(300));
+    assert!(has_topic(&cluster, A, "default/precious") && has_topic(&cluster, C, "default/precious"));
+    assert!(!has_topic(&cluster, B, "default/precious"));
+    cluster
 }
 
 /// A is gone, C lives again with this memory: with B it must not elect. Then A comes back.
-fn nothing_is_lost(mut world: World, memory: Memory) {
-    world.kill(A.get());
-    world.kill(C.get());
-    match memory {
-        Memory::Suspect => world.disks.get_mut(&C).expect("there").cut(6),
-        _ => world.wipe(C.get()),
+fn nothing_is_lost(mut cluster: TestCluster, integrity: LogIntegrity) {
+    cluster.kill(A.get());
+    cluster.kill(C.get());
+    match integrity {
+        LogIntegrity::Suspect => cluster.disks.get_mut(&C).expect("there").truncate(6),
+        _ => cluster.wipe(C.get()),
     }
-    world.cut.clear();
-    world.start_observer(C.get(), memory);
+    cluster.cut_links.clear();
+    cluster.start_observer(C.get(), integrity);
     for _ in 0..1_000 {
-        world.step();
-        world.live_again();
-        assert_eq!(world.leader(), None, "B and C lack what was committed");
+        cluster.step();
+        cluster.restart_requested();
+        assert_eq!(cluster.leader(), None, "B and C lack what was committed");
     }
-    assert!(world.memory.iter().any(|(who, _, text)| *who == C && text.contains("101 has not answered")));
-    world.start_observer(A.get(), Memory::Sound);
-    world.until("A leads", |w| w.leader() == Some(A));
-    world.until("C remembers", World::all_sound);
-    assert!(knows(&world, C, "default/precious"));
+    assert!(cluster.rejoin_reports.iter().any(|(who, _, text)| *who == C && text.contains("101 has not answered")));
+    cluster.start_observer(A.get(), LogIntegrity::Intact);
+    cluster.run_until("A leads", |w| w.leader() == Some(A));
+    cluster.run_until("C remembers", TestCluster::all_logs_intact);
+    assert!(has_topic(&cluster, C, "default/precious"));
     // It votes again, and what it votes for has everything.
-    world.kill(A.get());
-    world.until("B or C leads", |w| w.leader().is_some());
-    let leader = world.leader().expect("leads");
-    assert!(knows(&world, leader, "default/precious"));
+    cluster.kill(A.get());
+    cluster.run_until("B or C leads", |w| w.leader().is_some());
+    let leader = cluster.leader().expect("leads");
+    assert!(has_topic(&cluster, leader, "default/precious"));
 }
 
 #[test]
 fn an_empty_disk_does_not_elect_what_lacks_committed_entries() {
-    nothing_is_lost(only_two_have_it(10_000), Memory::Empty);
+    nothing_is_lost(only_two_have_it(10_000), LogIntegrity::Empty);
 }
 
 #[test]
 fn a_deleted_log_does_not_elect_either() {
-    nothing_is_lost(only_two_have_it(10_000), Memory::Lost);
+    nothing_is_lost(only_two_have_it(10_000), LogIntegrity::Lost);
 }
 
 #[test]
 fn a_log_that_was_cut_back_does_not_elect_either() {
-    nothing_is_lost(only_two_have_it(10_000), Memory::Suspect);
+    nothing_is_lost(only_two_have_it(10_000), LogIntegrity::Suspect);
 }
 
 #[test]
 fn what_is_compacted_comes_as_a_snapshot() {
-    let mut world = only_two_have_it(4);
+    let mut cluster = only_two_have_it(4);
     for n in 0..10 {
-        topic(&mut world, &format!("default/more-{n}"));
+        topic(&mut cluster, &format!("default/more-{n}"));
     }
-    nothing_is_lost(world, Memory::Empty);
+    nothing_is_lost(cluster, LogIntegrity::Empty);
 }
 
 #[test]
 fn an_empty_disk_is_filled_under_the_same_leader_and_votes_again() {
-    let mut world = World::serving(1);
-    let leader = world.leader().expect("leads");
-    let term = world.cores[&leader].term();
+    let mut cluster = TestCluster::serving(1);
+    let leader = cluster.leader().expect("leads");
+    let term = cluster.cores[&leader].term();
     let victim = [A, B, C].into_iter().find(|other| *other != leader).expect("a follower");
-    topic(&mut world, "default/precious");
-    world.kill(victim.get());
-    world.wipe(victim.get());
-    world.run(MS(300));
-    world.start_observer(victim.get(), Memory::Empty);
-    world.until("it is told that it was somebody else", |w| !w.again.is_empty() || w.all_sound());
-    world.live_again();
-    world.until("it remembers", World::all_sound);
-    assert!(knows(&world, victim, "default/precious"));
-    assert_eq!((world.leader(), world.cores[&leader].term()), (Some(leader), term), "no election was needed");
+    topic(&mut cluster, "default/precious");
+    cluster.kill(victim.get());
+    cluster.wipe(victim.get());
+    cluster.run(MS(300));
+    cluster.start_observer(victim.get(), LogIntegrity::Empty);
+    cluster.run_until("it is told that it was somebody else", |w| !w.restarts.is_empty() || w.all_logs_intact());
+    cluster.restart_requested();
+    cluster.run_until("it remembers", TestCluster::all_logs_intact);
+    assert!(has_topic(&cluster, victim, "default/precious"));
+    assert_eq!((cluster.leader(), cluster.cores[&leader].term()), (Some(leader), term), "no election was needed");
     // The others' majority may change now: the third one dies, and leader and newcomer commit.
     let third = [A, B, C].into_iter().find(|other| *other != leader && *other != victim).expect("a third");
-    world.kill(third.get());
-    topic(&mut world, "default/later");
-    world.kill(leader.get());
-    world.start_observer(third.get(), Memory::Sound);
-    world.until("the newcomer leads", |w| w.leader() == Some(victim));
-    assert!(knows(&world, victim, "default/later"));
+    cluster.kill(third.get());
+    topic(&mut cluster, "default/later");
+    cluster.kill(leader.get());
+    cluster.start_observer(third.get(), LogIntegrity::Intact);
+    cluster.run_until("the newcomer leads", |w| w.leader() == Some(victim));
+    assert!(has_topic(&cluster, victim, "default/later"));
 }
 
 #[test]
 fn a_new_disk_whose_incarnation_is_too_low_begins_another_life() {
-    let mut world = World::serving(1);
-    let leader = world.leader().expect("leads");
+    let mut cluster = TestCluster::serving(1);
+    let leader = cluster.leader().expect("leads");
     let victim = [A, B, C].into_iter().find(|other| *other != leader).expect("a follower");
     for _ in 0..3 {
-        world.kill(victim.get());
-        world.start_observer(victim.get(), Memory::Sound);
-        world.run(MS(300));
+        cluster.kill(victim.get());
+        cluster.start_observer(victim.get(), LogIntegrity::Intact);
+        cluster.run(MS(300));
     }
-    let before = world.disks[&victim].incarnation;
-    world.kill(victim.get());
-    world.wipe(victim.get());
-    world.start_observer(victim.get(), Memory::Empty);
-    world.until("it is told so", |w| !w.again.is_empty());
-    assert_eq!(world.again[0].1.get(), before);
-    world.live_again();
-    assert!(world.disks[&victim].incarnation > before);
-    world.until("it remembers", World::all_sound);
+    let before = cluster.disks[&victim].incarnation;
+    cluster.kill(victim.get());
+    cluster.wipe(victim.get());
+    cluster.start_observer(victim.get(), LogIntegrity::Empty);
+    cluster.run_until("it is told so", |w| !w.restarts.is_empty());
+    assert_eq!(cluster.restarts[0].1.get(), before);
+    cluster.restart_requested();
+    assert!(cluster.disks[&victim].incarnation > before);
+    cluster.run_until("it remembers", TestCluster::all_logs_intact);
 }
 
 #[test]
 fn a_new_cluster_begins_when_all_are_there_and_not_before() {
-    let mut world = World::new();
-    world.cores.clear();
+    let mut cluster = TestCluster::new();
+    cluster.cores.clear();
     for observer in [101, 102, 103] {
-        world.wipe(observer);
-        world.disks.get_mut(&NodeId(observer)).expect("there").id = observer.into();
+        cluster.wipe(observer);
+        cluster.disks.get_mut(&NodeId(observer)).expect("there").id = observer.into();
     }
-    world.start_observer(101, Memory::Empty);
-    world.start_observer(102, Memory::Empty);
-    world.run(Duration::from_secs(5));
-    assert_eq!(world.leader(), None, "the third may have a directory");
-    world.start_observer(103, Memory::Empty);
-    let began = world.now;
-    world.until("a leader", |w| w.leader().is_some() && w.all_sound());
-    assert!(world.now.since(began) < MS(1_500), "took {:?}", world.now.since(began));
+    cluster.start_observer(101, LogIntegrity::Empty);
+    cluster.start_observer(102, LogIntegrity::Empty);
+    cluster.run(Duration::from_secs(5));
+    assert_eq!(cluster.leader(), None, "the third may have a directory");
+    cluster.start_observer(103, LogIntegrity::Empty);
+    let began = cluster.now;
+    cluster.run_until("a leader", |w| w.leader().is_some() && w.all_logs_intact());
+    assert!(cluster.now.since(began) < MS(1_500), "took {:?}", cluster.now.since(began));
 }
 
 #[test]
 fn one_that_died_while_the_cluster_began_finds_its_way() {
     for after in (0..1_000).step_by(10) {
-        let mut world = World::new();
-        world.cores.clear();
+        let mut cluster = TestCluster::new();
+        cluster.cores.clear();
         for observer in [101, 102, 103] {
-            world.wipe(observer);
-            world.disks.get_mut(&NodeId(observer)).expect("there").id = observer.into();
-            world.start_observer(observer, Memory::Empty);
+            cluster.wipe(observer);
+            cluster.disks.get_mut(&NodeId(observer)).expect("there").id = observer.into();
+            cluster.start_observer(observer, LogIntegrity::Empty);
         }
-        world.run(MS(after));
+        cluster.run(MS(after));
         let victim = [101, 102, 103][usize::try_from(after / 10).expect("small") % 3];
-        let memory = world.cores[&NodeId(victim)].memory();
-        world.kill(victim);
-        world.run(MS(after % 170));
-        world.start_observer(victim, memory);
-        world.until("a leader", |w| w.leader().is_some() && w.all_sound());
+        let integrity = cluster.cores[&NodeId(victim)].log_integrity();
+        cluster.kill(victim);
+        cluster.run(MS(after % 170));
+        cluster.start_observer(victim, integrity);
+        cluster.run_until("a leader", |w| w.leader().is_some() && w.all_logs_intact());
     }
 }
 
 #[test]
 fn when_all_logs_are_suspect_and_all_of_them_there_the_longest_leads() {
-    let mut world = only_two_have_it(10_000);
+    let mut cluster = only_two_have_it(10_000);
     for observer in [A, B, C] {
-        world.kill(observer.get());
+        cluster.kill(observer.get());
     }
-    world.cut.clear();
-    world.disks.get_mut(&A).expect("there").cut(1);
-    world.disks.get_mut(&C).expect("there").cut(3);
+    cluster.cut_links.clear();
+    cluster.disks.get_mut(&A).expect("there").truncate(1);
+    cluster.disks.get_mut(&C).expect("there").truncate(3);
     for observer in [B, C] {
-        world.start_observer(observer.get(), Memory::Suspect);
+        cluster.start_observer(observer.get(), LogIntegrity::Suspect);
     }
-    world.run(Duration::from_secs(5));
-    assert_eq!(world.leader(), None, "two of three suspect logs prove nothing");
-    world.start_observer(A.get(), Memory::Suspect);
-    world.until("the longest leads", |w| w.leader() == Some(A));
-    world.until("all remember", World::all_sound);
+    cluster.run(Duration::from_secs(5));
+    assert_eq!(cluster.leader(), None, "two of three suspect logs prove nothing");
+    cluster.start_observer(A.get(), LogIntegrity::Suspect);
+    cluster.run_until("the longest leads", |w| w.leader() == Some(A));
+    cluster.run_until("all remember", TestCluster::all_logs_intact);
 }
 
 #[test]
 fn two_that_forgot_everything_need_an_operator() {
-    let mut world = World::serving(1);
-    world.run(MS(300));
+    let mut cluster = TestCluster::serving(1);
+    cluster.run(MS(300));
     for observer in [B, C] {
-        world.kill(observer.get());
-        world.wipe(observer.get());
+        cluster.kill(observer.get());
+        cluster.wipe(observer.get());
     }
     for observer in [B, C] {
-        world.start_observer(observer.get(), Memory::Empty);
+        cluster.start_observer(observer.get(), LogIntegrity::Empty);
     }
     for _ in 0..1_500 {
-        world.step();
-        world.live_again();
-        let electors: BTreeSet<NodeId> = world.leader().into_iter().collect();
+        cluster.step();
+        cluster.restart_requested();
+        let electors: BTreeSet<NodeId> = cluster.leader().into_iter().collect();
         assert!(electors.is_subset(&[A].into()), "nobody is elected by those who forgot");
     }
     assert!(
-        world.cores[&B].waits_for(world.now).contains("observers-rebuild.md"),
+        cluster.cores[&B].rejoin_waits_for(cluster.now).contains("observers-rebuild.md"),
         "{}",
-        world.cores[&B].waits_for(world.now)
+        cluster.cores[&B].rejoin_waits_for(cluster.now)
     );
 }
 
 /// A generator for the random runs.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: u64) -> u64 {
+impl Rng {
+    fn below(&mut self, sides: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % sides
     }
@@ -251,62 +251,66 @@ impl Dice {
 #[test]
 fn random_lives_lose_nothing() {
     for seed in 0..60 {
-        let mut dice = Dice(seed);
-        let mut world = World::with_snapshots(if seed % 2 == 0 { 10_000 } else { 8 });
-        world.start(1);
+        let mut dice = Rng(seed);
+        let mut cluster = TestCluster::with_snapshots(if seed % 2 == 0 { 10_000 } else { 8 });
+        cluster.start(1);
         let mut committed: Vec<String> = Vec::new();
         for round in 0..12_u128 {
-            let victim = 101 + dice.roll(3);
-            let sound = world.all_sound();
-            match dice.roll(4) {
+            let victim = 101 + dice.below(3);
+            let sound = cluster.all_logs_intact();
+            match dice.below(4) {
                 0 => {
-                    let other = 101 + dice.roll(3);
-                    world.cut.insert((NodeId(victim), NodeId(other)));
+                    let other = 101 + dice.below(3);
+                    cluster.cut_links.insert((NodeId(victim), NodeId(other)));
                 }
-                1 => world.cut.clear(),
-                fault if world.cores.contains_key(&NodeId(victim)) => {
-                    let before = world.cores[&NodeId(victim)].memory();
-                    world.kill(victim);
-                    world.run(MS(dice.roll(1_500)));
-                    let memory = match (fault, sound) {
+                1 => cluster.cut_links.clear(),
+                fault if cluster.cores.contains_key(&NodeId(victim)) => {
+                    let before = cluster.cores[&NodeId(victim)].log_integrity();
+                    cluster.kill(victim);
+                    cluster.run(MS(dice.below(1_500)));
+                    let integrity = match (fault, sound) {
                         (2, true) => {
-                            world.wipe(victim);
-                            Memory::Empty
+                            cluster.wipe(victim);
+                            LogIntegrity::Empty
                         }
                         (3, true) => {
-                            let entries = usize::try_from(dice.roll(6)).expect("small");
-                            world.disks.get_mut(&NodeId(victim)).expect("there").cut(entries);
-                            Memory::Suspect
+                            let entries = usize::try_from(dice.below(6)).expect("small");
+                            cluster.disks.get_mut(&NodeId(victim)).expect("there").truncate(entries);
+                            LogIntegrity::Suspect
                         }
                         _ => before,
                     };
-                    world.start_observer(victim, memory);
+                    cluster.start_observer(victim, integrity);
                 }
                 _ => {}
             }
-            for _ in 0..dice.roll(150) {
-                world.step();
-                world.live_again();
+            for _ in 0..dice.below(150) {
+                cluster.step();
+                cluster.restart_requested();
             }
-            reconnect(&mut world);
-            if world.leader().is_some() {
+            reconnect(&mut cluster);
+            if cluster.leader().is_some() {
                 let name = format!("default/t-{round}");
-                let ticket = world.create_topic(&name, 1, OperationId(round));
-                world.run(MS(200));
-                if world.admin.get(&ticket).is_some_and(Result::is_ok) {
+                let ticket = cluster.create_topic(&name, 1, OperationId(round));
+                cluster.run(MS(200));
+                if cluster.admin.get(&ticket).is_some_and(Result::is_ok) {
                     committed.push(name);
                 }
             }
         }
-        world.cut.clear();
+        cluster.cut_links.clear();
         for _ in 0..1_500 {
-            world.step();
-            world.live_again();
+            cluster.step();
+            cluster.restart_requested();
         }
-        assert!(world.leader().is_some() && world.all_sound(), "seed {seed}: {:?}", world.memory.last());
+        assert!(
+            cluster.leader().is_some() && cluster.all_logs_intact(),
+            "seed {seed}: {:?}",
+            cluster.rejoin_reports.last()
+        );
         for name in &committed {
             for observer in [A, B, C] {
-                assert!(knows(&world, observer, name), "seed {seed}: {} lost {name}", observer.get());
+                assert!(has_topic(&cluster, observer, name), "seed {seed}: {} lost {name}", observer.get());
             }
         }
         assert!(!committed.is_empty(), "seed {seed}: nothing was committed");

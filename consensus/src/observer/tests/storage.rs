@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_proto::control::{Memory, ObserverInfo};
+use quorate_proto::control::{LogIntegrity, ObserverInfo};
 use quorate_proto::ids::{DiskId, Incarnation, LogIndex, NodeId};
 use raft::eraftpb::{Entry, HardState};
 
-use super::harness::{World, CLUSTER};
-use crate::effect::{PersistWrite, Restored};
+use super::harness::{TestCluster, CLUSTER};
+use crate::effect::{PersistWrite, RecoveredLog};
 use crate::observer::{ObserverConfig, ObserverCore};
-use crate::replica::{restored, META_KEY};
+use crate::replica::{recover_log, META_KEY};
 
 /// What an observer's disk holds. Every write is flushed.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +43,7 @@ impl Disk {
     }
 
     /// Its last entries were never there.
-    pub fn cut(&mut self, entries: usize) {
+    pub fn truncate(&mut self, entries: usize) {
         for _ in 0..entries {
             self.entries.pop_last();
         }
@@ -53,14 +53,14 @@ impl Disk {
         }
     }
 
-    fn restored(&self) -> Option<Restored> {
+    fn restored(&self) -> Option<RecoveredLog> {
         let meta = self.puts.get(META_KEY)?;
         let entries = self.entries.values().cloned().collect();
-        Some(restored(meta, self.hard_state.clone(), entries).expect("a log that was written so"))
+        Some(recover_log(meta, self.hard_state.clone(), entries).expect("a log that was written so"))
     }
 }
 
-impl World {
+impl TestCluster {
     /// An observer's process is gone; its disk stays.
     pub fn kill(&mut self, observer: u64) {
         self.cores.remove(&NodeId(observer));
@@ -73,7 +73,7 @@ impl World {
     }
 
     /// An observer starts on its disk, which is worth this.
-    pub fn start_observer(&mut self, observer: u64, memory: Memory) {
+    pub fn start_observer(&mut self, observer: u64, integrity: LogIntegrity) {
         let node = NodeId(observer);
         let disk = self.disks.entry(node).or_default();
         disk.incarnation += 1;
@@ -81,7 +81,7 @@ impl World {
         let info = ObserverInfo { node, incarnation, ..ObserverInfo::default() };
         let members = vec![NodeId(101), NodeId(102), NodeId(103)];
         let mut cfg = ObserverConfig::new(CLUSTER, info, members, observer * 7 + disk.incarnation);
-        (cfg.memory, cfg.disk, cfg.snapshot_entries) = (memory, DiskId(disk.id), self.snapshot_entries);
+        (cfg.log_integrity, cfg.disk, cfg.snapshot_entries) = (integrity, DiskId(disk.id), self.snapshot_entries);
         let found = disk.restored();
         let start = found.as_ref().map_or(LogIndex(5), |found| found.compacted.0);
         let last = found.as_ref().and_then(|found| found.entries.last()).map_or(start, |entry| LogIndex(entry.index));
@@ -92,19 +92,19 @@ impl World {
     }
 
     /// Observers that ask for it live again, with a greater incarnation.
-    pub fn live_again(&mut self) {
-        for (node, above, forgot) in std::mem::take(&mut self.again) {
+    pub fn restart_requested(&mut self) {
+        for (node, above, suspect_reason) in std::mem::take(&mut self.restarts) {
             let disk = self.disks.entry(node).or_default();
             disk.incarnation = disk.incarnation.max(above.get());
-            let memory = match self.cores.get(&node).map_or(Memory::Sound, ObserverCore::memory) {
-                Memory::Sound if forgot.is_some() => Memory::Suspect,
-                memory => memory,
+            let integrity = match self.cores.get(&node).map_or(LogIntegrity::Intact, ObserverCore::log_integrity) {
+                LogIntegrity::Intact if suspect_reason.is_some() => LogIntegrity::Suspect,
+                integrity => integrity,
             };
-            self.start_observer(node.get(), memory);
+            self.start_observer(node.get(), integrity);
         }
     }
 
-    pub fn all_sound(&self) -> bool {
-        self.cores.len() == 3 && self.cores.values().all(|core| core.memory() == Memory::Sound)
+    pub fn all_logs_intact(&self) -> bool {
+        self.cores.len() == 3 && self.cores.values().all(|core| core.log_integrity() == LogIntegrity::Intact)
     }
 }

@@ -49,7 +49,7 @@ impl ClusterClock {
     /// Cluster time, if a majority of the clocks is within the clock-jump threshold of it.
     pub fn agreed(&self, now: BootTime, observers: usize) -> Option<LogTime> {
         let time = self.read(now);
-        (self.readings(now).filter(|reading| !reading.is_leap_from(time)).count() * 2 > observers).then_some(time)
+        (self.readings(now).filter(|reading| !reading.is_clock_jump_from(time)).count() * 2 > observers).then_some(time)
     }
 
     /// The current reading of the clock of `observer`.

@@ -46,14 +46,20 @@ impl SteadyTime {
 
     /// Follows the wall clocks unless they jumped. `accepted` is the time of the last acceptance by an operator.
     /// Returns the value to save for the next start, if it changed.
-    pub fn advance(&mut self, walls: &ClusterClock, accepted: LogTime, now: BootTime) -> Option<(LogTime, BootTime)> {
+    pub fn advance(
+        &mut self,
+        wall_clocks: &ClusterClock,
+        accepted: LogTime,
+        now: BootTime,
+    ) -> Option<(LogTime, BootTime)> {
         let (own, agreed) = (self.clocks.reading_of(self.me, now), self.clocks.agreed(now, self.observers));
         // Prefer the own estimate, because those of the others are always slightly stale.
-        let own = own.filter(|own| !agreed.is_some_and(|agreed| own.is_leap_from(agreed)));
+        let own = own.filter(|own| !agreed.is_some_and(|agreed| own.is_clock_jump_from(agreed)));
         // After a reboot, one peer's estimate suffices. A false alarm costs less than a missed jump.
         let steady = own.or(Some(self.clocks.read(now)).filter(|median| *median != LogTime::ZERO));
-        let accepted = Some(walls.published(now, self.observers)).filter(|wall| wall.is_just_after(accepted));
-        let wall = walls.agreed(now, self.observers).filter(|wall| !steady.is_some_and(|s| wall.is_leap_from(s)));
+        let accepted = Some(wall_clocks.published(now, self.observers)).filter(|wall| wall.is_just_after(accepted));
+        let wall =
+            wall_clocks.agreed(now, self.observers).filter(|wall| !steady.is_some_and(|s| wall.is_clock_jump_from(s)));
         let time = accepted.or(wall).or(steady)?;
         self.clocks.observe(self.me, time, now);
         let saved = self.saved.map(|(saved, at)| saved.after(now.since(at)));
@@ -88,7 +94,7 @@ mod tests {
     struct Cluster {
         now: BootTime,
         /// By how many seconds each wall clock is wrong.
-        off: [i64; 3],
+        offsets_s: [i64; 3],
         accepted: LogTime,
         observers: [(ClusterClock, SteadyTime); 3],
     }
@@ -97,22 +103,22 @@ mod tests {
         fn new() -> Self {
             let now = BootTime(5_000_000_000);
             let observers = ALL.map(|n| (ClusterClock::default(), SteadyTime::new(NodeId(n as u64), 3, None, now)));
-            let mut cluster = Self { now, off: [0; 3], accepted: LogTime::ZERO, observers };
+            let mut cluster = Self { now, offsets_s: [0; 3], accepted: LogTime::ZERO, observers };
             cluster.gossip(&ALL);
             cluster
         }
 
-        fn time(&self, off: i64) -> LogTime {
-            LogTime((20_000 * DAY + off) * 1_000_000).after(self.now.since(BootTime::ZERO))
+        fn time(&self, offset_s: i64) -> LogTime {
+            LogTime((20_000 * DAY + offset_s) * 1_000_000).after(self.now.since(BootTime::ZERO))
         }
 
         /// Runs a few gossip rounds among the observers in `up`.
         fn gossip(&mut self, up: &[usize]) {
             for from in up.repeat(3) {
-                let (wall, now) = (self.time(self.off[from]), self.now);
-                let (walls, steady) = &mut self.observers[from];
-                walls.observe(NodeId(from as u64), wall, now);
-                steady.advance(walls, self.accepted, now);
+                let (wall, now) = (self.time(self.offsets_s[from]), self.now);
+                let (wall_clocks, steady) = &mut self.observers[from];
+                wall_clocks.observe(NodeId(from as u64), wall, now);
+                steady.advance(wall_clocks, self.accepted, now);
                 let own = steady.own(now);
                 for to in up {
                     self.observers[*to].0.observe(NodeId(from as u64), wall, now);
@@ -134,38 +140,38 @@ mod tests {
     #[test]
     fn it_follows_steps_that_are_no_leap_and_stays_behind_others_until_they_are_accepted() {
         let mut cluster = Cluster::new();
-        for (off, steady) in [(240, 240), (480, 480), (DAY, 480), (-DAY, 480), (500, 500), (8 * DAY, 500)] {
-            cluster.off = [off; 3];
+        for (offset_s, steady) in [(240, 240), (480, 480), (DAY, 480), (-DAY, 480), (500, 500), (8 * DAY, 500)] {
+            cluster.offsets_s = [offset_s; 3];
             cluster.gossip(&ALL);
-            assert_eq!(cluster.published(), [cluster.time(steady); 3], "{off}");
+            assert_eq!(cluster.published(), [cluster.time(steady); 3], "{offset_s}");
         }
         cluster.accepted = cluster.time(8 * DAY);
         cluster.gossip(&ALL);
         assert_eq!(cluster.published(), [cluster.time(8 * DAY); 3]);
-        cluster.off = [0; 3];
+        cluster.offsets_s = [0; 3];
         cluster.gossip(&ALL);
         assert_eq!(cluster.published(), [cluster.time(8 * DAY); 3], "the next leap is another one");
     }
 
     #[test]
     fn clocks_that_are_set_while_every_observer_is_down_are_told_from_a_day_off() {
-        for off in [0, 8 * DAY, -DAY] {
+        for offset_s in [0, 8 * DAY, -DAY] {
             let mut cluster = Cluster::new();
             cluster.now += Duration::from_secs(2 * 86_400);
-            cluster.off = [off; 3];
+            cluster.offsets_s = [offset_s; 3];
             for n in ALL {
                 cluster.start(n, false);
             }
-            assert_eq!(cluster.published(), [cluster.time(0); 3], "{off}: before anybody was heard");
+            assert_eq!(cluster.published(), [cluster.time(0); 3], "{offset_s}: before anybody was heard");
             cluster.gossip(&ALL);
-            assert_eq!(cluster.published(), [cluster.time(0); 3], "{off}");
+            assert_eq!(cluster.published(), [cluster.time(0); 3], "{offset_s}");
         }
     }
 
     #[test]
     fn hosts_that_boot_one_after_the_other_learn_of_a_leap_from_the_rest() {
         let mut cluster = Cluster::new();
-        cluster.off = [DAY; 3];
+        cluster.offsets_s = [DAY; 3];
         for n in ALL {
             cluster.start(n, true);
             cluster.gossip(&[n, (n + 1) % 3]);
@@ -177,7 +183,7 @@ mod tests {
     #[test]
     fn one_that_missed_the_acceptance_raises_no_alarm_and_is_overruled() {
         let mut cluster = Cluster::new();
-        cluster.off = [DAY; 3];
+        cluster.offsets_s = [DAY; 3];
         cluster.gossip(&ALL);
         cluster.accepted = cluster.time(DAY);
         cluster.gossip(&[0, 1]);
@@ -192,7 +198,7 @@ mod tests {
     #[test]
     fn one_wild_clock_is_never_taken_for_it() {
         let mut cluster = Cluster::new();
-        cluster.off = [-DAY, 0, 0];
+        cluster.offsets_s = [-DAY, 0, 0];
         for n in ALL {
             cluster.start(n, true);
         }

@@ -8,7 +8,7 @@ use quorate_proto::varint;
 
 /// The keys that one entry added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Age {
+pub(super) struct RunInfo {
     pub(super) index: LogIndex,
     pub(super) log_time: LogTime,
     pub(super) keys: u32,
@@ -16,19 +16,19 @@ pub(super) struct Age {
 
 /// Runs in log order, each as three varints: index delta, log time delta, number of keys.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Ages {
+pub(super) struct RunLog {
     bytes: Vec<u8>,
     last: (LogIndex, LogTime),
 }
 
 /// A position between two runs.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Reading {
+pub(super) struct RunCursor {
     at: usize,
     last: (LogIndex, LogTime),
 }
 
-impl Ages {
+impl RunLog {
     /// The inverse of [`Self::bytes`].
     pub(super) fn from_bytes(bytes: Vec<u8>) -> Self {
         Self { bytes, last: Default::default() }
@@ -39,7 +39,7 @@ impl Ages {
     }
 
     /// Appends a run. Log time never decreases (W5), and indexes increase.
-    pub(super) fn push(&mut self, age: Age) {
+    pub(super) fn push(&mut self, age: RunInfo) {
         let (index, time) = self.last;
         varint::put(&mut self.bytes, age.index.0.wrapping_sub(index.0));
         varint::put(&mut self.bytes, age.log_time.0.wrapping_sub(time.0).cast_unsigned());
@@ -48,13 +48,13 @@ impl Ages {
     }
 
     /// Reads the run at the cursor and advances the cursor.
-    pub(super) fn next(&self, reading: &mut Reading) -> Option<Age> {
-        let mut at = reading.at;
-        let index = LogIndex(reading.last.0 .0.wrapping_add(varint::get(&self.bytes, &mut at)?));
-        let log_time = LogTime(reading.last.1 .0.wrapping_add(varint::get(&self.bytes, &mut at)?.cast_signed()));
+    pub(super) fn next(&self, cursor: &mut RunCursor) -> Option<RunInfo> {
+        let mut at = cursor.at;
+        let index = LogIndex(cursor.last.0 .0.wrapping_add(varint::get(&self.bytes, &mut at)?));
+        let log_time = LogTime(cursor.last.1 .0.wrapping_add(varint::get(&self.bytes, &mut at)?.cast_signed()));
         let keys = u32::try_from(varint::get(&self.bytes, &mut at)?).ok()?;
-        *reading = Reading { at, last: (index, log_time) };
-        Some(Age { index, log_time, keys })
+        *cursor = RunCursor { at, last: (index, log_time) };
+        Some(RunInfo { index, log_time, keys })
     }
 }
 
@@ -64,21 +64,21 @@ mod tests {
 
     #[test]
     fn runs_are_read_as_they_were_added_in_a_few_bytes_each() {
-        let run = |n: u64| Age {
+        let run = |n: u64| RunInfo {
             index: LogIndex(1_000 + n + n / 7),
             log_time: LogTime(1_700_000_000_000_000 + i64::try_from(n * 8_700).unwrap()),
             keys: 1 + u32::try_from(n % 3 * 1_000).unwrap(),
         };
-        let mut ages = Ages::default();
+        let mut ages = RunLog::default();
         (0..1_000).for_each(|n| ages.push(run(n)));
         assert!(ages.bytes().len() < 5 * 1_000 + 10, "{}", ages.bytes().len());
-        let again = Ages::from_bytes(ages.bytes().to_vec());
-        let mut reading = Reading::default();
+        let decoded = RunLog::from_bytes(ages.bytes().to_vec());
+        let mut cursor = RunCursor::default();
         for n in 0..1_000 {
-            assert_eq!(again.next(&mut reading), Some(run(n)));
+            assert_eq!(decoded.next(&mut cursor), Some(run(n)));
         }
-        assert_eq!(again.next(&mut reading), None);
+        assert_eq!(decoded.next(&mut cursor), None);
         ages.push(run(1_000));
-        assert_eq!(ages.next(&mut reading), Some(run(1_000)), "a reader at the end sees what comes later");
+        assert_eq!(ages.next(&mut cursor), Some(run(1_000)), "a reader at the end sees what comes later");
     }
 }

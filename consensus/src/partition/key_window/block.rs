@@ -10,18 +10,18 @@ use quorate_proto::ids::{LogIndex, Offset};
 use quorate_proto::internal::KeyBlock as StoredName;
 use quorate_proto::key_run::{KeyItem, KeyRun};
 
-use super::ages::{Age, Ages};
-use super::table::{spread, KeyTable, Link};
+use super::ages::{RunInfo, RunLog};
+use super::table::{seeded_hash, KeyTable, Link};
 
 /// Average number of keys per bucket.
-const BUCKET: usize = 16;
+const KEYS_PER_BUCKET: usize = 16;
 /// Version of [`KeyBlock::to_bytes`].
 const VERSION: u32 = 1;
 const HEADER: usize = 56;
 /// Bytes of an [`IndexedKey`].
 const KEY_LEN: usize = 36;
-const HASHED_AT_ONCE: usize = 1_024;
-const SORTED_APART: usize = 256;
+const HASH_CHUNK_KEYS: usize = 1_024;
+const SORT_PARTITIONS: usize = 256;
 
 /// Identifies a block: all keys that a range of entries added. It depends only on the log, so it is the same on every
 /// replica and after a rebuild.
@@ -43,11 +43,11 @@ pub struct BlockId(pub u64);
 
 /// The location of a key in the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyPlace {
+pub struct KeyLocation {
     /// Its block.
     pub block: BlockId,
     /// Its slot in the block.
-    pub at: u32,
+    pub slot: u32,
 }
 
 /// A key as stored in the index.
@@ -80,8 +80,8 @@ impl IndexedKey {
         let bytes: &[u8; KEY_LEN] = bytes.try_into().ok()?;
         let item = KeyItem {
             key: KeyHash(u128::from_le_bytes(bytes[..16].try_into().ok()?)),
-            payload: PayloadHash(word(bytes, 16)?),
-            offset: Offset(word(bytes, 24)?),
+            payload: PayloadHash(read_u64(bytes, 16)?),
+            offset: Offset(read_u64(bytes, 24)?),
         };
         Some(Self { item, number: u32::from_le_bytes(bytes[32..].try_into().ok()?) })
     }
@@ -104,8 +104,8 @@ impl SortedKeys {
     }
 
     /// The encoded keys in chunks of `keys` keys. The last chunk may be shorter.
-    pub fn pieces(&self, keys: usize) -> impl Iterator<Item = &[u8]> {
-        self.0.chunks(keys).map(|piece| piece.as_flattened())
+    pub fn chunks(&self, keys: usize) -> impl Iterator<Item = &[u8]> {
+        self.0.chunks(keys).map(|chunk| chunk.as_flattened())
     }
 
     /// The number of keys.
@@ -115,7 +115,7 @@ impl SortedKeys {
     }
 }
 
-fn word(bytes: &[u8], at: usize) -> Option<u64> {
+fn read_u64(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?))
 }
 
@@ -129,7 +129,7 @@ pub struct KeyBlock {
     /// 24 bits of each key's hash, by slot.
     high: Vec<u16>,
     low: Vec<u8>,
-    pub(super) ages: Ages,
+    pub(super) ages: RunLog,
 }
 
 impl std::fmt::Debug for KeyBlock {
@@ -141,9 +141,9 @@ impl std::fmt::Debug for KeyBlock {
 impl KeyBlock {
     /// Sorts the keys of a table for the index. This is too slow for the thread that owns the state machine.
     #[must_use]
-    pub fn of(table: &KeyTable) -> (Self, SortedKeys) {
+    pub fn from_table(table: &KeyTable) -> (Self, SortedKeys) {
         let keys = sorted(table);
-        let buckets = keys.len().div_ceil(BUCKET);
+        let buckets = keys.len().div_ceil(KEYS_PER_BUCKET);
         let mut block = Self {
             name: name_of(table),
             seed: table.seed,
@@ -152,11 +152,11 @@ impl KeyBlock {
             low: Vec::with_capacity(keys.len()),
             ages: table.ages.clone(),
         };
-        for (place, key) in (1..).zip(&keys) {
-            let hash = spread(key_of(key), table.seed);
+        for (location, key) in (1..).zip(&keys) {
+            let hash = seeded_hash(key_of(key), table.seed);
             block.high.push((hash >> 8) as u16);
             block.low.push(hash as u8);
-            block.ends[bucket(hash, buckets)] = place;
+            block.ends[bucket(hash, buckets)] = location;
         }
         // A bucket without keys ends where the one before ends.
         for at in 1..buckets {
@@ -168,13 +168,13 @@ impl KeyBlock {
     /// Rebuilds the block `name` from key runs, ignoring those of other entries. `None` if the runs hold different
     /// keys.
     #[must_use]
-    pub fn again(name: &BlockName, runs: impl IntoIterator<Item = KeyRun>, seed: u64) -> Option<(Self, SortedKeys)> {
+    pub fn rebuild(name: &BlockName, runs: impl IntoIterator<Item = KeyRun>, seed: u64) -> Option<(Self, SortedKeys)> {
         let mut table = KeyTable::new(seed, 0);
         let own = |run: &KeyRun| name.from <= run.index && run.index <= name.through;
         for run in runs.into_iter().filter(own) {
             table.push_run(&run);
         }
-        (name_of(&table) == *name).then(|| Self::of(&table))
+        (name_of(&table) == *name).then(|| Self::from_table(&table))
     }
 
     /// The block's identity.
@@ -190,20 +190,20 @@ impl KeyBlock {
     }
 
     /// The locations at which `key` may be.
-    pub(super) fn places(&self, key: KeyHash) -> impl Iterator<Item = KeyPlace> + '_ {
-        let hash = spread(key, self.seed);
+    pub(super) fn candidate_locations(&self, key: KeyHash) -> impl Iterator<Item = KeyLocation> + '_ {
+        let hash = seeded_hash(key, self.seed);
         let at = bucket(hash, self.ends.len());
         let from = at.checked_sub(1).map_or(0, |before| self.ends[before]) as usize;
         let to = self.ends[at] as usize;
         let (high, low) = ((hash >> 8) as u16, hash as u8);
         let same = move |at: &usize| self.high[*at] == high && self.low[*at] == low;
-        (from..to).filter(same).map(|at| KeyPlace { block: self.name.id, at: at as u32 })
+        (from..to).filter(same).map(|at| KeyLocation { block: self.name.id, slot: at as u32 })
     }
 
     /// True if `key` may be at this location. If not, data read from there does not belong to this block.
     #[must_use]
-    pub fn may_hold(&self, place: KeyPlace, key: KeyHash) -> bool {
-        self.places(key).any(|own| own == place)
+    pub fn may_hold(&self, location: KeyLocation, key: KeyHash) -> bool {
+        self.candidate_locations(key).any(|own| own == location)
     }
 
     /// Encodes the summary. It is stored in the index and loaded at the next start.
@@ -229,7 +229,7 @@ impl KeyBlock {
     /// The inverse of [`Self::to_bytes`]. `None` if the bytes are damaged or of another version.
     #[must_use]
     pub fn from_bytes(mut bytes: Vec<u8>) -> Option<Self> {
-        let sum = word(&bytes, HEADER - 8)?;
+        let sum = read_u64(&bytes, HEADER - 8)?;
         bytes[HEADER - 8..HEADER].fill(0);
         let version = u32::from_le_bytes(bytes[..4].try_into().ok()?);
         if version != VERSION || hash_of(&bytes) != sum {
@@ -238,12 +238,12 @@ impl KeyBlock {
         let keys = u32::from_le_bytes(bytes[4..8].try_into().ok()?);
         let name = BlockName {
             keys,
-            from: LogIndex(word(&bytes, 8)?),
-            through: LogIndex(word(&bytes, 16)?),
-            id: BlockId(word(&bytes, 24)?),
+            from: LogIndex(read_u64(&bytes, 8)?),
+            through: LogIndex(read_u64(&bytes, 16)?),
+            id: BlockId(read_u64(&bytes, 24)?),
         };
-        let (seed, ages) = (word(&bytes, 32)?, usize::try_from(word(&bytes, 40)?).ok()?);
-        let (keys, buckets) = (keys as usize, (keys as usize).div_ceil(BUCKET));
+        let (seed, ages) = (read_u64(&bytes, 32)?, usize::try_from(read_u64(&bytes, 40)?).ok()?);
+        let (keys, buckets) = (keys as usize, (keys as usize).div_ceil(KEYS_PER_BUCKET));
         let (ends, rest) = bytes[HEADER..].split_at_checked(buckets * 4)?;
         let (high, rest) = rest.split_at_checked(keys * 2)?;
         let (low, rest) = rest.split_at_checked(keys)?;
@@ -253,7 +253,7 @@ impl KeyBlock {
             ends: ends.chunks_exact(4).map(|end| u32::from_le_bytes([end[0], end[1], end[2], end[3]])).collect(),
             high: high.chunks_exact(2).map(|high| u16::from_le_bytes([high[0], high[1]])).collect(),
             low: low.to_vec(),
-            ages: Ages::from_bytes(rest.to_vec()),
+            ages: RunLog::from_bytes(rest.to_vec()),
         })
     }
 }
@@ -261,13 +261,13 @@ impl KeyBlock {
 /// The keys of a table in hash order. They are first partitioned by the top bits, so that each part is sorted within
 /// the CPU cache.
 fn sorted(table: &KeyTable) -> Vec<[u8; KEY_LEN]> {
-    let part_of = |key: KeyHash| bucket(spread(key, table.seed), SORTED_APART);
-    let mut starts = [0_usize; SORTED_APART + 1];
+    let part_of = |key: KeyHash| bucket(seeded_hash(key, table.seed), SORT_PARTITIONS);
+    let mut starts = [0_usize; SORT_PARTITIONS + 1];
     table.items().for_each(|item| starts[part_of(item.key) + 1] += 1);
     for part in 1..starts.len() {
         starts[part] += starts[part - 1];
     }
-    let mut keys = vec![[0; KEY_LEN]; starts[SORTED_APART]];
+    let mut keys = vec![[0; KEY_LEN]; starts[SORT_PARTITIONS]];
     for (number, item) in (0..).zip(table.items()) {
         let next = &mut starts[part_of(item.key)];
         keys[*next] = IndexedKey { item: *item, number }.to_bytes();
@@ -275,7 +275,7 @@ fn sorted(table: &KeyTable) -> Vec<[u8; KEY_LEN]> {
     }
     // Each start now points to the end of its part.
     let mut from = 0;
-    for end in &starts[..SORTED_APART] {
+    for end in &starts[..SORT_PARTITIONS] {
         sort_part(&mut keys[from..*end], table.seed);
         from = *end;
     }
@@ -286,8 +286,8 @@ fn sorted(table: &KeyTable) -> Vec<[u8; KEY_LEN]> {
 /// next bits leaves few keys to compare.
 fn sort_part(keys: &mut [[u8; KEY_LEN]], seed: u64) {
     let slots = 4 * keys.len();
-    let slot_of = |hash: u64| bucket(hash.wrapping_mul(SORTED_APART as u64), slots);
-    let hashes: Vec<u64> = keys.iter().map(|key| spread(key_of(key), seed)).collect();
+    let slot_of = |hash: u64| bucket(hash.wrapping_mul(SORT_PARTITIONS as u64), slots);
+    let hashes: Vec<u64> = keys.iter().map(|key| seeded_hash(key_of(key), seed)).collect();
     let mut starts = vec![0_u32; slots];
     hashes.iter().for_each(|hash| starts[slot_of(*hash)] += 1);
     let mut before = 0;
@@ -321,29 +321,29 @@ fn name_of(table: &KeyTable) -> BlockName {
     let mut hasher = blake3::Hasher::new();
     hasher.update(table.ages.bytes());
     // Hash in large chunks, which is several times faster.
-    let mut piece = Vec::with_capacity(HASHED_AT_ONCE * KEY_LEN);
+    let mut chunk = Vec::with_capacity(HASH_CHUNK_KEYS * KEY_LEN);
     for (count, item) in (1..).zip(table.items()) {
-        piece.extend_from_slice(&IndexedKey { item: *item, number: 0 }.to_bytes());
-        if count % HASHED_AT_ONCE == 0 {
-            hasher.update(&piece);
-            piece.clear();
+        chunk.extend_from_slice(&IndexedKey { item: *item, number: 0 }.to_bytes());
+        if count % HASH_CHUNK_KEYS == 0 {
+            hasher.update(&chunk);
+            chunk.clear();
         }
     }
-    hasher.update(&piece);
+    hasher.update(&chunk);
     BlockName {
         from: table.from,
         through: table.through,
         keys: table.count(),
-        id: BlockId(first_word(&hasher.finalize())),
+        id: BlockId(first_u64(&hasher.finalize())),
     }
 }
 
 fn hash_of(bytes: &[u8]) -> u64 {
-    first_word(&blake3::hash(bytes))
+    first_u64(&blake3::hash(bytes))
 }
 
-fn first_word(hash: &blake3::Hash) -> u64 {
-    word(hash.as_bytes(), 0).expect("a hash has 32 bytes")
+fn first_u64(hash: &blake3::Hash) -> u64 {
+    read_u64(hash.as_bytes(), 0).expect("a hash has 32 bytes")
 }
 
 impl KeyTable {
@@ -351,7 +351,7 @@ impl KeyTable {
     pub(super) fn push_run(&mut self, run: &KeyRun) {
         run.items().for_each(|item| self.insert(&item, Link::default()));
         let keys = u32::try_from(run.count()).expect("a run has fewer keys");
-        self.close_run(Age { index: run.index, log_time: run.log_time, keys });
+        self.close_run(RunInfo { index: run.index, log_time: run.log_time, keys });
     }
 }
 
@@ -383,7 +383,7 @@ mod tests {
             }
             let mut expected: Vec<_> =
                 (0..).zip(table.items()).map(|(number, &item)| IndexedKey { item, number }).collect();
-            expected.sort_by_key(|key| spread(key.item.key, 7));
+            expected.sort_by_key(|key| seeded_hash(key.item.key, 7));
             assert!(sorted(&table).into_iter().eq(expected.iter().map(IndexedKey::to_bytes)), "{count}");
         }
     }

@@ -33,11 +33,11 @@ use quorate_proto::key_run::{KeyItem, KeyRun, VOID};
 use quorate_proto::limits::KEY_WINDOW;
 use quorate_proto::time::LogTime;
 
-use super::expiry::Ageing;
+use super::expiry::ExpiryClock;
 use super::PartitionLimits;
-use ages::{Age, Ages, Reading};
-pub use block::{BlockId, BlockName, IndexedKey, KeyBlock, KeyPlace, SortedKeys};
-use filter::Seen;
+use ages::{RunCursor, RunInfo, RunLog};
+pub use block::{BlockId, BlockName, IndexedKey, KeyBlock, KeyLocation, SortedKeys};
+use filter::KeyFilter;
 pub use table::KeyTable;
 use table::Link;
 
@@ -46,7 +46,7 @@ const TABLE_KEYS: usize = 1 << 19;
 
 /// The state of a key in the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KnownKey {
+pub enum WindowKey {
     /// A record with this key is committed.
     Committed {
         /// The record's offset.
@@ -58,7 +58,7 @@ pub enum KnownKey {
     Void,
 }
 
-impl From<&KeyItem> for KnownKey {
+impl From<&KeyItem> for WindowKey {
     fn from(item: &KeyItem) -> Self {
         match item.offset {
             VOID => Self::Void,
@@ -68,11 +68,11 @@ impl From<&KeyItem> for KnownKey {
 }
 
 /// The results of reads from the key index.
-pub type KeysFound = BTreeMap<KeyPlace, IndexedKey>;
+pub type KeyIndexResults = BTreeMap<KeyLocation, IndexedKey>;
 
 /// The keys of one entry or query that are in the window but not in memory.
 #[derive(Clone, Debug, Default)]
-pub struct OldKeys(BTreeMap<KeyHash, KeyItem>);
+pub struct SpilledKeys(BTreeMap<KeyHash, KeyItem>);
 
 /// The keys of consecutive entries.
 #[derive(Clone, Debug)]
@@ -82,7 +82,7 @@ enum Part {
 }
 
 impl Part {
-    fn ages(&self) -> &Ages {
+    fn ages(&self) -> &RunLog {
         match self {
             Self::Indexed(block) => &block.ages,
             Self::Memory(table) => &table.ages,
@@ -92,8 +92,8 @@ impl Part {
 
 /// The oldest run that still has a key in the window.
 #[derive(Clone, Copy, Debug)]
-struct Oldest {
-    age: Age,
+struct OldestRun {
+    age: RunInfo,
     /// Number after its last key.
     end: u64,
 }
@@ -107,17 +107,17 @@ pub(super) struct KeyWindow {
     parts: VecDeque<(u64, Part)>,
     recent: KeyTable,
     /// Covers all keys in memory and those spilled from it, but not the blocks that the window was restored from.
-    seen: Seen,
-    oldest: Option<Oldest>,
+    filter: KeyFilter,
+    oldest: Option<OldestRun>,
     /// The position after the oldest run, in the first part.
-    reading: Reading,
+    cursor: RunCursor,
     /// Log time of the newest evicted key.
     evicted_through: LogTime,
 }
 
 /// The window's fields in a checkpoint.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Kept {
+pub(super) struct SavedWindow {
     pub(super) count: u64,
     /// The number of keys ever applied.
     pub(super) applied: u64,
@@ -126,18 +126,18 @@ pub(super) struct Kept {
 
 impl KeyWindow {
     pub(super) fn new(seed: u64) -> Self {
-        Self::starting(seed, 0, LogTime::ZERO)
+        Self::starting_at(seed, 0, LogTime::ZERO)
     }
 
-    fn starting(seed: u64, first: u64, evicted_through: LogTime) -> Self {
+    fn starting_at(seed: u64, first: u64, evicted_through: LogTime) -> Self {
         Self {
             seed,
             first,
             parts: VecDeque::new(),
             recent: KeyTable::new(seed, first),
-            seen: Seen::starting(seed, first, 0),
+            filter: KeyFilter::starting_at(seed, first, 0),
             oldest: None,
-            reading: Reading::default(),
+            cursor: RunCursor::default(),
             evicted_through,
         }
     }
@@ -166,27 +166,28 @@ impl KeyWindow {
     }
 
     fn in_memory(&self, key: KeyHash) -> Option<&KeyItem> {
-        self.seen.search(key, |among, chain| self.follow(chain, key, among.start.max(self.first)..among.end))
+        self.filter
+            .search(key, |numbers, chain| self.search_chain(chain, key, numbers.start.max(self.first)..numbers.end))
     }
 
     /// Searches a hash chain for `key`, among the in-memory keys with these numbers.
     #[cold]
-    fn follow(&self, mut link: Link, key: KeyHash, among: Range<u64>) -> Option<&KeyItem> {
+    fn search_chain(&self, mut link: Link, key: KeyHash, numbers: Range<u64>) -> Option<&KeyItem> {
         let mut number = self.next();
         loop {
-            number = link.before(number).filter(|number| *number >= among.start)?;
-            let older = || self.tables().find_map(|table| table.numbered(number));
-            let (item, earlier) = self.recent.numbered(number).or_else(older)?;
-            if number < among.end && item.key == key {
+            number = link.before(number).filter(|number| *number >= numbers.start)?;
+            let older = || self.tables().find_map(|table| table.get(number));
+            let (item, earlier) = self.recent.get(number).or_else(older)?;
+            if number < numbers.end && item.key == key {
                 return Some(item);
             }
             link = earlier;
         }
     }
 
-    /// Looks a key up. `old` must hold the result of [`Self::recall`] for it.
-    pub(super) fn get(&self, key: KeyHash, old: &OldKeys) -> Option<KnownKey> {
-        self.in_memory(key).or_else(|| old.0.get(&key)).map(KnownKey::from)
+    /// Looks a key up. `old` must hold the result of [`Self::lookup_indexed`] for it.
+    pub(super) fn get(&self, key: KeyHash, old: &SpilledKeys) -> Option<WindowKey> {
+        self.in_memory(key).or_else(|| old.0.get(&key)).map(WindowKey::from)
     }
 
     /// True if some keys are only in the index.
@@ -196,16 +197,24 @@ impl KeyWindow {
 
     /// Adds `key` to `old` if the results in `found` show it in the index. Appends the locations that must still be
     /// read to the last argument.
-    pub(super) fn recall(&self, key: KeyHash, found: &KeysFound, old: &mut OldKeys, asks: &mut Vec<KeyPlace>) {
-        let before = asks.len();
-        let mut ask = |among: Range<u64>| {
-            let blocks = self.blocks().take_while(|(first, _)| *first < among.end);
-            for (first, block) in blocks.filter(|(first, block)| first + u64::from(block.name().keys) > among.start) {
-                for place in block.places(key) {
-                    match found.get(&place) {
-                        None if !asks[before..].contains(&place) => asks.push(place),
-                        Some(there) if there.item.key == key && first + u64::from(there.number) >= self.first => {
-                            old.0.insert(key, there.item);
+    pub(super) fn lookup_indexed(
+        &self,
+        key: KeyHash,
+        found: &KeyIndexResults,
+        old: &mut SpilledKeys,
+        lookups: &mut Vec<KeyLocation>,
+    ) {
+        let before = lookups.len();
+        let mut lookup = |numbers: Range<u64>| {
+            let blocks = self.blocks().take_while(|(first, _)| *first < numbers.end);
+            for (first, block) in blocks.filter(|(first, block)| first + u64::from(block.name().keys) > numbers.start) {
+                for location in block.candidate_locations(key) {
+                    match found.get(&location) {
+                        None if !lookups[before..].contains(&location) => lookups.push(location),
+                        Some(indexed_key)
+                            if indexed_key.item.key == key && first + u64::from(indexed_key.number) >= self.first =>
+                        {
+                            old.0.insert(key, indexed_key.item);
                         }
                         _ => {}
                     }
@@ -213,32 +222,32 @@ impl KeyWindow {
             }
         };
         // The filters do not cover the restored blocks.
-        ask(0..self.seen.from());
-        self.seen.search(key, |among, _| {
-            ask(among);
+        lookup(0..self.filter.from());
+        self.filter.search(key, |numbers, _| {
+            lookup(numbers);
             None::<()>
         });
-        if asks.len() > before && self.in_memory(key).is_some() {
+        if lookups.len() > before && self.in_memory(key).is_some() {
             // The key is in memory, so any older copy has been evicted.
-            asks.truncate(before);
+            lookups.truncate(before);
         }
     }
 
     /// Prefetches the filter buckets of these keys.
-    pub(super) fn touch(&self, keys: &[KeyHash]) {
-        self.seen.touch(keys);
+    pub(super) fn prefetch(&self, keys: &[KeyHash]) {
+        self.filter.prefetch(keys);
     }
 
     /// Inserts a key that is not in the window. Its entry must be finished with [`Self::push_run`].
     pub(super) fn insert(&mut self, item: &KeyItem) {
-        let link = self.seen.insert(item.key, self.next());
+        let link = self.filter.insert(item.key, self.next());
         self.recent.insert(item, link);
     }
 
     /// Removes the last `count` keys of the unfinished entry.
-    pub(super) fn take_back(&mut self, count: usize) {
-        self.seen.take_back(count);
-        self.recent.take_back(count);
+    pub(super) fn roll_back(&mut self, count: usize) {
+        self.filter.roll_back(count);
+        self.recent.roll_back(count);
     }
 
     /// Finishes an entry that inserted `keys` keys.
@@ -247,39 +256,39 @@ impl KeyWindow {
             return;
         }
         let keys = u32::try_from(keys).expect("an entry has fewer keys");
-        self.recent.close_run(Age { index, log_time, keys });
-        self.seen.close(self.first, &mut self.recent);
+        self.recent.close_run(RunInfo { index, log_time, keys });
+        self.filter.close(self.first, &mut self.recent);
         if self.oldest.is_none() {
             self.advance();
         }
-        self.close_at(TABLE_KEYS);
+        self.seal_at(TABLE_KEYS);
     }
 
-    fn close_at(&mut self, keys: usize) {
+    fn seal_at(&mut self, keys: usize) {
         if self.recent.len() < keys.max(1) {
             return;
         }
         let next = KeyTable::new(self.seed, self.next());
         let mut recent = std::mem::replace(&mut self.recent, next);
-        if let (true, Some(Oldest { age, end })) = (self.parts.is_empty(), self.oldest) {
+        if let (true, Some(OldestRun { age, end })) = (self.parts.is_empty(), self.oldest) {
             // Earlier key runs may be deleted already, and the block could not be rebuilt without them.
-            recent.begin_at(age, end - u64::from(age.keys), &mut self.reading);
+            recent.begin_at(age, end - u64::from(age.keys), &mut self.cursor);
         }
         self.parts.push_back((recent.start(), Part::Memory(Arc::new(recent))));
     }
 
     /// Evicts expired and excess keys. The result depends only on the applied keys and the expiry clock.
-    pub(super) fn evict(&mut self, ageing: &Ageing, limits: &PartitionLimits) {
-        while let Some(Oldest { age, end }) = self.oldest {
-            let aged = ageing.since(age.log_time).after(KEY_WINDOW) < ageing.now;
-            let surplus = if aged { self.len().saturating_sub(limits.keys_min) } else { 0 };
-            let surplus = surplus.max(self.len().saturating_sub(limits.keys_max)) as u64;
-            if surplus == 0 {
+    pub(super) fn evict(&mut self, expiry: &ExpiryClock, limits: &PartitionLimits) {
+        while let Some(OldestRun { age, end }) = self.oldest {
+            let is_expired = expiry.age_origin(age.log_time).after(KEY_WINDOW) < expiry.now;
+            let excess = if is_expired { self.len().saturating_sub(limits.keys_min) } else { 0 };
+            let excess = excess.max(self.len().saturating_sub(limits.keys_max)) as u64;
+            if excess == 0 {
                 return;
             }
-            self.first = end.min(self.first + surplus);
-            self.seen.forget_before(self.first);
-            self.evicted_through = self.evicted_through.max(ageing.made_by(age.log_time));
+            self.first = end.min(self.first + excess);
+            self.filter.evict_before(self.first);
+            self.evicted_through = self.evicted_through.max(expiry.latest_creation(age.log_time));
             if self.first == end {
                 self.advance();
             }
@@ -294,19 +303,19 @@ impl KeyWindow {
                 None => (self.recent.first, &self.recent.ages),
             };
             let before = self.oldest.map_or(start, |oldest| oldest.end);
-            match ages.next(&mut self.reading) {
+            match ages.next(&mut self.cursor) {
                 Some(age) => {
                     let end = before + u64::from(age.keys);
-                    self.oldest = Some(Oldest { age, end });
+                    self.oldest = Some(OldestRun { age, end });
                     if end > self.first {
                         return;
                     }
                 }
-                None if self.parts.pop_front().is_some() => self.reading = Reading::default(),
+                None if self.parts.pop_front().is_some() => self.cursor = RunCursor::default(),
                 None => {
                     // All keys are evicted, so free their memory.
                     self.recent = KeyTable::new(self.seed, self.next());
-                    (self.oldest, self.reading) = (None, Reading::default());
+                    (self.oldest, self.cursor) = (None, RunCursor::default());
                     return;
                 }
             }
@@ -314,19 +323,19 @@ impl KeyWindow {
     }
 
     /// True if a key created at this time may have been applied and evicted.
-    pub(super) fn may_have_forgotten(&self, made: LogTime) -> bool {
-        made <= self.evicted_through
+    pub(super) fn may_have_evicted(&self, created_at: LogTime) -> bool {
+        created_at <= self.evicted_through
     }
 
     /// True if a key created at this time is older than the window guarantees, or older than what it still holds.
-    pub(super) fn is_beyond(&self, made: LogTime, ageing: &Ageing) -> bool {
-        ageing.since(made).after(KEY_WINDOW) < ageing.now || self.may_have_forgotten(made)
+    pub(super) fn is_too_old(&self, created_at: LogTime, expiry: &ExpiryClock) -> bool {
+        expiry.age_origin(created_at).after(KEY_WINDOW) < expiry.now || self.may_have_evicted(created_at)
     }
 
     /// A clock jump was accepted. Keys evicted during the pause may have been created at any time up to now.
-    pub(super) fn accepted(&mut self, ageing: &Ageing) {
+    pub(super) fn on_jump_accepted(&mut self, expiry: &ExpiryClock) {
         if self.evicted_through > LogTime::ZERO {
-            self.evicted_through = ageing.made_by(self.evicted_through);
+            self.evicted_through = expiry.latest_creation(self.evicted_through);
         }
     }
 
@@ -345,19 +354,19 @@ impl KeyWindow {
     }
 
     /// The number of keys that are fully in memory.
-    pub(super) fn held(&self) -> usize {
+    pub(super) fn in_memory_len(&self) -> usize {
         self.recent.len() + self.tables().map(|table| table.len()).sum::<usize>()
     }
 
     /// The oldest table, to be spilled to the index, if more keys than the limit are in memory. At least half the limit
     /// stays in memory, because most retries come soon.
-    pub(super) fn surplus(&mut self, most: usize) -> Option<Arc<KeyTable>> {
-        self.close_at(most / 2);
-        (self.held() > most).then(|| self.tables().last().cloned()).flatten()
+    pub(super) fn table_to_spill(&mut self, max_keys: usize) -> Option<Arc<KeyTable>> {
+        self.seal_at(max_keys / 2);
+        (self.in_memory_len() > max_keys).then(|| self.tables().last().cloned()).flatten()
     }
 
     /// Replaces a table by its block in the index. Returns false if the window no longer has that table.
-    pub(super) fn indexed(&mut self, block: Arc<KeyBlock>) -> bool {
+    pub(super) fn on_indexed(&mut self, block: Arc<KeyBlock>) -> bool {
         let name = *block.name();
         let blocks = self.blocks().count();
         match self.parts.get_mut(blocks) {
@@ -374,27 +383,28 @@ impl KeyWindow {
     }
 
     /// Parts that are in the index, oldest first.
-    pub(super) fn names(&self) -> impl Iterator<Item = &BlockName> {
+    pub(super) fn block_names(&self) -> impl Iterator<Item = &BlockName> {
         self.blocks().map(|(_, block)| block.name())
     }
 
     /// Restores the window from its blocks and the runs after them. `None` if keys are missing or one occurs twice.
-    pub(super) fn restore(seed: u64, kept: &Kept, blocks: Vec<Arc<KeyBlock>>, runs: &[KeyRun]) -> Option<Self> {
+    pub(super) fn restore(seed: u64, saved: &SavedWindow, blocks: Vec<Arc<KeyBlock>>, runs: &[KeyRun]) -> Option<Self> {
         let covered = blocks.last().map_or(LogIndex::ZERO, |block| block.name().through);
         let runs = &runs[runs.partition_point(|run| run.index <= covered)..];
         let in_runs: u64 = runs.iter().map(|run| run.count() as u64).sum();
         let in_blocks: u64 = blocks.iter().map(|block| u64::from(block.name().keys)).sum();
         // An older version did not count them all.
-        let next = kept.applied.max(in_runs + in_blocks);
-        let first = next.checked_sub(kept.count)?;
+        let next = saved.applied.max(in_runs + in_blocks);
+        let first = next.checked_sub(saved.count)?;
         let mut number = next.checked_sub(in_runs + in_blocks).filter(|start| *start <= first)?;
-        let mut window = Self::starting(seed, first, kept.evicted_through);
+        let mut window = Self::starting_at(seed, first, saved.evicted_through);
         for block in blocks {
             let keys = u64::from(block.name().keys);
             window.parts.push_back((number, Part::Indexed(block)));
             number += keys;
         }
-        (window.recent, window.seen) = (KeyTable::new(seed, number), Seen::starting(seed, number, kept.count as usize));
+        (window.recent, window.filter) =
+            (KeyTable::new(seed, number), KeyFilter::starting_at(seed, number, saved.count as usize));
         for run in runs {
             number += run.count() as u64;
             if number <= first {
@@ -409,7 +419,7 @@ impl KeyWindow {
             }
             window.push_run(run.index, run.log_time, run.count());
         }
-        if window.oldest.is_none() && kept.count > 0 {
+        if window.oldest.is_none() && saved.count > 0 {
             window.advance();
         }
         Some(window)

@@ -13,7 +13,7 @@ pub enum Admission {
     /// Propose it, and track it with [`InFlight::add`].
     Append,
     /// It is a duplicate, and this is the first result. Only the serving leader may send it (W3).
-    Answer(Receipt),
+    Duplicate(Receipt),
     /// Do not propose it.
     Refuse(Refusal),
 }
@@ -57,7 +57,7 @@ impl InFlight {
     }
 
     /// An added batch was applied, or was abandoned before it was proposed.
-    pub fn done(&mut self, header: &BatchHeader) {
+    pub fn remove(&mut self, header: &BatchHeader) {
         if let Some(entry) = self.producers.get_mut(&header.identity.producer) {
             entry.batches -= 1;
             if entry.batches == 0 {

@@ -10,18 +10,20 @@ pub(super) mod in_flight;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_proto::batch::BatchIdentity;
-use quorate_proto::ids::{ProducerEpoch, ProducerId, ProducerRun, Sequence};
-use quorate_proto::limits::{PARTITION_RESULTS, PRODUCER_IDLE, PRODUCER_OUTCOME_RUNS, PRODUCER_RESULTS, PRODUCER_SAFE};
+use quorate_proto::ids::{ProducerEpoch, ProducerId, ProducerSession, Sequence};
+use quorate_proto::limits::{
+    PARTITION_RESULTS, PRODUCER_EXPIRY, PRODUCER_MIN_RETENTION, PRODUCER_OUTCOME_RUNS, PRODUCER_RESULTS,
+};
 use quorate_proto::produced_record::ProducedRecord;
 use quorate_proto::time::LogTime;
 
-use super::expiry::Ageing;
+use super::expiry::ExpiryClock;
 use super::outcome::{BatchRefusal, BatchResult};
 use crate::policy::{Policy, Rule};
 
 /// The state of a producer in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KnownProducer {
+pub struct ProducerInfo {
     /// The ID of its latest session.
     pub id: ProducerId,
     /// The epoch of that session.
@@ -35,44 +37,53 @@ pub struct KnownProducer {
 /// One producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Producer {
-    pub(super) run: ProducerRun,
+    pub(super) session: ProducerSession,
     pub(super) epoch: ProducerEpoch,
     /// The first sequence seen in this epoch (I5).
-    pub(super) floor: Sequence,
-    pub(super) next: Sequence,
+    pub(super) first_sequence: Sequence,
+    pub(super) next_sequence: Sequence,
     pub(super) last_use: LogTime,
     /// Newest last.
     pub(super) results: VecDeque<BatchResult>,
     /// Kept across sessions and epochs.
     pub(super) newest: Option<ProducedRecord>,
     /// The number of outcome ranges in `results`.
-    fate_runs: usize,
+    outcome_ranges: usize,
 }
 
 impl Producer {
-    pub(super) fn new(run: ProducerRun, epoch: ProducerEpoch, floor: Sequence, last_use: LogTime) -> Self {
-        Self { run, epoch, floor, next: floor, last_use, results: VecDeque::new(), newest: None, fate_runs: 0 }
+    pub(super) fn new(session: ProducerSession, epoch: ProducerEpoch, floor: Sequence, last_use: LogTime) -> Self {
+        Self {
+            session,
+            epoch,
+            first_sequence: floor,
+            next_sequence: floor,
+            last_use,
+            results: VecDeque::new(),
+            newest: None,
+            outcome_ranges: 0,
+        }
     }
 
     /// The value by which batches are fenced.
-    fn standing(&self) -> (ProducerRun, ProducerEpoch) {
-        (self.run, self.epoch)
+    fn fencing_token(&self) -> (ProducerSession, ProducerEpoch) {
+        (self.session, self.epoch)
     }
 
     /// The memory that its results use, counted in results.
     fn weight(&self) -> usize {
-        self.results.len() + self.fate_runs
+        self.results.len() + self.outcome_ranges
     }
 
     /// Adds a result, and drops the oldest ones beyond the limits.
-    pub(super) fn remember(&mut self, result: BatchResult) {
-        self.fate_runs += result.fates.len();
+    pub(super) fn push_result(&mut self, result: BatchResult) {
+        self.outcome_ranges += result.outcomes.len();
         self.results.push_back(result);
         while self.results.len() > PRODUCER_RESULTS
-            || (self.fate_runs > PRODUCER_OUTCOME_RUNS && self.results.len() > 1)
+            || (self.outcome_ranges > PRODUCER_OUTCOME_RUNS && self.results.len() > 1)
         {
             if let Some(oldest) = self.results.pop_front() {
-                self.fate_runs -= oldest.fates.len();
+                self.outcome_ranges -= oldest.outcomes.len();
             }
         }
     }
@@ -80,7 +91,7 @@ impl Producer {
 
 /// The result of the sequence check (I3–I5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict<'a> {
+pub(super) enum SequenceCheck<'a> {
     /// The batch is the next in sequence.
     Accept,
     /// The batch was applied before. `None` if its result has been dropped.
@@ -89,120 +100,131 @@ pub(super) enum Verdict<'a> {
     Refuse(BatchRefusal),
 }
 
-fn standing(id: &BatchIdentity) -> (ProducerRun, ProducerEpoch) {
-    (id.producer.run(), id.epoch)
+fn fencing_token(id: &BatchIdentity) -> (ProducerSession, ProducerEpoch) {
+    (id.producer.session(), id.epoch)
 }
 
 /// All producers of a partition, keyed by their ID without the session.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Producers {
-    known: BTreeMap<ProducerId, Producer>,
+    by_id: BTreeMap<ProducerId, Producer>,
     /// Least recently used first.
     by_use: BTreeSet<(LogTime, ProducerId)>,
     /// The memory that all results use, counted in results.
     weight: usize,
     /// The latest activity of any evicted producer.
-    pub(super) forgotten: LogTime,
+    pub(super) evicted_through: LogTime,
 }
 
 impl Producers {
     /// An empty table. The argument is the latest activity of any evicted producer.
-    pub(super) fn after(forgotten: LogTime) -> Self {
-        Self { forgotten, ..Self::default() }
+    pub(super) fn with_evicted_through(evicted_through: LogTime) -> Self {
+        Self { evicted_through, ..Self::default() }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.known.len()
+        self.by_id.len()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (ProducerId, &Producer)> {
-        self.known.iter().map(|(id, producer)| (id.in_run(producer.run), producer))
+        self.by_id.iter().map(|(id, producer)| (id.with_session(producer.session), producer))
     }
 
     /// The state of a producer. `id` may name any of its sessions.
-    pub(super) fn get(&self, id: ProducerId) -> Option<KnownProducer> {
-        let known = self.known.get(&id.any_run())?;
-        Some(KnownProducer { id: id.in_run(known.run), epoch: known.epoch, next: known.next, newest: known.newest })
+    pub(super) fn get(&self, id: ProducerId) -> Option<ProducerInfo> {
+        let tracked = self.by_id.get(&id.without_session())?;
+        Some(ProducerInfo {
+            id: id.with_session(tracked.session),
+            epoch: tracked.epoch,
+            next: tracked.next_sequence,
+            newest: tracked.newest,
+        })
     }
 
     /// Inserts a restored producer. Returns false if it is present already.
     pub(super) fn restore(&mut self, id: ProducerId, producer: Producer) -> bool {
-        let id = id.any_run();
+        let id = id.without_session();
         self.weight += producer.weight();
-        self.by_use.insert((producer.last_use, id)) && self.known.insert(id, producer).is_none()
+        self.by_use.insert((producer.last_use, id)) && self.by_id.insert(id, producer).is_none()
     }
 
     /// True if the batch lies before the applied position, so that its outcome is decided.
     pub(super) fn has_applied(&self, id: &BatchIdentity) -> bool {
-        let decided = |p: &Producer| (p.standing(), p.next) > (standing(id), id.base_sequence);
-        self.known.get(&id.producer.any_run()).is_some_and(decided)
+        let decided = |p: &Producer| (p.fencing_token(), p.next_sequence) > (fencing_token(id), id.base_sequence);
+        self.by_id.get(&id.producer.without_session()).is_some_and(decided)
     }
 
     /// Checks a batch against the applied state. The limit on producers depends on the entry's log time, so
-    /// [`Self::make_room`] checks it later.
-    pub(super) fn judge<P: Policy>(&self, id: &BatchIdentity, count: u32) -> Verdict<'_> {
-        let Some(known) = self.known.get(&id.producer.any_run()) else {
-            return Verdict::Accept;
+    /// [`Self::ensure_capacity`] checks it later.
+    pub(super) fn check_sequence<P: Policy>(&self, id: &BatchIdentity, count: u32) -> SequenceCheck<'_> {
+        let Some(tracked) = self.by_id.get(&id.producer.without_session()) else {
+            return SequenceCheck::Accept;
         };
-        if id.producer.run() < known.run {
-            return match P::keeps(Rule::LaterRunFences) {
-                true => Verdict::Refuse(BatchRefusal::TakenOver),
-                false => Verdict::Accept,
+        if id.producer.session() < tracked.session {
+            return match P::enforces(Rule::NewSessionFences) {
+                true => SequenceCheck::Refuse(BatchRefusal::SessionFenced),
+                false => SequenceCheck::Accept,
             };
         }
-        if standing(id) < known.standing() {
-            return Verdict::Refuse(BatchRefusal::Fenced { newest: known.epoch });
+        if fencing_token(id) < tracked.fencing_token() {
+            return SequenceCheck::Refuse(BatchRefusal::Fenced { newest: tracked.epoch });
         }
-        let expected = if standing(id) == known.standing() { known.next } else { Sequence::ZERO };
+        let expected =
+            if fencing_token(id) == tracked.fencing_token() { tracked.next_sequence } else { Sequence::ZERO };
         if id.base_sequence == expected {
-            return Verdict::Accept;
+            return SequenceCheck::Accept;
         }
-        if id.base_sequence > expected && !P::keeps(Rule::NoSequenceGap) {
-            return Verdict::Accept;
+        if id.base_sequence > expected && !P::enforces(Rule::NoSequenceGap) {
+            return SequenceCheck::Accept;
         }
-        let refused = Verdict::Refuse(BatchRefusal::OutOfSequence { expected });
-        if id.base_sequence > expected || id.base_sequence < known.floor {
+        let refused = SequenceCheck::Refuse(BatchRefusal::OutOfSequence { expected });
+        if id.base_sequence > expected || id.base_sequence < tracked.first_sequence {
             return refused;
         }
         let same = |result: &&BatchResult| result.base == id.base_sequence && result.count == count;
-        if let Some(result) = known.results.iter().rev().find(same) {
-            return Verdict::Duplicate(Some(result));
+        if let Some(result) = tracked.results.iter().rev().find(same) {
+            return SequenceCheck::Duplicate(Some(result));
         }
         // A batch before the remembered results was applied in this epoch. A batch that overlaps them splits the same
         // sequences differently, which a retry never does.
-        match known.results.front() {
+        match tracked.results.front() {
             Some(oldest) if id.end(count) > oldest.base => refused,
-            _ => Verdict::Duplicate(None),
+            _ => SequenceCheck::Duplicate(None),
         }
     }
 
     /// Evicts the producers that have been idle for too long (I5).
-    pub(super) fn expire(&mut self, ageing: &Ageing) {
+    pub(super) fn expire(&mut self, expiry: &ExpiryClock) {
         while let Some((last_use, id)) = self.by_use.first().copied() {
-            if ageing.since(last_use).after(PRODUCER_IDLE) >= ageing.now {
+            if expiry.age_origin(last_use).after(PRODUCER_EXPIRY) >= expiry.now {
                 return;
             }
-            self.forget(last_use, id);
+            self.evict(last_use, id);
         }
     }
 
-    fn forget(&mut self, last_use: LogTime, id: ProducerId) {
+    fn evict(&mut self, last_use: LogTime, id: ProducerId) {
         self.by_use.remove(&(last_use, id));
-        self.weight -= self.known.remove(&id).map_or(0, |producer| producer.weight());
-        self.forgotten = self.forgotten.max(last_use);
+        self.weight -= self.by_id.remove(&id).map_or(0, |producer| producer.weight());
+        self.evicted_through = self.evicted_through.max(last_use);
     }
 
     /// Ensures that `id` can be tracked, evicting the longest idle producer if that is needed and allowed (I5).
-    pub(super) fn make_room(&mut self, id: ProducerId, ageing: &Ageing, max: usize) -> Result<(), BatchRefusal> {
-        if self.known.contains_key(&id.any_run()) {
+    pub(super) fn ensure_capacity(
+        &mut self,
+        id: ProducerId,
+        expiry: &ExpiryClock,
+        max: usize,
+    ) -> Result<(), BatchRefusal> {
+        if self.by_id.contains_key(&id.without_session()) {
             return Ok(());
         }
-        while self.known.len() >= max {
+        while self.by_id.len() >= max {
             match self.by_use.first().copied() {
-                Some((last_use, oldest)) if ageing.since(last_use).after(PRODUCER_SAFE) < ageing.now => {
-                    self.forget(last_use, oldest)
+                Some((last_use, oldest)) if expiry.age_origin(last_use).after(PRODUCER_MIN_RETENTION) < expiry.now => {
+                    self.evict(last_use, oldest)
                 }
-                _ => return Err(BatchRefusal::Quota { producers: self.known.len() }),
+                _ => return Err(BatchRefusal::Quota { producers: self.by_id.len() }),
             }
         }
         Ok(())
@@ -210,19 +232,19 @@ impl Producers {
 
     /// An accepted batch was applied.
     pub(super) fn advance(&mut self, id: &BatchIdentity, result: BatchResult, now: LogTime) {
-        let (key, run) = (id.producer.any_run(), id.producer.run());
-        let producer = self.known.entry(key).or_insert_with(|| {
+        let (key, session) = (id.producer.without_session(), id.producer.session());
+        let producer = self.by_id.entry(key).or_insert_with(|| {
             self.by_use.insert((now, key));
-            Producer::new(run, id.epoch, id.base_sequence, now)
+            Producer::new(session, id.epoch, id.base_sequence, now)
         });
         self.weight -= producer.weight();
-        if standing(id) > producer.standing() {
+        if fencing_token(id) > producer.fencing_token() {
             let (last_use, newest) = (producer.last_use, producer.newest);
-            *producer = Producer { newest, ..Producer::new(run, id.epoch, Sequence::ZERO, last_use) };
+            *producer = Producer { newest, ..Producer::new(session, id.epoch, Sequence::ZERO, last_use) };
         }
-        producer.next = id.end(result.count);
-        producer.newest = result.newest(id).or(producer.newest);
-        producer.remember(result);
+        producer.next_sequence = id.end(result.count);
+        producer.newest = result.newest_record(id).or(producer.newest);
+        producer.push_result(result);
         self.weight += producer.weight();
         if producer.last_use != now {
             self.by_use.remove(&(producer.last_use, key));
@@ -230,19 +252,19 @@ impl Producers {
             producer.last_use = now;
         }
         if self.weight > PARTITION_RESULTS {
-            self.forget_results();
+            self.drop_idle_results();
         }
     }
 
     /// Drops the results of the longest idle producers. Their retries are still detected (I2), but get no offsets.
-    fn forget_results(&mut self) {
+    fn drop_idle_results(&mut self) {
         for (_, id) in &self.by_use {
             if self.weight <= PARTITION_RESULTS / 8 * 7 {
                 return;
             }
-            if let Some(idle) = self.known.get_mut(id) {
+            if let Some(idle) = self.by_id.get_mut(id) {
                 self.weight -= idle.weight();
-                (idle.results, idle.fate_runs) = (VecDeque::new(), 0);
+                (idle.results, idle.outcome_ranges) = (VecDeque::new(), 0);
             }
         }
     }
@@ -253,14 +275,15 @@ mod tests {
     use quorate_proto::ids::{Offset, Term};
 
     use super::*;
-    use crate::partition::outcome::FateRun;
+    use crate::partition::outcome::OutcomeRange;
     use crate::policy::Production;
 
     #[test]
     fn the_results_of_idle_producers_go_before_a_partition_has_too_many() {
         let (mut producers, large) = (Producers::default(), 32_768);
-        let fates: Option<Box<[FateRun]>> = (0..large).map(|at| FateRun::from_parts(at, 1, 1, Offset(9))).collect();
-        let fates = fates.expect("a copy of a record at that offset");
+        let outcomes: Option<Box<[OutcomeRange]>> =
+            (0..large).map(|at| OutcomeRange::from_parts(at, 1, 1, Offset(9))).collect();
+        let outcomes = outcomes.expect("a copy of a record at that offset");
         let identity = |producer| BatchIdentity {
             producer: ProducerId(u128::from(producer) << 64),
             epoch: ProducerEpoch(1),
@@ -275,14 +298,17 @@ mod tests {
                 base_offset: Offset(producer),
                 epoch: Term(1),
                 log_time: now,
-                fates: fates.clone(),
+                outcomes: outcomes.clone(),
             };
             producers.advance(&identity(producer), result, now);
             assert!(producers.weight <= PARTITION_RESULTS);
         }
         assert_eq!(producers.len() as u64, many, "nobody is forgotten");
-        assert_eq!(producers.judge::<Production>(&identity(1), large), Verdict::Duplicate(None));
-        assert!(matches!(producers.judge::<Production>(&identity(many), large), Verdict::Duplicate(Some(_))));
+        assert_eq!(producers.check_sequence::<Production>(&identity(1), large), SequenceCheck::Duplicate(None));
+        assert!(matches!(
+            producers.check_sequence::<Production>(&identity(many), large),
+            SequenceCheck::Duplicate(Some(_))
+        ));
         let weight: usize = producers.iter().map(|(_, producer)| producer.weight()).sum();
         assert_eq!(producers.weight, weight);
     }

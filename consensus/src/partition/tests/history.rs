@@ -16,7 +16,7 @@ pub(super) struct Step {
     records: Vec<(u8, u8, Option<i64>, Option<i64>)>,
     all_or_nothing: bool,
     advance: i64,
-    leapt: bool,
+    clock_jumped: bool,
     accepted: bool,
     joins_entry: bool,
 }
@@ -28,14 +28,14 @@ pub(super) fn any_step() -> impl Strategy<Value = Step> {
     let advance = prop_oneof![6 => 0..SECOND, 2 => 0..HOUR, 1 => 0..9 * 24 * HOUR];
     let flags = (prop::bool::weighted(0.2), prop::bool::weighted(0.03), prop::bool::weighted(0.1), any::<bool>());
     (0u128..5, 0u32..3, shift, prop::collection::vec(record, 1..5), advance, flags).prop_map(
-        |(producer, epoch, shift, records, advance, (all_or_nothing, leapt, accepted, joins_entry))| Step {
+        |(producer, epoch, shift, records, advance, (all_or_nothing, jumped, accepted, joins_entry))| Step {
             producer,
             epoch: if producer == 0 { 0 } else { epoch },
             shift,
             records,
             all_or_nothing,
             advance,
-            leapt,
+            clock_jumped: jumped,
             accepted,
             joins_entry,
         },
@@ -69,7 +69,8 @@ pub(super) fn entries(steps: &[Step]) -> Vec<(EntryTime, Vec<Bytes>)> {
             Some((_, batches)) if step.joins_entry => batches.push(bytes),
             _ => {
                 now += step.advance;
-                let time = EntryTime { log_time: LogTime(now), leapt: step.leapt, accepted: step.accepted };
+                let time =
+                    EntryTime { log_time: LogTime(now), clock_jumped: step.clock_jumped, jump_accepted: step.accepted };
                 out.push((time, vec![bytes]));
             }
         }
@@ -77,8 +78,8 @@ pub(super) fn entries(steps: &[Step]) -> Vec<(EntryTime, Vec<Bytes>)> {
     out
 }
 
-fn run(machine: &mut Partition, entries: &[(EntryTime, Vec<Bytes>)]) -> Vec<Applied> {
-    entries.iter().map(|(time, batches)| apply_at(machine, *time, batches)).collect()
+fn run(state_machine: &mut Partition, entries: &[(EntryTime, Vec<Bytes>)]) -> Vec<Applied> {
+    entries.iter().map(|(time, batches)| apply_at(state_machine, *time, batches)).collect()
 }
 
 pub(super) fn same(one: &Applied, two: &Applied) -> bool {
@@ -193,10 +194,10 @@ fn a_state_of_a_newer_schema_is_refused_by_number() {
 
 #[test]
 fn key_runs_out_of_order_are_refused() {
-    let mut machine = partition();
-    let one = apply(&mut machine, &[batch((1, 0, 0), &[keyed("a", "x")])]).entry.keys;
-    let two = apply(&mut machine, &[batch((1, 0, 1), &[keyed("b", "x")])]).entry.keys;
-    let state = machine.state_bytes();
+    let mut state_machine = partition();
+    let one = apply(&mut state_machine, &[batch((1, 0, 0), &[keyed("a", "x")])]).entry.keys;
+    let two = apply(&mut state_machine, &[batch((1, 0, 1), &[keyed("b", "x")])]).entry.keys;
+    let state = state_machine.state_bytes();
     assert!(matches!(Partition::restore("t/0", &state, [two, one.clone()]), Err(RestoreError::RunOrder { .. })));
     let damaged = Bytes::from([one.as_ref(), b"x"].concat());
     assert!(matches!(Partition::restore("t/0", &state, [damaged]), Err(RestoreError::Run(_))));

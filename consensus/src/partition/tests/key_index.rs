@@ -13,40 +13,40 @@ use super::history::{any_step, entries, same};
 use super::*;
 
 /// A machine that keeps few keys in memory, and the index that holds the others.
-struct Spilling {
-    machine: Partition,
-    index: KeysFound,
+struct SpillingPartition {
+    state_machine: Partition,
+    index: KeyIndexResults,
     /// Keys in memory at most.
-    most: usize,
+    max_in_memory: usize,
     /// Entries that had to wait.
     waits: usize,
 }
 
-impl Spilling {
-    fn new(limits: PartitionLimits, most: usize) -> Self {
-        let machine = Partition::with_limits("t/0", START, limits).seeded(0x5eed);
-        Self { machine, index: BTreeMap::new(), most, waits: 0 }
+impl SpillingPartition {
+    fn new(limits: PartitionLimits, max_in_memory: usize) -> Self {
+        let state_machine = Partition::with_limits("t/0", START, limits).with_seed(0x5eed);
+        Self { state_machine, index: BTreeMap::new(), max_in_memory, waits: 0 }
     }
 
     fn put(&mut self, block: KeyBlock, keys: &SortedKeys) -> std::sync::Arc<KeyBlock> {
         let id = block.name().id;
-        self.index.extend(keys.iter().map(|(at, key)| (KeyPlace { block: id, at }, key)));
+        self.index.extend(keys.iter().map(|(at, key)| (KeyLocation { block: id, slot: at }, key)));
         std::sync::Arc::new(block)
     }
 
     fn spill(&mut self) {
-        while let Some(table) = self.machine.surplus_keys(self.most) {
-            let (block, keys) = KeyBlock::of(&table);
+        while let Some(table) = self.state_machine.keys_to_spill(self.max_in_memory) {
+            let (block, keys) = KeyBlock::from_table(&table);
             let block = self.put(block, &keys);
-            assert!(self.machine.indexed(block));
+            assert!(self.state_machine.on_keys_indexed(block));
         }
     }
 
     fn apply(&mut self, time: EntryTime, batches: &[Bytes]) -> Applied {
-        let (index, entry) = (self.machine.applied().0.next(), entry(time, batches));
-        let mut found = KeysFound::new();
+        let (index, entry) = (self.state_machine.applied().0.next(), entry(time, batches));
+        let mut found = KeyIndexResults::new();
         let old = loop {
-            match self.machine.recall(&entry, &found) {
+            match self.state_machine.lookup_keys(&entry, &found) {
                 Ok(old) => break old,
                 Err(places) => {
                     self.waits += 1;
@@ -54,26 +54,26 @@ impl Spilling {
                 }
             }
         };
-        self.machine.apply_as::<Production>(index, Term(3), &entry, &old).unwrap()
+        self.state_machine.apply_as::<Production>(index, Term(3), &entry, &old).unwrap()
     }
 
     /// Starts again; the index is gone if `damaged`, and made again out of the key runs.
     fn restart(&mut self, runs: &[Bytes], limits: PartitionLimits, damaged: bool) {
-        let state = self.machine.state_bytes();
+        let state = self.state_machine.state_bytes();
         let mut blocks = Vec::new();
         if damaged {
             self.index.clear();
         }
         for name in key_blocks(&state) {
             let parsed = runs.iter().filter(|run| !run.is_empty()).map(|run| KeyRun::parse(run).unwrap().0);
-            let (block, keys) = KeyBlock::again(&name, parsed, 0x5eed).expect("the runs hold its keys");
+            let (block, keys) = KeyBlock::rebuild(&name, parsed, 0x5eed).expect("the runs hold its keys");
             let stored = KeyBlock::from_bytes(block.to_bytes()).expect("as written");
             assert_eq!(stored.to_bytes(), block.to_bytes());
             blocks.push(self.put(stored, &keys));
         }
         let keys = KeysOnDisk { blocks, runs: runs.to_vec(), seed: 0x5eed };
-        self.machine = Partition::restore_with_limits("t/0", &state, keys, limits).unwrap();
-        let (before, mut now) = (PartitionState::decode(state).unwrap(), self.machine.state());
+        self.state_machine = Partition::restore_with_limits("t/0", &state, keys, limits).unwrap();
+        let (before, mut now) = (PartitionState::decode(state).unwrap(), self.state_machine.state());
         // Of a table that is not closed yet only what is in the window is needed.
         assert!(now.key_runs_from >= before.key_runs_from);
         now.key_runs_from = before.key_runs_from;
@@ -94,19 +94,19 @@ proptest! {
     ) {
         let limits = PartitionLimits { keys_min: bounds.0, keys_max: bounds.0 + bounds.1, producers_max: bounds.2 };
         let mut whole = Partition::with_limits("t/0", START, limits);
-        let mut spilling = Spilling::new(limits, most);
+        let mut spilling = SpillingPartition::new(limits, most);
         let mut runs: Vec<(LogIndex, Bytes)> = Vec::new();
         for ((time, batches), restart) in entries(&steps).into_iter().zip(restarts) {
             let expected = apply_at(&mut whole, time, &batches);
             let applied = spilling.apply(time, &batches);
             prop_assert!(same(&expected, &applied), "{:?}\n{:?}", expected, applied);
             runs.push((applied.entry.index, applied.entry.keys));
-            prop_assert_eq!(spilling.machine.key_count(), whole.key_count());
-            prop_assert_eq!(spilling.machine.remembers_since(), whole.remembers_since());
+            prop_assert_eq!(spilling.state_machine.key_count(), whole.key_count());
+            prop_assert_eq!(spilling.state_machine.keys_evicted_through(), whole.keys_evicted_through());
             spilling.spill();
-            prop_assert!(spilling.machine.keys_in_memory() <= most);
+            prop_assert!(spilling.state_machine.keys_in_memory() <= most);
             // The storage keeps what the machine says that it needs.
-            let needed = spilling.machine.key_runs_from().unwrap_or(LogIndex(u64::MAX));
+            let needed = spilling.state_machine.key_runs_from().unwrap_or(LogIndex(u64::MAX));
             prop_assert!(needed <= whole.key_runs_from().unwrap_or(LogIndex(u64::MAX)));
             runs.retain(|(index, _)| *index >= needed);
             if restart {
@@ -117,21 +117,21 @@ proptest! {
     }
 }
 
-fn publish_keys(spilling: &mut Spilling, keys: std::ops::Range<u32>) -> Receipt {
+fn publish_keys(spilling: &mut SpillingPartition, keys: std::ops::Range<u32>) -> Receipt {
     let records: Vec<Record> = keys.map(|n| keyed(&format!("k{n}"), "v")).collect();
-    let time = LogTime(spilling.machine.log_time().0.max(T0) + SECOND);
+    let time = LogTime(spilling.state_machine.log_time().0.max(T0) + SECOND);
     spilling.apply(time.into(), &[batch((0, 0, 0), &records)]).outcomes.remove(0).unwrap()
 }
 
 #[test]
 fn new_keys_wait_for_no_disk_and_old_ones_are_found_there() {
-    let mut spilling = Spilling::new(PartitionLimits::default(), 8_000);
+    let mut spilling = SpillingPartition::new(PartitionLimits::default(), 8_000);
     for n in 0..20 {
         assert!(publish_keys(&mut spilling, n * 1_000..(n + 1) * 1_000).exceptions.is_empty());
         spilling.spill();
     }
-    assert!(spilling.machine.keys_in_memory() >= 4_000, "the newest stay");
-    assert_eq!((spilling.machine.key_count(), spilling.waits), (20_000, 0));
+    assert!(spilling.state_machine.keys_in_memory() >= 4_000, "the newest stay");
+    assert_eq!((spilling.state_machine.key_count(), spilling.waits), (20_000, 0));
     let receipt = publish_keys(&mut spilling, 3_000..3_100);
     assert_eq!(receipt.exceptions.len(), 100);
     assert_eq!(exceptions(&receipt)[7], (7, Ok(3_007)));
@@ -140,21 +140,21 @@ fn new_keys_wait_for_no_disk_and_old_ones_are_found_there() {
 
 #[test]
 fn the_fate_of_an_old_key_is_told_once_the_index_has_answered() {
-    let mut spilling = Spilling::new(PartitionLimits::default(), 0);
+    let mut spilling = SpillingPartition::new(PartitionLimits::default(), 0);
     publish_keys(&mut spilling, 0..3);
     spilling.spill();
     let asked = |key: &str| KeyToResolve { key: key_hash(key.as_bytes()), created_at: LogTime::ZERO };
-    let places = spilling.machine.fate(&asked("k1"), &KeysFound::new()).unwrap_err();
+    let places = spilling.state_machine.key_outcome(&asked("k1"), &KeyIndexResults::new()).unwrap_err();
     let found = places.iter().map(|place| (*place, spilling.index[place])).collect();
-    assert!(matches!(spilling.machine.fate(&asked("k1"), &found), Ok(KeyFate::Committed(Offset(1), _))));
-    assert_eq!(spilling.machine.fate(&asked("k9"), &KeysFound::new()), Ok(KeyFate::Unseen));
+    assert!(matches!(spilling.state_machine.key_outcome(&asked("k1"), &found), Ok(KeyStatus::Committed(Offset(1), _))));
+    assert_eq!(spilling.state_machine.key_outcome(&asked("k9"), &KeyIndexResults::new()), Ok(KeyStatus::Unseen));
 }
 
 #[test]
 fn a_block_that_changed_on_the_disk_is_not_taken() {
-    let mut spilling = Spilling::new(PartitionLimits::default(), 0);
+    let mut spilling = SpillingPartition::new(PartitionLimits::default(), 0);
     publish_keys(&mut spilling, 0..40);
-    let (block, _) = KeyBlock::of(&spilling.machine.surplus_keys(0).unwrap());
+    let (block, _) = KeyBlock::from_table(&spilling.state_machine.keys_to_spill(0).unwrap());
     let bytes = block.to_bytes();
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();

@@ -2,15 +2,15 @@
 
 use super::*;
 
-fn knows(machine: &Partition, key: &'static str) -> bool {
-    machine.keys.get(quorate_proto::hash::key_hash(key.as_bytes()), &OldKeys::default()).is_some()
+fn has_key(state_machine: &Partition, key: &'static str) -> bool {
+    state_machine.keys.get(quorate_proto::hash::key_hash(key.as_bytes()), &SpilledKeys::default()).is_some()
 }
 
 #[test]
 fn a_second_copy_of_a_key_is_suppressed_and_answered_with_the_first_offset() {
-    let mut machine = partition();
-    publish(&mut machine, (1, 0, 0), &[plain("x"), keyed("k1", "a"), keyed("k2", "b")]).unwrap();
-    let applied = apply(&mut machine, &[batch((2, 0, 0), &[keyed("k1", "a"), plain("new"), keyed("k2", "b")])]);
+    let mut state_machine = partition();
+    publish(&mut state_machine, (1, 0, 0), &[plain("x"), keyed("k1", "a"), keyed("k2", "b")]).unwrap();
+    let applied = apply(&mut state_machine, &[batch((2, 0, 0), &[keyed("k1", "a"), plain("new"), keyed("k2", "b")])]);
     let receipt = applied.outcomes[0].as_ref().unwrap();
     assert_eq!(exceptions(receipt), [(0, Ok(1)), (2, Ok(2))]);
     assert_eq!(receipt.base_offset, 3);
@@ -19,35 +19,35 @@ fn a_second_copy_of_a_key_is_suppressed_and_answered_with_the_first_offset() {
 
 #[test]
 fn a_batch_of_nothing_but_copies_is_not_stored_and_its_sequence_counts() {
-    let mut machine = partition();
-    publish(&mut machine, (1, 0, 0), &[keyed("k1", "a"), keyed("k2", "b")]).unwrap();
-    let applied = apply(&mut machine, &[batch((2, 0, 0), &[keyed("k1", "a"), keyed("k2", "b")])]);
+    let mut state_machine = partition();
+    publish(&mut state_machine, (1, 0, 0), &[keyed("k1", "a"), keyed("k2", "b")]).unwrap();
+    let applied = apply(&mut state_machine, &[batch((2, 0, 0), &[keyed("k1", "a"), keyed("k2", "b")])]);
     assert!(applied.entry.batches.is_empty() && applied.entry.keys.is_empty());
     assert_eq!(exceptions(applied.outcomes[0].as_ref().unwrap()), [(0, Ok(0)), (1, Ok(1))]);
-    publish(&mut machine, (2, 0, 2), &[plain("next")]).unwrap();
-    let again = publish(&mut machine, (2, 0, 0), &[keyed("k1", "a"), keyed("k2", "b")]).unwrap();
+    publish(&mut state_machine, (2, 0, 2), &[plain("next")]).unwrap();
+    let again = publish(&mut state_machine, (2, 0, 0), &[keyed("k1", "a"), keyed("k2", "b")]).unwrap();
     assert!(again.duplicate_batch);
     assert_eq!(exceptions(&again), [(0, Ok(0)), (1, Ok(1))]);
 }
 
 #[test]
 fn the_same_key_with_another_record_key_or_payload_is_a_conflict() {
-    let mut machine = partition();
-    publish(&mut machine, (1, 0, 0), &[keyed("k", "a")]).unwrap();
+    let mut state_machine = partition();
+    publish(&mut state_machine, (1, 0, 0), &[keyed("k", "a")]).unwrap();
     let moved = Record { key: Some(Bytes::from_static(b"account")), ..keyed("k", "a") };
-    let receipt = publish(&mut machine, (1, 0, 1), &[keyed("k", "b"), moved, plain("fine")]).unwrap();
+    let receipt = publish(&mut state_machine, (1, 0, 1), &[keyed("k", "b"), moved, plain("fine")]).unwrap();
     assert_eq!(exceptions(&receipt), [(0, Err(Reason::KeyConflict)), (1, Err(Reason::KeyConflict))]);
-    assert_eq!(machine.high_watermark(), Offset(2));
+    assert_eq!(state_machine.high_watermark(), Offset(2));
     // Headers and times are no part of what is compared.
     let stamped = Record { timestamp: quorate_proto::batch::ClientTime(9), ..keyed("k", "a") };
-    assert_eq!(exceptions(&publish(&mut machine, (1, 0, 4), &[stamped]).unwrap()), [(0, Ok(0))]);
+    assert_eq!(exceptions(&publish(&mut state_machine, (1, 0, 4), &[stamped]).unwrap()), [(0, Ok(0))]);
 }
 
 #[test]
 fn copies_within_one_batch_and_one_entry_are_noticed() {
-    let mut machine = partition();
+    let mut state_machine = partition();
     let applied = apply(
-        &mut machine,
+        &mut state_machine,
         &[
             batch((1, 0, 0), &[keyed("k", "a"), keyed("k", "a"), keyed("k", "b")]),
             batch((2, 0, 0), &[keyed("k", "a"), keyed("l", "c")]),
@@ -60,30 +60,30 @@ fn copies_within_one_batch_and_one_entry_are_noticed() {
 
 #[test]
 fn a_refused_batch_leaves_no_keys() {
-    let mut machine = partition();
-    publish(&mut machine, (1, 0, 0), &[plain("a")]).unwrap();
-    refusal(publish(&mut machine, (1, 0, 7), &[keyed("k", "b")]));
-    assert_eq!(machine.key_count(), 0);
-    assert!(publish(&mut machine, (1, 0, 1), &[keyed("k", "b")]).unwrap().exceptions.is_empty());
+    let mut state_machine = partition();
+    publish(&mut state_machine, (1, 0, 0), &[plain("a")]).unwrap();
+    refusal(publish(&mut state_machine, (1, 0, 7), &[keyed("k", "b")]));
+    assert_eq!(state_machine.key_count(), 0);
+    assert!(publish(&mut state_machine, (1, 0, 1), &[keyed("k", "b")]).unwrap().exceptions.is_empty());
 }
 
 #[test]
 fn a_record_past_its_time_is_refused_but_a_copy_of_an_applied_one_is_known() {
-    let mut machine = partition();
+    let mut state_machine = partition();
     let until = |time| Record { not_after: LogTime(time), ..keyed("k", "a") };
     let late = Record { not_after: LogTime(T0 - 1), ..plain("late") };
-    let applied = apply_at(&mut machine, LogTime(T0), &[batch((1, 0, 0), &[until(T0), late])]);
+    let applied = apply_at(&mut state_machine, LogTime(T0), &[batch((1, 0, 0), &[until(T0), late])]);
     assert_eq!(exceptions(applied.outcomes[0].as_ref().unwrap()), [(1, Err(Reason::Expired))]);
-    let applied = apply_at(&mut machine, LogTime(T0 + HOUR), &[batch((2, 0, 0), &[until(T0)])]);
+    let applied = apply_at(&mut state_machine, LogTime(T0 + HOUR), &[batch((2, 0, 0), &[until(T0)])]);
     assert_eq!(exceptions(applied.outcomes[0].as_ref().unwrap()), [(0, Ok(0))]);
 }
 
 #[test]
 fn a_key_made_before_the_windows_horizon_is_refused() {
-    let mut machine = partition();
+    let mut state_machine = partition();
     let made = |name: &str, time| Record { key_created_at: LogTime(time), ..keyed(name, "a") };
     let records = [made("old", T0 - 24 * HOUR - 1), made("young", T0 - 24 * HOUR), keyed("ageless", "b")];
-    let applied = apply_at(&mut machine, LogTime(T0), &[batch((1, 0, 0), &records)]);
+    let applied = apply_at(&mut state_machine, LogTime(T0), &[batch((1, 0, 0), &records)]);
     let receipt = applied.outcomes[0].as_ref().unwrap();
     assert_eq!(exceptions(receipt), [(0, Err(Reason::KeyTooOld))]);
     let Some(record_exception::Kind::Refused(error)) = &receipt.exceptions[0].kind else { panic!("{receipt:?}") };
@@ -92,192 +92,196 @@ fn a_key_made_before_the_windows_horizon_is_refused() {
 
 #[test]
 fn a_key_that_may_have_been_forgotten_is_refused_as_perhaps_applied() {
-    let mut machine = small(1, 2, 10);
+    let mut state_machine = small(1, 2, 10);
     for (i, key) in ["a", "b", "c"].into_iter().enumerate() {
         let time = LogTime(T0 + i as i64 * SECOND);
-        apply_at(&mut machine, time, &[batch((1, 0, i as u64), &[keyed(key, "x")])]);
+        apply_at(&mut state_machine, time, &[batch((1, 0, i as u64), &[keyed(key, "x")])]);
     }
-    assert_eq!(machine.key_count(), 2, "the oldest had to go, however young");
+    assert_eq!(state_machine.key_count(), 2, "the oldest had to go, however young");
     let copy = |made| Record { key_created_at: LogTime(made), ..keyed("a", "x") };
-    let receipt = publish(&mut machine, (2, 0, 0), &[copy(T0)]).unwrap();
+    let receipt = publish(&mut state_machine, (2, 0, 0), &[copy(T0)]).unwrap();
     let Some(record_exception::Kind::Refused(error)) = &receipt.exceptions[0].kind else { panic!("{receipt:?}") };
     assert_eq!((error.reason(), error.maybe_applied), (Reason::KeyTooOld, true));
-    assert!(publish(&mut machine, (2, 0, 1), &[copy(T0 + 1)]).unwrap().exceptions.is_empty());
+    assert!(publish(&mut state_machine, (2, 0, 1), &[copy(T0 + 1)]).unwrap().exceptions.is_empty());
 }
 
 #[test]
 fn keys_leave_by_age_but_a_minimum_stays_and_a_maximum_is_kept() {
-    let mut machine = small(2, 4, 10);
+    let mut state_machine = small(2, 4, 10);
     let mut sequence = 0;
-    let mut add = |machine: &mut Partition, time: i64, keys: &[&str]| {
+    let mut add = |state_machine: &mut Partition, time: i64, keys: &[&str]| {
         let records: Vec<Record> = keys.iter().map(|key| keyed(key, "x")).collect();
-        apply_at(machine, LogTime(time), &[batch((1, 0, sequence), &records)]).outcomes.remove(0).unwrap();
+        apply_at(state_machine, LogTime(time), &[batch((1, 0, sequence), &records)]).outcomes.remove(0).unwrap();
         sequence += keys.len() as u64;
     };
-    add(&mut machine, T0, &["a", "b", "c"]);
-    add(&mut machine, T0 + 24 * HOUR, &["d"]);
-    assert_eq!(machine.key_count(), 4);
-    add(&mut machine, T0 + 24 * HOUR + 1, &["e"]);
-    assert_eq!(machine.key_count(), 2, "a, b and c are older than the window; two keys stay in any case");
-    assert!(knows(&machine, "d"));
-    add(&mut machine, T0 + 24 * HOUR + 2, &["f", "g", "h"]);
-    assert_eq!(machine.key_count(), 4);
-    assert!(!knows(&machine, "d"));
-    add(&mut machine, T0 + 24 * HOUR + 3, &["a"]);
-    assert!(knows(&machine, "a"), "a forgotten key is new again");
+    add(&mut state_machine, T0, &["a", "b", "c"]);
+    add(&mut state_machine, T0 + 24 * HOUR, &["d"]);
+    assert_eq!(state_machine.key_count(), 4);
+    add(&mut state_machine, T0 + 24 * HOUR + 1, &["e"]);
+    assert_eq!(state_machine.key_count(), 2, "a, b and c are older than the window; two keys stay in any case");
+    assert!(has_key(&state_machine, "d"));
+    add(&mut state_machine, T0 + 24 * HOUR + 2, &["f", "g", "h"]);
+    assert_eq!(state_machine.key_count(), 4);
+    assert!(!has_key(&state_machine, "d"));
+    add(&mut state_machine, T0 + 24 * HOUR + 3, &["a"]);
+    assert!(has_key(&state_machine, "a"), "a forgotten key is new again");
 }
 
 #[test]
 fn a_config_entry_sets_how_many_keys_stay_and_a_restored_machine_goes_on_so() {
-    let mut machine = small(1, 2, 10);
-    let configure = |machine: &mut Partition, keys| {
-        let entry = EntryView::parse(EntryBuilder::config(keys, None, machine.log_time())).unwrap();
-        let applied = machine.apply(machine.applied().0.next(), Term(3), &entry).unwrap();
+    let mut state_machine = small(1, 2, 10);
+    let configure = |state_machine: &mut Partition, keys| {
+        let entry = EntryView::parse(EntryBuilder::config(keys, None, state_machine.log_time())).unwrap();
+        let applied = state_machine.apply(state_machine.applied().0.next(), Term(3), &entry).unwrap();
         assert!(applied.outcomes.is_empty() && applied.entry.batches.is_empty() && applied.entry.keys.is_empty());
     };
-    configure(&mut machine, 4);
+    configure(&mut state_machine, 4);
     let mut runs = Vec::new();
     for n in 0..50 {
-        let applied = apply(&mut machine, &[batch((1, 0, n), &[keyed(&n.to_string(), "x")])]);
+        let applied = apply(&mut state_machine, &[batch((1, 0, n), &[keyed(&n.to_string(), "x")])]);
         runs.push(applied.entry.keys);
     }
-    assert_eq!(machine.key_count(), 40, "ten times as many as promised while they are young");
-    configure(&mut machine, 2);
-    assert_eq!(machine.key_count(), 20, "they go with the entry itself");
+    assert_eq!(state_machine.key_count(), 40, "ten times as many as promised while they are young");
+    configure(&mut state_machine, 2);
+    assert_eq!(state_machine.key_count(), 20, "they go with the entry itself");
     let limits = PartitionLimits { keys_min: 1, keys_max: 2, producers_max: 10 };
     let mut restored =
-        Partition::restore_with_limits("default/orders/0", &machine.state_bytes(), on_disk(runs), limits).unwrap();
-    assert_eq!(restored.state_bytes(), machine.state_bytes());
-    for machine in [&mut machine, &mut restored] {
-        apply_at(machine, LogTime(T0 + 48 * HOUR), &[batch((1, 0, 50), &[plain("a day later")])]);
-        assert_eq!(machine.key_count(), 2);
+        Partition::restore_with_limits("default/orders/0", &state_machine.state_bytes(), on_disk(runs), limits)
+            .unwrap();
+    assert_eq!(restored.state_bytes(), state_machine.state_bytes());
+    for state_machine in [&mut state_machine, &mut restored] {
+        apply_at(state_machine, LogTime(T0 + 48 * HOUR), &[batch((1, 0, 50), &[plain("a day later")])]);
+        assert_eq!(state_machine.key_count(), 2);
     }
 }
 
 #[test]
 fn key_runs_name_the_oldest_entry_that_is_still_needed() {
-    let mut machine = small(1, 2, 10);
-    assert_eq!(machine.key_runs_from(), None);
-    publish(&mut machine, (1, 0, 0), &[keyed("a", "x"), keyed("b", "x")]).unwrap();
-    publish(&mut machine, (1, 0, 2), &[keyed("c", "x")]).unwrap();
-    assert_eq!(machine.key_runs_from(), Some(LogIndex(6)), "b is still in the window");
-    publish(&mut machine, (1, 0, 3), &[keyed("d", "x")]).unwrap();
-    assert_eq!(machine.key_runs_from(), Some(LogIndex(7)));
+    let mut state_machine = small(1, 2, 10);
+    assert_eq!(state_machine.key_runs_from(), None);
+    publish(&mut state_machine, (1, 0, 0), &[keyed("a", "x"), keyed("b", "x")]).unwrap();
+    publish(&mut state_machine, (1, 0, 2), &[keyed("c", "x")]).unwrap();
+    assert_eq!(state_machine.key_runs_from(), Some(LogIndex(6)), "b is still in the window");
+    publish(&mut state_machine, (1, 0, 3), &[keyed("d", "x")]).unwrap();
+    assert_eq!(state_machine.key_runs_from(), Some(LogIndex(7)));
 }
 
-fn all_or_nothing(machine: &mut Partition, id: (u128, u32, u64), records: &[Record]) -> (Receipt, Applied) {
-    let applied = apply(machine, &[batch_with(id, records, true)]);
+fn all_or_nothing(state_machine: &mut Partition, id: (u128, u32, u64), records: &[Record]) -> (Receipt, Applied) {
+    let applied = apply(state_machine, &[batch_with(id, records, true)]);
     (applied.outcomes[0].clone().unwrap(), applied)
 }
 
 #[test]
 fn all_or_nothing_stores_nothing_if_one_record_is_refused() {
-    let mut machine = partition();
-    publish(&mut machine, (1, 0, 0), &[keyed("k", "a"), keyed("l", "b")]).unwrap();
+    let mut state_machine = partition();
+    publish(&mut state_machine, (1, 0, 0), &[keyed("k", "a"), keyed("l", "b")]).unwrap();
     let records = [keyed("new", "n"), keyed("k", "other"), keyed("l", "b"), plain("p")];
-    let (receipt, applied) = all_or_nothing(&mut machine, (2, 0, 0), &records);
+    let (receipt, applied) = all_or_nothing(&mut state_machine, (2, 0, 0), &records);
     assert!(applied.entry.batches.is_empty() && applied.entry.keys.is_empty());
     let conflict = Err(Reason::KeyConflict);
     assert_eq!(exceptions(&receipt), [(0, conflict), (1, conflict), (2, Ok(1)), (3, conflict)]);
-    assert_eq!((machine.high_watermark(), machine.key_count()), (Offset(2), 2));
+    assert_eq!((state_machine.high_watermark(), state_machine.key_count()), (Offset(2), 2));
     // The key of the record that was fine is free.
-    assert!(publish(&mut machine, (2, 0, 4), &[keyed("new", "other")]).unwrap().exceptions.is_empty());
+    assert!(publish(&mut state_machine, (2, 0, 4), &[keyed("new", "other")]).unwrap().exceptions.is_empty());
 }
 
 #[test]
 fn all_or_nothing_with_copies_only_stores_the_rest() {
-    let mut machine = partition();
-    publish(&mut machine, (1, 0, 0), &[keyed("k", "a")]).unwrap();
-    let (receipt, applied) = all_or_nothing(&mut machine, (2, 0, 0), &[keyed("k", "a"), plain("p")]);
+    let mut state_machine = partition();
+    publish(&mut state_machine, (1, 0, 0), &[keyed("k", "a")]).unwrap();
+    let (receipt, applied) = all_or_nothing(&mut state_machine, (2, 0, 0), &[keyed("k", "a"), plain("p")]);
     assert_eq!(exceptions(&receipt), [(0, Ok(0))]);
     assert_eq!(read_back(&applied), [(Offset(1), "p".to_owned())]);
 }
 
 #[test]
 fn a_conflict_inside_an_all_or_nothing_batch_refuses_both_sides() {
-    let mut machine = partition();
+    let mut state_machine = partition();
     let records = [keyed("k", "a"), keyed("k", "a"), keyed("k", "b")];
-    let (receipt, _) = all_or_nothing(&mut machine, (1, 0, 0), &records);
+    let (receipt, _) = all_or_nothing(&mut state_machine, (1, 0, 0), &records);
     let conflict = Err(Reason::KeyConflict);
     assert_eq!(exceptions(&receipt), [(0, conflict), (1, conflict), (2, conflict)]);
-    assert_eq!((machine.high_watermark(), machine.key_count()), (Offset(0), 0));
-    let again = publish(&mut machine, (1, 0, 0), &records).unwrap();
+    assert_eq!((state_machine.high_watermark(), state_machine.key_count()), (Offset(0), 0));
+    let again = publish(&mut state_machine, (1, 0, 0), &records).unwrap();
     assert_eq!(again, Receipt { duplicate_batch: true, ..receipt });
 }
 
 #[test]
 fn long_runs_of_refusals_stay_below_the_message_limit() {
-    let mut machine = partition();
+    let mut state_machine = partition();
     let many: Vec<Record> = (0..20_000).map(|i| keyed(&format!("k{i}"), "a")).collect();
     let others: Vec<Record> = (0..20_000).map(|i| keyed(&format!("k{i}"), "b")).collect();
-    publish(&mut machine, (1, 0, 0), &many).unwrap();
-    let receipt = publish(&mut machine, (1, 0, 20_000), &others).unwrap();
+    publish(&mut state_machine, (1, 0, 0), &many).unwrap();
+    let receipt = publish(&mut state_machine, (1, 0, 20_000), &others).unwrap();
     assert_eq!(receipt.exceptions.len(), 20_000);
     assert!(prost::Message::encoded_len(&receipt) < 1 << 20);
     let Some(record_exception::Kind::Refused(error)) = &receipt.exceptions[0].kind else { panic!() };
-    assert!(!error.what.is_empty() && !error.action.is_empty());
-    let kept = machine.state().producers[0].results.last().unwrap().outcomes.len();
+    assert!(!error.message.is_empty() && !error.action.is_empty());
+    let kept = state_machine.state().producers[0].results.last().unwrap().outcomes.len();
     assert_eq!(kept, 1, "consecutive offsets are remembered as one run");
 }
 
 /// An operator accepted a time that is a month ahead (W5): nothing is forgotten for it.
 #[test]
 fn what_is_there_when_a_leapt_time_is_accepted_ages_from_then_on() {
-    let mut machine = small(0, 9, 9);
-    let time = |at, leapt, accepted| EntryTime { log_time: LogTime(at), leapt, accepted };
-    let first = apply_at(&mut machine, LogTime(T0), &[batch((1, 0, 0), &[keyed("a", "x")])]);
-    let second = apply_at(&mut machine, time(T0 + 1, true, false), &[batch((2, 0, 0), &[keyed("b", "x")])]);
+    let mut state_machine = small(0, 9, 9);
+    let time =
+        |at, jumped, accepted| EntryTime { log_time: LogTime(at), clock_jumped: jumped, jump_accepted: accepted };
+    let first = apply_at(&mut state_machine, LogTime(T0), &[batch((1, 0, 0), &[keyed("a", "x")])]);
+    let second = apply_at(&mut state_machine, time(T0 + 1, true, false), &[batch((2, 0, 0), &[keyed("b", "x")])]);
     let month = T0 + 30 * 24 * HOUR;
     let trim = EntryBuilder::trim(Offset::ZERO, time(month, false, true));
-    machine.apply(machine.applied().0.next(), Term(3), &EntryView::parse(trim).unwrap()).unwrap();
+    state_machine.apply(state_machine.applied().0.next(), Term(3), &EntryView::parse(trim).unwrap()).unwrap();
     let under_way = Record { key_created_at: LogTime(T0 + 2), ..keyed("c", "x") };
-    let third = apply_at(&mut machine, LogTime(month + 24 * HOUR), &[batch((2, 0, 1), &[under_way])]);
-    assert!(["a", "b", "c"].iter().all(|key| knows(&machine, key)));
-    assert_eq!(machine.producer_count(), 2);
+    let third = apply_at(&mut state_machine, LogTime(month + 24 * HOUR), &[batch((2, 0, 1), &[under_way])]);
+    assert!(["a", "b", "c"].iter().all(|key| has_key(&state_machine, key)));
+    assert_eq!(state_machine.producer_count(), 2);
     let runs = [first, second, third].map(|applied| applied.entry.keys);
-    assert_eq!(Partition::restore("t/0", &machine.state_bytes(), runs).unwrap().state(), machine.state());
-    apply_at(&mut machine, LogTime(month + 24 * HOUR + 1), &[batch((2, 0, 2), &[keyed("d", "x")])]);
-    assert!(!knows(&machine, "a") && !knows(&machine, "b") && knows(&machine, "c"));
+    assert_eq!(Partition::restore("t/0", &state_machine.state_bytes(), runs).unwrap().state(), state_machine.state());
+    apply_at(&mut state_machine, LogTime(month + 24 * HOUR + 1), &[batch((2, 0, 2), &[keyed("d", "x")])]);
+    assert!(!has_key(&state_machine, "a") && !has_key(&state_machine, "b") && has_key(&state_machine, "c"));
     // Whoever made `b` may have had the right clock.
     let copy = Record { key_created_at: LogTime(month - 1), ..keyed("b", "x") };
-    let receipt = publish(&mut machine, (2, 0, 3), &[copy]).unwrap();
+    let receipt = publish(&mut state_machine, (2, 0, 3), &[copy]).unwrap();
     assert_eq!(exceptions(&receipt), [(0, Err(Reason::KeyTooOld))]);
-    apply_at(&mut machine, LogTime(month + 7 * 24 * HOUR + 1), &[batch((2, 0, 4), &[keyed("e", "x")])]);
-    assert_eq!(machine.producer_count(), 1);
+    apply_at(&mut state_machine, LogTime(month + 7 * 24 * HOUR + 1), &[batch((2, 0, 4), &[keyed("e", "x")])]);
+    assert_eq!(state_machine.producer_count(), 1);
 }
 
 /// It was made while cluster time was in doubt, and has forgotten nothing.
 #[test]
 fn a_new_partition_knows_every_key_that_it_ever_had_also_after_a_time_was_accepted() {
-    let mut machine = small(9, 9, 9);
-    let time = |at, leapt, accepted| EntryTime { log_time: LogTime(at), leapt, accepted };
-    apply_at(&mut machine, time(T0 + 1, true, false), &[batch((1, 0, 0), &[keyed("a", "x")])]);
+    let mut state_machine = small(9, 9, 9);
+    let time =
+        |at, jumped, accepted| EntryTime { log_time: LogTime(at), clock_jumped: jumped, jump_accepted: accepted };
+    apply_at(&mut state_machine, time(T0 + 1, true, false), &[batch((1, 0, 0), &[keyed("a", "x")])]);
     let trim = EntryBuilder::trim(Offset::ZERO, time(T0 + 9, false, true));
-    machine.apply(machine.applied().0.next(), Term(3), &EntryView::parse(trim).unwrap()).unwrap();
+    state_machine.apply(state_machine.applied().0.next(), Term(3), &EntryView::parse(trim).unwrap()).unwrap();
     let under_way = Record { key_created_at: LogTime(T0 + 5), ..keyed("b", "x") };
-    let receipt = publish(&mut machine, (1, 0, 1), &[under_way]).unwrap();
+    let receipt = publish(&mut state_machine, (1, 0, 1), &[under_way]).unwrap();
     assert!(receipt.exceptions.is_empty());
 }
 
 /// A partition that is full of keys lets some go at once. Records that were under way meanwhile are none of them.
 #[test]
 fn keys_that_go_for_want_of_room_after_a_time_was_accepted_are_as_old_as_they_are() {
-    let mut machine = small(1, 2, 9);
-    let time = |at, leapt, accepted| EntryTime { log_time: LogTime(at), leapt, accepted };
-    apply_at(&mut machine, LogTime(T0), &[batch((1, 0, 0), &[keyed("a", "x")])]);
-    apply_at(&mut machine, LogTime(T0 + 3), &[batch((1, 0, 1), &[plain("x")])]);
-    apply_at(&mut machine, time(T0 + 9, true, false), &[batch((1, 0, 2), &[keyed("b", "x")])]);
+    let mut state_machine = small(1, 2, 9);
+    let time =
+        |at, jumped, accepted| EntryTime { log_time: LogTime(at), clock_jumped: jumped, jump_accepted: accepted };
+    apply_at(&mut state_machine, LogTime(T0), &[batch((1, 0, 0), &[keyed("a", "x")])]);
+    apply_at(&mut state_machine, LogTime(T0 + 3), &[batch((1, 0, 1), &[plain("x")])]);
+    apply_at(&mut state_machine, time(T0 + 9, true, false), &[batch((1, 0, 2), &[keyed("b", "x")])]);
     let month = T0 + 30 * 24 * HOUR;
     let trim = EntryBuilder::trim(Offset::ZERO, time(month, false, true));
-    machine.apply(machine.applied().0.next(), Term(3), &EntryView::parse(trim).unwrap()).unwrap();
+    state_machine.apply(state_machine.applied().0.next(), Term(3), &EntryView::parse(trim).unwrap()).unwrap();
     let under_way = |key| Record { key_created_at: LogTime(T0 + 5), ..keyed(key, "x") };
-    assert!(publish(&mut machine, (1, 0, 3), &[under_way("c")]).unwrap().exceptions.is_empty());
-    assert!(!knows(&machine, "a"));
-    assert!(publish(&mut machine, (1, 0, 4), &[under_way("d")]).unwrap().exceptions.is_empty());
+    assert!(publish(&mut state_machine, (1, 0, 3), &[under_way("c")]).unwrap().exceptions.is_empty());
+    assert!(!has_key(&state_machine, "a"));
+    assert!(publish(&mut state_machine, (1, 0, 4), &[under_way("d")]).unwrap().exceptions.is_empty());
     // Now one went that was applied while the time was in doubt.
-    assert!(!knows(&machine, "b"));
+    assert!(!has_key(&state_machine, "b"));
     assert_eq!(
-        exceptions(&publish(&mut machine, (1, 0, 5), &[under_way("e")]).unwrap()),
+        exceptions(&publish(&mut state_machine, (1, 0, 5), &[under_way("e")]).unwrap()),
         [(0, Err(Reason::KeyTooOld))]
     );
 }

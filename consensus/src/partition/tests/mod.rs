@@ -60,14 +60,14 @@ fn entry(time: impl Into<EntryTime>, batches: &[Bytes]) -> EntryView {
 }
 
 /// Applies one entry with these batches, one second after the last.
-fn apply(machine: &mut Partition, batches: &[Bytes]) -> Applied {
-    let time = machine.log_time.0.max(T0) + SECOND;
-    apply_at(machine, LogTime(time), batches)
+fn apply(state_machine: &mut Partition, batches: &[Bytes]) -> Applied {
+    let time = state_machine.log_time.0.max(T0) + SECOND;
+    apply_at(state_machine, LogTime(time), batches)
 }
 
-fn apply_at(machine: &mut Partition, time: impl Into<EntryTime>, batches: &[Bytes]) -> Applied {
-    let index = machine.applied().0.next();
-    machine.apply(index, Term(3), &entry(time, batches)).unwrap()
+fn apply_at(state_machine: &mut Partition, time: impl Into<EntryTime>, batches: &[Bytes]) -> Applied {
+    let index = state_machine.applied().0.next();
+    state_machine.apply(index, Term(3), &entry(time, batches)).unwrap()
 }
 
 fn on_disk(runs: impl IntoIterator<Item = Bytes>) -> KeysOnDisk {
@@ -75,8 +75,8 @@ fn on_disk(runs: impl IntoIterator<Item = Bytes>) -> KeysOnDisk {
 }
 
 /// The outcome of a single batch.
-fn publish(machine: &mut Partition, id: (u128, u32, u64), records: &[Record]) -> BatchOutcome {
-    apply(machine, &[batch(id, records)]).outcomes.remove(0)
+fn publish(state_machine: &mut Partition, id: (u128, u32, u64), records: &[Record]) -> BatchOutcome {
+    apply(state_machine, &[batch(id, records)]).outcomes.remove(0)
 }
 
 fn header(bytes: &Bytes) -> BatchHeader {
@@ -120,43 +120,44 @@ fn read_back(applied: &Applied) -> Vec<(Offset, String)> {
 
 #[test]
 fn records_get_offsets_in_order_without_gaps() {
-    let mut machine = partition();
-    let applied = apply(&mut machine, &[batch((1, 0, 0), &[plain("a"), plain("b")]), batch((2, 0, 0), &[plain("c")])]);
+    let mut state_machine = partition();
+    let applied =
+        apply(&mut state_machine, &[batch((1, 0, 0), &[plain("a"), plain("b")]), batch((2, 0, 0), &[plain("c")])]);
     assert_eq!(read_back(&applied), [(Offset(0), "a".into()), (Offset(1), "b".into()), (Offset(2), "c".into())]);
-    assert_eq!(machine.high_watermark(), Offset(3));
+    assert_eq!(state_machine.high_watermark(), Offset(3));
     let receipt = applied.outcomes[1].as_ref().unwrap();
     assert_eq!((receipt.base_offset, receipt.count, receipt.epoch), (2, 1, 3));
-    assert_eq!(receipt.log_time_us, machine.log_time().0);
+    assert_eq!(receipt.log_time_us, state_machine.log_time().0);
     assert!(receipt.exceptions.is_empty() && receipt.offsets_known && !receipt.duplicate_batch);
 }
 
 #[test]
 fn log_time_never_goes_back() {
-    let mut machine = partition();
-    apply_at(&mut machine, LogTime(T0 + 10), &[batch((1, 0, 0), &[plain("a")])]);
-    let applied = apply_at(&mut machine, LogTime(T0), &[batch((1, 0, 1), &[plain("b")])]);
+    let mut state_machine = partition();
+    apply_at(&mut state_machine, LogTime(T0 + 10), &[batch((1, 0, 0), &[plain("a")])]);
+    let applied = apply_at(&mut state_machine, LogTime(T0), &[batch((1, 0, 1), &[plain("b")])]);
     assert_eq!(applied.entry.log_time, LogTime(T0 + 10));
 }
 
 #[test]
 fn an_entry_out_of_order_stops_the_replica() {
-    let mut machine = partition();
+    let mut state_machine = partition();
     let one = entry(LogTime(T0), &[batch((1, 0, 0), &[plain("a")])]);
-    let error = machine.apply(LogIndex(7), Term(3), &one).unwrap_err();
+    let error = state_machine.apply(LogIndex(7), Term(3), &one).unwrap_err();
     assert_eq!(error, ApplyError::Gap { expected: LogIndex(6), found: LogIndex(7) });
-    assert!(machine.apply_empty(LogIndex(5), Term(3)).is_err());
-    machine.apply_empty(LogIndex(6), Term(3)).unwrap();
-    machine.apply(LogIndex(7), Term(3), &one).unwrap();
-    assert_eq!(machine.applied(), (LogIndex(7), Term(3)));
+    assert!(state_machine.apply_empty(LogIndex(5), Term(3)).is_err());
+    state_machine.apply_empty(LogIndex(6), Term(3)).unwrap();
+    state_machine.apply(LogIndex(7), Term(3), &one).unwrap();
+    assert_eq!(state_machine.applied(), (LogIndex(7), Term(3)));
 }
 
 #[test]
 fn a_damaged_copy_of_a_batch_stops_the_replica() {
-    let mut machine = partition();
+    let mut state_machine = partition();
     let mut damaged = batch((1, 0, 0), &[plain("a")]).to_vec();
     *damaged.last_mut().unwrap() ^= 1;
     let damaged = entry(LogTime(T0), &[Bytes::from(damaged)]);
-    let error = machine.apply(LogIndex(6), Term(3), &damaged).unwrap_err();
+    let error = state_machine.apply(LogIndex(6), Term(3), &damaged).unwrap_err();
     assert!(matches!(error, ApplyError::Damaged { index: LogIndex(6), batch: 0, .. }));
 }
 
@@ -186,14 +187,14 @@ fn crc32c_of(bytes: &[u8]) -> u32 {
 
 #[test]
 fn the_low_watermark_moves_by_trim_entries_only_and_never_past_the_end_or_back() {
-    let mut machine = partition();
-    apply(&mut machine, &[batch((1, 0, 0), &[plain("a"), plain("b"), plain("c")])]);
-    assert_eq!(machine.low_watermark(), Offset(0));
+    let mut state_machine = partition();
+    apply(&mut state_machine, &[batch((1, 0, 0), &[plain("a"), plain("b"), plain("c")])]);
+    assert_eq!(state_machine.low_watermark(), Offset(0));
     for (wanted, expected) in [(2, 2), (1, 2), (99, 3)] {
-        let trim = EntryView::parse(EntryBuilder::trim(Offset(wanted), machine.log_time())).unwrap();
-        let applied = machine.apply(machine.applied().0.next(), Term(3), &trim).unwrap();
+        let trim = EntryView::parse(EntryBuilder::trim(Offset(wanted), state_machine.log_time())).unwrap();
+        let applied = state_machine.apply(state_machine.applied().0.next(), Term(3), &trim).unwrap();
         assert!(applied.outcomes.is_empty() && applied.entry.batches.is_empty());
-        assert_eq!(machine.low_watermark(), Offset(expected));
+        assert_eq!(state_machine.low_watermark(), Offset(expected));
     }
 }
 

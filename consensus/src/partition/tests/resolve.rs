@@ -6,78 +6,81 @@ use quorate_proto::hash::{key_hash, payload_hash};
 
 use super::*;
 
-fn asked(key: &str, created_at: i64) -> KeyToResolve {
+fn key_query(key: &str, created_at: i64) -> KeyToResolve {
     KeyToResolve { key: key_hash(key.as_bytes()), created_at: LogTime(created_at) }
 }
 
-fn resolve_at(machine: &mut Partition, time: i64, keys: &[KeyToResolve]) -> Applied {
+fn resolve_at(state_machine: &mut Partition, time: i64, keys: &[KeyToResolve]) -> Applied {
     let keys: Vec<_> = keys.iter().map(|key| (BatchMeta::default(), *key)).collect();
     let view = EntryView::parse(EntryBuilder::resolve(&keys, LogTime(time))).unwrap();
-    machine.apply(machine.applied().0.next(), Term(3), &view).unwrap()
+    state_machine.apply(state_machine.applied().0.next(), Term(3), &view).unwrap()
 }
 
 /// All keys of these tests are in memory.
-fn known(machine: &Partition, asked: &KeyToResolve) -> KeyFate {
-    machine.fate(asked, &KeysFound::new()).expect("nothing is in the key index")
+fn outcome_of(state_machine: &Partition, query: &KeyToResolve) -> KeyStatus {
+    state_machine.key_outcome(query, &KeyIndexResults::new()).expect("nothing is in the key index")
 }
 
-fn resolve(machine: &mut Partition, key: &str) -> KeyFate {
-    let time = machine.log_time().0.max(T0) + SECOND;
-    resolve_at(machine, time, &[asked(key, 0)]).fates[0]
+fn resolve(state_machine: &mut Partition, key: &str) -> KeyStatus {
+    let time = state_machine.log_time().0.max(T0) + SECOND;
+    resolve_at(state_machine, time, &[key_query(key, 0)]).key_outcomes[0]
 }
 
 #[test]
 fn a_key_that_was_never_applied_is_void_and_late_copies_are_refused() {
-    let mut machine = partition();
-    assert_eq!(known(&machine, &asked("k", 0)), KeyFate::Unseen);
-    let applied = resolve_at(&mut machine, T0, &[asked("k", 0), asked("k", 0)]);
-    assert_eq!(applied.fates, [KeyFate::Void, KeyFate::Void]);
+    let mut state_machine = partition();
+    assert_eq!(outcome_of(&state_machine, &key_query("k", 0)), KeyStatus::Unseen);
+    let applied = resolve_at(&mut state_machine, T0, &[key_query("k", 0), key_query("k", 0)]);
+    assert_eq!(applied.key_outcomes, [KeyStatus::Void, KeyStatus::Void]);
     assert!(applied.outcomes.is_empty() && applied.entry.batches.is_empty());
-    assert_eq!(known(&machine, &asked("k", 0)), KeyFate::Void);
-    let receipt = publish(&mut machine, (1, 0, 0), &[keyed("k", "late"), plain("other")]).unwrap();
+    assert_eq!(outcome_of(&state_machine, &key_query("k", 0)), KeyStatus::Void);
+    let receipt = publish(&mut state_machine, (1, 0, 0), &[keyed("k", "late"), plain("other")]).unwrap();
     assert_eq!(exceptions(&receipt), [(0, Err(Reason::KeyVoid))]);
-    assert_eq!(machine.high_watermark(), Offset(1));
-    assert_eq!(resolve(&mut machine, "k"), KeyFate::Void, "a copy of the call changes nothing");
-    assert_eq!(machine.key_count(), 1);
+    assert_eq!(state_machine.high_watermark(), Offset(1));
+    assert_eq!(resolve(&mut state_machine, "k"), KeyStatus::Void, "a copy of the call changes nothing");
+    assert_eq!(state_machine.key_count(), 1);
 }
 
 #[test]
 fn a_committed_key_stays_committed_at_its_first_offset() {
-    let mut machine = partition();
-    publish(&mut machine, (1, 0, 0), &[plain("x"), keyed("k", "a")]).unwrap();
-    let applied = resolve_at(&mut machine, T0 + MINUTE, &[asked("k", 0)]);
-    assert_eq!(applied.fates, [KeyFate::Committed(Offset(1), payload_hash(None, b"a"))]);
+    let mut state_machine = partition();
+    publish(&mut state_machine, (1, 0, 0), &[plain("x"), keyed("k", "a")]).unwrap();
+    let applied = resolve_at(&mut state_machine, T0 + MINUTE, &[key_query("k", 0)]);
+    assert_eq!(applied.key_outcomes, [KeyStatus::Committed(Offset(1), payload_hash(None, b"a"))]);
     assert!(applied.entry.keys.is_empty(), "nothing was added to the window");
-    assert_eq!(exceptions(&publish(&mut machine, (1, 0, 2), &[keyed("k", "a")]).unwrap()), [(0, Ok(1))]);
+    assert_eq!(exceptions(&publish(&mut state_machine, (1, 0, 2), &[keyed("k", "a")]).unwrap()), [(0, Ok(1))]);
 }
 
 #[test]
 fn what_may_have_been_forgotten_is_not_declared_void() {
-    let mut machine = small(1, 2, 10);
+    let mut state_machine = small(1, 2, 10);
     for (i, key) in ["a", "b", "c"].into_iter().enumerate() {
         let time = LogTime(T0 + i as i64 * SECOND);
-        apply_at(&mut machine, time, &[batch((1, 0, i as u64), &[keyed(key, "x")])]);
+        apply_at(&mut state_machine, time, &[batch((1, 0, i as u64), &[keyed(key, "x")])]);
     }
-    assert_eq!(machine.remembers_since(), LogTime(T0), "`a` had to go");
+    assert_eq!(state_machine.keys_evicted_through(), LogTime(T0), "`a` had to go");
     // `a` stands in the log. Without the time of its making, or with the right one, nobody may say that it does not.
     for created_at in [0, T0 - HOUR, T0] {
-        let applied = resolve_at(&mut machine, T0 + MINUTE, &[asked("a", created_at)]);
-        assert_eq!(applied.fates, [KeyFate::Forgotten], "made at {created_at}");
+        let applied = resolve_at(&mut state_machine, T0 + MINUTE, &[key_query("a", created_at)]);
+        assert_eq!(applied.key_outcomes, [KeyStatus::Evicted], "made at {created_at}");
         assert!(applied.entry.keys.is_empty());
     }
     // A younger key would be remembered.
-    assert_eq!(resolve_at(&mut machine, T0 + MINUTE, &[asked("new", T0 + 1)]).fates, [KeyFate::Void]);
+    assert_eq!(
+        resolve_at(&mut state_machine, T0 + MINUTE, &[key_query("new", T0 + 1)]).key_outcomes,
+        [KeyStatus::Void]
+    );
 }
 
 #[test]
 fn a_void_ages_like_any_key_and_a_record_that_says_how_old_its_key_is_stays_refused() {
-    let mut machine = small(0, 10, 10);
-    resolve_at(&mut machine, T0, &[asked("k", T0 - HOUR)]);
+    let mut state_machine = small(0, 10, 10);
+    resolve_at(&mut state_machine, T0, &[key_query("k", T0 - HOUR)]);
     let late = T0 + 24 * HOUR + 1;
-    apply_at(&mut machine, LogTime(late), &[batch((1, 0, 0), &[keyed("other", "x")])]);
-    assert_eq!(known(&machine, &asked("k", T0 - HOUR)), KeyFate::Forgotten);
+    apply_at(&mut state_machine, LogTime(late), &[batch((1, 0, 0), &[keyed("other", "x")])]);
+    assert_eq!(outcome_of(&state_machine, &key_query("k", T0 - HOUR)), KeyStatus::Evicted);
     let copy = Record { key_created_at: LogTime(T0 - HOUR), ..keyed("k", "late") };
-    let receipt = publish(&mut machine, (1, 0, 1), &[copy]).unwrap();
+    let receipt = publish(&mut state_machine, (1, 0, 1), &[copy]).unwrap();
     assert_eq!(exceptions(&receipt), [(0, Err(Reason::KeyTooOld))]);
 }
 
@@ -94,7 +97,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 }
 
 /// Applies a history from sequence `next` on; what each key was told, in order.
-fn play(machine: &mut Partition, steps: &[Step], next: &mut u64, now: &mut i64) -> (Vec<KeyFate>, Vec<Bytes>) {
+fn play(state_machine: &mut Partition, steps: &[Step], next: &mut u64, now: &mut i64) -> (Vec<KeyStatus>, Vec<Bytes>) {
     let (mut told, mut runs) = (Vec::new(), Vec::new());
     for step in steps {
         *now += 1;
@@ -106,11 +109,11 @@ fn play(machine: &mut Partition, steps: &[Step], next: &mut u64, now: &mut i64) 
             Step::Publish(key) => {
                 let bytes = batch((1, 0, *next), &[keyed(&format!("k{key}"), "v")]);
                 *next += 1;
-                apply_at(machine, LogTime(*now), &[bytes])
+                apply_at(state_machine, LogTime(*now), &[bytes])
             }
-            Step::Resolve(key) => resolve_at(machine, *now, &[asked(&format!("k{key}"), *now - 1)]),
+            Step::Resolve(key) => resolve_at(state_machine, *now, &[key_query(&format!("k{key}"), *now - 1)]),
         };
-        told.extend(&applied.fates);
+        told.extend(&applied.key_outcomes);
         runs.push(applied.entry.keys);
     }
     (told, runs)
@@ -141,21 +144,21 @@ proptest! {
     fn what_was_decided_inside_the_window_stays_decided(steps in prop::collection::vec(any_step(), 1..60)) {
         let mut machine = partition();
         let (mut now, mut next) = (T0, 0);
-        let mut decided: std::collections::BTreeMap<u8, KeyFate> = std::collections::BTreeMap::new();
+        let mut decided: std::collections::BTreeMap<u8, KeyStatus> = std::collections::BTreeMap::new();
         for step in steps.iter().filter(|step| !matches!(step, Step::Wait(_))) {
             let before = machine.high_watermark();
             let (told, _) = play(&mut machine, std::slice::from_ref(step), &mut next, &mut now);
             let (key, fate) = match step {
                 Step::Resolve(key) => (*key, told[0]),
                 Step::Publish(key) => {
-                    let fate = known(&machine, &asked(&format!("k{key}"), 0));
+                    let fate = outcome_of(&machine, &key_query(&format!("k{key}"), 0));
                     let is_new = machine.high_watermark() > before;
-                    prop_assert!(!is_new || matches!(fate, KeyFate::Committed(offset, _) if offset == before));
+                    prop_assert!(!is_new || matches!(fate, KeyStatus::Committed(offset, _) if offset == before));
                     (*key, fate)
                 }
                 Step::Wait(_) => unreachable!("left out"),
             };
-            prop_assert_ne!(fate, KeyFate::Unseen);
+            prop_assert_ne!(fate, KeyStatus::Unseen);
             prop_assert_eq!(*decided.entry(key).or_insert(fate), fate, "{:?}", step);
         }
     }

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_proto::control::{Ended, Permit, PermitKind};
+use quorate_proto::control::{LeadershipEnd, Permit, PermitKind};
 use quorate_proto::ids::Term;
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{Message, MessageType};
@@ -125,7 +125,7 @@ impl<P: Policy> CampaignHandler<'_, P> {
             return;
         }
         let Some((permit, expires)) = self.usable_permit() else { return };
-        if permit.kind == PermitKind::Alone {
+        if permit.kind == PermitKind::SoleSurvivor {
             // This comes first, because the replica may not have applied its own promotion to voter yet.
             self.raft.members.become_sole_survivor(&mut self.raft.raw);
         }
@@ -143,7 +143,7 @@ impl<P: Policy> CampaignHandler<'_, P> {
             self.campaign.next_attempt = now + wait.unwrap_or(retry).min(retry).max(MIN_RETRY_DELAY);
             // The boot wait still allows a pre-vote: it binds no voter, and its responses may show that the earlier
             // permit holders stood down (V1c). But a leader that was heard within F + D must not be forgotten for it.
-            if rule != BOOT_WAIT || permit.open.is_empty() || is_sole_voter || self.has_recent_leader() {
+            if rule != BOOT_WAIT || permit.open_holders.is_empty() || is_sole_voter || self.has_recent_leader() {
                 return;
             }
         }
@@ -190,7 +190,7 @@ impl<P: Policy> CampaignHandler<'_, P> {
     pub fn on_timeout_now(&mut self, envelope: Envelope, out: &mut Effects) {
         let term = Term(envelope.message.term);
         let is_released = envelope.ended.iter().any(
-            |ended| matches!(*ended, Ended::Released { replica, term: t } if replica == envelope.from && t >= term),
+            |ended| matches!(*ended, LeadershipEnd::Released { replica, term: t } if replica == envelope.from && t >= term),
         );
         let is_ready = self.raft.state() == StateRole::Follower && !self.is_installing && term == self.raft.term();
         match self.usable_permit() {
@@ -235,8 +235,8 @@ impl<P: Policy> CampaignHandler<'_, P> {
         let Some((permit, expires)) = self.campaign.candidacy.as_ref().and_then(|c| c.permit.clone()) else {
             return false;
         };
-        let is_spent = P::keeps(Rule::PermitOnce) && self.gate.is_spent(permit.epoch);
-        let is_valid = self.now < expires || !P::keeps(Rule::PermitOnce);
+        let is_spent = P::enforces(Rule::PermitSingleUse) && self.gate.is_spent(permit.epoch);
+        let is_valid = self.now < expires || !P::enforces(Rule::PermitSingleUse);
         is_valid && !is_spent && (is_vote || self.self_test(&permit).is_ok())
     }
 

@@ -68,11 +68,11 @@ impl<P: Policy> VoteGate<P> {
             permit.group == cfg.group && permit.candidate == candidate.0 && permit.candidate_incarnation == candidate.1
         };
         let permit = permit.filter(names_candidate).ok_or(veto("permit"))?;
-        self.permits.check_epoch(permit.epoch, P::keeps(Rule::PermitOnce)).map_err(veto)?;
-        if P::keeps(Rule::ReleaseFirst) && !ctx.ended.activates(permit) {
+        self.permits.check_epoch(permit.epoch, P::enforces(Rule::PermitSingleUse)).map_err(veto)?;
+        if P::enforces(Rule::ReleaseBeforePermit) && !ctx.ended.activates(permit) {
             return Err(veto("unreleased"));
         }
-        if ctx.is_suspect && permit.kind == PermitKind::Normal && P::keeps(Rule::SuspectVeto) {
+        if ctx.is_suspect && permit.kind == PermitKind::Normal && P::enforces(Rule::SuspectVeto) {
             return Err(veto("suspect"));
         }
         let (window, uptime) = (cfg.timing.silence_window(), ctx.now.since(cfg.started));
@@ -80,7 +80,7 @@ impl<P: Policy> VoteGate<P> {
         if uptime <= window && !is_clear() && self.boot_wait_applies(ctx, candidate) {
             return Err(Veto { rule: BOOT_WAIT, wait: Some(window - uptime + Duration::from_nanos(1)) });
         }
-        if P::keeps(Rule::Silence) {
+        if P::enforces(Rule::LeaderSilence) {
             let wait = self.silence_wait(ctx, candidate);
             if !wait.is_zero() {
                 return Err(Veto { rule: "silence", wait: Some(wait) });
@@ -96,10 +96,10 @@ impl<P: Policy> VoteGate<P> {
 
     /// Always true, except in two mutants of V1c.
     fn boot_wait_applies(&mut self, ctx: GateContext, candidate: Candidate) -> bool {
-        if !P::keeps(Rule::EmptyMemory) && self.silence_wait(ctx, candidate).is_zero() {
+        if !P::enforces(Rule::BootWaitWithoutAcks) && self.silence_wait(ctx, candidate).is_zero() {
             return false;
         }
-        P::keeps(Rule::BootWait)
+        P::enforces(Rule::BootWait)
     }
 
     /// Records a message from a leader, before the response is sent (V2).
@@ -113,7 +113,7 @@ impl<P: Policy> VoteGate<P> {
         let (kind, term) = (message.get_msg_type(), Term(message.term));
         raft.step(message, out);
         if kind == MessageType::MsgRequestVote && raft.term() == term && raft.raw.raft.vote == from.0 {
-            if P::keeps(Rule::VoteAcknowledges) {
+            if P::enforces(Rule::VoteAcknowledges) {
                 self.acknowledge(from, term, from_incarnation, now);
             }
             self.vote_stamp = stamp.map(|stamp| PeerStamp { from, term, stamp });
@@ -164,7 +164,7 @@ impl<P: Policy> VoteGate<P> {
     /// The permit under which this replica may campaign now, and when it expires. A planned permit becomes usable with
     /// the old leader's release (H1).
     pub fn usable_permit(&self, ctx: GateContext) -> Option<(&Permit, BootTime)> {
-        let usable = self.permits.usable(ctx.now, ctx.raft.cfg.timing.permit_valid, P::keeps(Rule::PermitOnce));
+        let usable = self.permits.usable(ctx.now, ctx.raft.cfg.timing.permit_valid, P::enforces(Rule::PermitSingleUse));
         usable.filter(|(permit, _)| ctx.ended.activates(permit))
     }
 

@@ -66,8 +66,9 @@ impl Permits {
             permit.holder() == me && known.is_some_and(|(i, epoch)| i == incarnation && *epoch >= permit.epoch)
         };
         // An empty list of earlier holders proves nothing.
-        let all_ended = !permit.open.is_empty() && permit.open.iter().all(|holder| *holder == me || stood_down(holder));
-        permit.clear || all_ended
+        let all_ended = !permit.open_holders.is_empty()
+            && permit.open_holders.iter().all(|holder| *holder == me || stood_down(holder));
+        permit.predecessors_ended || all_ended
     }
 
     /// `replica` was neither leader nor candidate when it knew of `epoch`, so it cannot win with an older permit.

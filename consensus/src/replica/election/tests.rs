@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::control::{Ended, Permit};
+use quorate_proto::control::{LeadershipEnd, Permit};
 use quorate_proto::ids::{Incarnation, PermitEpoch, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 
@@ -23,12 +23,12 @@ fn permit(epoch: u64, candidate: u64) -> Permit {
         candidate: ReplicaId(candidate),
         candidate_incarnation: Incarnation(1),
         config_version: quorate_proto::ids::ConfigVersion(1),
-        basis: Vec::new(),
-        clear: false,
-        open: Vec::new(),
+        evidence: Vec::new(),
+        predecessors_ended: false,
+        open_holders: Vec::new(),
         flushed: Vec::new(),
         kind: quorate_proto::control::PermitKind::Normal,
-        planned: None,
+        handoff: None,
     }
 }
 
@@ -40,10 +40,10 @@ fn every_leader_ever_acknowledged_must_be_over_or_silent() {
     let candidate = (ReplicaId(3), Incarnation(1), Term(5));
     let wait = acks.wait(at(2000), WINDOW, &ended, ReplicaId(9), candidate);
     assert_eq!(wait, Duration::from_millis(850) + Duration::from_nanos(1));
-    ended.record(Ended::Released { replica: ReplicaId(2), term: Term(4) });
+    ended.record(LeadershipEnd::Released { replica: ReplicaId(2), term: Term(4) });
     let wait = acks.wait(at(2000), WINDOW, &ended, ReplicaId(9), candidate);
     assert_eq!(wait, Duration::from_millis(350) + Duration::from_nanos(1), "the older leader still counts");
-    ended.record(Ended::Dead { replica: ReplicaId(1), incarnation: Incarnation(1) });
+    ended.record(LeadershipEnd::Dead { replica: ReplicaId(1), incarnation: Incarnation(1) });
     assert!(acks.wait(at(2000), WINDOW, &ended, ReplicaId(9), candidate).is_zero());
 }
 
@@ -59,8 +59,8 @@ fn exactly_f_plus_d_of_silence_is_not_enough() {
 #[test]
 fn a_death_says_nothing_about_a_newer_incarnation_and_a_release_nothing_about_a_newer_term() {
     let mut ended = EndedLeaderships::default();
-    ended.record(Ended::Dead { replica: ReplicaId(1), incarnation: Incarnation(4) });
-    ended.record(Ended::Released { replica: ReplicaId(2), term: Term(7) });
+    ended.record(LeadershipEnd::Dead { replica: ReplicaId(1), incarnation: Incarnation(4) });
+    ended.record(LeadershipEnd::Released { replica: ReplicaId(2), term: Term(7) });
     assert!(ended.contains(ReplicaId(1), Term(9), Incarnation(4)));
     assert!(!ended.contains(ReplicaId(1), Term(9), Incarnation(5)));
     assert!(ended.contains(ReplicaId(2), Term(6), Incarnation(1)));
@@ -83,7 +83,7 @@ fn a_permit_is_clear_once_every_earlier_holder_stood_down_for_this_very_candidat
     let (me, other) = ((ReplicaId(1), Incarnation(1)), (ReplicaId(2), Incarnation(4)));
     let mut own = permit(7, 1);
     assert!(!permits.is_clear(&own, me), "without names nothing is known");
-    own.open = vec![me, other];
+    own.open_holders = vec![me, other];
     assert!(!permits.is_clear(&own, me));
     assert!(permits.stand_down(other.0, other.1, PermitEpoch(6)));
     assert!(!permits.is_clear(&own, me), "it did not know of this permit");
@@ -94,9 +94,9 @@ fn a_permit_is_clear_once_every_earlier_holder_stood_down_for_this_very_candidat
         permits.stand_down(other.0, other.1, PermitEpoch(8)) && !permits.stand_down(other.0, other.1, PermitEpoch(7))
     );
     assert!(permits.is_clear(&own, me));
-    let theirs = Permit { open: vec![other], ..permit(7, 3) };
+    let theirs = Permit { open_holders: vec![other], ..permit(7, 3) };
     assert!(!permits.is_clear(&theirs, me), "said to a candidate, not to a voter");
-    assert!(permits.is_clear(&Permit { open: vec![me], ..theirs }, me), "this process knows itself");
+    assert!(permits.is_clear(&Permit { open_holders: vec![me], ..theirs }, me), "this process knows itself");
 }
 
 #[test]

@@ -102,7 +102,7 @@ impl ElectionTimer {
                 core.election_elapsed = 0;
                 self.draw_timeout(raft);
                 self.wants_permit = true;
-                out.push(ReplicaEffect::AskPermit);
+                out.push(ReplicaEffect::RequestPermit);
             }
             return;
         }

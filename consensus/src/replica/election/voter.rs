@@ -33,7 +33,7 @@ pub struct VoteHandler<'a, P> {
 impl<P: Policy> VoteHandler<'_, P> {
     /// Records a permit of this group and the evidence in it, no matter which replica it names.
     pub fn learn_permit(&mut self, now: BootTime, permit: &Permit, out: &mut Effects) {
-        for &evidence in &permit.basis {
+        for &evidence in &permit.evidence {
             self.ended.record(evidence);
         }
         self.peers.forget_ended_leader(self.raft, self.ended);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::control::{Ended, Permit};
+use quorate_proto::control::{LeadershipEnd, Permit};
 use quorate_proto::ids::{Incarnation, ReplicaId, Term};
 use raft::eraftpb::MessageType;
 
@@ -15,13 +15,13 @@ pub struct EndedLeaderships {
 }
 
 impl EndedLeaderships {
-    pub fn record(&mut self, evidence: Ended) {
+    pub fn record(&mut self, evidence: LeadershipEnd) {
         match evidence {
-            Ended::Released { replica, term } => {
+            LeadershipEnd::Released { replica, term } => {
                 let known = self.released.entry(replica).or_default();
                 *known = term.max(*known);
             }
-            Ended::Dead { replica, incarnation } => {
+            LeadershipEnd::Dead { replica, incarnation } => {
                 let known = self.dead.entry(replica).or_default();
                 *known = incarnation.max(*known);
             }
@@ -36,7 +36,7 @@ impl EndedLeaderships {
             matches!(envelope.message.get_msg_type(), M::MsgRequestVote | M::MsgRequestPreVote | M::MsgTimeoutNow);
         for &evidence in &envelope.ended {
             match evidence {
-                Ended::Released { replica, .. } if replica == envelope.from || (relays && replica != me) => {
+                LeadershipEnd::Released { replica, .. } if replica == envelope.from || (relays && replica != me) => {
                     self.record(evidence);
                 }
                 _ => {}
@@ -59,11 +59,11 @@ impl EndedLeaderships {
 
     /// False for a planned permit until the old leader has released its term (H1).
     pub fn activates(&self, permit: &Permit) -> bool {
-        permit.planned.is_none_or(|planned| self.is_released(planned.from, planned.term))
+        permit.handoff.is_none_or(|planned| self.is_released(planned.from, planned.term))
     }
 
     /// The releases to relay with an election message.
-    pub fn releases(&self) -> Vec<Ended> {
-        self.released.iter().map(|(&replica, &term)| Ended::Released { replica, term }).collect()
+    pub fn releases(&self) -> Vec<LeadershipEnd> {
+        self.released.iter().map(|(&replica, &term)| LeadershipEnd::Released { replica, term }).collect()
     }
 }

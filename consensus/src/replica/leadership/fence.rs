@@ -12,7 +12,7 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::control::{Ended, LeaseItem, Permit};
+use quorate_proto::control::{LeadershipEnd, LeaseItem, Permit};
 use quorate_proto::ids::{LogIndex, PermitEpoch, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{Entry, MessageType};
@@ -93,13 +93,13 @@ impl<P: Policy> Leadership<P> {
         let epoch = permit.map_or(PermitEpoch::ZERO, |permit| permit.epoch);
         let mut leader = LeaderState::new(raft.term(), epoch, now, raft.log().last_index());
         // The first contact is the send time of the granted vote requests (C2).
-        let uses_send_time = P::keeps(Rule::ContactStamp) && P::keeps(Rule::FirstContact);
+        let uses_send_time = P::enforces(Rule::ContactStamp) && P::enforces(Rule::FirstContact);
         for (voter, sent) in grants {
             leader.record_contact(voter, if uses_send_time { sent } else { now });
         }
         // The permit of a planned handoff contains the first lease (H1).
-        if let Some(planned) = permit.and_then(|permit| permit.planned).filter(|planned| planned.lease_from <= now) {
-            leader.on_lease_promised(planned.lease_from);
+        if let Some(planned) = permit.and_then(|permit| permit.handoff).filter(|planned| planned.lease_start <= now) {
+            leader.on_lease_promised(planned.lease_start);
         }
         self.current = Some(leader);
         self.release = None;
@@ -117,7 +117,7 @@ impl<P: Policy> Leadership<P> {
     /// Steps down if quorum contact or the lease has been missing for too long (F3).
     pub fn on_tick(&mut self, raft: &mut RaftNode, ended: &mut EndedLeaderships, now: BootTime, out: &mut Effects) {
         let (Some(leader), Some(contact)) = (&self.current, self.quorum_contact(raft, now)) else { return };
-        if !raft.is_governed() || !P::keeps(Rule::Resign) {
+        if !raft.is_governed() || !P::enforces(Rule::StepDown) {
             return;
         }
         let timing = &raft.cfg.timing;
@@ -129,7 +129,7 @@ impl<P: Policy> Leadership<P> {
     }
 
     fn needs_lease_to_lead() -> bool {
-        P::keeps(Rule::Resign) && P::keeps(Rule::LeaseResign) && P::keeps(Rule::Lease)
+        P::enforces(Rule::StepDown) && P::enforces(Rule::LeaseStepDown) && P::enforces(Rule::Lease)
     }
 
     /// The times at which fence or lease need a tick.
@@ -157,7 +157,7 @@ impl<P: Policy> Leadership<P> {
         if !self.is_leader() {
             return;
         }
-        if !P::keeps(Rule::ReleaseFinal) {
+        if !P::enforces(Rule::ReleaseFinal) {
             // The mutant announces the release and keeps leading.
             if self.release.is_none_or(|(term, until)| term < raft.term() || until < now) {
                 self.announce_release(raft, ended, now, raft.term(), cause, out);
@@ -185,7 +185,7 @@ impl<P: Policy> Leadership<P> {
         self.published = BootTime::ZERO;
         out.push(ReplicaEffect::ServeUntil(BootTime::ZERO));
         self.reads.fail_all(out);
-        note(out, Note::Resigned(cause.reason));
+        note(out, Note::SteppedDown(cause.reason));
         if raft.is_governed() {
             self.announce_release(raft, ended, now, leader.term, cause, out);
         }
@@ -209,7 +209,7 @@ impl<P: Policy> Leadership<P> {
         cause: StepDown,
         out: &mut Effects,
     ) {
-        ended.record(Ended::Released { replica: raft.me(), term });
+        ended.record(LeadershipEnd::Released { replica: raft.me(), term });
         self.release = Some((term, now + raft.cfg.timing.silence_window() * RELEASE_WINDOWS));
         out.push(ReplicaEffect::Released { term, for_fence: cause.for_fence });
         for peer in raft.members.voters().into_iter().filter(|&peer| peer != raft.me()) {
@@ -220,8 +220,10 @@ impl<P: Policy> Leadership<P> {
     }
 
     /// The recent release that every outgoing envelope must carry.
-    pub fn release_to_announce(&self, raft: &RaftNode, now: BootTime) -> Option<Ended> {
-        self.release.filter(|(_, until)| now < *until).map(|(term, _)| Ended::Released { replica: raft.me(), term })
+    pub fn release_to_announce(&self, raft: &RaftNode, now: BootTime) -> Option<LeadershipEnd> {
+        self.release
+            .filter(|(_, until)| now < *until)
+            .map(|(term, _)| LeadershipEnd::Released { replica: raft.me(), term })
     }
 
     pub fn recently_stepped_down_fenced(&self, now: BootTime) -> bool {
@@ -236,7 +238,8 @@ impl<P: Policy> Leadership<P> {
         let Some(leader) = self.current.as_mut().filter(|leader| leader.term.0 == response.message.term) else {
             return;
         };
-        let stamp = if P::keeps(Rule::ContactStamp) { response.echo.filter(|&stamp| stamp <= now) } else { Some(now) };
+        let stamp =
+            if P::enforces(Rule::ContactStamp) { response.echo.filter(|&stamp| stamp <= now) } else { Some(now) };
         if let Some(stamp) = stamp {
             leader.record_contact(response.from.0, stamp);
         }
@@ -244,7 +247,7 @@ impl<P: Policy> Leadership<P> {
 
     /// The group's contact time (C2), if this replica leads.
     pub fn quorum_contact(&self, raft: &RaftNode, now: BootTime) -> Option<BootTime> {
-        let quorum = if P::keeps(Rule::BothHalves) { JointQuorum::Both } else { JointQuorum::Incoming };
+        let quorum = if P::enforces(Rule::JointQuorumContact) { JointQuorum::Both } else { JointQuorum::Incoming };
         self.current.as_ref().map(|leader| leader.quorum_contact(raft.members.conf(), quorum, raft.me().0, now))
     }
 
@@ -306,11 +309,11 @@ impl<P: Policy> Leadership<P> {
         let (Some(leader), Some(contact)) = (&self.current, self.quorum_contact(raft, now)) else {
             return BootTime::ZERO;
         };
-        let is_noop_applied = applied >= leader.noop_index || !P::keeps(Rule::ReadsWait);
+        let is_noop_applied = applied >= leader.noop_index || !P::enforces(Rule::ReadBarrier);
         if !raft.is_governed() || self.suspended || raft.is_stopped() || !is_noop_applied {
             return BootTime::ZERO;
         }
-        leader.serving_deadline(contact, &raft.cfg.timing, raft.cfg.observer_loss, P::keeps(Rule::Lease))
+        leader.serving_deadline(contact, &raft.cfg.timing, raft.cfg.observer_loss, P::enforces(Rule::Lease))
     }
 
     pub fn published_deadline(&self) -> BootTime {

@@ -27,7 +27,7 @@ pub fn hand_over<P: Policy>(
     permit: &Permit,
     out: &mut Effects,
 ) -> bool {
-    let is_for_me = permit.planned.is_some_and(|planned| planned.from == raft.me() && planned.term == raft.term());
+    let is_for_me = permit.handoff.is_some_and(|planned| planned.from == raft.me() && planned.term == raft.term());
     if raft.is_stopped() || !is_for_me || !leadership.is_leader() {
         return false;
     }

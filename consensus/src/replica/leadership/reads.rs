@@ -67,6 +67,6 @@ impl Reads {
     /// Fails all queued reads and all rounds in flight.
     pub fn fail_all(&mut self, out: &mut Vec<ReplicaEffect>) {
         let in_flight = self.rounds.drain(..).flat_map(|round| round.reads);
-        out.extend(in_flight.chain(self.waiting.drain(..)).map(|read| ReplicaEffect::ReadLost { read }));
+        out.extend(in_flight.chain(self.waiting.drain(..)).map(|read| ReplicaEffect::ReadFailed { read }));
     }
 }

@@ -17,7 +17,7 @@
 //! leader. A learner that no change names is removed. A leader never removes itself (M4): it waits, even in a joint
 //! membership, until the observers have moved the leadership.
 
-use quorate_proto::control::{Change, ChangePhase, ChangeReport};
+use quorate_proto::control::{ChangePhase, ChangeReport, MembershipChange};
 use quorate_proto::ids::ReplicaId;
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{ConfChangeTransition, ConfChangeType, ConfChangeV2};
@@ -34,7 +34,7 @@ const MAX_LEARNER_LAG: u64 = 256;
 pub fn next_step<P: Policy>(
     raft: &RaftNode,
     leader: &LeaderState,
-    change: Option<&Change>,
+    change: Option<&MembershipChange>,
     in_place: bool,
 ) -> Option<ConfChangeV2> {
     use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
@@ -49,7 +49,7 @@ pub fn next_step<P: Policy>(
     let is_voter = |replica: ReplicaId| conf.voters.contains(&replica.get());
     if !conf.voters_outgoing.is_empty() {
         let is_inherited = raft.members.changed_at() < leader.noop_index;
-        if !P::keeps(Rule::LeaveJoint) && is_inherited {
+        if !P::enforces(Rule::LeaveJoint) && is_inherited {
             return None;
         }
         return is_voter(raft.me()).then(ConfChangeV2::default);
@@ -81,7 +81,7 @@ pub fn next_step<P: Policy>(
 }
 
 /// The progress of `change`, for the observers.
-pub fn report(raft: &RaftNode, leader: &LeaderState, now: BootTime, change: &Change) -> ChangeReport {
+pub fn report(raft: &RaftNode, leader: &LeaderState, now: BootTime, change: &MembershipChange) -> ChangeReport {
     let sorted = |ids: &[u64]| {
         let mut ids: Vec<ReplicaId> = ids.iter().map(|id| ReplicaId(*id)).collect();
         ids.sort_unstable();

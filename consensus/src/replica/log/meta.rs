@@ -15,7 +15,7 @@ use protobuf::Message as _;
 use quorate_proto::ids::{LogIndex, ReplicaId, Term};
 use raft::eraftpb::{ConfState, Entry, HardState};
 
-use crate::effect::Restored;
+use crate::effect::RecoveredLog;
 use crate::replica::config::Quarantine;
 
 /// The key of the metadata record.
@@ -29,14 +29,14 @@ pub const BOOTSTRAP_TERM: Term = Term(1);
 /// The state of a replica of a new group: an empty log after [`BOOTSTRAP_INDEX`], with all members as voters. It is the
 /// same on every member.
 #[must_use]
-pub fn bootstrap(members: &[ReplicaId]) -> Restored {
+pub fn bootstrap(members: &[ReplicaId]) -> RecoveredLog {
     let hard_state = HardState { term: BOOTSTRAP_TERM.0, commit: BOOTSTRAP_INDEX.0, ..Default::default() };
     let mut voters: Vec<u64> = members.iter().map(|m| m.0).collect();
     voters.sort_unstable();
     voters.dedup();
     let mut conf_state = ConfState::default();
     conf_state.set_voters(voters);
-    Restored {
+    RecoveredLog {
         hard_state,
         conf_state,
         compacted: (BOOTSTRAP_INDEX, BOOTSTRAP_TERM),
@@ -47,9 +47,9 @@ pub fn bootstrap(members: &[ReplicaId]) -> Restored {
 
 /// The state of a new learner (M1): no log and no membership. It does not vote, and waits for a snapshot.
 #[must_use]
-pub fn learner() -> Restored {
+pub fn empty_learner() -> RecoveredLog {
     let hard_state = HardState { term: BOOTSTRAP_TERM.0, ..Default::default() };
-    Restored { hard_state, ..Restored::default() }
+    RecoveredLog { hard_state, ..RecoveredLog::default() }
 }
 
 /// Encodes the value of [`META_KEY`].
@@ -69,7 +69,11 @@ pub fn encode_meta(start: (LogIndex, Term), applied: LogIndex, conf_state: &Conf
 ///
 /// # Errors
 /// [`Quarantine`] if the metadata record cannot be decoded.
-pub fn restored(meta: &[u8], hard_state: Option<HardState>, mut entries: Vec<Entry>) -> Result<Restored, Quarantine> {
+pub fn recover_log(
+    meta: &[u8],
+    hard_state: Option<HardState>,
+    mut entries: Vec<Entry>,
+) -> Result<RecoveredLog, Quarantine> {
     let read_u64 = |at: usize| -> Result<u64, Quarantine> {
         let bytes = meta.get(at..at + 8).ok_or_else(|| Quarantine::new("raft meta record too short"))?;
         Ok(u64::from_be_bytes(bytes.try_into().expect("eight bytes were taken")))
@@ -78,7 +82,7 @@ pub fn restored(meta: &[u8], hard_state: Option<HardState>, mut entries: Vec<Ent
     let conf_state = ConfState::parse_from_bytes(&meta[24..])
         .map_err(|e| Quarantine::new(format!("raft meta record holds no membership: {e}")))?;
     entries.retain(|e| e.index > start);
-    Ok(Restored {
+    Ok(RecoveredLog {
         hard_state: hard_state.unwrap_or_default(),
         conf_state,
         compacted: (LogIndex(start), Term(term)),

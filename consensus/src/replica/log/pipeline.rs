@@ -105,7 +105,7 @@ impl LogPipeline {
     }
 
     pub fn emit_writes<P: Policy>(&mut self, out: &mut Effects) {
-        self.outbox.emit(out, !P::keeps(Rule::FlushBeforeAck));
+        self.outbox.emit(out, !P::enforces(Rule::FlushBeforeAck));
     }
 
     pub fn on_persisted(&mut self, id: PersistId) {

@@ -1,7 +1,7 @@
 //! The methods that change a [`Replica`]. Each passes its event to the parts concerned.
 
 use bytes::Bytes;
-use quorate_proto::control::{Change, Permit, Room};
+use quorate_proto::control::{DiskSpace, MembershipChange, Permit};
 use quorate_proto::ids::{Incarnation, LogIndex, PersistId, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{Entry, MessageType};
@@ -17,7 +17,7 @@ use crate::replica::leadership::{handoff, reconfigure};
 use crate::replica::log::catch_up::{self, SnapshotImage};
 use crate::replica::log::pipeline::Puts;
 use crate::replica::plausibility;
-use crate::replica::quiescence::{self, AtRest, Heartbeat};
+use crate::replica::quiescence::{self, Heartbeat, QuiescentEffect};
 use crate::replica::raft_node::{note, Effects};
 
 /// Messages from peers.
@@ -26,7 +26,7 @@ impl<P: Policy> Replica<P> {
     ///
     /// # Errors
     /// The note to log. The message must be dropped, and nothing of it is remembered.
-    pub fn screen(&mut self, now: BootTime, envelope: &Envelope) -> Result<(), Note> {
+    pub fn check_plausible(&mut self, now: BootTime, envelope: &Envelope) -> Result<(), Note> {
         if envelope.group != self.raft.cfg.group || envelope.to != self.me() {
             return Ok(());
         }
@@ -47,7 +47,7 @@ impl<P: Policy> Replica<P> {
             note(out, Note::Dropped(reason));
             return;
         }
-        self.peer_disk_space.record(envelope.from, envelope.room);
+        self.peer_disk_space.record(envelope.from, envelope.disk_space);
         if self.raft.is_governed() && !envelope.ended.is_empty() {
             self.ended.record_releases(self.raft.me(), &envelope);
             self.peers.forget_ended_leader(&mut self.raft, &self.ended);
@@ -87,7 +87,7 @@ impl<P: Policy> Replica<P> {
 
     /// Handles a repeated heartbeat or its response on the fast path. `None` means that nothing was done, and the
     /// message must go to [`Self::receive`].
-    pub fn at_rest(&mut self, now: BootTime, envelope: &Envelope) -> Option<AtRest> {
+    pub fn receive_quiescent(&mut self, now: BootTime, envelope: &Envelope) -> Option<QuiescentEffect> {
         if self.raft.is_stopped() || (envelope.group, envelope.to) != (self.raft.cfg.group, self.me()) {
             return None;
         }
@@ -95,26 +95,26 @@ impl<P: Policy> Replica<P> {
             MessageType::MsgHeartbeat => self
                 .quiescence
                 .on_heartbeat(&self.raft, &mut self.gate, &mut self.follower, now, envelope)
-                .map(AtRest::Send),
+                .map(QuiescentEffect::Send),
             MessageType::MsgHeartbeatResponse => {
                 let (from, incarnation) = (envelope.from, envelope.from_incarnation);
                 let is_known = self.peers.incarnation(from) == Some(incarnation) && !self.peers.is_disconnected(from);
                 let is_routine =
                     is_known && !self.peer_disk_space.is_any_short() && !self.ended.is_dead(from, incarnation);
                 (is_routine && quiescence::on_heartbeat_response(&mut self.raft, &mut self.leadership, now, envelope))
-                    .then(|| self.publish_deadline(now).map_or(AtRest::Nothing, AtRest::ServeUntil))
+                    .then(|| self.publish_deadline(now).map_or(QuiescentEffect::Nothing, QuiescentEffect::ServeUntil))
             }
             _ => None,
         }
     }
 
     /// A frame of any kind arrived from the node that hosts `peer`.
-    pub fn peer_heard(&mut self, now: BootTime, peer: ReplicaId) {
+    pub fn on_peer_frame(&mut self, now: BootTime, peer: ReplicaId) {
         self.peers.on_frame(peer, now);
     }
 
     /// The connection to a peer broke. That can start a suspicion (S1), but does not prove a death (S2).
-    pub fn peer_lost(&mut self, now: BootTime, peer: ReplicaId, out: &mut Effects) {
+    pub fn on_peer_disconnected(&mut self, now: BootTime, peer: ReplicaId, out: &mut Effects) {
         if self.raft.is_stopped() {
             return;
         }
@@ -153,7 +153,7 @@ impl<P: Policy> Replica<P> {
 
     /// Ticks a serving leader on the fast path. False means that nothing was done and [`Self::tick`] must be called,
     /// which happens periodically even in a quiescent group.
-    pub fn tick_at_rest(&mut self, now: BootTime, mut emit: impl FnMut(AtRest)) -> bool {
+    pub fn tick_quiescent(&mut self, now: BootTime, mut emit: impl FnMut(QuiescentEffect)) -> bool {
         if !quiescence::is_idle_tick(&self.raft, &self.leadership, now) || !self.log.is_flushed() {
             return false;
         }
@@ -165,11 +165,11 @@ impl<P: Policy> Replica<P> {
         let mut heartbeats = std::mem::take(&mut self.raft.raw.raft.msgs);
         for heartbeat in heartbeats.drain(..) {
             let wrapped = self.outbound().wrap(now, now, heartbeat);
-            emit(wrapped.map_or(AtRest::Nothing, |(_, envelope)| AtRest::Send(envelope)));
+            emit(wrapped.map_or(QuiescentEffect::Nothing, |(_, envelope)| QuiescentEffect::Send(envelope)));
         }
         self.raft.raw.raft.msgs = heartbeats;
         debug_assert!(!self.raft.raw.has_ready(), "a quiescent tick left work in raft-rs");
-        emit(self.publish_deadline(now).map_or(AtRest::Nothing, AtRest::ServeUntil));
+        emit(self.publish_deadline(now).map_or(QuiescentEffect::Nothing, QuiescentEffect::ServeUntil));
         true
     }
 }
@@ -177,7 +177,7 @@ impl<P: Policy> Replica<P> {
 /// Permits, leases and the leadership.
 impl<P: Policy> Replica<P> {
     /// Handles a committed permit from the observers (P1). Every replica receives it and records its epoch.
-    pub fn permit(&mut self, now: BootTime, permit: Permit, out: &mut Effects) {
+    pub fn on_permit(&mut self, now: BootTime, permit: Permit, out: &mut Effects) {
         let is_relevant = !self.raft.is_stopped() && self.raft.is_governed() && permit.group == self.raft.cfg.group;
         if !is_relevant || self.quarantine_if_contradicted(out) {
             return;
@@ -189,18 +189,18 @@ impl<P: Policy> Replica<P> {
     }
 
     /// The owner has sent the lease request that was due.
-    pub fn lease_asked(&mut self, now: BootTime) {
+    pub fn on_lease_requested(&mut self, now: BootTime) {
         self.leadership.on_lease_requested(now);
     }
 
     /// The lease was granted. It is valid from `sent`, which was read before the request was sent (L2).
-    pub fn lease_granted(&mut self, now: BootTime, term: Term, sent: BootTime, out: &mut Effects) {
+    pub fn on_lease_granted(&mut self, now: BootTime, term: Term, sent: BootTime, out: &mut Effects) {
         self.leadership.on_lease_granted(now, term, sent);
         self.drive(now, out);
     }
 
     /// The lease was refused because the term is superseded or released. That is final (F3).
-    pub fn lease_superseded(&mut self, now: BootTime, term: Term, out: &mut Effects) {
+    pub fn on_lease_superseded(&mut self, now: BootTime, term: Term, out: &mut Effects) {
         self.leadership.on_lease_superseded(&mut self.raft, &mut self.ended, now, term, out);
         self.drive(now, out);
     }
@@ -215,10 +215,10 @@ impl<P: Policy> Replica<P> {
         Ok(position)
     }
 
-    /// Requests a linearizable read (R1). It is answered exactly once, by `ReadReady` or `ReadLost`.
+    /// Requests a linearizable read (R1). It is answered exactly once, by `ReadReady` or `ReadFailed`.
     pub fn read_index(&mut self, now: BootTime, read: ReadId, out: &mut Effects) {
         if !self.leadership.is_leader() || self.raft.is_stopped() || !self.leadership.reads_mut().queue(read) {
-            out.push(ReplicaEffect::ReadLost { read });
+            out.push(ReplicaEffect::ReadFailed { read });
             return;
         }
         self.drive(now, out);
@@ -226,7 +226,13 @@ impl<P: Policy> Replica<P> {
 
     /// As leader, proposes the next step of `change` if one is due. `in_place` means that the new replica is on the
     /// node of the one that it replaces.
-    pub fn steer_membership(&mut self, now: BootTime, change: Option<&Change>, in_place: bool, out: &mut Effects) {
+    pub fn advance_membership_change(
+        &mut self,
+        now: BootTime,
+        change: Option<&MembershipChange>,
+        in_place: bool,
+        out: &mut Effects,
+    ) {
         let Some(leader) = self.leadership.current().filter(|_| !self.raft.is_stopped()) else { return };
         let Some(step) = reconfigure::next_step::<P>(&self.raft, leader, change, in_place) else { return };
         // raft-rs drops the proposal during a leadership transfer, or if too much is uncommitted. The owner retries.
@@ -238,9 +244,9 @@ impl<P: Policy> Replica<P> {
 
     /// Suspends or resumes serving, regardless of contact and lease. In a self-electing group it suspends campaigning.
     ///
-    /// A leader whose WAL hangs must also call [`Self::release`] or [`Self::transfer`], because its followers keep
+    /// A leader whose WAL hangs must also call [`Self::release`] or [`Self::transfer_leadership`], because its followers keep
     /// acknowledging it (B4).
-    pub fn hold_serving(&mut self, now: BootTime, suspended: bool, out: &mut Effects) {
+    pub fn suspend_serving(&mut self, now: BootTime, suspended: bool, out: &mut Effects) {
         self.leadership.set_suspended(suspended);
         self.drive(now, out);
     }
@@ -264,7 +270,7 @@ impl<P: Policy> Replica<P> {
 
     /// In a self-electing group, starts raft-rs's leadership transfer, which aborts after an election timeout. It does
     /// not wait for a local flush.
-    pub fn transfer(&mut self, now: BootTime, to: ReplicaId, out: &mut Effects) {
+    pub fn transfer_leadership(&mut self, now: BootTime, to: ReplicaId, out: &mut Effects) {
         if self.raft.is_stopped() || self.raft.is_governed() || !self.leadership.is_leader() {
             return;
         }
@@ -276,7 +282,7 @@ impl<P: Policy> Replica<P> {
 /// Storage and the state machine.
 impl<P: Policy> Replica<P> {
     /// The write `id` and all earlier ones are flushed.
-    pub fn persisted(&mut self, now: BootTime, id: PersistId, out: &mut Effects) {
+    pub fn on_persisted(&mut self, now: BootTime, id: PersistId, out: &mut Effects) {
         if self.raft.is_stopped() {
             return;
         }
@@ -288,7 +294,7 @@ impl<P: Policy> Replica<P> {
     }
 
     /// A write or flush failed. The replica releases its leadership, and never persists or serves again (B3).
-    pub fn wal_poisoned(&mut self, now: BootTime, out: &mut Effects) {
+    pub fn on_wal_failed(&mut self, now: BootTime, out: &mut Effects) {
         if self.raft.is_stopped() {
             return;
         }
@@ -297,12 +303,12 @@ impl<P: Policy> Replica<P> {
     }
 
     /// Sets the free space on this node's disks, which is reported to the peers (B5).
-    pub fn set_room(&mut self, level: Room) {
+    pub fn set_disk_space(&mut self, level: DiskSpace) {
         self.raft.disk_space = level;
     }
 
     /// The owner's state machine has applied everything up to `index`.
-    pub fn applied(&mut self, now: BootTime, index: LogIndex, out: &mut Effects) {
+    pub fn on_applied(&mut self, now: BootTime, index: LogIndex, out: &mut Effects) {
         if self.raft.is_stopped() {
             return;
         }
@@ -311,14 +317,14 @@ impl<P: Policy> Replica<P> {
     }
 
     /// Answers `Restore`. `puts` are added to the write that replaces the log by the snapshot.
-    pub fn restored(&mut self, now: BootTime, index: LogIndex, puts: Puts, out: &mut Effects) {
+    pub fn on_restored(&mut self, now: BootTime, index: LogIndex, puts: Puts, out: &mut Effects) {
         if !self.raft.is_stopped() && self.log.on_restored(&self.raft, index, puts) {
             self.write_and_drive(now, out);
         }
     }
 
     /// Persists key-value pairs of the group, after all earlier writes.
-    pub fn store(&mut self, now: BootTime, puts: Puts, out: &mut Effects) {
+    pub fn persist_pairs(&mut self, now: BootTime, puts: Puts, out: &mut Effects) {
         if self.raft.is_stopped() {
             return;
         }
@@ -338,7 +344,7 @@ impl<P: Policy> Replica<P> {
     }
 
     /// Like [`Self::compact`], but keeps the entries after `through`, so that a slightly lagging follower needs no
-    /// snapshot. The caller must allow for followers that are being sent a snapshot: see [`Self::served_from`].
+    /// snapshot. The caller must allow for followers that are being sent a snapshot: see [`Self::oldest_follower_position`].
     ///
     /// # Panics
     /// If the owner has not reported `applied` as applied.
@@ -362,7 +368,13 @@ impl<P: Policy> Replica<P> {
     }
 
     /// Answers `Fetch`. `None` means that the entries are compacted, so the follower gets a snapshot.
-    pub fn entries_fetched(&mut self, now: BootTime, from: LogIndex, entries: Option<Vec<Entry>>, out: &mut Effects) {
+    pub fn on_entries_fetched(
+        &mut self,
+        now: BootTime,
+        from: LogIndex,
+        entries: Option<Vec<Entry>>,
+        out: &mut Effects,
+    ) {
         if self.raft.is_stopped() {
             return;
         }
@@ -371,7 +383,7 @@ impl<P: Policy> Replica<P> {
     }
 
     /// Answers `BuildSnapshot`. `None` means that the snapshot could not be built.
-    pub fn snapshot_built(&mut self, now: BootTime, to: ReplicaId, image: Option<SnapshotImage>, out: &mut Effects) {
+    pub fn on_snapshot_built(&mut self, now: BootTime, to: ReplicaId, image: Option<SnapshotImage>, out: &mut Effects) {
         if self.raft.is_stopped() {
             return;
         }
@@ -380,7 +392,7 @@ impl<P: Policy> Replica<P> {
     }
 
     /// The transfer of a snapshot has ended.
-    pub fn snapshot_sent(&mut self, now: BootTime, to: ReplicaId, ok: bool, out: &mut Effects) {
+    pub fn on_snapshot_sent(&mut self, now: BootTime, to: ReplicaId, ok: bool, out: &mut Effects) {
         if self.raft.is_stopped() {
             return;
         }
@@ -399,7 +411,7 @@ impl<P: Policy> Replica<P> {
 
     /// Starts an all-replica recovery: every member has answered every other member's current incarnation, and none has
     /// lost its whole log. `longest_log` is the member with the newest log, which ends at `max_flushed`.
-    pub fn attend(
+    pub fn start_group_recovery(
         &mut self,
         now: BootTime,
         max_term: Term,
@@ -412,19 +424,19 @@ impl<P: Policy> Replica<P> {
     }
 
     /// Cancels an all-replica recovery, because a member no longer answers.
-    pub fn disperse(&mut self) {
+    pub fn cancel_group_recovery(&mut self) {
         self.recovery.cancel_group_recovery();
     }
 
     /// No member has ever had a log, so nothing was lost. The replica is trusted once its term is durable.
-    pub fn begin(&mut self, now: BootTime, max_term: Term, out: &mut Effects) {
+    pub fn start_new_group(&mut self, now: BootTime, max_term: Term, out: &mut Effects) {
         if self.recovery.start_new_group(&mut self.raft, &mut self.log, now, max_term) {
             self.write_and_drive(now, out);
         }
     }
 
     /// A peer reports that it has lost data. A leader discards what its earlier incarnations acknowledged.
-    pub fn peer_forgot(&mut self, now: BootTime, peer: ReplicaId, incarnation: Incarnation, out: &mut Effects) {
+    pub fn on_peer_data_loss(&mut self, now: BootTime, peer: ReplicaId, incarnation: Incarnation, out: &mut Effects) {
         if self.raft.is_governed() || self.raft.is_stopped() {
             return;
         }

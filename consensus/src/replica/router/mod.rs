@@ -38,7 +38,7 @@ use super::peers::Peers;
 use super::quiescence::{Heartbeat, Quiescence};
 use super::raft_node::{Effects, RaftNode};
 use super::recovery::Recovery;
-use crate::effect::{ReplicaEffect, Restored};
+use crate::effect::{RecoveredLog, ReplicaEffect};
 use crate::policy::{Policy, Production};
 
 /// One replica of a Raft group.
@@ -83,7 +83,7 @@ impl<P: Policy> Replica<P> {
     ///
     /// # Errors
     /// [`Quarantine`] if the log is inconsistent or would make raft-rs panic.
-    pub fn new(cfg: ReplicaConfig, restored: Restored, now: BootTime) -> Result<Self, Quarantine> {
+    pub fn new(cfg: ReplicaConfig, restored: RecoveredLog, now: BootTime) -> Result<Self, Quarantine> {
         let applied = restored.applied.0;
         let raft = RaftNode::new(cfg, restored)?;
         Ok(Self {
@@ -181,8 +181,8 @@ impl<P: Policy> Replica<P> {
 
     fn send(&mut self, now: BootTime, ready_at: BootTime, messages: Vec<Message>, out: &mut Effects) {
         for message in messages {
-            if let Some((lane, envelope)) = self.outbound().wrap(now, ready_at, message) {
-                out.push(ReplicaEffect::Send { lane, envelope });
+            if let Some((class, envelope)) = self.outbound().wrap(now, ready_at, message) {
+                out.push(ReplicaEffect::Send { class, envelope });
             }
         }
     }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_proto::control::{Change, ChangeReport, KeyHorizon, LeaseItem, ReplicaReport, Role, Room, Strain};
+use quorate_proto::control::{
+    ChangeReport, DiskSpace, KeyHorizon, LeaseItem, MembershipChange, OverloadLevel, ReplicaReport, Role,
+};
 use quorate_proto::ids::{ConfigVersion, LogIndex, Offset, PermitEpoch, ReplicaId, Term};
 use quorate_proto::time::{BootTime, LogTime};
 use raft::eraftpb::{ConfState, Message};
@@ -95,13 +97,13 @@ impl<P: Policy> Replica<P> {
 
     /// True if the snapshot at `index` was accepted, and is or will be installed.
     #[must_use]
-    pub fn takes_snapshot(&self, index: LogIndex) -> bool {
+    pub fn is_installing_snapshot(&self, index: LogIndex) -> bool {
         self.log.is_installing_at(&self.raft, index)
     }
 
     /// True if the log holds nothing beyond the bootstrap position that all members share.
     #[must_use]
-    pub fn is_blank(&self) -> bool {
+    pub fn is_log_empty(&self) -> bool {
         self.last_index() == BOOTSTRAP_INDEX
     }
 
@@ -113,7 +115,7 @@ impl<P: Policy> Replica<P> {
 
     /// The term and the last flushed entry: this replica's answer at another member's rejoin barrier.
     #[must_use]
-    pub fn attendance(&self) -> (Term, (Term, LogIndex)) {
+    pub fn rejoin_position(&self) -> (Term, (Term, LogIndex)) {
         (self.term(), self.raft.last_flushed())
     }
 }
@@ -140,26 +142,26 @@ impl<P: Policy> Replica<P> {
 
     /// The voter sets that each need a majority: one, or two in a joint membership (C2).
     #[must_use]
-    pub fn electorates(&self) -> Vec<Vec<ReplicaId>> {
+    pub fn voter_sets(&self) -> Vec<Vec<ReplicaId>> {
         self.raft.members.voter_sets()
     }
 
     /// The voter sets that committed the entry at `index`, which must be applied and newer than the last checkpoint.
     /// They differ from the membership at `index` if the entry was committed together with a preceding change.
     #[must_use]
-    pub fn electorates_at(&self, index: LogIndex) -> Vec<Vec<ReplicaId>> {
+    pub fn voter_sets_at(&self, index: LogIndex) -> Vec<Vec<ReplicaId>> {
         self.raft.members.voter_sets_at(index)
     }
 
     /// The progress of a membership change, if this replica leads.
     #[must_use]
-    pub fn change_report(&self, now: BootTime, change: &Change) -> Option<ChangeReport> {
+    pub fn change_report(&self, now: BootTime, change: &MembershipChange) -> Option<ChangeReport> {
         self.leadership.current().map(|leader| reconfigure::report(&self.raft, leader, now, change))
     }
 
     /// The last index that `peer` is known to have flushed, if this replica leads.
     #[must_use]
-    pub fn has_flushed(&self, peer: ReplicaId) -> Option<LogIndex> {
+    pub fn match_index(&self, peer: ReplicaId) -> Option<LogIndex> {
         self.leadership.current()?;
         self.raft.raw.raft.prs().get(peer.0).map(|progress| LogIndex(progress.matched))
     }
@@ -167,7 +169,7 @@ impl<P: Policy> Replica<P> {
     /// The oldest position from which this leader serves, or will serve, a live follower from the log. A follower that
     /// receives a snapshot needs everything written meanwhile; compacting that would force another snapshot.
     #[must_use]
-    pub fn served_from(&self, now: BootTime) -> Option<LogIndex> {
+    pub fn oldest_follower_position(&self, now: BootTime) -> Option<LogIndex> {
         self.leadership.current()?;
         catch_up::oldest_follower_position(&self.raft, &self.peers, now)
     }
@@ -181,31 +183,31 @@ impl<P: Policy> Replica<P> {
 
     /// True if the connection to `peer` broke and no frame has arrived since.
     #[must_use]
-    pub fn is_lost(&self, peer: ReplicaId) -> bool {
+    pub fn is_disconnected(&self, peer: ReplicaId) -> bool {
         self.peers.is_disconnected(peer)
     }
 
     /// The disk space that `peer` reported last.
     #[must_use]
-    pub fn room_of(&self, peer: ReplicaId) -> Room {
+    pub fn peer_disk_space(&self, peer: ReplicaId) -> DiskSpace {
         self.peer_disk_space.get(peer)
     }
 
     /// True if a majority (of both halves, if joint) has disk space for records.
     #[must_use]
-    pub fn majority_has_room(&self) -> bool {
+    pub fn majority_has_disk_space(&self) -> bool {
         self.peer_disk_space.majority_accepts_records(&self.raft)
     }
 
     /// Why a message has no receiver here, if it has none. The owner answers it with `STALE_INCARNATION` (M3).
     #[must_use]
-    pub fn stranger(&self, envelope: &Envelope) -> Option<&'static str> {
+    pub fn stale_reason(&self, envelope: &Envelope) -> Option<&'static str> {
         self.peers.stale_reason(&self.raft, envelope)
     }
 
     /// An envelope for a payload that is not a Raft message. `message` must be an empty `MsgHup`.
     #[must_use]
-    pub fn carrier(&self, message: Message) -> Envelope {
+    pub fn envelope(&self, message: Message) -> Envelope {
         self.raft.envelope(message)
     }
 }
@@ -214,7 +216,7 @@ impl<P: Policy> Replica<P> {
 impl<P: Policy> Replica<P> {
     /// True if the replica may serve at `now` (F1). Check this *after* reading the state (F2).
     #[must_use]
-    pub fn serving(&self, now: BootTime) -> bool {
+    pub fn is_serving(&self, now: BootTime) -> bool {
         now < self.leadership.serving_deadline(&self.raft, self.log.applied(), now)
     }
 
@@ -226,7 +228,7 @@ impl<P: Policy> Replica<P> {
 
     /// The group's contact time (C2), if this replica leads.
     #[must_use]
-    pub fn contact(&self, now: BootTime) -> Option<BootTime> {
+    pub fn quorum_contact(&self, now: BootTime) -> Option<BootTime> {
         self.leadership.quorum_contact(&self.raft, now)
     }
 
@@ -235,14 +237,14 @@ impl<P: Policy> Replica<P> {
     pub fn has_quorum_contact(&self, now: BootTime) -> bool {
         let timing = &self.raft.cfg.timing;
         let window = if self.raft.is_governed() { timing.fence } else { timing.observer_election_max };
-        self.contact(now).is_some_and(|contact| now.since(contact) < window)
+        self.quorum_contact(now).is_some_and(|contact| now.since(contact) < window)
     }
 
     /// The serving deadline without lease and no-op: contact + F for a leader, and zero otherwise. The simulator checks
     /// that no two replicas are within their deadlines at the same time.
     #[must_use]
     pub fn fence_until(&self, now: BootTime) -> BootTime {
-        match self.contact(now) {
+        match self.quorum_contact(now) {
             Some(contact) if self.raft.is_governed() && !self.raft.is_stopped() => contact + self.raft.cfg.timing.fence,
             _ => BootTime::ZERO,
         }
@@ -309,14 +311,14 @@ impl<P: Policy> Replica<P> {
             last_index,
             committed: self.committed(),
             applied: self.applied_index(),
-            hears_quorum: self.peers.hears_quorum(&self.raft, now),
+            has_quorum_contact: self.peers.hears_quorum(&self.raft, now),
             fence_lost: self.leadership.is_fenced(&self.raft, now),
             leader_silent: self.is_leader_silent(now),
             suspect_log: self.is_suspect(),
             resigned_for_fence: self.leadership.recently_stepped_down_fenced(now),
             seen_epoch: self.gate.seen_epoch(),
             refused_epoch: self.gate.refused_epoch(),
-            serving: self.serving(now),
+            serving: self.is_serving(now),
             lease_remaining: self.leadership.lease_end(&self.raft).since(now),
             high_watermark: Offset::ZERO,
             digest: bytes::Bytes::new(),
@@ -326,10 +328,10 @@ impl<P: Policy> Replica<P> {
             learner: !self.is_voter(),
             change: None,
             low_watermark: Offset::ZERO,
-            oldest: LogTime::ZERO,
+            oldest_record_time: LogTime::ZERO,
             keys: KeyHorizon::default(),
-            strain: Strain::default(),
-            ageing_stopped: false,
+            overload: OverloadLevel::default(),
+            expiry_paused: false,
         }
     }
 

@@ -5,14 +5,14 @@ use quorate_proto::ids::{PermitEpoch, ReplicaId};
 use raft::eraftpb::MessageType;
 
 use super::election::{dead, released, vote_request};
-use super::harness::{led, Cluster};
+use super::harness::{cluster_with_leader, Cluster};
 use crate::effect::ReplicaEffect;
 use crate::policy::{Policy, Production};
 
 /// Replica 1 leads with 2 alone, and 2 has just started again: it does not remember whom it acknowledged.
 fn restarted<P: Policy>() -> Cluster<P> {
-    let mut cluster = led::<P>();
-    cluster.cut_both(1, 3);
+    let mut cluster = cluster_with_leader::<P>();
+    cluster.cut_link(1, 3);
     cluster.run(2000);
     assert_eq!(cluster.serving(), [1]);
     cluster.crash(2);
@@ -24,7 +24,7 @@ fn restarted<P: Policy>() -> Cluster<P> {
 /// Replica 3 asks it for its vote.
 fn restarted_voter<P: Policy>(clear: bool) -> Cluster<P> {
     let mut cluster = restarted::<P>();
-    cluster.cut_both(1, 2);
+    cluster.cut_link(1, 2);
     cluster.permit(2, 3, &[], clear);
     cluster.run(200);
     cluster
@@ -33,7 +33,7 @@ fn restarted_voter<P: Policy>(clear: bool) -> Cluster<P> {
 #[derive(Clone, Copy, Debug, Default)]
 struct NoBootWait;
 impl Policy for NoBootWait {
-    fn keeps(rule: crate::policy::Rule) -> bool {
+    fn enforces(rule: crate::policy::Rule) -> bool {
         rule != crate::policy::Rule::BootWait
     }
 }
@@ -51,7 +51,7 @@ fn a_restarted_voters_empty_memory_proves_nothing() {
 
 #[test]
 fn a_clear_permit_makes_the_boot_wait_needless() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     for id in 1..=3 {
         cluster.crash(id);
     }
@@ -66,7 +66,7 @@ fn a_clear_permit_makes_the_boot_wait_needless() {
 fn restarted_candidate<P: Policy>(reaches_leader: bool) -> Cluster<P> {
     let mut cluster = restarted::<P>();
     if !reaches_leader {
-        cluster.cut_both(1, 2);
+        cluster.cut_link(1, 2);
     }
     cluster.open_permit(2, 2, &[], &[1]);
     cluster.run(200);
@@ -89,7 +89,7 @@ fn a_leader_in_contact_does_not_stand_down() {
 
 #[test]
 fn a_restarted_candidate_leads_at_once_if_the_earlier_holders_stood_down() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     cluster.crash(3);
     cluster.start(3).unwrap();
@@ -99,10 +99,10 @@ fn a_restarted_candidate_leads_at_once_if_the_earlier_holders_stood_down() {
     assert_eq!(cluster.leader(), Some(3));
 
     // Both others must have answered, whoever is first.
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     let over = released(1, cluster.replica(1).term());
-    cluster.act(1, |r, now, out| r.release(now, "test", out));
+    cluster.with_replica(1, |r, now, out| r.release(now, "test", out));
     cluster.deliver();
     cluster.crash(3);
     cluster.start(3).unwrap();
@@ -117,7 +117,7 @@ fn answer(cluster: &mut Cluster<Production>) -> PermitEpoch {
     request.permit = Some(Box::new(cluster.make_permit(3, 3, &[dead(1)], true)));
     (request.to, request.message.to, request.message.term) = (ReplicaId(2), 2, cluster.replica(2).term().0 + 1);
     cluster.take_effects(2);
-    cluster.hand_over(request);
+    cluster.deliver_one(request);
     let sent = cluster.take_effects(2).into_iter().find_map(|effect| match effect {
         ReplicaEffect::Send { envelope, .. } => Some(envelope),
         _ => None,
@@ -127,15 +127,15 @@ fn answer(cluster: &mut Cluster<Production>) -> PermitEpoch {
 
 #[test]
 fn a_candidate_whose_vote_requests_are_out_does_not_stand_down() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     cluster.crash(1);
     assert_eq!(answer(&mut cluster), PermitEpoch(3), "it only follows");
 
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     cluster.crash(1);
-    cluster.keep = Some(MessageType::MsgRequestVote);
+    cluster.intercept = Some(MessageType::MsgRequestVote);
     cluster.permit(2, 2, &[dead(1)], true);
     assert_eq!(cluster.replica(2).role(), Role::Candidate);
     assert_eq!(answer(&mut cluster), PermitEpoch::ZERO);

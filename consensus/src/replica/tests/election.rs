@@ -1,20 +1,20 @@
 //! Joint consent: P1, P2, V1–V4, M3.
 
-use quorate_proto::control::{Ended, Role};
+use quorate_proto::control::{LeadershipEnd, Role};
 use quorate_proto::ids::{GroupId, Incarnation, PermitEpoch, ReplicaId, Term};
 use raft::eraftpb::MessageType;
 
-use super::harness::{led, ms, Cluster};
+use super::harness::{cluster_with_leader, ms, Cluster};
 use crate::effect::{Note, ReplicaEffect};
 use crate::policy::{Policy, Production};
 use crate::replica::Mode;
 
-pub(super) fn released(replica: u64, term: Term) -> Ended {
-    Ended::Released { replica: ReplicaId(replica), term }
+pub(super) fn released(replica: u64, term: Term) -> LeadershipEnd {
+    LeadershipEnd::Released { replica: ReplicaId(replica), term }
 }
 
-pub(super) fn dead(replica: u64) -> Ended {
-    Ended::Dead { replica: ReplicaId(replica), incarnation: Incarnation(1) }
+pub(super) fn dead(replica: u64) -> LeadershipEnd {
+    LeadershipEnd::Dead { replica: ReplicaId(replica), incarnation: Incarnation(1) }
 }
 
 #[test]
@@ -25,7 +25,7 @@ fn the_own_timer_asks_for_a_permit_and_never_campaigns() {
         assert_eq!(cluster.replica(id).role(), Role::Follower);
         assert_eq!(cluster.replica(id).term(), Term(1));
         assert!(cluster.replica(id).report(cluster.now).wants_permit);
-        let asked = cluster.take_effects(id).iter().filter(|e| matches!(e, ReplicaEffect::AskPermit)).count();
+        let asked = cluster.take_effects(id).iter().filter(|e| matches!(e, ReplicaEffect::RequestPermit)).count();
         assert!((2..=3).contains(&asked), "every 12 to 15 s: {asked}");
     }
 }
@@ -47,13 +47,13 @@ fn a_permit_elects_its_holder_which_serves_once_its_no_op_is_applied_and_its_lea
 
 #[test]
 fn a_dead_leader_is_replaced_at_once_and_a_silent_one_after_f_plus_d() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(1000);
     cluster.crash(1);
     cluster.permit(2, 2, &[dead(1)], true);
     assert_eq!(cluster.leader(), Some(2));
 
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(1000);
     cluster.crash(1);
     cluster.permit(2, 2, &[], false);
@@ -65,10 +65,10 @@ fn a_dead_leader_is_replaced_at_once_and_a_silent_one_after_f_plus_d() {
 
 #[test]
 fn the_candidates_own_vote_passes_the_same_gate() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     // Replica 3 would vote: it heard nothing for long. Replica 2 hears the leader and so may not even ask.
-    cluster.cut_both(1, 3);
+    cluster.cut_link(1, 3);
     cluster.run(2000);
     cluster.take_effects(2);
     cluster.permit(2, 2, &[], false);
@@ -82,9 +82,9 @@ fn the_candidates_own_vote_passes_the_same_gate() {
 
 #[test]
 fn a_voter_that_acknowledges_the_leader_vetoes_and_no_term_moves() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     let term = cluster.replica(1).term();
-    cluster.cut_both(1, 3);
+    cluster.cut_link(1, 3);
     cluster.run(2000);
     cluster.permit(2, 3, &[], false);
     cluster.run(1000);
@@ -92,19 +92,19 @@ fn a_voter_that_acknowledges_the_leader_vetoes_and_no_term_moves() {
     assert!((1..=3).all(|id| cluster.replica(id).term() == term));
     assert!(cluster.vetoes(2).contains(&"silence"));
     assert!(cluster.vetoes(1).is_empty(), "it is cut off from the candidate");
-    cluster.cuts.clear();
+    cluster.cut_links.clear();
     cluster.run(200);
     assert_eq!(cluster.serving(), [1]);
 }
 
 #[test]
 fn a_voter_with_a_longer_log_tells_the_observers_at_once_that_the_permits_holder_cannot_win() {
-    let mut cluster = led::<Production>();
-    cluster.cut_both(1, 2);
+    let mut cluster = cluster_with_leader::<Production>();
+    cluster.cut_link(1, 2);
     cluster.propose(1, "only 3 has it");
     cluster.crash(1);
     cluster.take_effects(3);
-    let dead = Ended::Dead { replica: ReplicaId(1), incarnation: Incarnation(1) };
+    let dead = LeadershipEnd::Dead { replica: ReplicaId(1), incarnation: Incarnation(1) };
     cluster.permit(2, 2, &[dead], true);
     assert_eq!(cluster.leader(), None);
     assert_eq!(cluster.replica(3).report(cluster.now).refused_epoch, PermitEpoch(2));
@@ -118,11 +118,11 @@ fn a_voter_with_a_longer_log_tells_the_observers_at_once_that_the_permits_holder
 
 #[test]
 fn a_leader_with_contact_vetoes_and_one_without_resigns_before_it_votes() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     let mut request = vote_request(&cluster, 3, 2, MessageType::MsgRequestPreVote);
     cluster.take_effects(1);
-    cluster.hand_over(request.clone());
+    cluster.deliver_one(request.clone());
     assert_eq!(cluster.vetoes(1), ["serving"]);
     let reject = cluster.wire.iter().find(|e| e.message.get_msg_type() == MessageType::MsgRequestPreVoteResponse);
     let reject = reject.expect("a vetoed pre-vote is answered");
@@ -133,9 +133,9 @@ fn a_leader_with_contact_vetoes_and_one_without_resigns_before_it_votes() {
     cluster.run(1300);
     assert_eq!(cluster.replica(1).role(), Role::Leader, "fenced, but within R");
     cluster.take_effects(1);
-    cluster.cuts.clear();
+    cluster.cut_links.clear();
     request.stamp = Some(cluster.now);
-    cluster.hand_over(request);
+    cluster.deliver_one(request);
     let effects = cluster.take_effects(1);
     let at = |f: &dyn Fn(&ReplicaEffect) -> bool| effects.iter().position(f).expect("it is there");
     let stopped = at(&|e| matches!(e, ReplicaEffect::ServeUntil(until) if until.0 == 0));
@@ -165,15 +165,15 @@ pub(super) fn vote_request<P: Policy>(
         probe: None,
         stamp: Some(cluster.now),
         permit: Some(Box::new(cluster.make_permit(epoch, from, &[], false))),
-        ..crate::envelope::Envelope::bare(super::harness::GROUP, Incarnation(1), message)
+        ..crate::envelope::Envelope::new(super::harness::GROUP, Incarnation(1), message)
     }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct ReusablePermit;
 impl Policy for ReusablePermit {
-    fn keeps(rule: crate::policy::Rule) -> bool {
-        rule != crate::policy::Rule::PermitOnce
+    fn enforces(rule: crate::policy::Rule) -> bool {
+        rule != crate::policy::Rule::PermitSingleUse
     }
 }
 
@@ -183,7 +183,7 @@ fn a_permit_elects_at_most_one_leader() {
         let mut cluster = Cluster::<P>::new(Mode::Governed, 3);
         cluster.permit(1, 1, &[], true);
         cluster.run(100);
-        cluster.act(1, |r, now, out| r.release(now, "test", out));
+        cluster.with_replica(1, |r, now, out| r.release(now, "test", out));
         cluster.deliver();
         cluster.run(1000);
         cluster
@@ -194,27 +194,27 @@ fn a_permit_elects_at_most_one_leader() {
 
 #[test]
 fn a_spent_epoch_is_vetoed_also_when_the_voter_never_saw_the_permit() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     let mut request = vote_request(&cluster, 3, 1, MessageType::MsgRequestPreVote);
     request.to = ReplicaId(2);
     request.message.to = 2;
     cluster.take_effects(2);
-    cluster.hand_over(request);
+    cluster.deliver_one(request);
     assert_eq!(cluster.vetoes(2), ["spent"]);
 }
 
 #[test]
 fn a_permit_lapses_five_seconds_after_its_first_receipt() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.isolate(2);
     cluster.crash(1);
     cluster.permit(2, 2, &[dead(1)], true);
     cluster.run(4000);
     let again = cluster.make_permit(2, 2, &[dead(1)], true);
-    cluster.act(2, |r, now, out| r.permit(now, again, out));
+    cluster.with_replica(2, |r, now, out| r.on_permit(now, again, out));
     cluster.run(1100);
-    cluster.cuts.clear();
+    cluster.cut_links.clear();
     cluster.run(1000);
     assert_eq!(cluster.leader(), None);
     cluster.permit(3, 2, &[dead(1)], true);
@@ -223,11 +223,11 @@ fn a_permit_lapses_five_seconds_after_its_first_receipt() {
 
 #[test]
 fn only_the_named_replica_of_the_named_incarnation_may_be_voted_for() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.crash(1);
     let mut other = cluster.make_permit(2, 2, &[dead(1)], true);
     other.candidate_incarnation = Incarnation(9);
-    cluster.act(2, |r, now, out| r.permit(now, other, out));
+    cluster.with_replica(2, |r, now, out| r.on_permit(now, other, out));
     cluster.run(500);
     assert_eq!(cluster.leader(), None);
     let mut request = vote_request(&cluster, 3, 3, MessageType::MsgRequestPreVote);
@@ -235,20 +235,20 @@ fn only_the_named_replica_of_the_named_incarnation_may_be_voted_for() {
     request.to = ReplicaId(2);
     request.message.to = 2;
     cluster.take_effects(2);
-    cluster.hand_over(request);
+    cluster.deliver_one(request);
     assert_eq!(cluster.vetoes(2), ["permit"]);
 }
 
 #[test]
 fn a_vetoed_candidate_tries_again_when_the_veto_ends_and_a_lost_vote_request_is_repeated() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     cluster.crash(1);
-    cluster.keep = Some(MessageType::MsgRequestVote);
+    cluster.intercept = Some(MessageType::MsgRequestVote);
     cluster.permit(2, 2, &[dead(1)], true);
-    assert_eq!(cluster.kept.len(), 2, "one vote request to each");
+    assert_eq!(cluster.intercepted.len(), 2, "one vote request to each");
     let term = cluster.replica(2).term();
-    cluster.keep = None;
+    cluster.intercept = None;
     cluster.run(60);
     assert_eq!(cluster.leader(), Some(2));
     assert_eq!(cluster.replica(2).term(), term, "repeated, not a new term");
@@ -256,7 +256,7 @@ fn a_vetoed_candidate_tries_again_when_the_veto_ends_and_a_lost_vote_request_is_
 
 #[test]
 fn a_slow_flush_of_the_vote_does_not_make_terms_race() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     cluster.crash(1);
     cluster.nodes.get_mut(&2).unwrap().hold_flush = true;
@@ -272,12 +272,12 @@ fn a_slow_flush_of_the_vote_does_not_make_terms_race() {
 
 #[test]
 fn a_vote_granted_counts_as_acknowledging_the_winner() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     cluster.crash(1);
-    cluster.keep = Some(MessageType::MsgRequestVoteResponse);
+    cluster.intercept = Some(MessageType::MsgRequestVoteResponse);
     cluster.permit(2, 2, &[dead(1)], true);
-    cluster.keep = None;
+    cluster.intercept = None;
     // Replica 2 has the vote of 3 on the way; 3 must not help to elect itself meanwhile.
     cluster.isolate(2);
     cluster.take_effects(3);
@@ -289,19 +289,19 @@ fn a_vote_granted_counts_as_acknowledging_the_winner() {
 #[test]
 fn the_winner_counts_contact_from_the_vote_request_it_sent() {
     let mut cluster = Cluster::<Production>::new(Mode::Governed, 3);
-    cluster.keep = Some(MessageType::MsgRequestVoteResponse);
+    cluster.intercept = Some(MessageType::MsgRequestVoteResponse);
     cluster.permit(1, 1, &[], true);
-    cluster.keep = None;
+    cluster.intercept = None;
     let sent = cluster.now;
     cluster.run(100);
-    let answers = std::mem::take(&mut cluster.kept);
-    cluster.cuts.extend([(2, 1), (3, 1)]);
-    let contact_before = cluster.replica(1).contact(cluster.now);
+    let answers = std::mem::take(&mut cluster.intercepted);
+    cluster.cut_links.extend([(2, 1), (3, 1)]);
+    let contact_before = cluster.replica(1).quorum_contact(cluster.now);
     assert_eq!(contact_before, None);
-    cluster.cuts.clear();
-    cluster.keep = Some(MessageType::MsgAppend);
-    cluster.hand_over(answers[0].clone());
-    let contact = cluster.replica(1).contact(cluster.now).expect("it leads");
+    cluster.cut_links.clear();
+    cluster.intercept = Some(MessageType::MsgAppend);
+    cluster.deliver_one(answers[0].clone());
+    let contact = cluster.replica(1).quorum_contact(cluster.now).expect("it leads");
     assert!(contact <= sent, "{contact} is not after {sent}");
 }
 
@@ -313,20 +313,20 @@ fn a_winner_by_votes_that_took_long_does_not_serve_on_them_but_is_given_time_for
     }
     cluster.permit(1, 1, &[], true);
     cluster.run(250);
-    cluster.keep = Some(MessageType::MsgRequestVoteResponse);
+    cluster.intercept = Some(MessageType::MsgRequestVoteResponse);
     for id in [2, 3] {
         cluster.nodes.get_mut(&id).unwrap().hold_flush = false;
         cluster.flush(id);
     }
     cluster.deliver();
-    let answers = std::mem::take(&mut cluster.kept);
-    cluster.keep = Some(MessageType::MsgRequestPreVote);
+    let answers = std::mem::take(&mut cluster.intercepted);
+    cluster.intercept = Some(MessageType::MsgRequestPreVote);
     cluster.now += ms(2000);
     for answer in answers {
-        cluster.hand_over(answer);
+        cluster.deliver_one(answer);
     }
     assert_eq!(cluster.leader(), Some(1));
-    cluster.act(1, |r, now, out| r.tick(now, out));
+    cluster.with_replica(1, |r, now, out| r.tick(now, out));
     assert!(cluster.serving().is_empty());
     assert_eq!(cluster.leader(), Some(1), "contact is on its way");
     cluster.deliver();
@@ -336,8 +336,8 @@ fn a_winner_by_votes_that_took_long_does_not_serve_on_them_but_is_given_time_for
 
 #[test]
 fn a_vetoed_candidate_does_not_flood_the_observers_with_reports() {
-    let mut cluster = led::<Production>();
-    cluster.cut_both(1, 3);
+    let mut cluster = cluster_with_leader::<Production>();
+    cluster.cut_link(1, 3);
     cluster.run(2000);
     cluster.take_effects(3);
     cluster.permit(2, 3, &[], false);
@@ -349,7 +349,7 @@ fn a_vetoed_candidate_does_not_flood_the_observers_with_reports() {
 
 #[test]
 fn what_may_not_be_stepped_is_dropped() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(100);
     let sound = vote_request(&cluster, 3, 2, MessageType::MsgHeartbeatResponse);
     let mut wrong_group = sound.clone();
@@ -369,7 +369,7 @@ fn what_may_not_be_stepped_is_dropped() {
     let all = [wrong_group, wrong_replica, forged, proposal, read, time_out, newer, sound];
     cluster.take_effects(1);
     for envelope in all {
-        cluster.act(1, |r, now, out| r.receive(now, envelope, out));
+        cluster.with_replica(1, |r, now, out| r.receive(now, envelope, out));
     }
     let dropped = |e| match e {
         ReplicaEffect::Note(Note::Dropped(why)) => Some(why),

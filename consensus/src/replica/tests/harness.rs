@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::control::{Ended, Permit, PermitKind};
+use quorate_proto::control::{LeadershipEnd, Permit, PermitKind};
 use quorate_proto::ids::{
     ConfigVersion, GroupId, Incarnation, LogIndex, PermitEpoch, PersistId, ReplicaId, Term, Ticket,
 };
@@ -15,7 +15,8 @@ use crate::effect::{Note, PersistWrite, ReplicaEffect};
 use crate::envelope::Envelope;
 use crate::policy::{Policy, Production};
 use crate::replica::{
-    bootstrap, restored, AtRest, Mode, ObserverLoss, Quarantine, Replica, ReplicaConfig, SnapshotImage, META_KEY,
+    bootstrap, recover_log, Mode, ObserverLoss, Quarantine, QuiescentEffect, Replica, ReplicaConfig, SnapshotImage,
+    META_KEY,
 };
 use crate::timing::Timing;
 
@@ -30,7 +31,7 @@ pub(super) fn ms(n: u64) -> Duration {
 pub(super) struct Disk {
     pub(super) hard_state: Option<HardState>,
     pub(super) meta: Option<Bytes>,
-    pub(super) machine: Option<Bytes>,
+    pub(super) state_machine: Option<Bytes>,
     pub(super) entries: BTreeMap<u64, Entry>,
 }
 
@@ -54,7 +55,7 @@ impl Disk {
         for (key, value) in write.puts {
             match key {
                 META_KEY => self.meta = Some(value),
-                "machine" => self.machine = Some(value),
+                "machine" => self.state_machine = Some(value),
                 other => panic!("unknown key {other}"),
             }
         }
@@ -62,14 +63,14 @@ impl Disk {
 }
 
 /// The machine: what was applied, by index.
-pub(super) type Machine = Vec<(u64, Bytes)>;
+pub(super) type StateMachine = Vec<(u64, Bytes)>;
 
-fn encode(machine: &Machine) -> Bytes {
-    let lines: Vec<_> = machine.iter().map(|(i, d)| format!("{i} {}", String::from_utf8_lossy(d))).collect();
+fn encode(state_machine: &StateMachine) -> Bytes {
+    let lines: Vec<_> = state_machine.iter().map(|(i, d)| format!("{i} {}", String::from_utf8_lossy(d))).collect();
     lines.join("\n").into()
 }
 
-fn decode(data: &[u8]) -> Machine {
+fn decode(data: &[u8]) -> StateMachine {
     let text = String::from_utf8_lossy(data);
     let line = |l: &str| {
         let (index, data) = l.split_once(' ')?;
@@ -85,7 +86,7 @@ pub(super) struct Node<P: Policy> {
     pub(super) unflushed: VecDeque<PersistWrite>,
     pub(super) hold_flush: bool,
     pub(super) hold_restore: bool,
-    pub(super) machine: Machine,
+    pub(super) state_machine: StateMachine,
     pub(super) suspect: bool,
     pub(super) effects: Vec<ReplicaEffect>,
     /// When it wants its next tick.
@@ -95,21 +96,21 @@ pub(super) struct Node<P: Policy> {
 pub(super) struct Cluster<P: Policy = Production> {
     pub(super) now: BootTime,
     pub(super) mode: Mode,
-    pub(super) loss: ObserverLoss,
+    pub(super) observer_loss: ObserverLoss,
     pub(super) cache_bytes: usize,
     pub(super) nodes: BTreeMap<u64, Node<P>>,
-    pub(super) cuts: BTreeSet<(u64, u64)>,
+    pub(super) cut_links: BTreeSet<(u64, u64)>,
     pub(super) wire: VecDeque<Envelope>,
     /// Kinds of messages that are kept back instead of delivered.
-    pub(super) keep: Option<MessageType>,
-    pub(super) kept: Vec<Envelope>,
+    pub(super) intercept: Option<MessageType>,
+    pub(super) intercepted: Vec<Envelope>,
     pub(super) grant_leases: bool,
     /// Ticks come when they are due, as in a node; else every 10 ms.
     pub(super) ticks_when_due: bool,
     /// Messages at rest go the whole way, too.
-    pub(super) whole_way: bool,
+    pub(super) full_path_only: bool,
     /// Messages that did not.
-    pub(super) at_rest: usize,
+    pub(super) fast_path_messages: usize,
     size: u64,
 }
 
@@ -119,17 +120,17 @@ impl<P: Policy> Cluster<P> {
             // Long after the boot wait.
             now: BootTime(10_000_000_000),
             mode,
-            loss: ObserverLoss::Stop,
+            observer_loss: ObserverLoss::Stop,
             cache_bytes: 1 << 20,
             nodes: BTreeMap::new(),
-            cuts: BTreeSet::new(),
+            cut_links: BTreeSet::new(),
             wire: VecDeque::new(),
-            keep: None,
-            kept: Vec::new(),
+            intercept: None,
+            intercepted: Vec::new(),
             grant_leases: true,
             ticks_when_due: false,
-            whole_way: false,
-            at_rest: 0,
+            full_path_only: false,
+            fast_path_messages: 0,
             size,
         };
         for id in 1..=size {
@@ -140,7 +141,7 @@ impl<P: Policy> Cluster<P> {
                 unflushed: VecDeque::new(),
                 hold_flush: false,
                 hold_restore: false,
-                machine: Vec::new(),
+                state_machine: Vec::new(),
                 suspect: false,
                 effects: Vec::new(),
                 due: BootTime::ZERO,
@@ -157,12 +158,14 @@ impl<P: Policy> Cluster<P> {
 
     fn start_at(&mut self, id: u64, started: BootTime) -> Result<(), Quarantine> {
         let members: Vec<_> = (1..=self.size).map(ReplicaId).collect();
-        let (mode, loss, cache_bytes, now) = (self.mode, self.loss, self.cache_bytes, self.now);
+        let (mode, loss, cache_bytes, now) = (self.mode, self.observer_loss, self.cache_bytes, self.now);
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
         node.incarnation += 1;
         let state = match &node.disk.meta {
             None => bootstrap(&members),
-            Some(meta) => restored(meta, node.disk.hard_state.clone(), node.disk.entries.values().cloned().collect())?,
+            Some(meta) => {
+                recover_log(meta, node.disk.hard_state.clone(), node.disk.entries.values().cloned().collect())?
+            }
         };
         let cfg = ReplicaConfig {
             group: GROUP,
@@ -177,7 +180,7 @@ impl<P: Policy> Cluster<P> {
             cache_bytes,
             first_write: PersistId(1),
         };
-        node.machine = node.disk.machine.as_ref().map(|m| decode(m)).unwrap_or_default();
+        node.state_machine = node.disk.state_machine.as_ref().map(|m| decode(m)).unwrap_or_default();
         node.unflushed.clear();
         node.replica = Some(Replica::new(cfg, state, now)?);
         Ok(())
@@ -194,7 +197,7 @@ impl<P: Policy> Cluster<P> {
         self.nodes[&id].replica.as_ref().expect("it runs")
     }
 
-    pub(super) fn act<R>(
+    pub(super) fn with_replica<R>(
         &mut self,
         id: u64,
         f: impl FnOnce(&mut Replica<P>, BootTime, &mut Vec<ReplicaEffect>) -> R,
@@ -224,13 +227,13 @@ impl<P: Policy> Cluster<P> {
                 ReplicaEffect::Apply(entries) => {
                     let last = entries.last().expect("never empty").index;
                     let payload = |e: &&Entry| e.get_entry_type() == EntryType::EntryNormal && !e.data.is_empty();
-                    node.machine.extend(entries.iter().filter(payload).map(|e| (e.index, e.data.clone())));
-                    replica.applied(now, LogIndex(last), &mut more);
+                    node.state_machine.extend(entries.iter().filter(payload).map(|e| (e.index, e.data.clone())));
+                    replica.on_applied(now, LogIndex(last), &mut more);
                 }
                 ReplicaEffect::Restore { index, data, .. } => {
-                    node.machine = decode(&data);
+                    node.state_machine = decode(&data);
                     if !node.hold_restore {
-                        replica.restored(now, index, vec![("machine", data)], &mut more);
+                        replica.on_restored(now, index, vec![("machine", data)], &mut more);
                     }
                 }
                 ReplicaEffect::Fetch { from, to, max_bytes } => {
@@ -241,7 +244,7 @@ impl<P: Policy> Cluster<P> {
                     };
                     let entries: Vec<_> =
                         node.disk.entries.range(from.0..to.0).map(|(_, e)| e).take_while(fits).cloned().collect();
-                    replica.entries_fetched(now, from, (!entries.is_empty()).then_some(entries), &mut more);
+                    replica.on_entries_fetched(now, from, (!entries.is_empty()).then_some(entries), &mut more);
                 }
                 ReplicaEffect::BuildSnapshot { to } => {
                     let index = replica.applied_index();
@@ -249,9 +252,9 @@ impl<P: Policy> Cluster<P> {
                         index,
                         term: replica.term_at(index).expect("applied index is in the log"),
                         conf_state: replica.membership_at(index),
-                        data: encode(&node.machine),
+                        data: encode(&node.state_machine),
                     };
-                    replica.snapshot_built(now, to, Some(image), &mut more);
+                    replica.on_snapshot_built(now, to, Some(image), &mut more);
                 }
                 _ => {}
             }
@@ -276,7 +279,7 @@ impl<P: Policy> Cluster<P> {
                 node.disk.write(write);
             }
             let mut out = Vec::new();
-            replica.persisted(now, last, &mut out);
+            replica.on_persisted(now, last, &mut out);
             self.execute(id, out);
         }
     }
@@ -288,38 +291,41 @@ impl<P: Policy> Cluster<P> {
             rounds += 1;
             assert!(rounds < 20_000, "messages without end");
             self.now += Duration::from_micros(20);
-            if self.keep == Some(envelope.message.get_msg_type()) {
-                self.kept.push(envelope);
+            if self.intercept == Some(envelope.message.get_msg_type()) {
+                self.intercepted.push(envelope);
                 continue;
             }
-            self.hand_over(envelope);
+            self.deliver_one(envelope);
         }
     }
 
-    pub(super) fn hand_over(&mut self, envelope: Envelope) {
+    pub(super) fn deliver_one(&mut self, envelope: Envelope) {
         let (from, to) = (envelope.from.0, envelope.to.0);
-        let arrives = !self.cuts.contains(&(from, to)) && self.nodes[&to].replica.is_some();
+        let arrives = !self.cut_links.contains(&(from, to)) && self.nodes[&to].replica.is_some();
         let snapshot = envelope.message.get_msg_type() == MessageType::MsgSnapshot;
-        if arrives && !self.arrives_at_rest(&envelope) {
-            self.act(to, |r, now, out| r.receive(now, envelope, out));
+        if arrives && !self.try_fast_path(&envelope) {
+            self.with_replica(to, |r, now, out| r.receive(now, envelope, out));
         }
         if snapshot && self.nodes[&from].replica.is_some() {
-            self.act(from, |r, now, out| r.snapshot_sent(now, ReplicaId(to), arrives, out));
+            self.with_replica(from, |r, now, out| r.on_snapshot_sent(now, ReplicaId(to), arrives, out));
         }
     }
 
     /// As a node does with a message that says nothing new.
-    fn arrives_at_rest(&mut self, envelope: &Envelope) -> bool {
+    fn try_fast_path(&mut self, envelope: &Envelope) -> bool {
         let (now, to) = (self.now, envelope.to.0);
         let Some(replica) = self.nodes.get_mut(&to).and_then(|node| node.replica.as_mut()) else { return false };
         // A node knows of each frame.
-        replica.peer_heard(now, envelope.from);
-        let Some(left) = (!self.whole_way).then(|| replica.at_rest(now, envelope)).flatten() else { return false };
-        self.at_rest += 1;
-        match left {
-            AtRest::Nothing => {}
-            AtRest::Send(answer) => self.wire.push_back(*answer),
-            AtRest::ServeUntil(until) => self.execute(to, vec![ReplicaEffect::ServeUntil(until)]),
+        replica.on_peer_frame(now, envelope.from);
+        let Some(fast_effect) = (!self.full_path_only).then(|| replica.receive_quiescent(now, envelope)).flatten()
+        else {
+            return false;
+        };
+        self.fast_path_messages += 1;
+        match fast_effect {
+            QuiescentEffect::Nothing => {}
+            QuiescentEffect::Send(answer) => self.wire.push_back(*answer),
+            QuiescentEffect::ServeUntil(until) => self.execute(to, vec![ReplicaEffect::ServeUntil(until)]),
         }
         true
     }
@@ -328,14 +334,14 @@ impl<P: Policy> Cluster<P> {
     pub(super) fn run(&mut self, millis: u64) {
         for _ in 0..millis.div_ceil(10) {
             self.now += ms(10);
-            self.turn();
+            self.step();
         }
     }
 
-    pub(super) fn turn(&mut self) {
+    pub(super) fn step(&mut self) {
         for id in self.alive() {
             if !self.ticks_when_due || self.nodes[&id].due <= self.now {
-                self.act(id, |r, now, out| r.tick(now, out));
+                self.with_replica(id, |r, now, out| r.tick(now, out));
             }
         }
         self.deliver();
@@ -347,9 +353,9 @@ impl<P: Policy> Cluster<P> {
     pub(super) fn grant(&mut self) {
         for id in self.alive() {
             if let Some(item) = self.replica(id).lease_due(self.now) {
-                self.act(id, |r, now, out| {
-                    r.lease_asked(now);
-                    r.lease_granted(now, item.term, now, out);
+                self.with_replica(id, |r, now, out| {
+                    r.on_lease_requested(now);
+                    r.on_lease_granted(now, item.term, now, out);
                 });
             }
         }
@@ -371,49 +377,49 @@ impl<P: Policy> Cluster<P> {
     }
 
     /// A permit as the observers would send it: to every replica that runs.
-    pub(super) fn permit(&mut self, epoch: u64, candidate: u64, basis: &[Ended], clear: bool) {
-        self.push(&self.make_permit(epoch, candidate, basis, clear));
+    pub(super) fn permit(&mut self, epoch: u64, candidate: u64, basis: &[LeadershipEnd], clear: bool) {
+        self.push_permit(&self.make_permit(epoch, candidate, basis, clear));
     }
 
     /// A permit while the processes of `open` may still lead, or win with an older one.
-    pub(super) fn open_permit(&mut self, epoch: u64, candidate: u64, basis: &[Ended], open: &[u64]) {
+    pub(super) fn open_permit(&mut self, epoch: u64, candidate: u64, basis: &[LeadershipEnd], open: &[u64]) {
         let mut permit = self.make_permit(epoch, candidate, basis, false);
-        permit.open = open.iter().map(|id| (ReplicaId(*id), Incarnation(self.nodes[id].incarnation))).collect();
-        self.push(&permit);
+        permit.open_holders = open.iter().map(|id| (ReplicaId(*id), Incarnation(self.nodes[id].incarnation))).collect();
+        self.push_permit(&permit);
     }
 
-    pub(super) fn push(&mut self, permit: &Permit) {
+    pub(super) fn push_permit(&mut self, permit: &Permit) {
         for id in self.alive() {
             let permit = permit.clone();
-            self.act(id, |r, now, out| r.permit(now, permit, out));
+            self.with_replica(id, |r, now, out| r.on_permit(now, permit, out));
         }
         self.deliver();
     }
 
-    pub(super) fn make_permit(&self, epoch: u64, candidate: u64, basis: &[Ended], clear: bool) -> Permit {
+    pub(super) fn make_permit(&self, epoch: u64, candidate: u64, basis: &[LeadershipEnd], clear: bool) -> Permit {
         Permit {
             group: GROUP,
             epoch: PermitEpoch(epoch),
             candidate: ReplicaId(candidate),
             candidate_incarnation: Incarnation(self.nodes[&candidate].incarnation),
             config_version: ConfigVersion(1),
-            basis: basis.to_vec(),
-            clear,
-            open: Vec::new(),
+            evidence: basis.to_vec(),
+            predecessors_ended: clear,
+            open_holders: Vec::new(),
             flushed: Vec::new(),
             kind: PermitKind::Normal,
-            planned: None,
+            handoff: None,
         }
     }
 
-    pub(super) fn cut_both(&mut self, a: u64, b: u64) {
-        self.cuts.extend([(a, b), (b, a)]);
+    pub(super) fn cut_link(&mut self, a: u64, b: u64) {
+        self.cut_links.extend([(a, b), (b, a)]);
     }
 
     pub(super) fn isolate(&mut self, id: u64) {
         let others: Vec<_> = self.nodes.keys().copied().filter(|&n| n != id).collect();
         for other in others {
-            self.cut_both(id, other);
+            self.cut_link(id, other);
         }
     }
 
@@ -423,25 +429,25 @@ impl<P: Policy> Cluster<P> {
     }
 
     pub(super) fn serving(&self) -> Vec<u64> {
-        self.alive().into_iter().filter(|&id| self.replica(id).serving(self.now)).collect()
+        self.alive().into_iter().filter(|&id| self.replica(id).is_serving(self.now)).collect()
     }
 
     pub(super) fn propose(&mut self, id: u64, data: &str) -> (Term, LogIndex) {
         let data = Bytes::from(data.to_owned());
-        let position = self.act(id, |r, now, out| r.propose(now, data, out)).expect("it leads");
+        let position = self.with_replica(id, |r, now, out| r.propose(now, data, out)).expect("it leads");
         self.deliver();
         position
     }
 
     pub(super) fn values(&self, id: u64) -> Vec<String> {
-        self.nodes[&id].machine.iter().map(|(_, d)| String::from_utf8_lossy(d).into_owned()).collect()
+        self.nodes[&id].state_machine.iter().map(|(_, d)| String::from_utf8_lossy(d).into_owned()).collect()
     }
 
     pub(super) fn checkpoint(&mut self, id: u64) {
-        let machine = encode(&self.nodes[&id].machine);
+        let state_machine = encode(&self.nodes[&id].state_machine);
         let applied = self.replica(id).applied_index().min(self.replica(id).persisted_index());
         assert_eq!(applied, self.replica(id).applied_index(), "everything applied is flushed");
-        self.act(id, |r, now, out| r.compact(now, applied, vec![("machine", machine)], out));
+        self.with_replica(id, |r, now, out| r.compact(now, applied, vec![("machine", state_machine)], out));
     }
 
     pub(super) fn take_effects(&mut self, id: u64) -> Vec<ReplicaEffect> {
@@ -457,14 +463,14 @@ impl<P: Policy> Cluster<P> {
     }
 
     pub(super) fn read(&mut self, id: u64, ticket: u64) {
-        self.act(id, |r, now, out| r.read_index(now, Ticket(ticket), out));
+        self.with_replica(id, |r, now, out| r.read_index(now, Ticket(ticket), out));
         self.deliver();
     }
 
     pub(super) fn reads(&self, id: u64) -> Vec<(u64, Option<u64>)> {
         let read = |e: &ReplicaEffect| match e {
             ReplicaEffect::ReadReady { read, index } => Some((read.0, Some(index.0))),
-            ReplicaEffect::ReadLost { read } => Some((read.0, None)),
+            ReplicaEffect::ReadFailed { read } => Some((read.0, None)),
             _ => None,
         };
         self.nodes[&id].effects.iter().filter_map(read).collect()
@@ -472,7 +478,7 @@ impl<P: Policy> Cluster<P> {
 }
 
 /// Three replicas of a partition, the first one leading and serving under permit epoch 1.
-pub(super) fn led<P: Policy>() -> Cluster<P> {
+pub(super) fn cluster_with_leader<P: Policy>() -> Cluster<P> {
     let mut cluster = Cluster::new(Mode::Governed, 3);
     cluster.permit(1, 1, &[], true);
     cluster.run_until("first leader serves", 1000, |c| c.serving() == [1]);

@@ -1,21 +1,21 @@
 //! The log: persist before send, apply at the commit index, overwrites, catch-up, snapshots, quarantine.
 
-use quorate_proto::control::{Ended, Role};
+use quorate_proto::control::{LeadershipEnd, Role};
 use quorate_proto::ids::{Incarnation, LogIndex, ReplicaId};
 use raft::eraftpb::MessageType;
 
-use super::harness::{led, Cluster};
+use super::harness::{cluster_with_leader, Cluster};
 use crate::effect::ReplicaEffect;
 use crate::policy::{Policy, Production};
 use crate::replica::Mode;
 
-fn dead(replica: u64) -> Ended {
-    Ended::Dead { replica: ReplicaId(replica), incarnation: Incarnation(1) }
+fn dead(replica: u64) -> LeadershipEnd {
+    LeadershipEnd::Dead { replica: ReplicaId(replica), incarnation: Incarnation(1) }
 }
 
 #[test]
 fn a_leader_commits_and_applies_by_two_followers_while_its_own_flush_hangs() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.nodes.get_mut(&1).unwrap().hold_flush = true;
     let (_, index) = cluster.propose(1, "a");
     assert_eq!(cluster.values(1), ["a"]);
@@ -29,7 +29,7 @@ fn a_leader_commits_and_applies_by_two_followers_while_its_own_flush_hangs() {
 #[derive(Clone, Copy, Debug, Default)]
 struct AckBeforeFlush;
 impl Policy for AckBeforeFlush {
-    fn keeps(rule: crate::policy::Rule) -> bool {
+    fn enforces(rule: crate::policy::Rule) -> bool {
         rule != crate::policy::Rule::FlushBeforeAck
     }
 }
@@ -37,7 +37,7 @@ impl Policy for AckBeforeFlush {
 #[test]
 fn followers_that_have_not_flushed_do_not_count() {
     fn commits<P: Policy>() -> bool {
-        let mut cluster = led::<P>();
+        let mut cluster = cluster_with_leader::<P>();
         for id in [2, 3] {
             cluster.nodes.get_mut(&id).unwrap().hold_flush = true;
         }
@@ -51,18 +51,18 @@ fn followers_that_have_not_flushed_do_not_count() {
 
 #[test]
 fn an_unflushed_conflicting_suffix_is_overwritten() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.propose(1, "kept");
     cluster.run(300);
     cluster.nodes.get_mut(&3).unwrap().hold_flush = true;
-    cluster.cut_both(1, 2);
-    cluster.cuts.insert((3, 1));
+    cluster.cut_link(1, 2);
+    cluster.cut_links.insert((3, 1));
     for n in 0..5 {
         cluster.propose(1, &format!("lost {n}"));
     }
     assert_eq!(cluster.replica(3).last_index(), cluster.replica(1).last_index(), "appended, not flushed");
     cluster.crash(1);
-    cluster.cuts.clear();
+    cluster.cut_links.clear();
     cluster.crash(3);
     cluster.nodes.get_mut(&3).unwrap().hold_flush = false;
     cluster.start(3).unwrap();
@@ -78,16 +78,16 @@ fn an_unflushed_conflicting_suffix_is_overwritten() {
 
 #[test]
 fn a_live_followers_unflushed_tail_is_overwritten_by_the_next_leader() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.propose(1, "kept");
     cluster.run(300);
-    cluster.cut_both(1, 2);
-    cluster.cuts.insert((3, 1));
+    cluster.cut_link(1, 2);
+    cluster.cut_links.insert((3, 1));
     cluster.nodes.get_mut(&3).unwrap().hold_flush = true;
     for n in 0..5 {
         cluster.propose(1, &format!("lost {n}"));
     }
-    cluster.cuts.clear();
+    cluster.cut_links.clear();
     cluster.crash(1);
     // Replica 3 has the longer log, though unflushed: it must not vote for 2, but may win itself once flushed.
     cluster.permit(2, 2, &[dead(1)], true);
@@ -108,7 +108,7 @@ fn a_live_followers_unflushed_tail_is_overwritten_by_the_next_leader() {
 
 #[test]
 fn everything_committed_is_there_after_all_restart_though_no_commit_index_alone_is_ever_written() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     for n in 0..20 {
         cluster.propose(1, &format!("{n}"));
     }
@@ -131,7 +131,7 @@ fn everything_committed_is_there_after_all_restart_though_no_commit_index_alone_
 
 #[test]
 fn a_checkpoint_shortens_the_log_and_a_restart_goes_on_from_it() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     for n in 0..10 {
         cluster.propose(1, &format!("{n}"));
     }
@@ -149,14 +149,14 @@ fn a_checkpoint_shortens_the_log_and_a_restart_goes_on_from_it() {
 
 #[test]
 fn an_older_checkpoint_does_not_replace_a_newer_one() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.propose(1, "a");
     cluster.run(300);
     let old = cluster.replica(2).applied_index();
     cluster.propose(1, "b");
     cluster.run(300);
     cluster.checkpoint(2);
-    let written = cluster.act(2, |r, now, out| r.compact(now, old, vec![], out));
+    let written = cluster.with_replica(2, |r, now, out| r.compact(now, old, vec![], out));
     assert_eq!(written, None);
 }
 
@@ -175,7 +175,7 @@ fn a_follower_older_than_the_cache_is_served_from_the_wal() {
         cluster.propose(1, &format!("{n}"));
     }
     cluster.take_effects(1);
-    cluster.cuts.clear();
+    cluster.cut_links.clear();
     cluster.run(1000);
     assert_eq!(cluster.values(3), cluster.values(1));
     let effects = cluster.take_effects(1);
@@ -185,7 +185,7 @@ fn a_follower_older_than_the_cache_is_served_from_the_wal() {
 
 /// Replica 3 misses a part of the log that is compacted meanwhile.
 fn behind() -> Cluster<Production> {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.isolate(3);
     for n in 0..10 {
         cluster.propose(1, &format!("{n}"));
@@ -199,7 +199,7 @@ fn behind() -> Cluster<Production> {
 #[test]
 fn a_follower_older_than_the_log_is_given_a_snapshot_and_goes_on() {
     let mut cluster = behind();
-    cluster.cuts.clear();
+    cluster.cut_links.clear();
     cluster.run(1000);
     assert_eq!(cluster.values(3), cluster.values(1));
     cluster.propose(1, "after");
@@ -214,26 +214,30 @@ fn a_follower_older_than_the_log_is_given_a_snapshot_and_goes_on() {
 #[test]
 fn whoever_got_a_snapshot_is_served_from_its_position_on() {
     let mut cluster = behind();
-    assert_eq!(cluster.replica(1).served_from(cluster.now), Some(cluster.replica(1).last_index()), "of replica 2");
+    assert_eq!(
+        cluster.replica(1).oldest_follower_position(cluster.now),
+        Some(cluster.replica(1).last_index()),
+        "of replica 2"
+    );
     cluster.nodes.get_mut(&3).unwrap().hold_restore = true;
-    cluster.cuts.clear();
+    cluster.cut_links.clear();
     cluster.run(1000);
     let at = cluster.replica(1).log_start();
     for n in 0..10 {
         cluster.propose(1, &format!("meanwhile {n}"));
     }
     cluster.run(300);
-    assert_eq!(cluster.replica(1).served_from(cluster.now), Some(at), "it puts the snapshot in place");
+    assert_eq!(cluster.replica(1).oldest_follower_position(cluster.now), Some(at), "it puts the snapshot in place");
     cluster.isolate(3);
     cluster.run(100_000);
-    assert!(cluster.replica(1).served_from(cluster.now) > Some(at), "nobody waits for one that is gone");
+    assert!(cluster.replica(1).oldest_follower_position(cluster.now) > Some(at), "nobody waits for one that is gone");
 }
 
 #[test]
 fn nothing_is_written_or_campaigned_for_while_a_snapshot_is_installed() {
     let mut cluster = behind();
     cluster.nodes.get_mut(&3).unwrap().hold_restore = true;
-    cluster.cuts.clear();
+    cluster.cut_links.clear();
     let start = cluster.nodes[&3].disk.clone();
     cluster.run(1000);
     let asked = cluster.nodes[&3].effects.iter().find_map(|e| match e {
@@ -248,7 +252,7 @@ fn nothing_is_written_or_campaigned_for_while_a_snapshot_is_installed() {
     assert_eq!(cluster.replica(3).role(), Role::Follower);
     assert_eq!(cluster.nodes[&3].disk.entries, start.entries);
     assert_eq!(cluster.nodes[&3].disk.meta, start.meta);
-    cluster.act(3, |r, now, out| r.restored(now, index, vec![("machine", data)], out));
+    cluster.with_replica(3, |r, now, out| r.on_restored(now, index, vec![("machine", data)], out));
     assert_eq!(cluster.replica(3).applied_index(), index);
     cluster.permit(3, 2, &[dead(1)], true);
     cluster.run(500);
@@ -260,7 +264,7 @@ fn nothing_is_written_or_campaigned_for_while_a_snapshot_is_installed() {
 fn a_crash_between_receiving_and_installing_a_snapshot_leaves_the_old_log() {
     let mut cluster = behind();
     cluster.nodes.get_mut(&3).unwrap().hold_restore = true;
-    cluster.cuts.clear();
+    cluster.cut_links.clear();
     cluster.run(1000);
     cluster.crash(3);
     cluster.nodes.get_mut(&3).unwrap().hold_restore = false;
@@ -272,7 +276,7 @@ fn a_crash_between_receiving_and_installing_a_snapshot_leaves_the_old_log() {
 
 #[test]
 fn a_heartbeat_beyond_the_log_quarantines_instead_of_crashing() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.propose(1, "a");
     cluster.propose(1, "b");
     cluster.run(300);
@@ -295,7 +299,7 @@ fn a_heartbeat_beyond_the_log_quarantines_instead_of_crashing() {
 /// Broken glass made a shorter log the truth.
 #[test]
 fn a_replica_that_had_committed_something_else_than_its_leader_takes_no_part() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.propose(1, "a");
     cluster.propose(1, "b");
     cluster.run(300);
@@ -312,7 +316,7 @@ fn a_replica_that_had_committed_something_else_than_its_leader_takes_no_part() {
     cluster.run(300);
     assert_eq!(cluster.leader(), Some(2));
     cluster.propose(2, "c");
-    cluster.cuts.clear();
+    cluster.cut_links.clear();
     cluster.run(1500);
     assert_eq!(cluster.replica(3).role(), Role::Quarantined);
     assert_eq!(cluster.values(1), ["a", "c"]);
@@ -320,7 +324,7 @@ fn a_replica_that_had_committed_something_else_than_its_leader_takes_no_part() {
 
 #[test]
 fn a_log_that_contradicts_itself_is_quarantined_at_start() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     for n in 0..5 {
         cluster.propose(1, &format!("{n}"));
     }
@@ -349,7 +353,7 @@ fn a_log_that_contradicts_itself_is_quarantined_at_start() {
 
 #[test]
 fn a_crash_loses_only_what_was_not_flushed() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.propose(1, "a");
     cluster.nodes.get_mut(&2).unwrap().hold_flush = true;
     cluster.propose(1, "b");
@@ -364,9 +368,9 @@ fn a_crash_loses_only_what_was_not_flushed() {
 
 #[test]
 fn proposals_by_others_than_the_leader_are_refused_with_its_name() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(300);
-    let refused = cluster.act(2, |r, now, out| r.propose(now, "x".into(), out));
+    let refused = cluster.with_replica(2, |r, now, out| r.propose(now, "x".into(), out));
     assert_eq!(refused, Err(crate::replica::ProposeError::NotLeader { leader: Some(ReplicaId(1)) }));
     let kept = cluster.wire.iter().any(|e| e.message.get_msg_type() == MessageType::MsgPropose);
     assert!(!kept, "nothing is forwarded");

@@ -1,21 +1,21 @@
 //! The fast path of a quiescent group must have the same results as the full path.
 
-use quorate_proto::control::{ReplicaReport, Room};
+use quorate_proto::control::{DiskSpace, ReplicaReport};
 use quorate_proto::time::BootTime;
 
-use super::harness::{led, Cluster};
+use super::harness::{cluster_with_leader, Cluster};
 use crate::policy::Production;
 use crate::replica::changes::ReportFlags;
 
 fn state(cluster: &Cluster) -> Vec<(ReplicaReport, ReportFlags, [BootTime; 3])> {
     let now = cluster.now;
-    let look = |id| {
+    let snapshot = |id| {
         let replica = cluster.replica(id);
         // A follower's idle ticks may fall on other instants: its flags show when one found something.
         let tick = if replica.is_idle_follower(now) { BootTime::ZERO } else { replica.next_deadline(now) };
         (replica.report(now), replica.report_flags(), [replica.serve_until(), replica.fence_until(now), tick])
     };
-    cluster.alive().into_iter().map(look).collect()
+    cluster.alive().into_iter().map(snapshot).collect()
 }
 
 /// Two clusters in lock step; in one of them every message goes the whole way.
@@ -23,9 +23,9 @@ struct Pair([Cluster; 2]);
 
 impl Pair {
     fn new() -> Self {
-        let mut pair = Self([led::<Production>(), led::<Production>()]);
+        let mut pair = Self([cluster_with_leader::<Production>(), cluster_with_leader::<Production>()]);
         pair.both(|cluster| cluster.ticks_when_due = true);
-        pair.0[1].whole_way = true;
+        pair.0[1].full_path_only = true;
         pair
     }
 
@@ -37,8 +37,8 @@ impl Pair {
     fn run(&mut self, millis: u64) {
         for _ in 0..millis / 10 {
             self.both(|cluster| cluster.run(10));
-            let [short, whole] = &self.0;
-            assert_eq!(state(short), state(whole));
+            let [fast, full] = &self.0;
+            assert_eq!(state(fast), state(full));
         }
     }
 }
@@ -48,8 +48,8 @@ fn a_message_at_rest_leaves_what_it_leaves_the_whole_way() {
     let mut pair = Pair::new();
     pair.run(10_000);
     // 50 heartbeats to two followers, and their answers.
-    assert!(pair.0[0].at_rest > 190, "{} of 200", pair.0[0].at_rest);
-    assert_eq!(pair.0[1].at_rest, 0);
+    assert!(pair.0[0].fast_path_messages > 190, "{} of 200", pair.0[0].fast_path_messages);
+    assert_eq!(pair.0[1].fast_path_messages, 0);
     for round in 0..5 {
         pair.both(|cluster| {
             cluster.propose(1, &format!("record {round}"));
@@ -66,7 +66,7 @@ fn the_end_of_a_leader_is_found_out_as_soon_after_a_rest() {
     pair.both(|cluster| cluster.isolate(1));
     pair.run(1_400);
     assert!(pair.0[0].serving().is_empty());
-    pair.both(|cluster| cluster.cuts.clear());
+    pair.both(|cluster| cluster.cut_links.clear());
     pair.run(3_000);
 }
 
@@ -75,11 +75,12 @@ fn a_follower_that_is_probed_and_has_the_whole_log_rests_too() {
     let mut pair = Pair::new();
     pair.run(1_000);
     pair.both(|cluster| {
-        cluster.act(1, |leader, now, out| leader.peer_lost(now, quorate_proto::ids::ReplicaId(2), out))
+        cluster
+            .with_replica(1, |leader, now, out| leader.on_peer_disconnected(now, quorate_proto::ids::ReplicaId(2), out))
     });
-    let before = pair.0[0].at_rest;
+    let before = pair.0[0].fast_path_messages;
     pair.run(10_000);
-    assert!(pair.0[0].at_rest - before > 190, "{} of 200", pair.0[0].at_rest - before);
+    assert!(pair.0[0].fast_path_messages - before > 190, "{} of 200", pair.0[0].fast_path_messages - before);
     pair.both(|cluster| {
         cluster.propose(1, "record");
     });
@@ -89,10 +90,10 @@ fn a_follower_that_is_probed_and_has_the_whole_log_rests_too() {
 
 #[test]
 fn whatever_else_a_heartbeat_says_goes_the_whole_way() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.ticks_when_due = true;
     cluster.run(1_000);
-    cluster.act(2, |replica, _, _| replica.set_room(Room::Full));
+    cluster.with_replica(2, |replica, _, _| replica.set_disk_space(DiskSpace::Full));
     cluster.run(1_000);
-    assert_eq!(cluster.replica(1).room_of(quorate_proto::ids::ReplicaId(2)), Room::Full);
+    assert_eq!(cluster.replica(1).peer_disk_space(quorate_proto::ids::ReplicaId(2)), DiskSpace::Full);
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_proto::control::Ended;
+use quorate_proto::control::LeadershipEnd;
 use quorate_proto::ids::{Incarnation, ReplicaId, Term};
 
 use super::harness::Cluster;
@@ -28,10 +28,10 @@ struct Walk<P: Policy> {
     cluster: Cluster<P>,
     random: Random,
     epoch: u64,
-    facts: BTreeMap<u64, (Term, Incarnation)>,
+    ended: BTreeMap<u64, (Term, Incarnation)>,
     agreed: BTreeMap<u64, Bytes>,
     proposed: u64,
-    seen: BTreeMap<u64, usize>,
+    checked_len: BTreeMap<u64, usize>,
     violations: usize,
 }
 
@@ -44,31 +44,31 @@ impl<P: Policy> Walk<P> {
             cluster,
             random: Random(seed),
             epoch: 0,
-            facts: BTreeMap::new(),
+            ended: BTreeMap::new(),
             agreed: BTreeMap::new(),
             proposed: 0,
-            seen: BTreeMap::new(),
+            checked_len: BTreeMap::new(),
             violations: 0,
         }
     }
 
-    fn learn(&mut self) {
+    fn collect_releases(&mut self) {
         for id in 1..=3 {
             for effect in self.cluster.take_effects(id) {
                 if let ReplicaEffect::Released { term, .. } = effect {
-                    let known = self.facts.entry(id).or_default();
+                    let known = self.ended.entry(id).or_default();
                     known.0 = known.0.max(term);
                 }
             }
         }
     }
 
-    fn direct(&mut self) {
+    fn issue_permit(&mut self) {
         self.epoch += 1;
         let mut basis = Vec::new();
-        for (&id, &(term, incarnation)) in &self.facts {
-            basis.push(Ended::Released { replica: ReplicaId(id), term });
-            basis.push(Ended::Dead { replica: ReplicaId(id), incarnation });
+        for (&id, &(term, incarnation)) in &self.ended {
+            basis.push(LeadershipEnd::Released { replica: ReplicaId(id), term });
+            basis.push(LeadershipEnd::Dead { replica: ReplicaId(id), incarnation });
         }
         let candidate = 1 + self.random.below(3);
         if self.random.below(4) > 0 {
@@ -77,20 +77,20 @@ impl<P: Policy> Walk<P> {
             // Only one of them hears of it at first.
             let permit = self.cluster.make_permit(self.epoch, candidate, &basis, false);
             if self.cluster.nodes[&candidate].replica.is_some() {
-                self.cluster.act(candidate, |r, now, out| r.permit(now, permit, out));
+                self.cluster.with_replica(candidate, |r, now, out| r.on_permit(now, permit, out));
             }
         }
     }
 
-    fn disturb(&mut self) {
+    fn inject_fault(&mut self) {
         let (a, b) = (1 + self.random.below(3), 1 + self.random.below(3));
         match self.random.below(10) {
-            0..=1 if a != b => drop(self.cluster.cuts.insert((a, b))),
-            2..=3 => self.cluster.cuts.clear(),
+            0..=1 if a != b => drop(self.cluster.cut_links.insert((a, b))),
+            2..=3 => self.cluster.cut_links.clear(),
             4 => {
                 if self.cluster.nodes[&a].replica.is_some() {
                     self.cluster.crash(a);
-                    let known = self.facts.entry(a).or_default();
+                    let known = self.ended.entry(a).or_default();
                     if self.random.below(2) == 0 {
                         known.1 = Incarnation(self.cluster.nodes[&a].incarnation);
                     }
@@ -122,39 +122,39 @@ impl<P: Policy> Walk<P> {
             self.violations += 1;
         }
         for id in self.cluster.alive() {
-            let machine = &self.cluster.nodes[&id].machine;
-            let from = self.seen.get(&id).copied().filter(|&n| n <= machine.len()).unwrap_or(0);
-            for (index, data) in &machine[from..] {
+            let state_machine = &self.cluster.nodes[&id].state_machine;
+            let from = self.checked_len.get(&id).copied().filter(|&n| n <= state_machine.len()).unwrap_or(0);
+            for (index, data) in &state_machine[from..] {
                 let agreed = self.agreed.entry(*index).or_insert_with(|| data.clone());
                 assert_eq!(agreed, data, "replica {id} differs at {index}");
             }
-            self.seen.insert(id, machine.len());
+            self.checked_len.insert(id, state_machine.len());
         }
     }
 
-    fn run(&mut self, turns: u64) {
-        for turn in 0..turns {
+    fn run(&mut self, steps: u64) {
+        for step in 0..steps {
             if self.random.below(8) == 0 {
-                self.disturb();
+                self.inject_fault();
             }
             // A careless referee: it permits somebody also while a leader serves. The voters must know better.
-            if turn % 25 == 0 && (self.cluster.serving().is_empty() || self.random.below(2) == 0) {
-                self.direct();
+            if step % 25 == 0 && (self.cluster.serving().is_empty() || self.random.below(2) == 0) {
+                self.issue_permit();
             }
             if let Some(leader) = self.cluster.leader() {
                 self.proposed += 1;
                 let data = Bytes::from(format!("{}", self.proposed));
-                let _ = self.cluster.act(leader, |r, now, out| r.propose(now, data, out));
+                let _ = self.cluster.with_replica(leader, |r, now, out| r.propose(now, data, out));
             }
             self.cluster.run(10 + 10 * self.random.below(4));
-            self.learn();
+            self.collect_releases();
             self.check();
         }
     }
 
     /// Everything heals: the cluster must serve again and agree.
     fn heal(&mut self, seed: u64) {
-        self.cluster.cuts.clear();
+        self.cluster.cut_links.clear();
         for id in 1..=3 {
             self.cluster.nodes.get_mut(&id).unwrap().hold_flush = false;
             self.cluster.flush(id);
@@ -164,12 +164,12 @@ impl<P: Policy> Walk<P> {
         }
         for _ in 0..30 {
             self.cluster.run(500);
-            self.learn();
+            self.collect_releases();
             self.check();
             if self.cluster.serving().len() == 1 {
                 break;
             }
-            self.direct();
+            self.issue_permit();
         }
         assert_eq!(self.cluster.serving().len(), 1, "seed {seed} serves again");
         let leader = self.cluster.leader().unwrap();
@@ -206,7 +206,7 @@ fn no_two_serve_no_two_machines_differ_and_it_heals() {
 #[derive(Clone, Copy, Debug, Default)]
 struct NoLease;
 impl Policy for NoLease {
-    fn keeps(rule: crate::policy::Rule) -> bool {
+    fn enforces(rule: crate::policy::Rule) -> bool {
         rule != crate::policy::Rule::Lease
     }
 }
@@ -233,8 +233,8 @@ fn the_same_seed_gives_the_same_run() {
 #[derive(Clone, Copy, Debug, Default)]
 struct NoSilenceRule;
 impl Policy for NoSilenceRule {
-    fn keeps(rule: crate::policy::Rule) -> bool {
-        rule != crate::policy::Rule::Silence
+    fn enforces(rule: crate::policy::Rule) -> bool {
+        rule != crate::policy::Rule::LeaderSilence
     }
 }
 

@@ -25,7 +25,7 @@ fn it_elects_itself_also_when_every_first_time_out_is_the_same() {
         assert_eq!(cluster.replica(id).leader(), Some(ReplicaId(leader)));
     }
     let effects = cluster.take_effects(leader);
-    assert!(!effects.iter().any(|e| matches!(e, ReplicaEffect::AskPermit | ReplicaEffect::Released { .. })));
+    assert!(!effects.iter().any(|e| matches!(e, ReplicaEffect::RequestPermit | ReplicaEffect::Released { .. })));
 }
 
 #[test]
@@ -76,8 +76,8 @@ fn a_log_that_ends_before_the_others_did_is_not_sound_whatever_its_leader_says()
     cluster.crash(other);
     cluster.nodes.get_mut(&other).unwrap().suspect = true;
     cluster.start(other).unwrap();
-    let (term, (_, last)) = cluster.replica(leader).attendance();
-    cluster.act(other, |r, _, _| r.rejoin(term, (term, LogIndex(last.0 + 2))));
+    let (term, (_, last)) = cluster.replica(leader).rejoin_position();
+    cluster.with_replica(other, |r, _, _| r.rejoin(term, (term, LogIndex(last.0 + 2))));
     cluster.propose(leader, "first");
     cluster.run(500);
     assert_eq!(cluster.values(other), ["first"]);

@@ -5,13 +5,13 @@ use quorate_proto::ids::{Incarnation, PermitEpoch, ReplicaId, Term};
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::election::{dead, released};
-use super::harness::{led, Cluster, GROUP};
+use super::harness::{cluster_with_leader, Cluster, GROUP};
 use crate::envelope::Envelope;
 use crate::policy::Production;
 
 #[test]
 fn a_suspect_log_only_vetoes() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     cluster.crash(2);
     cluster.nodes.get_mut(&2).unwrap().suspect = true;
@@ -27,7 +27,7 @@ fn a_suspect_log_only_vetoes() {
 
 /// Replica 1 led and is gone, 2 started again with a suspect log.
 fn with_a_suspect_log() -> Cluster<Production> {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.propose(1, "a");
     cluster.run(500);
     cluster.crash(1);
@@ -44,16 +44,16 @@ fn a_piece_of_the_new_leaders_log_clears_no_suspicion() {
     let mut cluster = with_a_suspect_log();
     cluster.crash(3);
     cluster.permit(2, 3, &[dead(1)], true);
-    let (old, end) = cluster.replica(2).attendance().1;
+    let (old, end) = cluster.replica(2).rejoin_position().1;
     let append = |at: u64, before: Term, term: Term| {
         let mut message = Message { from: 3, to: 2, term: old.0 + 1, commit: end.0, ..Message::default() };
         message.set_msg_type(MessageType::MsgAppend);
         (message.index, message.log_term) = (at, before.0);
         message.entries.push(Entry { index: at + 1, term: term.0, ..Entry::default() });
-        Envelope { won_epoch: PermitEpoch(2), ..Envelope::bare(GROUP, Incarnation(1), message) }
+        Envelope { won_epoch: PermitEpoch(2), ..Envelope::new(GROUP, Incarnation(1), message) }
     };
     let suspect_after = |cluster: &mut Cluster<Production>, envelope| {
-        cluster.act(2, |r, now, out| r.receive(now, envelope, out));
+        cluster.with_replica(2, |r, now, out| r.receive(now, envelope, out));
         cluster.run(50);
         cluster.replica(2).report(cluster.now).suspect_log
     };
@@ -88,7 +88,7 @@ fn a_suspect_log_of_a_partition_at_rest_becomes_sound_too() {
 
 #[test]
 fn a_suspect_log_is_sound_again_once_it_caught_up_with_a_leader_elected_since() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.propose(1, "a");
     cluster.run(500);
     cluster.crash(2);
@@ -102,7 +102,7 @@ fn a_suspect_log_is_sound_again_once_it_caught_up_with_a_leader_elected_since() 
     let term = cluster.replica(1).term();
     cluster.permit(2, 3, &[released(1, term)], false);
     assert_eq!(cluster.leader(), Some(1), "it is not released, and 2 may not vote");
-    cluster.act(1, |r, now, out| r.release(now, "test", out));
+    cluster.with_replica(1, |r, now, out| r.release(now, "test", out));
     cluster.deliver();
     cluster.run(100);
     assert_eq!(cluster.leader(), Some(3));
@@ -111,7 +111,7 @@ fn a_suspect_log_is_sound_again_once_it_caught_up_with_a_leader_elected_since() 
 
 #[test]
 fn the_only_replica_that_is_left_leads_alone_and_its_log_says_so() {
-    let mut cluster = led::<Production>();
+    let mut cluster = cluster_with_leader::<Production>();
     cluster.propose(1, "kept");
     cluster.run(500);
     cluster.crash(1);
@@ -119,10 +119,10 @@ fn the_only_replica_that_is_left_leads_alone_and_its_log_says_so() {
     cluster.permit(2, 2, &[], false);
     cluster.run(3_000);
     assert_eq!(cluster.leader(), None, "an ordinary permit needs a majority");
-    let permit = Permit { kind: PermitKind::Alone, ..cluster.make_permit(3, 2, &[], false) };
-    cluster.push(&permit);
+    let permit = Permit { kind: PermitKind::SoleSurvivor, ..cluster.make_permit(3, 2, &[], false) };
+    cluster.push_permit(&permit);
     cluster.run_until("it leads alone", 200, |c| c.serving() == [2]);
-    cluster.act(2, |r, now, out| r.steer_membership(now, None, false, out));
+    cluster.with_replica(2, |r, now, out| r.advance_membership_change(now, None, false, out));
     cluster.propose(2, "more");
     cluster.run(100);
     assert_eq!(cluster.values(2), ["kept", "more"]);

@@ -4,7 +4,7 @@ mod remarks;
 
 use std::time::Duration;
 
-use quorate_proto::control::{ChangePhase, Memory, Room, StallCause, Strain};
+use quorate_proto::control::{ChangePhase, DiskSpace, LogIntegrity, OverloadLevel, StallCause};
 use quorate_proto::ids::Term;
 
 use super::*;
@@ -26,14 +26,14 @@ const CAUSES: [Cause; 10] = [
 fn replica(node: u64) -> ReplicaFacts {
     ReplicaFacts {
         node: format!("node-{node}"),
-        process: Process::Up,
-        disk: Disk::Healthy,
-        room: Room::Ample,
+        process: ProcessState::Up,
+        disk: DiskState::Healthy,
+        disk_space: DiskSpace::Sufficient,
         lost: false,
         slow_links: false,
         draining: false,
-        closing: false,
-        report: Some(ReportFacts { hears_quorum: true, ..ReportFacts::default() }),
+        shutting_down: false,
+        report: Some(ReportFacts { has_quorum_contact: true, ..ReportFacts::default() }),
     }
 }
 
@@ -41,46 +41,51 @@ fn replica(node: u64) -> ReplicaFacts {
 fn healthy() -> Facts {
     let mut facts = Facts {
         partition: "default/orders/0".to_owned(),
-        observers: Observers {
-            asked: "observer-1".to_owned(),
-            leads: true,
+        observers: ObserverFacts {
+            responder: "observer-1".to_owned(),
+            is_leader: true,
             leader: Some("observer-1".to_owned()),
             total: 3,
-            unheard: Vec::new(),
-            forgetful: Vec::new(),
+            unreachable: Vec::new(),
+            untrusted_logs: Vec::new(),
             waits_for: None,
-            know_more: Vec::new(),
-            damaged: Vec::new(),
-            blank: false,
+            nodes_ahead: Vec::new(),
+            damaged_logs: Vec::new(),
+            directory_empty: false,
         },
-        health: Verdict::Led,
+        health: HealthFacts::Healthy,
         leader: Some(LeaderFacts {
             node: "node-1".to_owned(),
             term: Term(7),
             serving: true,
-            lease: MS(6_200),
+            lease_remaining: MS(6_200),
             without_lease: false,
-            leased: true,
-            keys_short: false,
-            strain: Strain::None,
+            holds_newest_lease: true,
+            key_window_shortened: false,
+            overload: OverloadLevel::None,
             shedding: false,
             stall: None,
-            ageing_stopped: false,
-            since: Some((Duration::from_secs(60), AtLeast::Exactly)),
+            expiry_paused: false,
+            since: Some((Duration::from_secs(60), Precision::Exact)),
         }),
         majority: 2,
         replicas: (1..=3).map(replica).collect(),
         permit: None,
-        stays: Vec::new(),
+        handoff_blockers: Vec::new(),
         handoff: None,
         change: None,
-        all_logs: false,
-        stuck: None,
-        misplaced: None,
+        all_replicas_report: false,
+        stuck_for: None,
+        pinned_elsewhere: None,
         last_served: Some(MS(200)),
-        bounds: Bounds { silence: MS(1_350), lease: MS(8_000), heartbeat: MS(500), operator: MS(15_000) },
+        timeouts: Timeouts {
+            silence: MS(1_350),
+            lease: MS(8_000),
+            heartbeat: MS(500),
+            needs_operator_after: MS(15_000),
+        },
     };
-    report(&mut facts, 0, |report| report.leads = true);
+    report(&mut facts, 0, |report| report.is_leader = true);
     facts
 }
 
@@ -92,89 +97,89 @@ fn report(facts: &mut Facts, place: usize, change: impl FnOnce(&mut ReportFacts)
 fn lost(cause: Cause) -> Facts {
     let was = Some("node-1".to_owned());
     let mut facts = Facts {
-        health: Verdict::Leaderless { cause, was, since: MS(3_200) },
+        health: HealthFacts::Leaderless { cause, old_leader: was, since: MS(3_200) },
         leader: None,
         last_served: Some(MS(3_200)),
         ..healthy()
     };
-    report(&mut facts, 0, |report| report.leads = false);
+    report(&mut facts, 0, |report| report.is_leader = false);
     if cause == Cause::ExitNotice {
-        facts.replicas[0].process = Process::Dead { how: "exit notice, status -9".to_owned() };
+        facts.replicas[0].process = ProcessState::Dead { cause: "exit notice, status -9".to_owned() };
     }
     facts
 }
 
 /// Facts of each state.
-fn example(state: State) -> Facts {
+fn example(state: Diagnosis) -> Facts {
     let mut facts = match state {
-        State::Leaderless | State::Electing | State::NoCandidate => lost(Cause::Silence),
-        State::NoMajority | State::SuspectLogs | State::NeedsOperator => lost(Cause::ExitNotice),
-        State::FullAttendance => lost(Cause::NoLeader),
+        Diagnosis::Leaderless | Diagnosis::Electing | Diagnosis::NoCandidate => lost(Cause::Silence),
+        Diagnosis::NoMajority | Diagnosis::SuspectLogs | Diagnosis::NeedsOperator => lost(Cause::ExitNotice),
+        Diagnosis::AllReplicaRecovery => lost(Cause::NoLeader),
         _ => healthy(),
     };
     let follows = |facts: &mut Facts| {
         facts.leader = None;
-        report(facts, 0, |report| report.leads = false);
+        report(facts, 0, |report| report.is_leader = false);
     };
     match state {
-        State::Serving | State::Leaderless => {}
-        State::Slow | State::Stalled => {
-            let (cause, ended) = (StallCause::Commit, (state == State::Slow).then_some(MS(300)));
+        Diagnosis::Serving | Diagnosis::Leaderless => {}
+        Diagnosis::Slow | Diagnosis::Stalled => {
+            let (cause, ended) = (StallCause::Commit, (state == Diagnosis::Slow).then_some(MS(300)));
             facts.leader.as_mut().expect("led").stall = Some(StallFacts { cause, duration: MS(1_400), ended });
         }
-        State::StorageFull => facts.replicas.iter_mut().for_each(|replica| replica.room = Room::Full),
-        State::ServingDegraded => facts.replicas[2].process = Process::Silent { span: MS(4_000) },
-        State::ServingWithoutObservers => {
-            facts.observers.leads = false;
+        Diagnosis::StorageFull => facts.replicas.iter_mut().for_each(|replica| replica.disk_space = DiskSpace::Full),
+        Diagnosis::ServingDegraded => facts.replicas[2].process = ProcessState::Silent { duration: MS(4_000) },
+        Diagnosis::ServingWithoutObservers => {
+            facts.observers.is_leader = false;
             facts.observers.leader = None;
-            facts.observers.unheard = vec!["observer-2".to_owned(), "observer-3".to_owned()];
+            facts.observers.unreachable = vec!["observer-2".to_owned(), "observer-3".to_owned()];
         }
-        State::ObserversWithoutMajority => {
-            facts = Facts { last_served: Some(MS(9_000)), ..example(State::ServingWithoutObservers) };
+        Diagnosis::ObserversWithoutMajority => {
+            facts = Facts { last_served: Some(MS(9_000)), ..example(Diagnosis::ServingWithoutObservers) };
             follows(&mut facts);
         }
-        State::HandingOver | State::HandoffReleased => {
-            let released = state == State::HandoffReleased;
+        Diagnosis::HandingOver | Diagnosis::HandoffReleased => {
+            let released = state == Diagnosis::HandoffReleased;
             let (from, to) = ("node-1".to_owned(), "node-2".to_owned());
             facts.handoff = Some(HandoffFacts { from, to, age: MS(12), released });
             if released {
                 follows(&mut facts);
             }
         }
-        State::Elected => {
+        Diagnosis::Elected => {
             let leader = facts.leader.as_mut().expect("led");
-            (leader.serving, leader.leased) = (false, false);
+            (leader.serving, leader.holds_newest_lease) = (false, false);
         }
-        State::New => {
+        Diagnosis::New => {
             follows(&mut facts);
-            facts.health = Verdict::New;
+            facts.health = HealthFacts::New;
             facts.last_served = None;
             facts.replicas[1].report = None;
         }
-        State::HolderUnheard => {
+        Diagnosis::LeaseHolderUnreachable => {
             follows(&mut facts);
-            facts.health = Verdict::Unknown { holder: "node-1".to_owned() };
+            facts.health = HealthFacts::Unknown { holder: "node-1".to_owned() };
         }
-        State::Electing => {
-            facts.permit = Some(PermitFacts { candidate: "node-2".to_owned(), age: MS(40), clear: false });
+        Diagnosis::Electing => {
+            facts.permit = Some(PermitFacts { candidate: "node-2".to_owned(), age: MS(40), old_leaders_ended: false });
         }
-        State::NoCandidate => (0..3).for_each(|place| report(&mut facts, place, |report| report.leads = true)),
-        State::NoMajority => facts.replicas[1].process = Process::Silent { span: MS(4_000) },
-        State::FullAttendance => {
+        Diagnosis::NoCandidate => (0..3).for_each(|place| report(&mut facts, place, |report| report.is_leader = true)),
+        Diagnosis::NoMajority => facts.replicas[1].process = ProcessState::Silent { duration: MS(4_000) },
+        Diagnosis::AllReplicaRecovery => {
             (1..3).for_each(|place| report(&mut facts, place, |report| report.suspect_log = true));
-            facts.all_logs = true;
+            facts.all_replicas_report = true;
         }
-        State::SuspectLogs | State::NeedsOperator => report(&mut facts, 1, |report| report.suspect_log = true),
+        Diagnosis::SuspectLogs | Diagnosis::NeedsOperator => report(&mut facts, 1, |report| report.suspect_log = true),
     }
-    if state == State::NeedsOperator {
-        facts.stuck = Some(Duration::from_secs(16));
+    if state == Diagnosis::NeedsOperator {
+        facts.stuck_for = Some(Duration::from_secs(16));
     }
     facts
 }
 
 #[test]
 fn every_state_is_reached_and_says_all_four_parts() {
-    for state in State::ALL {
+    for state in Diagnosis::ALL {
         let facts = example(state);
         let said = explain(&facts);
         assert_eq!(said.state, state, "{said:?}");
@@ -188,31 +193,31 @@ fn every_state_is_reached_and_says_all_four_parts() {
 
 #[test]
 fn no_state_in_which_clients_suffer_says_that_there_is_nothing_to_do() {
-    for state in State::ALL.into_iter().filter(|state| !state.is_serving() || *state == State::Slow) {
+    for state in Diagnosis::ALL.into_iter().filter(|state| !state.is_serving() || *state == Diagnosis::Slow) {
         assert!(!explain(&example(state)).action.starts_with("Nothing"), "{state}");
     }
 }
 
 #[test]
 fn a_leader_refuses_everything_if_its_own_disk_or_a_majority_of_the_disks_is_full() {
-    let state = |rooms: [Room; 3]| {
+    let state = |rooms: [DiskSpace; 3]| {
         let mut facts = healthy();
-        facts.replicas.iter_mut().zip(rooms).for_each(|(replica, room)| replica.room = room);
+        facts.replicas.iter_mut().zip(rooms).for_each(|(replica, room)| replica.disk_space = room);
         explain(&facts).state
     };
-    assert_eq!(state([Room::Scarce, Room::Ample, Room::Ample]), State::StorageFull);
-    assert_eq!(state([Room::Ample, Room::Full, Room::Full]), State::StorageFull);
-    assert_eq!(state([Room::Ample, Room::Full, Room::Ample]), State::ServingDegraded);
+    assert_eq!(state([DiskSpace::Low, DiskSpace::Sufficient, DiskSpace::Sufficient]), Diagnosis::StorageFull);
+    assert_eq!(state([DiskSpace::Sufficient, DiskSpace::Full, DiskSpace::Full]), Diagnosis::StorageFull);
+    assert_eq!(state([DiskSpace::Sufficient, DiskSpace::Full, DiskSpace::Sufficient]), Diagnosis::ServingDegraded);
 }
 
 #[test]
 fn a_state_that_is_not_in_order_names_a_page() {
-    for state in State::ALL {
+    for state in Diagnosis::ALL {
         let causes = CAUSES.into_iter().map(Some).chain([None]);
         let named: Vec<Runbook> = causes.filter_map(|cause| state.runbook(cause)).collect();
         assert_eq!(
             named.is_empty(),
-            state.is_serving() && !matches!(state, State::ServingWithoutObservers | State::Slow),
+            state.is_serving() && !matches!(state, Diagnosis::ServingWithoutObservers | Diagnosis::Slow),
             "{state}"
         );
     }
@@ -223,7 +228,7 @@ fn only_a_process_that_somebody_starts_again_is_said_to_come_back() {
     let next = |ends: [&str; 2]| {
         let mut facts = healthy();
         for (place, how) in ends.into_iter().enumerate() {
-            facts.replicas[place + 1].process = Process::Dead { how: how.to_owned() };
+            facts.replicas[place + 1].process = ProcessState::Dead { cause: how.to_owned() };
         }
         explain(&facts).next
     };
@@ -241,24 +246,24 @@ fn a_healthy_partition_says_since_when_and_by_whom() {
     assert_eq!(said.what, "It has been served for 60 s, led by node-1 in term 7.");
     assert_eq!((said.action.as_str(), said.runbook, said.remarks), ("Nothing.", None, Vec::new()));
     let mut facts = healthy();
-    facts.leader.as_mut().expect("led").since = Some((MS(2_500), AtLeast::AtLeast));
+    facts.leader.as_mut().expect("led").since = Some((MS(2_500), Precision::LowerBound));
     assert!(explain(&facts).what.contains("for at least 2.5 s"));
 }
 
 #[test]
 fn a_degraded_partition_says_what_the_next_loss_does_and_what_is_wrong_with_which_replica() {
-    let said = explain(&example(State::ServingDegraded));
+    let said = explain(&example(Diagnosis::ServingDegraded));
     assert!(said.what.ends_with("2 of 3 replicas count: the loss of one more stops it."), "{}", said.what);
     let [remark] = said.remarks.as_slice() else { panic!("one remark: {:?}", said.remarks) };
     assert_eq!(remark.text, "node-3 is silent: not heard for 4.0 s");
     assert_eq!(remark.runbook, Some(Runbook::NodeDead));
-    let mut last = example(State::ServingDegraded);
-    last.replicas[1].process = Process::Unconnected;
+    let mut last = example(Diagnosis::ServingDegraded);
+    last.replicas[1].process = ProcessState::Disconnected;
     assert!(explain(&last).what.ends_with("1 of 3 replicas count, 2 are needed: it stops within 1.4 s."));
     let mut lagging = healthy();
     report(&mut lagging, 1, |report| report.lag = Some(80_000));
     let said = explain(&lagging);
-    assert_eq!(said.state, State::ServingDegraded);
+    assert_eq!(said.state, Diagnosis::ServingDegraded);
     assert!(said.what.ends_with("3 of 3 replicas count."), "{}", said.what);
     assert!(said.remarks[0].text.contains("80000 entries behind"), "{:?}", said.remarks);
     assert_eq!(said.remarks[0].runbook, Some(Runbook::ReplicaLagging));
@@ -266,20 +271,20 @@ fn a_degraded_partition_says_what_the_next_loss_does_and_what_is_wrong_with_whic
 
 #[test]
 fn without_observers_it_says_when_the_partition_stops_and_then_that_it_did() {
-    let said = explain(&example(State::ServingWithoutObservers));
+    let said = explain(&example(Diagnosis::ServingWithoutObservers));
     assert!(said.what.contains("6.2 s more") && said.action.contains("at once"), "{said:?}");
-    let said = explain(&example(State::ObserversWithoutMajority));
+    let said = explain(&example(Diagnosis::ObserversWithoutMajority));
     let what =
         "It has not been served for 9.0 s: the observers have no majority (observer-1 does not hear observer-2 and \
                 observer-3).";
     assert_eq!(said.what, what);
     assert_eq!(said.runbook, Some(Runbook::ObserversLost));
     assert_eq!(said.cause, None, "to one that is alone, everything may be silent");
-    let remarks = of_observers(&example(State::ObserversWithoutMajority).observers);
+    let remarks = observer_remarks(&example(Diagnosis::ObserversWithoutMajority).observers);
     assert_eq!(remarks[0].text, "observer-1 does not hear observer-2 and observer-3");
     assert_eq!(remarks[0].runbook, Some(Runbook::ObserversLost));
     assert!(remarks[1].text.contains("does not lead the observers"), "{remarks:?}");
-    assert!(of_observers(&healthy().observers).is_empty());
+    assert!(observer_remarks(&healthy().observers).is_empty());
 }
 
 #[test]
@@ -287,7 +292,7 @@ fn each_cause_has_its_own_sentence() {
     let mut all = std::collections::BTreeSet::new();
     for cause in CAUSES {
         let said = explain(&lost(cause));
-        assert_eq!((said.state, said.cause), (State::Leaderless, Some(cause)));
+        assert_eq!((said.state, said.cause), (Diagnosis::Leaderless, Some(cause)));
         assert!(said.what.starts_with("It has not been served for 3.2 s: "), "{}", said.what);
         assert!(cause == Cause::NoLeader || said.what.contains("node-1"), "{}", said.what);
         all.insert(said.what);
@@ -299,74 +304,74 @@ fn each_cause_has_its_own_sentence() {
 #[test]
 fn the_loss_counts_from_its_own_sign_unless_the_partition_was_not_served_before() {
     let mut facts = lost(Cause::ExitNotice);
-    facts.health = Verdict::Leaderless { cause: Cause::ExitNotice, was: None, since: MS(30) };
+    facts.health = HealthFacts::Leaderless { cause: Cause::ExitNotice, old_leader: None, since: MS(30) };
     facts.last_served = Some(MS(470));
     assert_eq!(explain(&facts).since, Some(MS(30)), "the last heartbeat is older than the kill");
     facts.last_served = Some(MS(9_000));
     assert_eq!(explain(&facts).since, Some(MS(9_000)), "its successors never served");
-    facts.health = Verdict::Leaderless { cause: Cause::FenceLost, was: None, since: MS(1_200) };
+    facts.health = HealthFacts::Leaderless { cause: Cause::FenceLost, old_leader: None, since: MS(1_200) };
     facts.last_served = Some(MS(12));
     assert_eq!(explain(&facts).since, Some(MS(12)), "it served until its fence closed");
 }
 
 #[test]
 fn an_election_says_what_the_voters_wait_for() {
-    let said = explain(&example(State::Electing));
+    let said = explain(&example(Diagnosis::Electing));
     let waits =
         "node-2, permitted 40 ms ago, waits for the votes of a majority, and the voters until they have not heard \
                  the old leader for 1.4 s.";
     assert_eq!(said.waits_for, waits);
     let mut clear = lost(Cause::ExitNotice);
-    clear.permit = Some(PermitFacts { candidate: "node-2".to_owned(), age: MS(4), clear: false });
+    clear.permit = Some(PermitFacts { candidate: "node-2".to_owned(), age: MS(4), old_leaders_ended: false });
     assert!(!explain(&clear).waits_for.contains("old leader"), "a fact ended it");
 }
 
 #[test]
 fn an_elected_leader_says_which_of_two_things_it_lacks() {
-    let mut facts = example(State::Elected);
+    let mut facts = example(Diagnosis::Elected);
     assert!(explain(&facts).waits_for.contains("first lease"));
-    facts.leader.as_mut().expect("elected").leased = true;
+    facts.leader.as_mut().expect("elected").holds_newest_lease = true;
     assert!(explain(&facts).waits_for.starts_with("It has its lease"));
 }
 
 #[test]
 fn a_handoff_says_from_where_to_where() {
-    let said = explain(&example(State::HandingOver));
+    let said = explain(&example(Diagnosis::HandingOver));
     assert!(said.what.contains("from node-1 to node-2") && said.leader.as_deref() == Some("node-1"), "{said:?}");
-    let said = explain(&example(State::HandoffReleased));
+    let said = explain(&example(Diagnosis::HandoffReleased));
     assert!(said.what.contains("released its term") && said.waits_for.contains("node-2"), "{said:?}");
 }
 
 #[test]
 fn a_new_partition_counts_who_reports() {
-    let said = explain(&example(State::New));
+    let said = explain(&example(Diagnosis::New));
     assert_eq!(said.waits_for, "It waits for 2 of 3 replicas to report; 2 do.");
     assert_eq!(said.since, None);
 }
 
 #[test]
 fn a_holder_that_is_not_heard_is_named() {
-    let said = explain(&example(State::HolderUnheard));
+    let said = explain(&example(Diagnosis::LeaseHolderUnreachable));
     assert!(said.what.contains("node-1 holds the lease") && said.next.contains("8.0 s"), "{said:?}");
     // Its last report says that it serves, but its connection is gone and nobody knows why yet.
     let mut facts = healthy();
-    facts.replicas[0].process = Process::Unconnected;
+    facts.replicas[0].process = ProcessState::Disconnected;
     let said = explain(&facts);
-    assert_eq!((said.state, said.leader), (State::HolderUnheard, None));
+    assert_eq!((said.state, said.leader), (Diagnosis::LeaseHolderUnreachable, None));
     assert!(said.what.contains("node-1 holds the lease"), "{}", said.what);
 }
 
 #[test]
 fn a_leader_that_does_not_resign_is_what_the_observers_wait_for() {
-    let mut facts = example(State::NoCandidate);
+    let mut facts = example(Diagnosis::NoCandidate);
     assert!(explain(&facts).waits_for.contains("node-1 and node-2 and node-3 to resign"));
     (0..3).for_each(|place| facts.replicas[place].report = None);
-    assert_eq!(explain(&facts).state, State::NoMajority, "who does not report does not count");
+    assert_eq!(explain(&facts).state, Diagnosis::NoMajority, "who does not report does not count");
 }
 
 #[test]
 fn too_few_replicas_are_counted_and_named() {
-    let said = explain(&example(State::NoMajority));
+    let said = explain(&example(Diagnosis::NoMajority));
     let what = "It has not been served for 3.2 s: 1 of 3 replicas count, 2 are needed; not node-1 and node-2.";
     assert_eq!(said.what, what);
     let remarks: Vec<&str> = said.remarks.iter().map(|remark| remark.text.as_str()).collect();
@@ -374,29 +379,29 @@ fn too_few_replicas_are_counted_and_named() {
     assert_eq!(remarks, [dead, "node-2 is silent: not heard for 4.0 s"]);
     assert_eq!(said.runbook, Some(Runbook::NodeDead));
     assert!(!said.action.contains("break-glass"), "{said:?}");
-    let mut facts = example(State::NoMajority);
-    facts.stuck = Some(facts.bounds.operator);
+    let mut facts = example(Diagnosis::NoMajority);
+    facts.stuck_for = Some(facts.timeouts.needs_operator_after);
     let said = explain(&facts);
-    assert_eq!(said.state, State::NoMajority);
+    assert_eq!(said.state, Diagnosis::NoMajority);
     assert!(said.action.contains("gone for good") && said.action.contains("break-glass"), "{said:?}");
 }
 
 #[test]
 fn suspect_logs_wait_for_a_sound_one_and_after_fifteen_seconds_for_a_person() {
-    let said = explain(&example(State::SuspectLogs));
+    let said = explain(&example(Diagnosis::SuspectLogs));
     assert!(said.waits_for.contains("whose log is sound"), "{said:?}");
     assert_eq!(said.runbook, Some(Runbook::ReplicaSuspect));
-    let said = explain(&example(State::NeedsOperator));
+    let said = explain(&example(Diagnosis::NeedsOperator));
     assert!(said.waits_for.contains("a person") && said.action.contains("Wipe nothing"), "{said:?}");
     assert_eq!(said.runbook, Some(Runbook::NeedsOperator));
 }
 
 #[test]
 fn when_all_logs_are_there_the_longest_is_elected() {
-    let mut facts = example(State::FullAttendance);
+    let mut facts = example(Diagnosis::AllReplicaRecovery);
     let said = explain(&facts);
     assert!(said.what.contains("1 of 3 replicas count") && said.what.contains("All their logs are there"), "{said:?}");
     assert_eq!(said.runbook, Some(Runbook::ReplicaSuspect));
-    facts.permit = Some(PermitFacts { candidate: "node-3".to_owned(), age: MS(4), clear: true });
+    facts.permit = Some(PermitFacts { candidate: "node-3".to_owned(), age: MS(4), old_leaders_ended: true });
     assert_eq!(explain(&facts).waits_for, "It waits for node-3 to be elected.");
 }

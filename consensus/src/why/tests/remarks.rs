@@ -7,15 +7,19 @@ use super::*;
 /// What is changed, words that must be said, page that must be named.
 type Case = (fn(&mut ReplicaFacts), &'static str, Runbook);
 
-const AILMENTS: [Case; 12] = [
+const PROBLEMS: [Case; 12] = [
     (|r| r.slow_links = true, "links of node-2 are slow", Runbook::SlowLinks),
     (|r| r.lost = true, "lost with its disk", Runbook::ReplicaSuspect),
-    (|r| r.process = Process::Dead { how: "exit notice, status 74".to_owned() }, "status 74", Runbook::WalPoisoned),
-    (|r| r.process = Process::Dead { how: String::new() }, "its process is dead", Runbook::NodeDead),
-    (|r| r.process = Process::Unconnected, "no session", Runbook::NodeDead),
-    (|r| r.disk = Disk::Failed, "is damaged", Runbook::ReplicaSuspect),
-    (|r| r.disk = Disk::Stalled(MS(1_800)), "1.8 s old", Runbook::WalStalled),
-    (|r| r.room = Room::Scarce, "nearly full", Runbook::DiskFull),
+    (
+        |r| r.process = ProcessState::Dead { cause: "exit notice, status 74".to_owned() },
+        "status 74",
+        Runbook::WalPoisoned,
+    ),
+    (|r| r.process = ProcessState::Dead { cause: String::new() }, "its process is dead", Runbook::NodeDead),
+    (|r| r.process = ProcessState::Disconnected, "no session", Runbook::NodeDead),
+    (|r| r.disk = DiskState::Failed, "is damaged", Runbook::ReplicaSuspect),
+    (|r| r.disk = DiskState::Stalled(MS(1_800)), "1.8 s old", Runbook::WalStalled),
+    (|r| r.disk_space = DiskSpace::Low, "nearly full", Runbook::DiskFull),
     (|r| r.report = None, "does not report", Runbook::NodeDead),
     (|r| r.report.as_mut().expect("reports").quarantined = true, "set aside", Runbook::ReplicaSuspect),
     (|r| r.report.as_mut().expect("reports").suspect_log = true, "does not vote", Runbook::ReplicaSuspect),
@@ -25,72 +29,72 @@ const AILMENTS: [Case; 12] = [
 #[test]
 fn a_disk_that_is_nearly_full_is_named_with_its_page_and_its_replica_still_counts() {
     let mut facts = healthy();
-    facts.replicas[1].room = Room::Scarce;
+    facts.replicas[1].disk_space = DiskSpace::Low;
     let said = explain(&facts);
-    assert_eq!(said.state, State::ServingDegraded);
+    assert_eq!(said.state, Diagnosis::ServingDegraded);
     let [remark] = said.remarks.as_slice() else { panic!("one remark: {:?}", said.remarks) };
     assert!(remark.text.contains("nearly full"), "{}", remark.text);
     assert_eq!(remark.runbook, Some(Runbook::DiskFull));
-    assert!(facts.replicas[1].is_sound());
+    assert!(facts.replicas[1].can_vote());
 }
 
 #[test]
 fn a_key_window_that_is_too_short_is_named_with_its_page() {
     let mut facts = healthy();
-    facts.leader.as_mut().expect("led").keys_short = true;
+    facts.leader.as_mut().expect("led").key_window_shortened = true;
     let said = explain(&facts);
     let [remark] = said.remarks.as_slice() else { panic!("one remark: {:?}", said.remarks) };
-    assert_eq!((said.state, remark.runbook), (State::Serving, Some(Runbook::KeysShort)));
+    assert_eq!((said.state, remark.runbook), (Diagnosis::Serving, Some(Runbook::KeyWindowShortened)));
 }
 
 #[test]
 fn a_partition_that_does_not_age_says_why() {
     let mut facts = healthy();
-    facts.leader.as_mut().expect("led").ageing_stopped = true;
+    facts.leader.as_mut().expect("led").expiry_paused = true;
     let said = explain(&facts);
     let [remark] = said.remarks.as_slice() else { panic!("one remark: {:?}", said.remarks) };
-    assert_eq!((said.state, remark.runbook), (State::Serving, Some(Runbook::TimeLeap)));
+    assert_eq!((said.state, remark.runbook), (Diagnosis::Serving, Some(Runbook::ClockJump)));
 }
 
 #[test]
 fn a_node_that_a_hanging_flush_silenced_has_a_hanging_disk() {
     let mut facts = healthy();
-    facts.replicas[1].process = Process::Silent { span: MS(2_000) };
-    facts.replicas[1].disk = Disk::Stalled(MS(3_100));
+    facts.replicas[1].process = ProcessState::Silent { duration: MS(2_000) };
+    facts.replicas[1].disk = DiskState::Stalled(MS(3_100));
     assert_eq!(explain(&facts).remarks[0].runbook, Some(Runbook::WalStalled));
 }
 
 #[test]
 fn a_leader_whose_log_is_behind_says_what_it_refuses() {
     let mut facts = healthy();
-    facts.leader.as_mut().expect("led").strain = Strain::Normal;
+    facts.leader.as_mut().expect("led").overload = OverloadLevel::Normal;
     let said = explain(&facts);
     let [remark] = said.remarks.as_slice() else { panic!("one remark: {:?}", said.remarks) };
-    assert_eq!((said.state, remark.runbook), (State::Slow, Some(Runbook::LogBehind)));
+    assert_eq!((said.state, remark.runbook), (Diagnosis::Slow, Some(Runbook::LogBehind)));
     assert!(remark.text.contains("low and normal priority is refused"), "{}", remark.text);
 }
 
 #[test]
 fn observers_that_forgot_are_named_with_the_page_that_helps() {
     let mut observers = healthy().observers;
-    observers.forgetful = vec![("observer-1".to_owned(), Memory::Empty)];
+    observers.untrusted_logs = vec![("observer-1".to_owned(), LogIntegrity::Empty)];
     observers.waits_for = Some("observer 3 has not answered".to_owned());
-    let remarks = of_observers(&observers);
+    let remarks = observer_remarks(&observers);
     assert_eq!(
         remarks[0].text,
         "observer-1 does not vote until it has caught up, its disk is empty; observer 3 has not answered"
     );
     assert_eq!(remarks[0].runbook, Some(Runbook::ObserversLost));
-    observers.forgetful.push(("observer-2".to_owned(), Memory::Suspect));
-    let remarks = of_observers(&observers);
+    observers.untrusted_logs.push(("observer-2".to_owned(), LogIntegrity::Suspect));
+    let remarks = observer_remarks(&observers);
     assert_eq!(remarks[1].runbook, Some(Runbook::ObserversRebuild));
     assert!(remarks[1].text.contains("may have lost flushed entries") && !remarks[1].text.contains("answered"));
 }
 
 #[test]
 fn an_observer_whose_log_is_damaged_is_named_with_its_page() {
-    let observers = Observers { damaged: vec!["observer-2".to_owned()], ..healthy().observers };
-    let remarks = of_observers(&observers);
+    let observers = ObserverFacts { damaged_logs: vec!["observer-2".to_owned()], ..healthy().observers };
+    let remarks = observer_remarks(&observers);
     assert!(remarks[0].text.contains("observer-2 is damaged"), "{remarks:?}");
     assert_eq!(remarks[0].runbook, Some(Runbook::ObserversLost));
 }
@@ -98,22 +102,22 @@ fn an_observer_whose_log_is_damaged_is_named_with_its_page() {
 #[test]
 fn every_page_belongs_to_some_answer() {
     let leader: [fn(&mut LeaderFacts); 3] =
-        [|l| l.keys_short = true, |l| l.strain = Strain::Low, |l| l.ageing_stopped = true];
+        [|l| l.key_window_shortened = true, |l| l.overload = OverloadLevel::Low, |l| l.expiry_paused = true];
     let flagged = leader.map(|change| {
         let mut facts = healthy();
         change(facts.leader.as_mut().expect("led"));
         facts
     });
-    let ailing = AILMENTS.map(|(change, ..)| {
+    let ailing = PROBLEMS.map(|(change, ..)| {
         let mut facts = healthy();
         change(&mut facts.replicas[1]);
         facts
     });
-    let said = flagged.iter().chain(&ailing).map(explain).chain(State::ALL.map(|state| explain(&example(state))));
+    let said = flagged.iter().chain(&ailing).map(explain).chain(Diagnosis::ALL.map(|state| explain(&example(state))));
     let named: Vec<Runbook> =
         said.flat_map(|said| said.remarks.into_iter().filter_map(|r| r.runbook).chain(said.runbook)).collect();
-    let observers = Observers { know_more: vec!["node-1".to_owned()], ..healthy().observers };
-    let of_them: Vec<Runbook> = of_observers(&observers)
+    let observers = ObserverFacts { nodes_ahead: vec!["node-1".to_owned()], ..healthy().observers };
+    let of_them: Vec<Runbook> = observer_remarks(&observers)
         .into_iter()
         .chain([Remark::connection_limit("node-1", 512)])
         .filter_map(|remark| remark.runbook)
@@ -125,7 +129,7 @@ fn every_page_belongs_to_some_answer() {
 
 #[test]
 fn each_ailment_is_named_with_its_page() {
-    for (change, words, page) in AILMENTS {
+    for (change, words, page) in PROBLEMS {
         let mut facts = healthy();
         change(&mut facts.replicas[1]);
         let said = explain(&facts);
@@ -139,9 +143,9 @@ fn each_ailment_is_named_with_its_page() {
 fn drains_and_pins_are_remarked_without_alarm() {
     let mut facts = healthy();
     facts.replicas[2].draining = true;
-    facts.misplaced = Some("node-2".to_owned());
+    facts.pinned_elsewhere = Some("node-2".to_owned());
     let said = explain(&facts);
-    assert_eq!(said.state, State::Serving);
+    assert_eq!(said.state, Diagnosis::Serving);
     assert!(said.remarks[0].text.contains("quorate node undrain node-3"), "{:?}", said.remarks);
     assert!(said.remarks[1].text.contains("quorate leader unpin default/orders/0"), "{:?}", said.remarks);
     assert!(said.remarks.iter().all(|remark| remark.runbook.is_none()));
@@ -150,16 +154,16 @@ fn drains_and_pins_are_remarked_without_alarm() {
 #[test]
 fn an_old_directory_is_not_called_a_lost_one() {
     let mut observers = healthy().observers;
-    observers.know_more = vec!["node-1".to_owned(), "node-2".to_owned()];
-    let old = of_observers(&observers);
+    observers.nodes_ahead = vec!["node-1".to_owned(), "node-2".to_owned()];
+    let old = observer_remarks(&observers);
     assert!(old[0].text.contains("an old copy of their directory, node-1 and node-2 keep a newer one"), "{old:?}");
-    observers.blank = true;
-    let lost = of_observers(&observers);
+    observers.directory_empty = true;
+    let lost = observer_remarks(&observers);
     assert!(lost[0].text.contains("lost their directory") && lost[0].text.contains("--from-nodes"), "{lost:?}");
     assert_eq!((old[0].runbook, lost[0].runbook), (Some(Runbook::ObserversRebuild), Some(Runbook::ObserversRebuild)));
     // Just started: its log has the directory, and nobody has said yet that it is committed.
-    observers.leads = false;
-    let early = of_observers(&observers);
+    observers.is_leader = false;
+    let early = observer_remarks(&observers);
     assert!(
         early[0].text.contains("not caught up") && early.iter().all(|one| !one.text.contains("rebuild")),
         "{early:?}"
@@ -173,7 +177,7 @@ fn a_change_of_members_is_remarked_with_what_it_waits_for() {
     let waits_for = Some("the learner to catch up".to_owned());
     facts.change = Some(ChangeFacts { task: TaskId(7), from, to, phase: ChangePhase::Learn, waits_for });
     let said = explain(&facts);
-    assert_eq!(said.state, State::Serving);
+    assert_eq!(said.state, Diagnosis::Serving);
     let text = "the replica on node-2 is being replaced by one on node-4: learning, waits for the learner to catch up (`quorate \
                 task show 7`)";
     assert_eq!(said.remarks[0].text, text);

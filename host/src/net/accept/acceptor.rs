@@ -72,7 +72,7 @@ impl Purpose {
 
 /// How many connections a listener has, and whether it has reached its limit.
 #[derive(Clone, Debug, Default)]
-pub struct Usage(Arc<UsageState>);
+pub struct ConnectionUsage(Arc<UsageState>);
 
 #[derive(Debug, Default)]
 struct UsageState {
@@ -81,7 +81,7 @@ struct UsageState {
     reached: Mutex<Option<(u64, Instant)>>,
 }
 
-impl Usage {
+impl ConnectionUsage {
     /// The limit, if it has caused a connection to be closed within the last 10 s.
     #[must_use]
     pub fn limit_reached(&self) -> Option<u64> {
@@ -92,17 +92,17 @@ impl Usage {
 
 /// Counts one connection against the limit. Keep it for as long as the socket is open.
 #[derive(Debug)]
-pub struct Slot(Usage, Purpose);
+pub struct ConnectionSlot(ConnectionUsage, Purpose);
 
-impl Slot {
-    fn take(usage: &Usage, purpose: Purpose) -> Self {
+impl ConnectionSlot {
+    fn take(usage: &ConnectionUsage, purpose: Purpose) -> Self {
         usage.0.open.fetch_add(1, Relaxed);
         metrics::gauge!("quorate_connections", "listener" => purpose.name()).increment(1);
         Self(usage.clone(), purpose)
     }
 }
 
-impl Drop for Slot {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.0 .0.open.fetch_sub(1, Relaxed);
         metrics::gauge!("quorate_connections", "listener" => self.1.name()).decrement(1);
@@ -115,14 +115,14 @@ pub struct Accepted {
     /// The socket.
     pub stream: TcpStream,
     /// Its slot within the limit.
-    pub slot: Slot,
+    pub slot: ConnectionSlot,
 }
 
 /// The connections of one listener. The listener closes when this is dropped. The stream never yields an error.
 #[derive(Debug)]
 pub struct Incoming {
     greeted: mpsc::Receiver<Accepted>,
-    usage: Usage,
+    usage: ConnectionUsage,
     task: JoinHandle<()>,
 }
 
@@ -132,14 +132,14 @@ impl Incoming {
     }
 
     fn with_limit(listener: TcpListener, purpose: Purpose, limit: impl Fn() -> u64 + Send + 'static) -> Self {
-        let ((sender, greeted), usage) = (mpsc::channel(QUEUE), Usage::default());
+        let ((sender, greeted), usage) = (mpsc::channel(QUEUE), ConnectionUsage::default());
         let task = tokio::spawn(accept(listener, purpose, limit, usage.clone(), sender));
         Self { greeted, usage, task }
     }
 
     /// A live view of this listener's connection count and limit.
     #[must_use]
-    pub fn usage(&self) -> Usage {
+    pub fn usage(&self) -> ConnectionUsage {
         self.usage.clone()
     }
 }
@@ -162,7 +162,7 @@ async fn accept(
     listener: TcpListener,
     purpose: Purpose,
     limit: impl Fn() -> u64,
-    usage: Usage,
+    usage: ConnectionUsage,
     greeted: mpsc::Sender<Accepted>,
 ) {
     let name = purpose.name();
@@ -193,14 +193,14 @@ async fn accept(
             let _ = oldest.await;
         }
         if !is_full() && stream.set_nodelay(true).is_ok() {
-            let accepted = Accepted { stream, slot: Slot::take(&usage, purpose) };
-            silent.push_back(tokio::spawn(pass_on(accepted, purpose.greeting_bytes(), greeted.clone())));
+            let accepted = Accepted { stream, slot: ConnectionSlot::take(&usage, purpose) };
+            silent.push_back(tokio::spawn(await_greeting(accepted, purpose.greeting_bytes(), greeted.clone())));
         }
     }
 }
 
 /// Hands the connection to the server once `bytes` have arrived. Closes it if they do not.
-async fn pass_on(accepted: Accepted, bytes: usize, greeted: mpsc::Sender<Accepted>) {
+async fn await_greeting(accepted: Accepted, bytes: usize, greeted: mpsc::Sender<Accepted>) {
     let greeting = async {
         loop {
             match accepted.stream.peek(&mut [0; HTTP2_PREFACE]).await {

@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
-pub use acceptor::{Accepted, Incoming, Purpose, Slot, Usage};
+pub use acceptor::{Accepted, ConnectionSlot, ConnectionUsage, Incoming, Purpose};
 
 /// A listener could not be bound.
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +36,7 @@ pub enum ListenError {
 impl ListenError {
     /// Whether a retry may succeed: while a host boots, its IP address may not be assigned yet.
     #[must_use]
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::AddrNotAvailable)
     }
 }
@@ -45,14 +45,16 @@ impl ListenError {
 ///
 /// # Errors
 /// [`ListenError::InUse`] names the process that holds the port, if it is visible.
-pub fn bind(what: &str, address: SocketAddr) -> Result<TcpListener, ListenError> {
+pub fn bind(name: &str, address: SocketAddr) -> Result<TcpListener, ListenError> {
     let listener = TcpListener::bind(address).and_then(|listener| {
         listener.set_nonblocking(true)?;
         Ok(listener)
     });
     listener.map_err(|source| match source.kind() {
-        io::ErrorKind::AddrInUse => ListenError::InUse { what: what.into(), address, holder: holder(address.port()) },
-        _ => ListenError::Io { what: what.into(), address, source },
+        io::ErrorKind::AddrInUse => {
+            ListenError::InUse { what: name.into(), address, holder: port_holder(address.port()) }
+        }
+        _ => ListenError::Io { what: name.into(), address, source },
     })
 }
 
@@ -62,16 +64,16 @@ pub fn bind(what: &str, address: SocketAddr) -> Result<TcpListener, ListenError>
 /// # Errors
 /// As [`bind`].
 pub fn incoming(purpose: Purpose, address: SocketAddr) -> Result<(SocketAddr, Incoming), ListenError> {
-    let what = &format!("{} listener", purpose.name());
-    let io_error = |source| ListenError::Io { what: what.into(), address, source };
-    let listener = bind(what, address)?;
+    let name = &format!("{} listener", purpose.name());
+    let io_error = |source| ListenError::Io { what: name.into(), address, source };
+    let listener = bind(name, address)?;
     let bound = listener.local_addr().map_err(io_error)?;
     let listener = tokio::net::TcpListener::from_std(listener).map_err(io_error)?;
     Ok((bound, Incoming::new(listener, purpose)))
 }
 
 /// Names the process that listens on `port`, from `/proc`. Best effort.
-fn holder(port: u16) -> String {
+fn port_holder(port: u16) -> String {
     let unknown = || "another process".to_owned();
     let Some(inode) = ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|table| listening_inode(table, port)) else {
         return unknown();

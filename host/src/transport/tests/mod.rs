@@ -5,8 +5,10 @@ use std::sync::Mutex;
 
 use bytes::Bytes;
 use protobuf::Message as _;
-use quorate_consensus::envelope::{Forwarded, ForwardedAnswer, ForwardedPublish};
-use quorate_proto::control::{Attendance, Ended, Flushed, ObserverInfo, Permit, PermitKind, Planned};
+use quorate_consensus::envelope::{Forwarded, ForwardedPublish, ForwardedResponse};
+use quorate_proto::control::{
+    FlushedPosition, LeadershipEnd, ObserverInfo, Permit, PermitKind, PlannedHandoff, RejoinInfo,
+};
 use quorate_proto::ids::{ConfigVersion, LogIndex, OperationId, PermitEpoch, Term, Ticket};
 use quorate_proto::internal::{Frame, FrameAck, SnapshotChunk};
 use quorate_proto::refusal::{Reason, Refusal};
@@ -33,7 +35,7 @@ struct Inbox {
 
 #[derive(Default)]
 struct State {
-    envelopes: Vec<(NodeId, Lane, Envelope)>,
+    envelopes: Vec<(NodeId, TrafficClass, Envelope)>,
     frames: usize,
     heard: Vec<LastHeard>,
     lost: Vec<NodeId>,
@@ -56,45 +58,45 @@ impl Inbox {
 }
 
 impl PeerSink for Inbox {
-    fn deliver(&self, from: NodeId, lane: Lane, envelopes: Envelopes) {
+    fn deliver(&self, from: NodeId, class: TrafficClass, envelopes: Envelopes) {
         self.with(|state| {
             state.frames += 1;
-            state.envelopes.extend(envelopes.into_iter().map(|envelope| (from, lane, *envelope)));
+            state.envelopes.extend(envelopes.into_iter().map(|envelope| (from, class, *envelope)));
         });
     }
     fn last_heard(&self, _: NodeId, heard: LastHeard) {
         self.with(|state| state.heard.push(heard));
     }
-    fn lost(&self, peer: NodeId) {
+    fn peer_lost(&self, peer: NodeId) {
         self.with(|state| state.lost.push(peer));
     }
     fn snapshot_sent(&self, _: NodeId, _: GroupId, to: ReplicaId, ok: bool) {
         self.with(|state| state.sent.push((to, ok)));
     }
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         !self.with(|state| state.full)
     }
 }
 
 /// Stores received parts in memory. It refuses a part named `unwanted`, and answers `BUSY` once at a configurable size.
 #[derive(Clone, Default)]
-struct Shelf(Arc<Mutex<Parts>>, Arc<Mutex<Option<usize>>>, Arc<Mutex<usize>>, Arc<Mutex<Known>>);
-type Known = Vec<(String, Bytes)>;
+struct TestStaging(Arc<Mutex<Parts>>, Arc<Mutex<Option<usize>>>, Arc<Mutex<usize>>, Arc<Mutex<LocalParts>>);
+type LocalParts = Vec<(String, Bytes)>;
 type Parts = Vec<(String, Vec<u8>)>;
 
-impl SnapshotStaging for Shelf {
+impl SnapshotStaging for TestStaging {
     fn begin(&self, _: NodeId, envelope: &Envelope) -> Result<Box<dyn StagedSnapshot>, String> {
         assert!(envelope.message.get_snapshot().data.is_empty());
         Ok(Box::new(self.clone()))
     }
-    fn staged(&self, _: NodeId, _: &Envelope) -> Result<Staged, String> {
+    fn staged(&self, _: NodeId, _: &Envelope) -> Result<ExistingParts, String> {
         let parts = self.0.lock().unwrap();
         let there = parts.iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect();
-        Ok(Staged { there, known: self.3.lock().unwrap().clone() })
+        Ok(ExistingParts { received: there, local: self.3.lock().unwrap().clone() })
     }
 }
 
-impl StagedSnapshot for Shelf {
+impl StagedSnapshot for TestStaging {
     fn write(&mut self, part: &str, offset: u64, data: Bytes) -> Result<(), String> {
         if part == "unwanted" {
             return Err("no such part".into());
@@ -122,7 +124,7 @@ struct Node {
     config: TransportConfig,
     address: SocketAddr,
     inbox: Arc<Inbox>,
-    shelf: Shelf,
+    staging: TestStaging,
     transport: Transport,
     server: tokio::task::JoinHandle<()>,
 }
@@ -134,13 +136,13 @@ impl Node {
 
     fn start_as(config: TransportConfig) -> Self {
         let inbox = Arc::new(Inbox::default());
-        let shelf = Shelf::default();
+        let staging = TestStaging::default();
         let (address, incoming) = listen::incoming(listen::Purpose::Peers, "127.0.0.1:0".parse().unwrap()).unwrap();
-        let service = peer_server(&config, Arc::clone(&inbox) as Arc<dyn PeerSink>, Arc::new(shelf.clone()));
+        let service = peer_server(&config, Arc::clone(&inbox) as Arc<dyn PeerSink>, Arc::new(staging.clone()));
         let serving = server().serve_with_incoming(service, incoming);
         let server = tokio::spawn(async move { serving.await.unwrap() });
         let transport = Transport::new(config.clone(), Arc::clone(&inbox) as Arc<dyn PeerSink>);
-        Self { config, address, inbox, shelf, transport, server }
+        Self { config, address, inbox, staging, transport, server }
     }
 
     fn peers(&mut self, others: &[(u64, SocketAddr)]) {
@@ -148,14 +150,14 @@ impl Node {
     }
 
     async fn connected(&self) {
-        while !self.transport.status().iter().all(|lane| lane.connected) {
+        while !self.transport.status().iter().all(|class| class.connected) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
 
     async fn refused(&self) -> String {
         loop {
-            if let Some(error) = self.transport.status().into_iter().find_map(|lane| lane.last_error) {
+            if let Some(error) = self.transport.status().into_iter().find_map(|class| class.last_error) {
                 return error;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -176,7 +178,7 @@ fn run(test: impl std::future::Future<Output = ()>) {
 
 fn envelope(index: u64) -> Envelope {
     let message = Message { from: 11, to: 12, index, ..Message::default() };
-    Envelope::bare(GroupId(5), Incarnation(3), message)
+    Envelope::new(GroupId(5), Incarnation(3), message)
 }
 
 fn append(index: u64, bytes: usize) -> Box<Envelope> {
@@ -187,8 +189,8 @@ fn append(index: u64, bytes: usize) -> Box<Envelope> {
 
 fn full_envelope() -> Envelope {
     let ended = vec![
-        Ended::Released { replica: ReplicaId(1), term: Term(2) },
-        Ended::Dead { replica: ReplicaId(3), incarnation: Incarnation(4) },
+        LeadershipEnd::Released { replica: ReplicaId(1), term: Term(2) },
+        LeadershipEnd::Dead { replica: ReplicaId(3), incarnation: Incarnation(4) },
     ];
     let permit = Permit {
         group: GroupId(5),
@@ -196,12 +198,12 @@ fn full_envelope() -> Envelope {
         candidate: ReplicaId(7),
         candidate_incarnation: Incarnation(8),
         config_version: ConfigVersion(9),
-        basis: ended.clone(),
-        clear: true,
-        open: vec![(ReplicaId(3), Incarnation(4))],
-        kind: PermitKind::FullAttendance,
-        planned: Some(Planned { from: ReplicaId(1), term: Term(2), lease_from: BootTime(3), forced: true }),
-        flushed: vec![Flushed { replica: ReplicaId(7), term: Term(2), index: LogIndex(9) }],
+        evidence: ended.clone(),
+        predecessors_ended: true,
+        open_holders: vec![(ReplicaId(3), Incarnation(4))],
+        kind: PermitKind::AllReplicaRecovery,
+        handoff: Some(PlannedHandoff { from: ReplicaId(1), term: Term(2), lease_start: BootTime(3), forced: true }),
+        flushed: vec![FlushedPosition { replica: ReplicaId(7), term: Term(2), index: LogIndex(9) }],
     };
     let publish = ForwardedPublish {
         ticket: Ticket(1),
@@ -214,10 +216,10 @@ fn full_envelope() -> Envelope {
     };
     let endless = ForwardedPublish { deadline: None, ..publish.clone() };
     let receipt = Receipt { base_offset: 7, count: 2, ..Receipt::default() };
-    let refusal = Refusal::new(Reason::Busy, "what", "whom", "do").of_unknown_fate();
+    let refusal = Refusal::new(Reason::Busy, "what", "whom", "do").with_unknown_outcome();
     let answers = vec![
-        ForwardedAnswer { ticket: Ticket(5), result: Ok(receipt) },
-        ForwardedAnswer { ticket: Ticket(6), result: Err(refusal) },
+        ForwardedResponse { ticket: Ticket(5), result: Ok(receipt) },
+        ForwardedResponse { ticket: Ticket(6), result: Err(refusal) },
     ];
     Envelope {
         probe: None,
@@ -228,16 +230,16 @@ fn full_envelope() -> Envelope {
         ended,
         veto_wait: Some(Duration::from_micros(5)),
         stood_down: PermitEpoch(6),
-        cut_keys_to: Some(70_000),
-        forwarded: Some(Box::new(Forwarded { publishes: vec![publish, endless], answers })),
-        room: quorate_proto::control::Room::Scarce,
+        shrink_keys_to: Some(70_000),
+        forwarded: Some(Box::new(Forwarded { publishes: vec![publish, endless], responses: answers })),
+        disk_space: quorate_proto::control::DiskSpace::Low,
         ..*append(9, 100)
     }
 }
 
 #[test]
 fn envelopes_round_trip() {
-    for original in [envelope(1), full_envelope(), envelope(1).stale_answer(Incarnation(4))] {
+    for original in [envelope(1), full_envelope(), envelope(1).stale_response(Incarnation(4))] {
         assert_eq!(decode(encode(&original)).unwrap(), original);
     }
 }
@@ -274,25 +276,25 @@ fn frames_arrive_in_order_one_per_class_and_flush() {
         a.peers(&[(2, b.address), (1, a.address)]);
         a.connected().await;
         for index in 0..100 {
-            a.transport.send(NodeId(2), Lane::Bulk, append(index, 2_000));
-            a.transport.send(NodeId(2), Lane::Control, Box::new(envelope(index)));
-            a.transport.send(NodeId(77), Lane::Control, Box::new(envelope(index)));
+            a.transport.send(NodeId(2), TrafficClass::Bulk, append(index, 2_000));
+            a.transport.send(NodeId(2), TrafficClass::Control, Box::new(envelope(index)));
+            a.transport.send(NodeId(77), TrafficClass::Control, Box::new(envelope(index)));
         }
         let heard = LastHeard {
             observer: ObserverInfo { node: NodeId(1), name: "o1".into(), ..ObserverInfo::default() },
             wall: LogTime(-5),
-            steady: LogTime(6),
+            steady_time: LogTime(6),
             nodes: vec![(NodeId(4), Incarnation(5), Duration::from_millis(6))],
-            attendance: Attendance::default(),
+            rejoin: RejoinInfo::default(),
         };
         a.transport.gossip(&heard);
         a.transport.flush();
         a.transport.flush();
         b.inbox.until(|state| state.envelopes.len() == 200).await;
         let state = b.inbox.state.lock().unwrap();
-        for lane in [Lane::Bulk, Lane::Control] {
+        for class in [TrafficClass::Bulk, TrafficClass::Control] {
             let indexes: Vec<_> =
-                state.envelopes.iter().filter(|(_, l, _)| *l == lane).map(|e| e.2.message.index).collect();
+                state.envelopes.iter().filter(|(_, l, _)| *l == class).map(|e| e.2.message.index).collect();
             assert_eq!(indexes, (0..100).collect::<Vec<_>>());
         }
         assert!(state.envelopes.iter().all(|(from, ..)| *from == NodeId(1)));
@@ -308,14 +310,14 @@ fn a_peer_of_another_cluster_or_an_older_incarnation_is_refused_with_a_reason() 
         let b = Node::start(2);
         let mut stranger = Node::start_as(TransportConfig::new(ClusterId(10), NodeId(1), Incarnation(3)));
         stranger.peers(&[(2, b.address)]);
-        stranger.transport.send(NodeId(2), Lane::Control, Box::new(envelope(1)));
+        stranger.transport.send(NodeId(2), TrafficClass::Control, Box::new(envelope(1)));
         stranger.transport.flush();
         let error = stranger.refused().await;
         assert!(error.contains("CLUSTER_MISMATCH: this node belongs to cluster"), "{error}");
 
-        let mut misled = Node::start(1);
-        misled.peers(&[(3, b.address)]);
-        let error = misled.refused().await;
+        let mut misaddressed = Node::start(1);
+        misaddressed.peers(&[(3, b.address)]);
+        let error = misaddressed.refused().await;
         assert!(error.contains("this is node 2, not node 3"), "{error}");
 
         // Use a separate runtime: dropping it closes the sockets, as a process exit would.
@@ -339,9 +341,9 @@ fn a_peer_of_another_cluster_or_an_older_incarnation_is_refused_with_a_reason() 
         drop(exit);
         older.connected().await;
 
-        let mut wild = Node::start_as(TransportConfig::new(CLUSTER, NodeId(1), Incarnation(1 << 62)));
-        wild.peers(&[(2, b.address)]);
-        let error = wild.refused().await;
+        let mut implausible = Node::start_as(TransportConfig::new(CLUSTER, NodeId(1), Incarnation(1 << 62)));
+        implausible.peers(&[(2, b.address)]);
+        let error = implausible.refused().await;
         assert!(error.contains("implausible"), "{error}");
     });
 }
@@ -353,7 +355,7 @@ fn an_envelope_of_another_incarnation_closes_the_stream() {
         a.peers(&[(2, b.address)]);
         a.connected().await;
         let forged = Envelope { from_incarnation: Incarnation(2), ..envelope(1) };
-        a.transport.send(NodeId(2), Lane::Control, Box::new(forged));
+        a.transport.send(NodeId(2), TrafficClass::Control, Box::new(forged));
         a.transport.flush();
         a.inbox.until(|state| !state.lost.is_empty()).await;
         assert!(b.inbox.state.lock().unwrap().envelopes.is_empty());
@@ -378,7 +380,7 @@ fn garbage_on_the_port_does_not_affect_peers() {
         }
         a.peers(&[(2, b.address)]);
         a.connected().await;
-        a.transport.send(NodeId(2), Lane::Control, Box::new(envelope(1)));
+        a.transport.send(NodeId(2), TrafficClass::Control, Box::new(envelope(1)));
         a.transport.flush();
         b.inbox.until(|state| state.envelopes.len() == 1).await;
     });
@@ -398,7 +400,7 @@ fn a_peer_that_answers_garbage_is_not_connected_to() {
         let mut a = Node::start(1);
         a.peers(&[(2, address)]);
         a.refused().await;
-        assert!(a.transport.status().iter().all(|lane| !lane.connected));
+        assert!(a.transport.status().iter().all(|class| !class.connected));
         assert!(a.inbox.state.lock().unwrap().lost.is_empty(), "never connected, hence not lost");
         garbage.abort();
     });
@@ -444,10 +446,10 @@ fn a_half_open_connection_is_noticed_and_replaced() {
         a.connected().await;
         silent.store(true, std::sync::atomic::Ordering::SeqCst);
         a.inbox.until(|state| state.lost.len() >= 2).await;
-        assert!(a.transport.status().iter().all(|lane| !lane.connected));
+        assert!(a.transport.status().iter().all(|class| !class.connected));
         silent.store(false, std::sync::atomic::Ordering::SeqCst);
         a.connected().await;
-        a.transport.send(NodeId(2), Lane::Control, Box::new(envelope(8)));
+        a.transport.send(NodeId(2), TrafficClass::Control, Box::new(envelope(8)));
         a.transport.flush();
         b.inbox.until(|state| state.envelopes.iter().any(|(_, _, e)| e.message.index == 8)).await;
     });
@@ -463,9 +465,9 @@ fn backpressure_bounds_memory_and_does_not_delay_control_traffic() {
         a.connected().await;
         b.inbox.with(|state| state.full = true);
         let mut index = 0;
-        let bulk = |a: &Node| a.transport.status().into_iter().find(|lane| lane.lane == Lane::Bulk).unwrap();
+        let bulk = |a: &Node| a.transport.status().into_iter().find(|class| class.class == TrafficClass::Bulk).unwrap();
         while bulk(&a).dropped == 0 {
-            a.transport.send(NodeId(2), Lane::Bulk, append(index, 1 << 20));
+            a.transport.send(NodeId(2), TrafficClass::Bulk, append(index, 1 << 20));
             a.transport.flush();
             index += 1;
             tokio::task::yield_now().await;
@@ -474,9 +476,9 @@ fn backpressure_bounds_memory_and_does_not_delay_control_traffic() {
         assert_eq!(a.inbox.state.lock().unwrap().lost, [NodeId(2)]);
         // Only the 8 MiB window, the receiver's current frame and the queue can hold data.
         assert!(index < 64, "{index} MiB were buffered");
-        a.transport.send(NodeId(2), Lane::Control, Box::new(envelope(9)));
+        a.transport.send(NodeId(2), TrafficClass::Control, Box::new(envelope(9)));
         a.transport.flush();
-        b.inbox.until(|state| state.envelopes.iter().any(|(_, lane, _)| *lane == Lane::Control)).await;
+        b.inbox.until(|state| state.envelopes.iter().any(|(_, class, _)| *class == TrafficClass::Control)).await;
     });
 }
 

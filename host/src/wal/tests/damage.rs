@@ -16,9 +16,9 @@ fn a_torn_last_record_is_truncated_and_reported() {
     last.write_all(&[0xab; 100]).unwrap();
     last.write_all(&[0; 5_000]).unwrap();
     let log = Log::open(&path);
-    let cut = log.recovered.tail_cut.clone().unwrap();
-    assert_eq!((cut.dropped, &cut.file), (100, &files[0]));
-    assert!(cut.lost, "the tail is not a prefix of a record");
+    let cut = log.recovered.tail_truncation.clone().unwrap();
+    assert_eq!((cut.dropped_bytes, &cut.file), (100, &files[0]));
+    assert!(cut.lost_flushed, "the tail is not a prefix of a record");
     assert_eq!(log.group(2).entries, entries(6..9, 6));
 }
 
@@ -53,8 +53,8 @@ fn a_partial_last_write_is_not_a_loss_but_earlier_corruption_is() {
         }
         std::fs::write(&file, &bytes).unwrap();
         let log = Log::open(&path);
-        let cut = log.recovered.tail_cut.clone().expect("the tail was truncated");
-        assert_eq!(cut.lost, lost, "{cut:?}");
+        let cut = log.recovered.tail_truncation.clone().expect("the tail was truncated");
+        assert_eq!(cut.lost_flushed, lost, "{cut:?}");
     }
 }
 
@@ -73,18 +73,18 @@ fn verification_finds_damage_while_the_log_is_open() {
     for (at, file) in files.iter().enumerate() {
         let closed = at + 1 < files.len();
         let mut read = 0;
-        assert_eq!(read_back(file, closed, &mut |bytes| read += bytes).unwrap(), None, "{}", file.display());
+        assert_eq!(verify_file(file, closed, &mut |bytes| read += bytes).unwrap(), None, "{}", file.display());
         assert!(read > 1 << 20, "{read} bytes of {}", file.display());
         let sound = std::fs::read(file).unwrap();
         for place in [3, 100, 5_000, 1 << 20] {
             let mut damaged = sound.clone();
             damaged[place] ^= 16;
             std::fs::write(file, &damaged).unwrap();
-            let found = read_back(file, closed, &mut |_| {}).unwrap();
+            let found = verify_file(file, closed, &mut |_| {}).unwrap();
             assert!(found.is_some(), "byte {place} of {}", file.display());
         }
         std::fs::write(file, &sound).unwrap();
-        assert_eq!(read_back(file, closed, &mut |_| {}).unwrap(), None);
+        assert_eq!(verify_file(file, closed, &mut |_| {}).unwrap(), None);
     }
     let newest = files.last().unwrap();
     let whole = std::fs::read(newest).unwrap();
@@ -92,7 +92,7 @@ fn verification_finds_damage_while_the_log_is_open() {
     let mut half = whole.clone();
     half[end - 3..=end].fill(0);
     std::fs::write(newest, half).unwrap();
-    assert_eq!(read_back(newest, false, &mut |_| {}).unwrap(), None, "a write in progress is not damage");
+    assert_eq!(verify_file(newest, false, &mut |_| {}).unwrap(), None, "a write in progress is not damage");
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -107,7 +107,8 @@ fn copy(from: &Path, to: &Path) {
 fn the_flush_counter_detects_a_rolled_back_or_missing_log() {
     let dir = TempDir::new().unwrap();
     let (log, saved) = (dir.path().join("wal"), dir.path().join("saved"));
-    let config = || WalConfig { mark: Some(dir.path().join("FLUSHES")), ..WalConfig::new(&log, WalProfile::Dev) };
+    let config =
+        || WalConfig { flush_counter: Some(dir.path().join("FLUSHES")), ..WalConfig::new(&log, WalProfile::Dev) };
     let mut first = Log::open_as(config());
     assert_eq!(first.recovered.flushes_missing, 0, "a new log");
     first.persist(PersistWrite { entries: entries(6..8, 1), ..write(5, 1) });
@@ -152,16 +153,16 @@ fn recovery_finds_a_torn_record_in_the_middle_of_the_last_flush() {
     bytes[torn + 4_096..torn + 8_192].fill(0);
     std::fs::write(&file, &bytes).unwrap();
 
-    let seen = look(&path, &dir.path().join("FLUSHES")).unwrap();
+    let seen = inspect(&path, &dir.path().join("FLUSHES")).unwrap();
     let log = Log::open(&path);
     for recovered in [&seen, &log.recovered] {
-        let cut = recovered.tail_cut.as_ref().expect("the torn record and what follows it");
-        assert!(cut.lost, "complete records follow: {cut:?}");
+        let cut = recovered.tail_truncation.as_ref().expect("the torn record and what follows it");
+        assert!(cut.lost_flushed, "complete records follow: {cut:?}");
         assert_eq!(recovered.groups[&GroupId(2)].entries.len(), 2);
     }
-    assert_eq!(std::fs::metadata(&file).unwrap().len(), seen.tail_cut.unwrap().kept);
+    assert_eq!(std::fs::metadata(&file).unwrap().len(), seen.tail_truncation.unwrap().valid_bytes);
     drop(log);
     let mut log = Log::open(&path);
-    assert_eq!(log.recovered.tail_cut, None);
+    assert_eq!(log.recovered.tail_truncation, None);
     log.persist(PersistWrite { entries: entries(8..9, 7), ..write(2, 1) });
 }

@@ -45,7 +45,7 @@ fn a_full_disk_stalls_writes_without_blocking_close() {
         assert!(matches!(log.next(), Event::Full), "the listener is notified, and nothing is acknowledged");
     }
     assert!(log.wal.flush_age().is_some() && !log.wal.is_poisoned(), "a full disk is a stall, not an error");
-    log.faults.lift(Fault::DiskFull);
+    log.faults.clear(Fault::DiskFull);
     log.wait_for(|notice| matches!(notice, WalNotice::Persisted { id: PersistId(2), .. }));
     log.faults.inject(Fault::DiskFull);
     log.wal.submit([WalRequest::Persist(PersistWrite { entries: entries(9..12, 6), ..write(2, 3) })]);
@@ -64,14 +64,14 @@ fn short_writes_are_completed() {
     log.persist(PersistWrite { entries: entries(6..40, 6), ..write(2, 2) });
     log.wal.close();
     let log = Log::open(&log_path(&dir));
-    assert_eq!((&log.recovered.tail_cut, &log.group(2).entries), (&None, &entries(6..40, 6)));
+    assert_eq!((&log.recovered.tail_truncation, &log.group(2).entries), (&None, &entries(6..40, 6)));
 }
 
 #[test]
 fn writes_succeed_when_preallocation_fails() {
     let dir = dir();
     let mut log = Log::open(&log_path(&dir));
-    log.faults.inject(Fault::NoRoom);
+    log.faults.inject(Fault::AllocateFails);
     log.persist(first(2));
     // More than raft-engine preallocates at a time.
     let large = "x".repeat(1 << 20);
@@ -93,7 +93,7 @@ fn corrupt_entries_quarantine_only_their_group() {
     // The middle of the write is in the entries, so the footer that recovery checks stays intact.
     let large = "x".repeat(1_000);
     log.persist(PersistWrite { entries: vec![entry(6, 6, &large)], ..write(2, 2) });
-    log.faults.lift(Fault::FlipWritten);
+    log.faults.clear(Fault::FlipWritten);
     log.persist(PersistWrite { entries: entries(7..12, 6), ..write(2, 3) });
     drop(log);
     let log = Log::open(&log_path(&dir));
@@ -111,12 +111,12 @@ fn a_corrupt_footer_truncates_the_log() {
     log.faults.inject(Fault::FlipWritten);
     // Without entries, the middle of the write is in the footer.
     log.persist(PersistWrite { hard_state: Some(hard_state(7, 5)), ..write(2, 2) });
-    log.faults.lift(Fault::FlipWritten);
+    log.faults.clear(Fault::FlipWritten);
     log.persist(PersistWrite { hard_state: Some(hard_state(8, 5)), ..write(2, 3) });
     drop(log);
     let log = Log::open(&log_path(&dir));
-    let cut = log.recovered.tail_cut.clone().expect("the damage was found");
-    assert!(cut.lost, "flushed records follow: {cut:?}");
+    let cut = log.recovered.tail_truncation.clone().expect("the damage was found");
+    assert!(cut.lost_flushed, "flushed records follow: {cut:?}");
     assert_eq!(log.group(2).hard_state, Some(hard_state(5, 5)), "nothing after the damage is recovered");
 }
 
@@ -132,7 +132,7 @@ fn a_fetch_never_returns_corrupt_entries() {
     log.wait_for(|notice| matches!(notice, WalNotice::Fetched { .. }));
     assert!(matches!(log.seen.last(), Some(WalNotice::Fetched { entries: None, .. })), "{:?}", log.seen.last());
     let again = WalRequest::Fetch { group: GroupId(2), from: LogIndex(6), to: LogIndex(30), max_bytes: u64::MAX };
-    log.faults.lift(Fault::FlipRead);
+    log.faults.clear(Fault::FlipRead);
     log.seen.clear();
     log.wal.submit([again]);
     log.wait_for(|notice| matches!(notice, WalNotice::Fetched { entries: Some(found), .. } if found.len() == 24));
@@ -141,17 +141,18 @@ fn a_fetch_never_returns_corrupt_entries() {
 #[test]
 fn a_hung_flush_is_reported_once_and_can_still_complete() {
     let dir = dir();
-    let config = WalConfig { hang_after: Duration::from_millis(60), ..WalConfig::new(log_path(&dir), WalProfile::Dev) };
+    let config =
+        WalConfig { hang_timeout: Duration::from_millis(60), ..WalConfig::new(log_path(&dir), WalProfile::Dev) };
     let mut log = Log::open_as(config);
     log.persist(first(2));
     log.faults.inject(Fault::Stall);
     log.wal.submit([WalRequest::Persist(PersistWrite { entries: entries(6..9, 6), ..write(2, 2) })]);
     assert!(matches!(log.next(), Event::Hung));
     assert!(log.wal.flush_age().is_some());
-    log.faults.lift(Fault::Stall);
+    log.faults.clear(Fault::Stall);
     log.wait_for(|notice| matches!(notice, WalNotice::Persisted { id: PersistId(2), .. }));
     drop(log);
     // Recover the write whose flush hung.
     let log = Log::open(&log_path(&dir));
-    assert_eq!((&log.recovered.tail_cut, &log.group(2).entries), (&None, &entries(6..9, 6)));
+    assert_eq!((&log.recovered.tail_truncation, &log.group(2).entries), (&None, &entries(6..9, 6)));
 }

@@ -13,7 +13,8 @@ fn content(dir: &Path) -> BTreeMap<PathBuf, (Vec<u8>, std::time::SystemTime)> {
 
 fn filled(dir: &TempDir) -> PathBuf {
     let mark = dir.path().join("FLUSHES");
-    let config = WalConfig { mark: Some(mark.clone()), ..WalConfig::new(dir.path().join("wal"), WalProfile::Dev) };
+    let config =
+        WalConfig { flush_counter: Some(mark.clone()), ..WalConfig::new(dir.path().join("wal"), WalProfile::Dev) };
     let mut log = Log::open_as(config);
     log.persist(first(7));
     log.persist(PersistWrite { entries: entries(6..9, 5), puts: vec![("checkpoint", "here".into())], ..write(7, 2) });
@@ -27,9 +28,9 @@ fn inspection_matches_recovery_and_modifies_nothing() {
     let mark = filled(&dir);
     let wal = dir.path().join("wal");
     let before = content(&wal);
-    let seen = look(&wal, &mark).unwrap();
+    let seen = inspect(&wal, &mark).unwrap();
     assert!(content(&wal) == before, "no file is modified, created or deleted");
-    assert_eq!((seen.flushes_missing, &seen.tail_cut), (0, &None));
+    assert_eq!((seen.flushes_missing, &seen.tail_truncation), (0, &None));
     let group = &seen.groups[&GroupId(7)];
     assert_eq!((last_index(group), group.kv["checkpoint"].as_ref()), (8, &b"here"[..]));
     let opened = Log::open(&wal);
@@ -46,13 +47,13 @@ fn inspection_reports_damage_without_repairing_it() {
     let whole = std::fs::read(&newest).unwrap();
     std::fs::write(&newest, &whole[..whole.len() - 3]).unwrap();
     let before = content(&wal);
-    let seen = look(&wal, &mark).unwrap();
+    let seen = inspect(&wal, &mark).unwrap();
     assert!(content(&wal) == before);
-    let cut = seen.tail_cut.expect("the last write is torn");
+    let cut = seen.tail_truncation.expect("the last write is torn");
     assert_eq!(cut.file, newest.canonicalize().unwrap());
     assert_eq!(seen.flushes_missing, 1, "the torn write had been flushed");
     assert_eq!(
-        look(&dir.path().join("nowhere"), &mark).map(|_| ()).map_err(|e| e.to_string().contains("nowhere")),
+        inspect(&dir.path().join("nowhere"), &mark).map(|_| ()).map_err(|e| e.to_string().contains("nowhere")),
         Err(true)
     );
 }

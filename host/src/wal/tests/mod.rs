@@ -19,14 +19,14 @@ use raft::eraftpb::ConfState;
 use raft_engine::env::FileSystem;
 use tempfile::TempDir;
 
-use super::file_system::Files;
+use super::file_system::WalFileSystem;
 use super::queue::Shared;
 use super::*;
 use crate::clock::SystemClock;
-use crate::file_deleter::Remover;
+use crate::file_deleter::FileDeleter;
 
 /// Long enough for any disk; only a broken log reaches it.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Channel(Mutex<Sender<Event>>);
 
@@ -39,14 +39,14 @@ enum Event {
     Damaged(String),
 }
 
-impl WalNotices for Channel {
+impl WalListener for Channel {
     fn completed(&self, notices: Vec<WalNotice>) {
         let _ = self.0.lock().unwrap().send(Event::Done(notices));
     }
     fn poisoned(&self, reason: &str) {
         let _ = self.0.lock().unwrap().send(Event::Poisoned(reason.into()));
     }
-    fn full(&self) {
+    fn disk_full(&self) {
         let _ = self.0.lock().unwrap().send(Event::Full);
     }
     fn damaged(&self, what: &str) {
@@ -92,7 +92,7 @@ impl Log {
     }
 
     fn next(&mut self) -> Event {
-        self.events.recv_timeout(PATIENCE).expect("the log answers")
+        self.events.recv_timeout(TIMEOUT).expect("the log answers")
     }
 
     fn wait_for(&mut self, wanted: impl Fn(&WalNotice) -> bool) {
@@ -165,7 +165,7 @@ fn acknowledged_writes_are_recovered() {
     log.wal.close();
     let log = Log::open(&log_path(&dir));
     assert_eq!(log.recovered.groups.len(), 2);
-    assert_eq!(log.recovered.tail_cut, None);
+    assert_eq!(log.recovered.tail_truncation, None);
     assert!(log.recovered.files_flushed > 0);
     let group = log.group(3).clone();
     assert_eq!(group.kv["checkpoint"], Bytes::from_static(b"\x00state"));
@@ -219,10 +219,10 @@ fn compacted_entries_are_not_recovered() {
     assert_eq!(Log::open(&log_path(&dir)).group(3).entries, entries(8..9, 9));
 }
 
-fn files_in(dir: &Path) -> Files {
+fn files_in(dir: &Path) -> WalFileSystem {
     let notices = Arc::new(Channel(Mutex::new(channel().0)));
     let shared = Arc::new(Shared::new(1 << 20, Arc::new(SystemClock), notices));
-    Files::new(shared, Arc::new(ScriptedFaults::default()), false, Remover::start(dir).unwrap())
+    WalFileSystem::new(shared, Arc::new(ScriptedFaults::default()), false, FileDeleter::start(dir).unwrap())
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn names(dir: &Path) -> Vec<String> {
 fn old_files_are_deleted_under_load_and_live_entries_are_recovered() {
     let dir = dir();
     let path = log_path(&dir);
-    let config = WalConfig { purge_every: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) };
+    let config = WalConfig { purge_interval: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) };
     let mut log = Log::open_as(config);
     log.persist(first(2));
     // Write 128 MiB, twice the purge threshold, and compact all but the last entry.
@@ -267,7 +267,7 @@ fn old_files_are_deleted_under_load_and_live_entries_are_recovered() {
         if !old {
             break;
         }
-        assert!(began.elapsed() < PATIENCE, "{left:?}");
+        assert!(began.elapsed() < TIMEOUT, "{left:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
     drop(log);
@@ -338,7 +338,7 @@ fn queued_writes_share_one_flush_and_one_notice_batch() {
     }
     log.wal.submit([WalRequest::Token { seq: 7 }]);
     assert!(log.wal.queued_bytes() > 0);
-    log.faults.lift(Fault::Stall);
+    log.faults.clear(Fault::Stall);
     log.wait_for(|notice| matches!(notice, WalNotice::Token { seq: 7, age } if !age.is_zero()));
     assert_eq!(log.faults.flushes() - flushes, 2, "one flush for the first write, one for all queued writes");
     assert_eq!(log.batches - batches, 2);
@@ -356,15 +356,15 @@ fn a_full_queue_signals_backpressure() {
     log.persist(first(2));
     log.faults.inject(Fault::Stall);
     let mib = "x".repeat(1 << 20);
-    let room = [0, 1, 2, 3, 4, 5, 6].map(|n| {
+    let capacity = [0, 1, 2, 3, 4, 5, 6].map(|n| {
         log.wal.submit([WalRequest::Persist(PersistWrite { entries: vec![entry(6 + n, 6, &mib)], ..write(2, 2 + n) })]);
-        log.wal.has_room()
+        log.wal.has_capacity()
     });
     log.wal.submit([WalRequest::Token { seq: 7 }]);
-    log.faults.lift(Fault::Stall);
+    log.faults.clear(Fault::Stall);
     log.wait_for(|notice| matches!(notice, WalNotice::Token { seq: 7, .. }));
-    assert_eq!(room, [true, true, true, true, true, false, false]);
-    assert!(log.wal.has_room());
+    assert_eq!(capacity, [true, true, true, true, true, false, false]);
+    assert!(log.wal.has_capacity());
 }
 
 #[test]
@@ -466,7 +466,7 @@ fn acknowledged_writes_survive_sigkill() {
         let last = last_index(log.group(2));
         assert!(last >= acknowledged, "index {acknowledged} was acknowledged, the log ends at {last}");
         // A kill can interrupt a write between two pages. Such a write was never acknowledged.
-        let lost = log.recovered.tail_cut.as_ref().filter(|cut| cut.lost);
+        let lost = log.recovered.tail_truncation.as_ref().filter(|cut| cut.lost_flushed);
         assert_eq!(lost, None, "the page cache outlives a process: nothing flushed is gone");
     }
 }

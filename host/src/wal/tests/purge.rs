@@ -8,7 +8,7 @@ use super::*;
 const FIRST: &str = "0000000000000001.raftlog";
 
 /// Appends `count` entries of 8 KiB at `from`, and compacts all but the last `kept`.
-fn stretch(group: u64, from: u64, count: u64, kept: u64) -> PersistWrite {
+fn append_and_compact(group: u64, from: u64, count: u64, kept: u64) -> PersistWrite {
     let payload = "x".repeat(8 << 10);
     let last = from + count - 1;
     PersistWrite {
@@ -23,7 +23,7 @@ fn stretch(group: u64, from: u64, count: u64, kept: u64) -> PersistWrite {
 fn fill(log: &mut Log, path: &Path, group: u64) -> u64 {
     let mut next = 6;
     while !path.join("0000000000000005.raftlog").exists() {
-        log.persist(stretch(group, next, 50, 1_000));
+        log.persist(append_and_compact(group, next, 50, 1_000));
         next += 50;
     }
     next
@@ -33,8 +33,8 @@ fn fill(log: &mut Log, path: &Path, group: u64) -> u64 {
 fn write_until_gone(log: &mut Log, path: &Path, group: u64, mut next: u64, file: &str) -> u64 {
     let began = std::time::Instant::now();
     while path.join(file).exists() {
-        assert!(began.elapsed() < PATIENCE, "{:?}", names(path));
-        log.persist(stretch(group, next, 5, 1_000));
+        assert!(began.elapsed() < TIMEOUT, "{:?}", names(path));
+        log.persist(append_and_compact(group, next, 5, 1_000));
         next += 5;
     }
     next
@@ -50,14 +50,14 @@ fn copied(path: &Path) -> u64 {
 fn an_old_key_does_not_force_a_rewrite_of_entries() {
     let dir = dir();
     let path = log_path(&dir);
-    let mut log = Log::open_as(WalConfig { purge_every: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) });
+    let mut log = Log::open_as(WalConfig { purge_interval: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) });
     let mut once = first(2);
     once.puts.push(("assignment", Bytes::from_static(b"written once")));
     log.persist(once);
     let mut next = fill(&mut log, &path, 2);
     // More purges than raft-engine allows before it forces a rewrite.
     for _ in 0..30 {
-        log.persist(stretch(2, next, 1, 1_000));
+        log.persist(append_and_compact(2, next, 1, 1_000));
         next += 1;
     }
     let next = write_until_gone(&mut log, &path, 2, next, FIRST);
@@ -76,16 +76,16 @@ fn an_old_key_does_not_force_a_rewrite_of_entries() {
 fn a_group_that_pins_an_old_file_is_asked_to_compact() {
     let dir = dir();
     let path = log_path(&dir);
-    let mut log = Log::open_as(WalConfig { purge_every: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) });
+    let mut log = Log::open_as(WalConfig { purge_interval: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) });
     log.persist(first(2));
     log.persist(first(3));
     log.persist(PersistWrite { entries: entries(6..60, 6), ..write(3, 6) });
     let mut next = fill(&mut log, &path, 2);
-    let asked = |notice: &WalNotice| matches!(notice, WalNotice::CompactWanted(groups) if *groups == [GroupId(3)]);
+    let asked = |notice: &WalNotice| matches!(notice, WalNotice::CompactionNeeded(groups) if *groups == [GroupId(3)]);
     let began = std::time::Instant::now();
     while !log.seen.iter().any(asked) {
-        assert!(began.elapsed() < PATIENCE, "compaction was never requested");
-        log.persist(stretch(2, next, 1, 1_000));
+        assert!(began.elapsed() < TIMEOUT, "compaction was never requested");
+        log.persist(append_and_compact(2, next, 1, 1_000));
         next += 1;
     }
     assert!(path.join(FIRST).exists());
@@ -94,9 +94,9 @@ fn a_group_that_pins_an_old_file_is_asked_to_compact() {
 }
 
 /// Corrupts reads from the first file.
-struct Rotten(Mutex<bool>);
+struct CorruptReads(Mutex<bool>);
 
-impl FaultPolicy for Rotten {
+impl FaultPolicy for CorruptReads {
     fn after_read(&self, file: &Path, bytes: &mut [u8]) -> std::io::Result<()> {
         if *self.0.lock().unwrap() && file.ends_with(FIRST) {
             let middle = bytes.len() / 2;
@@ -109,8 +109,8 @@ impl FaultPolicy for Rotten {
 #[test]
 fn damage_that_blocks_purging_is_reported() {
     let dir = dir();
-    let (path, disk) = (log_path(&dir), Arc::new(Rotten(Mutex::new(true))));
-    let config = WalConfig { purge_every: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) };
+    let (path, disk) = (log_path(&dir), Arc::new(CorruptReads(Mutex::new(true))));
+    let config = WalConfig { purge_interval: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) };
     let mut log = Log::open_on(config, Arc::clone(&disk) as Arc<dyn FaultPolicy>);
     log.persist(first(2));
     // Few enough entries for raft-engine to rewrite them.
@@ -118,15 +118,15 @@ fn damage_that_blocks_purging_is_reported() {
     log.persist(PersistWrite { entries: entries(6..9, 6), ..write(3, 6) });
     let mut next = fill(&mut log, &path, 2);
     let began = std::time::Instant::now();
-    let told = loop {
-        assert!(began.elapsed() < PATIENCE, "the damage was never reported");
-        log.wal.submit([WalRequest::Persist(stretch(2, next, 1, 1_000))]);
+    let report = loop {
+        assert!(began.elapsed() < TIMEOUT, "the damage was never reported");
+        log.wal.submit([WalRequest::Persist(append_and_compact(2, next, 1, 1_000))]);
         next += 1;
         if let Event::Damaged(what) = log.next() {
             break what;
         }
     };
-    assert!(told.contains("cannot be read"), "{told}");
+    assert!(report.contains("cannot be read"), "{report}");
     *disk.0.lock().unwrap() = false;
     write_until_gone(&mut log, &path, 2, next, FIRST);
 }
@@ -142,7 +142,7 @@ fn entries_can_be_replaced_during_a_purge() {
     const GROUPS: u64 = 50;
     let dir = dir();
     let path = log_path(&dir);
-    let mut log = Log::open_as(WalConfig { purge_every: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) });
+    let mut log = Log::open_as(WalConfig { purge_interval: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) });
     for group in 2..2 + GROUPS {
         log.persist(first(group));
         log.persist(large(group, 6, 6));
@@ -167,38 +167,38 @@ fn entries_can_be_replaced_during_a_purge() {
 
 /// Blocks a purge after it has rewritten 1 MiB, until the test resumes it.
 #[derive(Default)]
-struct Halting {
-    state: Mutex<Halt>,
+struct PausedPurge {
+    state: Mutex<PauseState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct Halt {
+struct PauseState {
     copied: usize,
-    goes_on: bool,
+    resumed: bool,
     /// Bytes rewritten at the time of the writer's first write after the purge resumed.
     before_the_write: Option<usize>,
 }
 
-impl Halting {
+impl PausedPurge {
     const AFTER: usize = 1 << 20;
 
-    fn until(&self, reached: impl Fn(&Halt) -> bool) -> MutexGuard<'_, Halt> {
+    fn until(&self, reached: impl Fn(&PauseState) -> bool) -> MutexGuard<'_, PauseState> {
         self.changed.wait_while(self.state.lock().unwrap(), |state| !reached(state)).unwrap()
     }
 }
 
-impl FaultPolicy for Halting {
+impl FaultPolicy for PausedPurge {
     fn before_write(&self, file: &Path, bytes: usize) -> std::io::Result<WriteAs> {
         let mut state = self.state.lock().unwrap();
         if file.extension().is_some_and(|extension| extension == "rewrite") {
             state.copied += bytes;
             self.changed.notify_all();
-            drop(self.changed.wait_while(state, |state| state.copied > Self::AFTER && !state.goes_on).unwrap());
-        } else if state.goes_on {
+            drop(self.changed.wait_while(state, |state| state.copied > Self::AFTER && !state.resumed).unwrap());
+        } else if state.resumed {
             state.before_the_write = state.before_the_write.or(Some(state.copied));
         }
-        Ok(WriteAs::Whole)
+        Ok(WriteAs::Normal)
     }
 }
 
@@ -206,30 +206,30 @@ impl FaultPolicy for Halting {
 fn a_write_that_replaces_entries_waits_for_one_copy_and_not_for_a_whole_purge() {
     const GROUPS: u64 = 50;
     let dir = dir();
-    let (path, disk) = (log_path(&dir), Arc::new(Halting::default()));
-    let config = WalConfig { purge_every: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) };
+    let (path, disk) = (log_path(&dir), Arc::new(PausedPurge::default()));
+    let config = WalConfig { purge_interval: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) };
     let mut log = Log::open_on(config, Arc::clone(&disk) as Arc<dyn FaultPolicy>);
     (2..2 + GROUPS).for_each(|group| log.persist(first(group)));
     // 75 MiB, more than half of which is old when the purge starts.
     (2..2 + GROUPS).for_each(|group| log.persist(large(group, 6, 6)));
-    drop(disk.until(|state| state.copied > Halting::AFTER));
+    drop(disk.until(|state| state.copied > PausedPurge::AFTER));
     log.wal.submit([WalRequest::Persist(large(2, 6, 7))]);
     while log.wal.flush_age().is_none() {
         std::thread::yield_now();
     }
-    disk.state.lock().unwrap().goes_on = true;
+    disk.state.lock().unwrap().resumed = true;
     disk.changed.notify_all();
     log.wait_for(|notice| matches!(notice, WalNotice::Persisted { group: GroupId(2), id: PersistId(7), .. }));
     let copied = disk.state.lock().unwrap().before_the_write.unwrap();
-    assert!(copied < 2 * Halting::AFTER, "{copied} bytes were copied first");
+    assert!(copied < 2 * PausedPurge::AFTER, "{copied} bytes were copied first");
 }
 
 /// Returns group 2's recovered entries after this sequence: entries `6..end` of term 6 are rewritten, `then` is
 /// written, and the file that holds `then` is purged. Also checks that the group accepts another append.
-fn comes_back(end: u64, then: Vec<PersistWrite>) -> Vec<Entry> {
+fn recovered_after_rewrite(end: u64, then: Vec<PersistWrite>) -> Vec<Entry> {
     let dir = dir();
     let path = log_path(&dir);
-    let mut log = Log::open_as(WalConfig { purge_every: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) });
+    let mut log = Log::open_as(WalConfig { purge_interval: Duration::ZERO, ..WalConfig::new(&path, WalProfile::Dev) });
     log.persist(first(2));
     log.persist(PersistWrite { entries: entries(6..end, 6), ..write(2, 2) });
     let next = fill(&mut log, &path, 3);
@@ -248,14 +248,14 @@ fn rewritten_entries_stay_compacted_after_recovery() {
     let compacted = PersistWrite { compact_through: Some(LogIndex(20)), puts: vec![meta(20, 6)], ..write(2, 4) };
     // These entries are compacted before they are old enough to be rewritten.
     let later = PersistWrite { entries: entries(10..21, 6), ..write(2, 3) };
-    assert_eq!(comes_back(10, vec![later, compacted]), []);
+    assert_eq!(recovered_after_rewrite(10, vec![later, compacted]), []);
 }
 
 #[test]
 fn rewritten_entries_stay_replaced_after_recovery() {
     let snapshot = PersistWrite { clear: true, puts: vec![meta(20, 7)], ..write(2, 3) };
-    assert_eq!(comes_back(30, vec![snapshot]), []);
+    assert_eq!(recovered_after_rewrite(30, vec![snapshot]), []);
     let shorter = PersistWrite { entries: entries(8..21, 7), ..write(2, 3) };
     let compacted = PersistWrite { compact_through: Some(LogIndex(20)), puts: vec![meta(20, 7)], ..write(2, 4) };
-    assert_eq!(comes_back(30, vec![shorter, compacted]), []);
+    assert_eq!(recovered_after_rewrite(30, vec![shorter, compacted]), []);
 }

@@ -7,15 +7,15 @@ use std::time::Instant;
 
 use raft_engine::env::Permission;
 
-use super::super::format::number_of;
-use super::super::recycle::room_to_prefill;
+use super::super::format::file_number;
+use super::super::recycle::prefill_bytes;
 use super::*;
 
 /// Total number of files of a [`WalProfile::SmallProduction`] log.
 const CAPACITY: usize = 6;
 
 fn open(path: &Path) -> Log {
-    Log::open_as(WalConfig { purge_every: Duration::ZERO, ..WalConfig::new(path, WalProfile::SmallProduction) })
+    Log::open_as(WalConfig { purge_interval: Duration::ZERO, ..WalConfig::new(path, WalProfile::SmallProduction) })
 }
 
 /// A new log with group 2 in it.
@@ -46,10 +46,10 @@ fn write_up_to(log: &mut Log, path: &Path, file: u32, mut last: u64) -> u64 {
     while more > 0 {
         last += 1;
         log.persist(one(last, 50_000 + 7 * usize::try_from(last).unwrap()));
-        more -= u32::from(number_of(&newest(path)) >= file);
+        more -= u32::from(file_number(&newest(path)) >= file);
         let began = Instant::now();
         while log_files(path).unwrap().len() > 4 {
-            assert!(began.elapsed() < PATIENCE, "purged files stay in the log: {:?}", names(path));
+            assert!(began.elapsed() < TIMEOUT, "purged files stay in the log: {:?}", names(path));
             std::thread::yield_now();
         }
     }
@@ -89,12 +89,12 @@ fn stale_records_are_neither_recovered_nor_reported_as_a_loss() {
         let again = log_path(&again);
         let files = log_files(&again).unwrap();
         for file in &files {
-            assert_eq!(read_back(file, Some(file) != files.last(), &mut |_| {}).unwrap(), None);
+            assert_eq!(verify_file(file, Some(file) != files.last(), &mut |_| {}).unwrap(), None);
         }
-        let looked = look(&again, &dir.path().join("no mark")).unwrap();
+        let looked = inspect(&again, &dir.path().join("no mark")).unwrap();
         let as_dev = Log::open(&log_path(&as_dev)).recovered;
         for (who, found) in [("look", looked), ("start", open(&again).recovered), ("start as dev", as_dev)] {
-            assert_eq!((last_index(&found), found.tail_cut), (last, None), "{who}, file {file}");
+            assert_eq!((last_index(&found), found.tail_truncation), (last, None), "{who}, file {file}");
         }
         let kept = files_with(&again, ".raftlog").into_iter().filter(|file| file.extension().unwrap() != "removed");
         assert_eq!(kept.count(), CAPACITY, "no file is leaked: {:?}", names(&again));
@@ -112,7 +112,7 @@ fn a_recycled_log_survives_crashes_and_clean_restarts() {
         drop(log);
         dir = crashed.unwrap_or(dir);
         log = open(&log_path(&dir));
-        assert_eq!((last_index(&log.recovered), &log.recovered.tail_cut), (last, &None), "file {file}");
+        assert_eq!((last_index(&log.recovered), &log.recovered.tail_truncation), (last, &None), "file {file}");
     }
 }
 
@@ -131,12 +131,12 @@ fn damage_is_ignored_in_a_purged_file_and_a_loss_in_the_newest() {
     assert!(!purged.is_empty(), "{:?}", names(&log_path(&copy)));
     purged.iter().for_each(|file| spoil(file));
     let found = open(&log_path(&copy)).recovered;
-    assert_eq!((last_index(&found), found.tail_cut), (last, None));
+    assert_eq!((last_index(&found), found.tail_truncation), (last, None));
 
     let copy = crash(&path);
     let file = fs::File::options().write(true).open(newest(&log_path(&copy))).unwrap();
     file.write_all_at(&[0xff; 16], 69).unwrap();
-    assert!(open(&log_path(&copy)).recovered.tail_cut.is_some_and(|cut| cut.lost));
+    assert!(open(&log_path(&copy)).recovered.tail_truncation.is_some_and(|cut| cut.lost_flushed));
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn a_new_log_does_not_recover_records_of_a_previous_log() {
     let mut log = begin(&path);
     let last = write_up_to(&mut log, &path, 2, 5);
     let found = open(&log_path(&crash(&path))).recovered;
-    assert_eq!((last_index(&found), found.tail_cut), (last, None));
+    assert_eq!((last_index(&found), found.tail_truncation), (last, None));
 }
 
 #[test]
@@ -163,16 +163,16 @@ fn a_prefilled_file_whose_header_is_not_written_yet_is_not_damaged() {
     let dir = dir();
     let file = dir.path().join("0000000000000002.raftlog");
     fs::write(&file, [0; 8192]).unwrap();
-    assert_eq!(read_back(&file, false, &mut |_| {}).unwrap(), None);
-    assert!(read_back(&file, true, &mut |_| {}).unwrap().is_some());
+    assert_eq!(verify_file(&file, false, &mut |_| {}).unwrap(), None);
+    assert!(verify_file(&file, true, &mut |_| {}).unwrap().is_some());
     fs::write(&file, [&[0; 69][..], &[1; 100]].concat()).unwrap();
-    assert!(read_back(&file, false, &mut |_| {}).unwrap().is_some(), "data follows the missing header");
+    assert!(verify_file(&file, false, &mut |_| {}).unwrap().is_some(), "data follows the missing header");
 
     let path = log_path(&dir);
     let mut log = begin(&path);
     write_up_to(&mut log, &path, 1, 5);
     fs::File::options().write(true).open(newest(&path)).unwrap().write_all_at(&[0; 4096], 0).unwrap();
-    assert!(read_back(&newest(&path), false, &mut |_| {}).unwrap().is_some(), "its first sector is lost");
+    assert!(verify_file(&newest(&path), false, &mut |_| {}).unwrap().is_some(), "its first sector is lost");
 }
 
 #[test]
@@ -186,11 +186,11 @@ fn a_file_without_a_header_is_repaired_at_recovery() {
         fs::write(path.join("0000000000000002.raftlog"), vec![0; left]).unwrap();
 
         let mut log = open(&path);
-        assert_eq!((last_index(&log.recovered), &log.recovered.tail_cut), (last, &None));
+        assert_eq!((last_index(&log.recovered), &log.recovered.tail_truncation), (last, &None));
         let last = write_up_to(&mut log, &path, 3, last);
         drop(log);
         for file in log_files(&path).unwrap() {
-            assert_eq!(read_back(&file, true, &mut |_| {}).unwrap(), None, "{left} bytes were left");
+            assert_eq!(verify_file(&file, true, &mut |_| {}).unwrap(), None, "{left} bytes were left");
         }
         assert_eq!(last_index(&open(&path).recovered), last);
     }
@@ -199,8 +199,8 @@ fn a_file_without_a_header_is_repaired_at_recovery() {
 #[test]
 fn prefilling_leaves_free_space() {
     let dir = dir();
-    assert_eq!(room_to_prefill(dir.path(), 1 << 20).unwrap(), 1 << 20);
-    assert_eq!(room_to_prefill(dir.path(), 1 << 60).unwrap(), 0);
+    assert_eq!(prefill_bytes(dir.path(), 1 << 20).unwrap(), 1 << 20);
+    assert_eq!(prefill_bytes(dir.path(), 1 << 60).unwrap(), 0);
 }
 
 /// Bytes that this thread has read from disk.
@@ -215,7 +215,7 @@ fn overwriting_a_file_neither_reads_nor_extends_it() {
     let dir = dir();
     let path = dir.path().join("0000000000000001.raftlog");
     fs::write(&path, vec![0xab; OLD]).unwrap();
-    super::super::file_system::distrust_cache(dir.path()).unwrap();
+    super::super::file_system::flush_and_evict(dir.path()).unwrap();
     let files = files_in(dir.path());
     let mut writer = files.new_writer(Arc::new(files.open(&path, Permission::ReadWrite).unwrap())).unwrap();
 

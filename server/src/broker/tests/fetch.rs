@@ -10,7 +10,7 @@ fn long_poll(offset: u64) -> FetchRequest {
 async fn a_fetch_reads_the_tail_cache_and_below_it_the_segments() {
     let node = node();
     node.apply(0, &[b"a", b"b"]);
-    node.view.forget();
+    node.view.clear_tail_cache();
     node.apply(2, &[b"c"]);
     assert_eq!(values(&node.fetch(fetch_from(1)).await.unwrap())[0], (1, &b"b"[..]));
     let cached = node.fetch(fetch_from(2)).await.unwrap();
@@ -84,7 +84,7 @@ async fn a_long_poll_is_refused_when_the_leader_is_deposed() {
 async fn a_read_that_ends_after_the_fence_closed_is_refused() {
     let node = node();
     node.apply(0, &[b"a"]);
-    node.view.forget();
+    node.view.clear_tail_cache();
     node.view.set_serve_until(BootTime(2_000));
     // The read goes to the segments, and the clock advances meanwhile.
     let mut reading = pin!(node.fetch(fetch_from(0)));
@@ -98,7 +98,7 @@ async fn a_follower_refuses_and_names_the_leader() {
     let node = node();
     let refused = node.fetch(fetch_from(0)).await.unwrap_err();
     assert_eq!((refused.reason, refused.leader), (Reason::NoLeader, None));
-    assert!(refused.retry_after.is_some() && refused.decisive());
+    assert!(refused.retry_after.is_some() && refused.is_definite());
     node.view.set_view(View { leader: Some(NodeId(2)), ..View::default() });
     let refused = node.fetch(fetch_from(0)).await.unwrap_err();
     assert_eq!((refused.reason, refused.leader), (Reason::NotLeader, Some(NodeId(2))));

@@ -22,7 +22,7 @@ use quorate_proto::time::LogTime;
 use super::*;
 use crate::limits::Quota;
 use crate::read::catch_up::CatchUpSettings;
-use crate::read::partition_view::TailBudget;
+use crate::read::partition_view::TailCacheBudget;
 use crate::storage::{Storage, StorageSettings};
 
 pub const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -71,12 +71,12 @@ fn node_with(limits: ClientLimits) -> Node {
         retention: Default::default(),
         deleted: false,
     };
-    let view = Arc::new(PartitionView::new(assignment, GroupId(5), TailBudget::new(1 << 20)));
-    let views = Arc::new(Views::default());
+    let view = Arc::new(PartitionView::new(assignment, GroupId(5), TailCacheBudget::new(1 << 20)));
+    let views = Arc::new(PartitionViews::default());
     views.insert(&view);
     let clock = Arc::new(ManualClock::new(BootTime(1_000), LogTime(0)));
     let bounds = CatchUpSettings { threads: 1, cache_bytes: 1 << 20, bytes_per_second: u64::MAX };
-    let catch_up = CatchUp::start(storage.clone(), Arc::clone(&clock) as Arc<dyn Clock>, &bounds).unwrap();
+    let catch_up = CatchUpReader::start(storage.clone(), Arc::clone(&clock) as Arc<dyn Clock>, &bounds).unwrap();
     let (post, requests) = mailbox(100);
     let (closing, closed) = watch::channel(false);
     let backend = Backend {
@@ -122,12 +122,12 @@ impl Node {
 
     /// Fills the budget of queued publishes, except for one small publish.
     pub fn fill_publish_queue(&self) -> impl Sized {
-        self.broker.queued_publishes.take(LIMITS.node_request_bytes - 1_024).expect("the queue is empty")
+        self.broker.queued_publishes.try_acquire(LIMITS.node_request_bytes - 1_024).expect("the queue is empty")
     }
 
     /// Whether the mailbox is empty although there is no memory left to queue another publish.
     pub fn publishes_wait_for_memory(&self) -> bool {
-        self.requests.post().is_empty() && self.broker.queued_publishes.left() == 0
+        self.requests.sender().is_empty() && self.broker.queued_publishes.available() == 0
     }
 
     /// Applies a batch with these values.
@@ -161,7 +161,7 @@ impl Node {
             digest: Default::default(),
         };
         self.view.append(std::slice::from_ref(&entry));
-        self.broker.backend.storage.append(GroupId(5), vec![entry], &self.view.storage_waiting);
+        self.broker.backend.storage.append(GroupId(5), vec![entry], &self.view.storage_queue_bytes);
         self.lead(prefix.end_offset().get());
     }
 

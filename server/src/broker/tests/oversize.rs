@@ -6,8 +6,8 @@ use super::*;
 async fn a_block_is_read_once_when_there_is_room_for_it_and_not_before() {
     let node = node();
     node.apply(0, &[vec![7; 400_000].leak()]);
-    node.view.forget();
-    let taken = node.caller.connection.unread.oversize.take(1 << 20, None).expect("all of it");
+    node.view.clear_tail_cache();
+    let taken = node.caller.connection.responses.oversize.try_acquire(1 << 20, None).expect("all of it");
     let request = FetchRequest { format: FetchFormat::Batches, ..fetch_from(0) };
     let mut fetching = pin!(node.fetch(request));
     assert!(tokio::time::timeout(Duration::from_millis(50), fetching.as_mut()).await.is_err());
@@ -15,7 +15,7 @@ async fn a_block_is_read_once_when_there_is_room_for_it_and_not_before() {
     let fetched = fetching.await.unwrap();
     assert_eq!(fetched.next_offset.get(), 1);
     let FetchPayload::Batches(batches) = fetched.payload else { panic!("batches") };
-    assert_eq!(node.broker.backend.catch_up.moved(), batches.concat().len() as u64);
+    assert_eq!(node.broker.backend.catch_up.bytes_returned(), batches.concat().len() as u64);
     assert_eq!(node.broker.backend.catch_up.readers(), 1);
 }
 
@@ -23,10 +23,10 @@ async fn a_block_is_read_once_when_there_is_room_for_it_and_not_before() {
 async fn a_reader_whose_next_block_fits_its_share_waits_for_no_other_room() {
     let node = node();
     (0..4).for_each(|offset| node.apply(offset, &[vec![7; 100_000].leak()]));
-    node.view.forget();
+    node.view.clear_tail_cache();
     let from = |offset| FetchRequest { format: FetchFormat::Batches, ..fetch_from(offset) };
     let next = node.fetch(from(0)).await.unwrap().next_offset.get();
-    let _taken = node.caller.connection.unread.oversize.take(1 << 20, None).expect("all of it");
+    let _taken = node.caller.connection.responses.oversize.try_acquire(1 << 20, None).expect("all of it");
     assert!(node.fetch(from(next)).await.unwrap().next_offset.get() > next);
 }
 
@@ -35,10 +35,10 @@ async fn a_reader_whose_next_block_fits_its_share_waits_for_no_other_room() {
 async fn an_answer_that_is_read_again_leaves_one_reader() {
     let node = node();
     node.apply(0, &[vec![7; 400_000].leak()]);
-    node.view.forget();
-    let taken = node.caller.connection.unread.oversize.take(1 << 20, None).expect("all of it");
+    node.view.clear_tail_cache();
+    let taken = node.caller.connection.responses.oversize.try_acquire(1 << 20, None).expect("all of it");
     let mut fetching = pin!(node.fetch(fetch_from(0)));
-    while node.broker.backend.catch_up.moved() == 0 {
+    while node.broker.backend.catch_up.bytes_returned() == 0 {
         assert!(tokio::time::timeout(Duration::from_millis(5), fetching.as_mut()).await.is_err());
     }
     drop(taken);

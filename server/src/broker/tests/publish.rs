@@ -9,7 +9,7 @@ async fn calls_beyond_the_window_of_their_connection_are_refused() {
     let mut first = pin!(publish("a"));
     assert!(futures::poll!(first.as_mut()).is_pending());
     let refused = publish("b").await.unwrap_err();
-    assert_eq!((refused.reason, refused.decisive()), (Reason::Busy, true));
+    assert_eq!((refused.reason, refused.is_definite()), (Reason::Busy, true));
     let (result, ()) = tokio::join!(first, async { drop(node.next_request().await) });
     assert!(result.unwrap_err().maybe_applied);
     assert_eq!(node.caller.connection.publishes.used(), 0);
@@ -23,9 +23,9 @@ async fn damaged_truncated_and_empty_batches_are_refused_before_the_core_sees_th
     *flipped.last_mut().unwrap() ^= 1;
     for bytes in [Bytes::from(flipped), good.slice(..good.len() - 1), Bytes::new(), Bytes::from_static(b"garbage")] {
         let refused = node.broker.publish(&node.caller, publish_of(bytes)).await.unwrap_err();
-        assert_eq!((refused.reason, refused.decisive()), (Reason::BadBatch, true));
+        assert_eq!((refused.reason, refused.is_definite()), (Reason::BadBatch, true));
     }
-    assert!(node.requests.post().is_empty());
+    assert!(node.requests.sender().is_empty());
 }
 
 #[tokio::test]

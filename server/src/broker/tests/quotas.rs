@@ -10,7 +10,7 @@ async fn a_principal_beyond_its_rate_is_refused_with_a_delay_and_others_are_not(
     assert_ne!(tokio::join!(publish("a"), take()).0.unwrap_err().reason, Reason::Quota);
     let refused = publish("a").await.unwrap_err();
     assert_eq!((refused.reason, refused.subject.as_str()), (Reason::Quota, "principal a"));
-    assert!(refused.decisive() && refused.retry_after > Some(Duration::from_millis(300)), "{refused:?}");
+    assert!(refused.is_definite() && refused.retry_after > Some(Duration::from_millis(300)), "{refused:?}");
     assert_ne!(tokio::join!(publish("b"), take()).0.unwrap_err().reason, Reason::Quota);
     node.clock.advance(refused.retry_after.unwrap_or_default());
     assert_ne!(tokio::join!(publish("a"), take()).0.unwrap_err().reason, Reason::Quota);
@@ -29,6 +29,8 @@ async fn a_principal_with_too_much_in_flight_is_refused_with_a_delay_until_that_
             publish().await.unwrap_err()
         });
         assert_eq!(refused.reason, Reason::Quota);
-        assert!(refused.decisive() && refused.retry_after.is_some() && refused.action.contains("principal_max_bytes"));
+        assert!(
+            refused.is_definite() && refused.retry_after.is_some() && refused.action.contains("principal_max_bytes")
+        );
     }
 }

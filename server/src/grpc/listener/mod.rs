@@ -25,21 +25,21 @@ use super::identity::Authenticator;
 use crate::broker::Broker;
 
 /// A connection that is silent for this long is pinged.
-const PING_AFTER: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// It is closed if the ping is not answered in this time.
-const PING_LOST: Duration = Duration::from_secs(5);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The HTTP/2 flow-control window of a stream.
-const WINDOW: u32 = 4 << 20;
+const STREAM_WINDOW: u32 = 4 << 20;
 /// The window of a connection. It is larger, so that a few stalled streams do not block the others.
-const CONNECTION_WINDOW: u32 = 4 * WINDOW;
+const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
 /// Large HTTP/2 frames save system calls for a busy producer.
-const FRAME: u32 = 256 << 10;
+const LARGE_FRAME: u32 = 256 << 10;
 /// Each connection keeps a buffer for its largest frame, so only this many connections get large frames.
-const FEW: usize = 64;
+const LARGE_FRAME_CONNECTIONS: usize = 64;
 /// The frame size for further connections.
-const SHORT_FRAME: u32 = 32 << 10;
+const SMALL_FRAME: u32 = 32 << 10;
 /// Concurrent calls per connection.
-const STREAMS: u32 = 1_024;
+const MAX_STREAMS: u32 = 1_024;
 
 /// Serves `routes` until the node is `closing`.
 pub(super) async fn serve(mut incoming: listen::Incoming, routes: Routes, broker: &Broker) {
@@ -66,16 +66,16 @@ fn spawn_connection(Accepted { stream, slot }: Accepted, open: Arc<()>, routes: 
         authenticator.authenticate(&mut request);
         call(routes.clone(), request.map(Body::new))
     });
-    let frame = if Arc::strong_count(&open) <= FEW { FRAME } else { SHORT_FRAME };
-    let socket = Socket::new(stream, Arc::clone(&client.link), 2 * frame as usize);
+    let frame = if Arc::strong_count(&open) <= LARGE_FRAME_CONNECTIONS { LARGE_FRAME } else { SMALL_FRAME };
+    let socket = Socket::new(stream, Arc::clone(&client.socket), 2 * frame as usize);
     let connection = Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
-        .initial_stream_window_size(WINDOW)
+        .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(frame)
-        .max_concurrent_streams(STREAMS)
-        .keep_alive_interval(PING_AFTER)
-        .keep_alive_timeout(PING_LOST)
+        .max_concurrent_streams(MAX_STREAMS)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .auto_date_header(false)
         .serve_connection(TokioIo::new(socket), service);
     tokio::spawn(async move {
@@ -93,7 +93,7 @@ fn spawn_connection(Accepted { stream, slot }: Accepted, open: Arc<()>, routes: 
         };
         let ended = tokio::select! {
             ended = served => ended,
-            () = client.link.closed() => return,
+            () = client.socket.closed() => return,
         };
         if let Err(error) = ended {
             tracing::debug!(%error, "a client's connection broke");
@@ -104,8 +104,8 @@ fn spawn_connection(Accepted { stream, slot }: Accepted, open: Arc<()>, routes: 
 /// Runs one call. It fails if the response has not started by the call's deadline.
 async fn call(mut routes: Routes, request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
     let Some(limit) = deadline(request.headers()) else { return routes.call(request).await };
-    let late = |_| Ok(Status::deadline_exceeded("the call's deadline has passed").into_http());
-    tokio::time::timeout(limit, routes.call(request)).await.unwrap_or_else(late)
+    let timed_out = |_| Ok(Status::deadline_exceeded("the call's deadline has passed").into_http());
+    tokio::time::timeout(limit, routes.call(request)).await.unwrap_or_else(timed_out)
 }
 
 /// The header `grpc-timeout` (*gRPC over HTTP/2*): a number and a unit.

@@ -17,30 +17,30 @@ use crate::limits::SocketControl;
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: TcpStream,
-    link: Arc<SocketControl>,
+    control: Arc<SocketControl>,
     /// Yield to the connection's calls after reading this many bytes.
-    step: usize,
+    yield_after: usize,
     /// Bytes read since the last yield.
-    read: usize,
+    read_since_yield: usize,
 }
 
 impl Socket {
-    pub fn new(stream: TcpStream, link: Arc<SocketControl>, step: usize) -> Self {
-        Self { stream, link, step, read: 0 }
+    pub fn new(stream: TcpStream, control: Arc<SocketControl>, yield_after: usize) -> Self {
+        Self { stream, control, yield_after, read_since_yield: 0 }
     }
 }
 
 impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let read = std::mem::take(&mut self.read);
-        ready!(self.link.poll_readable(context));
-        if read >= self.step {
+        let read = std::mem::take(&mut self.read_since_yield);
+        ready!(self.control.poll_readable(context));
+        if read >= self.yield_after {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
         let before = into.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, into))?;
-        self.read = read + into.filled().len() - before;
+        self.read_since_yield = read + into.filled().len() - before;
         Poll::Ready(Ok(()))
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use metrics::{counter, gauge, histogram, Counter, Gauge, Histogram};
 use quorate_consensus::node::NodeStatus;
-use quorate_proto::control::{ElectionMarks, SessionUp};
+use quorate_proto::control::{FailoverTimings, SessionUp};
 use quorate_proto::time::BootTime;
 
 /// Time between two refreshes of the gauges.
@@ -43,14 +43,14 @@ impl NodeMetrics {
     /// Records the measurements in a report to the observers.
     pub fn on_report(&self, report: &SessionUp) {
         match report {
-            SessionUp::Phases(timings) => self.record_failover(timings),
+            SessionUp::FailoverTimings(timings) => self.record_failover(timings),
             SessionUp::Heartbeat(heartbeat) => self.degraded_peers.set(heartbeat.degraded_peers.len() as f64),
             _ => {}
         }
     }
 
     /// Records the duration of each phase of an election.
-    fn record_failover(&self, timings: &ElectionMarks) {
+    fn record_failover(&self, timings: &FailoverTimings) {
         let ends = [timings.elected, timings.noop_committed, timings.lease, timings.first_ack];
         let mut start = Duration::ZERO;
         for (histogram, end) in self.failover_phases.iter().zip(ends) {
@@ -75,15 +75,15 @@ impl NodeMetrics {
 
     /// Updates the sampled metrics. The queue and cache sizes are in bytes.
     pub fn refresh(&self, status: &NodeStatus, wal_queue: u64, storage_queue: u64, tail_cache: u64) {
-        counter!("quorate_key_cuts_total").absolute(status.counters.key_cuts);
-        counter!("quorate_stale_messages_total").absolute(status.counters.strangers);
-        counter!("quorate_stale_answers_total").absolute(status.counters.stale_answers);
+        counter!("quorate_key_window_shrinks_total").absolute(status.counters.key_window_shrinks);
+        counter!("quorate_stale_messages_total").absolute(status.counters.misdirected);
+        counter!("quorate_stale_responses_total").absolute(status.counters.stale_answers);
         gauge!("quorate_wal_queue_bytes").set(wal_queue as f64);
         gauge!("quorate_storage_queue_bytes").set(storage_queue as f64);
         gauge!("quorate_tail_cache_bytes").set(tail_cache as f64);
         gauge!("quorate_leaders").set(status.leaders as f64);
         gauge!("quorate_replicas").set(status.replicas as f64);
         gauge!("quorate_disk_ok").set(f64::from(u8::from(status.disk_ok)));
-        gauge!("quorate_disk_room").set(f64::from(status.room.number()));
+        gauge!("quorate_disk_space_level").set(f64::from(status.disk_space.number()));
     }
 }

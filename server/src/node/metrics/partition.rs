@@ -27,13 +27,13 @@ const GAUGES: [(&str, Sampler); 17] = [
     ("quorate_fence_remaining_seconds", |status, _, now| status.serve_until.since(now).as_secs_f64()),
     ("quorate_contact_age_seconds", |status, _, _| status.contact_age.map_or(0.0, |age| age.as_secs_f64())),
     ("quorate_pending_bytes", |status, _, _| status.pending_bytes as f64),
-    ("quorate_uncheckpointed_bytes", |status, _, _| status.unchecked_bytes as f64),
-    ("quorate_ageing_stopped", |status, _, _| flag(status.report.ageing_stopped)),
+    ("quorate_uncheckpointed_bytes", |status, _, _| status.uncheckpointed_bytes as f64),
+    ("quorate_expiry_paused", |status, _, _| flag(status.report.expiry_paused)),
     ("quorate_keys", |status, _, _| status.keys as f64),
     ("quorate_keys_in_memory", |status, _, _| status.keys_in_memory as f64),
     ("quorate_key_window_seconds", |status, _, _| status.key_age.map_or(f64::NAN, |age| age.as_secs_f64())),
-    ("quorate_keys_short", |status, _, _| flag(status.report.keys.short)),
-    ("quorate_degraded", |status, _, _| f64::from(status.report.strain.number())),
+    ("quorate_key_window_shortened", |status, _, _| flag(status.report.keys.shortened)),
+    ("quorate_degraded", |status, _, _| f64::from(status.report.overload.number())),
 ];
 
 fn flag(value: bool) -> f64 {

@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 
-use quorate_consensus::space::Ballast;
-use quorate_host::space::Gauge;
-use quorate_proto::control::Room;
+use quorate_consensus::space::BallastAction;
+use quorate_host::space::DiskSpaceSampler;
+use quorate_proto::control::DiskSpace;
 use quorate_proto::ids::GroupId;
 
 use crate::node::recovery::WalVerdict;
 
 /// Connects the core to the thread that measures the disks, and maintains the WAL's suspect marker.
 pub struct DiskMonitor {
-    gauge: Gauge,
+    gauge: DiskSpaceSampler,
     /// The disk space level as a number, shared with the storage threads.
     space_level: Arc<AtomicU32>,
     suspect_marker: PathBuf,
@@ -26,7 +26,7 @@ pub struct DiskMonitor {
 
 impl DiskMonitor {
     /// `verdict` is what recovery found at startup.
-    pub fn new(gauge: Gauge, space_level: Arc<AtomicU32>, verdict: WalVerdict) -> Self {
+    pub fn new(gauge: DiskSpaceSampler, space_level: Arc<AtomicU32>, verdict: WalVerdict) -> Self {
         let WalVerdict { suspect, marker, orphaned_files, .. } = verdict;
         Self { gauge, space_level, suspect_marker: marker, wal_suspect: suspect, orphaned_files }
     }
@@ -37,17 +37,17 @@ impl DiskMonitor {
     }
 
     /// Releases or restores the ballast file.
-    pub fn order_ballast(&self, order: Ballast) {
-        self.gauge.order(order);
+    pub fn order_ballast(&self, order: BallastAction) {
+        self.gauge.update_ballast(order);
     }
 
     /// Publishes the level that the core has derived from the measurements.
-    pub fn set_space_level(&self, level: Room) {
+    pub fn set_space_level(&self, level: DiskSpace) {
         self.space_level.store(level.number(), Ordering::Relaxed);
         match level {
-            Room::Ample => tracing::info!("the disk has room again: publishes are taken"),
-            Room::Scarce => tracing::warn!("the disk is nearly full: no publishes are taken, leaders go elsewhere"),
-            Room::Full => tracing::error!("the disk is full: nothing that carries records is appended"),
+            DiskSpace::Sufficient => tracing::info!("the disk has room again: publishes are taken"),
+            DiskSpace::Low => tracing::warn!("the disk is nearly full: no publishes are taken, leaders go elsewhere"),
+            DiskSpace::Full => tracing::error!("the disk is full: nothing that carries records is appended"),
         }
     }
 

@@ -1,10 +1,10 @@
 //! Routes each of the core's effects to the part that executes it.
 
 use quorate_consensus::effect::Note;
-use quorate_consensus::envelope::{Envelope, Lane};
+use quorate_consensus::envelope::{Envelope, TrafficClass};
 use quorate_consensus::node::{NodeEffect, NodeEvent};
 use quorate_host::wal::WalRequest;
-use quorate_proto::control::Strain;
+use quorate_proto::control::OverloadLevel;
 use quorate_proto::ids::{GroupId, NodeId};
 
 use super::lifecycle::ExitReason;
@@ -33,13 +33,13 @@ impl Shell {
             }
             NodeEffect::WalToken { seq } => self.wal_requests.push(WalRequest::Token { seq }),
             NodeEffect::Canary => self.wal_requests.push(WalRequest::Canary),
-            NodeEffect::Fetch { group, from, to, max_bytes } => {
+            NodeEffect::FetchEntries { group, from, to, max_bytes } => {
                 self.wal_requests.push(WalRequest::Fetch { group: replicas.storage_id(group), from, to, max_bytes });
             }
 
             // Peers and observers.
-            NodeEffect::Send { node, lane: Lane::Snapshot, envelope } => self.send_snapshot(node, *envelope),
-            NodeEffect::Send { node, lane, envelope } => self.transport.send(node, lane, envelope),
+            NodeEffect::Send { node, class: TrafficClass::Snapshot, envelope } => self.send_snapshot(node, *envelope),
+            NodeEffect::Send { node, class: lane, envelope } => self.transport.send(node, lane, envelope),
             NodeEffect::Peers(peers) => {
                 self.transport.set_peers(peers.into_iter().map(|peer| (peer.node, peer.peer_address)));
             }
@@ -47,17 +47,17 @@ impl Shell {
                 self.metrics.on_report(&message);
                 self.observers.send(to, *message);
             }
-            NodeEffect::KeepDirectory(directory) => self.directory_backup.keep(directory),
+            NodeEffect::StoreDirectory(directory) => self.directory_backup.store(directory),
 
             // Clients.
-            NodeEffect::Answer { ticket, result } => {
+            NodeEffect::PublishAnswer { ticket, result } => {
                 self.requests.answer_publish(ticket, result, self.clock.now(), |publish, result| {
                     if let Some(metrics) = replicas.metrics(publish.group) {
                         metrics.on_publish(result, publish.latency, publish.bytes);
                     }
                 });
             }
-            NodeEffect::ReadAnswer { ticket, result } => self.requests.answer_read(ticket, result),
+            NodeEffect::EndOffsetAnswer { ticket, result } => self.requests.answer_read(ticket, result),
             NodeEffect::KeyAnswer { ticket, result } => self.requests.answer_key(ticket, result),
             NodeEffect::ProducerAnswer { ticket, result } => self.requests.answer_producer(ticket, result),
 
@@ -72,8 +72,10 @@ impl Shell {
             NodeEffect::Checkpoint { group, index, term, state } => {
                 replicas.storage().checkpoint(replicas.storage_id(group), index, term, state);
             }
-            NodeEffect::Survey { group, low } => replicas.storage().survey(replicas.storage_id(group), low),
-            NodeEffect::Roll(group) => replicas.storage().roll(replicas.storage_id(group)),
+            NodeEffect::SurveySegments { group, low_watermark: low } => {
+                replicas.storage().survey(replicas.storage_id(group), low)
+            }
+            NodeEffect::RollSegment(group) => replicas.storage().roll(replicas.storage_id(group)),
             NodeEffect::BuildSnapshot { group, to } => {
                 replicas.storage().build_snapshot(replicas.storage_id(group), to)
             }
@@ -82,10 +84,10 @@ impl Shell {
                 replicas.storage().discard(replicas.storage_id(group), index)
             }
             NodeEffect::IndexKeys { group, table } => replicas.key_index().put(replicas.storage_id(group), table),
-            NodeEffect::FindKeys { group, question, places } => {
+            NodeEffect::FindKeys { group, lookup: question, locations: places } => {
                 replicas.key_index().find(replicas.storage_id(group), question, places);
             }
-            NodeEffect::Room(level) => self.disk.set_space_level(level),
+            NodeEffect::DiskSpaceChanged(level) => self.disk.set_space_level(level),
             NodeEffect::Ballast(order) => self.disk.order_ballast(order),
 
             // The process.
@@ -136,7 +138,7 @@ impl Shell {
                 tracing::info!(%group, %term, "elected leader");
                 self.metrics.elections.increment(1);
             }
-            Note::Resigned(why) => tracing::warn!(%group, why, "leader resigned"),
+            Note::SteppedDown(why) => tracing::warn!(%group, why, "leader resigned"),
             Note::Fenced(true) => {
                 tracing::warn!(%group, "fence closed: no contact with a majority");
                 self.metrics.fences.increment(1);
@@ -147,23 +149,25 @@ impl Shell {
                 self.metrics.vetoes.increment(1);
             }
             Note::HandoffFailed(why) => tracing::warn!(%group, why, "planned handoff given up"),
-            Note::PutBack(reported) => tracing::error!(
+            Note::RolledBack(reported) => tracing::error!(
                 %group, %reported,
                 "the log ends before an entry that this replica had reported as flushed: the host was put back from an old copy. \
                  It only vetoes until it has caught up with a leader"
             ),
             Note::PermitSeen(epoch) => tracing::debug!(%group, %epoch, "permit seen"),
             Note::MembershipStep => tracing::info!(%group, "changing the members"),
-            Note::Strained(Strain::None) => tracing::info!(%group, "the log has caught up: nothing is refused"),
-            Note::Strained(strain) => {
-                tracing::warn!(%group, refused = strain.refused(), "the log is behind: degraded mode");
+            Note::OverloadChanged(OverloadLevel::None) => {
+                tracing::info!(%group, "the log has caught up: nothing is refused")
+            }
+            Note::OverloadChanged(strain) => {
+                tracing::warn!(%group, refused = strain.shed_priorities(), "the log is behind: degraded mode");
             }
             Note::Implausible { from, field } => {
                 tracing::warn!(%group, %from, field, "refused an implausible message from a peer");
                 metrics::counter!("quorate_implausible_messages_total").increment(1);
             }
             Note::Dropped(why) => tracing::debug!(%group, why, "message dropped"),
-            Note::ToldStale { by } => tracing::warn!(
+            Note::RejectedAsStale { by } => tracing::warn!(
                 %group, node = %by,
                 "STALE_INCARNATION: that node does not host the replica addressed (not yet, or not any more)"
             ),

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use quorate_consensus::node::{NodeCore, NodeEffect, NodeEvent};
 use quorate_host::clock::Clock;
-use quorate_host::event_loop::Turn;
+use quorate_host::event_loop::EventHandler;
 use quorate_host::transport::Transport;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
 
@@ -39,7 +39,7 @@ pub(super) use read_throttle::ReadThrottle;
 pub(super) use replicas::HostedReplicas;
 pub(super) use requests::PendingRequests;
 
-use super::directory_backup::Keeper;
+use super::directory_backup::DirectoryBackup;
 use super::events::ShellEvent;
 use super::metrics::NodeMetrics;
 use crate::read::catch_up::{LatencySum, PublishLoad};
@@ -58,7 +58,7 @@ pub(super) struct Shell {
     pub read_throttle: ReadThrottle,
     pub disk: DiskMonitor,
     pub lifecycle: Lifecycle,
-    pub directory_backup: Keeper,
+    pub directory_backup: DirectoryBackup,
     pub metrics: NodeMetrics,
     /// Effects that the core has emitted and the shell has not executed yet.
     pub effects: Vec<NodeEffect>,
@@ -72,7 +72,7 @@ impl Shell {
     /// Passes one event to the core and executes its effects.
     fn feed(&mut self, event: NodeEvent) {
         let now = self.clock.now();
-        self.core.storage_waits(self.replicas.storage().waiting());
+        self.core.set_storage_backlog(self.replicas.storage().queued_bytes());
         self.core.handle(now, event, &mut self.effects);
         self.settle();
     }
@@ -93,24 +93,26 @@ impl Shell {
                 NodeEvent::Persisted { group: self.replicas.on_persisted(storage_id, id)?, id, at }
             }
             // The segments may be on another disk than the WAL, and that disk may hang too.
-            WalNotice::Token { seq, age } => NodeEvent::TokenBack { seq, age: age.max(self.replicas.storage().hung()) },
+            WalNotice::Token { seq, age } => {
+                NodeEvent::WalTokenReturned { seq, age: age.max(self.replicas.storage().hung_for()) }
+            }
             WalNotice::Canary { at } => NodeEvent::CanaryFlushed { at },
             WalNotice::Fetched { group: storage_id, from, entries } => {
                 NodeEvent::EntriesFetched { group: self.replicas.group(storage_id)?, from, entries }
             }
-            WalNotice::CompactWanted(storage_ids) => {
-                NodeEvent::CompactWanted(storage_ids.into_iter().filter_map(|id| self.replicas.group(id)).collect())
-            }
+            WalNotice::CompactionNeeded(storage_ids) => NodeEvent::CompactionRequested(
+                storage_ids.into_iter().filter_map(|id| self.replicas.group(id)).collect(),
+            ),
         })
     }
 
     fn on_storage(&mut self, notice: StorageNotice) -> Option<NodeEvent> {
         match notice {
-            StorageNotice::Full => self.disk.measure(),
+            StorageNotice::DiskFull => self.disk.measure(),
             StorageNotice::Removed { group: storage_id } => {
                 self.replicas.on_removed(storage_id);
                 // The WAL forgets a replica only after its files are gone. Files without a log look like a lost log.
-                self.wal_requests.push(WalRequest::Forget { group: storage_id });
+                self.wal_requests.push(WalRequest::DeleteGroup { group: storage_id });
             }
             notice => {
                 let event = self.replicas.on_storage(notice)?;
@@ -138,7 +140,7 @@ impl Shell {
             let status = self.core.status(now);
             DrainProgress {
                 leaders: status.leaders,
-                no_target: status.nobody_else,
+                no_target: status.no_drain_target,
                 observer: self.observers.any_open(),
             }
         };
@@ -155,14 +157,14 @@ impl Shell {
         }
         self.replicas.refresh_metrics(&self.core, now);
         let (storage, tail_cache) = (self.replicas.storage(), self.replicas.tail_cache_bytes());
-        self.metrics.refresh(&self.core.status(now), self.wal.queued_bytes(), storage.waiting(), tail_cache);
-        if self.disk.wal_is_suspect() && self.core.trusts_its_log(now) {
+        self.metrics.refresh(&self.core.status(now), self.wal.queued_bytes(), storage.queued_bytes(), tail_cache);
+        if self.disk.wal_is_suspect() && self.core.all_logs_trusted(now) {
             self.disk.trust_wal().into_iter().for_each(|storage_id| storage.remove(storage_id));
         }
     }
 }
 
-impl Turn for Shell {
+impl EventHandler for Shell {
     type Event = ShellEvent;
 
     fn handle(&mut self, event: ShellEvent) {
@@ -173,13 +175,13 @@ impl Turn for Shell {
             ShellEvent::Storage(notice) => self.on_storage(notice),
             ShellEvent::Keys(notice) => self.replicas.on_key_index(notice),
             ShellEvent::Wal(notice) => self.on_wal(notice),
-            ShellEvent::Poisoned(reason) => {
+            ShellEvent::DiskFailed(reason) => {
                 tracing::error!(%reason, "the disk cannot be trusted: leaving with status 74");
                 Some(NodeEvent::WalPoisoned)
             }
-            ShellEvent::LogDamaged(damage) => {
+            ShellEvent::WalDamaged(damage) => {
                 self.disk.on_wal_damaged(&damage);
-                Some(NodeEvent::LogDamaged)
+                Some(NodeEvent::WalDamaged)
             }
             ShellEvent::DiskFull => {
                 self.disk.measure();
@@ -194,8 +196,8 @@ impl Turn for Shell {
 
     fn tick(&mut self) {
         self.feed(NodeEvent::Tick);
-        self.replicas.storage().write_held();
-        self.core.receives(self.replicas.incoming_snapshots().collect());
+        self.replicas.storage().flush_buffered();
+        self.core.set_incoming_snapshots(self.replicas.incoming_snapshots().collect());
         let flushes = self.wal.flushes();
         let load = PublishLoad {
             flushes: LatencySum { count: flushes.count, total: flushes.total },
@@ -206,14 +208,14 @@ impl Turn for Shell {
         self.sample_status();
     }
 
-    fn rest(&self) -> Duration {
-        if self.lifecycle.is_stopping() || self.replicas.storage().holds() {
+    fn quiescent_for(&self) -> Duration {
+        if self.lifecycle.is_stopping() || self.replicas.storage().has_buffered() {
             return Duration::ZERO;
         }
         self.core.next_deadline().min(self.metrics.next_refresh()).since(self.clock.now())
     }
 
-    fn end(&mut self) -> ControlFlow<()> {
+    fn end_iteration(&mut self) -> ControlFlow<()> {
         self.close_if_drained();
         let now = self.clock.now();
         self.core.flush(now, &mut self.effects);

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_consensus::node::effect::Observers;
+use quorate_consensus::node::effect::ObserverTarget;
 use quorate_consensus::node::NodeEvent;
-use quorate_host::listen::Usage;
+use quorate_host::listen::ConnectionUsage;
 use quorate_proto::control::{SessionDown, SessionUp};
 use quorate_proto::ids::NodeId;
 use quorate_proto::internal;
@@ -18,12 +18,12 @@ pub struct ObserverSessions {
     /// The last logged reason of each observer that refuses this node.
     refusals: BTreeMap<NodeId, String>,
     /// Heartbeats report when the client listener is at its connection limit.
-    client_connections: Usage,
+    client_connections: ConnectionUsage,
 }
 
 impl ObserverSessions {
     /// Starts without sessions.
-    pub fn new(client_connections: Usage) -> Self {
+    pub fn new(client_connections: ConnectionUsage) -> Self {
         Self { queues: BTreeMap::new(), refusals: BTreeMap::new(), client_connections }
     }
 
@@ -40,7 +40,7 @@ impl ObserverSessions {
                     tracing::info!(%observer, "session opened");
                 }
                 self.queues.insert(observer, queue);
-                NodeEvent::SessionUp(observer)
+                NodeEvent::SessionOpened(observer)
             }
             SessionEvent::Message { observer, message } => {
                 self.log_refusal(observer, &message);
@@ -66,13 +66,13 @@ impl ObserverSessions {
     }
 
     /// Queues a message. Observers without an open session miss it.
-    pub fn send(&mut self, to: Observers, mut message: SessionUp) {
+    pub fn send(&mut self, to: ObserverTarget, mut message: SessionUp) {
         if let SessionUp::Heartbeat(heartbeat) = &mut message {
             heartbeat.connection_limit_reached = self.client_connections.limit_reached();
         }
         let message = internal::SessionUp::from(message);
         self.queues.retain(|observer, queue| {
-            if matches!(to, Observers::One(recipient) if recipient != *observer) {
+            if matches!(to, ObserverTarget::One(recipient) if recipient != *observer) {
                 return true;
             }
             // A full queue means minutes without progress. Dropping it ends the stream, and the session reconnects.

@@ -3,22 +3,22 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
-use quorate_host::copy_throttle::Copies;
+use quorate_host::copy_throttle::CopyThrottle;
 use quorate_proto::time::BootTime;
 
-use crate::read::catch_up::{CatchUp, PublishLoad, Throttle};
+use crate::read::catch_up::{CatchUpReader, PublishLoad, Throttle};
 
 /// Slows down catch-up reads, outgoing snapshots and fetches while publishing is behind.
 pub struct ReadThrottle {
     throttle: Throttle,
-    catch_up: Arc<CatchUp>,
-    snapshots: Arc<Copies>,
+    catch_up: Arc<CatchUpReader>,
+    snapshots: Arc<CopyThrottle>,
     publishing_behind: Arc<AtomicBool>,
 }
 
 impl ReadThrottle {
     /// `snapshots` limits the rate of all outgoing snapshots.
-    pub fn new(throttle: Throttle, catch_up: Arc<CatchUp>, snapshots: Arc<Copies>) -> Self {
+    pub fn new(throttle: Throttle, catch_up: Arc<CatchUpReader>, snapshots: Arc<CopyThrottle>) -> Self {
         Self { throttle, catch_up, snapshots, publishing_behind: Arc::default() }
     }
 
@@ -31,14 +31,14 @@ impl ReadThrottle {
     pub fn on_tick(&mut self, now: BootTime, load: PublishLoad) {
         let Some(limits) = self.throttle.sample(now, load) else { return };
         self.catch_up.set_rate(now, limits.catch_up_rate);
-        self.snapshots.set_pace(limits.snapshot_rate());
+        self.snapshots.set_rate(limits.snapshot_rate());
         let behind = limits.publishing_behind;
         if self.publishing_behind.swap(behind, Ordering::Relaxed) != behind {
             match behind {
                 true => tracing::warn!("publishing is behind: throttling reads"),
                 false => tracing::info!("publishing has caught up: reads are no longer throttled"),
             }
-            metrics::gauge!("quorate_reads_yield").set(f64::from(u8::from(behind)));
+            metrics::gauge!("quorate_reads_throttled").set(f64::from(u8::from(behind)));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The replicas that this node hosts, outside the core: their read views, files and key index.
 //!
 //! The core names a replica by its Raft group. The WAL and the storage name it by its storage ID
-//! ([`DataKeys`]). This part translates in both directions, and drops notices about replicas that have been replaced.
+//! ([`StorageIds`]). This part translates in both directions, and drops notices about replicas that have been replaced.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
@@ -16,10 +16,10 @@ use quorate_proto::time::BootTime;
 use raft::eraftpb::ConfState;
 
 use crate::node::metrics::{PartitionMetrics, RefreshSchedule};
-use crate::read::partition_view::{PartitionView, TailBudget, Views};
+use crate::read::partition_view::{PartitionView, PartitionViews, TailCacheBudget};
 use crate::storage::{
-    checkpoint_index, Checkpoint, DataKeys, KeyIndex, KeyNotice, SnapshotFile, StorageHandle, StorageNotice, Turns,
-    CHECKPOINT_KEY,
+    checkpoint_index, Checkpoint, IncomingTransfers, KeyIndex, KeyNotice, SnapshotFile, StorageHandle, StorageIds,
+    StorageNotice, CHECKPOINT_KEY,
 };
 
 /// The core hears about a replica's storage queue once it is longer than this.
@@ -46,21 +46,21 @@ pub struct HostedReplicas {
     replicas: BTreeMap<GroupId, HostedReplica>,
     /// Storage IDs whose files are being deleted.
     deleting: BTreeSet<GroupId>,
-    storage_ids: DataKeys,
+    storage_ids: StorageIds,
     storage: StorageHandle,
     key_index: KeyIndex,
-    incoming_snapshots: Turns,
-    views: Arc<Views>,
-    tail_budget: Arc<TailBudget>,
+    incoming_snapshots: IncomingTransfers,
+    views: Arc<PartitionViews>,
+    tail_budget: Arc<TailCacheBudget>,
 }
 
 impl HostedReplicas {
     /// Starts without replicas. The core opens them, including those that were recovered from disk.
     pub fn new(
-        storage_ids: DataKeys,
+        storage_ids: StorageIds,
         storage: StorageHandle,
         key_index: KeyIndex,
-        incoming_snapshots: Turns,
+        incoming_snapshots: IncomingTransfers,
         tail_cache_bytes: u64,
     ) -> Self {
         Self {
@@ -71,12 +71,12 @@ impl HostedReplicas {
             key_index,
             incoming_snapshots,
             views: Arc::default(),
-            tail_budget: TailBudget::new(tail_cache_bytes),
+            tail_budget: TailCacheBudget::new(tail_cache_bytes),
         }
     }
 
     /// The views through which the broker reads.
-    pub fn views(&self) -> Arc<Views> {
+    pub fn views(&self) -> Arc<PartitionViews> {
         Arc::clone(&self.views)
     }
 
@@ -92,7 +92,7 @@ impl HostedReplicas {
 
     /// The storage ID of the group's hosted replica.
     pub fn storage_id(&self, group: GroupId) -> GroupId {
-        self.storage_ids.of(group)
+        self.storage_ids.current(group)
     }
 
     /// The group of the hosted replica with this storage ID. `None` if that replica has been replaced.
@@ -130,7 +130,7 @@ impl HostedReplicas {
             %group, replica = %assignment.replica, topic = %assignment.topic, partition = %assignment.partition,
             "hosting a replica"
         );
-        let storage_id = self.storage_ids.host(&assignment);
+        let storage_id = self.storage_ids.assign(&assignment);
         self.storage.open(storage_id);
         let metrics = PartitionMetrics::register(&assignment);
         let view = Arc::new(PartitionView::new(assignment, storage_id, Arc::clone(&self.tail_budget)));
@@ -177,8 +177,8 @@ impl HostedReplicas {
     pub fn append(&mut self, group: GroupId, entries: Vec<AppliedEntry>) -> Option<NodeEvent> {
         let replica = self.replicas.get_mut(&group)?;
         replica.view.append(&entries);
-        let queued = &replica.view.storage_waiting;
-        self.storage.append(self.storage_ids.of(group), entries, queued);
+        let queued = &replica.view.storage_queue_bytes;
+        self.storage.append(self.storage_ids.current(group), entries, queued);
         let bytes = queued.load(Ordering::Relaxed);
         (bytes > REPORTED_BACKLOG_BYTES).then(|| {
             replica.backlog_reported = true;
@@ -209,7 +209,7 @@ impl HostedReplicas {
     /// Replaces a replica's files with a received snapshot.
     pub fn install_snapshot(&self, group: GroupId, index: LogIndex, state: Bytes) {
         if let Some(replica) = self.replicas.get(&group) {
-            replica.view.forget();
+            replica.view.clear_tail_cache();
         }
         self.storage.install(self.storage_id(group), index, state);
     }
@@ -235,11 +235,11 @@ impl HostedReplicas {
         let group = self.group(storage_id)?;
         if let Some(replica) = self.replicas.get_mut(&group) {
             if replica.install_write.take_if(|write| *write <= id).is_some() {
-                self.storage.retire(storage_id);
+                self.storage.delete_old_generations(storage_id);
             }
             let durable = replica.checkpoint_writes.iter().take_while(|(write, _)| *write <= id).count();
             if let Some((_, index)) = replica.checkpoint_writes.drain(..durable).next_back() {
-                self.storage.covered(storage_id, index);
+                self.storage.checkpoint_durable(storage_id, index);
             }
         }
         Some(group)
@@ -265,7 +265,9 @@ impl HostedReplicas {
                 tracing::info!(%group, %index, "snapshot installed");
                 Some(NodeEvent::SnapshotInstalled { group, index, image, puts: puts(&checkpoint) })
             }
-            StorageNotice::Surveyed { group: id, held } => Some(NodeEvent::Surveyed { group: self.group(id)?, held }),
+            StorageNotice::Surveyed { group: id, usage: held } => {
+                Some(NodeEvent::SegmentsSurveyed { group: self.group(id)?, survey: held })
+            }
             StorageNotice::Backlog { group: id, bytes } => {
                 let group = self.group(id)?;
                 // The core acts on the last value that it heard, so keep reporting until the queue is short.
@@ -273,9 +275,11 @@ impl HostedReplicas {
                 let was_long = std::mem::replace(reported, bytes > REPORTED_BACKLOG_BYTES);
                 was_long.then_some(NodeEvent::StorageBacklog { group, bytes })
             }
-            StorageNotice::Damaged { group: id, reason } => Some(NodeEvent::Damaged { group: self.group(id)?, reason }),
+            StorageNotice::Damaged { group: id, reason } => {
+                Some(NodeEvent::StorageDamaged { group: self.group(id)?, reason })
+            }
             // The shell handles the first two. A failure bypasses the mailbox (`events::from_storage`).
-            StorageNotice::Full | StorageNotice::Removed { .. } | StorageNotice::Failed(_) => None,
+            StorageNotice::DiskFull | StorageNotice::Removed { .. } | StorageNotice::Failed(_) => None,
         }
     }
 
@@ -283,8 +287,8 @@ impl HostedReplicas {
     pub fn on_key_index(&self, notice: KeyNotice) -> Option<NodeEvent> {
         Some(match notice {
             KeyNotice::Indexed { group: id, block } => NodeEvent::KeysIndexed { group: self.group(id)?, block },
-            KeyNotice::Found { group: id, question, found } => {
-                NodeEvent::KeysFound { group: self.group(id)?, question, found }
+            KeyNotice::Found { group: id, lookup: question, found } => {
+                NodeEvent::KeysFound { group: self.group(id)?, lookup: question, found }
             }
         })
     }
@@ -298,7 +302,7 @@ impl HostedReplicas {
                 continue;
             }
             let Some(status) = core.partition(*group, now) else { continue };
-            let short = status.report.keys.short;
+            let short = status.report.keys.shortened;
             if !std::mem::replace(&mut replica.key_window_short, short) && short {
                 tracing::warn!(
                     %group, keys = status.keys, window = ?status.key_age,

@@ -59,11 +59,11 @@ impl PendingRequests {
             }
             CoreRequest::ReadLatest { group, reply } => {
                 self.reads.insert(ticket, reply);
-                NodeEvent::ReadLatest { ticket, group }
+                NodeEvent::ReadEndOffset { ticket, group }
             }
             CoreRequest::Outcome { group, key, reply } => {
                 self.keys.insert(ticket, reply);
-                NodeEvent::Outcome { ticket, group, asked: key }
+                NodeEvent::ReadKeyOutcome { ticket, group, key }
             }
             CoreRequest::DescribeProducer { group, producer, reply } => {
                 self.producers.insert(ticket, reply);
@@ -146,7 +146,7 @@ mod tests {
         let [(_, mut first), (ticket, mut second)] = [1, 2].map(|group| {
             let (reply, response) = oneshot::channel();
             let event = requests.register(CoreRequest::ReadLatest { group: GroupId(group), reply }, BootTime::ZERO);
-            let NodeEvent::ReadLatest { ticket, .. } = event else { panic!("a read") };
+            let NodeEvent::ReadEndOffset { ticket, .. } = event else { panic!("a read") };
             (ticket, response)
         });
         requests.answer_read(ticket, Ok((Offset(7), Term(1))));

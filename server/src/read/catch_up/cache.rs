@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 
 /// Eviction order, lowest first. Read-ahead counts down from zero, and used blocks count up.
-type Turn = i64;
+type Rank = i64;
 
 #[derive(Debug)]
-struct Held<V> {
+struct Entry<V> {
     value: V,
     bytes: u64,
-    turn: Turn,
+    rank: Rank,
 }
 
 #[derive(Debug)]
@@ -23,26 +23,34 @@ struct Slot<V> {
     readers: u32,
     /// How many of them claim it.
     claims: u32,
-    held: Option<Held<V>>,
+    entry: Option<Entry<V>>,
 }
 
 /// The cache.
 #[derive(Debug)]
-pub(super) struct Cache<K, V> {
+pub(super) struct BlockCache<K, V> {
     limit: u64,
     used: u64,
     evicted: u64,
     slots: HashMap<K, Slot<V>>,
     /// Unclaimed blocks first, then by rank.
-    turns: BTreeMap<(bool, Turn), K>,
-    newest: Turn,
-    farthest: Turn,
+    eviction_order: BTreeMap<(bool, Rank), K>,
+    newest: Rank,
+    farthest: Rank,
 }
 
-impl<K: Copy + Eq + Hash, V> Cache<K, V> {
+impl<K: Copy + Eq + Hash, V> BlockCache<K, V> {
     /// An empty cache of `limit` bytes.
     pub fn new(limit: u64) -> Self {
-        Self { limit, used: 0, evicted: 0, slots: HashMap::new(), turns: BTreeMap::new(), newest: 0, farthest: 0 }
+        Self {
+            limit,
+            used: 0,
+            evicted: 0,
+            slots: HashMap::new(),
+            eviction_order: BTreeMap::new(),
+            newest: 0,
+            farthest: 0,
+        }
     }
 
     /// Bytes held.
@@ -62,7 +70,7 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
 
     /// One more reader is interested in a block.
     pub fn watch(&mut self, key: K) {
-        self.slots.entry(key).or_insert(Slot { readers: 0, claims: 0, held: None }).readers += 1;
+        self.slots.entry(key).or_insert(Slot { readers: 0, claims: 0, entry: None }).readers += 1;
     }
 
     /// Marks a watched block as one that its reader would have to read again if it were evicted.
@@ -74,57 +82,57 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
         let Some(slot) = self.slots.get_mut(&key) else { return };
         let was = slot.claims > 0;
         slot.claims = change(slot.claims);
-        if let Some(held) = &slot.held {
-            self.turns.remove(&(was, held.turn));
-            self.turns.insert((slot.claims > 0, held.turn), key);
+        if let Some(held) = &slot.entry {
+            self.eviction_order.remove(&(was, held.rank));
+            self.eviction_order.insert((slot.claims > 0, held.rank), key);
         }
     }
 
     /// A reader has passed a block, or will never come to it.
-    pub fn pass(&mut self, key: K, claimed: bool) {
+    pub fn unwatch(&mut self, key: K, claimed: bool) {
         if claimed {
             self.count_claims(key, |claims| claims - 1);
         }
         let Some(slot) = self.slots.get_mut(&key) else { return };
         slot.readers -= 1;
         if slot.readers == 0 {
-            self.give_up(key);
+            self.remove(key);
             self.slots.remove(&key);
         }
     }
 
     /// Whether the block is cached.
-    pub fn holds(&self, key: K) -> bool {
-        self.slots.get(&key).is_some_and(|slot| slot.held.is_some())
+    pub fn contains(&self, key: K) -> bool {
+        self.slots.get(&key).is_some_and(|slot| slot.entry.is_some())
     }
 
     /// The block, if it is here.
     pub fn get(&mut self, key: K) -> Option<&V> {
         let slot = self.slots.get_mut(&key)?;
-        let (claimed, held) = (slot.claims > 0, slot.held.as_mut()?);
+        let (claimed, held) = (slot.claims > 0, slot.entry.as_mut()?);
         self.newest += 1;
-        self.turns.remove(&(claimed, held.turn));
-        held.turn = self.newest;
-        self.turns.insert((claimed, held.turn), key);
+        self.eviction_order.remove(&(claimed, held.rank));
+        held.rank = self.newest;
+        self.eviction_order.insert((claimed, held.rank), key);
         Some(&held.value)
     }
 
     /// Caches a block, unless no reader watches it any more. `ahead`: it was read ahead.
-    pub fn hold(&mut self, key: K, value: V, bytes: u64, ahead: bool) {
-        self.give_up(key);
+    pub fn insert(&mut self, key: K, value: V, bytes: u64, ahead: bool) {
+        self.remove(key);
         let Some(claimed) = self.slots.get(&key).map(|slot| slot.claims > 0) else { return };
         if bytes > self.limit || !(claimed || self.has_free(bytes)) {
             return;
         }
         while self.used + bytes > self.limit {
-            let Some((&(evicts, _), &first)) = self.turns.first_key_value() else { break };
+            let Some((&(evicts, _), &first)) = self.eviction_order.first_key_value() else { break };
             let before = self.used;
-            self.give_up(first);
+            self.remove(first);
             if evicts {
                 self.evicted += before - self.used;
             }
         }
-        let turn = if ahead {
+        let rank = if ahead {
             self.farthest -= 1;
             self.farthest
         } else {
@@ -132,16 +140,16 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
             self.newest
         };
         if let Some(slot) = self.slots.get_mut(&key) {
-            slot.held = Some(Held { value, bytes, turn });
-            self.turns.insert((claimed, turn), key);
+            slot.entry = Some(Entry { value, bytes, rank });
+            self.eviction_order.insert((claimed, rank), key);
             self.used += bytes;
         }
     }
 
-    fn give_up(&mut self, key: K) {
+    fn remove(&mut self, key: K) {
         let Some(slot) = self.slots.get_mut(&key) else { return };
-        if let Some(held) = slot.held.take() {
-            self.turns.remove(&(slot.claims > 0, held.turn));
+        if let Some(held) = slot.entry.take() {
+            self.eviction_order.remove(&(slot.claims > 0, held.rank));
             self.used -= held.bytes;
         }
     }
@@ -163,10 +171,10 @@ mod tests {
     /// as the
     /// slowest. Yields (reader, block).
     fn trace() -> impl Iterator<Item = (u64, u64)> {
-        (0..4_000_u64).flat_map(|turn| {
+        (0..4_000_u64).flat_map(|rank| {
             (0..READERS).filter_map(move |reader| {
                 let every = 1 + reader % 97;
-                (turn % every == 0).then_some((reader, turn / every / STEPS))
+                (rank % every == 0).then_some((reader, rank / every / STEPS))
             })
         })
     }
@@ -195,7 +203,7 @@ mod tests {
     #[test]
     fn a_thousand_readers_at_different_speeds_keep_their_blocks_where_plain_lru_loses_them() {
         assert!(READERS * BLOCK <= ServerConfig::default().catch_up_cache_bytes, "they fit without any setting");
-        let (mut cache, mut at) = (Cache::new(READERS * BLOCK), HashMap::new());
+        let (mut cache, mut at) = (BlockCache::new(READERS * BLOCK), HashMap::new());
         let mut plain = Plain { blocks: HashMap::new(), uses: BTreeMap::new(), clock: 0 };
         // Of each reader: its reads, those found here, those found there.
         let mut counts = vec![[0_u64; 3]; usize::try_from(READERS).unwrap()];
@@ -205,12 +213,12 @@ mod tests {
                 blocks += 1;
                 cache.watch(key);
                 cache.claim(key);
-                at.insert(key.0, key).into_iter().for_each(|passed| cache.pass(passed, true));
+                at.insert(key.0, key).into_iter().for_each(|passed| cache.unwatch(passed, true));
             }
             let hit = cache.get(key).is_some();
             if !hit {
                 loads += 1;
-                cache.hold(key, (), BLOCK, false);
+                cache.insert(key, (), BLOCK, false);
             }
             let count = &mut counts[usize::try_from(key.0).unwrap()];
             for (sum, one) in count.iter_mut().zip([true, hit, plain.read(key)]) {
@@ -230,47 +238,48 @@ mod tests {
 
     #[test]
     fn a_block_goes_with_its_last_reader_although_there_is_room() {
-        let mut cache = Cache::new(100);
+        let mut cache = BlockCache::new(100);
         cache.watch('a');
         cache.watch('a');
-        cache.hold('a', 1, 10, false);
-        cache.pass('a', false);
+        cache.insert('a', 1, 10, false);
+        cache.unwatch('a', false);
         assert_eq!(cache.get('a'), Some(&1));
-        cache.pass('a', false);
+        cache.unwatch('a', false);
         assert!(cache.get('a').is_none() && cache.used() == 0);
-        cache.hold('a', 1, 10, true);
-        assert!(!cache.holds('a'), "its reader went away while it was read");
+        cache.insert('a', 1, 10, true);
+        assert!(!cache.contains('a'), "its reader went away while it was read");
     }
 
     #[test]
     fn what_a_reader_left_on_the_way_of_another_goes_before_anything_that_is_claimed() {
-        let mut cache = Cache::new(30);
+        let mut cache = BlockCache::new(30);
         "abbccd".chars().for_each(|key| cache.watch(key));
         "abccd".chars().for_each(|key| cache.claim(key));
-        "abc".chars().for_each(|key| cache.hold(key, (), 10, key == 'a'));
-        "bc".chars().for_each(|key| cache.pass(key, true));
-        assert!(cache.holds('b'), "there is room");
-        cache.hold('d', (), 10, false);
-        cache.hold('b', (), 10, true);
-        assert_eq!("abcd".chars().filter(|key| cache.holds(*key)).collect::<String>(), "acd");
+        "abc".chars().for_each(|key| cache.insert(key, (), 10, key == 'a'));
+        "bc".chars().for_each(|key| cache.unwatch(key, true));
+        assert!(cache.contains('b'), "there is room");
+        cache.insert('d', (), 10, false);
+        cache.insert('b', (), 10, true);
+        assert_eq!("abcd".chars().filter(|key| cache.contains(*key)).collect::<String>(), "acd");
         assert_eq!(cache.evicted(), 0);
     }
 
     #[test]
     fn without_room_what_was_read_ahead_goes_first_from_its_far_end_then_the_least_recently_used() {
-        let mut cache = Cache::new(50);
+        let mut cache = BlockCache::new(50);
         "abcdef".chars().for_each(|key| cache.watch(key));
         "abcdef".chars().for_each(|key| cache.claim(key));
-        cache.hold('a', (), 10, false);
-        cache.hold('b', (), 10, false);
-        "cde".chars().for_each(|key| cache.hold(key, (), 10, true));
-        let held = |cache: &Cache<char, ()>| "abcdef".chars().filter(|key| cache.holds(*key)).collect::<String>();
-        cache.hold('f', (), 10, false);
+        cache.insert('a', (), 10, false);
+        cache.insert('b', (), 10, false);
+        "cde".chars().for_each(|key| cache.insert(key, (), 10, true));
+        let held =
+            |cache: &BlockCache<char, ()>| "abcdef".chars().filter(|key| cache.contains(*key)).collect::<String>();
+        cache.insert('f', (), 10, false);
         assert_eq!(held(&cache), "abcdf");
         cache.get('a');
-        cache.hold('e', (), 30, false);
+        cache.insert('e', (), 30, false);
         assert_eq!(held(&cache), "aef");
-        cache.hold('b', (), 60, false);
+        cache.insert('b', (), 60, false);
         assert_eq!((held(&cache).as_str(), cache.used()), ("aef", 50), "what never fits pushes nobody out");
         assert_eq!(cache.evicted(), 40);
     }

@@ -28,15 +28,15 @@ use quorate_proto::ids::{GroupId, Offset};
 use quorate_proto::time::BootTime;
 use tokio::sync::oneshot;
 
-pub use readers::{Found, Length};
+pub use readers::{BatchRead, ReadLimit};
 pub use throttle::{LatencySum, PublishLoad, ReadLimits, Throttle};
 
 use crate::storage::{StorageError, StorageHandle};
-use rate_limiter::{Budget, Turn};
-use threads::{Demand, Shared};
+use rate_limiter::{QueuePosition, RateLimiter};
+use threads::{ReadRequest, Shared};
 
 /// Blocks are rarely larger: one entry plus one index interval.
-const LONG_BLOCK: usize = 1 << 20;
+const LARGE_BLOCK_BYTES: usize = 1 << 20;
 
 /// Bounds of catch-up reads.
 #[derive(Clone, Debug)]
@@ -50,12 +50,12 @@ pub struct CatchUpSettings {
 }
 
 /// Reads records that have left the tail cache. Dropping it stops its threads.
-pub struct CatchUp {
+pub struct CatchUpReader {
     shared: Arc<Shared>,
     clock: Arc<dyn Clock>,
 }
 
-impl CatchUp {
+impl CatchUpReader {
     /// Starts the reader threads.
     ///
     /// # Errors
@@ -75,24 +75,29 @@ impl CatchUp {
     ///
     /// # Errors
     /// `Corrupt`, `BelowFirst`, or an I/O error.
-    pub async fn read(&self, group: GroupId, offset: Offset, max: Length) -> Result<Option<Found>, StorageError> {
-        let max = Length { room: max.room.min(self.shared.network.burst(self.clock.now())), ..max };
-        let mut found = self.shared.at_hand(group, offset, max);
+    pub async fn read(
+        &self,
+        group: GroupId,
+        offset: Offset,
+        max: ReadLimit,
+    ) -> Result<Option<BatchRead>, StorageError> {
+        let max = ReadLimit { reserved: max.reserved.min(self.shared.network.burst(self.clock.now())), ..max };
+        let mut found = self.shared.read_cached(group, offset, max);
         if found.is_none() {
-            found = self.demand(group, offset, max, false).await?;
+            found = self.read_on_thread(group, offset, max, false).await?;
         }
         let Some(found) = found else { return Ok(None) };
         let unsent = self.unsent(group, &found);
-        if self.turn(found.length as u64).await {
-            self.shared.counts.paced.increment(found.length as u64);
+        if self.wait_for_rate(found.length as u64).await {
+            self.shared.metrics.throttled.increment(found.length as u64);
         }
-        unsent.goes_on_at(found.next);
+        unsent.confirm(found.next);
         Ok(Some(found))
     }
 
     /// Guards the result of [`Self::read`] until it is certain to be sent.
-    pub fn unsent(&self, group: GroupId, found: &Found) -> Unsent<'_> {
-        Unsent { shared: &self.shared, group, next: Some(found.next) }
+    pub fn unsent(&self, group: GroupId, found: &BatchRead) -> UnsentRead<'_> {
+        UnsentRead { shared: &self.shared, group, next: Some(found.next) }
     }
 
     /// How many readers it knows of.
@@ -103,14 +108,14 @@ impl CatchUp {
 
     /// The bytes that [`Self::read`] is expected to return however small the reservation is: one block.
     #[must_use]
-    pub fn least(&self, group: GroupId, offset: Offset) -> usize {
-        self.shared.next_block(group, offset).and_then(|bytes| bytes.try_into().ok()).unwrap_or(LONG_BLOCK)
+    pub fn min_read_bytes(&self, group: GroupId, offset: Offset) -> usize {
+        self.shared.next_block(group, offset).and_then(|bytes| bytes.try_into().ok()).unwrap_or(LARGE_BLOCK_BYTES)
     }
 
     /// Waits for the network rate limit. Returns whether it had to wait.
-    async fn turn(&self, bytes: u64) -> bool {
-        let (mut place, mut waited) = (Place::new(&self.shared.network, self.clock.as_ref(), bytes), false);
-        while let Some(wait) = place.wait() {
+    async fn wait_for_rate(&self, bytes: u64) -> bool {
+        let (mut queued, mut waited) = (QueuedRequest::new(&self.shared.network, self.clock.as_ref(), bytes), false);
+        while let Some(wait) = queued.delay() {
             waited = true;
             tokio::time::sleep(wait).await;
         }
@@ -121,26 +126,26 @@ impl CatchUp {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub async fn look(&self, group: GroupId, offset: Offset) -> Result<Option<Found>, StorageError> {
-        self.demand(group, offset, 1.into(), true).await
+    pub async fn read_one(&self, group: GroupId, offset: Offset) -> Result<Option<BatchRead>, StorageError> {
+        self.read_on_thread(group, offset, 1.into(), true).await
     }
 
-    async fn demand(
+    async fn read_on_thread(
         &self,
         group: GroupId,
         offset: Offset,
-        max: Length,
-        once: bool,
-    ) -> Result<Option<Found>, StorageError> {
+        max: ReadLimit,
+        one_off: bool,
+    ) -> Result<Option<BatchRead>, StorageError> {
         let (reply, answer) = oneshot::channel();
-        self.shared.demand(Demand { group, offset, max, once, reply });
+        self.shared.submit(ReadRequest { group, offset, max, one_off, reply });
         answer.await.unwrap_or(Err(StorageError::Stopped))
     }
 
     /// Bytes returned to readers since the start.
     #[cfg(test)]
-    pub(crate) fn moved(&self) -> u64 {
-        self.shared.network.asked()
+    pub(crate) fn bytes_returned(&self) -> u64 {
+        self.shared.network.requested()
     }
 
     /// Changes the rate limit.
@@ -153,20 +158,20 @@ impl CatchUp {
 /// A response that may still be dropped or truncated. Its reader is then removed: a retry from an earlier offset counts
 /// as a new reader, so the old one's read-ahead would be wasted.
 #[must_use]
-pub struct Unsent<'a> {
+pub struct UnsentRead<'a> {
     shared: &'a Shared,
     group: GroupId,
     next: Option<Offset>,
 }
 
-impl Unsent<'_> {
+impl UnsentRead<'_> {
     /// Confirms that the response is sent, and that the client continues at `next`.
-    pub fn goes_on_at(mut self, next: Offset) {
+    pub fn confirm(mut self, next: Offset) {
         self.next.take_if(|read| *read == next);
     }
 }
 
-impl Drop for Unsent<'_> {
+impl Drop for UnsentRead<'_> {
     fn drop(&mut self) {
         if let Some(next) = self.next {
             self.shared.withdraw(self.group, next);
@@ -175,35 +180,35 @@ impl Drop for Unsent<'_> {
 }
 
 /// A position in a rate limiter's queue. Dropping it early cancels the request.
-struct Place<'a> {
-    budget: &'a Budget,
+struct QueuedRequest<'a> {
+    limiter: &'a RateLimiter,
     clock: &'a dyn Clock,
-    turn: Turn,
+    position: QueuePosition,
     bytes: u64,
-    had: bool,
+    granted: bool,
 }
 
-impl<'a> Place<'a> {
-    fn new(budget: &'a Budget, clock: &'a dyn Clock, bytes: u64) -> Self {
-        Self { budget, clock, turn: budget.ask(clock.now(), bytes), bytes, had: false }
+impl<'a> QueuedRequest<'a> {
+    fn new(limiter: &'a RateLimiter, clock: &'a dyn Clock, bytes: u64) -> Self {
+        Self { limiter, clock, position: limiter.request(clock.now(), bytes), bytes, granted: false }
     }
 
-    fn wait(&mut self) -> Option<Duration> {
-        let wait = self.budget.wait(self.clock.now(), self.turn);
-        self.had = wait.is_none();
+    fn delay(&mut self) -> Option<Duration> {
+        let wait = self.limiter.delay(self.clock.now(), self.position);
+        self.granted = wait.is_none();
         wait
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueuedRequest<'_> {
     fn drop(&mut self) {
-        if !self.had {
-            self.budget.give_up(self.clock.now(), self.bytes);
+        if !self.granted {
+            self.limiter.cancel(self.clock.now(), self.bytes);
         }
     }
 }
 
-impl Drop for CatchUp {
+impl Drop for CatchUpReader {
     fn drop(&mut self) {
         self.shared.stop();
     }

@@ -12,80 +12,80 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A position in the queue: the number of bytes that were requested earlier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Turn(u64);
+pub(super) struct QueuePosition(u64);
 
 #[derive(Debug, Default)]
-struct Line {
+struct State {
     rate: u64,
     /// Bytes requested since the start.
-    asked: u64,
+    requested: u64,
     /// Bytes that the rate has allowed since the start.
-    served: u64,
-    at: BootTime,
-    last_asked: BootTime,
+    granted: u64,
+    updated_at: BootTime,
+    last_request: BootTime,
 }
 
 /// A rate limiter that any thread may use.
 #[derive(Debug)]
-pub(super) struct Budget {
-    line: Mutex<Line>,
+pub(super) struct RateLimiter {
+    state: Mutex<State>,
 }
 
-impl Budget {
+impl RateLimiter {
     /// `rate` is in bytes per second.
     pub fn new(rate: u64) -> Self {
-        Self { line: Mutex::new(Line { rate, ..Line::default() }) }
+        Self { state: Mutex::new(State { rate, ..State::default() }) }
     }
 
     /// Locks the state and advances it to `now`.
-    fn line(&self, now: BootTime) -> MutexGuard<'_, Line> {
-        let mut line = self.line.lock().unwrap_or_else(PoisonError::into_inner);
-        let served = line.served.saturating_add(bytes_in(line.rate, now.since(line.at)));
-        line.served = served.min(line.asked.saturating_add(bytes_in(line.rate, BURST)));
-        line.at = line.at.max(now);
-        line
+    fn state(&self, now: BootTime) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let served = state.granted.saturating_add(bytes_in(state.rate, now.since(state.updated_at)));
+        state.granted = served.min(state.requested.saturating_add(bytes_in(state.rate, BURST)));
+        state.updated_at = state.updated_at.max(now);
+        state
     }
 
     /// Changes the rate, also for callers that are already waiting.
     pub fn set_rate(&self, now: BootTime, rate: u64) {
-        self.line(now).rate = rate;
+        self.state(now).rate = rate;
     }
 
     /// Queues a request for `bytes`.
-    pub fn ask(&self, now: BootTime, bytes: u64) -> Turn {
-        let mut line = self.line(now);
-        let turn = Turn(line.asked);
-        line.last_asked = now;
-        line.asked = line.asked.saturating_add(bytes);
-        turn
+    pub fn request(&self, now: BootTime, bytes: u64) -> QueuePosition {
+        let mut state = self.state(now);
+        let position = QueuePosition(state.requested);
+        state.last_request = now;
+        state.requested = state.requested.saturating_add(bytes);
+        position
     }
 
     /// How long to sleep before calling this again, or `None` if the request may proceed.
-    pub fn wait(&self, now: BootTime, turn: Turn) -> Option<Duration> {
-        let line = self.line(now);
-        let ahead = turn.0.checked_sub(line.served).filter(|ahead| *ahead > 0)?;
-        let nanos = u128::from(ahead) * 1_000_000_000 / u128::from(line.rate.max(1));
+    pub fn delay(&self, now: BootTime, position: QueuePosition) -> Option<Duration> {
+        let state = self.state(now);
+        let ahead = position.0.checked_sub(state.granted).filter(|ahead| *ahead > 0)?;
+        let nanos = u128::from(ahead) * 1_000_000_000 / u128::from(state.rate.max(1));
         Some(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX).max(1)).min(RECHECK_INTERVAL))
     }
 
     /// Cancels a queued request for `bytes`, so that later requests do not wait for it.
-    pub fn give_up(&self, now: BootTime, bytes: u64) {
-        let mut line = self.line(now);
-        line.served = line.served.saturating_add(bytes).min(line.asked);
+    pub fn cancel(&self, now: BootTime, bytes: u64) {
+        let mut state = self.state(now);
+        state.granted = state.granted.saturating_add(bytes).min(state.requested);
     }
 
     /// The size for the next response. It grows with the time since the last request, so that a consumer with a long
     /// round trip still gets most of the rate.
     pub fn burst(&self, now: BootTime) -> usize {
-        let line = self.line(now);
-        let duration = BURST.max(now.since(line.last_asked) / 4 * 3);
-        usize::try_from(bytes_in(line.rate, duration)).unwrap_or(usize::MAX)
+        let state = self.state(now);
+        let duration = BURST.max(now.since(state.last_request) / 4 * 3);
+        usize::try_from(bytes_in(state.rate, duration)).unwrap_or(usize::MAX)
     }
 
     /// Bytes requested since the start.
     #[cfg(test)]
-    pub fn asked(&self) -> u64 {
-        self.line.lock().unwrap_or_else(PoisonError::into_inner).asked
+    pub fn requested(&self) -> u64 {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).requested
     }
 }
 
@@ -97,8 +97,8 @@ fn bytes_in(rate: u64, duration: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    fn passed(budget: &Budget, mut now: BootTime, turn: Turn) -> BootTime {
-        while let Some(wait) = budget.wait(now, turn) {
+    fn passed(limiter: &RateLimiter, mut now: BootTime, position: QueuePosition) -> BootTime {
+        while let Some(wait) = limiter.delay(now, position) {
             now += wait;
         }
         now
@@ -106,28 +106,28 @@ mod tests {
 
     #[test]
     fn spending_never_passes_the_rate_by_more_than_what_was_saved() {
-        let budget = Budget::new(1_000_000);
+        let limiter = RateLimiter::new(1_000_000);
         let start = BootTime(5_000_000_000);
         let mut now = start;
         for _ in 0..1_000 {
-            let turn = budget.ask(now, 1_000);
-            now = passed(&budget, now, turn);
+            let position = limiter.request(now, 1_000);
+            now = passed(&limiter, now, position);
         }
         let took = now.since(start);
         assert!((Duration::from_millis(970)..=Duration::from_secs(1)).contains(&took), "{took:?}");
-        assert_eq!(budget.asked(), 1_000_000);
+        assert_eq!(limiter.requested(), 1_000_000);
     }
 
     #[test]
     fn a_reader_near_by_gets_short_answers_and_one_far_away_still_most_of_the_rate() {
         let read = |round_trip: Duration| {
-            let (budget, start) = (Budget::new(20_000_000), BootTime(5_000_000_000));
+            let (limiter, start) = (RateLimiter::new(20_000_000), BootTime(5_000_000_000));
             let (mut now, mut answer) = (start, 0);
             while now.since(start) < Duration::from_secs(5) {
-                answer = budget.burst(now).min(1 << 20) as u64;
-                now = passed(&budget, now, budget.ask(now, answer)) + round_trip;
+                answer = limiter.burst(now).min(1 << 20) as u64;
+                now = passed(&limiter, now, limiter.request(now, answer)) + round_trip;
             }
-            (answer, budget.asked() / 5)
+            (answer, limiter.requested() / 5)
         };
         assert_eq!(read(Duration::from_micros(100)).0, 80_000);
         assert!(read(Duration::from_millis(30)).1 >= 14_000_000);
@@ -135,28 +135,28 @@ mod tests {
 
     #[test]
     fn nobody_waits_for_the_bytes_of_one_who_has_gone() {
-        let budget = Budget::new(1_000);
+        let limiter = RateLimiter::new(1_000);
         let now = BootTime(1_000_000_000);
-        let first = budget.ask(now, 1_000);
-        assert_eq!(budget.wait(now, first), None);
-        budget.ask(now, 1_000_000);
-        let last = budget.ask(now, 1_000);
-        assert!(budget.wait(now + Duration::from_secs(2), last).is_some());
-        budget.give_up(now, 1_000_000);
-        assert_eq!(budget.wait(now + Duration::from_secs(1), last), None);
+        let first = limiter.request(now, 1_000);
+        assert_eq!(limiter.delay(now, first), None);
+        limiter.request(now, 1_000_000);
+        let last = limiter.request(now, 1_000);
+        assert!(limiter.delay(now + Duration::from_secs(2), last).is_some());
+        limiter.cancel(now, 1_000_000);
+        assert_eq!(limiter.delay(now + Duration::from_secs(1), last), None);
     }
 
     #[test]
     fn who_waits_goes_sooner_when_the_rate_rises_and_in_turn() {
-        let budget = Budget::new(1_000);
+        let limiter = RateLimiter::new(1_000);
         let now = BootTime(1_000_000_000);
-        let (first, second) = (budget.ask(now, 10_000), budget.ask(now, 10_000));
-        assert_eq!(budget.wait(now, first), None);
-        assert_eq!(budget.wait(now, second), Some(RECHECK_INTERVAL));
+        let (first, second) = (limiter.request(now, 10_000), limiter.request(now, 10_000));
+        assert_eq!(limiter.delay(now, first), None);
+        assert_eq!(limiter.delay(now, second), Some(RECHECK_INTERVAL));
         let later = now + Duration::from_secs(1);
-        assert!(budget.wait(later, second).is_some());
-        budget.set_rate(later, 10_000);
-        let went = passed(&budget, later, second);
+        assert!(limiter.delay(later, second).is_some());
+        limiter.set_rate(later, 10_000);
+        let went = passed(&limiter, later, second);
         assert!((Duration::from_millis(880)..=Duration::from_secs(1)).contains(&went.since(later)), "{went}");
     }
 }

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_consensus::node::effect::{AppliedEntry, StoredBatch};
 use quorate_host::clock::{ManualClock, SystemClock};
-use quorate_host::thread_io::fetched_bytes;
+use quorate_host::thread_io::disk_read_bytes;
 use quorate_proto::ids::{GroupId, LogIndex, Offset, Term};
 use quorate_proto::time::{BootTime, LogTime};
 
 use super::readers::{Need, Readers};
 use super::*;
-use crate::storage::{Buffers, SegmentView, Storage, StorageSettings};
+use crate::storage::{BufferPool, SegmentView, Storage, StorageSettings};
 
 const GROUP: GroupId = GroupId(9);
 const BATCH: usize = 100_000;
@@ -56,16 +56,16 @@ fn disk(records: u64, segment_bytes: u64) -> Disk {
     Disk { storage, partitions, _dir: dir }
 }
 
-fn catch_up(disk: &Disk, cache_bytes: u64) -> CatchUp {
+fn catch_up(disk: &Disk, cache_bytes: u64) -> CatchUpReader {
     let bounds = CatchUpSettings { threads: 2, cache_bytes, bytes_per_second: u64::MAX };
-    CatchUp::start(disk.storage.clone(), Arc::new(SystemClock), &bounds).unwrap()
+    CatchUpReader::start(disk.storage.clone(), Arc::new(SystemClock), &bounds).unwrap()
 }
 
 /// Reads to the end and checks every byte; yields the offset there.
-async fn follow(reads: &CatchUp, from: u64, max: usize) -> u64 {
+async fn read_to_end(reads: &CatchUpReader, from: u64, max: usize) -> u64 {
     let mut at = from;
     while let Some(found) = reads.read(GROUP, Offset(at), max.into()).await.unwrap() {
-        let bytes = found.pieces.concat();
+        let bytes = found.buffers.concat();
         assert!(bytes.len() == found.length && (found.length <= max || found.length == BATCH));
         for batch in bytes.chunks(BATCH) {
             assert!(batch.chunks(8).all(|word| word == at.to_le_bytes()), "record {at}");
@@ -82,7 +82,7 @@ async fn readers_at_any_place_with_answers_of_any_size_get_every_record_once_wit
     for cache_bytes in [0, 2 << 20, 64 << 20] {
         let reads = catch_up(&disk, cache_bytes);
         let readers = [(0, 1), (0, 250_000), (0, 1 << 20), (17, 1 << 20), (17, 1 << 20), (90, 3 << 20)];
-        let ends = futures::future::join_all(readers.map(|(from, max)| follow(&reads, from, max))).await;
+        let ends = futures::future::join_all(readers.map(|(from, max)| read_to_end(&reads, from, max))).await;
         assert_eq!(ends, [120; 6], "{cache_bytes} bytes of memory");
         assert!(reads.read(GROUP, Offset(120), 1.into()).await.unwrap().is_none());
     }
@@ -95,13 +95,13 @@ async fn every_block_counts_for_the_disk_rate_and_damage_in_the_page_cache_is_ne
     let reads = catch_up(&disk, 64 << 20);
     disk.storage.segment(GROUP, Offset(119)).unwrap();
     let files = segments(&disk.partitions);
-    forget(&files);
+    drop_page_cache(&files);
     for max in [1 << 20, 1, 250_000, 3 << 20] {
-        let before = reads.shared.disk.asked();
-        assert_eq!(follow(&reads, 0, max).await, 120);
-        assert!(reads.shared.disk.asked() - before >= 120 * BATCH as u64);
+        let before = reads.shared.disk.requested();
+        assert_eq!(read_to_end(&reads, 0, max).await, 120);
+        assert!(reads.shared.disk.requested() - before >= 120 * BATCH as u64);
         // Drop-behind has evicted what the reader fetched.
-        fetch(&files);
+        load_page_cache(&files);
     }
     let mut bytes = std::fs::read(&files[0]).unwrap();
     bytes[BATCH * 41 / 2] ^= 1;
@@ -117,7 +117,7 @@ async fn every_block_counts_for_the_disk_rate_and_damage_in_the_page_cache_is_ne
 }
 
 /// The system has nothing of these in memory afterwards, if it keeps them on a disk.
-fn forget(files: &[PathBuf]) {
+fn drop_page_cache(files: &[PathBuf]) {
     for file in files.iter().map(|path| std::fs::File::open(path).unwrap()) {
         file.sync_all().unwrap();
         rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
@@ -125,10 +125,10 @@ fn forget(files: &[PathBuf]) {
 }
 
 /// Has the system hold all of these in memory: how many bytes came from the disk.
-fn fetch(files: &[PathBuf]) -> u64 {
-    let before = fetched_bytes();
+fn load_page_cache(files: &[PathBuf]) -> u64 {
+    let before = disk_read_bytes();
     files.iter().for_each(|path| drop(std::fs::read(path).unwrap()));
-    fetched_bytes() - before
+    disk_read_bytes() - before
 }
 
 #[tokio::test]
@@ -136,12 +136,12 @@ async fn a_backlog_from_the_disk_does_not_stay_in_the_page_cache() {
     let disk = disk(400, 10 << 20);
     disk.storage.segment(GROUP, Offset(399)).unwrap();
     let files = segments(&disk.partitions);
-    forget(&files);
+    drop_page_cache(&files);
     // Nothing, where files have no disk.
-    let all = fetch(&files);
-    forget(&files);
-    assert_eq!(follow(&catch_up(&disk, 64 << 20), 0, 1 << 20).await, 400);
-    let gone = fetch(&files);
+    let all = load_page_cache(&files);
+    drop_page_cache(&files);
+    assert_eq!(read_to_end(&catch_up(&disk, 64 << 20), 0, 1 << 20).await, 400);
+    let gone = load_page_cache(&files);
     assert!(gone >= all / 4 * 3, "{gone} of {all} bytes have left the page cache");
 }
 
@@ -150,12 +150,12 @@ fn a_segment_is_shared_while_another_reader_stands_in_it() {
     let (disk, mut readers) = (disk(60, 3 << 20), Readers::new(0));
     let [one, other, far] = [5, 20, 50].map(|offset| {
         let segment = Arc::new(disk.storage.segment(GROUP, Offset(offset)).unwrap().unwrap());
-        let id = readers.enter(GROUP, BootTime(1));
-        readers.set_out(id, &segment, Offset(offset));
+        let id = readers.create(GROUP, BootTime(1));
+        readers.seek(id, &segment, Offset(offset));
         (id, segment.block(0).unwrap())
     });
     assert_eq!([one, other, far].map(|(id, block)| readers.is_shared(id, block)), [true, true, false]);
-    readers.gone(other.0);
+    readers.remove(other.0);
     assert!(!readers.is_shared(one.0, one.1));
 }
 
@@ -205,7 +205,7 @@ async fn a_partition_that_is_removed_while_it_is_read_has_a_typed_answer() {
 /// Does what the threads do, on this one. Yields the block read.
 fn load(readers: &mut Readers, need: Need, ahead: bool) -> Arc<crate::storage::Block> {
     let Need::Block(segment, id) = need else { panic!("{need:?}") };
-    let block = Arc::new(segment.read(id, &Buffers::default()).unwrap());
+    let block = Arc::new(segment.read(id, &BufferPool::default()).unwrap());
     readers.loaded(id, Some(&block), ahead);
     block
 }
@@ -213,7 +213,7 @@ fn load(readers: &mut Readers, need: Need, ahead: bool) -> Arc<crate::storage::B
 /// Everything that is to be read ahead for a reader now, in bytes.
 fn load_ahead(readers: &mut Readers, id: super::readers::ReaderId) -> u64 {
     let before = readers.cached_bytes();
-    while let Some((_, need)) = readers.need_ahead(id) {
+    while let Some((_, need)) = readers.next_read_ahead(id) {
         load(readers, need, true);
     }
     readers.cached_bytes() - before
@@ -228,32 +228,32 @@ fn read_ahead_begins_with_a_block_doubles_when_the_reader_waits_and_takes_free_s
     let mut windows = Vec::new();
     for _ in 0..7 {
         // A reader that is always a little faster: it comes when all that was read ahead is used up.
-        while let Some((found, _)) = readers.at_hand(GROUP, at, (1 << 20).into(), now) {
+        while let Some((found, _)) = readers.read_cached(GROUP, at, (1 << 20).into(), now) {
             at = found.next;
         }
-        let id = readers.come(GROUP, at, now);
+        let id = readers.resume_or_create(GROUP, at, now);
         assert!(readers.read(id, at, (1 << 20).into(), None).is_none());
         if at == Offset(0) {
             assert!(matches!(readers.need(id, at), Need::Segment(Offset(0))));
-            readers.set_out(id, &segment, at);
+            readers.seek(id, &segment, at);
         } else {
-            readers.missed(id);
+            readers.record_miss(id);
         }
         let need = readers.need(id, at);
         let block = load(&mut readers, need, false);
         at = readers.read(id, at, (1 << 20).into(), Some(block)).expect("it is here").next;
-        readers.stay(id, at, now);
+        readers.park(id, at, now);
         windows.push(load_ahead(&mut readers, id) / (MIB / 2));
     }
     assert_eq!(windows[..4], [0, 1, 2, 4], "in blocks: the first fetch may be the only one");
     assert!(windows[4..].iter().all(|blocks| *blocks <= 24), "three quarters of the memory: {windows:?}");
     assert!(readers.cached_bytes() <= 12 * MIB + MIB);
-    let slow = readers.come(GROUP, Offset(1), now);
-    readers.set_out(slow, &segment, Offset(1));
-    (0..9).for_each(|_| readers.missed(slow));
+    let slow = readers.resume_or_create(GROUP, Offset(1), now);
+    readers.seek(slow, &segment, Offset(1));
+    (0..9).for_each(|_| readers.record_miss(slow));
     assert!(load_ahead(&mut readers, slow) <= MIB, "no free space, nothing ahead");
-    readers.forget(BootTime(2));
-    readers.gone(slow);
+    readers.remove_idle(BootTime(2));
+    readers.remove(slow);
     assert_eq!((readers.count(), readers.cached_bytes()), (0, 0), "whoever is gone leaves nothing");
 }
 
@@ -262,12 +262,12 @@ fn a_reader_holds_32_mib_ahead_at_most_and_less_than_two_without_read_ahead() {
     let disk = disk(450, 64 << 20);
     let segment: Arc<SegmentView> = Arc::new(disk.storage.segment(GROUP, Offset(0)).unwrap().unwrap());
     let mut readers = Readers::new(256 * MIB);
-    let id = readers.come(GROUP, Offset(0), BootTime(1));
-    readers.set_out(id, &segment, Offset(0));
+    let id = readers.resume_or_create(GROUP, Offset(0), BootTime(1));
+    readers.seek(id, &segment, Offset(0));
     let need = readers.need(id, Offset(0));
     load(&mut readers, need, false);
     assert!(load_ahead(&mut readers, id) == 0 && (1..=2 * MIB).contains(&readers.cached_bytes()));
-    (0..20).for_each(|_| readers.missed(id));
+    (0..20).for_each(|_| readers.record_miss(id));
     let ahead = load_ahead(&mut readers, id);
     assert!(ahead.abs_diff(32 * MIB) <= BATCH as u64 * 2, "{ahead}: whole blocks");
 }
@@ -284,14 +284,14 @@ fn more_readers_than_blocks_fit_into_memory_evict_nothing_however_little_room_an
         disk.storage.append(GROUP, vec![entry], &Arc::default());
     }
     let segment = Arc::new(disk.storage.segment(GROUP, Offset(0)).unwrap().unwrap());
-    let evicted = |max: Length| {
+    let evicted = |max: ReadLimit| {
         let mut readers = Readers::new(3 * MIB);
-        let mut all: Vec<_> = (0..READERS).map(|n| (n, readers.enter(GROUP, BootTime(1)), Offset(n * EACH))).collect();
-        all.iter().for_each(|(_, id, at)| readers.set_out(*id, &segment, *at));
-        for turn in 0..EACH * 7 {
-            for (_, id, at) in all.iter_mut().filter(|(n, _, at)| turn % (1 + n % 7) == 0 && at.0 < (n + 1) * EACH) {
+        let mut all: Vec<_> = (0..READERS).map(|n| (n, readers.create(GROUP, BootTime(1)), Offset(n * EACH))).collect();
+        all.iter().for_each(|(_, id, at)| readers.seek(*id, &segment, *at));
+        for round in 0..EACH * 7 {
+            for (_, id, at) in all.iter_mut().filter(|(n, _, at)| round % (1 + n % 7) == 0 && at.0 < (n + 1) * EACH) {
                 let found = readers.read(*id, *at, max, None).or_else(|| {
-                    readers.missed(*id);
+                    readers.record_miss(*id);
                     let need = readers.need(*id, *at);
                     let block = load(&mut readers, need, false);
                     readers.read(*id, *at, max, Some(block))
@@ -303,7 +303,7 @@ fn more_readers_than_blocks_fit_into_memory_evict_nothing_however_little_room_an
         assert!(all.iter().all(|(n, _, at)| at.0 >= (n + 1) * EACH));
         readers.evicted_bytes()
     };
-    assert_eq!(evicted(Length { asked: 1 << 20, room: 64 << 10 }), 0);
+    assert_eq!(evicted(ReadLimit { requested: 1 << 20, reserved: 64 << 10 }), 0);
     assert_eq!(evicted(800_000.into()), 0);
     assert!(evicted(BATCH.into()) > 0, "who asks for less than a block needs memory for the rest of it");
 }
@@ -314,21 +314,21 @@ fn readers_that_overtake_each_other_evict_nothing() {
     const END: u64 = 300;
     let disk = disk(END, 64 << 20);
     let segment = Arc::new(disk.storage.segment(GROUP, Offset(0)).unwrap().unwrap());
-    let (mut readers, max) = (Readers::new(MIB), Length { asked: 1 << 20, room: 64 << 10 });
-    let mut all: Vec<_> = (0..40).map(|n| (n, readers.enter(GROUP, BootTime(1)), Offset(n * 5))).collect();
-    all.iter().for_each(|(_, id, at)| readers.set_out(*id, &segment, *at));
+    let (mut readers, max) = (Readers::new(MIB), ReadLimit { requested: 1 << 20, reserved: 64 << 10 });
+    let mut all: Vec<_> = (0..40).map(|n| (n, readers.create(GROUP, BootTime(1)), Offset(n * 5))).collect();
+    all.iter().for_each(|(_, id, at)| readers.seek(*id, &segment, *at));
     let mut fullest = 0;
-    for turn in 0..100 {
-        for (_, id, at) in all.iter_mut().filter(|(n, _, at)| turn % (1 + n % 13) == 0 && at.0 < END) {
+    for round in 0..100 {
+        for (_, id, at) in all.iter_mut().filter(|(n, _, at)| round % (1 + n % 13) == 0 && at.0 < END) {
             let found = readers.read(*id, *at, max, None).or_else(|| {
-                readers.missed(*id);
+                readers.record_miss(*id);
                 let need = readers.need(*id, *at);
                 let block = load(&mut readers, need, false);
                 readers.read(*id, *at, max, Some(block))
             });
             *at = found.expect("its block is at hand").next;
             fullest = fullest.max(readers.cached_bytes());
-            while let Some((_, need @ Need::Block(..))) = readers.need_ahead(*id) {
+            while let Some((_, need @ Need::Block(..))) = readers.next_read_ahead(*id) {
                 load(&mut readers, need, true);
             }
         }
@@ -341,16 +341,16 @@ fn readers_that_overtake_each_other_evict_nothing() {
 async fn an_answer_that_is_dropped_or_cut_short_leaves_no_reader_behind() {
     let disk = disk(20, 64 << 20);
     let bounds = CatchUpSettings { threads: 1, cache_bytes: 64 << 20, bytes_per_second: u64::MAX };
-    let reads = CatchUp::start(disk.storage.clone(), Arc::new(SystemClock), &bounds).unwrap();
+    let reads = CatchUpReader::start(disk.storage.clone(), Arc::new(SystemClock), &bounds).unwrap();
     for (goes_on, readers) in [(None, 0), (Some(Offset(0)), 0), (Some(Offset(1)), 1)] {
         let found = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
         let unsent = reads.unsent(GROUP, &found);
         match goes_on {
-            Some(next) => unsent.goes_on_at(next),
+            Some(next) => unsent.confirm(next),
             None => drop(unsent),
         }
         // The one thread has done what it was told before.
-        reads.look(GROUP, Offset(9)).await.unwrap();
+        reads.read_one(GROUP, Offset(9)).await.unwrap();
         assert_eq!(reads.readers(), readers, "{goes_on:?}");
     }
 }
@@ -360,10 +360,10 @@ async fn an_answer_waits_for_its_turn_in_the_budget() {
     let disk = disk(20, 64 << 20);
     let bounds = CatchUpSettings { threads: 1, cache_bytes: 64 << 20, bytes_per_second: u64::MAX };
     let clock = Arc::new(ManualClock::new(BootTime(1_000_000_000), LogTime(0)));
-    let reads = CatchUp::start(disk.storage.clone(), Arc::clone(&clock) as Arc<dyn Clock>, &bounds).unwrap();
+    let reads = CatchUpReader::start(disk.storage.clone(), Arc::clone(&clock) as Arc<dyn Clock>, &bounds).unwrap();
     reads.set_rate(clock.now(), BATCH as u64);
     let first = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
-    assert_eq!(reads.moved(), BATCH as u64);
+    assert_eq!(reads.bytes_returned(), BATCH as u64);
     let second = reads.read(GROUP, first.next, BATCH.into());
     tokio::pin!(second);
     // The clock stands still: its turn does not come.
@@ -379,6 +379,6 @@ async fn a_question_about_one_record_waits_behind_no_reader() {
     let disk = disk(20, 64 << 20);
     let reads = catch_up(&disk, 64 << 20);
     reads.set_rate(SystemClock.now(), 1);
-    reads.shared.disk.ask(SystemClock.now(), 1 << 40);
-    assert_eq!(reads.look(GROUP, Offset(9)).await.unwrap().unwrap().next, Offset(10));
+    reads.shared.disk.request(SystemClock.now(), 1 << 40);
+    assert_eq!(reads.read_one(GROUP, Offset(9)).await.unwrap().unwrap().next, Offset(10));
 }

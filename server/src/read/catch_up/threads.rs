@@ -10,38 +10,38 @@ use quorate_proto::ids::{GroupId, Offset};
 use quorate_proto::time::BootTime;
 use tokio::sync::oneshot;
 
-use super::rate_limiter::Budget;
-use super::readers::{Found, Length, Need, ReaderId, Readers};
+use super::rate_limiter::RateLimiter;
+use super::readers::{BatchRead, Need, ReadLimit, ReaderId, Readers};
 use super::CatchUpSettings;
-use crate::storage::{Block, BlockId, Buffers, SegmentView, StorageError, StorageHandle};
+use crate::storage::{Block, BlockId, BufferPool, SegmentView, StorageError, StorageHandle};
 
 /// A reader that is idle for this long is removed, with its cached blocks.
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Idle readers are looked for this often.
-const SWEEP: Duration = Duration::from_secs(10);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Under CPU contention, these threads get a tenth of a normal thread's share.
 const NICE: i32 = 10;
 
 /// A read that a fetch waits for. It is skipped if the caller has gone away.
-pub(super) struct Demand {
+pub(super) struct ReadRequest {
     pub group: GroupId,
     pub offset: Offset,
-    pub max: Length,
+    pub max: ReadLimit,
     /// The caller will not continue from there.
-    pub once: bool,
-    pub reply: oneshot::Sender<Result<Option<Found>, StorageError>>,
+    pub one_off: bool,
+    pub reply: oneshot::Sender<Result<Option<BatchRead>, StorageError>>,
 }
 
 enum Job {
-    Answer(Demand),
-    Ahead(ReaderId),
+    Read(ReadRequest),
+    ReadAhead(ReaderId),
     Withdraw(GroupId, Offset),
 }
 
 #[derive(Default)]
 struct Jobs {
-    demands: VecDeque<Demand>,
+    requests: VecDeque<ReadRequest>,
     /// Each reader once at most.
     ahead: VecDeque<ReaderId>,
     /// End offsets of responses that were not sent. They are handled first, so the list stays short.
@@ -51,12 +51,12 @@ struct Jobs {
 }
 
 /// Handles of the catch-up metrics.
-pub(super) struct Counts {
+pub(super) struct CatchUpMetrics {
     hits: Counter,
     misses: Counter,
-    ahead: Counter,
+    read_ahead: Counter,
     evicted: Counter,
-    pub paced: Counter,
+    pub throttled: Counter,
     cached: Gauge,
     readers: Gauge,
 }
@@ -68,21 +68,21 @@ pub(super) struct Shared {
     jobs: Mutex<Jobs>,
     work: Condvar,
     storage: StorageHandle,
-    buffers: Buffers,
+    buffers: BufferPool,
     clock: Arc<dyn Clock>,
-    pub disk: Budget,
-    pub network: Budget,
-    pub counts: Counts,
+    pub disk: RateLimiter,
+    pub network: RateLimiter,
+    pub metrics: CatchUpMetrics,
 }
 
 impl Shared {
     pub fn new(storage: StorageHandle, clock: Arc<dyn Clock>, settings: &CatchUpSettings) -> Self {
-        let counts = Counts {
+        let counts = CatchUpMetrics {
             hits: counter!("quorate_catch_up_hits_total"),
             misses: counter!("quorate_catch_up_misses_total"),
-            ahead: counter!("quorate_catch_up_ahead_bytes_total"),
+            read_ahead: counter!("quorate_catch_up_read_ahead_bytes_total"),
             evicted: counter!("quorate_catch_up_evicted_bytes_total"),
-            paced: counter!("quorate_catch_up_paced_bytes_total"),
+            throttled: counter!("quorate_catch_up_throttled_bytes_total"),
             cached: gauge!("quorate_catch_up_cache_bytes"),
             readers: gauge!("quorate_catch_up_readers"),
         };
@@ -92,11 +92,11 @@ impl Shared {
             jobs: Mutex::default(),
             work: Condvar::new(),
             storage,
-            buffers: Buffers::default(),
+            buffers: BufferPool::default(),
             clock,
-            disk: Budget::new(settings.bytes_per_second),
-            network: Budget::new(settings.bytes_per_second),
-            counts,
+            disk: RateLimiter::new(settings.bytes_per_second),
+            network: RateLimiter::new(settings.bytes_per_second),
+            metrics: counts,
         }
     }
 
@@ -109,9 +109,9 @@ impl Shared {
     }
 
     /// Reads from the cache. Runs on a client thread, so it never waits for the lock.
-    pub fn at_hand(&self, group: GroupId, offset: Offset, max: Length) -> Option<Found> {
-        let (found, ahead) = self.readers.try_lock().ok()?.at_hand(group, offset, max, self.clock.now())?;
-        self.counts.hits.increment(1);
+    pub fn read_cached(&self, group: GroupId, offset: Offset, max: ReadLimit) -> Option<BatchRead> {
+        let (found, ahead) = self.readers.try_lock().ok()?.read_cached(group, offset, max, self.clock.now())?;
+        self.metrics.hits.increment(1);
         self.read_ahead(ahead);
         Some(found)
     }
@@ -121,13 +121,13 @@ impl Shared {
         Some(self.readers.try_lock().ok()?.next_block(group, offset)?.length())
     }
 
-    pub fn demand(&self, demand: Demand) {
+    pub fn submit(&self, request: ReadRequest) {
         let mut jobs = self.jobs();
         // A one-off read is short, and a client waits for it to learn the outcome of a key.
-        if demand.once {
-            jobs.demands.push_front(demand);
+        if request.one_off {
+            jobs.requests.push_front(request);
         } else {
-            jobs.demands.push_back(demand);
+            jobs.requests.push_back(request);
         }
         drop(jobs);
         self.work.notify_one();
@@ -157,14 +157,14 @@ impl Shared {
         let _ = rustix::process::nice(NICE);
         while let Some(job) = self.next_job() {
             match job {
-                Job::Answer(demand) => {
-                    let found = self.answer(&demand);
+                Job::Read(request) => {
+                    let found = self.serve(&request);
                     // The caller may have given up.
-                    if let (Err(Ok(Some(found))), false) = (demand.reply.send(found), demand.once) {
-                        self.withdraw(demand.group, found.next);
+                    if let (Err(Ok(Some(found))), false) = (request.reply.send(found), request.one_off) {
+                        self.withdraw(request.group, found.next);
                     }
                 }
-                Job::Ahead(reader) => self.load_ahead(reader),
+                Job::ReadAhead(reader) => self.load_ahead(reader),
                 Job::Withdraw(group, next) => self.readers().withdraw(group, next),
             }
         }
@@ -180,7 +180,7 @@ impl Shared {
             // Also while there is always work: readers come and go.
             let now = self.clock.now();
             if now >= jobs.sweep_at {
-                jobs.sweep_at = now + SWEEP;
+                jobs.sweep_at = now + SWEEP_INTERVAL;
                 drop(jobs);
                 self.sweep();
                 jobs = self.jobs();
@@ -189,87 +189,87 @@ impl Shared {
             if let Some((group, next)) = jobs.withdrawn.pop() {
                 return Some(Job::Withdraw(group, next));
             }
-            while let Some(demand) = jobs.demands.pop_front() {
-                if !demand.reply.is_closed() {
-                    return Some(Job::Answer(demand));
+            while let Some(request) = jobs.requests.pop_front() {
+                if !request.reply.is_closed() {
+                    return Some(Job::Read(request));
                 }
             }
             if let Some(reader) = jobs.ahead.pop_front() {
-                return Some(Job::Ahead(reader));
+                return Some(Job::ReadAhead(reader));
             }
-            jobs = self.work.wait_timeout(jobs, SWEEP).unwrap_or_else(PoisonError::into_inner).0;
+            jobs = self.work.wait_timeout(jobs, SWEEP_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 
     fn sweep(&self) {
         let mut readers = self.readers();
-        readers.forget(self.clock.now() - IDLE);
-        self.counts.cached.set(readers.cached_bytes() as f64);
-        self.counts.readers.set(readers.count() as f64);
+        readers.remove_idle(self.clock.now() - IDLE_TIMEOUT);
+        self.metrics.cached.set(readers.cached_bytes() as f64);
+        self.metrics.readers.set(readers.count() as f64);
         if readers.count() == 0 {
             self.buffers.clear();
         }
     }
 
-    fn answer(&self, demand: &Demand) -> Result<Option<Found>, StorageError> {
-        let (group, now) = (demand.group, self.clock.now());
-        let id = match demand.once {
-            true => self.readers().enter(group, now),
-            false => self.readers().come(group, demand.offset, now),
+    fn serve(&self, request: &ReadRequest) -> Result<Option<BatchRead>, StorageError> {
+        let (group, now) = (request.group, self.clock.now());
+        let id = match request.one_off {
+            true => self.readers().create(group, now),
+            false => self.readers().resume_or_create(group, request.offset, now),
         };
-        let found = self.find(id, demand);
+        let found = self.find(id, request);
         let mut readers = self.readers();
-        let (Ok(Some(stopped)), false) = (&found, demand.once) else {
-            readers.gone(id);
+        let (Ok(Some(stopped)), false) = (&found, request.one_off) else {
+            readers.remove(id);
             return found;
         };
-        self.leave(readers, id, stopped.next);
+        self.park(readers, id, stopped.next);
         found
     }
 
     /// The reader will be back for `next`.
-    fn leave(&self, mut readers: MutexGuard<'_, Readers>, id: ReaderId, next: Offset) {
-        let hungry = readers.stay(id, next, self.clock.now());
-        self.counts.evicted.absolute(readers.evicted_bytes());
-        self.counts.cached.set(readers.cached_bytes() as f64);
-        self.counts.readers.set(readers.count() as f64);
+    fn park(&self, mut readers: MutexGuard<'_, Readers>, id: ReaderId, next: Offset) {
+        let wants_read_ahead = readers.park(id, next, self.clock.now());
+        self.metrics.evicted.absolute(readers.evicted_bytes());
+        self.metrics.cached.set(readers.cached_bytes() as f64);
+        self.metrics.readers.set(readers.count() as f64);
         drop(readers);
-        self.read_ahead(hungry.then_some(id));
+        self.read_ahead(wants_read_ahead.then_some(id));
     }
 
     /// Reads what the demand needs, and answers it from that.
-    fn find(&self, id: ReaderId, demand: &Demand) -> Result<Option<Found>, StorageError> {
-        let (mut at_hand, mut waited) = (None, false);
+    fn find(&self, id: ReaderId, request: &ReadRequest) -> Result<Option<BatchRead>, StorageError> {
+        let (mut loaded_block, mut waited) = (None, false);
         let mut readers = self.readers();
         loop {
-            if let Some(found) = readers.read(id, demand.offset, demand.max, at_hand.take()) {
+            if let Some(found) = readers.read(id, request.offset, request.max, loaded_block.take()) {
                 if !waited {
-                    self.counts.hits.increment(1);
+                    self.metrics.hits.increment(1);
                 }
                 return Ok(Some(found));
             }
-            let need = readers.need(id, demand.offset);
+            let need = readers.need(id, request.offset);
             if !std::mem::replace(&mut waited, true) {
-                self.counts.misses.increment(1);
+                self.metrics.misses.increment(1);
                 // A reader that the page cache keeps up with waits at the beginning of each segment, and needs no
                 // read-ahead.
                 if !matches!(need, Need::Segment(_)) {
-                    readers.missed(id);
+                    readers.record_miss(id);
                 }
             }
             match need {
-                Need::Patience => readers = self.loaded.wait(readers).unwrap_or_else(PoisonError::into_inner),
+                Need::InFlight => readers = self.loaded.wait(readers).unwrap_or_else(PoisonError::into_inner),
                 Need::Segment(offset) => {
                     drop(readers);
-                    let Some(segment) = self.storage.segment(demand.group, offset)? else { return Ok(None) };
+                    let Some(segment) = self.storage.segment(request.group, offset)? else { return Ok(None) };
                     readers = self.readers();
-                    readers.set_out(id, &Arc::new(segment), offset);
+                    readers.seek(id, &Arc::new(segment), offset);
                 }
                 Need::Block(segment, block) => {
                     drop(readers);
-                    self.pay(block, demand.once);
-                    at_hand = self.load(demand.group, &segment, block, false)?;
-                    self.passed(id, &segment, block);
+                    self.wait_for_disk_rate(block, request.one_off);
+                    loaded_block = self.load(request.group, &segment, block, false)?;
+                    self.drop_behind(id, &segment, block);
                     readers = self.readers();
                 }
             }
@@ -277,9 +277,9 @@ impl Shared {
     }
 
     /// Waits for the disk rate limit. An `urgent` read is charged but does not wait.
-    fn pay(&self, block: BlockId, urgent: bool) {
-        let turn = self.disk.ask(self.clock.now(), block.length());
-        while let Some(wait) = self.disk.wait(self.clock.now(), turn).filter(|_| !urgent) {
+    fn wait_for_disk_rate(&self, block: BlockId, urgent: bool) {
+        let position = self.disk.request(self.clock.now(), block.length());
+        while let Some(wait) = self.disk.delay(self.clock.now(), position).filter(|_| !urgent) {
             std::thread::sleep(wait);
         }
     }
@@ -294,12 +294,12 @@ impl Shared {
     ) -> Result<Option<Arc<Block>>, StorageError> {
         let block = segment.read(id, &self.buffers).map(Arc::new);
         if let Err(error) = &block {
-            self.look_into(group, segment, error);
+            self.report_damage(group, segment, error);
         }
-        let good = segment.valid();
-        self.readers().loaded(id, block.as_ref().ok().filter(|_| good), ahead);
+        let valid = segment.valid();
+        self.readers().loaded(id, block.as_ref().ok().filter(|_| valid), ahead);
         self.loaded.notify_all();
-        if good {
+        if valid {
             block.map(Some)
         } else {
             Ok(None)
@@ -307,40 +307,40 @@ impl Shared {
     }
 
     /// Drops what was read from the page cache, unless another reader is in the same segment.
-    fn passed(&self, reader: ReaderId, segment: &SegmentView, block: BlockId) {
-        segment.passed(block, || self.readers().is_shared(reader, block));
+    fn drop_behind(&self, reader: ReaderId, segment: &SegmentView, block: BlockId) {
+        segment.drop_behind(block, || self.readers().is_shared(reader, block));
     }
 
     /// Reports damage (protocol B6), unless the segment was being deleted. Each round trip to the storage thread is a
     /// barrier: no client sees the error while cached blocks of the damaged files are still served.
-    fn look_into(&self, group: GroupId, segment: &SegmentView, error: &StorageError) {
+    fn report_damage(&self, group: GroupId, segment: &SegmentView, error: &StorageError) {
         let _ = self.storage.segment(group, segment.end);
         if segment.valid() && (matches!(error, StorageError::Corrupt { .. }) || error.is_missing()) {
-            self.storage.damaged(group, error.to_string());
+            self.storage.report_damage(group, error.to_string());
             let _ = self.storage.segment(group, segment.end);
         }
     }
 
     /// Reads one block ahead, and queues the reader again.
     fn load_ahead(&self, id: ReaderId) {
-        let Some((group, need)) = self.readers().need_ahead(id) else { return };
-        let on = match need {
+        let Some((group, need)) = self.readers().next_read_ahead(id) else { return };
+        let more = match need {
             Need::Block(segment, block) => {
-                self.counts.ahead.increment(block.length());
-                self.pay(block, false);
+                self.metrics.read_ahead.increment(block.length());
+                self.wait_for_disk_rate(block, false);
                 // A fetch that reaches an unreadable block gets the error itself.
-                self.load(group, &segment, block, true).inspect(|_| self.passed(id, &segment, block)).is_ok()
+                self.load(group, &segment, block, true).inspect(|_| self.drop_behind(id, &segment, block)).is_ok()
             }
             Need::Segment(offset) => match self.storage.segment(group, offset) {
-                Ok(Some(segment)) => self.readers().goes_on(id, Arc::new(segment)),
+                Ok(Some(segment)) => self.readers().set_next_segment(id, Arc::new(segment)),
                 _ => false,
             },
-            Need::Patience => false,
+            Need::InFlight => false,
         };
-        if on {
+        if more {
             self.read_ahead(Some(id));
         } else {
-            self.readers().rest(id);
+            self.readers().stop_read_ahead(id);
         }
     }
 }

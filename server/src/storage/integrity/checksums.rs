@@ -6,48 +6,48 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_host::space::too_many_files;
+use quorate_host::space::is_out_of_descriptors;
 use quorate_proto::file_header::FileKind;
 use rustix::fs::{fadvise, Advice};
 
 use crate::storage::error::StorageError;
 use crate::storage::file;
 use crate::storage::keys::runs;
-use crate::storage::segment::frame::{self, HEADER};
+use crate::storage::segment::frame::{self, HEADER_LEN};
 
 /// A pause is slept in pieces of this length at most, so that the pace is even.
-const PIECE: u64 = 1 << 20;
+const SLEEP_EVERY_BYTES: u64 = 1 << 20;
 
 /// Limits a reading thread's rate by sleeping.
-pub(crate) struct Pace {
+pub(crate) struct ReadPacer {
     bytes_per_second: u64,
-    owed: u64,
+    unslept_bytes: u64,
 }
 
-impl Pace {
+impl ReadPacer {
     pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second: bytes_per_second.max(1), owed: 0 }
+        Self { bytes_per_second: bytes_per_second.max(1), unslept_bytes: 0 }
     }
 
     /// So much was read by the scrub.
-    pub(crate) fn scrub(&mut self, bytes: u64) {
+    pub(crate) fn on_scrubbed(&mut self, bytes: u64) {
         metrics::counter!("quorate_scrub_bytes_total").increment(bytes);
-        self.spend(bytes);
+        self.on_read(bytes);
     }
 
     /// So much was read.
-    pub(crate) fn spend(&mut self, bytes: u64) {
-        self.owed += bytes;
-        if self.owed >= PIECE.min(self.bytes_per_second) {
-            let nanos = u128::from(self.owed) * 1_000_000_000 / u128::from(self.bytes_per_second);
+    pub(crate) fn on_read(&mut self, bytes: u64) {
+        self.unslept_bytes += bytes;
+        if self.unslept_bytes >= SLEEP_EVERY_BYTES.min(self.bytes_per_second) {
+            let nanos = u128::from(self.unslept_bytes) * 1_000_000_000 / u128::from(self.bytes_per_second);
             std::thread::sleep(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)));
-            self.owed = 0;
+            self.unslept_bytes = 0;
         }
     }
 }
 
 /// Evicts the file from the page cache, so that the next read tests the disk. Best effort.
-pub(crate) fn forget(path: &Path) {
+pub(crate) fn drop_page_cache(path: &Path) {
     if let Ok(opened) = file::open_shared(path) {
         let _ = fadvise(&opened, 0, None, Advice::DontNeed);
     }
@@ -57,46 +57,48 @@ pub(crate) fn forget(path: &Path) {
 ///
 /// # Errors
 /// [`StorageError::Corrupt`] names the place.
-pub(crate) fn verify(path: &Path, length: u64, spend: &mut dyn FnMut(u64)) -> Result<(), StorageError> {
+pub(crate) fn verify(path: &Path, length: u64, on_read: &mut dyn FnMut(u64)) -> Result<(), StorageError> {
     let opened = match file::open_shared(path) {
         Ok(opened) => opened,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         // The next pass looks at it.
-        Err(error) if too_many_files(&error) => return Ok(()),
+        Err(error) if is_out_of_descriptors(&error) => return Ok(()),
         Err(error) => return Err(StorageError::unreadable(path, 0)(error)),
     };
     if path.extension().is_some_and(|ext| ext == "keys") {
         file::check_header(&opened, path, FileKind::KeyRun)?;
-        return verify_run(&opened, path, length, spend);
+        return verify_run(&opened, path, length, on_read);
     }
     file::check_header(&opened, path, FileKind::Segment)?;
-    verify_segment(&opened, path, length, spend)
+    verify_segment(&opened, path, length, on_read)
 }
 
-fn verify_segment(opened: &File, path: &Path, length: u64, spend: &mut dyn FnMut(u64)) -> Result<(), StorageError> {
+fn verify_segment(opened: &File, path: &Path, length: u64, on_read: &mut dyn FnMut(u64)) -> Result<(), StorageError> {
     let mut position = file::HEADER_LEN as u64;
-    let (mut head, mut body) = ([0; HEADER], Vec::new());
+    let (mut head, mut body) = ([0; HEADER_LEN], Vec::new());
     while position < length {
         let corrupt = |what| StorageError::corrupt(path, position, what);
         opened.read_exact_at(&mut head, position).map_err(StorageError::unreadable(path, position))?;
         let header = frame::decode_header(&head).map_err(corrupt)?;
-        let next = position + HEADER as u64 + u64::from(header.body);
+        let next = position + HEADER_LEN as u64 + u64::from(header.body);
         if next > length {
             return Err(corrupt("an entry runs past the end"));
         }
         body.resize(header.body as usize, 0);
-        opened.read_exact_at(&mut body, position + HEADER as u64).map_err(StorageError::unreadable(path, position))?;
+        opened
+            .read_exact_at(&mut body, position + HEADER_LEN as u64)
+            .map_err(StorageError::unreadable(path, position))?;
         frame::decode_table(&header, &body).map_err(corrupt)?;
-        spend(next - position);
+        on_read(next - position);
         position = next;
     }
     Ok(())
 }
 
-fn verify_run(opened: &File, path: &Path, length: u64, spend: &mut dyn FnMut(u64)) -> Result<(), StorageError> {
+fn verify_run(opened: &File, path: &Path, length: u64, on_read: &mut dyn FnMut(u64)) -> Result<(), StorageError> {
     // Closed at 8 MiB: read whole.
     let mut bytes = vec![0; usize::try_from(length).unwrap_or(usize::MAX).saturating_sub(file::HEADER_LEN)];
     opened.read_exact_at(&mut bytes, file::HEADER_LEN as u64).map_err(StorageError::unreadable(path, 0))?;
-    spend(length);
+    on_read(length);
     runs::frames(path, bytes.into(), &mut Vec::new())
 }

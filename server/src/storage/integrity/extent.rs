@@ -29,17 +29,18 @@ pub fn groups(partitions: &Path) -> Result<Vec<GroupId>, StorageError> {
 ///
 /// # Errors
 /// An I/O error.
-pub fn reach(
+pub fn newest_index(
     partitions: &Path,
     group: GroupId,
     checkpoint: Option<&Checkpoint>,
 ) -> Result<Option<LogIndex>, StorageError> {
     let dir = generation_dir(&group_dir(partitions, group), checkpoint.map_or(0, |c| c.generation));
-    let known = checkpoint.map_or(&[][..], |c| &c.segments);
-    let known: BTreeMap<String, u64> = known.iter().map(|file| (Segment::name(Offset(file.id)), file.length)).collect();
+    let flushed_lengths = checkpoint.map_or(&[][..], |c| &c.segments);
+    let flushed_lengths: BTreeMap<String, u64> =
+        flushed_lengths.iter().map(|file| (Segment::name(Offset(file.id)), file.length)).collect();
     let mut newest = LogIndex::ZERO;
     for path in segments(&dir)? {
-        let flushed = path.file_name().and_then(|name| known.get(name.to_str()?));
+        let flushed = path.file_name().and_then(|name| flushed_lengths.get(name.to_str()?));
         let from = flushed.copied().unwrap_or(FIRST_ENTRY);
         let Some(last) = last_entry(&path, from).map_err(StorageError::io("cannot open", &path))? else {
             return Ok(None);
@@ -69,7 +70,7 @@ fn segments(dir: &Path) -> Result<impl Iterator<Item = PathBuf>, StorageError> {
 }
 
 fn begins_with_an_entry(segment: &Path) -> std::io::Result<bool> {
-    let mut head = [0; frame::HEADER];
+    let mut head = [0; frame::HEADER_LEN];
     match File::open(segment)?.read_exact_at(&mut head, FIRST_ENTRY) {
         Ok(()) => Ok(frame::decode_header(&head).is_ok()),
         // Something stands where nobody can read it: a replica that had entries must not pass for a new one.
@@ -80,7 +81,7 @@ fn begins_with_an_entry(segment: &Path) -> std::io::Result<bool> {
 fn last_entry(segment: &Path, from: u64) -> std::io::Result<Option<LogIndex>> {
     let file = File::open(segment)?;
     let (mut position, mut newest) = (from, LogIndex::ZERO);
-    let mut head = [0; frame::HEADER];
+    let mut head = [0; frame::HEADER_LEN];
     loop {
         match file.read_exact_at(&mut head, position) {
             Ok(()) => {}
@@ -89,7 +90,7 @@ fn last_entry(segment: &Path, from: u64) -> std::io::Result<Option<LogIndex>> {
         }
         let Ok(header) = frame::decode_header(&head) else { return Ok(Some(newest)) };
         newest = newest.max(LogIndex(header.index));
-        position += frame::HEADER as u64 + u64::from(header.body);
+        position += frame::HEADER_LEN as u64 + u64::from(header.body);
     }
 }
 

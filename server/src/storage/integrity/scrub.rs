@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 
-use quorate_host::space::too_many_files;
-use quorate_host::wal::{log_files, read_back, LogDamage};
+use quorate_host::space::is_out_of_descriptors;
+use quorate_host::wal::{log_files, verify_file, LogDamage};
 use quorate_proto::ids::GroupId;
 
-use super::checksums::{forget, verify, Pace};
-use super::verify::Stored;
+use super::checksums::{drop_page_cache, verify, ReadPacer};
+use super::verify::FlushedFiles;
 use crate::storage::handle::StorageHandle;
 use crate::storage::paths::group_dir;
 use crate::storage::snapshot::parts::SnapshotFile;
@@ -25,7 +25,7 @@ use crate::storage::snapshot::parts::SnapshotFile;
 /// Name of the file that says that a group's files are damaged; it stays until they are replaced.
 const MARKER: &str = "DAMAGED";
 /// A node that is restarted every day is scrubbed all the same.
-const FIRST: Duration = Duration::from_secs(600);
+const FIRST_PASS_DELAY: Duration = Duration::from_secs(600);
 
 /// How the scrub goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,11 +35,11 @@ pub struct ScrubSettings {
     /// Bytes read in a second at most; 0 = no scrub.
     pub bytes_per_second: u64,
     /// Pause between the end of a pass and the next.
-    pub every: Duration,
+    pub interval: Duration,
 }
 
 /// The most requests that may be queued. A dropped one is repeated when the next snapshot is refused.
-const ASKED: usize = 64;
+const MAX_REQUESTS: usize = 64;
 
 /// Requests a scrub of one group ahead of schedule.
 #[derive(Clone, Debug)]
@@ -50,12 +50,12 @@ type Request = (GroupId, Option<Vec<SnapshotFile>>);
 
 impl Scrubber {
     /// Scrubs the group's checkpointed files as soon as possible.
-    pub fn look_at(&self, group: GroupId) {
+    pub fn request(&self, group: GroupId) {
         let _ = self.0.try_send((group, None));
     }
 
     /// The same for everything that is flushed, which may be more than the last checkpoint covers.
-    pub fn look_at_flushed(&self, group: GroupId, flushed: &Stored) {
+    pub fn request_flushed(&self, group: GroupId, flushed: &FlushedFiles) {
         let _ = self.0.try_send((group, Some(flushed.files())));
     }
 }
@@ -69,44 +69,44 @@ pub fn start(
     settings: ScrubSettings,
     log_damaged: impl FnOnce(String) + Send + 'static,
 ) -> io::Result<Scrubber> {
-    let (asks, asked) = mpsc::sync_channel(ASKED);
+    let (requests, inbox) = mpsc::sync_channel(MAX_REQUESTS);
     if settings.bytes_per_second == 0 {
-        return Ok(Scrubber(asks));
+        return Ok(Scrubber(requests));
     }
     let run = move || {
-        let mut pace = Pace::new(settings.bytes_per_second);
-        let mut pause = settings.every.min(FIRST);
+        let mut pacer = ReadPacer::new(settings.bytes_per_second);
+        let mut pause = settings.interval.min(FIRST_PASS_DELAY);
         let mut log_damaged = Some(log_damaged);
         loop {
-            let next = Instant::now() + std::mem::replace(&mut pause, settings.every);
-            while let Some(request) = asked_until(&asked, next) {
-                if !serve(&storage, request, &mut pace) {
+            let next = Instant::now() + std::mem::replace(&mut pause, settings.interval);
+            while let Some(request) = next_request(&inbox, next) {
+                if !serve(&storage, request, &mut pacer) {
                     return;
                 }
             }
             // A pass over terabytes takes days, so requests are served between two files.
-            let urgent = |pace: &mut Pace| {
-                while let Ok(request) = asked.try_recv() {
-                    serve(&storage, request, pace);
+            let urgent = |pacer: &mut ReadPacer| {
+                while let Ok(request) = inbox.try_recv() {
+                    serve(&storage, request, pacer);
                 }
             };
-            if !pass(&storage, None, &mut pace, &urgent) {
+            if !pass(&storage, None, &mut pacer, &urgent) {
                 return;
             }
-            if let Some(damage) = scrub_log(&settings.wal, &mut pace) {
-                if let Some(tell) = log_damaged.take() {
-                    tell(damage.to_string());
+            if let Some(damage) = scrub_log(&settings.wal, &mut pacer) {
+                if let Some(report) = log_damaged.take() {
+                    report(damage.to_string());
                 }
             }
             metrics::counter!("quorate_scrub_passes_total").increment(1);
         }
     };
-    std::thread::Builder::new().name("scrub".to_owned()).spawn(run).map(|_| Scrubber(asks))
+    std::thread::Builder::new().name("scrub".to_owned()).spawn(run).map(|_| Scrubber(requests))
 }
 
 /// The next group that somebody asks for; `None` when it is time for a pass.
-fn asked_until(asked: &Receiver<Request>, next: Instant) -> Option<Request> {
-    match asked.recv_timeout(next.saturating_duration_since(Instant::now())) {
+fn next_request(inbox: &Receiver<Request>, next: Instant) -> Option<Request> {
+    match inbox.recv_timeout(next.saturating_duration_since(Instant::now())) {
         Ok(request) => Some(request),
         Err(RecvTimeoutError::Timeout) => None,
         Err(RecvTimeoutError::Disconnected) => {
@@ -117,56 +117,61 @@ fn asked_until(asked: &Receiver<Request>, next: Instant) -> Option<Request> {
 }
 
 /// False once the storage has stopped.
-fn serve(storage: &StorageHandle, (group, files): Request, pace: &mut Pace) -> bool {
-    let Some(files) = files else { return pass(storage, Some(group), pace, &|_| {}) };
-    files.iter().for_each(|file| scrub(storage, group, file, pace));
+fn serve(storage: &StorageHandle, (group, files): Request, pacer: &mut ReadPacer) -> bool {
+    let Some(files) = files else { return pass(storage, Some(group), pacer, &|_| {}) };
+    files.iter().for_each(|file| scrub(storage, group, file, pacer));
     true
 }
 
 /// Reads back the files of all groups, or of one; `between` is called from one file to the next. False once the storage
 /// has stopped.
-fn pass(storage: &StorageHandle, only: Option<GroupId>, pace: &mut Pace, between: &dyn Fn(&mut Pace)) -> bool {
+fn pass(
+    storage: &StorageHandle,
+    only: Option<GroupId>,
+    pacer: &mut ReadPacer,
+    between: &dyn Fn(&mut ReadPacer),
+) -> bool {
     let Some(targets) = storage.durable_files() else { return false };
     for (group, files) in targets.into_iter().filter(|(group, _)| only.is_none_or(|only| only == *group)) {
         for file in files {
-            between(pace);
-            scrub(storage, group, &file, pace);
+            between(pacer);
+            scrub(storage, group, &file, pacer);
         }
     }
     true
 }
 
-fn scrub(storage: &StorageHandle, group: GroupId, file: &SnapshotFile, pace: &mut Pace) {
-    let mut look = || {
-        forget(&file.path);
-        verify(&file.path, file.length, &mut |bytes| pace.scrub(bytes))
+fn scrub(storage: &StorageHandle, group: GroupId, file: &SnapshotFile, pacer: &mut ReadPacer) {
+    let mut check = || {
+        drop_page_cache(&file.path);
+        verify(&file.path, file.length, &mut |bytes| pacer.on_scrubbed(bytes))
     };
-    let Err(first) = look() else { return };
+    let Err(first) = check() else { return };
     // A single failure may be caused by memory or the bus, so read again.
-    match look() {
+    match check() {
         Ok(()) => tracing::warn!(%group, error = %first, "scrub: read badly once, well the second time"),
         Err(error) => {
             tracing::error!(%group, %error, "scrub: damaged");
             metrics::counter!("quorate_scrub_damaged_total").increment(1);
-            storage.damaged(group, error.to_string());
+            storage.report_damage(group, error.to_string());
         }
     }
 }
 
 /// The whole log; what is being written meanwhile is looked at in the next pass.
-fn scrub_log(wal: &Path, pace: &mut Pace) -> Option<LogDamage> {
+fn scrub_log(wal: &Path, pacer: &mut ReadPacer) -> Option<LogDamage> {
     let files = log_files(wal).unwrap_or_default();
     for (at, file) in files.iter().enumerate() {
         let closed = at + 1 < files.len();
-        let mut look = || {
-            read_back(file, closed, &mut |bytes| pace.scrub(bytes)).unwrap_or_else(|error| {
-                (!too_many_files(&error)).then(|| LogDamage { file: file.clone(), position: 0 })
+        let mut check = || {
+            verify_file(file, closed, &mut |bytes| pacer.on_scrubbed(bytes)).unwrap_or_else(|error| {
+                (!is_out_of_descriptors(&error)).then(|| LogDamage { file: file.clone(), position: 0 })
             })
         };
-        if look().is_none() {
+        if check().is_none() {
             continue;
         }
-        if let Some(damage) = look() {
+        if let Some(damage) = check() {
             tracing::error!(%damage, "scrub: the write-ahead log is damaged");
             metrics::counter!("quorate_scrub_damaged_total").increment(1);
             return Some(damage);
@@ -180,7 +185,7 @@ fn marker(partitions: &Path, group: GroupId) -> PathBuf {
 }
 
 /// Records the damage for the next start. If this write fails, the damage is found again later.
-pub(crate) fn mark(partitions: &Path, group: GroupId, what: &str) {
+pub(crate) fn mark_damaged(partitions: &Path, group: GroupId, what: &str) {
     let path = marker(partitions, group);
     let written = std::fs::write(&path, what).and_then(|()| File::open(&path)?.sync_all());
     if let Err(error) = written {
@@ -189,6 +194,6 @@ pub(crate) fn mark(partitions: &Path, group: GroupId, what: &str) {
 }
 
 /// What an earlier scrub found.
-pub fn marked(partitions: &Path, group: GroupId) -> Option<String> {
+pub fn damage_marker(partitions: &Path, group: GroupId) -> Option<String> {
     std::fs::read_to_string(marker(partitions, group)).ok()
 }

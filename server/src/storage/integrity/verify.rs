@@ -23,16 +23,16 @@ use rustix::fs::{fadvise, Advice};
 use super::checksums;
 use crate::storage::checkpoint::{Checkpoint, FileLength, StoredSegment};
 use crate::storage::file::{self, FIRST_ENTRY};
-use crate::storage::keys::runs::Runs;
+use crate::storage::keys::runs::KeyRuns;
 use crate::storage::paths::generation_dir;
-use crate::storage::segment::frame::{self, Header, HEADER, ROW};
-use crate::storage::segment::index::{beside, Index};
+use crate::storage::segment::frame::{self, Header, HEADER_LEN, ROW_LEN};
+use crate::storage::segment::index::{index_path, Index};
 use crate::storage::segment::writer::Segment;
 use crate::storage::snapshot::parts::SnapshotFile;
 
 /// The segments of a partition, flushed up to the lengths given.
 #[derive(Clone, Debug)]
-pub struct Stored {
+pub struct FlushedFiles {
     pub(crate) dir: PathBuf,
     pub(crate) segments: Vec<StoredSegment>,
     /// Files of idempotency keys.
@@ -45,18 +45,18 @@ pub struct Stored {
 
 /// The range to verify, and how often to report a digest.
 #[derive(Clone, Copy, Debug)]
-pub struct Reading {
+pub struct VerifyRange {
     /// First offset of interest: reading begins with the segment that holds it.
     pub from: Offset,
     /// Offset after the last one.
     pub to: Offset,
     /// A digest is reported at each batch end that reaches or passes a multiple of this. 0 = only at `from` and `to`.
-    pub every: u64,
+    pub digest_interval: u64,
 }
 
 /// The digest chain at an end of a batch, computed from what the disk has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Point {
+pub struct DigestPoint {
     /// Offset after the batch.
     pub offset: Offset,
     /// The digest.
@@ -78,22 +78,22 @@ pub struct Fault {
 
 /// A result of verification. They are reported in log order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum Finding {
     /// A digest to compare.
-    Digest(Point),
+    Digest(DigestPoint),
     /// Something is wrong.
     Fault(Fault),
     /// This many more bytes were read. The receiver may block, to limit the rate.
-    Read(u64),
+    Progress(u64),
 }
 
 /// Takes what is found; `Break` ends the reading.
-type Tell<'a> = dyn FnMut(Found) -> ControlFlow<()> + 'a;
+type Report<'a> = dyn FnMut(Finding) -> ControlFlow<()> + 'a;
 
-impl Stored {
+impl FlushedFiles {
     /// What a checkpoint names, below the folder of its group.
     #[must_use]
-    pub fn of(group_dir: &Path, checkpoint: &Checkpoint) -> Self {
+    pub fn from_checkpoint(group_dir: &Path, checkpoint: &Checkpoint) -> Self {
         Self {
             dir: generation_dir(group_dir, checkpoint.generation),
             segments: checkpoint.segments.clone(),
@@ -105,20 +105,20 @@ impl Stored {
 
     /// Verifies the key runs. A running node deletes old ones, so there a missing file is not a fault. The callback
     /// gets the bytes read, and may cancel.
-    pub fn key_faults(&self, reading: &Reading, spend: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Vec<Fault> {
+    pub fn key_faults(&self, range: &VerifyRange, on_read: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Vec<Fault> {
         let mut faults = Vec::new();
         for run in &self.runs {
-            let path = self.dir.join(Runs::name(run.id));
+            let path = self.dir.join(KeyRuns::name(run.id));
             let missing = !path.exists();
-            let mut gone = false;
-            checksums::forget(&path);
-            let read = checksums::verify(&path, run.length, &mut |bytes| gone |= spend(bytes).is_break());
+            let mut cancelled = false;
+            checksums::drop_page_cache(&path);
+            let read = checksums::verify(&path, run.length, &mut |bytes| cancelled |= on_read(bytes).is_break());
             let wrong = read.err().map(|error| error.to_string());
             if let Some(what) = wrong.or_else(|| missing.then(|| format!("{} is missing", path.display()))) {
                 let what = format!("idempotency keys: {what}");
-                faults.push(Fault { from: reading.from, to: reading.to, what, missing });
+                faults.push(Fault { from: range.from, to: range.to, what, missing });
             }
-            if gone {
+            if cancelled {
                 break;
             }
         }
@@ -132,14 +132,14 @@ impl Stored {
 
     /// Whether both describe the same generation, not a snapshot that replaced it.
     #[must_use]
-    pub fn is_of(&self, other: &Self) -> bool {
+    pub fn same_generation(&self, other: &Self) -> bool {
         self.dir == other.dir
     }
 
     /// Bytes that this reading takes.
     #[must_use]
-    pub fn bytes(&self, reading: &Reading) -> u64 {
-        let concerned = self.ends().filter(|(segment, end)| reading.concerns(Offset(segment.id), *end));
+    pub fn bytes(&self, range: &VerifyRange) -> u64 {
+        let concerned = self.ends().filter(|(segment, end)| range.overlaps(Offset(segment.id), *end));
         concerned.map(|(segment, _)| segment.length).sum()
     }
 
@@ -156,48 +156,48 @@ impl Stored {
     }
 
     /// Reads the range from disk and reports each finding, until the callback returns `Break`.
-    pub fn read_back(&self, reading: &Reading, tell: &mut Tell<'_>) -> ControlFlow<()> {
-        let mut walk = Walk { reading: *reading, tell, chain: None, since: Offset::ZERO };
+    pub fn verify(&self, range: &VerifyRange, report: &mut Report<'_>) -> ControlFlow<()> {
+        let mut verifier = Verifier { range: *range, report, chain: None, since: Offset::ZERO };
         let first = self.segments.first().map_or(self.next, |segment| Offset(segment.id));
-        if first > reading.from {
-            walk.fault(reading.from, first.min(reading.to), "no file holds these records".to_owned())?;
+        if first > range.from {
+            verifier.fault(range.from, first.min(range.to), "no file holds these records".to_owned())?;
         }
         for (segment, end) in self.ends() {
-            if reading.concerns(Offset(segment.id), end) {
-                walk.segment(&self.dir, segment, end)?;
+            if range.overlaps(Offset(segment.id), end) {
+                verifier.segment(&self.dir, segment, end)?;
             }
         }
-        if reading.to >= self.next {
-            walk.anchor(self.next, self.digest)?;
+        if range.to >= self.next {
+            verifier.anchor(self.next, self.digest)?;
         }
         ControlFlow::Continue(())
     }
 }
 
-impl Reading {
-    fn concerns(&self, base: Offset, end: Offset) -> bool {
+impl VerifyRange {
+    fn overlaps(&self, base: Offset, end: Offset) -> bool {
         end > self.from && base < self.to
     }
 
-    fn wants(&self, before: Offset, end: Offset) -> bool {
-        let passes = || end.get().checked_div(self.every) > before.get().checked_div(self.every);
+    fn wants_digest(&self, before: Offset, end: Offset) -> bool {
+        let passes = || end.get().checked_div(self.digest_interval) > before.get().checked_div(self.digest_interval);
         end >= self.from && end <= self.to && (end == self.from || end == self.to || passes())
     }
 }
 
-struct Walk<'a, 'b> {
-    reading: Reading,
-    tell: &'a mut Tell<'b>,
+struct Verifier<'a, 'b> {
+    range: VerifyRange,
+    report: &'a mut Report<'b>,
     /// Over everything since the last anchor; `None` behind damage.
     chain: Option<Digest>,
     /// Where that anchor was.
     since: Offset,
 }
 
-impl Walk<'_, '_> {
+impl Verifier<'_, '_> {
     fn fault(&mut self, from: Offset, to: Offset, what: String) -> ControlFlow<()> {
         self.chain = None;
-        (self.tell)(Found::Fault(Fault { from, to, what, missing: false }))
+        (self.report)(Finding::Fault(Fault { from, to, what, missing: false }))
     }
 
     /// The state machine had this digest at `offset`: what was read up to here must lead to it.
@@ -216,7 +216,9 @@ impl Walk<'_, '_> {
 
     fn point(&mut self, before: Offset, offset: Offset) -> ControlFlow<()> {
         match self.chain {
-            Some(digest) if self.reading.wants(before, offset) => (self.tell)(Found::Digest(Point { offset, digest })),
+            Some(digest) if self.range.wants_digest(before, offset) => {
+                (self.report)(Finding::Digest(DigestPoint { offset, digest }))
+            }
             _ => ControlFlow::Continue(()),
         }
     }
@@ -224,43 +226,43 @@ impl Walk<'_, '_> {
     fn segment(&mut self, dir: &Path, segment: &StoredSegment, end: Offset) -> ControlFlow<()> {
         let base = Offset(segment.id);
         let path = dir.join(Segment::name(base));
-        self.anchor(base, segment.begins_with())?;
-        if base == self.reading.from {
+        self.anchor(base, segment.start_digest())?;
+        if base == self.range.from {
             self.point(base, base)?;
         }
         let opened = match open(&path) {
             Ok(opened) => opened,
             Err((what, missing)) => {
                 self.chain = None;
-                return (self.tell)(Found::Fault(Fault { from: base, to: end, what, missing }));
+                return (self.report)(Finding::Fault(Fault { from: base, to: end, what, missing }));
             }
         };
         let (mut position, mut next, mut index) = (FIRST_ENTRY, base, Index::default());
         while position < segment.length {
-            if next >= self.reading.to && next < end {
+            if next >= self.range.to && next < end {
                 return ControlFlow::Continue(());
             }
             let header = match header(&opened, position, segment.length) {
                 Ok(header) => header,
-                Err(what) => return self.fault(next, end, place(&path, position, &what)),
+                Err(what) => return self.fault(next, end, describe(&path, position, &what)),
             };
             if header.base != next.get() {
                 let what = format!("an entry of offset {} stands where {next} was due", header.base);
-                self.fault(next, Offset(header.end), place(&path, position, &what))?;
+                self.fault(next, Offset(header.end), describe(&path, position, &what))?;
             }
-            index.note(Offset(header.base), header.time, position);
+            index.add(Offset(header.base), header.time, position);
             if let Err(what) = self.entry(&opened, position, &header)? {
-                self.fault(Offset(header.base), Offset(header.end), place(&path, position, &what))?;
+                self.fault(Offset(header.base), Offset(header.end), describe(&path, position, &what))?;
             }
-            position += HEADER as u64 + u64::from(header.body);
+            position += HEADER_LEN as u64 + u64::from(header.body);
             next = Offset(header.end);
         }
         if next != end {
-            self.fault(next, end, place(&path, position, "the segment ends too early"))?;
+            self.fault(next, end, describe(&path, position, "the segment ends too early"))?;
         }
         // One that does not fit its segment is rebuilt; one that does is believed.
-        if Index::load(&beside(&path), segment.length).is_some_and(|stored| stored != index) {
-            return self.fault(base, end, format!("{} leads to wrong places", beside(&path).display()));
+        if Index::load(&index_path(&path), segment.length).is_some_and(|stored| stored != index) {
+            return self.fault(base, end, format!("{} leads to wrong places", index_path(&path).display()));
         }
         ControlFlow::Continue(())
     }
@@ -268,15 +270,15 @@ impl Walk<'_, '_> {
     /// Tests an entry and chains its batches.
     fn entry(&mut self, opened: &File, position: u64, header: &Header) -> ControlFlow<(), Result<(), String>> {
         let mut body = vec![0; header.body as usize];
-        if let Err(error) = opened.read_exact_at(&mut body, position + HEADER as u64) {
+        if let Err(error) = opened.read_exact_at(&mut body, position + HEADER_LEN as u64) {
             return ControlFlow::Continue(Err(unreadable(&error)));
         }
-        (self.tell)(Found::Read((HEADER + body.len()) as u64))?;
+        (self.report)(Finding::Progress((HEADER_LEN + body.len()) as u64))?;
         let rows = match frame::decode_table(header, &body) {
             Ok(rows) => rows,
             Err(what) => return ControlFlow::Continue(Err(what.to_owned())),
         };
-        let (mut at, mut before) = (rows.len() * ROW, Offset(header.base));
+        let (mut at, mut before) = (rows.len() * ROW_LEN, Offset(header.base));
         for row in rows {
             if row.base != before.get() || row.end <= row.base {
                 return ControlFlow::Continue(Err(format!("a batch of offset {} stands at {before}", row.base)));
@@ -286,15 +288,16 @@ impl Walk<'_, '_> {
             self.point(before, Offset(row.end))?;
             (at, before) = (at + batch.len(), Offset(row.end));
         }
-        let whole = before.get() == header.end;
-        ControlFlow::Continue(if whole { Ok(()) } else { Err("its batches end too early".to_owned()) })
+        let complete = before.get() == header.end;
+        ControlFlow::Continue(if complete { Ok(()) } else { Err("its batches end too early".to_owned()) })
     }
 }
 
 /// What is wrong with it, and whether it is missing.
 fn open(path: &Path) -> Result<File, (String, bool)> {
-    let told = |error: io::Error| (format!("{}: {error}", path.display()), error.kind() == io::ErrorKind::NotFound);
-    let opened = file::open_shared(path).map_err(told)?;
+    let describe_error =
+        |error: io::Error| (format!("{}: {error}", path.display()), error.kind() == io::ErrorKind::NotFound);
+    let opened = file::open_shared(path).map_err(describe_error)?;
     // Best effort: where it is not possible, memory is tested.
     let _ = fadvise(&opened, 0, None, Advice::DontNeed);
     file::check_header(&opened, path, FileKind::Segment).map_err(|error| (error.to_string(), false))?;
@@ -302,10 +305,10 @@ fn open(path: &Path) -> Result<File, (String, bool)> {
 }
 
 fn header(opened: &File, position: u64, length: u64) -> Result<Header, String> {
-    let mut bytes = [0; HEADER];
+    let mut bytes = [0; HEADER_LEN];
     opened.read_exact_at(&mut bytes, position).map_err(|error| unreadable(&error))?;
     let header = frame::decode_header(&bytes)?;
-    let fits = position + HEADER as u64 + u64::from(header.body) <= length;
+    let fits = position + HEADER_LEN as u64 + u64::from(header.body) <= length;
     fits.then_some(header).ok_or_else(|| "an entry runs past the end".to_owned())
 }
 
@@ -313,6 +316,6 @@ fn unreadable(error: &io::Error) -> String {
     format!("it cannot be read: {error}")
 }
 
-fn place(path: &Path, position: u64, what: &str) -> String {
+fn describe(path: &Path, position: u64, what: &str) -> String {
     format!("{} at byte {position}: {what}", path.display())
 }

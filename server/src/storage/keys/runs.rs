@@ -21,27 +21,27 @@ use crate::storage::file;
 use crate::storage::keys::index::KeyIndex;
 use crate::storage::paths::{generation_dir, group_dir};
 
-const ROLL: u64 = 8 << 20;
-const FRAME: usize = 8;
+const MAX_FILE_BYTES: u64 = 8 << 20;
+const FRAME_HEADER_LEN: usize = 8;
 
 /// The runs of one partition.
 #[derive(Debug)]
-pub(crate) struct Runs {
+pub(crate) struct KeyRuns {
     dir: PathBuf,
     files: Vec<FileLength>,
     /// Raft index of the first run of each file; `None`: it has none, or nobody can tell.
-    firsts: Vec<Option<LogIndex>>,
+    first_indexes: Vec<Option<LogIndex>>,
     open: Option<File>,
     dirty: bool,
 }
 
-impl Runs {
+impl KeyRuns {
     pub fn name(number: u64) -> String {
         format!("{number:010}.keys")
     }
 
     pub fn empty(dir: &Path) -> Self {
-        Self { dir: dir.to_owned(), files: Vec::new(), firsts: Vec::new(), open: None, dirty: false }
+        Self { dir: dir.to_owned(), files: Vec::new(), first_indexes: Vec::new(), open: None, dirty: false }
     }
 
     /// Opens the runs of a checkpoint and reads those after `covered`, perhaps some before; later bytes are cut off.
@@ -60,12 +60,12 @@ impl Runs {
             if length > run.length {
                 file.set_len(run.length).map_err(StorageError::io("cannot truncate", &path))?;
             }
-            runs.firsts.push(first(&file, &path, run.length)?);
+            runs.first_indexes.push(first(&file, &path, run.length)?);
             runs.open = Some(file);
         }
         // What stands in a file ends where the next one begins.
         let old = |next: &&Option<LogIndex>| next.is_some_and(|next| next <= covered.next());
-        let covered = runs.firsts.iter().skip(1).take_while(old).count();
+        let covered = runs.first_indexes.iter().skip(1).take_while(old).count();
         let mut all = Vec::new();
         for run in &files[covered..] {
             read(&dir.join(Self::name(run.id)), run.length, &mut all)?;
@@ -87,7 +87,7 @@ impl Runs {
         if bytes.is_empty() {
             return Ok(());
         }
-        if self.open.is_none() || self.files.last().is_none_or(|f| f.length >= ROLL) {
+        if self.open.is_none() || self.files.last().is_none_or(|f| f.length >= MAX_FILE_BYTES) {
             self.roll()?;
         }
         let run = self.files.last_mut().expect("roll made one");
@@ -96,7 +96,7 @@ impl Runs {
             .map_err(|error| StorageError::io("cannot append to", &self.dir.join(Self::name(run.id)))(error))?;
         run.length += bytes.len() as u64;
         self.dirty = true;
-        if let Some(unknown) = self.firsts.last_mut().filter(|first| first.is_none()) {
+        if let Some(unknown) = self.first_indexes.last_mut().filter(|first| first.is_none()) {
             *unknown = first.and_then(index_of);
         }
         Ok(())
@@ -105,21 +105,21 @@ impl Runs {
     /// Forgets the files that hold nothing but runs of entries before `needed`, and tells which they are. The newest
     /// one stays: new
     /// ones are numbered after it.
-    pub fn forget_before(&mut self, needed: LogIndex) -> Vec<PathBuf> {
+    pub fn drop_before(&mut self, needed: LogIndex) -> Vec<PathBuf> {
         // What stands in a file ends where the next one begins.
         let old = |next: &&Option<LogIndex>| next.is_some_and(|next| next <= needed);
-        let gone = self.firsts.iter().skip(1).take_while(old).count();
-        self.firsts.drain(..gone);
+        let gone = self.first_indexes.iter().skip(1).take_while(old).count();
+        self.first_indexes.drain(..gone);
         self.files.drain(..gone).map(|file| self.dir.join(Self::name(file.id))).collect()
     }
 
     /// Where the runs end: number of files, length of the newest.
-    pub fn mark(&self) -> (usize, u64) {
+    pub fn end_position(&self) -> (usize, u64) {
         (self.files.len(), self.files.last().map_or(0, |file| file.length))
     }
 
     /// What was appended after `mark` does not count. A file that was begun since stays, empty.
-    pub fn reset(&mut self, mark: (usize, u64)) {
+    pub fn truncate_to(&mut self, mark: (usize, u64)) {
         let length = if self.files.len() == mark.0 { mark.1 } else { file::HEADER_LEN as u64 };
         if let Some(newest) = self.files.last_mut() {
             newest.length = length;
@@ -133,7 +133,7 @@ impl Runs {
         let mut file = File::create(&path).map_err(StorageError::io("cannot create", &path))?;
         file.write_all(&file::header(FileKind::KeyRun)).map_err(StorageError::io("cannot write", &path))?;
         self.files.push(FileLength { id: number, length: file::HEADER_LEN as u64 });
-        self.firsts.push(None);
+        self.first_indexes.push(None);
         self.open = Some(file);
         self.dirty = true;
         Ok(())
@@ -160,10 +160,10 @@ fn first(file: &File, path: &Path, length: u64) -> Result<Option<LogIndex>, Stor
     if length <= start {
         return Ok(None);
     }
-    let mut head = [0; FRAME];
+    let mut head = [0; FRAME_HEADER_LEN];
     let cut = |_| StorageError::corrupt(path, start, "a frame is cut off");
     file.read_exact_at(&mut head, start).map_err(cut)?;
-    let frame = u64::from(u32::from_le_bytes([head[0], head[1], head[2], head[3]])) + FRAME as u64;
+    let frame = u64::from(u32::from_le_bytes([head[0], head[1], head[2], head[3]])) + FRAME_HEADER_LEN as u64;
     if frame > length - start {
         return Err(StorageError::corrupt(path, start, "a frame is cut off"));
     }
@@ -182,7 +182,7 @@ fn read(path: &Path, length: u64, out: &mut Vec<Bytes>) -> Result<(), StorageErr
 }
 
 /// The runs of the entries `from ..= through`, out of the files of a generation.
-pub(crate) fn between(
+pub(crate) fn read_range(
     dir: &Path,
     files: &[FileLength],
     (from, through): (LogIndex, LogIndex),
@@ -190,7 +190,7 @@ pub(crate) fn between(
     let mut found = Vec::new();
     for (at, file) in files.iter().enumerate() {
         let first_of = |file: &FileLength| {
-            let path = dir.join(Runs::name(file.id));
+            let path = dir.join(KeyRuns::name(file.id));
             let opened = file::open_shared(&path).map_err(StorageError::io("cannot open", &path))?;
             first(&opened, &path, file.length)
         };
@@ -207,7 +207,7 @@ pub(crate) fn between(
                 continue;
             }
         }
-        let path = dir.join(Runs::name(file.id));
+        let path = dir.join(KeyRuns::name(file.id));
         let mut frames = Vec::new();
         match read(&path, file.length, &mut frames) {
             Err(error) if error.is_missing() => continue,
@@ -234,8 +234,11 @@ pub(crate) fn key_blocks(
     checkpoint: &Checkpoint,
 ) -> Result<Vec<Arc<KeyBlock>>, StorageError> {
     let dir = generation_dir(&group_dir(partitions, group), checkpoint.generation);
-    let runs = |name: &BlockName| between(&dir, &checkpoint.runs, (name.from, name.through));
-    partition::key_blocks(&checkpoint.state).iter().map(|name| index.take_up(group, name, || runs(name))).collect()
+    let runs = |name: &BlockName| read_range(&dir, &checkpoint.runs, (name.from, name.through));
+    partition::key_blocks(&checkpoint.state)
+        .iter()
+        .map(|name| index.load_or_rebuild(group, name, || runs(name)))
+        .collect()
 }
 
 fn index_of(run: &Bytes) -> Option<LogIndex> {
@@ -247,19 +250,19 @@ pub(crate) fn frames(path: &Path, mut bytes: Bytes, out: &mut Vec<Bytes>) -> Res
     let mut position = file::HEADER_LEN as u64;
     while !bytes.is_empty() {
         let cut = || StorageError::corrupt(path, position, "a frame is cut off");
-        let head = bytes.get(..FRAME).ok_or_else(cut)?;
+        let head = bytes.get(..FRAME_HEADER_LEN).ok_or_else(cut)?;
         let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
         let crc = u32::from_le_bytes([head[4], head[5], head[6], head[7]]);
-        if bytes.len() < FRAME + length {
+        if bytes.len() < FRAME_HEADER_LEN + length {
             return Err(cut());
         }
-        let frame = bytes.slice(FRAME..FRAME + length);
+        let frame = bytes.slice(FRAME_HEADER_LEN..FRAME_HEADER_LEN + length);
         if crc32c::crc32c(&frame) != crc {
             return Err(StorageError::corrupt(path, position, "a frame fails its checksum"));
         }
         out.push(frame);
-        position += (FRAME + length) as u64;
-        bytes = bytes.slice(FRAME + length..);
+        position += (FRAME_HEADER_LEN + length) as u64;
+        bytes = bytes.slice(FRAME_HEADER_LEN + length..);
     }
     Ok(())
 }

@@ -13,14 +13,14 @@ use quorate_proto::time::LogTime;
 use super::checkpoint::{Checkpoint, FileLength};
 use super::error::StorageError;
 use super::file::{self, FIRST_ENTRY};
-use super::integrity::verify::Stored;
-use super::keys::runs::Runs;
+use super::integrity::verify::FlushedFiles;
+use super::keys::runs::KeyRuns;
 use super::paths::{generation_dir, group_dir};
 use super::paths::{incoming_index, INCOMING};
 use super::segment::block::SegmentView;
 use super::segment::frame;
 use super::segment::writer::Segment;
-use super::snapshot::incremental::Own;
+use super::snapshot::incremental::ReusableSegments;
 use super::snapshot::parts::SnapshotFile;
 use super::trash::Trash;
 
@@ -34,16 +34,16 @@ pub(super) struct PartitionFiles {
     generation: u64,
     segment_bytes: u64,
     segments: Vec<Segment>,
-    runs: Runs,
+    runs: KeyRuns,
     next: Offset,
     /// The digest chain at `next`; `None`: no checkpoint said it, and nothing was appended since.
     digest: Option<Digest>,
     /// Newest entry appended; a replayed one is never appended twice.
     last_index: LogIndex,
-    names_dirty: bool,
+    dir_dirty: bool,
     pub checkpoint: Option<Checkpoint>,
     /// Files that a checkpoint does not name any more, with its index: they go once the log names that checkpoint.
-    left: Vec<(LogIndex, Vec<PathBuf>)>,
+    obsolete: Vec<(LogIndex, Vec<PathBuf>)>,
     /// By checkpoint: the entry from which on its state machine needs keys.
     keys_from: VecDeque<(LogIndex, LogIndex)>,
     /// The first offset that may still be read, and the log time of the record there.
@@ -61,7 +61,7 @@ impl PartitionFiles {
         let dir = generation_dir(&group_dir, 0);
         file::create_dir(&dir)?;
         Ok(Self {
-            runs: Runs::empty(&dir),
+            runs: KeyRuns::empty(&dir),
             group_dir,
             dir,
             generation: 0,
@@ -70,9 +70,9 @@ impl PartitionFiles {
             next: Offset::ZERO,
             digest: Some(Digest::default()),
             last_index: LogIndex::ZERO,
-            names_dirty: false,
+            dir_dirty: false,
             checkpoint: None,
-            left: Vec::new(),
+            obsolete: Vec::new(),
             keys_from: VecDeque::new(),
             oldest: None,
         })
@@ -94,7 +94,7 @@ impl PartitionFiles {
         for (i, known) in checkpoint.segments.iter().enumerate() {
             segments.push(Segment::open(&dir, known, i == last)?);
         }
-        let (runs, keys) = Runs::open(&dir, &checkpoint.runs, covered)?;
+        let (runs, keys) = KeyRuns::open(&dir, &checkpoint.runs, covered)?;
         let mut files = Self {
             group_dir,
             dir,
@@ -105,13 +105,13 @@ impl PartitionFiles {
             next: checkpoint.next(),
             digest: checkpoint.digest(),
             last_index: checkpoint.log_index(),
-            names_dirty: false,
+            dir_dirty: false,
             checkpoint: Some(checkpoint),
-            left: Vec::new(),
+            obsolete: Vec::new(),
             keys_from: VecDeque::new(),
             oldest: None,
         };
-        files.remove_strangers()?;
+        files.remove_unknown_files()?;
         files.sync()?;
         Ok((files, keys))
     }
@@ -133,15 +133,15 @@ impl PartitionFiles {
     }
 
     /// Removes files that the checkpoint does not know.
-    fn remove_strangers(&mut self) -> Result<(), StorageError> {
+    fn remove_unknown_files(&mut self) -> Result<(), StorageError> {
         let known: BTreeSet<String> = (self.segments.iter().map(|s| Segment::name(s.base)))
             .chain(self.segments.iter().map(|s| Segment::index_name(s.base)))
-            .chain(self.runs.files().iter().map(|r| Runs::name(r.id)))
+            .chain(self.runs.files().iter().map(|r| KeyRuns::name(r.id)))
             .collect();
         for entry in list(&self.dir)? {
             if !entry.file_name().and_then(|name| name.to_str()).is_some_and(|name| known.contains(name)) {
                 std::fs::remove_file(&entry).map_err(StorageError::io("cannot remove", &entry))?;
-                self.names_dirty = true;
+                self.dir_dirty = true;
             }
         }
         Ok(())
@@ -159,25 +159,25 @@ impl PartitionFiles {
     }
 
     fn remove_generations(&self, trash: &mut Trash, which: impl Fn(u64) -> bool) -> Result<(), StorageError> {
-        let mut gone = Vec::new();
+        let mut obsolete = Vec::new();
         for entry in list(&self.group_dir)? {
             if entry.ends_with(INCOMING) {
                 // A snapshot of what is here already is of no use any more.
                 let here = self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index);
                 if incoming_index(&entry).is_none_or(|index| index <= here) {
-                    gone.push(entry);
+                    obsolete.push(entry);
                 }
                 continue;
             }
             let number = entry.file_name().and_then(|name| name.to_str()).and_then(|name| name.parse().ok());
             if entry != self.dir && number.is_none_or(&which) {
-                gone.push(entry);
+                obsolete.push(entry);
             }
         }
-        if gone.is_empty() {
+        if obsolete.is_empty() {
             return Ok(());
         }
-        trash.throw(&gone)
+        trash.purge(&obsolete)
     }
 
     /// Appends applied entries, and skips those that were appended before. A segment ends with the entry that fills it,
@@ -194,15 +194,15 @@ impl PartitionFiles {
                 length += frame::length(entry);
                 fits
             });
-            let (piece, rest) = entries.split_at(fits.count().max(1));
-            self.append_piece(piece)?;
+            let (chunk, rest) = entries.split_at(fits.count().max(1));
+            self.append_to_segment(chunk)?;
             entries = rest;
         }
         Ok(())
     }
 
     /// Entries of one segment.
-    fn append_piece(&mut self, entries: &[AppliedEntry]) -> Result<(), StorageError> {
+    fn append_to_segment(&mut self, entries: &[AppliedEntry]) -> Result<(), StorageError> {
         let Some(newest) = entries.last() else { return Ok(()) };
         let over = |s: &Segment| s.length >= self.segment_bytes || !s.is_open();
         let full = self.segments.last().is_none_or(|s| over(s) && self.next > s.base);
@@ -211,17 +211,17 @@ impl PartitionFiles {
                 last.seal()?;
             }
             self.segments.push(Segment::create(&self.dir, self.next, self.digest)?);
-            self.names_dirty = true;
+            self.dir_dirty = true;
         }
-        let before = self.runs.mark();
+        let before = self.runs.end_position();
         let stored = self.runs.append(entries.iter().map(|e| &e.keys));
         // A full disk may have taken a new file and none of its bytes.
-        self.names_dirty |= self.runs.mark().0 > before.0;
+        self.dir_dirty |= self.runs.end_position().0 > before.0;
         stored?;
         let active = self.segments.last_mut().expect("one was just made if there was none");
         if let Err(error) = active.append(entries, &mut self.next) {
             // Nothing of them counts: after a full disk they are appended again.
-            self.runs.reset(before);
+            self.runs.truncate_to(before);
             return Err(error);
         }
         self.last_index = newest.index;
@@ -234,9 +234,9 @@ impl PartitionFiles {
             segment.sync()?;
         }
         self.runs.sync()?;
-        if self.names_dirty {
+        if self.dir_dirty {
             file::sync_dir(&self.dir)?;
-            self.names_dirty = false;
+            self.dir_dirty = false;
         }
         Ok(())
     }
@@ -245,7 +245,7 @@ impl PartitionFiles {
     pub fn checkpoint(&mut self, index: LogIndex, term: Term, state: Bytes) -> Result<Checkpoint, StorageError> {
         assert!(index >= self.last_index, "a checkpoint at {index} would leave out {}", self.last_index);
         self.sync()?;
-        self.leave_behind(index, &state);
+        self.retire_obsolete(index, &state);
         let mut checkpoint = Checkpoint::at(index, term, state);
         checkpoint.generation = self.generation;
         checkpoint.next_offset = self.next.get();
@@ -256,11 +256,11 @@ impl PartitionFiles {
     }
 
     /// Flushes everything and describes it, to be read back.
-    pub fn flushed(&mut self) -> Result<Stored, StorageError> {
+    pub fn flush(&mut self) -> Result<FlushedFiles, StorageError> {
         self.sync()?;
         let segments = self.segments.iter().map(Segment::stored).collect();
         let runs = self.runs.files().to_vec();
-        Ok(Stored { dir: self.dir.clone(), segments, runs, next: self.next, digest: self.digest })
+        Ok(FlushedFiles { dir: self.dir.clone(), segments, runs, next: self.next, digest: self.digest })
     }
 
     /// The segment that holds the record at `offset`, as it is now; `None`: there is no such record yet.
@@ -275,12 +275,12 @@ impl PartitionFiles {
         };
         let next = self.segments.get(after).map(|s| s.base);
         let view = self.segments[at].view()?;
-        Ok(Some(view.ending(next.unwrap_or(self.next), next.is_some())))
+        Ok(Some(view.with_end(next.unwrap_or(self.next), next.is_some())))
     }
 
     /// Invalidates all readers' views of these files.
-    pub fn revoke(&mut self) {
-        self.segments.iter_mut().for_each(Segment::revoke);
+    pub fn invalidate_views(&mut self) {
+        self.segments.iter_mut().for_each(Segment::invalidate_views);
     }
 
     /// The offset before the first record of this log time or later; the end if there is none. Log time never falls
@@ -327,8 +327,10 @@ impl PartitionFiles {
 
 impl PartitionFiles {
     /// The segments that a snapshot need not send.
-    pub fn own(&self) -> Own {
-        self.checkpoint.as_ref().map_or_else(Own::default, |checkpoint| Own::new(self.dir.clone(), checkpoint))
+    pub fn reusable_segments(&self) -> ReusableSegments {
+        self.checkpoint
+            .as_ref()
+            .map_or_else(ReusableSegments::default, |checkpoint| ReusableSegments::new(self.dir.clone(), checkpoint))
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_consensus::node::retention::{Held, HeldSegment, SURVEYED_MAX};
+use quorate_consensus::node::retention::{ClosedSegment, SegmentSurvey, SURVEY_SEGMENTS_MAX};
 use quorate_proto::ids::{LogIndex, Offset};
 
 use super::{PartitionFiles, Segment, StorageError, Trash};
@@ -15,7 +15,7 @@ use crate::storage::file::FIRST_ENTRY;
 
 /// The part of a state machine's state (`PartitionState`, by its tags) that says which files it needs.
 #[derive(Clone, PartialEq, Eq, Message)]
-struct Needs {
+struct RetentionState {
     #[prost(uint32, tag = "1")]
     schema: u32,
     #[prost(uint64, tag = "5")]
@@ -26,7 +26,7 @@ struct Needs {
     key_runs_from: u64,
 }
 
-impl Needs {
+impl RetentionState {
     /// `None` where the state cannot be read: then everything is needed.
     fn of(state: &Bytes) -> Option<Self> {
         Self::decode(state.clone()).ok().filter(|needs| needs.schema > 0)
@@ -39,22 +39,23 @@ impl Needs {
 
 impl PartitionFiles {
     /// What lies here, `low` being the first offset that may still be read.
-    pub fn survey(&mut self, low: Offset) -> Result<Held, StorageError> {
-        let mut held = Held { bytes: self.segments.iter().map(|s| s.length).sum(), ..Held::default() };
+    pub fn survey(&mut self, low: Offset) -> Result<SegmentSurvey, StorageError> {
+        let mut usage =
+            SegmentSurvey { bytes: self.segments.iter().map(|s| s.length).sum(), ..SegmentSurvey::default() };
         let ends: Vec<Offset> = self.segments.iter().skip(1).map(|s| s.base).chain([self.next]).collect();
-        for (segment, end) in self.segments.iter_mut().zip(ends).take(SURVEYED_MAX) {
+        for (segment, end) in self.segments.iter_mut().zip(ends).take(SURVEY_SEGMENTS_MAX) {
             if segment.is_open() {
                 break;
             }
             if let Some(newest) = segment.last_time()? {
-                held.closed.push(HeldSegment { end, bytes: segment.length, newest });
+                usage.closed.push(ClosedSegment { end, bytes: segment.length, newest });
             }
         }
         if let Some(last) = self.segments.last().filter(|last| last.is_open() && last.length > FIRST_ENTRY) {
-            held.open = last.first_time()?.map(|since| (since, last.length));
+            usage.active = last.first_time()?.map(|since| (since, last.length));
         }
-        held.oldest = self.time_of(low)?;
-        Ok(held)
+        usage.oldest = self.time_of(low)?;
+        Ok(usage)
     }
 
     /// Log time of the oldest record that may still be read.
@@ -84,34 +85,38 @@ impl PartitionFiles {
     /// Forgets the files that the state machine at `index` needs no more: segments that lie wholly behind its low
     /// watermark, and keys that
     /// left its window.
-    pub(super) fn leave_behind(&mut self, index: LogIndex, state: &Bytes) {
-        let Some(needs) = Needs::of(state) else { return };
+    pub(super) fn retire_obsolete(&mut self, index: LogIndex, state: &Bytes) {
+        let Some(needs) = RetentionState::of(state) else { return };
         let low = Offset(needs.low_watermark);
         let end_of = |n: usize| self.segments.get(n + 1).map_or(self.next, |next: &Segment| next.base);
         let behind = |(n, segment): &(usize, &Segment)| end_of(*n) > segment.base && end_of(*n) <= low;
         let gone = self.segments.iter().enumerate().take_while(behind).count();
         let mut files: Vec<PathBuf> = self.segments.drain(..gone).flat_map(|segment| segment.paths()).collect();
-        files.extend(self.runs.forget_before(needs.oldest_run()));
+        files.extend(self.runs.drop_before(needs.oldest_run()));
         // Of what is applied later everything is needed.
         self.keys_from.push_back((index, needs.oldest_run().min(index.next())));
         if !files.is_empty() {
-            self.left.push((index, files));
+            self.obsolete.push((index, files));
         }
     }
 
     /// The log names the checkpoint at `index`, or a later one: what it leaves out may go. Tells from which entry on
     /// its state machine
     /// needs keys.
-    pub fn covered(&mut self, index: LogIndex, trash: &mut Trash) -> Result<Option<LogIndex>, StorageError> {
+    pub fn on_checkpoint_durable(
+        &mut self,
+        index: LogIndex,
+        trash: &mut Trash,
+    ) -> Result<Option<LogIndex>, StorageError> {
         let named = self.keys_from.iter().take_while(|(at, _)| *at <= index).count();
         let keys_from = self.keys_from.drain(..named).next_back().map(|(_, needed)| needed);
-        let covered = self.left.iter().take_while(|(at, _)| *at <= index).count();
-        let files: Vec<PathBuf> = self.left.drain(..covered).flat_map(|(_, files)| files).collect();
+        let covered = self.obsolete.iter().take_while(|(at, _)| *at <= index).count();
+        let files: Vec<PathBuf> = self.obsolete.drain(..covered).flat_map(|(_, files)| files).collect();
         if files.is_empty() {
             return Ok(keys_from);
         }
         tracing::debug!(dir = %self.dir.display(), files = files.len(), "files behind the low watermark are deleted");
-        trash.throw(&files)?;
+        trash.purge(&files)?;
         Ok(keys_from)
     }
 }

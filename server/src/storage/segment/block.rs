@@ -15,9 +15,9 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use quorate_proto::ids::Offset;
 
-use super::buffers::Buffers;
+use super::buffers::BufferPool;
 use super::drop_behind::SegmentFile;
-use super::frame::{self, HEADER, ROW};
+use super::frame::{self, HEADER_LEN, ROW_LEN};
 use crate::storage::error::StorageError;
 
 /// The minimum block size. A reader without read-ahead holds one block, and a thousand must fit in the block cache.
@@ -50,19 +50,19 @@ impl BlockId {
         self.end - self.begin
     }
 
-    fn buffer(&self, buffers: &Buffers) -> Vec<u8> {
+    fn buffer(&self, buffers: &BufferPool) -> Vec<u8> {
         buffers.take(usize::try_from(self.length()).expect("a block is a little longer than an entry"))
     }
 }
 
 /// Readers' views of a segment are valid until the storage thread drops this.
 #[derive(Debug)]
-pub(crate) struct Lease {
+pub(crate) struct ValidityToken {
     id: SegmentId,
     alive: Arc<()>,
 }
 
-impl Default for Lease {
+impl Default for ValidityToken {
     fn default() -> Self {
         Self { id: SegmentId::next(), alive: Arc::default() }
     }
@@ -90,13 +90,13 @@ pub struct SegmentView {
 }
 
 impl SegmentView {
-    pub(crate) fn new(lease: &Lease, path: &Path, blocks: Vec<BlockStart>, length: u64) -> Self {
-        let alive = Arc::downgrade(&lease.alive);
-        Self { id: lease.id, alive, file: SegmentFile::new(path), blocks, length, end: Offset::ZERO, closed: false }
+    pub(crate) fn new(validity: &ValidityToken, path: &Path, blocks: Vec<BlockStart>, length: u64) -> Self {
+        let alive = Arc::downgrade(&validity.alive);
+        Self { id: validity.id, alive, file: SegmentFile::new(path), blocks, length, end: Offset::ZERO, closed: false }
     }
 
     /// Its end, which only its owner knows.
-    pub(crate) fn ending(self, end: Offset, closed: bool) -> Self {
+    pub(crate) fn with_end(self, end: Offset, closed: bool) -> Self {
         Self { end, closed, ..self }
     }
 
@@ -131,7 +131,7 @@ impl SegmentView {
     ///
     /// # Errors
     /// `Corrupt` (protocol B6) or an I/O error. Either can also mean that the segment was deleted meanwhile.
-    pub fn read(&self, block: BlockId, buffers: &Buffers) -> Result<Block, StorageError> {
+    pub fn read(&self, block: BlockId, buffers: &BufferPool) -> Result<Block, StorageError> {
         let (mut bytes, path) = (block.buffer(buffers), self.file.path());
         let read = self.file.read(block.begin, |file| file.read_exact_at(&mut bytes, block.begin));
         read.map_err(StorageError::io("cannot open", path))?.map_err(|error| match error.kind() {
@@ -145,8 +145,8 @@ impl SegmentView {
     }
 
     /// Evicts what was read from disk up to `block` from the page cache, unless other readers want it.
-    pub fn passed(&self, block: BlockId, wanted: impl FnOnce() -> bool) {
-        self.file.passed(block.end, self.closed && block.end == self.length, wanted);
+    pub fn drop_behind(&self, block: BlockId, wanted: impl FnOnce() -> bool) {
+        self.file.drop_behind(block.end, self.closed && block.end == self.length, wanted);
     }
 }
 
@@ -164,12 +164,12 @@ fn verify(bytes: &mut Vec<u8>) -> Result<(Vec<BatchEnd>, usize), (usize, &'stati
     let mut batches = Vec::new();
     let (mut at, mut first, mut kept) = (0, 0, 0);
     while at < bytes.len() {
-        let wrong = |what| (at, what);
-        let header = frame::decode_header(&bytes[at..]).map_err(wrong)?;
-        let next = at + HEADER + header.body as usize;
-        let body = bytes.get(at + HEADER..next).ok_or((at, "an entry runs past the end"))?;
-        let rows = frame::decode_table(&header, body).map_err(wrong)?;
-        let from = at + HEADER + rows.len() * ROW;
+        let error_at = |what| (at, what);
+        let header = frame::decode_header(&bytes[at..]).map_err(error_at)?;
+        let next = at + HEADER_LEN + header.body as usize;
+        let body = bytes.get(at + HEADER_LEN..next).ok_or((at, "an entry runs past the end"))?;
+        let rows = frame::decode_table(&header, body).map_err(error_at)?;
+        let from = at + HEADER_LEN + rows.len() * ROW_LEN;
         if batches.is_empty() {
             // The first ones stay where they are.
             (first, kept) = (from, from);
@@ -196,17 +196,17 @@ pub struct Block {
 impl Block {
     /// The batches that end after `offset`, up to `max` bytes. With the flag set, at least one batch if there is any.
     #[must_use]
-    pub fn batches(&self, offset: Offset, max: usize, one: bool) -> Option<(Bytes, Offset)> {
+    pub fn batches(&self, offset: Offset, max: usize, at_least_one: bool) -> Option<(Bytes, Offset)> {
         let passed = self.batches.partition_point(|batch| batch.offset <= offset);
         let begin = passed.checked_sub(1).map_or(self.first, |last| self.batches[last].at);
         let fit = self.batches[passed..].partition_point(|batch| batch.at - begin <= max);
-        let last = self.batches.get((passed + fit.max(usize::from(one))).checked_sub(1)?)?;
+        let last = self.batches.get((passed + fit.max(usize::from(at_least_one))).checked_sub(1)?)?;
         (last.at > begin).then(|| (self.bytes.slice(begin..last.at), last.offset))
     }
 
     /// No batch of it ends after `offset`.
     #[must_use]
-    pub fn is_passed(&self, offset: Offset) -> bool {
+    pub fn ends_by(&self, offset: Offset) -> bool {
         self.batches.last().is_none_or(|last| last.offset <= offset)
     }
 

@@ -16,29 +16,29 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::OnceLock;
 
-use quorate_host::thread_io::fetched_bytes;
+use quorate_host::thread_io::disk_read_bytes;
 use rustix::fs::{fadvise, Advice};
 
 /// Pages go back so many bytes at a time, from one multiple of it to another: the system keeps them in pieces of up to
 /// 2 MiB, and
 /// drops none that reaches beyond the range that it is told.
-const STEP: u64 = 4 << 20;
+const DROP_STEP: u64 = 4 << 20;
 
 /// A segment's file, as one reader reads it.
 #[derive(Debug)]
 pub(crate) struct SegmentFile {
     path: PathBuf,
-    fetched: Fetched,
+    cold: ColdRange,
     /// Open since pages went back, which holds for one reader of a segment. Through one descriptor the system reads
     /// ahead in ever
     /// larger pieces of memory, which are cheaper to fill and to drop. All others open the file for each block: readers
     /// are not bounded.
-    kept: OnceLock<File>,
+    open_file: OnceLock<File>,
 }
 
 impl SegmentFile {
     pub fn new(path: &Path) -> Self {
-        Self { path: path.to_owned(), fetched: Fetched::default(), kept: OnceLock::new() }
+        Self { path: path.to_owned(), cold: ColdRange::default(), open_file: OnceLock::new() }
     }
 
     pub fn path(&self) -> &Path {
@@ -47,25 +47,25 @@ impl SegmentFile {
 
     /// What `read` makes of the file, which it reads at `position`. An error: it cannot be opened.
     pub fn read<T>(&self, position: u64, read: impl FnOnce(&File) -> T) -> io::Result<T> {
-        if let Some(file) = self.kept.get() {
+        if let Some(file) = self.open_file.get() {
             return Ok(read(file));
         }
         let file = File::open(&self.path)?;
         // `RWF_NOWAIT` does not tell: it begins to read ahead, and a fast disk is done before it looks.
-        let before = fetched_bytes();
-        let made = read(&file);
-        if fetched_bytes() > before {
-            self.fetched.missed(position);
+        let before = disk_read_bytes();
+        let result = read(&file);
+        if disk_read_bytes() > before {
+            self.cold.record_miss(position);
         }
-        Ok(made)
+        Ok(result)
     }
 
     /// All before `position` is read; `last`: nothing follows it. What was fetched of it goes back, unless others want
     /// it.
-    pub fn passed(&self, position: u64, last: bool, wanted: impl FnOnce() -> bool) {
-        let Some(pages) = self.fetched.passed(position, last).filter(|_| !wanted()) else { return };
-        let opened = || File::open(&self.path).ok().map(|file| self.kept.get_or_init(|| file));
-        if let Some(file) = self.kept.get().or_else(opened) {
+    pub fn drop_behind(&self, position: u64, last: bool, wanted: impl FnOnce() -> bool) {
+        let Some(pages) = self.cold.advance(position, last).filter(|_| !wanted()) else { return };
+        let opened = || File::open(&self.path).ok().map(|file| self.open_file.get_or_init(|| file));
+        if let Some(file) = self.open_file.get().or_else(opened) {
             // Advice: whatever becomes of it, the same bytes are read.
             let _ = fadvise(file, pages.start, NonZeroU64::new(pages.end - pages.start), Advice::DontNeed);
         }
@@ -74,26 +74,26 @@ impl SegmentFile {
 
 /// What one reader had fetched of one segment.
 #[derive(Debug)]
-struct Fetched {
+struct ColdRange {
     /// Where that begins which is not given back yet; beyond any segment while all was found in memory.
     from: AtomicU64,
 }
 
-impl Default for Fetched {
+impl Default for ColdRange {
     fn default() -> Self {
         Self { from: AtomicU64::new(u64::MAX) }
     }
 }
 
-impl Fetched {
+impl ColdRange {
     /// What lies here was not in memory. What follows counts as fetched, too: the system reads ahead by itself.
-    fn missed(&self, position: u64) {
-        self.from.fetch_min(position - position % STEP, Ordering::Relaxed);
+    fn record_miss(&self, position: u64) {
+        self.from.fetch_min(position - position % DROP_STEP, Ordering::Relaxed);
     }
 
     /// All before `position` is read; `last`: nothing follows it. What may go back now, which is said once.
-    fn passed(&self, position: u64, last: bool) -> Option<Range<u64>> {
-        let to = if last { position.next_multiple_of(STEP) } else { position - position % STEP };
+    fn advance(&self, position: u64, last: bool) -> Option<Range<u64>> {
+        let to = if last { position.next_multiple_of(DROP_STEP) } else { position - position % DROP_STEP };
         let from = self.from.fetch_max(to, Ordering::Relaxed);
         (from < to).then_some(from..to)
     }
@@ -105,12 +105,12 @@ mod tests {
 
     #[test]
     fn what_was_fetched_goes_back_once_and_what_was_there_before_stays() {
-        let fetched = Fetched::default();
-        assert_eq!(fetched.passed(2 * STEP + 5, false), None);
-        fetched.missed(2 * STEP + 5);
-        assert_eq!(fetched.passed(3 * STEP - 1, false), None);
-        assert_eq!(fetched.passed(4 * STEP + 1, false), Some(2 * STEP..4 * STEP));
-        assert_eq!(fetched.passed(4 * STEP + 2, false), None);
-        assert_eq!(fetched.passed(4 * STEP + 3, true), Some(4 * STEP..5 * STEP));
+        let fetched = ColdRange::default();
+        assert_eq!(fetched.advance(2 * DROP_STEP + 5, false), None);
+        fetched.record_miss(2 * DROP_STEP + 5);
+        assert_eq!(fetched.advance(3 * DROP_STEP - 1, false), None);
+        assert_eq!(fetched.advance(4 * DROP_STEP + 1, false), Some(2 * DROP_STEP..4 * DROP_STEP));
+        assert_eq!(fetched.advance(4 * DROP_STEP + 2, false), None);
+        assert_eq!(fetched.advance(4 * DROP_STEP + 3, true), Some(4 * DROP_STEP..5 * DROP_STEP));
     }
 }

@@ -22,9 +22,9 @@ use quorate_proto::ids::Offset;
 use quorate_proto::time::LogTime;
 
 /// Length of the fixed part.
-pub(crate) const HEADER: usize = 64;
+pub(crate) const HEADER_LEN: usize = 64;
 /// Length of one row of the table.
-pub(crate) const ROW: usize = 24;
+pub(crate) const ROW_LEN: usize = 24;
 const MAGIC: u32 = u32::from_le_bytes(*b"QEN1");
 /// No entry is longer: a length beyond it is damage (a batch is at most 3 MiB, an entry little more).
 pub(crate) const MAX_BODY: u32 = 16 << 20;
@@ -51,19 +51,19 @@ pub(crate) struct Row {
 
 /// Header and table of `entry`; the batches follow as they are. `next` is the partition's next offset before it.
 pub(crate) fn encode_head(entry: &AppliedEntry, next: Offset) -> Vec<u8> {
-    let table = entry.batches.len() * ROW;
-    let mut head = vec![0_u8; HEADER + table];
+    let table = entry.batches.len() * ROW_LEN;
+    let mut head = vec![0_u8; HEADER_LEN + table];
     let mut crc = 0;
     let mut length = table;
     for (i, batch) in entry.batches.iter().enumerate() {
-        let row = &mut head[HEADER + i * ROW..HEADER + (i + 1) * ROW];
+        let row = &mut head[HEADER_LEN + i * ROW_LEN..HEADER_LEN + (i + 1) * ROW_LEN];
         let size = batch.prefix.len() + batch.body.len();
         length += size;
         row[0..4].copy_from_slice(&to_u32(size).to_le_bytes());
         row[8..16].copy_from_slice(&batch.base_offset.get().to_le_bytes());
         row[16..24].copy_from_slice(&batch.end_offset.get().to_le_bytes());
     }
-    crc = crc32c::crc32c_append(crc, &head[HEADER..]);
+    crc = crc32c::crc32c_append(crc, &head[HEADER_LEN..]);
     for batch in &entry.batches {
         crc = crc32c::crc32c_append(crc, &batch.prefix);
         crc = crc32c::crc32c_append(crc, &batch.body);
@@ -78,24 +78,24 @@ pub(crate) fn encode_head(entry: &AppliedEntry, next: Offset) -> Vec<u8> {
     head[40..48].copy_from_slice(&next.get().to_le_bytes());
     head[48..56].copy_from_slice(&end.get().to_le_bytes());
     head[56..60].copy_from_slice(&crc.to_le_bytes());
-    let crc = crc32c::crc32c(&head[8..HEADER]);
+    let crc = crc32c::crc32c(&head[8..HEADER_LEN]);
     head[4..8].copy_from_slice(&crc.to_le_bytes());
     head
 }
 
 /// Bytes that `entry` takes in a segment.
 pub(crate) fn length(entry: &AppliedEntry) -> u64 {
-    let batches: usize = entry.batches.iter().map(|batch| ROW + batch.prefix.len() + batch.body.len()).sum();
-    (HEADER + batches) as u64
+    let batches: usize = entry.batches.iter().map(|batch| ROW_LEN + batch.prefix.len() + batch.body.len()).sum();
+    (HEADER_LEN + batches) as u64
 }
 
 /// Decodes and checks a header; the text says what is wrong with it.
 pub(crate) fn decode_header(bytes: &[u8]) -> Result<Header, &'static str> {
-    let bytes = bytes.get(..HEADER).ok_or("an entry header is cut off")?;
+    let bytes = bytes.get(..HEADER_LEN).ok_or("an entry header is cut off")?;
     if u32_at(bytes, 0) != MAGIC {
         return Err("no entry begins here");
     }
-    if crc32c::crc32c(&bytes[8..HEADER]) != u32_at(bytes, 4) {
+    if crc32c::crc32c(&bytes[8..HEADER_LEN]) != u32_at(bytes, 4) {
         return Err("an entry header fails its checksum");
     }
     let header = Header {
@@ -107,7 +107,7 @@ pub(crate) fn decode_header(bytes: &[u8]) -> Result<Header, &'static str> {
         end: u64_at(bytes, 48),
         body_crc: u32_at(bytes, 56),
     };
-    if header.body > MAX_BODY || u64::from(header.batches) * ROW as u64 > u64::from(header.body) {
+    if header.body > MAX_BODY || u64::from(header.batches) * ROW_LEN as u64 > u64::from(header.body) {
         return Err("an entry header has impossible lengths");
     }
     Ok(header)
@@ -118,9 +118,9 @@ pub(crate) fn decode_table(header: &Header, body: &[u8]) -> Result<Vec<Row>, &'s
     if body.len() != header.body as usize || crc32c::crc32c(body) != header.body_crc {
         return Err("an entry fails its checksum");
     }
-    let table = header.batches as usize * ROW;
+    let table = header.batches as usize * ROW_LEN;
     let rows: Vec<Row> = body[..table]
-        .chunks_exact(ROW)
+        .chunks_exact(ROW_LEN)
         .map(|row| Row { length: u32_at(row, 0), base: u64_at(row, 8), end: u64_at(row, 16) })
         .collect();
     let total: u64 = rows.iter().map(|r| u64::from(r.length)).sum();

@@ -20,15 +20,15 @@ use quorate_proto::ids::Offset;
 use quorate_proto::time::LogTime;
 
 use super::block::{BlockStart, BLOCK_BYTES};
-use super::frame::{self, HEADER};
+use super::frame::{self, HEADER_LEN};
 use crate::storage::error::StorageError;
 use crate::storage::file::{self, FIRST_ENTRY};
 
 /// From one point to the next at least this many bytes of the segment.
-const EVERY: u64 = 32 << 10;
-const POINT: usize = 24;
+const INTERVAL_BYTES: u64 = 32 << 10;
+const POINT_LEN: usize = 24;
 /// What stands before the points, after the file header.
-const HEAD: usize = 16;
+const PREAMBLE_LEN: usize = 16;
 
 /// One entry of the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,18 +49,18 @@ impl Index {
     ///
     /// # Errors
     /// The segment cannot be read or is damaged.
-    pub fn of(segment: &File, path: &Path, length: u64, closed: bool) -> Result<Self, StorageError> {
-        if let Some(index) = Self::load(&beside(path), length) {
+    pub fn load_or_build(segment: &File, path: &Path, length: u64, closed: bool) -> Result<Self, StorageError> {
+        if let Some(index) = Self::load(&index_path(path), length) {
             return Ok(index);
         }
         let mut index = Self::default();
         let mut position = FIRST_ENTRY;
-        let mut bytes = [0; HEADER];
+        let mut bytes = [0; HEADER_LEN];
         while position < length {
             segment.read_exact_at(&mut bytes, position).map_err(StorageError::unreadable(path, position))?;
             let header = frame::decode_header(&bytes).map_err(|what| StorageError::corrupt(path, position, what))?;
-            index.note(Offset(header.base), header.time, position);
-            position += (HEADER as u64) + u64::from(header.body);
+            index.add(Offset(header.base), header.time, position);
+            position += (HEADER_LEN as u64) + u64::from(header.body);
         }
         if closed {
             index.store(path, length);
@@ -69,8 +69,8 @@ impl Index {
     }
 
     /// The next entry of the segment begins with this offset and log time at `position`.
-    pub fn note(&mut self, offset: Offset, time: LogTime, position: u64) {
-        if self.0.last().is_none_or(|last| position - last.position >= EVERY) {
+    pub fn add(&mut self, offset: Offset, time: LogTime, position: u64) {
+        if self.0.last().is_none_or(|last| position - last.position >= INTERVAL_BYTES) {
             self.0.push(Point { offset: offset.get(), time: time.0, position });
         }
     }
@@ -128,7 +128,7 @@ impl Index {
         body.extend_from_slice(&crc.to_le_bytes());
         bytes.extend_from_slice(&body);
         bytes.extend_from_slice(&points);
-        let path = beside(segment);
+        let path = index_path(segment);
         if let Err(error) = std::fs::write(&path, bytes) {
             // Nothing is lost. A disk that fails shows by what must be written to it.
             tracing::warn!(path = %path.display(), %error, "a segment's index cannot be written; it is made anew when needed");
@@ -141,29 +141,29 @@ impl Index {
         let bytes = std::fs::read(path).ok()?;
         let (header, rest) = bytes.split_at_checked(file::HEADER_LEN)?;
         FileHeader::parse(FileKind::SegmentIndex, header).ok()?;
-        let (head, points) = rest.split_at_checked(HEAD)?;
-        let (said, crc) = head.split_at(HEAD - 4);
-        let sound = crc32c::crc32c_append(crc32c::crc32c(said), points).to_le_bytes() == *crc;
-        let fits = said[..8] == length.to_le_bytes() && points.len() % POINT == 0;
-        let counted = said[8..] == u32::try_from(points.len() / POINT).ok()?.to_le_bytes();
-        (sound && fits && counted).then(|| Self(points.chunks_exact(POINT).map(Point::decode).collect()))
+        let (head, points) = rest.split_at_checked(PREAMBLE_LEN)?;
+        let (fields, crc) = head.split_at(PREAMBLE_LEN - 4);
+        let intact = crc32c::crc32c_append(crc32c::crc32c(fields), points).to_le_bytes() == *crc;
+        let fits = fields[..8] == length.to_le_bytes() && points.len() % POINT_LEN == 0;
+        let counted = fields[8..] == u32::try_from(points.len() / POINT_LEN).ok()?.to_le_bytes();
+        (intact && fits && counted).then(|| Self(points.chunks_exact(POINT_LEN).map(Point::decode).collect()))
     }
 }
 
 /// The segment is cut: what its index says is of no use any more.
 pub(crate) fn remove(segment: &Path) {
     // There is none, mostly. One that stays is of another length.
-    let _ = std::fs::remove_file(beside(segment));
+    let _ = std::fs::remove_file(index_path(segment));
 }
 
 /// The file of a segment's index.
-pub(crate) fn beside(segment: &Path) -> PathBuf {
+pub(crate) fn index_path(segment: &Path) -> PathBuf {
     segment.with_extension("index")
 }
 
 impl Point {
-    fn encode(&self) -> [u8; POINT] {
-        let mut bytes = [0; POINT];
+    fn encode(&self) -> [u8; POINT_LEN] {
+        let mut bytes = [0; POINT_LEN];
         bytes[..8].copy_from_slice(&self.offset.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.time.to_le_bytes());
         bytes[16..].copy_from_slice(&self.position.to_le_bytes());

@@ -17,25 +17,25 @@ use quorate_proto::file_header::FileKind;
 use quorate_proto::ids::Offset;
 use quorate_proto::time::LogTime;
 
-use super::block::{Lease, SegmentView};
-use super::frame::{self, HEADER};
+use super::block::{SegmentView, ValidityToken};
+use super::frame::{self, HEADER_LEN};
 use super::index::{self, Index};
 use crate::storage::checkpoint::StoredSegment;
 use crate::storage::error::StorageError;
 use crate::storage::file::{self, FIRST_ENTRY};
 
 /// Read at once while headers are looked at: a little more than what lies between two points of the index.
-const PIECE: usize = 64 << 10;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 /// The storage thread flushes after this many bytes. A WAL flush waits for all data that the file system's journal
 /// orders before it. Small steps keep that wait short, whereas a whole checkpoint's dirty pages would stall every
 /// acknowledgement.
 pub(crate) const WRITE_BACK_EVERY: u64 = 512 * 1024;
 /// Between flushes, write-back starts in steps of this length. A WAL flush waits for the disk's queue, and all replicas
 /// reach the same byte at the same time, so no majority would avoid a long queue.
-const STEP: u64 = 64 * 1024;
+const WRITE_BACK_STEP: u64 = 64 * 1024;
 
 /// At most this many pieces go into one `writev` (the system's limit is 1024).
-const MAX_PIECES: usize = 512;
+const MAX_IOVECS: usize = 512;
 
 /// A segment with what is known of it.
 #[derive(Debug)]
@@ -51,13 +51,13 @@ pub(crate) struct Segment {
     /// Of the open segment, once somebody has read it; of others it is looked at and forgotten.
     index: Option<Index>,
     /// What readers have of it is good as long as this is.
-    lease: Lease,
+    validity: ValidityToken,
     /// Written since the last flush.
     pub dirty: bool,
     /// How much of it, bytes.
     unflushed: u64,
     /// Log time of its last entry; `None` until somebody asks, or something is appended.
-    newest: Option<LogTime>,
+    newest_time: Option<LogTime>,
 }
 
 impl Segment {
@@ -68,7 +68,7 @@ impl Segment {
 
     /// The file name of its index.
     pub fn index_name(base: Offset) -> String {
-        index::beside(Path::new(&Self::name(base))).to_string_lossy().into_owned()
+        index::index_path(Path::new(&Self::name(base))).to_string_lossy().into_owned()
     }
 
     /// Makes an empty segment.
@@ -89,17 +89,17 @@ impl Segment {
             length: FIRST_ENTRY,
             file: Some(Arc::new(file)),
             index: Some(Index::default()),
-            lease: Lease::default(),
+            validity: ValidityToken::default(),
             dirty: true,
             unflushed: 0,
-            newest: None,
+            newest_time: None,
         })
     }
 
     /// Opens a segment as a checkpoint knows it; what was written after the checkpoint is cut off and will be
     /// appended again from the log.
     pub fn open(dir: &Path, known: &StoredSegment, active: bool) -> Result<Self, StorageError> {
-        let (base, length, digest) = (Offset(known.id), known.length, known.begins_with());
+        let (base, length, digest) = (Offset(known.id), known.length, known.start_digest());
         let path = dir.join(Self::name(base));
         let file =
             OpenOptions::new().read(true).write(true).open(&path).map_err(StorageError::io("cannot open", &path))?;
@@ -112,9 +112,19 @@ impl Segment {
             index::remove(&path);
             file.set_len(length).map_err(StorageError::io("cannot truncate", &path))?;
         }
-        let (lease, dirty) = (Lease::default(), found > length);
-        let mut segment =
-            Self { base, digest, path, length, file: None, index: None, lease, dirty, unflushed: 0, newest: None };
+        let (validity, dirty) = (ValidityToken::default(), found > length);
+        let mut segment = Self {
+            base,
+            digest,
+            path,
+            length,
+            file: None,
+            index: None,
+            validity,
+            dirty,
+            unflushed: 0,
+            newest_time: None,
+        };
         if active || segment.dirty {
             segment.file = Some(Arc::new(file));
         }
@@ -129,23 +139,23 @@ impl Segment {
         for entry in entries {
             let head = frame::encode_head(entry, *next);
             if let Some(index) = &mut self.index {
-                index.note(*next, entry.log_time, position);
+                index.add(*next, entry.log_time, position);
             }
             let body: usize = entry.batches.iter().map(|b| b.prefix.len() + b.body.len()).sum();
             position += (head.len() + body) as u64;
             *next = entry.batches.last().map_or(*next, |b| b.end_offset);
             heads.push(head);
         }
-        let mut pieces = Vec::with_capacity(entries.len() * 3);
+        let mut slices = Vec::with_capacity(entries.len() * 3);
         for (head, entry) in heads.iter().zip(entries) {
-            pieces.push(IoSlice::new(head));
+            slices.push(IoSlice::new(head));
             for batch in &entry.batches {
-                pieces.push(IoSlice::new(&batch.prefix));
-                pieces.push(IoSlice::new(&batch.body));
+                slices.push(IoSlice::new(&batch.prefix));
+                slices.push(IoSlice::new(&batch.body));
             }
         }
         let file = self.file.as_ref().expect("only the open segment is appended to");
-        if let Err(error) = write_pieces(file, &mut pieces, self.length) {
+        if let Err(error) = write_all_vectored(file, &mut slices, self.length) {
             // As if it had not been tried: what was written lies behind the end.
             *next = before;
             if let Some(index) = &mut self.index {
@@ -157,7 +167,7 @@ impl Segment {
         self.unflushed += position - self.length;
         self.length = position;
         self.dirty = true;
-        self.newest = entries.last().map(|entry| entry.log_time).or(self.newest);
+        self.newest_time = entries.last().map(|entry| entry.log_time).or(self.newest_time);
         if self.unflushed >= WRITE_BACK_EVERY {
             return self.sync();
         }
@@ -186,7 +196,7 @@ impl Segment {
             (Some(index), _) => index.store(&self.path, self.length),
             // Open since the start, and nobody read it. The next start would make these for all partitions at once;
             // damage is told to who reads.
-            (None, Some(file)) => drop(Index::of(&file, &self.path, self.length, true)),
+            (None, Some(file)) => drop(Index::load_or_build(&file, &self.path, self.length, true)),
             (None, None) => {}
         }
         Ok(())
@@ -205,7 +215,7 @@ impl Segment {
 
     /// Its files.
     pub fn paths(&self) -> [PathBuf; 2] {
-        [self.path.clone(), index::beside(&self.path)]
+        [self.path.clone(), index::index_path(&self.path)]
     }
 
     fn reader(&self) -> Result<Arc<File>, StorageError> {
@@ -217,36 +227,36 @@ impl Segment {
 
     /// The segment as it is now, for readers.
     pub fn view(&mut self) -> Result<SegmentView, StorageError> {
-        let (_, blocks) = self.look(Index::blocks)?;
-        Ok(SegmentView::new(&self.lease, &self.path, blocks, self.length))
+        let (_, blocks) = self.with_index(Index::blocks)?;
+        Ok(SegmentView::new(&self.validity, &self.path, blocks, self.length))
     }
 
     /// What readers have of it is not good any more.
-    pub fn revoke(&mut self) {
-        self.lease = Lease::default();
+    pub fn invalidate_views(&mut self) {
+        self.validity = ValidityToken::default();
     }
 
     /// The offset before the first entry of this log time or later; `None`: all are older.
     pub fn offset_at(&mut self, time: LogTime) -> Result<Option<Offset>, StorageError> {
-        let (file, mut position) = self.look(|index| index.before_time(time))?;
-        let mut piece = Piece::default();
+        let (file, mut position) = self.with_index(|index| index.before_time(time))?;
+        let mut buffer = ReadBuffer::default();
         while position < self.length {
-            let header = self.header_at(&file, &mut piece, position)?;
+            let header = self.header_at(&file, &mut buffer, position)?;
             if header.time >= time {
                 return Ok(Some(Offset(header.base)));
             }
-            position += HEADER as u64 + u64::from(header.body);
+            position += HEADER_LEN as u64 + u64::from(header.body);
         }
         Ok(None)
     }
 
     /// Log time of its last entry; `None` if it has none.
     pub fn last_time(&mut self) -> Result<Option<LogTime>, StorageError> {
-        if self.newest.is_none() {
-            let (file, from) = self.look(Index::last)?;
-            self.newest = self.scan(&file, from, |_| false)?;
+        if self.newest_time.is_none() {
+            let (file, from) = self.with_index(Index::last)?;
+            self.newest_time = self.scan(&file, from, |_| false)?;
         }
-        Ok(self.newest)
+        Ok(self.newest_time)
     }
 
     /// Log time of the entry that holds the record at `offset`; `None` if it lies behind the end.
@@ -258,7 +268,7 @@ impl Segment {
         let (file, from) = if offset <= self.base {
             (self.reader()?, FIRST_ENTRY)
         } else {
-            self.look(|index| index.before_offset(offset))?
+            self.with_index(|index| index.before_offset(offset))?
         };
         self.scan(&file, from, |header| {
             found = holds(header).then_some(header.time);
@@ -276,7 +286,7 @@ impl Segment {
         mut found: impl FnMut(&frame::Header) -> bool,
     ) -> Result<Option<LogTime>, StorageError> {
         let mut last = None;
-        let mut bytes = [0; HEADER];
+        let mut bytes = [0; HEADER_LEN];
         while position < self.length {
             file.read_exact_at(&mut bytes, position).map_err(StorageError::unreadable(&self.path, position))?;
             let header =
@@ -285,7 +295,7 @@ impl Segment {
             if found(&header) {
                 break;
             }
-            position += HEADER as u64 + u64::from(header.body);
+            position += HEADER_LEN as u64 + u64::from(header.body);
         }
         Ok(last)
     }
@@ -295,7 +305,7 @@ impl Segment {
         if self.length == FIRST_ENTRY {
             return Ok(None);
         }
-        let mut bytes = [0; HEADER];
+        let mut bytes = [0; HEADER_LEN];
         let read = self.reader()?.read_exact_at(&mut bytes, FIRST_ENTRY);
         read.map_err(StorageError::unreadable(&self.path, FIRST_ENTRY))?;
         let header = frame::decode_header(&bytes);
@@ -303,68 +313,70 @@ impl Segment {
     }
 
     /// The file, and what its index says.
-    fn look<T>(&mut self, ask: impl FnOnce(&Index) -> T) -> Result<(Arc<File>, T), StorageError> {
+    fn with_index<T>(&mut self, query: impl FnOnce(&Index) -> T) -> Result<(Arc<File>, T), StorageError> {
         let file = self.reader()?;
         if let Some(index) = &self.index {
-            return Ok((file, ask(index)));
+            return Ok((file, query(index)));
         }
         let open = self.file.is_some();
-        let index = Index::of(&file, &self.path, self.length, !open)?;
-        let answer = ask(&index);
+        let index = Index::load_or_build(&file, &self.path, self.length, !open)?;
+        let answer = query(&index);
         // Memory does not grow with the partition.
         self.index = open.then_some(index);
         Ok((file, answer))
     }
 
-    fn header_at(&self, file: &File, piece: &mut Piece, position: u64) -> Result<frame::Header, StorageError> {
+    fn header_at(&self, file: &File, buffer: &mut ReadBuffer, position: u64) -> Result<frame::Header, StorageError> {
         let bytes =
-            piece.header(file, position, self.length).map_err(StorageError::unreadable(&self.path, position))?;
+            buffer.header(file, position, self.length).map_err(StorageError::unreadable(&self.path, position))?;
         frame::decode_header(bytes).map_err(|what| StorageError::corrupt(&self.path, position, what))
     }
 }
 
 /// The last piece of a file that was read.
 #[derive(Default)]
-struct Piece {
+struct ReadBuffer {
     start: u64,
     bytes: Vec<u8>,
 }
 
-impl Piece {
+impl ReadBuffer {
     /// The header at `position`, from memory if it was read before; reads ahead up to a piece.
     fn header(&mut self, file: &File, position: u64, limit: u64) -> std::io::Result<&[u8]> {
         let known = position.checked_sub(self.start).and_then(|skip| usize::try_from(skip).ok());
-        let known = known.filter(|skip| skip + HEADER <= self.bytes.len());
+        let known = known.filter(|skip| skip + HEADER_LEN <= self.bytes.len());
         if known.is_none() {
-            let ahead = usize::try_from(limit.saturating_sub(position)).unwrap_or(usize::MAX).clamp(HEADER, PIECE);
+            let ahead = usize::try_from(limit.saturating_sub(position))
+                .unwrap_or(usize::MAX)
+                .clamp(HEADER_LEN, READ_BUFFER_BYTES);
             self.bytes.resize(ahead, 0);
             file.read_exact_at(&mut self.bytes, position)?;
             self.start = position;
         }
         let skip = known.unwrap_or(0);
-        Ok(&self.bytes[skip..skip + HEADER])
+        Ok(&self.bytes[skip..skip + HEADER_LEN])
     }
 }
 
 /// The steps that became full when a file grew `from` one length `to` another. Their pages are not written to again.
 fn filled_steps(from: u64, to: u64) -> Range<u64> {
-    from - from % STEP..to - to % STEP
+    from - from % WRITE_BACK_STEP..to - to % WRITE_BACK_STEP
 }
 
 /// Writes all pieces at `position` (not at the file's own cursor: after a truncation that stands elsewhere).
-fn write_pieces(mut file: &File, pieces: &mut [IoSlice<'_>], position: u64) -> std::io::Result<()> {
+fn write_all_vectored(mut file: &File, slices: &mut [IoSlice<'_>], position: u64) -> std::io::Result<()> {
     use std::io::{Seek, SeekFrom};
     file.seek(SeekFrom::Start(position))?;
-    let mut rest = pieces;
+    let mut rest = slices;
     while !rest.is_empty() {
-        let window = rest.len().min(MAX_PIECES);
+        let window = rest.len().min(MAX_IOVECS);
         let written = file.write_vectored(&rest[..window])?;
-        if written == 0 && rest[..window].iter().any(|piece| !piece.is_empty()) {
+        if written == 0 && rest[..window].iter().any(|buffer| !buffer.is_empty()) {
             return Err(std::io::ErrorKind::WriteZero.into());
         }
         IoSlice::advance_slices(&mut rest, written);
         // Empty pieces in front would otherwise never go away.
-        while rest.first().is_some_and(|piece| piece.is_empty()) {
+        while rest.first().is_some_and(|buffer| buffer.is_empty()) {
             rest = &mut rest[1..];
         }
     }
@@ -377,9 +389,9 @@ mod tests {
 
     #[test]
     fn each_step_is_sent_to_the_disk_once_when_it_is_full() {
-        assert!(filled_steps(FIRST_ENTRY, STEP - 1).is_empty());
-        assert_eq!(filled_steps(STEP - 1, STEP), 0..STEP);
-        assert!(filled_steps(STEP, STEP + 1).is_empty());
-        assert_eq!(filled_steps(STEP + 1, 4 * STEP + 1), STEP..4 * STEP);
+        assert!(filled_steps(FIRST_ENTRY, WRITE_BACK_STEP - 1).is_empty());
+        assert_eq!(filled_steps(WRITE_BACK_STEP - 1, WRITE_BACK_STEP), 0..WRITE_BACK_STEP);
+        assert!(filled_steps(WRITE_BACK_STEP, WRITE_BACK_STEP + 1).is_empty());
+        assert_eq!(filled_steps(WRITE_BACK_STEP + 1, 4 * WRITE_BACK_STEP + 1), WRITE_BACK_STEP..4 * WRITE_BACK_STEP);
     }
 }

@@ -19,10 +19,10 @@ use crate::storage::file;
 use crate::storage::segment::writer::Segment;
 
 /// What proves each closed segment's content, by the name of its part.
-pub(crate) fn proofs(checkpoint: &Checkpoint) -> BTreeMap<String, Bytes> {
+pub(crate) fn fingerprints(checkpoint: &Checkpoint) -> BTreeMap<String, Bytes> {
     let proof = |pair: &[crate::storage::checkpoint::StoredSegment]| {
         let [own, next] = pair else { return None };
-        let digest = next.begins_with()?.to_bytes();
+        let digest = next.start_digest()?.to_bytes();
         let proof = [&own.length.to_le_bytes()[..], &next.id.to_le_bytes(), &digest].concat();
         Some((part(own.id), Bytes::from(proof)))
     };
@@ -36,24 +36,24 @@ pub(crate) fn part(base: u64) -> String {
 
 /// Closed segments of the replica that a snapshot is for.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Own {
+pub(crate) struct ReusableSegments {
     dir: PathBuf,
-    proofs: BTreeMap<String, Bytes>,
+    fingerprints: BTreeMap<String, Bytes>,
 }
 
-impl Own {
+impl ReusableSegments {
     /// What its newest durable checkpoint names in `dir`.
     pub fn new(dir: PathBuf, checkpoint: &Checkpoint) -> Self {
-        Self { dir, proofs: proofs(checkpoint) }
+        Self { dir, fingerprints: fingerprints(checkpoint) }
     }
 
-    pub fn proofs(&self) -> impl Iterator<Item = (String, Bytes)> + '_ {
-        self.proofs.iter().map(|(part, proof)| (part.clone(), proof.clone()))
+    pub fn fingerprints(&self) -> impl Iterator<Item = (String, Bytes)> + '_ {
+        self.fingerprints.iter().map(|(part, proof)| (part.clone(), proof.clone()))
     }
 
     /// It has the segment of this base offset with this proof.
     pub fn has(&self, base: u64, proof: Option<&Bytes>) -> bool {
-        proof.is_some() && self.proofs.get(&part(base)) == proof
+        proof.is_some() && self.fingerprints.get(&part(base)) == proof
     }
 
     /// The file of this segment, if it looks as it must: a new generation that cannot be opened would end the node.
@@ -75,7 +75,7 @@ impl Own {
     }
 
     /// The damage is to a file of the replica itself.
-    pub fn is_of(&self, error: &StorageError) -> bool {
+    pub fn owns_damaged_file(&self, error: &StorageError) -> bool {
         matches!(error, StorageError::Corrupt { path, .. } if path.parent() == Some(&self.dir))
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use quorate_proto::ids::Offset;
 
 use crate::storage::checkpoint::{FileLength, StoredSegment};
-use crate::storage::keys::runs::Runs;
+use crate::storage::keys::runs::KeyRuns;
 use crate::storage::segment::writer::Segment;
 
 /// One file of a snapshot, in the order in which they are sent.
@@ -29,7 +29,7 @@ impl SnapshotFile {
         });
         let runs = runs.iter().map(|known| Self {
             part: format!("keys/{}", known.id),
-            path: dir.join(Runs::name(known.id)),
+            path: dir.join(KeyRuns::name(known.id)),
             length: known.length,
         });
         segments.chain(runs).collect()
@@ -42,7 +42,7 @@ pub(crate) fn part_file(part: &str) -> Option<String> {
     let number = number.parse().ok()?;
     match kind {
         "segment" => Some(Segment::name(Offset(number))),
-        "keys" => Some(Runs::name(number)),
+        "keys" => Some(KeyRuns::name(number)),
         _ => None,
     }
 }

@@ -16,16 +16,16 @@ impl StagedSnapshots {
     /// One more arrived. Yields an earlier copy, which is of no use now.
     pub fn put(&mut self, group: GroupId, checkpoint: Checkpoint) -> Option<Checkpoint> {
         let at = (group, checkpoint.log_index());
-        let (earlier, came) = self.0.remove(&at).unzip();
-        self.0.insert(at, (checkpoint, came.unwrap_or(0) + 1));
+        let (earlier, count) = self.0.remove(&at).unzip();
+        self.0.insert(at, (checkpoint, count.unwrap_or(0) + 1));
         earlier
     }
 
     /// The core refused one. Yields the copy if no other one of its position came meanwhile: that one may be installed.
     pub fn refuse(&mut self, group: GroupId, index: LogIndex) -> Option<Checkpoint> {
-        let (_, came) = self.0.get_mut(&(group, index))?;
-        *came -= 1;
-        let none_left = *came == 0;
+        let (_, count) = self.0.get_mut(&(group, index))?;
+        *count -= 1;
+        let none_left = *count == 0;
         none_left.then(|| self.0.remove(&(group, index))).flatten().map(|(checkpoint, _)| checkpoint)
     }
 

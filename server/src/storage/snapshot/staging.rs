@@ -23,11 +23,11 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use quorate_proto::ids::GroupId;
 
-use super::incremental::{self, Own};
+use super::incremental::{self, ReusableSegments};
 use crate::storage::checkpoint::{Checkpoint, StoredSegment};
 use crate::storage::error::StorageError;
 use crate::storage::file;
-use crate::storage::integrity::checksums::{self, Pace};
+use crate::storage::integrity::checksums::{self, ReadPacer};
 use crate::storage::paths::{generation_dir, group_dir, INCOMING, TRANSFER};
 use crate::storage::segment::writer::WRITE_BACK_EVERY;
 use crate::storage::snapshot::parts::part_file;
@@ -51,13 +51,13 @@ pub(crate) struct Staging {
     /// The file whose part is coming in.
     current: Option<String>,
     /// Files that are whole and sound.
-    sound: BTreeSet<String>,
+    verified: BTreeSet<String>,
     chunks: File,
 }
 
 impl Staging {
     /// An earlier attempt at this transfer left something.
-    pub fn is_known(group_dir: &Path, transfer: &str) -> bool {
+    pub fn is_resumable(group_dir: &Path, transfer: &str) -> bool {
         std::fs::read_to_string(group_dir.join(INCOMING).join(TRANSFER)).is_ok_and(|known| known == transfer)
     }
 
@@ -67,8 +67,8 @@ impl Staging {
         let group_dir = group_dir(partitions, group);
         file::create_dir(&group_dir)?;
         let dir = group_dir.join(INCOMING);
-        if !Self::is_known(&group_dir, transfer) {
-            set_away(&dir)?;
+        if !Self::is_resumable(&group_dir, transfer) {
+            move_aside(&dir)?;
             std::fs::create_dir(&dir).map_err(StorageError::io("cannot create", &dir))?;
             let path = dir.join(TRANSFER);
             std::fs::write(&path, transfer).map_err(StorageError::io("cannot write", &path))?;
@@ -83,19 +83,19 @@ impl Staging {
             files: BTreeMap::new(),
             parts: BTreeMap::new(),
             current: None,
-            sound: BTreeSet::new(),
+            verified: BTreeSet::new(),
             chunks,
         };
-        staging.take_up()?;
+        staging.resume()?;
         Ok(staging)
     }
 
     /// Takes what the records say, up to the first chunk that is not as it was received. What stands behind is cut off.
-    fn take_up(&mut self) -> Result<(), StorageError> {
+    fn resume(&mut self) -> Result<(), StorageError> {
         let path = self.dir.join(CHUNKS);
         let bytes = std::fs::read(&path).map_err(StorageError::io("cannot read", &path))?;
         let (mut records, mut end) = (Vec::new(), 0);
-        while let Some((record, length)) = Record::decode(&bytes[end..]) {
+        while let Some((record, length)) = ChunkRecord::decode(&bytes[end..]) {
             end += length;
             records.push((record, end));
         }
@@ -103,17 +103,17 @@ impl Staging {
         let flushed = |at: usize| {
             let (record, next) = (&records[at].0, records.get(at + 1));
             record.is_end()
-                || flushes(record.offset, record.offset + u64::from(record.length))
+                || crosses_flush_boundary(record.offset, record.offset + u64::from(record.length))
                 || next.is_some_and(|n| n.0.part != record.part)
         };
         let flushed = (0..records.len()).rev().find(|at| flushed(*at)).map_or(0, |at| at + 1);
         let mut taken = 0;
         for (at, (record, end)) in records.iter().enumerate() {
-            if !self.is_there(record, at < flushed)? {
+            if !self.is_present(record, at < flushed)? {
                 break;
             }
             if record.is_end() {
-                self.sound.extend(part_file(&record.part));
+                self.verified.extend(part_file(&record.part));
             }
             taken = *end;
         }
@@ -126,7 +126,7 @@ impl Staging {
     }
 
     /// A chunk is in its place; one that was not flushed must read back.
-    fn is_there(&mut self, record: &Record, flushed: bool) -> Result<bool, StorageError> {
+    fn is_present(&mut self, record: &ChunkRecord, flushed: bool) -> Result<bool, StorageError> {
         let Some(name) = part_file(&record.part) else { return Ok(false) };
         let path = self.dir.join(&name);
         if !self.files.contains_key(&name) {
@@ -136,21 +136,21 @@ impl Staging {
         }
         let (file, length) = self.files.get_mut(&name).expect("inserted above");
         let end = record.offset + u64::from(record.length);
-        let there = record.offset == *length
+        let present = record.offset == *length
             && if flushed {
                 file.metadata().map_err(StorageError::io("cannot look at", &path))?.len() >= end
             } else {
                 let mut data = vec![0; record.length as usize];
                 file.read_exact_at(&mut data, record.offset).is_ok() && crc32c::crc32c(&data) == record.crc
             };
-        if there {
+        if present {
             *length = end;
         }
-        Ok(there)
+        Ok(present)
     }
 
     /// Parts that are there, with the length of their checked beginning.
-    pub fn there(&self) -> Vec<(String, u64)> {
+    pub fn received_parts(&self) -> Vec<(String, u64)> {
         let part = |(name, (_, length)): (&String, &(File, u64))| Some((self.parts.get(name)?.clone(), *length));
         self.files.iter().filter_map(part).collect()
     }
@@ -161,10 +161,10 @@ impl Staging {
     }
 
     /// Bytes that are still to come, once it is known what does. What the replica has alike does not.
-    pub fn missing(&self, own: &Own) -> Option<u64> {
+    pub fn missing(&self, local: &ReusableSegments) -> Option<u64> {
         let checkpoint = Checkpoint::from_bytes(Bytes::from(self.manifest.clone()), &self.dir).ok()?;
-        let proofs = incremental::proofs(&checkpoint);
-        let comes = |file: &&StoredSegment| !own.has(file.id, proofs.get(&incremental::part(file.id)));
+        let proofs = incremental::fingerprints(&checkpoint);
+        let comes = |file: &&StoredSegment| !local.has(file.id, proofs.get(&incremental::part(file.id)));
         let segments = checkpoint.segments.iter().filter(comes).map(|file| (incremental::part(file.id), file.length));
         let runs = checkpoint.runs.iter().map(|file| (keys_part(file.id), file.length));
         Some(segments.chain(runs).map(|(part, length)| length.saturating_sub(self.received(&part))).sum())
@@ -210,11 +210,11 @@ impl Staging {
         }
         file.write_all_at(data, offset).map_err(StorageError::io("cannot write", &path))?;
         *length += data.len() as u64;
-        if flushes(offset, *length) {
+        if crosses_flush_boundary(offset, *length) {
             flush(file, &self.dir, &path)?;
         }
         let pieces = u32::try_from(data.len()).unwrap_or(u32::MAX);
-        let record = Record { part: part.to_owned(), offset, length: pieces, crc: crc32c::crc32c(data) };
+        let record = ChunkRecord { part: part.to_owned(), offset, length: pieces, crc: crc32c::crc32c(data) };
         let path = self.dir.join(CHUNKS);
         self.chunks.write_all(&record.encode()).map_err(StorageError::io("cannot write", &path))
     }
@@ -228,38 +228,48 @@ impl Staging {
         flush(file, &self.dir, &path)?;
         if let Err(damage) = checksums::verify(&path, *length, &mut |_| {}) {
             // Best effort: what is there of it is tested again before it is used.
-            let _ = set_away(&self.dir);
+            let _ = move_aside(&self.dir);
             return Err(damage);
         }
         if let Some(part) = self.parts.get(&name) {
-            let sound = Record { part: part.clone(), offset: *length, length: SOUND, crc: SOUND };
+            let end_record = ChunkRecord { part: part.clone(), offset: *length, length: END_OF_PART, crc: END_OF_PART };
             let path = self.dir.join(CHUNKS);
-            self.chunks.write_all(&sound.encode()).map_err(StorageError::io("cannot write", &path))?;
+            self.chunks.write_all(&end_record.encode()).map_err(StorageError::io("cannot write", &path))?;
         }
-        self.sound.insert(name);
+        self.verified.insert(name);
         Ok(())
     }
 
     /// Checks that everything is there, of this index, and flushes it: to be put in place by [`place`]. If it is not,
     /// nothing of it is
     /// kept. What came before the transfer was taken up is read back at this pace.
-    pub fn finish(self, index: u64, own: &Own, pace: &mut Pace) -> Result<Whole, StorageError> {
+    pub fn finish(
+        self,
+        index: u64,
+        local: &ReusableSegments,
+        throttle: &mut ReadPacer,
+    ) -> Result<CompleteSnapshot, StorageError> {
         let dir = self.dir.clone();
-        let whole = self.check(index, own, pace);
-        if whole.is_err() {
+        let complete = self.check(index, local, throttle);
+        if complete.is_err() {
             // Best effort: another snapshot takes its place.
-            let _ = set_away(&dir);
+            let _ = move_aside(&dir);
         }
-        whole
+        complete
     }
 
-    fn check(mut self, index: u64, own: &Own, pace: &mut Pace) -> Result<Whole, StorageError> {
+    fn check(
+        mut self,
+        index: u64,
+        local: &ReusableSegments,
+        throttle: &mut ReadPacer,
+    ) -> Result<CompleteSnapshot, StorageError> {
         let wrong = |what: String| StorageError::corrupt(&self.dir, 0, what);
         let checkpoint = Checkpoint::from_bytes(Bytes::from(self.manifest.clone()), &self.dir)?;
         if checkpoint.index != index {
             return Err(wrong(format!("the files are of index {}, the message of {index}", checkpoint.index)));
         }
-        let proofs = incremental::proofs(&checkpoint);
+        let proofs = incremental::fingerprints(&checkpoint);
         let segments = checkpoint.segments.iter().map(|f| (incremental::part(f.id), f.length, Some(f.id)));
         let runs = checkpoint.runs.iter().map(|f| (keys_part(f.id), f.length, None));
         let (mut shared, mut pieces) = (Vec::new(), Vec::new());
@@ -268,10 +278,10 @@ impl Staging {
             if received == length {
                 continue;
             }
-            let Some(base) = base.filter(|base| own.has(*base, proofs.get(&part))) else {
+            let Some(base) = base.filter(|base| local.has(*base, proofs.get(&part))) else {
                 return Err(wrong(format!("{part} has {received} bytes of {length}")));
             };
-            shared.push(own.file(base, length)?);
+            shared.push(local.file(base, length)?);
             // They came before it was known to be here.
             pieces.extend(part_file(&part).filter(|_| received > 0));
         }
@@ -284,18 +294,18 @@ impl Staging {
         for (name, (file, length)) in &self.files {
             let path = self.dir.join(name);
             file.sync_all().map_err(StorageError::io("cannot flush", &path))?;
-            if !self.sound.contains(name) {
-                checksums::verify(&path, *length, &mut |bytes| pace.spend(bytes))?;
+            if !self.verified.contains(name) {
+                checksums::verify(&path, *length, &mut |bytes| throttle.on_read(bytes))?;
             }
         }
         file::sync_dir(&self.dir)?;
-        Ok(Whole { checkpoint, shared })
+        Ok(CompleteSnapshot { checkpoint, shared })
     }
 }
 
 /// A snapshot of which nothing is missing.
 #[derive(Clone, Debug)]
-pub(crate) struct Whole {
+pub(crate) struct CompleteSnapshot {
     pub checkpoint: Checkpoint,
     /// Files of the replica that did not come, because they are the same: the new generation names them, too.
     shared: Vec<PathBuf>,
@@ -306,12 +316,16 @@ fn keys_part(id: u64) -> String {
 }
 
 /// Makes what [`Staging::finish`] found whole a new generation, which the checkpoint then names.
-pub(crate) fn place(partitions: &Path, group: GroupId, whole: Whole) -> Result<Checkpoint, StorageError> {
-    let Whole { mut checkpoint, shared } = whole;
+pub(crate) fn commit(
+    partitions: &Path,
+    group: GroupId,
+    complete: CompleteSnapshot,
+) -> Result<Checkpoint, StorageError> {
+    let CompleteSnapshot { mut checkpoint, shared } = complete;
     let group_dir = group_dir(partitions, group);
     let dir = group_dir.join(INCOMING);
-    for own in [TRANSFER, CHUNKS] {
-        let path = dir.join(own);
+    for local in [TRANSFER, CHUNKS] {
+        let path = dir.join(local);
         std::fs::remove_file(&path).map_err(StorageError::io("cannot remove", &path))?;
     }
     file::sync_dir(&dir)?;
@@ -333,7 +347,7 @@ pub(crate) fn place(partitions: &Path, group: GroupId, whole: Whole) -> Result<C
 }
 
 /// A part is flushed with the chunk that takes it over each of these marks.
-fn flushes(from: u64, to: u64) -> bool {
+fn crosses_flush_boundary(from: u64, to: u64) -> bool {
     from / WRITE_BACK_EVERY != to / WRITE_BACK_EVERY
 }
 
@@ -341,7 +355,7 @@ fn flushes(from: u64, to: u64) -> bool {
 /// with.
 fn flush(file: &File, dir: &Path, path: &Path) -> Result<(), StorageError> {
     file.sync_data().map_err(|error| {
-        let _ = set_away(dir);
+        let _ = move_aside(dir);
         StorageError::io("cannot flush", path)(error)
     })
 }
@@ -349,7 +363,7 @@ fn flush(file: &File, dir: &Path, path: &Path) -> Result<(), StorageError> {
 /// Gone under its name. Its files, hundreds of gigabytes perhaps, are for the thread that owns the group's folder to
 /// take down: at once
 /// they would hold up every flush of the log.
-fn set_away(dir: &Path) -> Result<(), StorageError> {
+fn move_aside(dir: &Path) -> Result<(), StorageError> {
     match std::fs::rename(dir, unused_name(dir)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(StorageError::io("cannot rename", dir)(error))
@@ -372,7 +386,7 @@ pub(crate) fn abandon(partitions: &Path, group: GroupId, generation: u64) {
 }
 
 /// Folders of a group that were set away, also of one whose replica is quarantined.
-pub(crate) fn set_away_before(partitions: &Path, group: GroupId) -> Vec<PathBuf> {
+pub(crate) fn abandoned_dirs(partitions: &Path, group: GroupId) -> Vec<PathBuf> {
     let prefix = format!("{INCOMING}.");
     let is_one = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix));
     // What cannot be listed now is deleted later.
@@ -392,7 +406,7 @@ fn remove(dir: &Path) -> Result<(), StorageError> {
 /// `length of the name u8 | name | offset u64 | length u32 | crc32c of the data u32 | crc32c of all before u32`, little
 /// endian.
 #[derive(Debug, PartialEq, Eq)]
-struct Record {
+struct ChunkRecord {
     part: String,
     offset: u64,
     length: u32,
@@ -400,11 +414,11 @@ struct Record {
 }
 
 /// Length and checksum of the record that a part is whole, flushed and tested.
-const SOUND: u32 = 0;
+const END_OF_PART: u32 = 0;
 
-impl Record {
+impl ChunkRecord {
     fn is_end(&self) -> bool {
-        (self.length, self.crc) == (SOUND, SOUND)
+        (self.length, self.crc) == (END_OF_PART, END_OF_PART)
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -448,6 +462,6 @@ mod tests {
         staging.write(part, 0, &piece).expect("not flushed yet");
         let error = staging.write(part, piece.len() as u64, &piece).expect_err("the flush fails");
         assert!(error.to_string().contains("cannot flush"), "{error}");
-        assert!(!Staging::is_known(&group_dir(folder.path(), group), transfer), "the next attempt begins anew");
+        assert!(!Staging::is_resumable(&group_dir(folder.path(), group), transfer), "the next attempt begins anew");
     }
 }

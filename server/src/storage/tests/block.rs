@@ -5,13 +5,13 @@ use quorate_proto::ids::{LogIndex, Offset, Term};
 
 use super::{empty, entry, newest, ten, ReadBlocks, GROUP};
 use crate::storage::partition::PartitionFiles;
-use crate::storage::{Buffers, SegmentView, StorageError, BLOCK_BYTES};
+use crate::storage::{BufferPool, SegmentView, StorageError, BLOCK_BYTES};
 
 /// The numbers of the blocks and where each begins and ends, by reading them.
 fn spans(view: &SegmentView) -> Vec<(u64, Offset)> {
     let blocks = (0..).map_while(|number| view.block(number));
     let ends = blocks.map(|id| {
-        let block = view.read(id, &Buffers::default()).unwrap();
+        let block = view.read(id, &BufferPool::default()).unwrap();
         let (_, end) = block.batches(Offset(0), usize::MAX, true).unwrap();
         (id.length(), end)
     });
@@ -53,7 +53,7 @@ fn an_answer_holds_whole_batches_within_its_bound_and_one_if_it_must() {
         files.append(&[quorate_consensus::node::effect::AppliedEntry { index: LogIndex(index), ..entry }]).unwrap();
     }
     let view = files.segment(Offset(0)).unwrap().unwrap();
-    let block = view.read(view.block(0).unwrap(), &Buffers::default()).unwrap();
+    let block = view.read(view.block(0).unwrap(), &BufferPool::default()).unwrap();
     let answer =
         |offset, max, one| block.batches(Offset(offset), max, one).map(|(bytes, next)| (bytes.len(), next.get()));
     let batch = 3 + 8 + 100;
@@ -63,7 +63,7 @@ fn an_answer_holds_whole_batches_within_its_bound_and_one_if_it_must() {
     assert_eq!(answer(4, batch - 1, true), Some((batch, 6)));
     assert_eq!(answer(19, usize::MAX, true), Some((batch, 20)));
     assert_eq!(answer(20, usize::MAX, true), None);
-    assert!(block.is_passed(Offset(20)) && !block.is_passed(Offset(19)));
+    assert!(block.ends_by(Offset(20)) && !block.ends_by(Offset(19)));
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn what_readers_hold_ends_with_the_segment_and_with_its_good_name() {
     let view = files.segment(Offset(0)).unwrap().unwrap();
     assert!(view.closed && view.valid());
     assert_eq!(files.read(view.end, 1).unwrap().next, Some(view.end.next().next()), "the next one goes on there");
-    files.revoke();
+    files.invalidate_views();
     assert!(!view.valid());
     let view = files.segment(Offset(0)).unwrap().unwrap();
     assert!(view.valid());
@@ -90,7 +90,7 @@ fn a_damaged_or_shortened_block_is_refused_by_its_place() {
     let view = files.segment(Offset(0)).unwrap().unwrap();
     let path = newest(dir.path(), "segment");
     let sound = std::fs::read(&path).unwrap();
-    let read = || view.read(view.block(0).unwrap(), &Buffers::default());
+    let read = || view.read(view.block(0).unwrap(), &BufferPool::default());
     assert!(read().is_ok());
     let last = sound.len() - 1;
     let flipped = [&sound[..last], &[sound[last] ^ 1]].concat();

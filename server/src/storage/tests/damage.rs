@@ -67,17 +67,17 @@ fn damage_is_found(every: Duration, asked: bool) {
     std::fs::write(&path, &bytes).unwrap();
 
     let wal = dir.path().join("wal");
-    let settings_of_scrub = ScrubSettings { wal, bytes_per_second: 1 << 30, every };
+    let settings_of_scrub = ScrubSettings { wal, bytes_per_second: 1 << 30, interval: every };
     let scrubber = start_scrub(storage.clone(), settings_of_scrub, |damage| panic!("{damage}")).unwrap();
     if asked {
-        scrubber.look_at(GROUP);
+        scrubber.request(GROUP);
     }
     let StorageNotice::Damaged { group, reason } = told.recv().unwrap() else { panic!("damage") };
     assert!(group == GROUP && reason.contains("fails its checksum"), "{reason}");
     let read = storage.segment(GROUP, Offset(0));
     assert!(matches!(read, Err(StorageError::Corrupt { .. })), "not even what is sound: {read:?}");
     storage.build_snapshot(GROUP, ReplicaId(3));
-    storage.damaged(GROUP, "again".to_owned());
+    storage.report_damage(GROUP, "again".to_owned());
     storage.stop();
     thread.join().unwrap();
     assert!(told.try_recv().is_err(), "told once, and no snapshot is made of it");

@@ -15,7 +15,7 @@ fn timed() -> Vec<AppliedEntry> {
 }
 
 /// The offset before the first record at or after each instant, by looking at every entry.
-fn by_looking(entries: &[AppliedEntry], time: LogTime) -> Offset {
+fn by_linear_scan(entries: &[AppliedEntry], time: LogTime) -> Offset {
     let first = entries.iter().find(|entry| entry.log_time >= time);
     first.map_or(Offset(20), |entry| entry.batches[0].base_offset)
 }
@@ -31,7 +31,7 @@ fn an_offset_is_found_by_log_time_in_open_and_closed_segments_and_after_a_start(
         }
         let checkpoint = files.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
         let instants = (0..12).flat_map(|s| [s * 1_000_000 - 1, s * 1_000_000, s * 1_000_000 + 1]).map(LogTime);
-        let right: Vec<_> = instants.map(|at| (at, by_looking(&timed(), at))).collect();
+        let right: Vec<_> = instants.map(|at| (at, by_linear_scan(&timed(), at))).collect();
         for (at, offset) in &right {
             assert_eq!(files.offset_at(*at).unwrap(), *offset, "{at:?}, segments of {segment_bytes}");
         }
@@ -66,7 +66,7 @@ fn an_index_that_is_missing_damaged_or_of_another_length_is_made_anew() {
         if let Some(bytes) = bytes {
             std::fs::write(&path, bytes).unwrap();
         }
-        crate::storage::segment::index::Index::of(&file, &segment, length, true).unwrap()
+        crate::storage::segment::index::Index::load_or_build(&file, &segment, length, true).unwrap()
     };
     let right = made(None);
     assert_eq!(right, made(Some(&intact)));
@@ -78,10 +78,12 @@ fn an_index_that_is_missing_damaged_or_of_another_length_is_made_anew() {
     }
     std::fs::write(&path, &intact).unwrap();
     // One of another length is not even looked at: not that of a segment that was longer, nor of one that grew.
-    let entry =
-        u64::try_from(crate::storage::segment::frame::HEADER + crate::storage::segment::frame::ROW + 3 + 8 + 4_000)
-            .unwrap();
-    let shorter = crate::storage::segment::index::Index::of(&file, &segment, length - 20 * entry, false).unwrap();
+    let entry = u64::try_from(
+        crate::storage::segment::frame::HEADER_LEN + crate::storage::segment::frame::ROW_LEN + 3 + 8 + 4_000,
+    )
+    .unwrap();
+    let shorter =
+        crate::storage::segment::index::Index::load_or_build(&file, &segment, length - 20 * entry, false).unwrap();
     assert!(shorter.len() < right.len());
     // It stays over a start, and a reader finds everything with it.
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, checkpoint, 400_000).unwrap();

@@ -69,7 +69,7 @@ trait ReadBlocks {
     fn read(&mut self, offset: Offset, max: usize) -> Result<Found, StorageError> {
         let (mut found, mut at) = (Found::default(), offset);
         while let Some(view) = self.segment_at(at)? {
-            let block = view.read(view.block(view.block_of(at)).expect("it is there"), &Buffers::default())?;
+            let block = view.read(view.block(view.block_of(at)).expect("it is there"), &BufferPool::default())?;
             let room = max.saturating_sub(found.bytes.len());
             let Some((bytes, next)) = block.batches(at, room, found.next.is_none()) else { break };
             found.bytes.extend_from_slice(&bytes);
@@ -221,7 +221,7 @@ fn a_newer_checkpoint_schema_is_refused_by_number() {
     let mut checkpoint = Checkpoint::at(LogIndex(1), Term(1), Bytes::new());
     checkpoint.schema = 7;
     let error = Checkpoint::from_bytes(checkpoint.to_bytes(), Path::new("5")).unwrap_err();
-    assert!(matches!(error, StorageError::Newer { .. }) && error.to_string().contains("schema 7"), "{error}");
+    assert!(matches!(error, StorageError::NewerFormat { .. }) && error.to_string().contains("schema 7"), "{error}");
 }
 
 #[test]
@@ -238,30 +238,30 @@ fn without_a_checkpoint_a_group_begins_empty_whatever_lies_there() {
 
 fn thread(dir: &Path) -> (StorageHandle, mpsc::Receiver<StorageNotice>, std::thread::JoinHandle<()>) {
     let storage = Storage::open(StorageSettings { partitions: dir.to_owned(), segment_bytes: 600 }).unwrap();
-    let (tell, told) = mpsc::channel();
-    let (handle, thread) = storage.start(move |notice| drop(tell.send(notice))).unwrap();
-    (handle, told, thread)
+    let (sender, notices) = mpsc::channel();
+    let (handle, thread) = storage.start(move |notice| drop(sender.send(notice))).unwrap();
+    (handle, notices, thread)
 }
 
-fn next(told: &mpsc::Receiver<StorageNotice>) -> StorageNotice {
-    told.recv_timeout(Duration::from_secs(30)).expect("the storage thread answers")
+fn next(notices: &mpsc::Receiver<StorageNotice>) -> StorageNotice {
+    notices.recv_timeout(Duration::from_secs(30)).expect("the storage thread answers")
 }
 
 #[test]
 fn the_thread_reads_what_was_appended_before_and_tells_checkpoints_and_snapshots() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut handle, told, thread) = thread(dir.path());
+    let (mut handle, notices, thread) = thread(dir.path());
     let waiting = Arc::new(AtomicU64::new(0));
     handle.open(GROUP);
     handle.append(GROUP, ten(), &waiting);
     let found = handle.read(Offset(18), 1_000).unwrap();
     assert_eq!(bases(&found), [18]);
-    assert_eq!(handle.waiting(), 0);
+    assert_eq!(handle.queued_bytes(), 0);
     handle.checkpoint(GROUP, LogIndex(15), Term(2), Bytes::from_static(b"s"));
-    let StorageNotice::Checkpointed { checkpoint, .. } = next(&told) else { panic!("a checkpoint") };
+    let StorageNotice::Checkpointed { checkpoint, .. } = next(&notices) else { panic!("a checkpoint") };
     assert_eq!((checkpoint.index, checkpoint.next_offset), (15, 20));
     handle.build_snapshot(GROUP, ReplicaId(3));
-    let StorageNotice::SnapshotReady { to, files, .. } = next(&told) else { panic!("a snapshot") };
+    let StorageNotice::SnapshotReady { to, files, .. } = next(&notices) else { panic!("a snapshot") };
     assert_eq!(to, ReplicaId(3));
     assert!(files.iter().all(|f| f.path.exists()));
     assert!(matches!(handle.segment(GroupId(1), Offset(0)), Err(StorageError::UnknownGroup(1))));
@@ -273,19 +273,19 @@ fn the_thread_reads_what_was_appended_before_and_tells_checkpoints_and_snapshots
 #[test]
 fn a_failed_write_is_told_and_nothing_is_written_after_it() {
     let dir = tempfile::tempdir().unwrap();
-    let (handle, told, thread) = thread(dir.path());
+    let (handle, notices, thread) = thread(dir.path());
     let waiting = Arc::new(AtomicU64::new(0));
     handle.open(GROUP);
     handle.build_snapshot(GROUP, ReplicaId(1));
     handle.checkpoint(GROUP, LogIndex(5), Term(1), Bytes::new());
-    assert!(matches!(next(&told), StorageNotice::Checkpointed { .. }));
+    assert!(matches!(next(&notices), StorageNotice::Checkpointed { .. }));
     // The folder disappears under the thread: the next segment cannot be made.
     std::fs::remove_dir_all(dir.path()).unwrap();
     handle.append(GROUP, ten(), &waiting);
     handle.checkpoint(GROUP, LogIndex(15), Term(2), Bytes::new());
-    assert!(matches!(next(&told), StorageNotice::Failed(StorageError::Io { .. })));
+    assert!(matches!(next(&notices), StorageNotice::Failed(StorageError::Io { .. })));
     thread.join().unwrap();
-    assert!(told.try_recv().is_err(), "no checkpoint after a failed write");
+    assert!(notices.try_recv().is_err(), "no checkpoint after a failed write");
 }
 
 fn newest(dir: &Path, extension: &str) -> PathBuf {
@@ -306,17 +306,17 @@ fn the_files_tell_how_far_they_reach_behind_their_checkpoint() {
     assert_eq!(groups(dir.path()).unwrap(), vec![GROUP]);
     assert!(!holds_entries(dir.path(), GROUP).unwrap(), "a new partition proves nothing");
     files.append(&ten()[..4]).unwrap();
-    assert_eq!(reach(dir.path(), GROUP, None).unwrap(), Some(LogIndex(9)));
+    assert_eq!(newest_index(dir.path(), GROUP, None).unwrap(), Some(LogIndex(9)));
     let checkpoint = files.checkpoint(LogIndex(9), Term(2), Bytes::new()).unwrap();
     assert_eq!(
-        reach(dir.path(), GROUP, Some(&checkpoint)).unwrap(),
+        newest_index(dir.path(), GROUP, Some(&checkpoint)).unwrap(),
         Some(LogIndex::ZERO),
         "the log covers what it covers"
     );
     files.append(&ten()[4..]).unwrap();
-    assert_eq!(reach(dir.path(), GROUP, Some(&checkpoint)).unwrap(), Some(LogIndex(15)));
+    assert_eq!(newest_index(dir.path(), GROUP, Some(&checkpoint)).unwrap(), Some(LogIndex(15)));
     let installed = Checkpoint { generation: 1, ..checkpoint };
-    assert_eq!(reach(dir.path(), GROUP, Some(&installed)).unwrap(), Some(LogIndex::ZERO), "another generation");
+    assert_eq!(newest_index(dir.path(), GROUP, Some(&installed)).unwrap(), Some(LogIndex::ZERO), "another generation");
     assert!(holds_entries(dir.path(), GROUP).unwrap());
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use quorate_consensus::node::effect::AppliedEntry;
-use quorate_consensus::node::retention::HeldSegment;
+use quorate_consensus::node::retention::ClosedSegment;
 use quorate_proto::hash::{KeyHash, PayloadHash};
 use quorate_proto::ids::{LogIndex, Offset, Term};
 use quorate_proto::internal::PartitionState;
@@ -61,14 +61,14 @@ fn segments_behind_the_low_watermark_go_once_the_log_names_a_checkpoint_without_
     assert_eq!(new.segments.len(), all.len() - 1);
     assert_eq!(names(dir.path(), "segment"), all, "a start may still look for them");
     assert!(matches!(files.read(Offset(0), 1), Err(StorageError::BelowFirst { first, .. }) if first == all[1]));
-    files.covered(LogIndex(15), &mut trash).unwrap();
+    files.on_checkpoint_durable(LogIndex(15), &mut trash).unwrap();
     assert_eq!(names(dir.path(), "segment"), all, "that checkpoint names them");
     drop(files);
     // A crash before the log names the newer one, and one after it.
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, old, 600).unwrap();
     assert_eq!(read_all(&mut files, 0).len(), 10);
     files.checkpoint(LogIndex(16), Term(2), state(low, 0)).unwrap();
-    files.covered(LogIndex(16), &mut trash).unwrap();
+    files.on_checkpoint_durable(LogIndex(16), &mut trash).unwrap();
     assert_eq!(names(dir.path(), "segment"), all[1..]);
     drop(files);
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, new, 600).unwrap();
@@ -84,7 +84,7 @@ fn when_every_record_is_gone_the_next_one_follows_them() {
     let mut files = filled(dir.path());
     files.roll().unwrap();
     let empty = files.checkpoint(LogIndex(16), Term(2), state(20, 0)).unwrap();
-    files.covered(LogIndex(16), &mut trash).unwrap();
+    files.on_checkpoint_durable(LogIndex(16), &mut trash).unwrap();
     assert_eq!(names(dir.path(), "segment"), []);
     assert_eq!(read_all(&mut files, 20), []);
     drop(files);
@@ -106,11 +106,11 @@ fn a_survey_tells_ends_sizes_and_times_also_after_a_start() {
     files.roll().unwrap();
     (4..6).for_each(|i| files.append(&[timed(i)]).unwrap());
     let held = files.survey(Offset(3)).unwrap();
-    let closed: Vec<_> = held.closed.iter().map(|s: &HeldSegment| (s.end, s.newest)).collect();
+    let closed: Vec<_> = held.closed.iter().map(|s: &ClosedSegment| (s.end, s.newest)).collect();
     assert_eq!(closed.last(), Some(&(Offset(8), LogTime(1_003))));
-    assert_eq!(held.open.map(|(since, _)| since), Some(LogTime(1_004)));
+    assert_eq!(held.active.map(|(since, _)| since), Some(LogTime(1_004)));
     assert_eq!(held.oldest, Some(LogTime(1_001)), "the record at 3 is in the second entry");
-    assert_eq!(held.bytes, held.closed.iter().map(|s| s.bytes).sum::<u64>() + held.open.unwrap().1);
+    assert_eq!(held.bytes, held.closed.iter().map(|s| s.bytes).sum::<u64>() + held.active.unwrap().1);
     let checkpoint = files.checkpoint(LogIndex(11), Term(2), state(0, 0)).unwrap();
     drop(files);
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, checkpoint, 600).unwrap();
@@ -158,7 +158,7 @@ fn files_of_keys_that_left_the_window_go_and_the_others_are_read_at_the_start() 
     (6..10).for_each(|index| files.append(&[large_run(index)]).unwrap());
     assert_eq!(names(dir.path(), "keys"), [0, 1, 2, 3]);
     let checkpoint = files.checkpoint(LogIndex(9), Term(2), state(0, 8)).unwrap();
-    files.covered(LogIndex(9), &mut trash).unwrap();
+    files.on_checkpoint_durable(LogIndex(9), &mut trash).unwrap();
     assert_eq!(names(dir.path(), "keys"), [2, 3], "the window begins with the run of entry 8");
     drop(files);
     let (_, runs) = PartitionFiles::open_after(dir.path(), GROUP, checkpoint.clone(), 600, LogIndex(8)).unwrap();
@@ -167,7 +167,7 @@ fn files_of_keys_that_left_the_window_go_and_the_others_are_read_at_the_start() 
     assert_eq!(runs.len(), 2);
     // No key is left in the window: the newest file stays for its number.
     files.checkpoint(LogIndex(10), Term(2), state(0, 0)).unwrap();
-    files.covered(LogIndex(10), &mut trash).unwrap();
+    files.on_checkpoint_durable(LogIndex(10), &mut trash).unwrap();
     assert_eq!(names(dir.path(), "keys"), [3]);
     files.append(&[large_run(11)]).unwrap();
     assert_eq!(names(dir.path(), "keys"), [3, 4]);
@@ -181,13 +181,13 @@ fn the_thread_surveys_rolls_and_removes_a_whole_partition() {
     handle.append(GROUP, ten()[..2].to_vec(), &Arc::default());
     handle.roll(GROUP);
     handle.survey(GROUP, Offset(0));
-    let StorageNotice::Surveyed { group, held } = next(&told) else { panic!("a survey") };
-    assert_eq!((group, held.closed.len(), held.open), (GROUP, 1, None));
+    let StorageNotice::Surveyed { group, usage: held } = next(&told) else { panic!("a survey") };
+    assert_eq!((group, held.closed.len(), held.active), (GROUP, 1, None));
     handle.remove(GROUP);
     assert!(matches!(next(&told), StorageNotice::Removed { group } if group == GROUP));
     assert!(!dir.path().join(GROUP.get().to_string()).exists());
     // What comes late of a group that is gone concerns nobody.
-    handle.covered(GROUP, LogIndex(15));
+    handle.checkpoint_durable(GROUP, LogIndex(15));
     handle.survey(GROUP, Offset(0));
     handle.stop();
     thread.join().unwrap();

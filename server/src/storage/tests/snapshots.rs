@@ -8,16 +8,16 @@ use bytes::Bytes;
 use quorate_proto::ids::{LogIndex, Offset, Term};
 
 use super::{create, read_all, ten, GROUP};
-use crate::storage::integrity::checksums::Pace;
+use crate::storage::integrity::checksums::ReadPacer;
 use crate::storage::partition::PartitionFiles;
 use crate::storage::paths::{generation_dir, group_dir};
-use crate::storage::snapshot::incremental::{self, Own};
-use crate::storage::snapshot::staging::{place, Staging};
+use crate::storage::snapshot::incremental::{self, ReusableSegments};
+use crate::storage::snapshot::staging::{commit, Staging};
 use crate::storage::trash::Trash;
 use crate::storage::{snapshot_parts, Storage, StorageError, StorageNotice, StorageSettings};
 
 /// A snapshot as it would travel: parts cut in two.
-fn travel(files: &PartitionFiles, into: &mut Staging) {
+fn transfer_all(files: &PartitionFiles, into: &mut Staging) {
     let (checkpoint, parts) = files.snapshot().unwrap();
     for part in snapshot_parts(&checkpoint, &parts).unwrap() {
         let bytes = match part.source {
@@ -30,7 +30,8 @@ fn travel(files: &PartitionFiles, into: &mut Staging) {
             }
         };
         let (first, second) = bytes.split_at(bytes.len() / 2);
-        let there = into.there().into_iter().find(|(name, _)| *name == part.name).map_or(0, |(_, bytes)| bytes);
+        let there =
+            into.received_parts().into_iter().find(|(name, _)| *name == part.name).map_or(0, |(_, bytes)| bytes);
         for (offset, piece) in [(0, first), (first.len() as u64, second)] {
             if offset >= there {
                 into.write(&part.name, offset, piece).unwrap();
@@ -45,9 +46,9 @@ fn a_snapshot_that_broke_off_goes_on_behind_the_last_chunk_that_reads_back() {
     let mut source = create(from.path());
     source.append(&ten()).unwrap();
     source.checkpoint(LogIndex(15), Term(2), Bytes::from_static(b"machine")).unwrap();
-    let whole = |staging: &Staging| staging.there();
+    let whole = |staging: &Staging| staging.received_parts();
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
-    travel(&source, &mut staging);
+    transfer_all(&source, &mut staging);
     let all = whole(&staging);
     let held = |there: &[(String, u64)], part: &str| there.iter().find(|(name, _)| name == part).map_or(0, |p| p.1);
     assert!(held(&all, "segment/0") > 0 && held(&all, "keys/0") > 0, "{all:?}");
@@ -69,7 +70,7 @@ fn a_snapshot_that_broke_off_goes_on_behind_the_last_chunk_that_reads_back() {
     let left = whole(&staging);
     assert_eq!(held(&left, "keys/0"), held(&all, "keys/0") / 2, "{left:?}");
     assert_eq!(held(&left, "segment/0"), held(&all, "segment/0"), "flushed when the next part began");
-    travel(&source, &mut staging);
+    transfer_all(&source, &mut staging);
     assert_eq!(whole(&staging), all);
     drop(staging);
     // What was tested when it was whole is not read back in the end: that takes hours where it is large. Whoever reads
@@ -77,10 +78,14 @@ fn a_snapshot_that_broke_off_goes_on_behind_the_last_chunk_that_reads_back() {
     damage(&crate::storage::snapshot::parts::part_file("segment/0").unwrap());
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
     assert_eq!(whole(&staging), all);
-    travel(&source, &mut staging);
+    transfer_all(&source, &mut staging);
     damage(&crate::storage::snapshot::parts::part_file("segment/0").unwrap());
-    let staged =
-        place(to.path(), GROUP, staging.finish(15, &Own::default(), &mut Pace::new(u64::MAX)).unwrap()).unwrap();
+    let staged = commit(
+        to.path(),
+        GROUP,
+        staging.finish(15, &ReusableSegments::default(), &mut ReadPacer::new(u64::MAX)).unwrap(),
+    )
+    .unwrap();
     let (mut installed, _) = PartitionFiles::open(to.path(), GROUP, staged, 600).unwrap();
     assert_eq!(read_all(&mut installed, 0).len(), 10);
 }
@@ -95,8 +100,8 @@ fn the_next_snapshot_brings_only_what_the_replica_does_not_have() {
     target.checkpoint(LogIndex(13), Term(2), Bytes::new()).unwrap();
     source.append(&ten()[8..]).unwrap();
     let checkpoint = source.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
-    let (own, proofs) = (target.own(), incremental::proofs(&checkpoint));
-    let alike = |part: &str| own.proofs().any(|(name, proof)| name == part && proofs.get(part) == Some(&proof));
+    let (own, proofs) = (target.reusable_segments(), incremental::fingerprints(&checkpoint));
+    let alike = |part: &str| own.fingerprints().any(|(name, proof)| name == part && proofs.get(part) == Some(&proof));
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
     staging.write("manifest", 0, &checkpoint.to_bytes()).unwrap();
     let (_, files) = source.snapshot().unwrap();
@@ -109,13 +114,13 @@ fn the_next_snapshot_brings_only_what_the_replica_does_not_have() {
     }
     // The process ends before it is put in place, and the next one goes on with it: the files that are in use stay as
     // they are.
-    staging.finish(15, &own, &mut Pace::new(u64::MAX)).unwrap();
+    staging.finish(15, &own, &mut ReadPacer::new(u64::MAX)).unwrap();
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
     staging.write("manifest", 0, &checkpoint.to_bytes()).unwrap();
     assert_eq!(staging.missing(&own), Some(0));
     assert_eq!(read_all(&mut target, 0).len(), 8);
-    let staged = staging.finish(15, &own, &mut Pace::new(u64::MAX)).unwrap();
-    let staged = place(to.path(), GROUP, staged).unwrap();
+    let staged = staging.finish(15, &own, &mut ReadPacer::new(u64::MAX)).unwrap();
+    let staged = commit(to.path(), GROUP, staged).unwrap();
     let (mut installed, _) = PartitionFiles::open(to.path(), GROUP, staged, 600).unwrap();
     installed.remove_older_generations(&mut Trash::open(to.path(), Arc::default()).unwrap()).unwrap();
     let began = std::time::Instant::now();
@@ -137,16 +142,16 @@ fn a_snapshot_is_put_in_place_by_the_thread_that_made_the_replica_s_folder() {
     let (storage, thread) = Storage::open(settings).unwrap().start(move |n| tell.send(n).unwrap()).unwrap();
     let receive = || {
         let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
-        travel(&source, &mut staging);
-        staging.finish(15, &Own::default(), &mut Pace::new(u64::MAX)).unwrap()
+        transfer_all(&source, &mut staging);
+        staging.finish(15, &ReusableSegments::default(), &mut ReadPacer::new(u64::MAX)).unwrap()
     };
     let whole = receive();
     assert!(
-        matches!(storage.place(GROUP, whole.clone()), Err(StorageError::UnknownGroup(_))),
+        matches!(storage.commit_snapshot(GROUP, whole.clone()), Err(StorageError::UnknownGroup(_))),
         "it would be removed again"
     );
     storage.open(GROUP);
-    let staged = storage.place(GROUP, whole).unwrap();
+    let staged = storage.commit_snapshot(GROUP, whole).unwrap();
     assert_eq!(staged.generation, 1, "beside the empty one that it was made with");
     storage.staged(GROUP, staged);
     storage.install(GROUP, LogIndex(15), Bytes::new());
@@ -167,9 +172,13 @@ fn a_received_snapshot_that_nobody_installs_is_taken_down() {
     storage.open(GROUP);
     let receive = || {
         let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
-        travel(&source, &mut staging);
-        let staged =
-            storage.place(GROUP, staging.finish(15, &Own::default(), &mut Pace::new(u64::MAX)).unwrap()).unwrap();
+        transfer_all(&source, &mut staging);
+        let staged = storage
+            .commit_snapshot(
+                GROUP,
+                staging.finish(15, &ReusableSegments::default(), &mut ReadPacer::new(u64::MAX)).unwrap(),
+            )
+            .unwrap();
         let place = generation_dir(&group_dir(to.path(), GROUP), staged.generation);
         assert!(place.exists());
         storage.staged(GROUP, staged);
@@ -194,10 +203,10 @@ fn another_snapshot_begins_anew() {
     source.append(&ten()).unwrap();
     source.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 14 2").unwrap();
-    travel(&source, &mut staging);
+    transfer_all(&source, &mut staging);
     drop(staging);
     let staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
-    assert_eq!(staging.there(), []);
+    assert_eq!(staging.received_parts(), []);
     assert_eq!(staging.bytes(), 0);
 }
 
@@ -214,9 +223,13 @@ fn a_snapshot_takes_the_place_of_the_files_and_the_old_ones_stay_until_then() {
     target.append(&ten()[..1]).unwrap();
     let old = target.checkpoint(LogIndex(6), Term(2), Bytes::new()).unwrap();
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 11 2").unwrap();
-    travel(&source, &mut staging);
-    let staged =
-        place(to.path(), GROUP, staging.finish(11, &Own::default(), &mut Pace::new(u64::MAX)).unwrap()).unwrap();
+    transfer_all(&source, &mut staging);
+    let staged = commit(
+        to.path(),
+        GROUP,
+        staging.finish(11, &ReusableSegments::default(), &mut ReadPacer::new(u64::MAX)).unwrap(),
+    )
+    .unwrap();
     assert_eq!(staged.index, 11);
     assert!(staged.generation > old.generation);
     // A crash now: the log still names the old generation, which is whole.
@@ -244,10 +257,10 @@ fn a_snapshot_with_a_part_missing_is_not_taken() {
     assert!(staging.write("../../etc/passwd", 0, b"x").is_err());
     assert!(staging.write("segment/../x", 0, b"x").is_err());
     assert!(staging
-        .finish(15, &Own::default(), &mut Pace::new(u64::MAX))
+        .finish(15, &ReusableSegments::default(), &mut ReadPacer::new(u64::MAX))
         .unwrap_err()
         .to_string()
         .contains("segment/0 has 5 bytes"));
     let again = Staging::begin(to.path(), GROUP, "node-1 1 2 11 2").unwrap();
-    assert_eq!(again.there(), [], "what is whole and wrong is thrown away");
+    assert_eq!(again.received_parts(), [], "what is whole and wrong is thrown away");
 }

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use quorate_consensus::partition::Digest;
 
 use super::*;
-use crate::storage::Found;
+use crate::storage::Finding;
 
 /// The entries with the digests that the state machine gives them.
 fn chained(entries: Vec<AppliedEntry>) -> Vec<AppliedEntry> {
@@ -28,13 +28,13 @@ fn stored(dir: &Path, per_segment: u64) -> PartitionFiles {
     files
 }
 
-fn read(stored: &Stored, reading: Reading) -> (Vec<(u64, Digest)>, Vec<Fault>) {
+fn read(stored: &FlushedFiles, reading: VerifyRange) -> (Vec<(u64, Digest)>, Vec<Fault>) {
     let (mut digests, mut faults) = (Vec::new(), Vec::new());
-    let ended = stored.read_back(&reading, &mut |found| {
+    let ended = stored.verify(&reading, &mut |found| {
         match found {
-            Found::Digest(point) => digests.push((point.offset.get(), point.digest)),
-            Found::Fault(fault) => faults.push(fault),
-            Found::Read(_) => {}
+            Finding::Digest(point) => digests.push((point.offset.get(), point.digest)),
+            Finding::Fault(fault) => faults.push(fault),
+            Finding::Progress(_) => {}
         }
         ControlFlow::Continue(())
     });
@@ -42,7 +42,7 @@ fn read(stored: &Stored, reading: Reading) -> (Vec<(u64, Digest)>, Vec<Fault>) {
     (digests, faults)
 }
 
-const ALL: Reading = Reading { from: Offset(0), to: Offset(20), every: 1 };
+const ALL: VerifyRange = VerifyRange { from: Offset(0), to: Offset(20), digest_interval: 1 };
 
 fn segments(files: &PartitionFiles) -> Vec<PathBuf> {
     let durable = files.snapshot().unwrap().1;
@@ -53,15 +53,15 @@ fn segments(files: &PartitionFiles) -> Vec<PathBuf> {
 fn equal_logs_have_equal_digests_wherever_their_segments_begin() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (mut one, mut other) = (stored(one.path(), 300), stored(other.path(), 900));
-    let (one, other) = (one.flushed().unwrap(), other.flushed().unwrap());
+    let (one, other) = (one.flush().unwrap(), other.flush().unwrap());
     let (digests, faults) = read(&one, ALL);
     assert_eq!((digests.len(), &faults), (11, &vec![]), "at 0 and after each batch");
     assert_eq!(digests.last().map(|(_, digest)| *digest), one.digest, "as the machine has it");
     assert_eq!(read(&other, ALL), (digests.clone(), vec![]));
-    let seldom = Reading { every: 7, ..ALL };
+    let seldom = VerifyRange { digest_interval: 7, ..ALL };
     let offsets = |reading| read(&one, reading).0.iter().map(|(offset, _)| *offset).collect::<Vec<_>>();
     assert_eq!(offsets(seldom), [0, 8, 14, 20]);
-    assert_eq!(offsets(Reading { from: Offset(6), to: Offset(10), every: 0 }), [6, 10]);
+    assert_eq!(offsets(VerifyRange { from: Offset(6), to: Offset(10), digest_interval: 0 }), [6, 10]);
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_bit_that_changed_is_told_by_the_offsets_of_its_entry_and_hides_nothing_behi
     let dir = tempfile::tempdir().unwrap();
     let mut files = stored(dir.path(), 600);
     files.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
-    let all = files.flushed().unwrap();
+    let all = files.flush().unwrap();
     let (whole, _) = read(&all, ALL);
     let path = &segments(&files)[1];
     let sound = std::fs::read(path).unwrap();
@@ -93,11 +93,11 @@ fn a_bit_that_changed_is_told_by_the_offsets_of_its_entry_and_hides_nothing_behi
 fn damaged_and_missing_files_of_idempotency_keys_are_told() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = stored(dir.path(), 600);
-    let all = files.flushed().unwrap();
+    let all = files.flush().unwrap();
     let faults = || all.key_faults(&ALL, &mut |_| ControlFlow::Continue(()));
     assert_eq!(faults(), []);
     let (folder, runs) = files.key_runs();
-    let path = folder.join(crate::storage::keys::runs::Runs::name(runs[0].id));
+    let path = folder.join(crate::storage::keys::runs::KeyRuns::name(runs[0].id));
     let mut bytes = std::fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     std::fs::write(&path, bytes).unwrap();
@@ -121,7 +121,7 @@ fn records_that_were_never_applied_are_noticed_although_every_checksum_fits() {
     }
     others.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
     std::fs::copy(&segments(&others)[1], &segments(&files)[1]).unwrap();
-    let (_, faults) = read(&files.flushed().unwrap(), ALL);
+    let (_, faults) = read(&files.flush().unwrap(), ALL);
     assert_eq!(faults.len(), 1, "{faults:?}");
     assert!(faults[0].what.contains("digest") && faults[0].from < faults[0].to, "{faults:?}");
 }
@@ -134,9 +134,9 @@ fn an_index_that_fits_its_segment_and_leads_astray_is_noticed() {
     let paths = segments(&files);
     let length = std::fs::metadata(&paths[0]).unwrap().len();
     let mut astray = crate::storage::segment::index::Index::default();
-    astray.note(Offset(3), LogTime(1), 77);
+    astray.add(Offset(3), LogTime(1), 77);
     astray.store(&paths[0], length);
-    let (_, faults) = read(&files.flushed().unwrap(), ALL);
+    let (_, faults) = read(&files.flush().unwrap(), ALL);
     assert!(faults.len() == 1 && faults[0].what.contains("leads to wrong places"), "{faults:?}");
 }
 
@@ -145,14 +145,14 @@ fn the_chain_begins_where_old_segments_end_also_after_a_start() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = stored(dir.path(), 600);
     let checkpoint = files.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
-    let (whole, _) = read(&files.flushed().unwrap(), ALL);
+    let (whole, _) = read(&files.flush().unwrap(), ALL);
     let mut later = checkpoint.clone();
     later.segments.remove(0);
     let first = Offset(later.segments[0].id);
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, later, 600).unwrap();
-    let (digests, faults) = read(&files.flushed().unwrap(), Reading { from: first, ..ALL });
+    let (digests, faults) = read(&files.flush().unwrap(), VerifyRange { from: first, ..ALL });
     assert_eq!(faults, []);
     assert_eq!(digests, whole.into_iter().filter(|(offset, _)| *offset >= first.get()).collect::<Vec<_>>());
-    let (_, faults) = read(&files.flushed().unwrap(), ALL);
+    let (_, faults) = read(&files.flush().unwrap(), ALL);
     assert_eq!(faults.iter().map(|fault| (fault.from, fault.to)).collect::<Vec<_>>(), [(Offset(0), first)]);
 }

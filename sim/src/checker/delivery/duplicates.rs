@@ -38,16 +38,16 @@ pub fn check(
 ///
 /// # Errors
 /// They differ.
-pub fn same_answer(
+pub fn check_receipt(
     now: Instant,
     value: &Bytes,
     first: (PartitionNo, Offset),
-    told: (PartitionNo, Option<Offset>),
+    reported: (PartitionNo, Option<Offset>),
 ) -> Result<(), Violation> {
-    if told == (first.0, Some(first.1)) {
+    if reported == (first.0, Some(first.1)) {
         return Ok(());
     }
-    let what = format!("{value:?} is at partition {} {}, but its duplicate got {told:?}", first.0, first.1);
+    let what = format!("{value:?} is at partition {} {}, but its duplicate got {reported:?}", first.0, first.1);
     Err(Violation::new(NAME, now, what))
 }
 
@@ -65,7 +65,7 @@ mod tests {
         assert!(check(Instant(1), GroupId(2), &log(["a/1", "a/1"]), &none).is_err());
         assert!(check(Instant(1), GroupId(2), &log(["a/1", "a/2"]), &BTreeSet::from([value("a/2")])).is_err());
         let first = (PartitionNo(0), Offset(3));
-        assert!(same_answer(Instant(1), &value("a/1"), first, (PartitionNo(0), Some(Offset(3)))).is_ok());
-        assert!(same_answer(Instant(1), &value("a/1"), first, (PartitionNo(0), None)).is_err());
+        assert!(check_receipt(Instant(1), &value("a/1"), first, (PartitionNo(0), Some(Offset(3)))).is_ok());
+        assert!(check_receipt(Instant(1), &value("a/1"), first, (PartitionNo(0), None)).is_err());
     }
 }

@@ -15,7 +15,7 @@ pub const NAME: &str = "key outcomes are final";
 
 /// A record's outcome as reported to a client, by a lookup or a receipt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum ReportedOutcome {
     /// Committed at this offset.
     Committed(Offset),
     /// Not in the log, and never will be.
@@ -26,34 +26,35 @@ pub enum Fate {
 
 /// The first final outcome reported for each record, and when it was reported.
 #[derive(Debug, Default)]
-pub struct Fates {
-    decided: BTreeMap<(GroupId, Bytes), (Fate, Instant)>,
+pub struct KeyOutcomes {
+    decided: BTreeMap<(GroupId, Bytes), (ReportedOutcome, Instant)>,
 }
 
-impl Fates {
+impl KeyOutcomes {
     /// Records the outcome reported for `value` to a request that started at `began`.
     ///
     /// # Errors
     /// It contradicts an earlier final outcome, or misses one that was reported before the request started.
-    pub fn told(
+    pub fn reported(
         &mut self,
         now: Instant,
         group: GroupId,
         value: &Bytes,
-        (began, told): (Instant, Fate),
+        (began, reported): (Instant, ReportedOutcome),
     ) -> Result<(), Violation> {
         let key = (group, value.clone());
         let Some((first, since)) = self.decided.get(&key).copied() else {
-            if told != Fate::Unseen {
-                self.decided.insert(key, (told, now));
+            if reported != ReportedOutcome::Unseen {
+                self.decided.insert(key, (reported, now));
             }
             return Ok(());
         };
-        let overlaps = told == Fate::Unseen && began <= since;
-        if told == first || overlaps {
+        let overlaps = reported == ReportedOutcome::Unseen && began <= since;
+        if reported == first || overlaps {
             return Ok(());
         }
-        let what = format!("{group} {value:?}: {first:?} since {since}, but a request started at {began} got {told:?}");
+        let what =
+            format!("{group} {value:?}: {first:?} since {since}, but a request started at {began} got {reported:?}");
         Err(Violation::new(NAME, now, what))
     }
 
@@ -63,14 +64,14 @@ impl Fates {
     /// A voided record is in the log, or a committed one is not at its reported offset.
     pub fn check(&self, now: Instant, group: GroupId, log: &BTreeMap<Offset, Bytes>) -> Result<(), Violation> {
         let there: BTreeSet<&Bytes> = log.values().collect();
-        for ((_, value), (told, since)) in self.decided.iter().filter(|((of, _), _)| *of == group) {
-            let kept = match told {
-                Fate::Committed(offset) => log.get(offset) == Some(value),
-                Fate::Void => !there.contains(value),
-                Fate::Unseen => true,
+        for ((_, value), (reported, since)) in self.decided.iter().filter(|((of, _), _)| *of == group) {
+            let kept = match reported {
+                ReportedOutcome::Committed(offset) => log.get(offset) == Some(value),
+                ReportedOutcome::Void => !there.contains(value),
+                ReportedOutcome::Unseen => true,
             };
             if !kept {
-                let what = format!("{group} {value:?}: {told:?} was reported at {since}, but the log disagrees");
+                let what = format!("{group} {value:?}: {reported:?} was reported at {since}, but the log disagrees");
                 return Err(Violation::new(NAME, now, what));
             }
         }
@@ -88,27 +89,32 @@ mod tests {
     #[test]
     fn a_final_outcome_cannot_change_or_become_unseen() {
         let (paid, lost) = (Bytes::from_static(b"k1/1"), Bytes::from_static(b"k1/2"));
-        let mut fates = Fates::default();
-        let mut tell = |at, value: &Bytes, began, told| fates.told(AT(at), G, value, (AT(began), told)).is_ok();
-        assert!(tell(10, &paid, 5, Fate::Unseen));
-        assert!(tell(20, &paid, 12, Fate::Committed(Offset(0))));
-        assert!(tell(30, &paid, 15, Fate::Unseen), "concurrent with the first response");
-        assert!(!tell(30, &paid, 21, Fate::Unseen));
-        assert!(!tell(30, &paid, 15, Fate::Void) && !tell(30, &paid, 15, Fate::Committed(Offset(1))));
-        assert!(tell(40, &lost, 35, Fate::Void) && !tell(50, &lost, 35, Fate::Committed(Offset(3))));
+        let mut outcomes = KeyOutcomes::default();
+        let mut tell =
+            |at, value: &Bytes, began, reported| outcomes.reported(AT(at), G, value, (AT(began), reported)).is_ok();
+        assert!(tell(10, &paid, 5, ReportedOutcome::Unseen));
+        assert!(tell(20, &paid, 12, ReportedOutcome::Committed(Offset(0))));
+        assert!(tell(30, &paid, 15, ReportedOutcome::Unseen), "concurrent with the first response");
+        assert!(!tell(30, &paid, 21, ReportedOutcome::Unseen));
+        assert!(
+            !tell(30, &paid, 15, ReportedOutcome::Void) && !tell(30, &paid, 15, ReportedOutcome::Committed(Offset(1)))
+        );
+        assert!(
+            tell(40, &lost, 35, ReportedOutcome::Void) && !tell(50, &lost, 35, ReportedOutcome::Committed(Offset(3)))
+        );
     }
 
     #[test]
     fn reported_outcomes_must_match_the_log() {
         let (paid, lost) = (Bytes::from_static(b"k1/1"), Bytes::from_static(b"k1/2"));
-        let mut fates = Fates::default();
-        fates.told(AT(1), G, &paid, (AT(0), Fate::Committed(Offset(0)))).expect("first");
-        fates.told(AT(1), G, &lost, (AT(0), Fate::Void)).expect("first");
+        let mut outcomes = KeyOutcomes::default();
+        outcomes.reported(AT(1), G, &paid, (AT(0), ReportedOutcome::Committed(Offset(0)))).expect("first");
+        outcomes.reported(AT(1), G, &lost, (AT(0), ReportedOutcome::Void)).expect("first");
         let log = |values: &[&Bytes]| -> BTreeMap<Offset, Bytes> {
             (0..).zip(values).map(|(offset, value)| (Offset(offset), (*value).clone())).collect()
         };
-        assert!(fates.check(AT(2), G, &log(&[&paid])).is_ok());
-        assert!(fates.check(AT(2), G, &log(&[&paid, &lost])).is_err(), "a voided record is in the log");
-        assert!(fates.check(AT(2), G, &log(&[])).is_err());
+        assert!(outcomes.check(AT(2), G, &log(&[&paid])).is_ok());
+        assert!(outcomes.check(AT(2), G, &log(&[&paid, &lost])).is_err(), "a voided record is in the log");
+        assert!(outcomes.check(AT(2), G, &log(&[])).is_err());
     }
 }

@@ -18,9 +18,9 @@ pub const NAME: &str = "a resumed producer leaves no gap";
 pub fn check<'a>(
     now: Instant,
     mut source: impl Iterator<Item = &'a Bytes>,
-    there: &BTreeSet<Bytes>,
+    in_log: &BTreeSet<Bytes>,
 ) -> Result<(), Violation> {
-    match source.find(|value| !there.contains(*value)) {
+    match source.find(|value| !in_log.contains(*value)) {
         Some(value) => Err(Violation::new(NAME, now, format!("{value:?} was skipped"))),
         None => Ok(()),
     }
@@ -33,8 +33,8 @@ mod tests {
     #[test]
     fn a_missing_record_is_a_gap() {
         let values = ["k1/1", "k1/2", "k1/3"].map(|value| Bytes::from_static(value.as_bytes()));
-        let there = BTreeSet::from([values[0].clone(), values[2].clone()]);
-        assert!(check(Instant(1), values.iter(), &there).is_err());
-        assert!(check(Instant(1), [&values[0], &values[2]].into_iter(), &there).is_ok());
+        let in_log = BTreeSet::from([values[0].clone(), values[2].clone()]);
+        assert!(check(Instant(1), values.iter(), &in_log).is_err());
+        assert!(check(Instant(1), [&values[0], &values[2]].into_iter(), &in_log).is_ok());
     }
 }

@@ -13,13 +13,13 @@ pub const NAME: &str = "no acknowledged record is lost";
 
 /// All acknowledged records, each with the time of its first acknowledgement.
 #[derive(Debug, Default)]
-pub struct Durable {
-    promised: BTreeMap<(GroupId, Offset), (Bytes, Instant)>,
+pub struct AcknowledgedRecords {
+    by_offset: BTreeMap<(GroupId, Offset), (Bytes, Instant)>,
     /// Records that were acknowledged without an offset.
-    somewhere: BTreeMap<(GroupId, Bytes), Instant>,
+    without_offset: BTreeMap<(GroupId, Bytes), Instant>,
 }
 
-impl Durable {
+impl AcknowledgedRecords {
     /// Records an acknowledgement. `offset` is `None` if the receipt had none.
     ///
     /// # Errors
@@ -32,10 +32,10 @@ impl Durable {
         value: &Bytes,
     ) -> Result<(), Violation> {
         let Some(offset) = offset else {
-            self.somewhere.entry((group, value.clone())).or_insert(now);
+            self.without_offset.entry((group, value.clone())).or_insert(now);
             return Ok(());
         };
-        let (first, _) = self.promised.entry((group, offset)).or_insert_with(|| (value.clone(), now));
+        let (first, _) = self.by_offset.entry((group, offset)).or_insert_with(|| (value.clone(), now));
         if first == value {
             return Ok(());
         }
@@ -43,15 +43,15 @@ impl Durable {
     }
 
     /// Returns a partition's acknowledged records with their offsets.
-    pub fn promises(&self, group: GroupId) -> impl Iterator<Item = (Offset, &Bytes)> {
+    pub fn records(&self, group: GroupId) -> impl Iterator<Item = (Offset, &Bytes)> {
         let range = (group, Offset::ZERO)..=(group, Offset(u64::MAX));
-        self.promised.range(range).map(|((_, offset), (value, _))| (*offset, value))
+        self.by_offset.range(range).map(|((_, offset), (value, _))| (*offset, value))
     }
 
     /// When the record at `offset` was first acknowledged.
     #[must_use]
-    pub fn first(&self, group: GroupId, offset: Offset) -> Option<Instant> {
-        self.promised.get(&(group, offset)).map(|(_, at)| *at)
+    pub fn first_acknowledged_at(&self, group: GroupId, offset: Offset) -> Option<Instant> {
+        self.by_offset.get(&(group, offset)).map(|(_, at)| *at)
     }
 
     /// Compares the acknowledgements with a partition's final log.
@@ -59,7 +59,7 @@ impl Durable {
     /// # Errors
     /// An acknowledged record is missing or at another offset.
     pub fn check(&self, now: Instant, group: GroupId, log: &BTreeMap<Offset, Bytes>) -> Result<(), Violation> {
-        for ((_, offset), (value, _)) in self.promised.iter().filter(|((of, _), _)| *of == group) {
+        for ((_, offset), (value, _)) in self.by_offset.iter().filter(|((of, _), _)| *of == group) {
             match log.get(offset) {
                 Some(found) if found == value => {}
                 found => {
@@ -68,7 +68,8 @@ impl Durable {
                 }
             }
         }
-        let mut missing = self.somewhere.keys().filter(|(of, value)| *of == group && !log.values().any(|v| v == value));
+        let mut missing =
+            self.without_offset.keys().filter(|(of, value)| *of == group && !log.values().any(|v| v == value));
         match missing.next() {
             Some((_, value)) => {
                 Err(Violation::new(NAME, now, format!("{group}: {value:?} was acknowledged and is not in the log")))
@@ -87,13 +88,13 @@ mod tests {
     #[test]
     fn an_acknowledged_record_must_stay_at_its_offset() {
         let (a, b) = (Bytes::from_static(b"k1/1"), Bytes::from_static(b"k1/2"));
-        let mut durable = Durable::default();
-        assert!(durable.acknowledged(Instant(1), G, Some(Offset(0)), &a).is_ok());
-        assert!(durable.acknowledged(Instant(2), G, Some(Offset(0)), &b).is_err());
-        assert!(durable.check(Instant(3), G, &BTreeMap::from([(Offset(0), a.clone())])).is_ok());
-        assert!(durable.check(Instant(3), G, &BTreeMap::from([(Offset(0), b.clone())])).is_err());
-        assert!(durable.acknowledged(Instant(4), G, None, &b).is_ok());
-        assert!(durable.check(Instant(5), G, &BTreeMap::from([(Offset(0), a.clone())])).is_err(), "b is missing");
-        assert!(durable.check(Instant(5), G, &BTreeMap::from([(Offset(0), a), (Offset(7), b)])).is_ok());
+        let mut records = AcknowledgedRecords::default();
+        assert!(records.acknowledged(Instant(1), G, Some(Offset(0)), &a).is_ok());
+        assert!(records.acknowledged(Instant(2), G, Some(Offset(0)), &b).is_err());
+        assert!(records.check(Instant(3), G, &BTreeMap::from([(Offset(0), a.clone())])).is_ok());
+        assert!(records.check(Instant(3), G, &BTreeMap::from([(Offset(0), b.clone())])).is_err());
+        assert!(records.acknowledged(Instant(4), G, None, &b).is_ok());
+        assert!(records.check(Instant(5), G, &BTreeMap::from([(Offset(0), a.clone())])).is_err(), "b is missing");
+        assert!(records.check(Instant(5), G, &BTreeMap::from([(Offset(0), a), (Offset(7), b)])).is_ok());
     }
 }

@@ -14,25 +14,25 @@ pub const NAME: &str = "no corrupt replica serves";
 
 /// Replicas whose corruption was reported to their core.
 #[derive(Debug, Default)]
-pub struct Sound {
-    damaged: BTreeSet<(NodeId, GroupId)>,
+pub struct CorruptReplicas {
+    corrupt: BTreeSet<(NodeId, GroupId)>,
 }
 
-impl Sound {
+impl CorruptReplicas {
     /// Records that corruption of a replica was reported to the core.
-    pub fn told(&mut self, node: NodeId, group: GroupId) {
-        self.damaged.insert((node, group));
+    pub fn reported(&mut self, node: NodeId, group: GroupId) {
+        self.corrupt.insert((node, group));
     }
 
     /// Records that the node opened a new replica of the group, or reopened this one.
     pub fn opened(&mut self, node: NodeId, group: GroupId) {
-        self.damaged.remove(&(node, group));
+        self.corrupt.remove(&(node, group));
     }
 
     /// Returns true if no replica is known to be corrupt.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
-        self.damaged.is_empty()
+    pub fn is_empty(&self) -> bool {
+        self.corrupt.is_empty()
     }
 
     /// Checks a node after the effects of an iteration. `until` returns a group's `serve_until` time (F1), and `clock`
@@ -48,7 +48,7 @@ impl Sound {
         until: impl Fn(GroupId) -> BootTime,
     ) -> Result<(), Violation> {
         let serves = |(_, group): &&(NodeId, GroupId)| until(*group) > clock;
-        match self.damaged.iter().filter(|(of, _)| *of == node).find(serves) {
+        match self.corrupt.iter().filter(|(of, _)| *of == node).find(serves) {
             Some((_, group)) => {
                 Err(Violation::new(NAME, now, format!("{node} serves {group} although it is known to be corrupt")))
             }
@@ -63,13 +63,13 @@ mod tests {
 
     #[test]
     fn a_corrupt_replica_may_not_serve_until_it_is_reopened() {
-        let (mut sound, node, group) = (Sound::default(), NodeId(1), GroupId(2));
-        let serves = |sound: &Sound| sound.check(Instant(1), node, BootTime(5), |_| BootTime(6)).is_ok();
-        assert!(serves(&sound));
-        sound.told(node, group);
-        assert!(!serves(&sound));
-        assert!(sound.check(Instant(1), node, BootTime(5), |_| BootTime::ZERO).is_ok(), "it stepped down");
-        sound.opened(node, group);
-        assert!(serves(&sound));
+        let (mut checker, node, group) = (CorruptReplicas::default(), NodeId(1), GroupId(2));
+        let serves = |checker: &CorruptReplicas| checker.check(Instant(1), node, BootTime(5), |_| BootTime(6)).is_ok();
+        assert!(serves(&checker));
+        checker.reported(node, group);
+        assert!(!serves(&checker));
+        assert!(checker.check(Instant(1), node, BootTime(5), |_| BootTime::ZERO).is_ok(), "it stepped down");
+        checker.opened(node, group);
+        assert!(serves(&checker));
     }
 }

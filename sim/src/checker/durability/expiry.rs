@@ -13,7 +13,7 @@ use crate::time::Instant;
 pub const NAME: &str = "clock jumps expire nothing";
 
 /// Tolerance for wall-clock skew and for the age of the entries that a replica applies last.
-const AROUND: Duration = Duration::from_secs(40);
+const TOLERANCE: Duration = Duration::from_secs(40);
 
 /// Checks an entry's log time. `trusted` holds the offsets, in microseconds, of the wall clocks that an operator trusts
 /// or has trusted.
@@ -21,9 +21,9 @@ const AROUND: Duration = Duration::from_secs(40);
 /// # Errors
 /// The log time is not close to any trusted clock.
 pub fn log_time(now: Instant, group: GroupId, time: LogTime, trusted: &[i64]) -> Result<(), Violation> {
-    let near = |off: &i64| {
-        let right = now.wall(*off);
-        right.since(time).max(time.since(right)) <= AROUND
+    let near = |offset_us: &i64| {
+        let true_time = now.wall(*offset_us);
+        true_time.since(time).max(time.since(true_time)) <= TOLERANCE
     };
     if trusted.iter().any(near) {
         return Ok(());
@@ -36,8 +36,8 @@ pub fn log_time(now: Instant, group: GroupId, time: LogTime, trusted: &[i64]) ->
 ///
 /// # Errors
 /// The cluster was never suspended, so nothing can be old enough.
-pub fn gone(now: Instant, what: &str, slept: bool) -> Result<(), Violation> {
-    match slept {
+pub fn check_expired(now: Instant, what: &str, suspended: bool) -> Result<(), Violation> {
+    match suspended {
         true => Ok(()),
         false => Err(Violation::new(NAME, now, format!("{what} has expired, but nothing is a day old"))),
     }
@@ -50,9 +50,9 @@ mod tests {
     #[test]
     fn log_time_must_be_close_to_a_trusted_clock() {
         let (now, hour) = (Instant(20_000_000_000), 3_600_000_000);
-        let check = |off, trusted: &[i64]| log_time(now, GroupId(2), now.wall(off), trusted).is_ok();
+        let check = |offset_us, trusted: &[i64]| log_time(now, GroupId(2), now.wall(offset_us), trusted).is_ok();
         assert!(check(-2_000_000, &[0]) && check(25 * hour, &[0, 25 * hour]));
         assert!(!check(25 * hour, &[0]) && !check(-26 * hour, &[0]));
-        assert!(gone(now, "a key", true).is_ok() && gone(now, "a key", false).is_err());
+        assert!(check_expired(now, "a key", true).is_ok() && check_expired(now, "a key", false).is_err());
     }
 }

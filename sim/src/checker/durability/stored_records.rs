@@ -19,11 +19,11 @@ pub const NAME: &str = "acknowledged records are still stored";
 pub fn check<'a>(
     now: Instant,
     group: GroupId,
-    promises: impl Iterator<Item = (Offset, &'a Bytes)>,
+    acknowledged: impl Iterator<Item = (Offset, &'a Bytes)>,
     disks: &[BTreeMap<Offset, Bytes>],
     members: usize,
 ) -> Result<(), Violation> {
-    for (offset, value) in promises {
+    for (offset, value) in acknowledged {
         let holds = disks.iter().filter(|disk| disk.get(&offset) == Some(value)).count();
         if holds * 2 <= members {
             let what =

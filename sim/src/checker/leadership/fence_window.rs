@@ -5,30 +5,30 @@
 
 use std::ops::{Deref, DerefMut};
 
-use super::intervals::Rights;
+use super::intervals::ExclusiveIntervals;
 
 /// Checker name in violation reports.
 pub const NAME: &str = "one leader inside its fence window";
 
 /// Fence windows.
 #[derive(Debug)]
-pub struct Fenced(Rights);
+pub struct FenceWindows(ExclusiveIntervals);
 
-impl Default for Fenced {
+impl Default for FenceWindows {
     fn default() -> Self {
-        Self(Rights::new(NAME))
+        Self(ExclusiveIntervals::new(NAME))
     }
 }
 
-impl Deref for Fenced {
-    type Target = Rights;
-    fn deref(&self) -> &Rights {
+impl Deref for FenceWindows {
+    type Target = ExclusiveIntervals;
+    fn deref(&self) -> &ExclusiveIntervals {
         &self.0
     }
 }
 
-impl DerefMut for Fenced {
-    fn deref_mut(&mut self) -> &mut Rights {
+impl DerefMut for FenceWindows {
+    fn deref_mut(&mut self) -> &mut ExclusiveIntervals {
         &mut self.0
     }
 }

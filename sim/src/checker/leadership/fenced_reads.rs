@@ -18,11 +18,11 @@ pub const NAME: &str = "no reads from a fenced leader";
 
 /// The newest timestamp of each leader that each replica has handled.
 #[derive(Debug, Default)]
-pub struct Answers {
+pub struct QuorumContact {
     handled: BTreeMap<(GroupId, NodeId, Term), BTreeMap<NodeId, BootTime>>,
 }
 
-impl Answers {
+impl QuorumContact {
     /// Records that `by` handled a message that `leader` sent in `term` at its clock reading `stamp`.
     pub fn handled(&mut self, group: GroupId, leader: NodeId, term: Term, by: NodeId, stamp: BootTime) {
         let known = self.handled.entry((group, leader, term)).or_default().entry(by).or_default();
@@ -34,14 +34,14 @@ impl Answers {
     ///
     /// # Errors
     /// The node is not the leader, or had no contact with a majority within `fence`.
-    pub fn answered(
+    pub fn check_response(
         &self,
         now: Instant,
         group: GroupId,
         (node, term): (NodeId, Option<Term>),
         at: BootTime,
         fence: Duration,
-        electorates: &[Vec<NodeId>],
+        voter_sets: &[Vec<NodeId>],
     ) -> Result<(), Violation> {
         let Some(term) = term else {
             return Err(Violation::new(NAME, now, format!("{node} responded for {group} without being its leader")));
@@ -49,7 +49,7 @@ impl Answers {
         let none = BTreeMap::new();
         let stamps = self.handled.get(&(group, node, term)).unwrap_or(&none);
         let fresh = |voter: &&NodeId| **voter == node || stamps.get(voter).is_some_and(|s| at.since(*s) < fence);
-        if electorates.iter().all(|voters| voters.iter().filter(fresh).count() * 2 > voters.len()) {
+        if voter_sets.iter().all(|voters| voters.iter().filter(fresh).count() * 2 > voters.len()) {
             return Ok(());
         }
         let newest = stamps.values().max().map(|stamp| at.since(*stamp));
@@ -64,18 +64,18 @@ mod tests {
 
     #[test]
     fn a_response_needs_a_majority_of_timestamps_within_the_fence_window() {
-        let mut answers = Answers::default();
+        let mut contact = QuorumContact::default();
         let (group, leader, fence) = (GroupId(2), NodeId(1), Duration::from_millis(1_200));
         let at = |ms: u64| BootTime(ms * 1_000_000);
         let voters = [vec![NodeId(1), NodeId(2), NodeId(3)]];
-        let ask = |answers: &Answers, ms| {
-            answers.answered(Instant(1), group, (leader, Some(Term(3))), at(ms), fence, &voters).is_ok()
+        let ask = |contact: &QuorumContact, ms| {
+            contact.check_response(Instant(1), group, (leader, Some(Term(3))), at(ms), fence, &voters).is_ok()
         };
-        assert!(!ask(&answers, 1_000));
-        answers.handled(group, leader, Term(3), NodeId(2), at(1_000));
-        assert!(ask(&answers, 2_199));
-        assert!(!ask(&answers, 2_200));
-        answers.handled(group, leader, Term(2), NodeId(3), at(2_200));
-        assert!(!ask(&answers, 2_200), "the timestamp is from another term");
+        assert!(!ask(&contact, 1_000));
+        contact.handled(group, leader, Term(3), NodeId(2), at(1_000));
+        assert!(ask(&contact, 2_199));
+        assert!(!ask(&contact, 2_200));
+        contact.handled(group, leader, Term(2), NodeId(3), at(2_200));
+        assert!(!ask(&contact, 2_200), "the timestamp is from another term");
     }
 }

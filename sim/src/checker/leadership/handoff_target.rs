@@ -11,20 +11,20 @@ use crate::time::Instant;
 pub const NAME: &str = "a handoff target is running";
 
 /// Maximum detection time. A candidate's report may be 700 ms old, and may have been delayed in the network.
-const NOTICED: Duration = Duration::from_millis(2_500);
+const DETECTION_TIME: Duration = Duration::from_millis(2_500);
 
 /// Checks the start of a handoff to a node that has been paused or down for the given time.
 ///
 /// # Errors
 /// The observers should have detected that.
-pub fn handed(now: Instant, group: GroupId, to: NodeId, still: Duration) -> Result<(), Violation> {
-    if still <= NOTICED {
+pub fn check(now: Instant, group: GroupId, to: NodeId, stopped_for: Duration) -> Result<(), Violation> {
+    if stopped_for <= DETECTION_TIME {
         return Ok(());
     }
     Err(Violation::new(
         NAME,
         now,
-        format!("{group} is handed off to {to}, which has been paused or down for {still:?}"),
+        format!("{group} is handed off to {to}, which has been paused or down for {stopped_for:?}"),
     ))
 }
 
@@ -34,8 +34,8 @@ mod tests {
 
     #[test]
     fn only_an_undetectable_pause_is_allowed() {
-        let judge = |still| handed(Instant(0), GroupId(2), NodeId(1), still);
-        assert!(judge(Duration::ZERO).is_ok() && judge(NOTICED).is_ok());
-        assert!(judge(NOTICED + Duration::from_millis(1)).is_err());
+        let judge = |stopped_for| check(Instant(0), GroupId(2), NodeId(1), stopped_for);
+        assert!(judge(Duration::ZERO).is_ok() && judge(DETECTION_TIME).is_ok());
+        assert!(judge(DETECTION_TIME + Duration::from_millis(1)).is_err());
     }
 }

@@ -12,14 +12,14 @@ use crate::time::Instant;
 pub const NAME: &str = "a handoff holds publishes for at most a second";
 
 /// The handoff timeout plus one tick.
-const MOST: Duration = Duration::from_millis(1_200);
+const MAX_HOLD: Duration = Duration::from_millis(1_200);
 
 /// Checks how long `node` has held the publishes of `group`, not counting time that it was paused.
 ///
 /// # Errors
 /// The time exceeds the handoff timeout.
 pub fn check(now: Instant, node: NodeId, group: GroupId, held: Duration) -> Result<(), Violation> {
-    if held <= MOST {
+    if held <= MAX_HOLD {
         return Ok(());
     }
     Err(Violation::new(NAME, now, format!("{node} has held publishes of {group} for {held:?}")))
@@ -32,6 +32,6 @@ mod tests {
     #[test]
     fn a_second_and_a_tick_are_allowed() {
         let check = |held| check(Instant(0), NodeId(1), GroupId(2), held);
-        assert!(check(MOST).is_ok() && check(MOST + Duration::from_millis(1)).is_err());
+        assert!(check(MAX_HOLD).is_ok() && check(MAX_HOLD + Duration::from_millis(1)).is_err());
     }
 }

@@ -10,13 +10,13 @@ use crate::time::Instant;
 
 /// The current holder of each partition. Checked whenever an interval starts or changes.
 #[derive(Debug)]
-pub struct Rights {
+pub struct ExclusiveIntervals {
     name: &'static str,
     held: BTreeMap<GroupId, BTreeMap<NodeId, (Instant, Term)>>,
     newest: BTreeMap<GroupId, Term>,
 }
 
-impl Rights {
+impl ExclusiveIntervals {
     /// Creates a tracker with no holders. Its violations carry `name`.
     #[must_use]
     pub fn new(name: &'static str) -> Self {
@@ -27,7 +27,7 @@ impl Rights {
     ///
     /// # Errors
     /// Another node's interval is still open, or a newer term has already held the partition.
-    pub fn gain(
+    pub fn update(
         &mut self,
         now: Instant,
         group: GroupId,
@@ -55,7 +55,7 @@ impl Rights {
     }
 
     /// Ends all intervals of a process that has exited.
-    pub fn gone(&mut self, node: NodeId) {
+    pub fn release_all(&mut self, node: NodeId) {
         for held in self.held.values_mut() {
             held.remove(&node);
         }
@@ -63,7 +63,7 @@ impl Rights {
 
     /// Returns true if `node` was a holder at the last update.
     #[must_use]
-    pub fn has(&self, group: GroupId, node: NodeId) -> bool {
+    pub fn holds(&self, group: GroupId, node: NodeId) -> bool {
         self.held.get(&group).is_some_and(|held| held.contains_key(&node))
     }
 
@@ -81,21 +81,21 @@ mod tests {
     #[test]
     fn overlapping_intervals_are_a_violation_and_consecutive_ones_are_not() {
         let (a, b) = (NodeId(1), NodeId(2));
-        let mut rights = Rights::new("test");
-        assert!(rights.gain(Instant(10), GroupId(2), a, Term(1), Instant(20)).is_ok());
-        assert!(rights.gain(Instant(19), GroupId(2), b, Term(2), Instant(30)).is_err());
-        assert!(rights.gain(Instant(20), GroupId(2), b, Term(2), Instant(30)).is_ok());
-        assert!(rights.gain(Instant(31), GroupId(2), a, Term(1), Instant(40)).is_err(), "an old term came back");
+        let mut intervals = ExclusiveIntervals::new("test");
+        assert!(intervals.update(Instant(10), GroupId(2), a, Term(1), Instant(20)).is_ok());
+        assert!(intervals.update(Instant(19), GroupId(2), b, Term(2), Instant(30)).is_err());
+        assert!(intervals.update(Instant(20), GroupId(2), b, Term(2), Instant(30)).is_ok());
+        assert!(intervals.update(Instant(31), GroupId(2), a, Term(1), Instant(40)).is_err(), "an old term came back");
     }
 
     #[test]
     fn an_interval_ends_on_release_or_process_exit() {
         let (a, b) = (NodeId(1), NodeId(2));
-        let mut rights = Rights::new("test");
-        assert!(rights.gain(Instant(10), GroupId(2), a, Term(1), Instant(90)).is_ok());
-        assert!(rights.gain(Instant(11), GroupId(2), a, Term(1), Instant(0)).is_ok());
-        assert!(rights.gain(Instant(12), GroupId(2), b, Term(2), Instant(90)).is_ok());
-        rights.gone(b);
-        assert!(rights.gain(Instant(13), GroupId(2), a, Term(3), Instant(90)).is_ok());
+        let mut intervals = ExclusiveIntervals::new("test");
+        assert!(intervals.update(Instant(10), GroupId(2), a, Term(1), Instant(90)).is_ok());
+        assert!(intervals.update(Instant(11), GroupId(2), a, Term(1), Instant(0)).is_ok());
+        assert!(intervals.update(Instant(12), GroupId(2), b, Term(2), Instant(90)).is_ok());
+        intervals.release_all(b);
+        assert!(intervals.update(Instant(13), GroupId(2), a, Term(3), Instant(90)).is_ok());
     }
 }

@@ -35,13 +35,13 @@ impl Renewals {
         now: Instant,
         (observer, term): (NodeId, Term),
         lease: (GroupId, Term),
-        asked_after: impl Fn(Instant) -> bool,
+        requested_after: impl Fn(Instant) -> bool,
     ) -> Result<(), Violation> {
         if *self.first.entry((observer, lease.0, lease.1)).or_insert(now) == now {
             return Ok(());
         }
         match self.leaders.range(term.next()..).next() {
-            Some((newer, since)) if asked_after(*since) => {
+            Some((newer, since)) if requested_after(*since) => {
                 let what =
                     format!("{observer}, of {term}, renews {} in {}: {newer} began at {since} s", lease.0, lease.1);
                 Err(Violation::new(NAME, now, what))

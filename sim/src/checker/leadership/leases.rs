@@ -32,7 +32,7 @@ impl Leases {
         lease: Lease,
         winner: Option<(NodeId, Term)>,
     ) -> Result<bool, Violation> {
-        let news = !self.granted.contains_key(&(group, lease.term));
+        let is_new = !self.granted.contains_key(&(group, lease.term));
         let first = *self.granted.entry((group, lease.term)).or_insert(lease);
         if first != lease {
             let what = format!("{group} {} is leased to {first:?} and {lease:?}", lease.term);
@@ -42,7 +42,7 @@ impl Leases {
             let what = format!("{group} is leased to {node} ({lease:?}); its permit was won by {winner:?}");
             return Err(Violation::new(NAME, now, what));
         }
-        Ok(news)
+        Ok(is_new)
     }
 }
 

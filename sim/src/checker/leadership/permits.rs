@@ -18,13 +18,13 @@ pub struct Permits {
     committed: BTreeMap<(GroupId, PermitEpoch), (NodeId, Incarnation)>,
     winners: BTreeMap<(GroupId, PermitEpoch), (NodeId, Term)>,
     /// The initial epochs of a rebuilt directory. They stand for all permits of the lost one and elect no leader (M5).
-    unknown: BTreeMap<GroupId, PermitEpoch>,
+    rebuild_epochs: BTreeMap<GroupId, PermitEpoch>,
 }
 
 impl Permits {
     /// Records a directory rebuild, after which the group's permits continue from `epoch`.
     pub fn rebuilt(&mut self, group: GroupId, epoch: PermitEpoch) {
-        self.unknown.insert(group, epoch);
+        self.rebuild_epochs.insert(group, epoch);
     }
 
     /// Records that an observer applied `permit` for a replica on `node`. Returns true if the permit is new.
@@ -32,7 +32,7 @@ impl Permits {
     /// # Errors
     /// Another permit has that epoch.
     pub fn applied(&mut self, now: Instant, permit: &Permit, node: NodeId) -> Result<bool, Violation> {
-        if self.unknown.get(&permit.group) == Some(&permit.epoch) {
+        if self.rebuild_epochs.get(&permit.group) == Some(&permit.epoch) {
             return Ok(false);
         }
         let key = (permit.group, permit.epoch);
@@ -92,12 +92,12 @@ mod tests {
             candidate: quorate_proto::ids::ReplicaId(7),
             candidate_incarnation: Incarnation(1),
             config_version: quorate_proto::ids::ConfigVersion(1),
-            basis: Vec::new(),
-            clear: false,
-            open: Vec::new(),
+            evidence: Vec::new(),
+            predecessors_ended: false,
+            open_holders: Vec::new(),
             flushed: Vec::new(),
             kind: quorate_proto::control::PermitKind::Normal,
-            planned: None,
+            handoff: None,
         };
         let (key, who) = ((GroupId(2), PermitEpoch(3)), (NodeId(1), Incarnation(1)));
         assert!(permits.won(Instant(1), key, who, Term(5)).is_err(), "not committed");

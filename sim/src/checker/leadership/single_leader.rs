@@ -5,30 +5,30 @@
 
 use std::ops::{Deref, DerefMut};
 
-use super::intervals::Rights;
+use super::intervals::ExclusiveIntervals;
 
 /// Checker name in violation reports.
 pub const NAME: &str = "one serving leader";
 
 /// Serving intervals.
 #[derive(Debug)]
-pub struct Serving(Rights);
+pub struct ServingIntervals(ExclusiveIntervals);
 
-impl Default for Serving {
+impl Default for ServingIntervals {
     fn default() -> Self {
-        Self(Rights::new(NAME))
+        Self(ExclusiveIntervals::new(NAME))
     }
 }
 
-impl Deref for Serving {
-    type Target = Rights;
-    fn deref(&self) -> &Rights {
+impl Deref for ServingIntervals {
+    type Target = ExclusiveIntervals;
+    fn deref(&self) -> &ExclusiveIntervals {
         &self.0
     }
 }
 
-impl DerefMut for Serving {
-    fn deref_mut(&mut self) -> &mut Rights {
+impl DerefMut for ServingIntervals {
+    fn deref_mut(&mut self) -> &mut ExclusiveIntervals {
         &mut self.0
     }
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::why::State;
+use quorate_consensus::why::Diagnosis;
 use quorate_proto::ids::PartitionNo;
 
 use crate::checker::Violation;
@@ -30,7 +30,7 @@ pub fn check(now: Instant, partition: PartitionNo, served: Instant, due: Instant
 ///
 /// # Errors
 /// `open` is not empty.
-pub fn decided<'a>(now: Instant, mut open: impl Iterator<Item = &'a Bytes>) -> Result<(), Violation> {
+pub fn check_resolved<'a>(now: Instant, mut open: impl Iterator<Item = &'a Bytes>) -> Result<(), Violation> {
     let Some(first) = open.next() else { return Ok(()) };
     Err(Violation::new(NAME, now, format!("the outcome of {first:?} and {} more is still unknown", open.count())))
 }
@@ -39,7 +39,7 @@ pub fn decided<'a>(now: Instant, mut open: impl Iterator<Item = &'a Bytes>) -> R
 ///
 /// # Errors
 /// It exceeds `limit`.
-pub fn paused(now: Instant, partition: PartitionNo, pause: Duration, limit: Duration) -> Result<(), Violation> {
+pub fn check_pause(now: Instant, partition: PartitionNo, pause: Duration, limit: Duration) -> Result<(), Violation> {
     if pause <= limit {
         return Ok(());
     }
@@ -51,18 +51,18 @@ pub fn paused(now: Instant, partition: PartitionNo, pause: Duration, limit: Dura
 ///
 /// # Errors
 /// `why` reports another state.
-pub fn told(now: Instant, partition: PartitionNo, says: State) -> Result<(), Violation> {
-    if matches!(says, State::NeedsOperator | State::SuspectLogs | State::NoMajority) {
+pub fn check_explanation(now: Instant, partition: PartitionNo, state: Diagnosis) -> Result<(), Violation> {
+    if matches!(state, Diagnosis::NeedsOperator | Diagnosis::SuspectLogs | Diagnosis::NoMajority) {
         return Ok(());
     }
-    Err(Violation::new(NAME, now, format!("{partition}: no replica can be elected, but `why` reports {says}")))
+    Err(Violation::new(NAME, now, format!("{partition}: no replica can be elected, but `why` reports {state}")))
 }
 
 /// Checks that every record has an outcome after the faults have healed.
 ///
 /// # Errors
 /// `waiting` records have none. `which` lists them.
-pub fn settled(now: Instant, waiting: u32, which: impl FnOnce() -> String) -> Result<(), Violation> {
+pub fn check_completed(now: Instant, waiting: u32, which: impl FnOnce() -> String) -> Result<(), Violation> {
     if waiting == 0 {
         return Ok(());
     }

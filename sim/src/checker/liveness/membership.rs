@@ -20,20 +20,20 @@ pub fn check(
     now: Instant,
     partition: &Partition,
     waits: Option<&str>,
-    hands_over: bool,
-    ails: impl Fn(NodeId) -> Option<&'static str>,
+    awaits_handoff: bool,
+    problem_on: impl Fn(NodeId) -> Option<&'static str>,
 ) -> Result<(), Violation> {
     if let Some(lost) = partition.lost.iter().next() {
         let what = format!("{lost} of {} is still lost, its change waits for {waits:?}", partition.group);
         return Err(Violation::new(NAME, now, what));
     }
-    if let Some(change) = partition.change.filter(|_| !hands_over) {
+    if let Some(change) = partition.change.filter(|_| !awaits_handoff) {
         let (task, group, phase) = (change.task, partition.group, change.phase);
         let what = format!("{task} of {group} is still at {phase:?} and waits for {waits:?}");
         return Err(Violation::new(NAME, now, what));
     }
     for (replica, node) in &partition.replicas {
-        if let Some(what) = ails(*node) {
+        if let Some(what) = problem_on(*node) {
             return Err(Violation::new(NAME, now, format!("{replica} of {} on {node}: {what}", partition.group)));
         }
     }

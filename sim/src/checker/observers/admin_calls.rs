@@ -14,7 +14,7 @@ pub const NAME: &str = "admin calls execute once";
 /// # Errors
 /// Its directory records the call as executed.
 pub fn executes(now: Instant, call: OperationId, directory: &Directory) -> Result<(), Violation> {
-    if call == OperationId::NONE || !directory.knows_operation(call) {
+    if call == OperationId::NONE || !directory.has_applied_operation(call) {
         return Ok(());
     }
     Err(Violation::new(NAME, now, format!("{call} is executed a second time")))

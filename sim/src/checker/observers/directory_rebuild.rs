@@ -16,9 +16,9 @@ pub const NAME: &str = "the newest directory is rebuilt";
 pub fn check(
     now: Instant,
     rebuilt: &Directory,
-    kept: impl Iterator<Item = (NodeId, Directory)>,
+    cached: impl Iterator<Item = (NodeId, Directory)>,
 ) -> Result<(), Violation> {
-    let Some((node, newest)) = kept.max_by_key(|(_, directory)| directory.version()) else {
+    let Some((node, newest)) = cached.max_by_key(|(_, directory)| directory.version()) else {
         return Err(Violation::new(NAME, now, "no node has a cached directory"));
     };
     let wrong = |what: String| Err(Violation::new(NAME, now, what));

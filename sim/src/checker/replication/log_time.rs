@@ -27,10 +27,10 @@ impl LogTimes {
             return Ok(());
         }
         let before = self.seen.range((group, LogIndex::ZERO)..(group, index)).next_back();
-        let behind = self.seen.range((group, index.next())..=(group, LogIndex(u64::MAX))).next();
-        let back = before.is_some_and(|(_, at)| *at > time) || behind.is_some_and(|(_, at)| *at < time);
+        let after = self.seen.range((group, index.next())..=(group, LogIndex(u64::MAX))).next();
+        let back = before.is_some_and(|(_, at)| *at > time) || after.is_some_and(|(_, at)| *at < time);
         if back {
-            let what = format!("{group} {index} has {time:?} between {before:?} and {behind:?}");
+            let what = format!("{group} {index} has {time:?} between {before:?} and {after:?}");
             return Err(Violation::new(NAME, now, what));
         }
         Ok(())

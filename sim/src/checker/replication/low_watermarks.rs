@@ -37,13 +37,13 @@ impl LowWatermarks {
             return Err(Violation::new(NAME, now, what));
         }
         let before = self.seen.range((group, LogIndex::ZERO)..(group, index)).next_back().map(|(_, (low, _))| *low);
-        let behind = self.seen.range((group, index)..=(group, LogIndex(u64::MAX))).next().map(|(_, (low, _))| *low);
-        if before.is_some_and(|before| before > low) || behind.is_some_and(|behind| behind < low) {
-            let what = format!("{group} {index}: {low} on {node}, between {before:?} and {behind:?}");
+        let after = self.seen.range((group, index)..=(group, LogIndex(u64::MAX))).next().map(|(_, (low, _))| *low);
+        if before.is_some_and(|before| before > low) || after.is_some_and(|after| after < low) {
+            let what = format!("{group} {index}: {low} on {node}, between {before:?} and {after:?}");
             return Err(Violation::new(NAME, now, what));
         }
         self.seen.insert((group, index), (low, node));
-        Ok(behind.is_none() && low > before.unwrap_or_default())
+        Ok(after.is_none() && low > before.unwrap_or_default())
     }
 }
 

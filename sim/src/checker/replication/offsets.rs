@@ -39,7 +39,7 @@ impl Offsets {
         &mut self,
         now: Instant,
         group: GroupId,
-        (node, own): (NodeId, Term),
+        (node, current_term): (NodeId, Term),
         entry: &AppliedEntry,
     ) -> Result<(), Violation> {
         let mut hasher = Xxh3Default::new();
@@ -58,7 +58,7 @@ impl Offsets {
                 format!("{node} applied a different entry at {group} {} ({term} after {})", entry.index, first.term);
             return Err(Violation::new(NAME, now, what));
         }
-        self.entries.insert((group, entry.index), Entry { term, hash, committed_by: own });
+        self.entries.insert((group, entry.index), Entry { term, hash, committed_by: current_term });
         for (offset, value) in entry.batches.iter().flat_map(crate::model::storage::read) {
             let (known, _) = self.records.entry((group, offset)).or_insert_with(|| (value.clone(), entry.index));
             if *known != value {

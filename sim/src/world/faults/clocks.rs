@@ -12,12 +12,12 @@ use crate::checker::Violation;
 use crate::model::network::Host;
 use crate::plan::Mode;
 use crate::world::observer::host;
-use crate::world::{What, World, OBSERVERS};
+use crate::world::{Event, World, OBSERVERS};
 
 /// The operator's retry delays: while waiting for a usable plan, and while waiting for the alarm to clear.
-const AGAIN: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(1_500));
+const OPERATOR_RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(1_500));
 /// The operator accepts a cluster time only if it is this close to the true time.
-const RIGHT: Duration = Duration::from_secs(10);
+const ACCEPT_TOLERANCE: Duration = Duration::from_secs(10);
 
 /// Clock state of a run.
 #[derive(Debug)]
@@ -25,24 +25,24 @@ pub(crate) struct Clocks {
     /// Offsets of the wall clocks that are or were trusted, from the initial time base, in microseconds.
     trusted: Vec<i64>,
     /// All hosts were suspended for longer than the retention period.
-    slept: bool,
+    suspended: bool,
 }
 
 impl Default for Clocks {
     fn default() -> Self {
-        Self { trusted: vec![0], slept: false }
+        Self { trusted: vec![0], suspended: false }
     }
 }
 
 impl<P: Policy> World<P> {
     /// Sets the offset of all observers' wall clocks. The flag says whether the new time is the true time.
-    pub(crate) fn set_clocks(&mut self, seconds: i64, right: bool) {
-        let off = seconds * 1_000_000;
-        self.coverage.count(if right { "clocks set right" } else { "clocks set wrong" });
+    pub(crate) fn set_clocks(&mut self, seconds: i64, correct: bool) {
+        let offset_us = seconds * 1_000_000;
+        self.coverage.count(if correct { "clocks set right" } else { "clocks set wrong" });
         self.coverage.count("effective faults");
-        self.observers.values_mut().for_each(|observer| observer.wall_error = off);
-        if right {
-            self.client.wall_off = off;
+        self.observers.values_mut().for_each(|observer| observer.wall_error = offset_us);
+        if correct {
+            self.client.wall_offset_us = offset_us;
         }
     }
 
@@ -52,50 +52,50 @@ impl<P: Policy> World<P> {
             let core = &observer.process.as_ref()?.core;
             core.time_plan(observer.clock.read(self.now)).ok()
         });
-        let right = self.now.wall(self.client.wall_off);
-        let near = |time: LogTime| right.since(time).max(time.since(right)) <= RIGHT;
+        let correct = self.now.wall(self.client.wall_offset_us);
+        let near = |time: LogTime| correct.since(time).max(time.since(correct)) <= ACCEPT_TOLERANCE;
         let Some(plan) = plan.filter(|plan| near(plan.time)) else {
-            self.after(AGAIN.0, What::AcceptTime);
+            self.after(OPERATOR_RETRY.0, Event::AcceptTime);
             return;
         };
-        self.after(AGAIN.1, What::AcceptTime);
-        if !self.is_alarmed() {
+        self.after(OPERATOR_RETRY.1, Event::AcceptTime);
+        if !self.is_expiry_paused() {
             // A node that is down may return with the alarm.
             return;
         }
         self.coverage.count("clock jumps accepted");
-        self.clocks.trusted.push(self.client.wall_off);
-        self.ask_observers(&AdminRequest::AcceptTime { plan: plan.token, principal: "operator@sim".to_owned() });
+        self.clocks.trusted.push(self.client.wall_offset_us);
+        self.send_admin_request(&AdminRequest::AcceptTime { plan: plan.token, principal: "operator@sim".to_owned() });
     }
 
     /// Returns true if expiry is paused on any partition.
-    fn is_alarmed(&self) -> bool {
+    fn is_expiry_paused(&self) -> bool {
         self.nodes.values().any(|node| {
             let status = |group| node.process.as_ref()?.core.partition(group, node.clock.read(self.now));
-            self.groups.iter().copied().filter_map(status).any(|status| status.report.ageing_stopped)
+            self.groups.iter().copied().filter_map(status).any(|status| status.report.expiry_paused)
         })
     }
 
     /// Suspends all hosts at once. Processes only observe that their clocks have advanced.
-    pub(crate) fn sleep(&mut self, span: Duration) {
-        self.say(format_args!("all hosts are suspended for {span:?}"));
+    pub(crate) fn suspend_all(&mut self, duration: Duration) {
+        self.log(format_args!("all hosts are suspended for {duration:?}"));
         self.coverage.count("suspends");
         self.coverage.count("effective faults");
-        let off = i64::try_from(span.as_micros()).expect("a few days");
+        let offset_us = i64::try_from(duration.as_micros()).expect("a few days");
         for id in self.data_nodes().iter().copied() {
-            self.node_mut(id).clock.sleep(span);
+            self.node_mut(id).clock.suspend(duration);
             // Their serving intervals and fence windows have expired.
-            self.checkers.serving.gone(id);
-            self.checkers.fenced.gone(id);
+            self.checkers.serving.release_all(id);
+            self.checkers.fence_windows.release_all(id);
         }
         for id in OBSERVERS {
             let observer = self.observer_mut(id);
-            observer.clock.sleep(span);
-            observer.wall_error += off;
+            observer.clock.suspend(duration);
+            observer.wall_error += offset_us;
         }
-        self.client.clock.sleep(span);
-        self.client.wall_off += off;
-        self.clocks.slept = true;
+        self.client.clock.suspend(duration);
+        self.client.wall_offset_us += offset_us;
+        self.clocks.suspended = true;
         let nodes = self.data_nodes().iter().map(|id| Host::Node(id.0));
         for host in nodes.chain(OBSERVERS.map(host)).collect::<Vec<_>>() {
             self.resume(host);
@@ -104,23 +104,23 @@ impl<P: Policy> World<P> {
     }
 
     /// Checks that a key or record was allowed to expire.
-    pub(crate) fn may_forget(&self, what: &str) -> Result<(), Violation> {
-        expiry::gone(self.now, what, self.clocks.slept)
+    pub(crate) fn check_may_expire(&self, what: &str) -> Result<(), Violation> {
+        expiry::check_expired(self.now, what, self.clocks.suspended)
     }
 
     /// Checks the log time of an applied entry.
-    pub(crate) fn look_at_log_time(&mut self, group: GroupId, index: LogIndex, time: LogTime) {
+    pub(crate) fn check_log_time(&mut self, group: GroupId, index: LogIndex, time: LogTime) {
         let result = self.checkers.log_time.applied(self.now, group, index, time);
         self.check(result);
-        if self.mode == Mode::Leap {
+        if self.mode == Mode::ClockJump {
             let result = expiry::log_time(self.now, group, time, &self.clocks.trusted);
             self.check(result);
         }
     }
 
     /// Checks at the end of a run that expiry has resumed after the time was accepted.
-    pub(crate) fn check_ageing(&mut self) {
-        if self.mode == Mode::Leap && self.is_alarmed() {
+    pub(crate) fn check_expiry_resumed(&mut self) {
+        if self.mode == Mode::ClockJump && self.is_expiry_paused() {
             self.check(Err(Violation::new(expiry::NAME, self.now, "expiry is still paused on a partition")));
         }
     }

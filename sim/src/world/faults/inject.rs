@@ -10,14 +10,14 @@ use quorate_proto::ids::{Incarnation, NodeId, PartitionNo};
 
 use crate::checker::liveness::slow_links;
 use crate::model::data_node::DataNode;
-use crate::model::disk::Free;
-use crate::model::network::{Host, Impairment, Weather};
+use crate::model::disk::FreeSpace;
+use crate::model::network::{Host, Impairment, LinkConditions};
 use crate::plan::{Fault, Target};
 use crate::world::observer::{host as observer_host, id_of};
-use crate::world::{What, World, NODES, OBSERVERS, TOPIC};
+use crate::world::{Event, World, NODES, OBSERVERS, TOPIC};
 
 impl<P: Policy> World<P> {
-    fn resolve(&self, target: Target) -> Host {
+    fn resolve_target(&self, target: Target) -> Host {
         let leader = || {
             let serving = self.groups.first().and_then(|group| self.checkers.serving.holder(self.now, *group));
             serving.unwrap_or(NODES[0])
@@ -51,27 +51,27 @@ impl<P: Policy> World<P> {
         }
     }
 
-    pub(crate) fn strike(&mut self, fault: Fault) {
-        self.say(format_args!("FAULT {fault:?}"));
+    pub(crate) fn inject(&mut self, fault: Fault) {
+        self.log(format_args!("FAULT {fault:?}"));
         if self.fault_began.is_none() {
             self.fault_began = Some(self.now);
             self.client.pauses.clear();
         }
-        self.net.weather = self.plan.weather;
+        self.net.conditions = self.plan.conditions;
         self.coverage.count("faults");
         match fault {
-            Fault::Crash { target, down, notice } => match self.resolve(target) {
+            Fault::Crash { target, down, notice } => match self.resolve_target(target) {
                 Host::Node(id) => self.crash(NodeId(id), notice, down),
                 host @ Host::Observer(_) => {
                     self.observer_crash(id_of(host));
-                    self.after(down, What::Start(host));
+                    self.after(down, Event::Start(host));
                 }
                 Host::Client | Host::Reader => {}
             },
             Fault::PowerCut { down } => {
                 self.coverage.count("power cuts");
                 for id in self.data_nodes().iter().copied() {
-                    let down = self.chance.span(Duration::from_millis(50), down);
+                    let down = self.rng.duration(Duration::from_millis(50), down);
                     self.node_mut(id).torn = false;
                     // The supervisors die too, so there are no exit notices.
                     self.crash(id, false, down);
@@ -84,25 +84,25 @@ impl<P: Policy> World<P> {
                     }
                 }
             }
-            Fault::Stop { target, down } => self.on_node(target, |world, id| world.node_stop(id, down)),
-            Fault::Pause { target, span, inside: true } => {
-                self.on_node(target, |world, id| world.node_mut(id).stop_inside = Some(span));
+            Fault::Terminate { target, down } => self.on_node(target, |world, id| world.node_stop(id, down)),
+            Fault::Pause { target, duration, mid_iteration: true } => {
+                self.on_node(target, |world, id| world.node_mut(id).pause_in_iteration = Some(duration));
                 self.coverage.count("effective faults");
             }
-            Fault::Pause { target, span, inside: false } => self.pause(target, span),
-            Fault::StopCandidate { span } => self.stop_candidate = Some(span),
-            Fault::Cut { from, to, span } => {
-                let (from, to) = (self.resolve(from), self.resolve(to));
-                self.cut(from, to, span);
+            Fault::Pause { target, duration, mid_iteration: false } => self.pause(target, duration),
+            Fault::PauseCandidate { duration } => self.pause_candidate = Some(duration),
+            Fault::Cut { from, to, duration } => {
+                let (from, to) = (self.resolve_target(from), self.resolve_target(to));
+                self.cut(from, to, duration);
             }
-            Fault::CutObservers { target, span } => {
-                let host = self.resolve(target);
+            Fault::CutObservers { target, duration } => {
+                let host = self.resolve_target(target);
                 for observer in OBSERVERS.map(observer_host) {
-                    self.cut(host, observer, span);
-                    self.cut(observer, host, span);
+                    self.cut(host, observer, duration);
+                    self.cut(observer, host, duration);
                 }
             }
-            Fault::Isolate { target, span } => self.isolate(target, span),
+            Fault::Isolate { target, duration } => self.isolate(target, duration),
             Fault::OneWay { target, inbound, peers_only } => self.one_way(target, inbound, peers_only),
             Fault::SlowLinks { target, impairment } => self.impair(target, impairment),
             Fault::FlushError { target } => self.on_node(target, |world, id| {
@@ -111,53 +111,55 @@ impl<P: Policy> World<P> {
                     world.node_mut(id).disk.fail_next = true;
                 }
             }),
-            Fault::SlowDisk { target, extra, span } => self.on_node(target, |world, id| {
-                world.node_mut(id).disk.slow = extra;
+            Fault::SlowDisk { target, extra, duration } => self.on_node(target, |world, id| {
+                world.node_mut(id).disk.extra_latency = extra;
                 world.coverage.count("effective faults");
-                world.after(span, What::EndSlow(id));
+                world.after(duration, Event::EndSlow(id));
             }),
-            Fault::Stall { target, span } => self.on_node(target, |world, id| world.node_mut(id).disk.hang = span),
-            Fault::Forget { target, down, entries } => {
-                let host = self.resolve(target);
+            Fault::Stall { target, duration } => {
+                self.on_node(target, |world, id| world.node_mut(id).disk.hang = duration)
+            }
+            Fault::ObserverDataLoss { target, down, entries } => {
+                let host = self.resolve_target(target);
                 // A second observer with data loss could need an operator (M5), which these runs do not have.
                 let others = self.observers.values().filter(|other| other.id != id_of(host));
-                if others.clone().all(|other| other.is_sound() && other.rejoined) {
+                if others.clone().all(|other| other.is_trusted() && other.rejoined) {
                     let what = if entries.is_some() { "observers' tails lost" } else { "observers' disks wiped" };
                     self.coverage.count(what);
                     self.observer_crash(id_of(host));
-                    self.observer_mut(id_of(host)).forget(entries);
+                    self.observer_mut(id_of(host)).lose_data(entries);
                     self.observer_mut(id_of(host)).rejoined = false;
-                    self.after(down, What::Start(host));
+                    self.after(down, Event::Start(host));
                 }
             }
-            Fault::FillDisk { target, full, span } => {
-                let host = self.resolve(target);
+            Fault::FillDisk { target, full, duration } => {
+                let host = self.resolve_target(target);
                 self.coverage.count("disks filled");
                 self.coverage.count("effective faults");
-                self.set_free(host, if full { Free::FULL } else { Free::SCARCE });
-                self.after(span, What::Emptied(host));
+                self.set_free_space(host, if full { FreeSpace::FULL } else { FreeSpace::LOW });
+                self.after(duration, Event::FreeDisk(host));
             }
             Fault::LoseTail { target, down, entries } => self.on_node(target, |world, id| {
                 world.exit(id, true, down);
                 world.lose_tail(id, entries);
             }),
-            Fault::Photograph { target } => self.on_node(target, |world, id| world.node_mut(id).photograph()),
-            Fault::PutBack { down } => self.put_back(down),
+            Fault::SnapshotDisk { target } => self.on_node(target, |world, id| world.node_mut(id).snapshot_disk()),
+            Fault::RollBackDisk { down } => self.roll_back_disk(down),
             Fault::WallStep { target, seconds } => {
-                let id = id_of(self.resolve(target));
+                let id = id_of(self.resolve_target(target));
                 self.coverage.count("wall clock steps");
                 self.observer_mut(id).wall_error += seconds * 1_000_000;
             }
-            Fault::SetClocks { seconds, right } => self.set_clocks(seconds, right),
+            Fault::SetClocks { seconds, correct: right } => self.set_clocks(seconds, right),
             Fault::AcceptTime => self.accept_time(),
-            Fault::Sleep { span } => self.sleep(span),
+            Fault::Suspend { duration } => self.suspend_all(duration),
             Fault::ForgedNotice { target } => self.on_node(target, Self::forged_notice),
             Fault::Handoff { to } => {
                 self.coverage.count("handoffs requested");
                 // A leader change counts as a fault.
                 self.coverage.count("effective faults");
                 let partition = PartitionNo(0);
-                self.ask_observers(&AdminRequest::Handoff {
+                self.send_admin_request(&AdminRequest::Handoff {
                     topic: TOPIC.into(),
                     partition,
                     to: to.to_string(),
@@ -166,12 +168,12 @@ impl<P: Policy> World<P> {
             }
             Fault::Drain { target, drain: draining } => self.on_node(target, |world, id| {
                 world.coverage.count("drains");
-                world.ask_observers(&AdminRequest::Drain { node: id.0.to_string(), draining });
+                world.send_admin_request(&AdminRequest::Drain { node: id.0.to_string(), draining });
             }),
             Fault::Wipe { target, down } => self.on_node(target, |world, id| {
                 // A second lost or suspect disk would leave no majority and need an operator (B2).
-                let spoilt = |node: &DataNode<P>| node.suspect || node.disk.fail_next || node.gone;
-                if !world.lost_members() && !world.nodes.values().any(spoilt) {
+                let unhealthy = |node: &DataNode<P>| node.suspect || node.disk.fail_next || node.lost;
+                if !world.has_lost_members() && !world.nodes.values().any(unhealthy) {
                     world.exit(id, true, down);
                     world.wipe(id);
                 }
@@ -181,45 +183,54 @@ impl<P: Policy> World<P> {
                 // A replica replacement counts as a fault.
                 world.coverage.count("effective faults");
                 let (topic, partition, node) = (TOPIC.to_owned(), PartitionNo(0), id.0.to_string());
-                world.ask_observers(&AdminRequest::Replace { topic, partition, from: node.clone(), to: node });
+                world.send_admin_request(&AdminRequest::ReplaceReplica {
+                    topic,
+                    partition,
+                    from: node.clone(),
+                    to: node,
+                });
             }),
             Fault::Move { from, to } => {
-                if let (Host::Node(from), Host::Node(to)) = (self.resolve(from), self.resolve(to)) {
-                    self.ask_to_move(NodeId(from), NodeId(to));
+                if let (Host::Node(from), Host::Node(to)) = (self.resolve_target(from), self.resolve_target(to)) {
+                    self.request_move(NodeId(from), NodeId(to));
                 }
             }
-            Fault::Lose { target } => self.on_node(target, Self::lose_for_good),
-            Fault::Damage { target, place, found } => self.on_node(target, |world, id| world.damage(id, place, found)),
+            Fault::LoseHost { target } => self.on_node(target, Self::lose_host),
+            Fault::Corrupt { target, site: place, detect_after: found } => {
+                self.on_node(target, |world, id| world.corrupt(id, place, found))
+            }
             Fault::LoseObservers { down } => self.lose_observers(down),
-            Fault::HearOnly { target, span } => self.on_node(target, |world, id| world.hear_only(id, span)),
+            Fault::ObserversReachOnly { target, duration } => {
+                self.on_node(target, |world, id| world.limit_observers_to(id, duration))
+            }
             Fault::LoseMajority { target } => self.on_node(target, Self::lose_majority),
-            Fault::LoseOthers { down, empty } => self.lose_others(down, empty),
-            Fault::HoldLeave { span, by } => self.hold_leave = Some((span, by)),
+            Fault::LoseAllButOne { down, empty } => self.lose_all_but_one(down, empty),
+            Fault::FailInJointConsensus { duration, by } => self.joint_failure = Some((duration, by)),
             Fault::KillApplication { down } => self.kill_application(down),
             Fault::Burst { records } => self.send(records),
             Fault::DeleteTopic => self.delete_topic(),
-            Fault::CopiedDisk { target } => self.on_node(target, Self::copied_disk),
+            Fault::CloneDisk { target } => self.on_node(target, Self::clone_disk),
         }
     }
 
     /// Sets a host's free disk space. The real shell measures it about once a second; here the core sees it
     /// immediately.
-    pub(crate) fn set_free(&mut self, host: Host, free: Free) {
+    pub(crate) fn set_free_space(&mut self, host: Host, free: FreeSpace) {
         match host {
             Host::Node(id) => {
                 self.node_mut(NodeId(id)).disk.free = free;
-                self.post_to_node(NodeId(id), NodeEvent::Space(free.measured()));
+                self.post_to_node(NodeId(id), NodeEvent::DiskSpaceMeasured(free.measured()));
             }
             Host::Observer(_) => {
                 self.observer_mut(id_of(host)).disk.free = free;
-                self.post_to_observer(id_of(host), ObserverEvent::Space(free.measured()));
+                self.post_to_observer(id_of(host), ObserverEvent::DiskSpaceMeasured(free.measured()));
             }
             Host::Client | Host::Reader => {}
         }
     }
 
     fn on_node(&mut self, target: Target, act: impl FnOnce(&mut Self, NodeId)) {
-        if let Host::Node(id) = self.resolve(target) {
+        if let Host::Node(id) = self.resolve_target(target) {
             act(self, NodeId(id));
         }
     }
@@ -238,36 +249,36 @@ impl<P: Policy> World<P> {
         }
     }
 
-    fn pause(&mut self, target: Target, span: Duration) {
-        match self.resolve(target) {
-            Host::Node(id) => self.pause_node(NodeId(id), span),
+    fn pause(&mut self, target: Target, duration: Duration) {
+        match self.resolve_target(target) {
+            Host::Node(id) => self.pause_node(NodeId(id), duration),
             host @ Host::Observer(_) => {
-                let until = self.now + span;
+                let until = self.now + duration;
                 self.observer_mut(id_of(host)).paused_until = Some(until);
                 self.coverage.count("observer pauses");
                 self.coverage.count("effective faults");
-                self.at(until, What::Resume(host));
+                self.at(until, Event::Resume(host));
             }
             Host::Client | Host::Reader => {}
         }
     }
 
-    pub(crate) fn pause_node(&mut self, id: NodeId, span: Duration) {
-        let until = self.now + span;
+    pub(crate) fn pause_node(&mut self, id: NodeId, duration: Duration) {
+        let until = self.now + duration;
         if self.nodes[&id].process.is_none() {
             return;
         }
         let now = self.now;
         let node = self.node_mut(id);
-        node.stands_still(now);
+        node.mark_stopped(now);
         node.paused_until = Some(until);
         self.coverage.count("pauses");
         self.coverage.count("effective faults");
-        self.at(until, What::Resume(Host::Node(id.0)));
+        self.at(until, Event::Resume(Host::Node(id.0)));
     }
 
     pub(crate) fn resume(&mut self, host: Host) {
-        self.say(format_args!("{host} resumes"));
+        self.log(format_args!("{host} resumes"));
         match host {
             Host::Node(id) => self.post_to_node(NodeId(id), NodeEvent::Tick),
             Host::Observer(_) => self.observer_tick(id_of(host)),
@@ -275,13 +286,13 @@ impl<P: Policy> World<P> {
         }
     }
 
-    pub(crate) fn cut(&mut self, from: Host, to: Host, span: Option<Duration>) {
+    pub(crate) fn cut(&mut self, from: Host, to: Host, duration: Option<Duration>) {
         if from == to {
             return;
         }
         self.net.cut(from, to);
-        if let Some(span) = span {
-            self.after(span, What::EndCut(from, to));
+        if let Some(duration) = duration {
+            self.after(duration, Event::EndCut(from, to));
         }
     }
 
@@ -289,18 +300,18 @@ impl<P: Policy> World<P> {
         self.net.heal(from, to);
     }
 
-    fn isolate(&mut self, target: Target, span: Duration) {
-        let host = self.resolve(target);
-        for other in everybody(self.data_nodes()) {
-            self.cut(host, other, Some(span));
-            self.cut(other, host, Some(span));
+    fn isolate(&mut self, target: Target, duration: Duration) {
+        let host = self.resolve_target(target);
+        for other in all_hosts(self.data_nodes()) {
+            self.cut(host, other, Some(duration));
+            self.cut(other, host, Some(duration));
         }
     }
 
     fn impair(&mut self, target: Option<Target>, impairment: Impairment) {
         self.coverage.count("effective faults");
         let nodes = NODES.map(|node| Host::Node(node.0));
-        let victims = target.map_or(nodes.to_vec(), |target| vec![self.resolve(target)]);
+        let victims = target.map_or(nodes.to_vec(), |target| vec![self.resolve_target(target)]);
         let observers = OBSERVERS.map(observer_host).into_iter().filter(|_| target.is_some());
         for other in nodes.into_iter().chain(observers) {
             for victim in &victims {
@@ -311,13 +322,13 @@ impl<P: Policy> World<P> {
         if let (Some(Target::Leader), [Host::Node(id)]) = (target, &victims[..]) {
             self.slow_leader = Some(NodeId(*id));
             // An operator tries to move the leader back, which must be refused.
-            self.after(slow_links::BOUND, What::Fault(Fault::Handoff { to: *id }));
+            self.after(slow_links::BOUND, Event::Fault(Fault::Handoff { to: *id }));
         }
     }
 
     fn one_way(&mut self, target: Target, inbound: bool, peers_only: bool) {
-        let host = self.resolve(target);
-        for other in everybody(self.data_nodes()).filter(|other| !peers_only || matches!(other, Host::Node(_))) {
+        let host = self.resolve_target(target);
+        for other in all_hosts(self.data_nodes()).filter(|other| !peers_only || matches!(other, Host::Node(_))) {
             let (from, to) = if inbound { (other, host) } else { (host, other) };
             self.cut(from, to, None);
         }
@@ -333,40 +344,40 @@ impl<P: Policy> World<P> {
 
     /// Heals all faults.
     pub(crate) fn heal(&mut self) {
-        self.say(format_args!("HEAL"));
+        self.log(format_args!("HEAL"));
         self.healed = Some(self.now);
         self.net.heal_all();
-        self.net.weather = Weather::CALM;
-        self.stop_candidate = None;
-        self.hold_leave = None;
+        self.net.conditions = LinkConditions::HEALTHY;
+        self.pause_candidate = None;
+        self.joint_failure = None;
         let now = self.now;
         for id in self.data_nodes().iter().copied() {
             let node = self.node_mut(id);
-            node.disk.slow = Duration::ZERO;
+            node.disk.extra_latency = Duration::ZERO;
             node.disk.hang = Duration::ZERO;
             node.disk.fail_next = false;
-            node.disk.free = Free::PLENTY;
-            node.stop_inside = None;
+            node.disk.free = FreeSpace::PLENTY;
+            node.pause_in_iteration = None;
             if let Some(until) = node.paused_until {
                 // Keep the resume time, which the handoff timeout check uses.
                 node.paused_until = Some(until.min(now));
                 self.resume(Host::Node(id.0));
             }
             self.node_start(id);
-            self.set_free(Host::Node(id.0), Free::PLENTY);
-            self.read_back(id);
+            self.set_free_space(Host::Node(id.0), FreeSpace::PLENTY);
+            self.scrub(id);
         }
         for id in OBSERVERS {
             if self.observer_mut(id).paused_until.take().is_some() {
                 self.resume(observer_host(id));
             }
             self.observer_start(id);
-            self.set_free(observer_host(id), Free::PLENTY);
+            self.set_free_space(observer_host(id), FreeSpace::PLENTY);
         }
     }
 }
 
-fn everybody(nodes: &'static [NodeId]) -> impl Iterator<Item = Host> {
+fn all_hosts(nodes: &'static [NodeId]) -> impl Iterator<Item = Host> {
     let nodes = nodes.iter().map(|node| Host::Node(node.0));
     nodes.chain(OBSERVERS.map(observer_host)).chain([Host::Client, Host::Reader])
 }

@@ -14,10 +14,10 @@ use crate::checker::observers::directory_rebuild;
 use crate::model::network::Host;
 use crate::plan::Fault;
 use crate::world::observer::host;
-use crate::world::{What, World, OBSERVERS, PARTITIONS, TOPIC};
+use crate::world::{Event, World, OBSERVERS, PARTITIONS, TOPIC};
 
 /// The operator's principal in the audit log.
-const NAME: &str = "operator@sim";
+const PRINCIPAL: &str = "operator@sim";
 
 /// The operator's pending work.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub(crate) struct Operator {
     /// The request for the plan under review.
     plan: Option<AdminRequest>,
     /// The observers have lost their directory, and it is not rebuilt yet.
-    rebuilds: bool,
+    rebuild_pending: bool,
 }
 
 impl<P: Policy> World<P> {
@@ -37,34 +37,34 @@ impl<P: Policy> World<P> {
             self.observer_crash(id);
         }
         for id in OBSERVERS {
-            self.observer_mut(id).forget(None);
+            self.observer_mut(id).lose_data(None);
             self.observer_mut(id).rejoined = false;
-            let down = self.chance.span(down / 2, down);
-            self.after(down, What::Start(host(id)));
+            let down = self.rng.duration(down / 2, down);
+            self.after(down, Event::Start(host(id)));
         }
         // The observers start a new log, so reset the checkers that track it.
         self.checkers.directory = Default::default();
         self.checkers.renewals = Default::default();
-        self.operator = Some(Operator { plan: None, rebuilds: true });
-        self.after(down, What::Operate);
+        self.operator = Some(Operator { plan: None, rebuild_pending: true });
+        self.after(down, Event::OperatorStep);
     }
 
     /// Permanently loses one node and gives the other two a flush error at the same instant. Neither log may vote, and
     /// all-replica recovery waits forever for the third (B2).
     pub(crate) fn lose_majority(&mut self, id: NodeId) {
-        if self.lost_members() || self.data_nodes().iter().any(|id| self.is_spoilt(*id)) {
+        if self.has_lost_members() || self.data_nodes().iter().any(|id| self.is_unhealthy(*id)) {
             return;
         }
-        self.lose_for_good(id);
+        self.lose_host(id);
         let members: Vec<NodeId> = self.groups.first().map(|group| self.hosts_of(*group)).unwrap_or_default();
-        members.into_iter().filter(|node| *node != id).for_each(|node| self.poisoned(node));
+        members.into_iter().filter(|node| *node != id).for_each(|node| self.on_flush_error(node));
         self.operator = Some(Operator::default());
-        self.after(Duration::from_secs(1), What::Operate);
+        self.after(Duration::from_secs(1), Event::OperatorStep);
     }
 
     /// Fails all nodes but one at once. The survivor is chosen to have all acknowledged records, so any loss is a
     /// violation and not a consequence of the operator's decision.
-    pub(crate) fn lose_others(&mut self, down: Duration, empty: bool) {
+    pub(crate) fn lose_all_but_one(&mut self, down: Duration, empty: bool) {
         let nodes = self.data_nodes();
         let position = |id: NodeId, group: GroupId| {
             let node = &self.nodes[&id];
@@ -77,16 +77,16 @@ impl<P: Policy> World<P> {
                 position(**id, *group).is_some_and(|(last, _)| Some(last) >= committed)
             })
         };
-        let able: Vec<NodeId> = nodes.iter().filter(has_all).copied().collect();
-        if able.is_empty() || self.groups.is_empty() {
-            self.after(Duration::from_millis(1), What::Fault(Fault::LoseOthers { down, empty }));
+        let candidates: Vec<NodeId> = nodes.iter().filter(has_all).copied().collect();
+        if candidates.is_empty() || self.groups.is_empty() {
+            self.after(Duration::from_millis(1), Event::Fault(Fault::LoseAllButOne { down, empty }));
             return;
         }
-        let which = self.chance.between(0, able.len() as u64 - 1);
-        let left = able[usize::try_from(which).expect("few nodes")];
+        let which = self.rng.between(0, candidates.len() as u64 - 1);
+        let survivor = candidates[usize::try_from(which).expect("few nodes")];
         self.coverage.count("two disks lost at once");
         self.coverage.count("effective faults");
-        for id in nodes.iter().copied().filter(|id| *id != left) {
+        for id in nodes.iter().copied().filter(|id| *id != survivor) {
             // A host that fails silently sends no exit notice.
             self.exit(id, empty, down);
             if empty {
@@ -94,18 +94,18 @@ impl<P: Policy> World<P> {
             }
         }
         self.operator = Some(Operator::default());
-        self.after(Duration::from_secs(1), What::Operate);
+        self.after(Duration::from_secs(1), Event::OperatorStep);
     }
 
     /// Applies the reviewed plan, or requests a new one.
-    pub(crate) fn operate(&mut self) {
+    pub(crate) fn operator_step(&mut self) {
         let Some(operator) = &mut self.operator else { return };
-        let (plan, rebuilds) = (operator.plan.take(), operator.rebuilds);
-        let pause = self.chance.span(Duration::from_millis(150), Duration::from_millis(700));
-        self.after(pause, What::Operate);
+        let (plan, rebuilds) = (operator.plan.take(), operator.rebuild_pending);
+        let pause = self.rng.duration(Duration::from_millis(150), Duration::from_millis(700));
+        self.after(pause, Event::OperatorStep);
         if let Some(request) = plan {
             self.coverage.count("plans executed");
-            self.ask_observers(&request);
+            self.send_admin_request(&request);
             return;
         }
         let leading = self.observers.values().find_map(|observer| {
@@ -113,7 +113,7 @@ impl<P: Policy> World<P> {
             Some((core, observer.clock.read(self.now)))
         });
         let Some((core, clock)) = leading else { return };
-        let plan = if rebuilds { plan_of_rebuild(core, clock) } else { self.plan_of_permit(core, clock) };
+        let plan = if rebuilds { plan_rebuild(core, clock) } else { self.plan_break_glass(core, clock) };
         match plan {
             Ok(request) => {
                 if let Some(operator) = &mut self.operator {
@@ -125,7 +125,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Plans a break-glass permit for the longest surviving log of the first partition that needs one.
-    fn plan_of_permit(&self, core: &ObserverCore<P>, clock: BootTime) -> Result<AdminRequest, &'static str> {
+    fn plan_break_glass(&self, core: &ObserverCore<P>, clock: BootTime) -> Result<AdminRequest, &'static str> {
         for partition in (0..PARTITIONS).map(PartitionNo) {
             let Some(group) = self.group_of(partition) else { continue };
             let length = |id: &&NodeId| {
@@ -134,8 +134,8 @@ impl<P: Policy> World<P> {
                 Some((status.report.last_term, status.report.last_index))
             };
             let Some(node) = self.data_nodes().iter().max_by_key(length).map(|id| id.0.to_string()) else { continue };
-            if let Ok(shown) = core.break_glass_plan(clock, (TOPIC, partition), &node) {
-                let (topic, plan, principal) = (TOPIC.to_owned(), shown.token, NAME.to_owned());
+            if let Ok(preview) = core.break_glass_plan(clock, (TOPIC, partition), &node) {
+                let (topic, plan, principal) = (TOPIC.to_owned(), preview.token, PRINCIPAL.to_owned());
                 return Ok(AdminRequest::BreakGlass { topic, partition, node, plan, principal });
             }
         }
@@ -143,13 +143,13 @@ impl<P: Policy> World<P> {
     }
 
     /// Checks the first directory that is non-empty again. It reflects the rebuild and nothing later.
-    pub(crate) fn look_for_rebuilt(&mut self, id: NodeId) {
-        if !self.operator.as_ref().is_some_and(|operator| operator.rebuilds) {
+    pub(crate) fn check_rebuilt_directory(&mut self, id: NodeId) {
+        if !self.operator.as_ref().is_some_and(|operator| operator.rebuild_pending) {
             return;
         }
         let Some(process) = &self.observers[&id].process else { return };
         let directory = process.core.directory();
-        if directory.is_blank() {
+        if directory.is_empty() {
             return;
         }
         for partition in directory.partitions().values() {
@@ -160,7 +160,7 @@ impl<P: Policy> World<P> {
         let result = directory_rebuild::check(self.now, directory, kept);
         self.operator = None;
         self.coverage.count("directories rebuilt");
-        self.say(format_args!("the directory is rebuilt"));
+        self.log(format_args!("the directory is rebuilt"));
         self.check(result);
     }
 
@@ -171,21 +171,21 @@ impl<P: Policy> World<P> {
     }
 
     /// Temporarily cuts the observers off from all nodes but one, whose cached directory may be stale.
-    pub(crate) fn hear_only(&mut self, id: NodeId, span: Duration) {
+    pub(crate) fn limit_observers_to(&mut self, id: NodeId, duration: Duration) {
         for other in self.data_nodes().iter().filter(|other| **other != id) {
             for observer in OBSERVERS.map(host) {
-                self.cut(Host::Node(other.0), observer, Some(span));
-                self.cut(observer, Host::Node(other.0), Some(span));
+                self.cut(Host::Node(other.0), observer, Some(duration));
+                self.cut(observer, Host::Node(other.0), Some(duration));
             }
         }
     }
 }
 
 /// Plans a rebuild. As the runbook says, waits for any unreachable node, which may have a newer directory.
-fn plan_of_rebuild<P: Policy>(core: &ObserverCore<P>, clock: BootTime) -> Result<AdminRequest, &'static str> {
-    let shown = core.rebuild_plan(clock).map_err(|_| "rebuilds refused")?;
-    if shown.effect.iter().any(|line| line.starts_with("not heard")) {
+fn plan_rebuild<P: Policy>(core: &ObserverCore<P>, clock: BootTime) -> Result<AdminRequest, &'static str> {
+    let preview = core.rebuild_plan(clock).map_err(|_| "rebuilds refused")?;
+    if preview.effect.iter().any(|line| line.starts_with("not heard")) {
         return Err("rebuilds that wait for a node");
     }
-    Ok(AdminRequest::Rebuild { plan: shown.token, principal: NAME.to_owned() })
+    Ok(AdminRequest::Rebuild { plan: preview.token, principal: PRINCIPAL.to_owned() })
 }

@@ -9,10 +9,10 @@ use quorate_proto::ids::{GroupId, OperationId};
 
 use crate::checker::delivery::topic_isolation;
 use crate::plan::Fault;
-use crate::world::{What, World, TOPIC};
+use crate::world::{Event, World, TOPIC};
 
 /// Retry delay while no observer can produce a deletion plan.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl<P: Policy> World<P> {
     /// Adopts the topic's groups from an observer's directory if they are newer. Group IDs increase with creation time.
@@ -24,9 +24,9 @@ impl<P: Policy> World<P> {
             self.coverage.count("topics re-created");
             self.coverage.count("effective faults");
         }
-        self.say(format_args!("the topic's partitions are {groups:?}"));
+        self.log(format_args!("the topic's partitions are {groups:?}"));
         self.groups = groups.to_vec();
-        self.topics += 1;
+        self.next_topic_id += 1;
     }
 
     /// The operator gets a deletion plan and applies it.
@@ -37,28 +37,28 @@ impl<P: Policy> World<P> {
         });
         let Some(plan) = plan else {
             if self.healed.is_none() {
-                self.after(AGAIN, What::Fault(Fault::DeleteTopic));
+                self.after(RETRY_DELAY, Event::Fault(Fault::DeleteTopic));
             }
             return;
         };
         let operation = OperationId(u128::from(self.fresh_id()) << 64);
         let (name, plan, principal) = (TOPIC.to_owned(), plan.token, "operator@sim".to_owned());
-        self.ask_observers(&AdminRequest::DeleteTopic { name, plan, operation, principal });
+        self.send_admin_request(&AdminRequest::DeleteTopic { name, plan, operation, principal });
     }
 
     /// Aborts the client's producer if the routes show a new topic with the same name.
-    pub(crate) fn leave_replaced_topic(&mut self, routes: &TopicRoutes) {
+    pub(crate) fn abort_if_recreated(&mut self, routes: &TopicRoutes) {
         if self.client.topics.last().is_none_or(|(id, _)| *id == routes.id) {
             return;
         }
         self.orphan_streams();
         let mut out = Vec::new();
-        self.client.leave_topic(&mut out);
+        self.client.abort_producer(&mut out);
         self.client_effects([out, Vec::new()]);
     }
 
     /// Checks at the end of a run that each topic has only its own records.
-    pub(crate) fn check_namesakes(&mut self) {
+    pub(crate) fn check_topic_isolation(&mut self) {
         for (number, (topic, groups)) in self.client.topics.clone().into_iter().enumerate() {
             for group in groups {
                 let log = self.checkers.offsets.log(group);

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_consensus::effect::Note;
-use quorate_consensus::envelope::{Envelope, Lane};
-use quorate_consensus::node::effect::{AppliedEntry, Observers, View};
+use quorate_consensus::envelope::{Envelope, TrafficClass};
+use quorate_consensus::node::effect::{AppliedEntry, ObserverTarget, View};
 use quorate_consensus::node::{NodeEffect, NodeEvent};
-use quorate_consensus::partition::{KeyBlock, KeyPlace};
+use quorate_consensus::partition::{KeyBlock, KeyLocation};
 use quorate_consensus::policy::Policy;
-use quorate_proto::control::Room;
+use quorate_proto::control::DiskSpace;
 use quorate_proto::ids::{GroupId, LogIndex, NodeId, Offset, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
@@ -20,9 +20,9 @@ use crate::checker::replication::leader_completeness;
 use crate::checker::Violation;
 use crate::model::disk::Job;
 use crate::model::network::Host;
-use crate::model::storage::{encode_checkpoint, Parcel, CHECKPOINT};
+use crate::model::storage::{encode_checkpoint, SnapshotFiles, CHECKPOINT};
 use crate::time::Instant;
-use crate::world::{Message, What, World};
+use crate::world::{Event, Message, World};
 
 impl<P: Policy> World<P> {
     pub(crate) fn execute(&mut self, id: NodeId, effects: Vec<NodeEffect>) {
@@ -48,18 +48,18 @@ impl<P: Policy> World<P> {
             NodeEffect::Persist(write) => self.node_write(id, Job::Write(write)),
             NodeEffect::WalToken { seq } => self.node_write(id, Job::Token(seq)),
             NodeEffect::Canary => self.node_write(id, Job::Canary),
-            NodeEffect::Send { node, lane, envelope } => {
+            NodeEffect::Send { node, class: traffic_class, envelope } => {
                 let forwarded = envelope.forwarded.as_ref().map_or(0, |forwarded| forwarded.publishes.len());
                 self.coverage.add("publishes forwarded", forwarded as u64);
-                self.node_send(id, node, lane, envelope);
+                self.node_send(id, node, traffic_class, envelope);
             }
             NodeEffect::Session { to, message } => self.session_send(id, to, Message::Up(message)),
-            NodeEffect::Answer { ticket, result } => self.publish_answer(id, ticket, result),
-            NodeEffect::ReadAnswer { ticket, result } => self.read_answer(id, ticket, result),
-            NodeEffect::KeyAnswer { ticket, result } => self.key_answer(id, ticket, result),
-            NodeEffect::ProducerAnswer { ticket, result } => self.producer_answer(id, ticket, result),
+            NodeEffect::PublishAnswer { ticket, result } => self.on_publish_response(id, ticket, result),
+            NodeEffect::EndOffsetAnswer { ticket, result } => self.send_read_response(id, ticket, result),
+            NodeEffect::KeyAnswer { ticket, result } => self.send_key_response(id, ticket, result),
+            NodeEffect::ProducerAnswer { ticket, result } => self.on_describe_producer_response(id, ticket, result),
             NodeEffect::Peers(_) => {}
-            NodeEffect::KeepDirectory(directory) => self.node_mut(id).directory = directory,
+            NodeEffect::StoreDirectory(directory) => self.node_mut(id).directory = directory,
             NodeEffect::Retire { group, replica } => {
                 self.coverage.count("replicas retired");
                 let hosted = self.hosted.get(&(id, group)) == Some(&replica);
@@ -68,11 +68,11 @@ impl<P: Policy> World<P> {
                 }
                 self.node_mut(id).retire(group, replica, hosted);
                 if hosted {
-                    self.log_is_another(id, group);
+                    self.reload_checker_log(id, group);
                 }
             }
             NodeEffect::Reopen { group, replica } => {
-                self.say(format_args!("node-{} restarts to open replica {} of {group}", id.0, replica.0));
+                self.log(format_args!("node-{} restarts to open replica {} of {group}", id.0, replica.0));
                 self.coverage.count("replaced replicas reopened");
                 // The real shell hands off its leaderships first. Here the process just exits.
                 self.exit(id, true, Duration::from_millis(1_200));
@@ -82,43 +82,43 @@ impl<P: Policy> World<P> {
             NodeEffect::Append { group, entries } => self.append(id, group, entries),
             NodeEffect::View { group, view } => self.view(id, group, view),
             NodeEffect::ServeUntil { group, until } => self.serve_until(id, group, until),
-            NodeEffect::Fetch { group, from, to, max_bytes } => {
+            NodeEffect::FetchEntries { group, from, to, max_bytes } => {
                 let entries = self.nodes[&id].disk.group(group).and_then(|log| log.fetch(from, to, max_bytes));
                 self.coverage.count("entries fetched");
-                self.storage_answers(id, NodeEvent::EntriesFetched { group, from, entries });
+                self.post_storage_event(id, NodeEvent::EntriesFetched { group, from, entries });
             }
             NodeEffect::Checkpoint { group, index, term, state } => {
                 self.delete_old_segments(id, group);
                 let generation = self.nodes[&id].segments.get(&group).map_or(0, |files| files.generation);
                 let value = encode_checkpoint(index, term, generation, &state);
-                self.node_mut(id).made.insert(group, (index, term, state));
+                self.node_mut(id).new_checkpoints.insert(group, (index, term, state));
                 let event = NodeEvent::Checkpointed { group, index, puts: vec![(CHECKPOINT, value)] };
                 self.coverage.count("checkpoints");
-                self.storage_answers(id, event);
-                if self.chance.one_in(40) {
+                self.post_storage_event(id, event);
+                if self.rng.per_mille(40) {
                     self.coverage.count("log compactions requested");
-                    self.storage_answers(id, NodeEvent::CompactWanted(vec![group]));
+                    self.post_storage_event(id, NodeEvent::CompactionRequested(vec![group]));
                 }
             }
-            NodeEffect::Survey { group, low } => {
+            NodeEffect::SurveySegments { group, low_watermark: low } => {
                 let held = self.nodes[&id].segments.get(&group).map(|files| files.survey(low)).unwrap_or_default();
-                self.storage_answers(id, NodeEvent::Surveyed { group, held });
+                self.post_storage_event(id, NodeEvent::SegmentsSurveyed { group, survey: held });
             }
             NodeEffect::IndexKeys { group, table } => {
-                let (block, keys) = KeyBlock::of(&table);
+                let (block, keys) = KeyBlock::from_table(&table);
                 self.node_mut(id).keys.entry(group).or_default().insert(block.name().id, (block.name().through, keys));
-                self.storage_answers(id, NodeEvent::KeysIndexed { group, block: Arc::new(block) });
+                self.post_storage_event(id, NodeEvent::KeysIndexed { group, block: Arc::new(block) });
             }
-            NodeEffect::FindKeys { group, question, places } => {
+            NodeEffect::FindKeys { group, lookup: question, locations: places } => {
                 self.coverage.add("keys looked up in the index", places.len() as u64);
-                let shelf = self.nodes[&id].keys.get(&group);
+                let key_index = self.nodes[&id].keys.get(&group);
                 // A snapshot may have replaced the state machine. It no longer waits for these keys.
-                let there = |place: &KeyPlace| Some((*place, shelf?.get(&place.block)?.1.get(place.at)?));
+                let there = |place: &KeyLocation| Some((*place, key_index?.get(&place.block)?.1.get(place.slot)?));
                 let found = places.iter().filter_map(there).collect();
-                self.storage_answers(id, NodeEvent::KeysFound { group, question, found });
+                self.post_storage_event(id, NodeEvent::KeysFound { group, lookup: question, found });
             }
             // The simulated storage rolls its small segments by size.
-            NodeEffect::Roll(_) => {}
+            NodeEffect::RollSegment(_) => {}
             NodeEffect::BuildSnapshot { group, to } => self.build_snapshot(id, group, to),
             NodeEffect::InstallSnapshot { group, index, term, data } => {
                 self.install_snapshot(id, group, index, term, data);
@@ -126,67 +126,67 @@ impl<P: Policy> World<P> {
             NodeEffect::DiscardSnapshot { group, index } => {
                 self.coverage.count("snapshots discarded");
                 // Another copy may still be in flight to the core.
-                if let Some(copies) = self.node_mut(id).parcels.get_mut(&(group, index)) {
+                if let Some(copies) = self.node_mut(id).received_snapshots.get_mut(&(group, index)) {
                     copies.pop();
                 }
             }
             NodeEffect::Quarantined { group, reason } => {
-                self.say(format_args!("node-{} quarantines {group}: {reason}", id.0));
+                self.log(format_args!("node-{} quarantines {group}: {reason}", id.0));
                 self.coverage.count("quarantines");
             }
             NodeEffect::Fatal(reason) => {
-                self.say(format_args!("node-{} is refused: {reason}", id.0));
+                self.log(format_args!("node-{} is refused: {reason}", id.0));
                 self.coverage.count("refused identities");
                 // An operator restarts it.
                 self.exit(id, true, Duration::from_millis(700));
             }
-            NodeEffect::Room(room) => {
-                self.say(format_args!("node-{} has disk space level {room}", id.0));
-                if room == Room::Full {
+            NodeEffect::DiskSpaceChanged(level) => {
+                self.log(format_args!("node-{} has disk space level {level}", id.0));
+                if level == DiskSpace::Full {
                     self.coverage.count("disks full");
                 }
             }
             // The simulated disk has no ballast.
             NodeEffect::Ballast(_) => {}
-            NodeEffect::Note { group, note } => self.note(id, group, &note),
+            NodeEffect::Note { group, note } => self.on_note(id, group, &note),
         }
     }
 
-    fn note(&mut self, id: NodeId, group: GroupId, note: &Note) {
+    fn on_note(&mut self, id: NodeId, group: GroupId, note: &Note) {
         match note {
             Note::Vetoed { rule, .. } => self.coverage.count(format!("veto {rule}")),
             Note::HandoffFailed(why) => {
                 self.coverage.count("handoffs aborted");
-                self.say(format_args!("node-{} aborts a handoff in {group}: {why}", id.0));
+                self.log(format_args!("node-{} aborts a handoff in {group}: {why}", id.0));
             }
-            Note::PutBack(reported) => {
+            Note::RolledBack(reported) => {
                 self.coverage.count("rollbacks detected");
-                self.say(format_args!("node-{} was rolled back: {group} had reached {reported}", id.0));
+                self.log(format_args!("node-{} was rolled back: {group} had reached {reported}", id.0));
             }
             Note::PermitSeen(_) => self.coverage.count("permits seen"),
             Note::Elected(term) => {
                 self.coverage.count("elections");
-                self.say(format_args!("node-{} is elected in {group}, {term}", id.0));
+                self.log(format_args!("node-{} is elected in {group}, {term}", id.0));
             }
-            Note::Resigned(why) => {
+            Note::SteppedDown(why) => {
                 self.coverage.count(format!("resigned {why}"));
-                self.say(format_args!("node-{} steps down in {group}: {why}", id.0));
+                self.log(format_args!("node-{} steps down in {group}: {why}", id.0));
                 if *why == "handoff" {
-                    self.changed_at.insert(group, self.now);
+                    self.leader_changed_at.insert(group, self.now);
                 }
             }
             Note::Fenced(closed) => self.coverage.count(if *closed { "fence closed" } else { "fence reopened" }),
             Note::Dropped(why) => self.coverage.count(format!("dropped {why}")),
             Note::Implausible { field, .. } => {
                 self.coverage.count(format!("implausible {field}"));
-                self.say(format_args!("node-{} refuses a message in {group}: {field}", id.0));
+                self.log(format_args!("node-{} refuses a message in {group}: {field}", id.0));
             }
             Note::MembershipStep => {
                 self.coverage.count("membership steps");
-                self.say(format_args!("node-{} changes the members of {group}", id.0));
+                self.log(format_args!("node-{} changes the members of {group}", id.0));
             }
-            Note::Strained(strain) => self.coverage.count(format!("degraded mode {}", strain.number())),
-            Note::ToldStale { .. } => self.coverage.count("stale messages rejected"),
+            Note::OverloadChanged(strain) => self.coverage.count(format!("degraded mode {}", strain.number())),
+            Note::RejectedAsStale { .. } => self.coverage.count("stale messages rejected"),
         }
     }
 
@@ -195,7 +195,7 @@ impl<P: Policy> World<P> {
         for entry in &entries {
             let result = self.checkers.offsets.applied(self.now, group, (id, own), entry);
             self.check(result);
-            self.look_at_log_time(group, entry.index, entry.log_time);
+            self.check_log_time(group, entry.index, entry.log_time);
         }
         self.node_mut(id).segments.entry(group).or_default().append(entries);
     }
@@ -205,13 +205,13 @@ impl<P: Policy> World<P> {
     }
 
     fn view(&mut self, id: NodeId, group: GroupId, view: View) {
-        self.say(format_args!("node-{} {group} {} {:?} hw {}", id.0, view.term, view.role, view.high_watermark.0));
+        self.log(format_args!("node-{} {group} {} {:?} hw {}", id.0, view.term, view.role, view.high_watermark.0));
         let Some(process) = &self.nodes[&id].process else { return };
         if let Some((offset, digest)) = process.core.digest(group) {
             let result = self.checkers.digests.at(self.now, group, id, offset, digest);
             self.check(result);
         }
-        self.look_at_range(id, group);
+        self.check_low_watermark(id, group);
     }
 
     fn serve_until(&mut self, id: NodeId, group: GroupId, until: BootTime) {
@@ -222,22 +222,22 @@ impl<P: Policy> World<P> {
         process.serve_until.insert(group, until);
         // If the same iteration also steps down, the time belongs to the term that just ended.
         let known = process.terms.get(&group).copied().unwrap_or_default();
-        let term = process.core.leads(group).map_or(known, |(term, _)| term);
+        let term = process.core.leadership(group).map_or(known, |(term, _)| term);
         process.terms.insert(group, term);
-        let result = self.checkers.serving.gain(now, group, id, term, end);
+        let result = self.checkers.serving.update(now, group, id, term, end);
         self.check(result);
     }
 
-    fn publish_answer(&mut self, id: NodeId, ticket: Ticket, result: Result<Receipt, Refusal>) {
+    fn on_publish_response(&mut self, id: NodeId, ticket: Ticket, result: Result<Receipt, Refusal>) {
         match &result {
-            Ok(receipt) => self.committed(id, ticket, receipt),
+            Ok(receipt) => self.check_majority(id, ticket, receipt),
             Err(refusal) => self.coverage.count(format!("refused {}", refusal.reason.as_str_name())),
         }
-        self.answer(id, ticket, result);
+        self.send_publish_response(id, ticket, result);
     }
 
     /// Checks at the instant of an acknowledgement that a majority has flushed the record (W1).
-    fn committed(&mut self, id: NodeId, ticket: Ticket, receipt: &Receipt) {
+    fn check_majority(&mut self, id: NodeId, ticket: Ticket, receipt: &Receipt) {
         let group = self.tickets.get(&(id, ticket)).map(|known| known.group);
         let fresh = !receipt.duplicate_batch && receipt.offsets_known;
         let Some(group) = group.filter(|_| fresh && receipt.count as usize > receipt.exceptions.len()) else { return };
@@ -250,13 +250,14 @@ impl<P: Policy> World<P> {
         self.check(result);
     }
 
-    fn node_send(&mut self, from: NodeId, to: NodeId, lane: Lane, envelope: Box<Envelope>) {
-        let parcel = (lane == Lane::Snapshot).then(|| self.parcel(from, &envelope)).flatten();
+    fn node_send(&mut self, from: NodeId, to: NodeId, traffic_class: TrafficClass, envelope: Box<Envelope>) {
+        let snapshot =
+            (traffic_class == TrafficClass::Snapshot).then(|| self.snapshot_files(from, &envelope)).flatten();
         let (a, b) = (Host::Node(from.0), Host::Node(to.0));
-        let number = match lane {
-            Lane::Control => 0,
-            Lane::Bulk => 1,
-            Lane::Snapshot => 2,
+        let number = match traffic_class {
+            TrafficClass::Control => 0,
+            TrafficClass::Bulk => 1,
+            TrafficClass::Snapshot => 2,
         };
         let kind = envelope.message.get_msg_type();
         let m = &envelope.message;
@@ -267,42 +268,48 @@ impl<P: Policy> World<P> {
             self.now,
             format_args!("{a} → {b} {kind:?} {group} to {} at {}+{entries}{refused}{wants}", envelope.to, m.index),
         );
-        if lane == Lane::Bulk {
+        if traffic_class == TrafficClass::Bulk {
             let entries: u64 = m.entries.iter().map(|entry| entry.data.len() as u64).sum();
             let padding = envelope.probe.as_ref().map_or(0, |probe| probe.padding());
             self.net.occupy(self.now, (a, b, number), entries + u64::from(padding));
         }
-        let mut arrivals = self.net.datagram(&mut self.chance, self.now, a, b, number);
-        if parcel.as_ref().is_some_and(|parcel| self.refuses_parcel(from, to, parcel)) {
+        let mut arrivals = self.net.datagram(&mut self.rng, self.now, a, b, number);
+        if snapshot.as_ref().is_some_and(|snapshot| self.refuses_snapshot(from, to, snapshot)) {
             arrivals.clear();
         }
-        if lane == Lane::Snapshot {
+        if traffic_class == TrafficClass::Snapshot {
             let event = NodeEvent::SnapshotSent { group: envelope.group, to: envelope.to, ok: !arrivals.is_empty() };
-            self.storage_answers(from, event);
+            self.post_storage_event(from, event);
         }
         for at in arrivals {
-            self.at(at, What::Peer(from, to, envelope.clone(), parcel.clone()));
+            self.at(at, Event::Peer(from, to, envelope.clone(), snapshot.clone()));
         }
-        self.asked_for_votes(from, kind);
+        self.on_message_sent(from, kind);
     }
 
-    pub(crate) fn node_peer(&mut self, from: NodeId, to: NodeId, envelope: Box<Envelope>, parcel: Option<Parcel>) {
-        if let Some(parcel) = parcel {
-            self.node_mut(to).parcels.entry((envelope.group, parcel.index)).or_default().push(parcel);
+    pub(crate) fn node_peer(
+        &mut self,
+        from: NodeId,
+        to: NodeId,
+        envelope: Box<Envelope>,
+        snapshot: Option<SnapshotFiles>,
+    ) {
+        if let Some(snapshot) = snapshot {
+            self.node_mut(to).received_snapshots.entry((envelope.group, snapshot.index)).or_default().push(snapshot);
         }
         self.post_to_node(to, NodeEvent::Peer { from, envelope });
     }
 
-    fn parcel(&self, from: NodeId, envelope: &Envelope) -> Option<Parcel> {
+    fn snapshot_files(&self, from: NodeId, envelope: &Envelope) -> Option<SnapshotFiles> {
         let index = LogIndex(envelope.message.get_snapshot().get_metadata().index);
         let segments = self.nodes[&from].segments.get(&envelope.group)?.up_to(index);
-        Some(Parcel { index, segments })
+        Some(SnapshotFiles { index, segments })
     }
 
-    pub(crate) fn storage_answers(&mut self, id: NodeId, event: NodeEvent) {
-        let delay = self.chance.span(Duration::from_micros(200), Duration::from_millis(8));
+    pub(crate) fn post_storage_event(&mut self, id: NodeId, event: NodeEvent) {
+        let delay = self.rng.duration(Duration::from_micros(200), Duration::from_millis(8));
         let incarnation = self.nodes[&id].incarnation;
-        self.after(delay, What::ToNode(id, incarnation, Box::new(event)));
+        self.after(delay, Event::ToNode(id, incarnation, Box::new(event)));
     }
 
     fn build_snapshot(&mut self, id: NodeId, group: GroupId, to: ReplicaId) {
@@ -314,44 +321,45 @@ impl<P: Policy> World<P> {
             return;
         };
         let conf_state = raft::eraftpb::ConfState::default();
-        self.storage_answers(id, NodeEvent::SnapshotBuilt { group, to, index, term, conf_state, data });
+        self.post_storage_event(id, NodeEvent::SnapshotBuilt { group, to, index, term, conf_state, data });
     }
 
     fn install_snapshot(&mut self, id: NodeId, group: GroupId, index: LogIndex, term: Term, data: bytes::Bytes) {
         self.coverage.count("snapshots installed");
         let node = self.node_mut(id);
-        let Some(mut parcel) = node.parcels.remove(&(group, index)).and_then(|mut copies| copies.pop()) else {
+        let Some(mut snapshot) = node.received_snapshots.remove(&(group, index)).and_then(|mut copies| copies.pop())
+        else {
             let what = format!("node-{} installs a snapshot of {group} at {index} that it never received", id.0);
             let violation = Violation::new("snapshots are complete", self.now, what);
             self.check(Err(violation));
             return;
         };
         let seed = self.nodes[&id].process.as_ref().map_or(0, |process| process.core.config().seed);
-        let (image, keys) = parcel.segments.image(index, data.clone(), seed);
+        let (image, keys) = snapshot.segments.image(index, data.clone(), seed);
         let own = self.term_of(id, group);
-        for entry in &parcel.segments.entries {
+        for entry in &snapshot.segments.entries {
             let result = self.checkers.offsets.applied(self.now, group, (id, own), entry);
             self.check(result);
         }
         let node = self.node_mut(id);
-        parcel.segments.replace(node.segments.remove(&group).unwrap_or_default());
-        let generation = parcel.segments.generation;
-        node.segments.insert(group, parcel.segments);
+        snapshot.segments.replace(node.segments.remove(&group).unwrap_or_default());
+        let generation = snapshot.segments.generation;
+        node.segments.insert(group, snapshot.segments);
         node.keys.insert(group, keys);
-        node.made.remove(&group);
+        node.new_checkpoints.remove(&group);
         let puts = vec![(CHECKPOINT, encode_checkpoint(index, term, generation, &data))];
-        self.storage_answers(id, NodeEvent::SnapshotInstalled { group, index, image, puts });
+        self.post_storage_event(id, NodeEvent::SnapshotInstalled { group, index, image, puts });
     }
 
-    fn session_send(&mut self, id: NodeId, to: Observers, message: Message) {
+    fn session_send(&mut self, id: NodeId, to: ObserverTarget, message: Message) {
         let host = Host::Node(id.0);
         let ids: Vec<u64> = self
             .streams
             .values()
-            .filter(|stream| stream.a == host && matches!(stream.b, Host::Observer(_)))
+            .filter(|stream| stream.dialer == host && matches!(stream.acceptor, Host::Observer(_)))
             .filter(|stream| match to {
-                Observers::All => true,
-                Observers::One(observer) => stream.b == crate::world::observer::host(observer),
+                ObserverTarget::All => true,
+                ObserverTarget::One(observer) => stream.acceptor == crate::world::observer::host(observer),
             })
             .map(|stream| stream.id)
             .collect();

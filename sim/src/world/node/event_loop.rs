@@ -11,14 +11,14 @@ use quorate_proto::time::BootTime;
 use raft::eraftpb::MessageType;
 
 use crate::checker::leadership::handoff_timeout;
-use crate::model::data_node::OpenTurn;
+use crate::model::data_node::Iteration;
 use crate::model::network::Host;
 use crate::plan::Mode;
 use crate::time::Instant;
-use crate::world::{What, World};
+use crate::world::{Event, World};
 
 /// What the checkers need to know about an event before the core consumes it.
-enum Seen {
+enum EventKind {
     /// A timestamped message from a leader or candidate.
     Stamp(GroupId, NodeId, Term, BootTime),
     /// A publish. An immediate receipt means that it is a duplicate.
@@ -29,104 +29,106 @@ enum Seen {
 }
 
 impl<P: Policy> World<P> {
-    pub(crate) fn node_turn(&mut self, id: NodeId, incarnation: Incarnation) {
+    pub(crate) fn node_iteration(&mut self, id: NodeId, incarnation: Incarnation) {
         let now = self.now;
         // Limit the events per iteration. A resumed process may then handle an old response long before it learns of
         // its successor from another connection.
-        let take = self.chance.between(1, 40);
+        let take = self.rng.between(1, 40);
         let node = self.node_mut(id);
-        if node.incarnation != incarnation || !node.awake(now) {
+        if node.incarnation != incarnation || !node.is_running(now) {
             if let Some(process) = &mut node.process {
-                process.turn_due = false;
+                process.iteration_due = false;
             }
             return;
         }
         let began = node.clock.read(now);
-        let stop = node.stop_inside.take();
+        let stop = node.pause_in_iteration.take();
         let Some(process) = &mut node.process else { return };
-        process.turn_due = false;
-        let mut turn = process.open_turn.take().unwrap_or(OpenTurn { began, left: take, out: Vec::new() });
-        let waiting = (process.mailbox.len() as u64).min(turn.left);
-        let stop = stop.map(|span| (self.chance.between(0, waiting), span));
+        process.iteration_due = false;
+        let mut iteration =
+            process.paused_iteration.take().unwrap_or(Iteration { began, events_left: take, out: Vec::new() });
+        let waiting = (process.mailbox.len() as u64).min(iteration.events_left);
+        let stop = stop.map(|duration| (self.rng.between(0, waiting), duration));
         for handled in 0.. {
-            if let Some((_, span)) = stop.filter(|(at, _)| *at == handled) {
-                self.stop_in_turn(id, turn, span);
+            if let Some((_, duration)) = stop.filter(|(at, _)| *at == handled) {
+                self.pause_in_iteration(id, iteration, duration);
                 return;
             }
-            if turn.left == 0 || !self.node_event(id, &mut turn) {
+            if iteration.events_left == 0 || !self.node_event(id, &mut iteration) {
                 break;
             }
-            turn.left -= 1;
+            iteration.events_left -= 1;
         }
-        self.end_turn(id, incarnation, turn);
+        self.end_iteration(id, incarnation, iteration);
     }
 
     /// Reads the clock, which must happen for every event (V2).
-    fn clock(&self, id: NodeId, turn: &OpenTurn) -> BootTime {
-        if P::keeps(Rule::FreshClock) {
+    fn clock(&self, id: NodeId, iteration: &Iteration) -> BootTime {
+        if P::enforces(Rule::ClockPerEvent) {
             self.nodes[&id].clock.read(self.now)
         } else {
-            turn.began
+            iteration.began
         }
     }
 
-    fn node_event(&mut self, id: NodeId, turn: &mut OpenTurn) -> bool {
-        let clock = self.clock(id, turn);
+    fn node_event(&mut self, id: NodeId, iteration: &mut Iteration) -> bool {
+        let clock = self.clock(id, iteration);
         let Some(process) = &mut self.node_mut(id).process else { return false };
         let Some(event) = process.mailbox.pop_front() else { return false };
-        let seen = self.seen(&event);
-        let from = turn.out.len();
+        let event_kind = self.classify(&event);
+        let from = iteration.out.len();
         if let Some(process) = &mut self.node_mut(id).process {
-            process.core.handle(clock, event, &mut turn.out);
+            process.core.handle(clock, event, &mut iteration.out);
         }
-        self.watch(id, clock, seen, &turn.out[from..]);
+        self.check_event(id, clock, event_kind, &iteration.out[from..]);
         true
     }
 
-    fn stop_in_turn(&mut self, id: NodeId, mut turn: OpenTurn, span: Duration) {
+    fn pause_in_iteration(&mut self, id: NodeId, mut iteration: Iteration, duration: Duration) {
         // After the pause, this same iteration also handles the events that arrive meanwhile.
-        turn.left = u64::MAX;
-        let (now, until) = (self.now, self.now + span);
-        self.say(format_args!("node-{} pauses inside an iteration", id.0));
+        iteration.events_left = u64::MAX;
+        let (now, until) = (self.now, self.now + duration);
+        self.log(format_args!("node-{} pauses inside an iteration", id.0));
         self.coverage.count("pauses inside an iteration");
         let node = self.node_mut(id);
-        node.stands_still(now);
+        node.mark_stopped(now);
         node.paused_until = Some(until);
         if let Some(process) = &mut node.process {
-            process.open_turn = Some(turn);
+            process.paused_iteration = Some(iteration);
         }
-        self.at(until, What::Resume(Host::Node(id.0)));
+        self.at(until, Event::Resume(Host::Node(id.0)));
     }
 
-    fn end_turn(&mut self, id: NodeId, incarnation: Incarnation, mut turn: OpenTurn) {
-        let clock = self.clock(id, &turn);
-        let from = turn.out.len();
+    fn end_iteration(&mut self, id: NodeId, incarnation: Incarnation, mut iteration: Iteration) {
+        let clock = self.clock(id, &iteration);
+        let from = iteration.out.len();
         let Some(process) = &mut self.node_mut(id).process else { return };
-        process.core.flush(clock, &mut turn.out);
+        process.core.flush(clock, &mut iteration.out);
         let more = !process.mailbox.is_empty();
-        process.turn_due |= more;
-        self.watch(id, clock, Seen::Other, &turn.out[from..]);
+        process.iteration_due |= more;
+        self.check_event(id, clock, EventKind::Other, &iteration.out[from..]);
         if more {
-            let pause = self.chance.span(Duration::from_micros(5), Duration::from_micros(400));
-            self.after(pause, What::Turn(Host::Node(id.0), incarnation));
+            let pause = self.rng.duration(Duration::from_micros(5), Duration::from_micros(400));
+            self.after(pause, Event::Iteration(Host::Node(id.0), incarnation));
         }
-        self.hold_leave_if_joint(id, false);
-        self.execute(id, turn.out);
+        self.fail_if_in_joint_consensus(id, false);
+        self.execute(id, iteration.out);
         self.after_effects();
-        self.hold_leave_if_joint(id, true);
-        self.watch_damaged(id);
-        self.watch_handoffs(id, clock);
-        self.trust_log_again(id);
+        self.fail_if_in_joint_consensus(id, true);
+        self.check_corrupt_replicas(id);
+        self.check_handoff_holds(id, clock);
+        self.clear_suspect_marker(id);
         self.schedule_node_tick(id);
-        self.close_if_asked(id);
+        self.exit_if_shut_down(id);
     }
 
-    fn watch_handoffs(&mut self, id: NodeId, clock: BootTime) {
+    fn check_handoff_holds(&mut self, id: NodeId, clock: BootTime) {
         let node = &self.nodes[&id];
         let Some(process) = node.process.as_ref().filter(|_| self.mode == Mode::Handoff) else { return };
         let awake_for = self.now.since(node.paused_until.unwrap_or_default());
-        let span = |group: &GroupId| process.core.held_for(*group, clock).min(awake_for);
-        let result = self.groups.iter().try_for_each(|group| handoff_timeout::check(self.now, id, *group, span(group)));
+        let duration = |group: &GroupId| process.core.handoff_elapsed(*group, clock).min(awake_for);
+        let result =
+            self.groups.iter().try_for_each(|group| handoff_timeout::check(self.now, id, *group, duration(group)));
         self.check(result);
     }
 
@@ -138,78 +140,87 @@ impl<P: Policy> World<P> {
         let due = clock.when(process.core.next_deadline(), now).max(now + Duration::from_micros(50));
         if due < process.tick_due || process.tick_due <= now {
             process.tick_due = due;
-            self.at(due, What::Tick(Host::Node(id.0), incarnation));
+            self.at(due, Event::Tick(Host::Node(id.0), incarnation));
         }
     }
 
-    fn seen(&self, event: &NodeEvent) -> Seen {
+    fn classify(&self, event: &NodeEvent) -> EventKind {
         match event {
             NodeEvent::Peer { envelope, .. } => match (envelope.stamp, self.members.get(&envelope.from)) {
-                (Some(stamp), Some(node)) => Seen::Stamp(envelope.group, *node, Term(envelope.message.term), stamp),
-                _ => Seen::Other,
+                (Some(stamp), Some(node)) => {
+                    EventKind::Stamp(envelope.group, *node, Term(envelope.message.term), stamp)
+                }
+                _ => EventKind::Other,
             },
-            NodeEvent::Publish(publish) => Seen::Publish(publish.group, publish.ticket),
-            NodeEvent::ReadLatest { .. } => Seen::Read,
-            _ => Seen::Other,
+            NodeEvent::Publish(publish) => EventKind::Publish(publish.group, publish.ticket),
+            NodeEvent::ReadEndOffset { .. } => EventKind::Read,
+            _ => EventKind::Other,
         }
     }
 
     /// Runs the checkers on the effects of one event, at that instant.
-    fn watch(&mut self, id: NodeId, clock: BootTime, seen: Seen, out: &[NodeEffect]) {
-        if let Seen::Stamp(group, leader, term, stamp) = seen {
-            self.checkers.answers.handled(group, leader, term, id, stamp);
+    fn check_event(&mut self, id: NodeId, clock: BootTime, event_kind: EventKind, out: &[NodeEffect]) {
+        if let EventKind::Stamp(group, leader, term, stamp) = event_kind {
+            self.checkers.quorum_contact.handled(group, leader, term, id, stamp);
         }
-        for (place, effect) in out.iter().enumerate() {
-            let later = &out[place..];
+        for (position, effect) in out.iter().enumerate() {
+            let later = &out[position..];
             match effect {
-                NodeEffect::ReadAnswer { ticket, result: Ok(_) } => {
+                NodeEffect::EndOffsetAnswer { ticket, result: Ok(_) } => {
                     let read = self.read_tickets.get(&(id, *ticket)).map(|(_, read)| *read);
                     let group = read.and_then(|read| self.reads.get(&read)).map(|(group, ..)| *group);
                     if let Some(group) = group {
-                        self.only_unfenced(id, group, clock, later);
+                        self.check_unfenced(id, group, clock, later);
                     }
                 }
                 NodeEffect::KeyAnswer { ticket, result: Ok(_) } => {
-                    if let Some(group) = self.only_looks(id, *ticket) {
-                        self.only_unfenced(id, group, clock, later);
+                    if let Some(group) = self.lookup_group(id, *ticket) {
+                        self.check_unfenced(id, group, clock, later);
                     }
                 }
                 NodeEffect::ProducerAnswer { ticket, result: Ok(_) } => {
-                    if let Some(group) = self.takes(id, *ticket) {
-                        self.only_unfenced(id, group, clock, later);
+                    if let Some(group) = self.takeover_group(id, *ticket) {
+                        self.check_unfenced(id, group, clock, later);
                     }
                 }
-                NodeEffect::Answer { ticket, result: Ok(_) } => {
-                    if let Seen::Publish(group, published) = seen {
+                NodeEffect::PublishAnswer { ticket, result: Ok(_) } => {
+                    if let EventKind::Publish(group, published) = event_kind {
                         if published == *ticket {
                             self.coverage.count("duplicates detected at admission");
-                            self.only_unfenced(id, group, clock, later);
+                            self.check_unfenced(id, group, clock, later);
                         }
                     }
                 }
-                NodeEffect::Note { group, note: Note::Elected(term) } => self.won(id, *group, *term, clock),
+                NodeEffect::Note { group, note: Note::Elected(term) } => self.on_elected(id, *group, *term, clock),
                 _ => {}
             }
         }
-        self.watch_fence(id, clock);
+        self.check_fence_windows(id, clock);
     }
 
     /// Checks that a response came from an unfenced leader. `later` holds the event's effects from the response on,
     /// which may include a step-down.
-    fn only_unfenced(&mut self, id: NodeId, group: GroupId, clock: BootTime, later: &[NodeEffect]) {
+    fn check_unfenced(&mut self, id: NodeId, group: GroupId, clock: BootTime, later: &[NodeEffect]) {
         let Some(process) = &self.nodes[&id].process else { return };
         let stops = |effect: &NodeEffect| match effect {
             NodeEffect::ServeUntil { group: of, until } => (*of, *until) == (group, BootTime::ZERO),
             _ => false,
         };
         let led = process.terms.get(&group).copied().filter(|_| later.iter().any(stops));
-        let term = process.core.leads(group).map(|(term, _)| term).or(led);
+        let term = process.core.leadership(group).map(|(term, _)| term).or(led);
         let (fence, now) = (self.timing.fence, self.now);
-        let result = self.checkers.answers.answered(now, group, (id, term), clock, fence, &self.electorates(id, group));
+        let result = self.checkers.quorum_contact.check_response(
+            now,
+            group,
+            (id, term),
+            clock,
+            fence,
+            &self.voter_nodes(id, group),
+        );
         self.check(result);
     }
 
-    fn watch_fence(&mut self, id: NodeId, clock: BootTime) {
+    fn check_fence_windows(&mut self, id: NodeId, clock: BootTime) {
         let now = self.now;
         for index in 0..self.groups.len() {
             let group = self.groups[index];
@@ -217,24 +228,24 @@ impl<P: Policy> World<P> {
             let Some(process) = &node.process else { return };
             let until = process.core.fence_until(group, clock);
             // Fast path: the node neither had nor has a fence window.
-            if until == BootTime::ZERO && !self.checkers.fenced.has(group, id) {
+            if until == BootTime::ZERO && !self.checkers.fence_windows.holds(group, id) {
                 continue;
             }
             let end = if until == BootTime::ZERO { Instant::default() } else { node.clock.when(until, now) };
-            let term = process.core.leads(group).map_or(Term::ZERO, |(term, _)| term);
-            let result = self.checkers.fenced.gain(now, group, id, term, end);
+            let term = process.core.leadership(group).map_or(Term::ZERO, |(term, _)| term);
+            let result = self.checkers.fence_windows.update(now, group, id, term, end);
             self.check(result);
         }
     }
 
-    fn won(&mut self, id: NodeId, group: GroupId, term: Term, clock: BootTime) {
+    fn on_elected(&mut self, id: NodeId, group: GroupId, term: Term, clock: BootTime) {
         let (now, node) = (self.now, self.node_mut(id));
         let incarnation = node.incarnation;
         let Some(process) = &mut node.process else { return };
         // Record the term now, because the leader may be deposed in the iteration in which it gets its lease.
         process.terms.insert(group, term);
-        let epoch = process.core.leads(group).map(|(_, epoch)| epoch).unwrap_or_default();
-        let late = process.core.fence_until(group, clock) < clock + self.timing.fence.saturating_sub(LATE);
+        let epoch = process.core.leadership(group).map(|(_, epoch)| epoch).unwrap_or_default();
+        let late = process.core.fence_until(group, clock) < clock + self.timing.fence.saturating_sub(LATE_WINNER_AGE);
         if late {
             self.coverage.count("late winners");
         }
@@ -242,25 +253,25 @@ impl<P: Policy> World<P> {
         self.check(result);
         let result = self.checkers.permits.won(now, (group, epoch), (id, incarnation), term);
         self.check(result);
-        if self.electorates(id, group).iter().all(|half| half.len() == 1) {
+        if self.voter_nodes(id, group).iter().all(|half| half.len() == 1) {
             self.coverage.count("sole-survivor elections");
         }
         self.elected.push((group, id, term));
-        self.changed_at.insert(group, now);
+        self.leader_changed_at.insert(group, now);
     }
 
     /// Pauses a candidate after its vote requests, if the plan asks for that.
-    pub(crate) fn asked_for_votes(&mut self, id: NodeId, kind: MessageType) {
+    pub(crate) fn on_message_sent(&mut self, id: NodeId, kind: MessageType) {
         if kind != MessageType::MsgRequestVote {
             return;
         }
-        if let Some(span) = self.stop_candidate.take() {
+        if let Some(duration) = self.pause_candidate.take() {
             self.coverage.count("candidates paused");
-            self.say(format_args!("node-{} pauses after requesting votes", id.0));
-            self.pause_node(id, span);
+            self.log(format_args!("node-{} pauses after requesting votes", id.0));
+            self.pause_node(id, duration);
         }
     }
 }
 
 /// A winner counts as late if its first contact is older than this.
-const LATE: Duration = Duration::from_millis(250);
+const LATE_WINNER_AGE: Duration = Duration::from_millis(250);

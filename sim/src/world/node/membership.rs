@@ -13,11 +13,11 @@ use crate::checker::durability::stored_records;
 use crate::checker::liveness::membership;
 use crate::checker::Violation;
 use crate::model::network::Host;
-use crate::plan::{Hold, Mode};
-use crate::world::{What, World, SPARE, TOPIC};
+use crate::plan::{JointFailure, Mode};
+use crate::world::{Event, World, SPARE, TOPIC};
 
 /// A membership change that waited for a handoff completes within this time after it.
-const HANDED_OVER: Duration = Duration::from_secs(2);
+const HANDOFF_GRACE: Duration = Duration::from_secs(2);
 
 impl<P: Policy> World<P> {
     /// Hosts a replica. One that replaces another on this node starts empty, and the old data is kept until it is
@@ -27,10 +27,10 @@ impl<P: Policy> World<P> {
         let replaced = self.hosted.get(&(id, group)).copied().filter(|known| *known < assignment.replica);
         self.members.extend(assignment.members.iter().copied());
         self.hosted.insert((id, group), assignment.replica);
-        self.checkers.sound.opened(id, group);
+        self.checkers.corrupt_replicas.opened(id, group);
         let node = self.node_mut(id);
         if let Some(replaced) = replaced {
-            node.keep(group, replaced);
+            node.move_aside(group, replaced);
             self.checkers.logs.restarted(id, group, std::iter::empty());
             self.coverage.count("membership changes started");
         }
@@ -42,21 +42,21 @@ impl<P: Policy> World<P> {
         let node = self.node_mut(id);
         let held: Vec<GroupId> = node.disk.groups().map(|(group, _)| *group).collect();
         for group in held {
-            node.lose(group);
+            node.destroy_group(group);
         }
         node.disk = crate::model::disk::Disk::default();
         node.segments.clear();
         node.keys.clear();
-        node.parcels.clear();
-        node.kept.clear();
+        node.received_snapshots.clear();
+        node.replaced.clear();
         node.wipes += 1;
         node.boots += 1;
         node.suspect = false;
-        node.log_damaged = false;
+        node.log_corrupt = false;
         node.directory = bytes::Bytes::new();
         self.coverage.count("disks wiped");
         self.coverage.count("effective faults");
-        self.say(format_args!("node-{} has an empty disk", id.0));
+        self.log(format_args!("node-{} has an empty disk", id.0));
         for group in self.groups.clone() {
             self.checkers.logs.restarted(id, group, std::iter::empty());
         }
@@ -70,49 +70,49 @@ impl<P: Policy> World<P> {
     }
 
     /// Permanently loses the host and its supervisor. Its replicas must move elsewhere (M2).
-    pub(crate) fn lose_for_good(&mut self, id: NodeId) {
-        if self.nodes.values().any(|node| node.gone) {
+    pub(crate) fn lose_host(&mut self, id: NodeId) {
+        if self.nodes.values().any(|node| node.lost) {
             return;
         }
         self.coverage.count("nodes permanently lost");
         self.coverage.count("effective faults");
         self.exit(id, false, Duration::ZERO);
-        self.node_mut(id).gone = true;
+        self.node_mut(id).lost = true;
     }
 
     /// An operator moves the replica of partition 0 to another node.
-    pub(crate) fn ask_to_move(&mut self, from: NodeId, to: NodeId) {
+    pub(crate) fn request_move(&mut self, from: NodeId, to: NodeId) {
         self.coverage.count("moves requested");
         // A replica move counts as a fault.
         self.coverage.count("effective faults");
         let (topic, from, to) = (TOPIC.to_owned(), from.0.to_string(), to.0.to_string());
-        self.ask_observers(&AdminRequest::Replace { topic, partition: PartitionNo(0), from, to });
+        self.send_admin_request(&AdminRequest::ReplaceReplica { topic, partition: PartitionNo(0), from, to });
     }
 
     /// Reloads the checkers' copy of a replica's log, after the log was swapped on disk.
-    pub(crate) fn log_is_another(&mut self, id: NodeId, group: GroupId) {
+    pub(crate) fn reload_checker_log(&mut self, id: NodeId, group: GroupId) {
         let entries = self.nodes[&id].disk.group(group).into_iter().flat_map(|log| log.entries.values());
         let entries = entries.map(|entry| (LogIndex(entry.index), Term(entry.term)));
         self.checkers.logs.restarted(id, group, entries);
     }
 
     /// Returns the voters' nodes according to the leader on `id`: one set, or two during joint consensus (C2).
-    pub(crate) fn electorates(&self, id: NodeId, group: GroupId) -> Vec<Vec<NodeId>> {
-        let sets = self.nodes[&id].process.as_ref().map(|process| process.core.electorates(group)).unwrap_or_default();
-        self.hosts(sets)
+    pub(crate) fn voter_nodes(&self, id: NodeId, group: GroupId) -> Vec<Vec<NodeId>> {
+        let sets = self.nodes[&id].process.as_ref().map(|process| process.core.voter_sets(group)).unwrap_or_default();
+        self.nodes_of(sets)
     }
 
     /// Maps sets of replicas to their nodes.
-    pub(crate) fn hosts(&self, sets: Vec<Vec<ReplicaId>>) -> Vec<Vec<NodeId>> {
+    pub(crate) fn nodes_of(&self, sets: Vec<Vec<ReplicaId>>) -> Vec<Vec<NodeId>> {
         let nodes = |set: Vec<_>| set.iter().filter_map(|replica| self.members.get(replica).copied()).collect();
         sets.into_iter().map(nodes).collect()
     }
 
     /// Returns true if a member is lost or being replaced, including a wiped disk that no observer knows of yet.
-    pub(crate) fn lost_members(&self) -> bool {
+    pub(crate) fn has_lost_members(&self) -> bool {
         self.newest_directory().is_some_and(|directory| {
             let unheard = |(id, node): (&NodeId, &Node)| {
-                self.nodes.get(id).is_some_and(|host| host.disk_id() != node.registered.disk)
+                self.nodes.get(id).is_some_and(|host| host.disk_id() != node.registration.disk)
             };
             directory.partitions().values().any(|p| !p.lost.is_empty() || p.change.is_some())
                 || directory.nodes().iter().any(unheard)
@@ -121,8 +121,10 @@ impl<P: Policy> World<P> {
 
     /// Fails a leader that has entered joint consensus, if the plan asks for that. A cut takes effect before this
     /// iteration's messages are sent. The followers then have the joint entry, but still use the old configuration.
-    pub(crate) fn hold_leave_if_joint(&mut self, id: NodeId, sent: bool) {
-        let Some((span, by)) = self.hold_leave.filter(|(_, by)| (*by == Hold::Death) == sent) else { return };
+    pub(crate) fn fail_if_in_joint_consensus(&mut self, id: NodeId, sent: bool) {
+        let Some((duration, by)) = self.joint_failure.filter(|(_, by)| (*by == JointFailure::Crash) == sent) else {
+            return;
+        };
         let node = &self.nodes[&id];
         let Some(process) = &node.process else { return };
         let clock = node.clock.read(self.now);
@@ -133,29 +135,29 @@ impl<P: Policy> World<P> {
         if !self.groups.iter().any(joint) {
             return;
         }
-        self.hold_leave = None;
+        self.joint_failure = None;
         self.coverage.count("joint consensus exits blocked");
         self.coverage.count("effective faults");
-        self.say(format_args!("node-{} is in joint consensus and is kept from leaving it", id.0));
-        if by == Hold::Death {
-            self.exit(id, true, span);
+        self.log(format_args!("node-{} is in joint consensus and is kept from leaving it", id.0));
+        if by == JointFailure::Crash {
+            self.exit(id, true, duration);
             return;
         }
-        let spared = (by == Hold::OldHalf).then_some(SPARE);
+        let spared = (by == JointFailure::CutFromOldConfig).then_some(SPARE);
         for other in self.data_nodes().iter().filter(|other| **other != id && Some(**other) != spared) {
             let (a, b) = (Host::Node(id.0), Host::Node(other.0));
             for (from, to) in [(a, b), (b, a)] {
                 self.net.cut(from, to);
-                self.after(span, What::EndCut(from, to));
+                self.after(duration, Event::EndCut(from, to));
             }
         }
     }
 
     /// Returns true if this mode checks membership changes at the end of the run.
-    pub(crate) fn awaits_members(&self) -> bool {
+    pub(crate) fn checks_membership(&self) -> bool {
         {
-            use Mode::{Damage, Joint, Move, Operator, Rebuild, Repair, Survivor};
-            matches!(self.mode, Repair | Joint | Damage | Move | Rebuild | Operator | Survivor)
+            use Mode::{BreakGlass, Corruption, JointConsensus, Move, Rebuild, Repair, SoleSurvivor};
+            matches!(self.mode, Repair | JointConsensus | Corruption | Move | Rebuild | BreakGlass | SoleSurvivor)
         }
     }
 
@@ -169,16 +171,16 @@ impl<P: Policy> World<P> {
         if change.is_none_or(|change| change.phase != ChangePhase::Promote) {
             return false;
         }
-        let sound = |id: &NodeId| {
+        let healthy = |id: &NodeId| {
             let node = &self.nodes[id];
             let status = node.process.as_ref()?.core.partition(group, node.clock.read(self.now))?;
             let counts = status.report.role != Role::Quarantined && !status.report.suspect_log;
             counts.then_some(status.report.replica)
         };
-        let there: Vec<ReplicaId> = self.data_nodes().iter().filter_map(sound).collect();
+        let there: Vec<ReplicaId> = self.data_nodes().iter().filter_map(healthy).collect();
         let elects = |half: &Vec<ReplicaId>| half.iter().filter(|r| there.contains(r)).count() * 2 > half.len();
         let cores = self.nodes.values().filter_map(|node| node.process.as_ref()).map(|process| &process.core);
-        let mut memberships = cores.map(|core| core.electorates(group)).filter(|halves| !halves.is_empty());
+        let mut memberships = cores.map(|core| core.voter_sets(group)).filter(|halves| !halves.is_empty());
         !memberships.any(|halves| halves.iter().all(elects))
     }
 
@@ -191,14 +193,14 @@ impl<P: Policy> World<P> {
     /// Checks that every member is healthy and that a majority stores the acknowledged records.
     fn check_stored(&self, partition: &Partition) -> [Result<(), Violation>; 2] {
         let (now, group) = (self.now, partition.group);
-        let ails = |id: NodeId| {
+        let problem = |id: NodeId| {
             let node = &self.nodes[&id];
             let status = node.process.as_ref().and_then(|process| process.core.partition(group, node.clock.read(now)));
             let aside = status.is_some_and(|status| status.report.role == Role::Quarantined);
-            let damaged = node.known_damage(group).is_some();
-            [(node.gone, "its host is lost"), (aside, "it is quarantined"), (damaged, "its data is corrupt")]
+            let damaged = node.known_corruption(group).is_some();
+            [(node.lost, "its host is lost"), (aside, "it is quarantined"), (damaged, "its data is corrupt")]
                 .into_iter()
-                .find_map(|(ails, what)| ails.then_some(what))
+                .find_map(|(problem, what)| problem.then_some(what))
         };
         let waits = self
             .observers
@@ -207,23 +209,25 @@ impl<P: Policy> World<P> {
         let hands_over = waits == Some("the leader to hand over");
         // The handoff may only just have happened, because its target must be free of faults for 30 s (H1). There is no
         // leader for a few milliseconds then.
-        let just_did = self.changed_at.get(&group).is_some_and(|at| now.since(*at) < HANDED_OVER);
-        let whole = membership::check(now, partition, waits, hands_over || just_did, ails);
-        let there = partition.replicas.iter().map(|(_, node)| &self.nodes[node]).filter(|node| !node.gone);
-        let sound = there.filter_map(|node| node.segments.get(&group)).filter(|files| files.flaw.is_none());
-        let disks: Vec<BTreeMap<_, _>> = sound.map(|files| files.records().into_iter().collect()).collect();
-        let promises = self.checkers.durable.promises(group);
-        [whole, stored_records::check(now, group, promises, &disks, partition.replicas.len())]
+        let just_did = self.leader_changed_at.get(&group).is_some_and(|at| now.since(*at) < HANDOFF_GRACE);
+        let restored = membership::check(now, partition, waits, hands_over || just_did, problem);
+        let there = partition.replicas.iter().map(|(_, node)| &self.nodes[node]).filter(|node| !node.lost);
+        let healthy = there.filter_map(|node| node.segments.get(&group)).filter(|files| files.bad_checksum.is_none());
+        let disks: Vec<BTreeMap<_, _>> = healthy.map(|files| files.records().into_iter().collect()).collect();
+        let acknowledged_records = self.checkers.acknowledged.records(group);
+        [restored, stored_records::check(now, group, acknowledged_records, &disks, partition.replicas.len())]
     }
 
     pub(crate) fn check_members(&mut self) {
-        if !self.awaits_members() || self.healed.is_none() {
+        if !self.checks_membership() || self.healed.is_none() {
             return;
         }
         let Some(newest) = self.newest_directory() else { return };
-        let finished = newest.tasks().filter(|task| task.ended.is_some() && task.cancelled.is_empty()).count();
-        let moved =
-            newest.tasks().filter(|t| t.ended.is_some() && t.cancelled.is_empty() && t.add.1 != t.remove.1).count();
+        let finished = newest.tasks().filter(|task| task.ended_at.is_some() && task.cancel_reason.is_empty()).count();
+        let moved = newest
+            .tasks()
+            .filter(|t| t.ended_at.is_some() && t.cancel_reason.is_empty() && t.add.1 != t.remove.1)
+            .count();
         let partitions = newest.partitions().values().filter(|partition| !self.is_between_memberships(partition.group));
         let results: Vec<_> = partitions.flat_map(|partition| self.check_stored(partition)).collect();
         self.coverage.add("membership changes finished", finished as u64);

@@ -12,12 +12,12 @@ use crate::plan::Mode;
 use crate::world::World;
 
 /// Retention size per partition in generic runs: a few segments.
-const KEPT_BYTES: u64 = 8 * 1_024;
+const GENERIC_RETENTION_BYTES: u64 = 8 * 1_024;
 /// More keys than a run produces. None is evicted, but every replica must apply the setting.
-const KEYS: u32 = 20_000;
+const GENERIC_KEYS: u32 = 20_000;
 /// Retention size per partition in failover runs: more than the producer has in flight.
-const LATELY_BYTES: u64 = 256 << 10;
-const LATELY_KEYS: u32 = 4_000;
+const FAILOVER_RETENTION_BYTES: u64 = 256 << 10;
+const FAILOVER_KEYS: u32 = 4_000;
 /// Number of newest keys that are kept regardless of age, in runs with clock jumps or suspends.
 const FEW_KEYS: u32 = 40;
 const HALF_A_DAY: Duration = Duration::from_secs(12 * 3_600);
@@ -26,9 +26,11 @@ impl<P: Policy> World<P> {
     /// Returns the retention settings of the run's topic.
     pub(crate) fn retention(&self) -> Retention {
         match self.mode {
-            Mode::Generic => Retention { age: None, bytes: Some(KEPT_BYTES), keys: Some(KEYS) },
-            Mode::Failovers => Retention { age: None, bytes: Some(LATELY_BYTES), keys: Some(LATELY_KEYS) },
-            Mode::Leap | Mode::Sleep => Retention { age: Some(HALF_A_DAY), bytes: None, keys: Some(FEW_KEYS) },
+            Mode::Generic => Retention { age: None, bytes: Some(GENERIC_RETENTION_BYTES), keys: Some(GENERIC_KEYS) },
+            Mode::Failovers => {
+                Retention { age: None, bytes: Some(FAILOVER_RETENTION_BYTES), keys: Some(FAILOVER_KEYS) }
+            }
+            Mode::ClockJump | Mode::Suspend => Retention { age: Some(HALF_A_DAY), bytes: None, keys: Some(FEW_KEYS) },
             _ => Retention::default(),
         }
     }
@@ -42,27 +44,27 @@ impl<P: Policy> World<P> {
         let named = durable.zip(segments).filter(|(checkpoint, files)| generation(checkpoint) == files.generation);
         if let Some((checkpoint, segments)) = named {
             let (.., state) = decode_checkpoint(checkpoint);
-            segments.before = None;
-            let needed = segments.forget_behind(&state);
-            let shelf = node.keys.entry(group).or_default();
-            let before = shelf.len();
-            shelf.retain(|_, (through, _)| *through >= needed);
-            let gone = (before - shelf.len()) as u64;
+            segments.previous = None;
+            let needed = segments.trim(&state);
+            let key_index = node.keys.entry(group).or_default();
+            let before = key_index.len();
+            key_index.retain(|_, (through, _)| *through >= needed);
+            let gone = (before - key_index.len()) as u64;
             self.coverage.add("key blocks removed", gone);
         }
     }
 
     /// Checks a replica's low watermark after it has applied entries.
-    pub(crate) fn look_at_range(&mut self, id: NodeId, group: GroupId) {
-        let Some(range) = self.nodes[&id].process.as_ref().and_then(|process| process.core.range(group)) else {
+    pub(crate) fn check_low_watermark(&mut self, id: NodeId, group: GroupId) {
+        let Some(range) = self.nodes[&id].process.as_ref().and_then(|process| process.core.applied_range(group)) else {
             return;
         };
         match self.checkers.low_watermarks.at(self.now, group, id, (range.0, range.1)) {
             Ok(false) => {}
             Ok(true) => {
                 self.coverage.count("trims");
-                if self.mode == Mode::Leap {
-                    let result = self.may_forget("a record");
+                if self.mode == Mode::ClockJump {
+                    let result = self.check_may_expire("a record");
                     self.check(result);
                 }
             }
@@ -71,14 +73,14 @@ impl<P: Policy> World<P> {
     }
 
     /// Checks at the end of a run that every replica has all retained records.
-    pub(crate) fn check_kept(&mut self, group: GroupId) {
+    pub(crate) fn check_retained(&mut self, group: GroupId) {
         let log = self.checkers.offsets.log(group);
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         for id in ids {
             let node = &self.nodes[&id];
-            let range = node.process.as_ref().and_then(|process| process.core.range(group));
+            let range = node.process.as_ref().and_then(|process| process.core.applied_range(group));
             let (Some((_, low, high)), Some(segments)) = (range, node.segments.get(&group)) else { continue };
-            if segments.flaw.is_some() {
+            if segments.bad_checksum.is_some() {
                 // Undetected corruption. A read would fail its checksum, so no reader can get it.
                 continue;
             }

@@ -9,7 +9,7 @@ use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Offset, Term};
 
 use crate::model::disk::{Done, Job};
 use crate::model::network::Host;
-use crate::world::{What, World};
+use crate::world::{Event, World};
 
 impl<P: Policy> World<P> {
     pub(crate) fn node_write(&mut self, id: NodeId, job: Job) {
@@ -27,18 +27,18 @@ impl<P: Policy> World<P> {
     }
 
     fn node_flush(&mut self, id: NodeId) {
-        let usual =
-            self.chance.span(Duration::from_micros(300), Duration::from_micros(2_500)) + self.plan.burden.flush();
-        let slow = if self.chance.one_in(5) { Duration::from_millis(40) } else { Duration::ZERO };
+        let usual = self.rng.duration(Duration::from_micros(300), Duration::from_micros(2_500))
+            + self.plan.background_load.flush_delay();
+        let slow = if self.rng.per_mille(5) { Duration::from_millis(40) } else { Duration::ZERO };
         let node = self.node_mut(id);
         if node.disk.start() {
             let hang = std::mem::take(&mut node.disk.hang);
-            let (span, incarnation) = (usual + slow + node.disk.slow + hang, node.incarnation);
+            let (duration, incarnation) = (usual + slow + node.disk.extra_latency + hang, node.incarnation);
             if hang > Duration::ZERO {
                 self.coverage.count("effective faults");
                 self.coverage.count("stalls");
             }
-            self.after(span, What::Flushed(Host::Node(id.0), incarnation));
+            self.after(duration, Event::Flushed(Host::Node(id.0), incarnation));
         }
     }
 
@@ -49,14 +49,14 @@ impl<P: Policy> World<P> {
             return;
         }
         if node.disk.fail_next {
-            self.poisoned(id);
+            self.on_flush_error(id);
             return;
         }
         let at = node.clock.read(now);
         for done in node.disk.complete() {
             let event = match done {
                 Done::Persisted(group, id) => NodeEvent::Persisted { group, id, at },
-                Done::Token(seq) => NodeEvent::TokenBack { seq, age: Duration::ZERO },
+                Done::Token(seq) => NodeEvent::WalTokenReturned { seq, age: Duration::ZERO },
                 Done::Canary => NodeEvent::CanaryFlushed { at },
             };
             self.post_to_node(id, event);
@@ -65,10 +65,10 @@ impl<P: Policy> World<P> {
     }
 
     /// Handles a flush error: the core stops serving and releases its leases, then the process exits (B3).
-    pub(crate) fn poisoned(&mut self, id: NodeId) {
+    pub(crate) fn on_flush_error(&mut self, id: NodeId) {
         self.coverage.count("flush errors");
         self.coverage.count("effective faults");
-        self.say(format_args!("node-{} has a flush error", id.0));
+        self.log(format_args!("node-{} has a flush error", id.0));
         let clock = self.nodes[&id].clock.read(self.now);
         let mut out = Vec::new();
         if let Some(process) = &mut self.node_mut(id).process {
@@ -94,19 +94,19 @@ impl<P: Policy> World<P> {
             self.coverage.count("tails lost");
             self.coverage.count("effective faults");
         }
-        self.say(format_args!("node-{} lost the last {lost} entries of its log", id.0));
+        self.log(format_args!("node-{} lost the last {lost} entries of its log", id.0));
     }
 
     /// Rolls back the host that has a disk snapshot. Its supervisor dies too, so there is no exit notice.
-    pub(crate) fn put_back(&mut self, down: Duration) {
-        let found = self.nodes.values().find(|node| node.is_photographed()).map(|node| node.id);
+    pub(crate) fn roll_back_disk(&mut self, down: Duration) {
+        let found = self.nodes.values().find(|node| node.has_disk_snapshot()).map(|node| node.id);
         // Two logs with data loss could need an operator (B2).
         let Some(id) = found.filter(|_| !self.nodes.values().any(|node| node.suspect)) else { return };
         self.exit(id, false, down);
-        self.node_mut(id).put_back();
+        self.node_mut(id).roll_back();
         self.coverage.count("hosts rolled back");
         self.coverage.count("effective faults");
-        self.say(format_args!("node-{} is rolled back to a disk snapshot", id.0));
+        self.log(format_args!("node-{} is rolled back to a disk snapshot", id.0));
     }
 
     /// Returns how many voters have the entry on stable storage, in their log or under a checkpoint, and the number of
@@ -124,7 +124,7 @@ impl<P: Policy> World<P> {
         let holds = |id: &&NodeId| {
             let (node, Some((index, term))) = (&self.nodes[*id], entry) else { return false };
             // It was flushed there, on a disk that has since been lost.
-            if node.held(group, index.0, term.0) {
+            if node.had_flushed(group, index.0, term.0) {
                 return true;
             }
             let Some(log) = node.disk.group(group) else { return false };
@@ -137,9 +137,9 @@ impl<P: Policy> World<P> {
                 }
             }
         };
-        let mut memberships = vec![self.electorates(leader, group)];
+        let mut memberships = vec![self.voter_nodes(leader, group)];
         if let (Some((index, _)), Some(process)) = (entry, &self.nodes[&leader].process) {
-            memberships.push(self.hosts(process.core.electorates_at(group, index)));
+            memberships.push(self.nodes_of(process.core.voter_sets_at(group, index)));
         }
         memberships.retain(|halves| !halves.is_empty());
         if memberships.is_empty() {
@@ -148,7 +148,7 @@ impl<P: Policy> World<P> {
         }
         let share = |(disks, of): &(usize, usize)| disks * 1_000 / of;
         let count = |nodes: &Vec<NodeId>| (nodes.iter().filter(holds).count(), nodes.len());
-        let least = |halves: &Vec<Vec<NodeId>>| halves.iter().map(count).min_by_key(share);
-        memberships.iter().filter_map(least).max_by_key(share).unwrap_or_default()
+        let weakest_half = |halves: &Vec<Vec<NodeId>>| halves.iter().map(count).min_by_key(share);
+        memberships.iter().filter_map(weakest_half).max_by_key(share).unwrap_or_default()
     }
 }

@@ -8,10 +8,10 @@ use quorate_proto::refusal::Refusal;
 
 use crate::checker::delivery::linearizability;
 use crate::model::network::Host;
-use crate::world::{Message, What, World};
+use crate::world::{Event, Message, World};
 
 /// Maximum pause between two reads: during faults, and after recovery.
-const READ: (Duration, Duration) = (Duration::from_millis(90), Duration::from_millis(400));
+const READ_INTERVAL: (Duration, Duration) = (Duration::from_millis(90), Duration::from_millis(400));
 
 impl<P: Policy> World<P> {
     /// Reads one partition's end offset from one node, and schedules the next read.
@@ -19,40 +19,42 @@ impl<P: Policy> World<P> {
         if self.now >= self.plan.stop {
             return;
         }
-        let pause = self.chance.span(Duration::from_millis(5), self.slowest(READ));
-        self.after(pause, What::Read);
+        let pause = self.rng.duration(Duration::from_millis(5), self.max_interval(READ_INTERVAL));
+        self.after(pause, Event::Read);
         if self.groups.is_empty() {
             return;
         }
-        let group = *self.chance.pick(&self.groups);
+        let group = *self.rng.pick(&self.groups);
         let known = self.checkers.serving.holder(self.now, group);
         let nodes = self.data_nodes();
         let node = match known {
-            Some(node) if self.chance.one_in(500) => node,
-            _ => *self.chance.pick(nodes),
+            Some(node) if self.rng.per_mille(500) => node,
+            _ => *self.rng.pick(nodes),
         };
         let (a, b) = (Host::Reader, Host::Node(node.0));
-        let Some(stream) = self.streams.values().find(|s| s.a == a && s.b == b).map(|s| s.id) else { return };
+        let Some(stream) = self.streams.values().find(|s| s.dialer == a && s.acceptor == b).map(|s| s.id) else {
+            return;
+        };
         let read = self.fresh_id();
         self.reads.insert(read, (group, node, self.now));
         self.write(stream, true, Message::Read(read, group));
     }
 
     /// Forwards the core's response.
-    pub(crate) fn read_answer(&mut self, node: NodeId, ticket: Ticket, result: Result<(Offset, Term), Refusal>) {
+    pub(crate) fn send_read_response(&mut self, node: NodeId, ticket: Ticket, result: Result<(Offset, Term), Refusal>) {
         if let Some((stream, read)) = self.read_tickets.remove(&(node, ticket)) {
-            self.write(stream, false, Message::ReadAnswer(read, Box::new(result)));
+            self.write(stream, false, Message::ReadResponse(read, Box::new(result)));
         }
     }
 
     /// Handles a response in the application.
-    pub(crate) fn read_answered(&mut self, read: u64, result: Result<(Offset, Term), Refusal>) {
+    pub(crate) fn on_read_response(&mut self, read: u64, result: Result<(Offset, Term), Refusal>) {
         let Some((group, by, began)) = self.reads.remove(&read) else { return };
         match result {
             Ok((end, _)) => {
                 self.coverage.count("reads served");
-                self.say(format_args!("node-{} reports to the reader that {group} ends at {}", by.0, end.0));
-                self.checkers.linear.read(group, linearizability::Read { began, ended: self.now, end, by });
+                self.log(format_args!("node-{} reports to the reader that {group} ends at {}", by.0, end.0));
+                self.checkers.read_history.read(group, linearizability::Read { began, ended: self.now, end, by });
             }
             Err(_) => self.coverage.count("reads refused"),
         }

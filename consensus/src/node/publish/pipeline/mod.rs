@@ -140,7 +140,7 @@ impl Pipeline {
         let mut builder = EntryBuilder::new();
         for request in &self.queued {
             let fits = builder.size() + request.batch.len() <= limits.entry_bytes
-                && builder.has_room_for(&request.meta, &request.batch);
+                && builder.has_capacity_for(&request.meta, &request.batch);
             if !builder.is_empty() && !fits {
                 break;
             }
@@ -172,7 +172,7 @@ impl Pipeline {
             return Vec::new();
         };
         for pending in &entry.batches {
-            self.in_flight.done(&pending.header);
+            self.in_flight.remove(&pending.header);
         }
         self.bytes -= entry.cost;
         self.uncommitted_bytes -= entry.cost;
@@ -198,7 +198,7 @@ impl Pipeline {
         self.requests -= queued.len();
         for request in &queued {
             self.bytes -= request.cost();
-            self.in_flight.done(&request.header);
+            self.in_flight.remove(&request.header);
         }
         queued
     }

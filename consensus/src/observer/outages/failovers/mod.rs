@@ -17,13 +17,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_proto::control::{ElectionMarks, Permit, PermitKind};
+use quorate_proto::control::{FailoverTimings, Permit, PermitKind};
 use quorate_proto::ids::{DirectoryVersion, GroupId, Incarnation, NodeId, PermitEpoch};
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::{Failover, Phase};
 
 use super::stalls::Stalls;
-use crate::arbiter::{Cause, ClusterView, Leader, Scene, Suspicion};
+use crate::arbiter::{Cause, ClusterView, DecisionInputs, Leader, Suspicion};
 use crate::directory::{Directory, Lease};
 
 /// If no publish is acknowledged, the failover is recorded after this time without the new leader's timings.
@@ -32,25 +32,25 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_PERMITS: usize = 8;
 
 #[derive(Clone, Debug)]
-struct Progress {
+struct FailoverProgress {
     suspicion: Suspicion,
     /// The old leader's process.
-    old: Option<(NodeId, Incarnation)>,
+    old_process: Option<(NodeId, Incarnation)>,
     death: Option<BootTime>,
     permits: Vec<(PermitEpoch, BootTime)>,
     /// One of the permits is a break-glass permit (protocol B2).
-    by_operator: bool,
+    break_glass: bool,
     /// When the old leader was seen to continue.
     withdrawn: Option<BootTime>,
-    won: Option<Winner>,
-    marks: Option<ElectionMarks>,
-    routes: Option<BootTime>,
+    winner: Option<Winner>,
+    timings: Option<FailoverTimings>,
+    routes_pushed: Option<BootTime>,
 }
 
-impl Progress {
+impl FailoverProgress {
     /// The timings that the winner measured.
-    fn winner_timings(&self) -> Option<ElectionMarks> {
-        self.marks.filter(|marks| self.won.is_some_and(|won| won.lease.term == marks.term))
+    fn winner_timings(&self) -> Option<FailoverTimings> {
+        self.timings.filter(|timings| self.winner.is_some_and(|winner| winner.lease.term == timings.term))
     }
 }
 
@@ -65,9 +65,9 @@ struct Winner {
 /// Failovers in progress, on the observer leader.
 #[derive(Clone, Debug, Default)]
 pub struct Failovers {
-    progress: BTreeMap<GroupId, Progress>,
+    progress: BTreeMap<GroupId, FailoverProgress>,
     /// Failovers that were not yet recorded when the next one of their partition began.
-    overtaken: Vec<(GroupId, Progress)>,
+    superseded: Vec<(GroupId, FailoverProgress)>,
 }
 
 impl Failovers {
@@ -89,39 +89,39 @@ impl Failovers {
             progress.permits.remove(1);
         }
         progress.permits.push((permit.epoch, now));
-        progress.by_operator |= matches!(permit.kind, PermitKind::BreakGlass | PermitKind::Alone);
+        progress.break_glass |= matches!(permit.kind, PermitKind::BreakGlass | PermitKind::SoleSurvivor);
     }
 
     /// Drops the failover without a record, unless it involves a death or already has a winner.
     pub fn forget(&mut self, group: GroupId) {
-        self.progress.retain(|of, progress| *of != group || progress.won.is_some() || progress.death.is_some());
+        self.progress.retain(|of, progress| *of != group || progress.winner.is_some() || progress.death.is_some());
     }
 
     /// Notes that the old leader continues. The record waits until the permits have expired.
     pub fn withdraw(&mut self, group: GroupId, now: BootTime) {
-        if let Some(progress) = self.progress.get_mut(&group).filter(|p| p.won.is_none()) {
+        if let Some(progress) = self.progress.get_mut(&group).filter(|p| p.winner.is_none()) {
             progress.withdrawn.get_or_insert(now);
         }
     }
 
-    fn entry(&mut self, group: GroupId, suspicion: Suspicion, directory: &Directory) -> &mut Progress {
-        let fresh = Progress {
+    fn entry(&mut self, group: GroupId, suspicion: Suspicion, directory: &Directory) -> &mut FailoverProgress {
+        let fresh = FailoverProgress {
             suspicion,
-            old: process_of(group, suspicion, directory),
+            old_process: old_leader_process(group, suspicion, directory),
             death: None,
             permits: Vec::new(),
-            by_operator: false,
+            break_glass: false,
             withdrawn: None,
-            won: None,
-            marks: None,
-            routes: None,
+            winner: None,
+            timings: None,
+            routes_pushed: None,
         };
         let progress = self.progress.entry(group).or_insert_with(|| fresh.clone());
         // A forced handoff is repeated until it succeeds.
         let over =
-            progress.won.is_some() || (progress.withdrawn.is_some() && progress.suspicion.cause != Cause::SlowLinks);
-        if over && progress.suspicion.found != suspicion.found {
-            self.overtaken.push((group, std::mem::replace(progress, fresh)));
+            progress.winner.is_some() || (progress.withdrawn.is_some() && progress.suspicion.cause != Cause::SlowLinks);
+        if over && progress.suspicion.detected_at != suspicion.detected_at {
+            self.superseded.push((group, std::mem::replace(progress, fresh)));
         }
         progress
     }
@@ -129,20 +129,20 @@ impl Failovers {
     /// Notes that the new leader's first lease has been granted.
     pub fn on_lease(&mut self, group: GroupId, node: NodeId, lease: Lease, version: DirectoryVersion, at: BootTime) {
         if let Some(progress) = self.progress.get_mut(&group) {
-            progress.won = Some(Winner { lease, node, version, at });
+            progress.winner = Some(Winner { lease, node, version, at });
         }
     }
 
     /// Tracks a failover that this observer did not drive, because it is a follower or became leader in the middle of
     /// it. The log shows only the `previous` and the new lease, so the cause is inferred.
-    pub fn infer_from_leases(&mut self, inputs: &Scene<'_>, group: GroupId, previous: Lease, lease: Lease) {
-        let Scene { directory, view, now, .. } = *inputs;
+    pub fn infer_from_leases(&mut self, inputs: &DecisionInputs<'_>, group: GroupId, previous: Lease, lease: Lease) {
+        let DecisionInputs { directory, view, now, .. } = *inputs;
         let Some(partition) = directory.partition(group).filter(|_| previous.term < lease.term) else { return };
         let old_node = partition.node_of(previous.replica).unwrap_or_default();
-        let planned = partition.newest.as_ref().is_some_and(|p| p.epoch == lease.epoch && p.planned.is_some());
+        let planned = partition.newest_permit.as_ref().is_some_and(|p| p.epoch == lease.epoch && p.handoff.is_some());
         let cause = if planned {
             Cause::Handoff
-        } else if directory.node(old_node).is_some_and(|node| node.dead >= previous.incarnation) {
+        } else if directory.node(old_node).is_some_and(|node| node.dead_incarnation >= previous.incarnation) {
             Cause::ExitNotice
         } else if partition.is_released(previous.replica, previous.term) {
             Cause::Released
@@ -152,11 +152,17 @@ impl Failovers {
         let was = Some(Leader { node: old_node, replica: previous.replica, term: previous.term });
         let since = view.last_served(group).unwrap_or(now);
         let winner = (partition.node_of(lease.replica).unwrap_or_default(), lease);
-        self.witnessed(group, winner, Suspicion { cause, was, since, found: now }, directory, now);
+        self.track_completed(
+            group,
+            winner,
+            Suspicion { cause, old_leader: was, last_healthy: since, detected_at: now },
+            directory,
+            now,
+        );
     }
 
     /// Starts a failover that already has its winner. This observer records it if the current leader does not.
-    fn witnessed(
+    fn track_completed(
         &mut self,
         group: GroupId,
         (node, lease): (NodeId, Lease),
@@ -171,7 +177,7 @@ impl Failovers {
 
     /// Notes that the failover to the leader of `term` has been recorded.
     pub fn on_recorded(&mut self, group: GroupId, term: u64) {
-        if self.progress.get(&group).is_some_and(|p| p.won.is_some_and(|won| won.lease.term.get() <= term)) {
+        if self.progress.get(&group).is_some_and(|p| p.winner.is_some_and(|winner| winner.lease.term.get() <= term)) {
             self.progress.remove(&group);
         }
     }
@@ -183,29 +189,30 @@ impl Failovers {
 
     /// Keeps only recent completed failovers. The previous leader had time to record the older ones.
     pub fn on_leadership_gained(&mut self, now: BootTime) {
-        self.progress.retain(|_, progress| progress.won.is_some_and(|won| now.since(won.at) < RECORD_TIMEOUT * 2));
+        self.progress
+            .retain(|_, progress| progress.winner.is_some_and(|winner| now.since(winner.at) < RECORD_TIMEOUT * 2));
     }
 
     /// Drops the unfinished failovers. The next leader tracks them.
     pub fn on_leadership_lost(&mut self) {
-        self.progress.retain(|_, progress| progress.won.is_some());
+        self.progress.retain(|_, progress| progress.winner.is_some());
     }
 
     /// Stores the new leader's timings. They may arrive before its lease is logged, because the target of a handoff
     /// serves under the lease in its permit (protocol H1).
-    pub fn on_election_timings(&mut self, marks: ElectionMarks) {
-        let progress = self.progress.get_mut(&marks.group);
-        if let Some(progress) = progress.filter(|p| p.permits.iter().any(|(epoch, _)| *epoch == marks.permit_epoch)) {
-            let newer = progress.marks.is_none_or(|known| marks.term > known.term);
-            progress.marks = if newer { Some(marks) } else { progress.marks };
+    pub fn on_election_timings(&mut self, timings: FailoverTimings) {
+        let progress = self.progress.get_mut(&timings.group);
+        if let Some(progress) = progress.filter(|p| p.permits.iter().any(|(epoch, _)| *epoch == timings.permit_epoch)) {
+            let newer = progress.timings.is_none_or(|known| timings.term > known.term);
+            progress.timings = if newer { Some(timings) } else { progress.timings };
         }
     }
 
     /// Notes that the routes of `version` have been sent.
     pub fn on_routes_pushed(&mut self, version: DirectoryVersion, now: BootTime) {
         for progress in self.progress.values_mut() {
-            if progress.won.is_some_and(|won| won.version <= version) {
-                progress.routes.get_or_insert(now);
+            if progress.winner.is_some_and(|winner| winner.version <= version) {
+                progress.routes_pushed.get_or_insert(now);
             }
         }
     }
@@ -217,16 +224,16 @@ impl Failovers {
             .progress
             .iter()
             .filter(|(_, p)| {
-                let complete = p.winner_timings().is_some() && p.routes.is_some();
-                let continued = p.won.is_none() && p.withdrawn.is_some_and(|at| now.since(at) >= RECORD_TIMEOUT);
-                continued || p.won.is_some_and(|won| complete || now.since(won.at) >= RECORD_TIMEOUT)
+                let complete = p.winner_timings().is_some() && p.routes_pushed.is_some();
+                let continued = p.winner.is_none() && p.withdrawn.is_some_and(|at| now.since(at) >= RECORD_TIMEOUT);
+                continued || p.winner.is_some_and(|winner| complete || now.since(winner.at) >= RECORD_TIMEOUT)
             })
             .map(|(group, _)| *group)
             .collect();
-        let mut ended = std::mem::take(&mut self.overtaken);
+        let mut ended = std::mem::take(&mut self.superseded);
         ended.extend(over.into_iter().filter_map(|group| Some((group, self.progress.remove(&group)?))));
-        let records = ended.into_iter().filter_map(|(group, progress)| match progress.won {
-            Some(won) => builder.failover(group, &progress, won),
+        let records = ended.into_iter().filter_map(|(group, progress)| match progress.winner {
+            Some(winner) => builder.failover(group, &progress, winner),
             None => builder.withdrawn(group, &progress),
         });
         records.collect()
@@ -234,8 +241,8 @@ impl Failovers {
 }
 
 /// The old leader's process: the lease holder, or else the registered incarnation.
-fn process_of(group: GroupId, suspicion: Suspicion, directory: &Directory) -> Option<(NodeId, Incarnation)> {
-    let was = suspicion.was?;
+fn old_leader_process(group: GroupId, suspicion: Suspicion, directory: &Directory) -> Option<(NodeId, Incarnation)> {
+    let was = suspicion.old_leader?;
     let lease = directory.partition(group).and_then(|p| p.lease);
     let holder = lease.filter(|lease| (lease.replica, lease.term) == (was.replica, was.term));
     let registered = || directory.node(was.node).map(crate::directory::Node::incarnation);
@@ -253,15 +260,15 @@ pub struct RecordBuilder<'a> {
 
 impl RecordBuilder<'_> {
     /// The state of the old leader's process: `dead`, `silent`, `alive`, or empty if unknown.
-    fn old_process(&self, progress: &Progress) -> &'static str {
-        let Some((id, incarnation)) = progress.old else { return "" };
+    fn old_process(&self, progress: &FailoverProgress) -> &'static str {
+        let Some((id, incarnation)) = progress.old_process else { return "" };
         let Some(node) = self.directory.node(id) else { return "" };
-        if node.dead >= incarnation || node.incarnation() > incarnation {
+        if node.dead_incarnation >= incarnation || node.incarnation() > incarnation {
             return "dead";
         }
         let view = self.view.node(id).filter(|view| view.incarnation == incarnation);
-        let heard = view.is_some_and(|view| view.heard >= progress.suspicion.found);
-        if heard && !self.view.suspect(id, self.now) {
+        let responded = view.is_some_and(|view| view.last_contact >= progress.suspicion.detected_at);
+        if responded && !self.view.is_suspect(id, self.now) {
             "alive"
         } else {
             "silent"
@@ -269,10 +276,10 @@ impl RecordBuilder<'_> {
     }
 
     /// A record without the fields that depend on the outcome.
-    fn draft(
+    fn base_record(
         &self,
         group: GroupId,
-        progress: &Progress,
+        progress: &FailoverProgress,
         since: BootTime,
         points: &[(&str, BootTime)],
     ) -> Option<Failover> {
@@ -291,31 +298,32 @@ impl RecordBuilder<'_> {
             topic: self.directory.topic(partition.topic).map(|t| t.name.clone()).unwrap_or_default(),
             partition: partition.number.get(),
             group_id: group.get(),
-            old_leader_node: suspicion.was.map_or(0, |l| l.node.get()),
-            old_term: suspicion.was.map_or(0, |l| l.term.get()),
+            old_leader_node: suspicion.old_leader.map_or(0, |l| l.node.get()),
+            old_term: suspicion.old_leader.map_or(0, |l| l.term.get()),
             cause: suspicion.cause.to_string(),
             phases,
             at_us: self.time.0.saturating_sub(ago),
             old_process: self.old_process(progress).to_owned(),
-            by_operator: progress.by_operator,
+            by_operator: progress.break_glass,
             ..Failover::default()
         })
     }
 
-    fn withdrawn(&self, group: GroupId, progress: &Progress) -> Option<Failover> {
+    fn withdrawn(&self, group: GroupId, progress: &FailoverProgress) -> Option<Failover> {
         let (suspicion, permit) = (progress.suspicion, progress.permits.first()?.1);
         let continued = progress.withdrawn?;
-        let points = [("suspected", suspicion.found), ("permit", permit), ("withdrawn", continued)];
-        let draft = self.draft(group, progress, suspicion.since, &points)?;
+        let points = [("suspected", suspicion.detected_at), ("permit", permit), ("withdrawn", continued)];
+        let draft = self.base_record(group, progress, suspicion.last_healthy, &points)?;
         let (node, term) = (draft.old_leader_node, draft.old_term);
         Some(Failover { new_leader_node: node, new_term: term, withdrawn: true, ..draft })
     }
 
-    fn failover(&self, group: GroupId, progress: &Progress, won: Winner) -> Option<Failover> {
-        let (since, points) = points(progress, won);
-        let stalled = progress.suspicion.was.and_then(|was| self.stalls.stalled_since(group, was.node, was.term));
-        let draft = self.draft(group, progress, stalled.unwrap_or(since).min(since), &points)?;
-        Some(Failover { new_leader_node: won.node.get(), new_term: won.lease.term.get(), ..draft })
+    fn failover(&self, group: GroupId, progress: &FailoverProgress, winner: Winner) -> Option<Failover> {
+        let (since, points) = phase_boundaries(progress, winner);
+        let stalled =
+            progress.suspicion.old_leader.and_then(|was| self.stalls.stalled_since(group, was.node, was.term));
+        let draft = self.base_record(group, progress, stalled.unwrap_or(since).min(since), &points)?;
+        Some(Failover { new_leader_node: winner.node.get(), new_term: winner.lease.term.get(), ..draft })
     }
 }
 
@@ -338,29 +346,31 @@ fn max_undetected_stall(cause: Cause) -> Option<Duration> {
 }
 
 /// When the old leader last served, and the ends of the phases since.
-fn points(progress: &Progress, won: Winner) -> (BootTime, [(&'static str, BootTime); 8]) {
+fn phase_boundaries(progress: &FailoverProgress, winner: Winner) -> (BootTime, [(&'static str, BootTime); 8]) {
     let suspicion = progress.suspicion;
-    let permit = progress.permits.iter().find(|(epoch, _)| *epoch == won.lease.epoch).map_or(suspicion.found, |p| p.1);
-    let marks = progress.winner_timings().unwrap_or(ElectionMarks {
+    let permit =
+        progress.permits.iter().find(|(epoch, _)| *epoch == winner.lease.epoch).map_or(suspicion.detected_at, |p| p.1);
+    let timings = progress.winner_timings().unwrap_or(FailoverTimings {
         // Without timings, only the time of the lease is known.
-        lease: won.at.since(permit),
-        first_ack: won.at.since(permit),
-        ..ElectionMarks::default()
+        lease: winner.at.since(permit),
+        first_ack: winner.at.since(permit),
+        ..FailoverTimings::default()
     });
-    let served = marks.served.map(|served| (permit.shifted_us(served.last_us), served.waited));
-    let last_record = max_undetected_stall(suspicion.cause)
-        .and_then(|stall| served.filter(|(at, waited)| *waited || *at + stall > suspicion.since).map(|(at, _)| at));
-    let since = last_record.unwrap_or(suspicion.since);
+    let served = timings.last_served.map(|served| (permit.shifted_us(served.last_us), served.waited));
+    let last_record = max_undetected_stall(suspicion.cause).and_then(|stall| {
+        served.filter(|(at, waited)| *waited || *at + stall > suspicion.last_healthy).map(|(at, _)| at)
+    });
+    let since = last_record.unwrap_or(suspicion.last_healthy);
     let points = [
-        ("suspected", suspicion.found),
-        ("death_confirmed", progress.death.unwrap_or(suspicion.found)),
+        ("suspected", suspicion.detected_at),
+        ("death_confirmed", progress.death.unwrap_or(suspicion.detected_at)),
         ("permit", permit),
-        ("elected", permit + marks.elected),
-        ("noop_committed", permit + marks.noop_committed),
-        ("lease", permit + marks.lease),
-        ("first_acknowledgement", permit + marks.first_ack),
+        ("elected", permit + timings.elected),
+        ("noop_committed", permit + timings.noop_committed),
+        ("lease", permit + timings.lease),
+        ("first_acknowledgement", permit + timings.first_ack),
         // Usually pushed before the first acknowledgement: a phase of zero.
-        ("routes_pushed", progress.routes.unwrap_or(suspicion.since)),
+        ("routes_pushed", progress.routes_pushed.unwrap_or(suspicion.last_healthy)),
     ];
     (since, points)
 }

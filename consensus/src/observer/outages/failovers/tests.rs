@@ -15,12 +15,12 @@ fn permit(epoch: u64) -> Permit {
         candidate: ReplicaId(1),
         candidate_incarnation: Incarnation(1),
         config_version: ConfigVersion(1),
-        basis: Vec::new(),
-        clear: false,
-        open: Vec::new(),
+        evidence: Vec::new(),
+        predecessors_ended: false,
+        open_holders: Vec::new(),
         flushed: Vec::new(),
         kind: PermitKind::Normal,
-        planned: None,
+        handoff: None,
     }
 }
 
@@ -41,7 +41,7 @@ fn finished(failovers: &mut Failovers, directory: &Directory, view: &ClusterView
 #[test]
 fn the_sum_is_the_whole_even_if_the_winning_permit_came_before_the_death() {
     let t = BootTime(1_000_000_000_000);
-    let suspicion = Suspicion { cause: Cause::Silence, was: None, since: t, found: t + MS(300) };
+    let suspicion = Suspicion { cause: Cause::Silence, old_leader: None, last_healthy: t, detected_at: t + MS(300) };
     let mut directory = Directory::default();
     directory.apply_test_topic(GroupId(2), PartitionNo(0));
     let mut failovers = Failovers::default();
@@ -51,7 +51,7 @@ fn the_sum_is_the_whole_even_if_the_winning_permit_came_before_the_death() {
     let lease = Lease { replica: ReplicaId(1), term: Term(3), epoch: PermitEpoch(1), incarnation: Incarnation(1) };
     failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(420));
     failovers.on_routes_pushed(DirectoryVersion(8), t + MS(421));
-    let marks = ElectionMarks {
+    let marks = FailoverTimings {
         group: GroupId(2),
         term: Term(3),
         permit_epoch: PermitEpoch(1),
@@ -59,11 +59,11 @@ fn the_sum_is_the_whole_even_if_the_winning_permit_came_before_the_death() {
         noop_committed: MS(105),
         lease: MS(112),
         first_ack: MS(130),
-        served: None,
+        last_served: None,
     };
     failovers.on_election_timings(marks);
     let progress = failovers.progress[&GroupId(2)].clone();
-    assert!(progress.routes.is_none(), "an older version does not count");
+    assert!(progress.routes_pushed.is_none(), "an older version does not count");
     failovers.on_routes_pushed(DirectoryVersion(9), t + MS(422));
     let records = finished(&mut failovers, &directory, &view(t), t + MS(500));
     let [record] = records.as_slice() else { panic!("one record") };
@@ -80,7 +80,7 @@ fn a_permit_after_which_the_old_leader_goes_on_is_recorded_as_withdrawn_once_it_
     directory.apply_test_topic(GroupId(2), PartitionNo(0));
     let node = directory.partition(GroupId(2)).expect("there").replicas[0].1;
     let was = Some(crate::arbiter::Leader { node, replica: ReplicaId(1), term: Term(3) });
-    let suspicion = Suspicion { cause: Cause::Silence, was, since: t, found: t + MS(1_500) };
+    let suspicion = Suspicion { cause: Cause::Silence, old_leader: was, last_healthy: t, detected_at: t + MS(1_500) };
     let mut view = view(t);
     let mut failovers = Failovers::default();
     failovers.on_permit(&permit(1), suspicion, &directory, t + MS(1_510));
@@ -88,7 +88,7 @@ fn a_permit_after_which_the_old_leader_goes_on_is_recorded_as_withdrawn_once_it_
     failovers.withdraw(GroupId(2), t + MS(1_600));
     assert!(finished(&mut failovers, &directory, &view, t + MS(6_000)).is_empty(), "its permit may still elect");
     let at = t + MS(1_600) + RECORD_TIMEOUT;
-    view.heartbeat(node, quorate_proto::control::Heartbeat::default(), at);
+    view.on_heartbeat(node, quorate_proto::control::Heartbeat::default(), at);
     let records = finished(&mut failovers, &directory, &view, at);
     let [record] = records.as_slice() else { panic!("one record") };
     assert!(record.withdrawn && record.new_term == 3 && record.new_leader_node == node.get(), "{record:?}");
@@ -103,14 +103,18 @@ fn a_permit_that_elects_after_all_is_a_failover_and_the_next_suspicion_begins_an
     let t = BootTime(1_000_000_000_000);
     let mut directory = Directory::default();
     directory.apply_test_topic(GroupId(2), PartitionNo(0));
-    let suspicion = Suspicion { cause: Cause::Silence, was: None, since: t, found: t + MS(300) };
+    let suspicion = Suspicion { cause: Cause::Silence, old_leader: None, last_healthy: t, detected_at: t + MS(300) };
     let mut failovers = Failovers::default();
     failovers.on_permit(&permit(1), suspicion, &directory, t + MS(310));
     failovers.withdraw(GroupId(2), t + MS(320));
-    let later = Suspicion { since: t + MS(60_000), found: t + MS(60_300), ..suspicion };
+    let later = Suspicion { last_healthy: t + MS(60_000), detected_at: t + MS(60_300), ..suspicion };
     failovers.on_permit(&permit(2), later, &directory, t + MS(60_310));
     let progress = &failovers.progress[&GroupId(2)];
-    assert_eq!((progress.suspicion.since, progress.withdrawn), (later.since, None), "nothing of the first one is left");
+    assert_eq!(
+        (progress.suspicion.last_healthy, progress.withdrawn),
+        (later.last_healthy, None),
+        "nothing of the first one is left"
+    );
     let records = finished(&mut failovers, &directory, &view(t), t + MS(60_311));
     assert!(matches!(records.as_slice(), [record] if record.withdrawn), "the first one is on record: {records:?}");
     let lease = Lease { replica: ReplicaId(1), term: Term(4), epoch: PermitEpoch(2), incarnation: Incarnation(1) };
@@ -127,10 +131,10 @@ fn marks_that_come_before_the_lease_are_kept() {
     let t = BootTime(1_000_000_000_000);
     let mut directory = Directory::default();
     directory.apply_test_topic(GroupId(2), PartitionNo(0));
-    let suspicion = Suspicion { cause: Cause::Handoff, was: None, since: t, found: t };
+    let suspicion = Suspicion { cause: Cause::Handoff, old_leader: None, last_healthy: t, detected_at: t };
     let mut failovers = Failovers::default();
     failovers.on_permit(&permit(7), suspicion, &directory, t);
-    let marks = |term, epoch| ElectionMarks {
+    let marks = |term, epoch| FailoverTimings {
         group: GroupId(2),
         term: Term(term),
         permit_epoch: PermitEpoch(epoch),
@@ -138,7 +142,7 @@ fn marks_that_come_before_the_lease_are_kept() {
         noop_committed: MS(10),
         lease: MS(0),
         first_ack: MS(13),
-        served: None,
+        last_served: None,
     };
     failovers.on_election_timings(marks(3, 6));
     failovers.on_election_timings(marks(4, 7));
@@ -158,12 +162,12 @@ fn a_failover_that_the_next_one_overtakes_is_recorded_all_the_same() {
     let t = BootTime(1_000_000_000_000);
     let mut directory = Directory::default();
     directory.apply_test_topic(GroupId(2), PartitionNo(0));
-    let first = Suspicion { cause: Cause::Handoff, was: None, since: t, found: t };
+    let first = Suspicion { cause: Cause::Handoff, old_leader: None, last_healthy: t, detected_at: t };
     let mut failovers = Failovers::default();
     failovers.on_permit(&permit(7), first, &directory, t);
     let lease = Lease { replica: ReplicaId(1), term: Term(4), epoch: PermitEpoch(7), incarnation: Incarnation(1) };
     failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(20));
-    let next = Suspicion { since: t + MS(900), found: t + MS(900), ..first };
+    let next = Suspicion { last_healthy: t + MS(900), detected_at: t + MS(900), ..first };
     failovers.on_permit(&permit(8), next, &directory, t + MS(900));
     let records = finished(&mut failovers, &directory, &view(t), t + MS(901));
     assert!(matches!(records.as_slice(), [record] if record.new_term == 4), "{records:?}");
@@ -174,7 +178,7 @@ fn a_failover_that_the_next_one_overtakes_is_recorded_all_the_same() {
 fn a_failover_begins_when_the_old_leader_last_served() {
     let t = BootTime(1_000_000_000_000);
     let began = |cause: Cause, last_us: i64, waited: bool| {
-        let suspicion = Suspicion { cause, was: None, since: t, found: t + MS(390) };
+        let suspicion = Suspicion { cause, old_leader: None, last_healthy: t, detected_at: t + MS(390) };
         let mut directory = Directory::default();
         directory.apply_test_topic(GroupId(2), PartitionNo(0));
         let mut failovers = Failovers::default();
@@ -182,7 +186,7 @@ fn a_failover_begins_when_the_old_leader_last_served() {
         let lease = Lease { replica: ReplicaId(1), term: Term(3), epoch: PermitEpoch(1), incarnation: Incarnation(1) };
         failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(410));
         failovers.on_routes_pushed(DirectoryVersion(9), t + MS(410));
-        failovers.on_election_timings(ElectionMarks {
+        failovers.on_election_timings(FailoverTimings {
             group: GroupId(2),
             term: Term(3),
             permit_epoch: PermitEpoch(1),
@@ -190,7 +194,7 @@ fn a_failover_begins_when_the_old_leader_last_served() {
             noop_committed: MS(7),
             lease: MS(10),
             first_ack: MS(20),
-            served: Some(LastServed { last_us, waited }),
+            last_served: Some(LastServed { last_us, waited }),
         });
         let records = finished(&mut failovers, &directory, &view(t), t + MS(500));
         let [record] = records.as_slice() else { panic!("one record: {records:?}") };

@@ -19,16 +19,16 @@ pub const CLUSTER: ClusterId = ClusterId(77);
 pub const SECRET: &str = "a supervisor's secret";
 const STEP: Duration = Duration::from_millis(10);
 /// Instead of 72 h.
-pub const DELETED_KEPT: Duration = Duration::from_secs(10);
+pub const DELETED_RETENTION: Duration = Duration::from_secs(10);
 
-pub struct World {
+pub struct TestCluster {
     pub now: BootTime,
     /// By how much all wall clocks were set.
-    pub wall_set_us: i64,
+    pub wall_offset_us: i64,
     pub cores: BTreeMap<NodeId, ObserverCore>,
     pub nodes: BTreeMap<NodeId, DataNode>,
     /// Cut links between observers, both ways.
-    pub cut: BTreeSet<(NodeId, NodeId)>,
+    pub cut_links: BTreeSet<(NodeId, NodeId)>,
     /// Observers that no data node reaches, nor hears.
     pub unreachable: BTreeSet<NodeId>,
     /// Observers whose flushes do not end.
@@ -36,14 +36,14 @@ pub struct World {
     /// What they wait for.
     unflushed: Vec<(NodeId, ObserverEvent)>,
     /// Everything that observers said to data nodes.
-    pub said: Vec<(BootTime, NodeId, NodeId, SessionDown)>,
+    pub sent: Vec<(BootTime, NodeId, NodeId, SessionDown)>,
     pub admin: BTreeMap<Ticket, Result<DirectoryVersion, Refusal>>,
     pub exits: BTreeMap<Ticket, Vec<Result<(), Refusal>>>,
     pub fatal: Vec<String>,
     /// What observers said of their memory.
-    pub memory: Vec<(NodeId, Memory, String)>,
+    pub rejoin_reports: Vec<(NodeId, LogIntegrity, String)>,
     /// Observers that want another life.
-    pub again: Vec<(NodeId, Incarnation, Option<String>)>,
+    pub restarts: Vec<(NodeId, Incarnation, Option<String>)>,
     pub disks: BTreeMap<NodeId, super::storage::Disk>,
     pub snapshot_entries: u64,
     pub restored: Vec<NodeId>,
@@ -67,13 +67,13 @@ pub fn hello(node: u64, incarnation: u64) -> Hello {
         version: "0.1.0".to_owned(),
         pid: 1,
         fresh: false,
-        knows: quorate_proto::ids::DirectoryVersion::ZERO,
-        knows_born: quorate_proto::time::LogTime::ZERO,
-        level: quorate_proto::entry::FIRST_LEVEL,
+        cached_directory_version: quorate_proto::ids::DirectoryVersion::ZERO,
+        cached_directory_created_at: quorate_proto::time::LogTime::ZERO,
+        feature_level: quorate_proto::entry::FIRST_LEVEL,
     }
 }
 
-impl World {
+impl TestCluster {
     /// Observers 101 to 103, data nodes 1 to 3, nothing has happened yet.
     pub fn new() -> Self {
         Self::with_snapshots(10_000)
@@ -86,42 +86,42 @@ impl World {
             let info = ObserverInfo { node: *node, incarnation: Incarnation(1), ..ObserverInfo::default() };
             let mut cfg = ObserverConfig::new(CLUSTER, info, members.clone(), node.get() * 7);
             cfg.snapshot_entries = entries;
-            cfg.timing.deleted_kept = DELETED_KEPT;
+            cfg.timing.deleted_topic_retention = DELETED_RETENTION;
             (*node, ObserverCore::new(cfg, None, None, now).expect("an empty disk starts"))
         };
         let node = |n: u64| {
             let node = DataNode {
                 hello: hello(n, 1),
                 up: false,
-                obedient: true,
+                campaigns: true,
                 disk_ok: true,
-                room: Room::Ample,
+                disk_space: DiskSpace::Sufficient,
                 free_bytes: 0,
                 keys_max: 0,
                 promised_keys_held: 0,
                 reports: BTreeMap::new(),
-                kept: bytes::Bytes::new(),
+                cached_directory: bytes::Bytes::new(),
                 members: BTreeMap::new(),
-                next_beat: now,
+                next_heartbeat: now,
                 seq: 0,
             };
             (NodeId(n), node)
         };
         Self {
             now,
-            wall_set_us: 0,
+            wall_offset_us: 0,
             cores: members.iter().map(core).collect(),
             nodes: (1..=4).map(node).collect(),
-            cut: BTreeSet::new(),
+            cut_links: BTreeSet::new(),
             unreachable: BTreeSet::new(),
             hung: BTreeSet::new(),
             unflushed: Vec::new(),
-            said: Vec::new(),
+            sent: Vec::new(),
             admin: BTreeMap::new(),
             exits: BTreeMap::new(),
             fatal: Vec::new(),
-            memory: Vec::new(),
-            again: Vec::new(),
+            rejoin_reports: Vec::new(),
+            restarts: Vec::new(),
             disks: members
                 .iter()
                 .map(|node| (*node, super::storage::Disk { incarnation: 1, ..Default::default() }))
@@ -136,23 +136,23 @@ impl World {
 
     /// Observers elected, three nodes registered, a topic of `partitions` led.
     pub fn serving(partitions: u32) -> Self {
-        let mut world = Self::new();
-        world.start(partitions);
-        world
+        let mut cluster = Self::new();
+        cluster.start(partitions);
+        cluster
     }
 
     pub fn start(&mut self, partitions: u32) {
-        self.until("a leader", |w| w.leader().is_some());
+        self.run_until("a leader", |w| w.leader().is_some());
         for node in 1..=3 {
             self.connect(NodeId(node));
         }
-        self.until("three nodes", |w| w.directory().nodes().len() == 3);
+        self.run_until("three nodes", |w| w.directory().nodes().len() == 3);
         let ticket = self.create_topic("default/t", partitions, OperationId(1));
-        self.until("the topic", |w| w.admin.contains_key(&ticket));
+        self.run_until("the topic", |w| w.admin.contains_key(&ticket));
         assert!(self.admin[&ticket].is_ok(), "{:?}", self.admin[&ticket]);
-        self.until("leaders", |w| w.all_led());
+        self.run_until("leaders", |w| w.all_led());
         self.run(Duration::from_millis(100));
-        self.said.clear();
+        self.sent.clear();
     }
 
     pub fn ticket(&mut self) -> Ticket {
@@ -190,24 +190,24 @@ impl World {
         ticket
     }
 
-    pub fn ask_admin(&mut self, request: &AdminRequest) -> Ticket {
+    pub fn send_admin(&mut self, request: &AdminRequest) -> Ticket {
         let ticket = self.ticket();
         let leader = self.leader().expect("somebody leads");
         self.send(leader, ObserverEvent::Admin { ticket, request: request.clone() });
-        self.drain();
+        self.deliver_all();
         ticket
     }
 
     pub fn send(&mut self, observer: NodeId, event: ObserverEvent) {
         self.queue.push_back((observer, event));
-        self.drain();
+        self.deliver_all();
     }
 
     /// Opens sessions of a node with every observer that is there.
     pub fn connect(&mut self, node: NodeId) {
         let data = self.nodes.get_mut(&node).expect("known");
         data.up = true;
-        data.next_beat = self.now;
+        data.next_heartbeat = self.now;
         let hello = data.hello.clone();
         let observers: Vec<NodeId> = self.cores.keys().copied().filter(|id| !self.unreachable.contains(id)).collect();
         for observer in observers {
@@ -220,7 +220,7 @@ impl World {
     }
 
     /// A node stops talking; its connections break if `broken`.
-    pub fn silence(&mut self, node: NodeId, broken: bool) {
+    pub fn disconnect(&mut self, node: NodeId, broken: bool) {
         let data = self.nodes.get_mut(&node).expect("known");
         data.up = false;
         data.reports.clear();
@@ -246,7 +246,7 @@ impl World {
     }
 
     /// The observer's flushes end again.
-    pub fn unhang(&mut self, observer: NodeId) {
+    pub fn resume_flushes(&mut self, observer: NodeId) {
         self.hung.remove(&observer);
         let (ended, others) = std::mem::take(&mut self.unflushed).into_iter().partition(|(of, _)| *of == observer);
         self.unflushed = others;
@@ -256,15 +256,15 @@ impl World {
     }
 
     /// Observers that hear the node, by their sessions with it.
-    fn hearing(&self, node: NodeId) -> Vec<(NodeId, Ticket)> {
+    fn sessions_of(&self, node: NodeId) -> Vec<(NodeId, Ticket)> {
         let sessions =
             self.sessions.iter().filter(|((observer, _), of)| **of == node && !self.unreachable.contains(observer));
         sessions.map(|(key, _)| *key).collect()
     }
 
     /// A node says something to all observers.
-    pub fn up(&mut self, node: NodeId, message: SessionUp) {
-        for (observer, session) in self.hearing(node) {
+    pub fn send_from_node(&mut self, node: NodeId, message: SessionUp) {
+        for (observer, session) in self.sessions_of(node) {
             if self.cores.contains_key(&observer) {
                 let message = Box::new(message.clone());
                 self.send(observer, ObserverEvent::Session { session, message });
@@ -272,41 +272,41 @@ impl World {
         }
     }
 
-    pub fn beat(&mut self, node: NodeId) {
+    pub fn send_heartbeat(&mut self, node: NodeId) {
         let now = self.now;
         let data = self.nodes.get_mut(&node).expect("known");
         data.seq += 1;
-        data.next_beat = now + Duration::from_millis(500);
-        let beat = Heartbeat {
+        data.next_heartbeat = now + Duration::from_millis(500);
+        let heartbeat = Heartbeat {
             seq: data.seq,
             sent: now,
             disk_ok: data.disk_ok,
-            room: data.room,
+            disk_space: data.disk_space,
             free_bytes: data.free_bytes,
-            keys_max: data.keys_max,
-            promised_keys_held: data.promised_keys_held,
+            key_capacity: data.keys_max,
+            guaranteed_keys_stored: data.promised_keys_held,
             reports: data.reports.values().cloned().collect(),
             ..Heartbeat::default()
         };
-        self.up(node, SessionUp::Heartbeat(beat));
+        self.send_from_node(node, SessionUp::Heartbeat(heartbeat));
     }
 
-    pub fn drain(&mut self) {
+    pub fn deliver_all(&mut self) {
         while let Some((observer, event)) = self.queue.pop_front() {
             let Some(core) = self.cores.get_mut(&observer) else { continue };
             let mut out = Vec::new();
             core.handle(self.now, event, &mut out);
             for effect in out {
-                self.effect(observer, effect);
+                self.execute(observer, effect);
             }
         }
     }
 
     fn linked(&self, a: NodeId, b: NodeId) -> bool {
-        !self.cut.contains(&(a, b)) && !self.cut.contains(&(b, a))
+        !self.cut_links.contains(&(a, b)) && !self.cut_links.contains(&(b, a))
     }
 
-    fn effect(&mut self, observer: NodeId, effect: ObserverEffect) {
+    fn execute(&mut self, observer: NodeId, effect: ObserverEffect) {
         match effect {
             ObserverEffect::Persist(write) => {
                 self.disks.entry(observer).or_default().write(&write);
@@ -322,19 +322,19 @@ impl World {
                     self.queue.push_back((node, ObserverEvent::Peer(envelope)));
                 }
             }
-            ObserverEffect::Gossip(table) => {
+            ObserverEffect::Gossip(gossip) => {
                 let others: Vec<NodeId> = self.cores.keys().copied().filter(|n| *n != observer).collect();
                 for other in others {
                     if self.linked(observer, other) {
-                        self.queue.push_back((other, ObserverEvent::LastHeard(table.clone())));
+                        self.queue.push_back((other, ObserverEvent::Gossip(gossip.clone())));
                     }
                 }
             }
             ObserverEffect::Session { session, message } => {
                 let node = self.sessions.get(&(observer, session)).copied();
                 if let Some(node) = node.filter(|_| !self.unreachable.contains(&observer)) {
-                    self.said.push((self.now, observer, node, (*message).clone()));
-                    self.heard(node, *message);
+                    self.sent.push((self.now, observer, node, (*message).clone()));
+                    self.deliver_to_node(node, *message);
                 }
             }
             ObserverEffect::CloseSession { session } => {
@@ -354,9 +354,13 @@ impl World {
             }
             ObserverEffect::Restored { .. } => self.restored.push(observer),
             ObserverEffect::Fatal(why) => self.fatal.push(why),
-            ObserverEffect::Room(_) | ObserverEffect::Ballast(_) | ObserverEffect::KeepTime(_) => {}
-            ObserverEffect::Memory { memory, text } => self.memory.push((observer, memory, text)),
-            ObserverEffect::StartAgain { above, forgot } => self.again.push((observer, above, forgot)),
+            ObserverEffect::DiskSpaceChanged(_) | ObserverEffect::Ballast(_) | ObserverEffect::SaveSteadyTime(_) => {}
+            ObserverEffect::RejoinStatus { integrity: memory, text } => {
+                self.rejoin_reports.push((observer, memory, text))
+            }
+            ObserverEffect::Restart { above_incarnation: above, suspect_reason } => {
+                self.restarts.push((observer, above, suspect_reason))
+            }
             ObserverEffect::LeaderChanged { .. } | ObserverEffect::Note(_) => {}
         }
     }
@@ -364,34 +368,34 @@ impl World {
     /// 10 ms pass; leaders renew at every full second.
     pub fn step(&mut self) {
         self.now += STEP;
-        let wall = LogTime(i64::try_from(self.now.0 / 1_000).expect("small") + 1_000_000 + self.wall_set_us);
+        let wall = LogTime(i64::try_from(self.now.0 / 1_000).expect("small") + 1_000_000 + self.wall_offset_us);
         let observers: Vec<NodeId> = self.cores.keys().copied().collect();
         for observer in observers {
             self.send(observer, ObserverEvent::Tick { wall });
         }
         let nodes: Vec<NodeId> = self.nodes.iter().filter(|(_, n)| n.up).map(|(id, _)| *id).collect();
         for node in nodes {
-            if self.now >= self.nodes[&node].next_beat {
-                self.beat(node);
+            if self.now >= self.nodes[&node].next_heartbeat {
+                self.send_heartbeat(node);
             }
             if self.now.0 % 1_000_000_000 < 10_000_000 {
                 let groups: Vec<GroupId> = self.nodes[&node].reports.keys().copied().collect();
-                self.ask(node, &groups);
+                self.request_leases(node, &groups);
             }
         }
-        self.drain();
+        self.deliver_all();
         assert_eq!(self.fatal, Vec::<String>::new());
     }
 
-    pub fn run(&mut self, span: Duration) {
-        let end = self.now + span;
+    pub fn run(&mut self, duration: Duration) {
+        let end = self.now + duration;
         while self.now < end {
             self.step();
         }
     }
 
     /// Steps until `done`, at most 20 virtual seconds.
-    pub fn until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
+    pub fn run_until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
         for _ in 0..2_000 {
             if done(self) {
                 return;
@@ -403,8 +407,8 @@ impl World {
 
     /// Permits that `node` was given after `since`, with the observer that gave them.
     pub fn permits(&self, since: BootTime) -> Vec<(NodeId, NodeId, Permit)> {
-        let said = self.said.iter().filter(|(at, ..)| *at >= since);
-        said.filter_map(|(_, observer, node, message)| match message {
+        let sent = self.sent.iter().filter(|(at, ..)| *at >= since);
+        sent.filter_map(|(_, observer, node, message)| match message {
             SessionDown::Permits(permits) => Some(permits.iter().map(|p| (*observer, *node, p.clone()))),
             _ => None,
         })
@@ -414,8 +418,8 @@ impl World {
 
     /// Lease verdicts given after `since`.
     pub fn verdicts(&self, since: BootTime) -> Vec<(NodeId, LeaseVerdict)> {
-        let said = self.said.iter().filter(|(at, ..)| *at >= since);
-        said.filter_map(|(_, observer, _, message)| match message {
+        let sent = self.sent.iter().filter(|(at, ..)| *at >= since);
+        sent.filter_map(|(_, observer, _, message)| match message {
             SessionDown::Lease(answer) => Some(answer.results.iter().map(|(_, _, v)| (*observer, *v))),
             _ => None,
         })

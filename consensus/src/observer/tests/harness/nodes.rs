@@ -7,7 +7,7 @@ use quorate_proto::control::*;
 use quorate_proto::ids::*;
 use quorate_proto::time::BootTime;
 
-use super::World;
+use super::TestCluster;
 use crate::observer::ObserverEvent;
 
 /// A scripted data node.
@@ -16,23 +16,23 @@ pub struct DataNode {
     pub hello: Hello,
     pub up: bool,
     /// Campaigns when permitted, and wins.
-    pub obedient: bool,
+    pub campaigns: bool,
     pub disk_ok: bool,
-    pub room: Room,
+    pub disk_space: DiskSpace,
     pub free_bytes: u64,
     pub keys_max: u64,
     pub promised_keys_held: u64,
     pub reports: BTreeMap<GroupId, ReplicaReport>,
     /// The directory that it keeps (M5).
-    pub kept: bytes::Bytes,
+    pub cached_directory: bytes::Bytes,
     pub(super) members: BTreeMap<GroupId, Vec<(ReplicaId, NodeId)>>,
-    pub(super) next_beat: BootTime,
+    pub(super) next_heartbeat: BootTime,
     pub(super) seq: u64,
 }
 
-impl World {
+impl TestCluster {
     /// A data node hears an observer: hosts what it is assigned, campaigns when permitted, asks for its lease.
-    pub(super) fn heard(&mut self, id: NodeId, message: SessionDown) {
+    pub(super) fn deliver_to_node(&mut self, id: NodeId, message: SessionDown) {
         let Some(node) = self.nodes.get_mut(&id).filter(|n| n.up) else { return };
         match message {
             SessionDown::Assignments(all) => {
@@ -47,33 +47,38 @@ impl World {
                         term: Term(1),
                         last_term: Term(1),
                         last_index: LogIndex(5),
-                        hears_quorum: true,
+                        has_quorum_contact: true,
                         learner: one.change.is_some_and(|change| change.add == one.replica),
                         ..ReplicaReport::default()
                     });
                 }
-                node.next_beat = BootTime::ZERO;
+                node.next_heartbeat = BootTime::ZERO;
             }
             SessionDown::Directory(asked) if asked.is_empty() => {
-                let told = SessionUp::Directory(node.kept.clone());
-                self.up(id, told);
+                let told = SessionUp::Directory(node.cached_directory.clone());
+                self.send_from_node(id, told);
             }
             SessionDown::Directory(shown) => {
                 let directory = crate::directory::Directory::decode(&shown).expect("a directory");
-                let (version, born) = (directory.version(), directory.born());
-                let same = node.hello.knows == DirectoryVersion::ZERO || node.hello.knows_born == born;
-                if version > node.hello.knows && same {
-                    (node.hello.knows, node.hello.knows_born, node.kept) = (version, born, shown);
+                let (version, born) = (directory.version(), directory.created_at());
+                let same = node.hello.cached_directory_version == DirectoryVersion::ZERO
+                    || node.hello.cached_directory_created_at == born;
+                if version > node.hello.cached_directory_version && same {
+                    (
+                        node.hello.cached_directory_version,
+                        node.hello.cached_directory_created_at,
+                        node.cached_directory,
+                    ) = (version, born, shown);
                 }
             }
-            SessionDown::Permits(permits) if node.obedient => {
+            SessionDown::Permits(permits) if node.campaigns => {
                 let (reports, incarnation) = (&node.reports, node.hello.incarnation);
                 let mine = permits.into_iter().filter(|permit| {
                     reports.get(&permit.group).is_some_and(|r| r.replica == permit.candidate)
                         && permit.candidate_incarnation == incarnation
                 });
                 for permit in mine.collect::<Vec<_>>() {
-                    self.win(id, &permit);
+                    self.win_election(id, &permit);
                 }
             }
             SessionDown::Lease(answer) => {
@@ -81,7 +86,7 @@ impl World {
                     let report = node.reports.get_mut(&group).filter(|r| r.term == term);
                     if let Some(report) = report.filter(|_| verdict == LeaseVerdict::Granted) {
                         report.serving = true;
-                        node.next_beat = BootTime::ZERO;
+                        node.next_heartbeat = BootTime::ZERO;
                     }
                 }
             }
@@ -89,13 +94,16 @@ impl World {
         }
     }
 
-    fn win(&mut self, id: NodeId, permit: &Permit) {
-        if let Some(planned) = permit.planned {
+    fn win_election(&mut self, id: NodeId, permit: &Permit) {
+        if let Some(planned) = permit.handoff {
             // The old leader hands over: it releases its term, then the target wins.
             let holds = |n: &&DataNode| n.reports.values().any(|r| r.replica == planned.from);
             let old = self.nodes.values().find(holds).map(|n| n.hello.node).expect("the old leader");
             let (group, replica, term) = (permit.group, planned.from, planned.term);
-            self.up(old, SessionUp::Release { group, replica, term, for_fence: false, stood: Duration::ZERO });
+            self.send_from_node(
+                old,
+                SessionUp::Release { group, replica, term, for_fence: false, flush_stall: Duration::ZERO },
+            );
         }
         let term = self.nodes.values().filter_map(|n| n.reports.get(&permit.group)).map(|r| r.term).max();
         let term = term.unwrap_or_default().next();
@@ -113,21 +121,21 @@ impl World {
                 report.serving = false;
                 let last = report.last_index;
                 report.matched = node.members[&permit.group].iter().map(|(replica, _)| (*replica, last)).collect();
-                node.next_beat = BootTime::ZERO;
+                node.next_heartbeat = BootTime::ZERO;
             }
         }
-        self.ask(id, &[permit.group]);
+        self.request_leases(id, &[permit.group]);
     }
 
     /// The node asks for the leases of the groups that it leads.
-    pub fn ask(&mut self, id: NodeId, groups: &[GroupId]) {
+    pub fn request_leases(&mut self, id: NodeId, groups: &[GroupId]) {
         let node = &self.nodes[&id];
         let items = groups.iter().filter_map(|g| node.reports.get(g)).filter(|r| r.role == Role::Leader);
         let items = items
             .map(|r| LeaseItem { group: r.group, replica: r.replica, term: r.term, permit_epoch: r.won_epoch })
             .collect();
         let request = LeaseRequest { sent: self.now, write_proof: node.disk_ok, items };
-        for (observer, session) in self.hearing(id) {
+        for (observer, session) in self.sessions_of(id) {
             let message = Box::new(SessionUp::Lease(request.clone()));
             self.queue.push_back((observer, ObserverEvent::Session { session, message }));
         }

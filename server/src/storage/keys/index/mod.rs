@@ -19,8 +19,8 @@ use std::sync::atomic::AtomicU32;
 use std::sync::mpsc::{channel, Receiver, Sender};
 use std::sync::{Arc, RwLock};
 
-use quorate_consensus::node::effect::KeyQuestion;
-use quorate_consensus::partition::{BlockId, BlockName, KeyBlock, KeyPlace, KeyTable, KeysFound};
+use quorate_consensus::node::effect::KeyLookupId;
+use quorate_consensus::partition::{BlockId, BlockName, KeyBlock, KeyIndexResults, KeyLocation, KeyTable};
 use quorate_proto::ids::{GroupId, LogIndex};
 use quorate_proto::key_run::KeyRun;
 
@@ -42,23 +42,23 @@ pub enum KeyNotice {
         /// The group.
         group: GroupId,
         /// Which question.
-        question: KeyQuestion,
+        lookup: KeyLookupId,
         /// The keys.
-        found: KeysFound,
+        found: KeyIndexResults,
     },
 }
 
-enum Put {
+enum WriteJob {
     Table { group: GroupId, table: Arc<KeyTable> },
-    ForgetBefore { group: GroupId, needed: LogIndex },
-    Forget { group: GroupId },
+    RemoveBefore { group: GroupId, needed: LogIndex },
+    RemoveGroup { group: GroupId },
     Sweep,
 }
 
-struct Find {
+struct LookupJob {
     group: GroupId,
-    question: KeyQuestion,
-    places: Vec<KeyPlace>,
+    lookup: KeyLookupId,
+    places: Vec<KeyLocation>,
 }
 
 /// Blocks in use, by group: the same ones that the state machines hold.
@@ -75,33 +75,33 @@ struct Inner {
 #[derive(Clone)]
 pub struct KeyIndex {
     inner: Arc<Inner>,
-    puts: Sender<Put>,
-    finds: Sender<Find>,
+    puts: Sender<WriteJob>,
+    finds: Sender<LookupJob>,
 }
 
-/// What waits until the threads run ([`KeyWork::start`]).
-pub struct KeyWork {
+/// What waits until the threads run ([`KeyIndexWorkers::start`]).
+pub struct KeyIndexWorkers {
     index: KeyIndex,
-    puts: Receiver<Put>,
-    finds: Receiver<Find>,
+    puts: Receiver<WriteJob>,
+    finds: Receiver<LookupJob>,
 }
 
 impl KeyIndex {
     /// Opens the index in `dir`. The flag discards its content. The last argument is the current disk space level.
     #[must_use]
-    pub fn open(dir: &Path, distrust: bool, room: Arc<AtomicU32>) -> (Self, KeyWork) {
+    pub fn open(dir: &Path, discard: bool, space_level: Arc<AtomicU32>) -> (Self, KeyIndexWorkers) {
         let ((puts, put), (finds, find)) = (channel(), channel());
-        let store = Store::open(dir, distrust, room);
+        let store = Store::open(dir, discard, space_level);
         let inner = Inner { store, blocks: RwLock::default(), seed: rand::random() };
         let index = Self { inner: Arc::new(inner), puts, finds };
-        (index.clone(), KeyWork { index, puts: put, finds: find })
+        (index.clone(), KeyIndexWorkers { index, puts: put, finds: find })
     }
 
     /// Loads the block `name`. If it is missing or differs, it is rebuilt from `runs`, the key runs of its entries.
     ///
     /// # Errors
     /// The runs cannot be read, or `Corrupt` if they hold other keys.
-    pub fn take_up(
+    pub fn load_or_rebuild(
         &self,
         group: GroupId,
         name: &BlockName,
@@ -115,42 +115,43 @@ impl KeyIndex {
             None => {
                 tracing::info!(%group, from = %name.from, through = %name.through, "key index: made again out of key runs");
                 metrics::counter!("quorate_key_blocks_rebuilt_total").increment(1);
-                let (block, keys) = KeyBlock::again(name, runs()?, self.inner.seed).ok_or_else(|| other_keys(group))?;
+                let (block, keys) =
+                    KeyBlock::rebuild(name, runs()?, self.inner.seed).ok_or_else(|| mismatch_error(group))?;
                 // Not stored, it is rebuilt when it is asked for.
                 self.inner.store.put(group, &block, &keys);
                 block
             }
         };
-        Ok(self.inner.keep(group, block))
+        Ok(self.inner.register(group, block))
     }
 
     /// Stores the keys of a table; then [`KeyNotice::Indexed`].
     pub fn put(&self, group: GroupId, table: Arc<KeyTable>) {
-        let _ = self.puts.send(Put::Table { group, table });
+        let _ = self.puts.send(WriteJob::Table { group, table });
     }
 
     /// Looks keys up; then [`KeyNotice::Found`].
-    pub fn find(&self, group: GroupId, question: KeyQuestion, places: Vec<KeyPlace>) {
-        let _ = self.finds.send(Find { group, question, places });
+    pub fn find(&self, group: GroupId, lookup: KeyLookupId, places: Vec<KeyLocation>) {
+        let _ = self.finds.send(LookupJob { group, lookup, places });
     }
 
     /// Removes the blocks of entries before `needed`, which no recoverable state uses any more.
-    pub fn forget_before(&self, group: GroupId, needed: LogIndex) {
-        if self.inner.holds_any(group) {
-            let _ = self.puts.send(Put::ForgetBefore { group, needed });
+    pub fn remove_before(&self, group: GroupId, needed: LogIndex) {
+        if self.inner.has_blocks(group) {
+            let _ = self.puts.send(WriteJob::RemoveBefore { group, needed });
         }
     }
 
     /// The group's data are deleted.
-    pub fn forget(&self, group: GroupId) {
-        if self.inner.holds_any(group) {
-            let _ = self.puts.send(Put::Forget { group });
+    pub fn remove_group(&self, group: GroupId) {
+        if self.inner.has_blocks(group) {
+            let _ = self.puts.send(WriteJob::RemoveGroup { group });
         }
     }
 }
 
 /// The runs of a block's entries do not hold what its checkpoint says.
-fn other_keys(group: GroupId) -> StorageError {
+fn mismatch_error(group: GroupId) -> StorageError {
     let what = "they hold other keys than its checkpoint says";
     StorageError::corrupt(Path::new(&format!("key runs of {group}")), 0, what)
 }

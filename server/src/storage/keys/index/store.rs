@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use quorate_consensus::partition::{BlockId, BlockName, IndexedKey, KeyBlock, KeyPlace, SortedKeys};
-use quorate_proto::control::Room;
+use quorate_consensus::partition::{BlockId, BlockName, IndexedKey, KeyBlock, KeyLocation, SortedKeys};
+use quorate_proto::control::DiskSpace;
 use quorate_proto::ids::GroupId;
 
 /// sled's default of 1 GiB is for a database on its own.
@@ -23,15 +23,15 @@ const CACHE_BYTES: u64 = 32 << 20;
 /// their own, which its cleaning leaves alone. That takes half the processor time that values of 4 KiB take.
 const PAGE_KEYS: usize = 448;
 /// A piece of a summary. sled writes up to 16 neighbours at once.
-const PIECE: usize = 4_096;
+const SUMMARY_CHUNK_BYTES: usize = 4_096;
 /// So much is written before it is flushed: what a crash takes is rebuilt, and a flush makes those of the log wait.
 const FLUSH_BYTES: u64 = 16 << 20;
-const SUM: usize = 4;
+const CHECKSUM_LEN: usize = 4;
 
 pub(super) struct Store {
     dir: PathBuf,
     /// Number of the room on the disks: what can be rebuilt takes none of the last.
-    room: Arc<AtomicU32>,
+    space_level: Arc<AtomicU32>,
     /// `None`: nothing was put in yet, or the disk takes nothing.
     db: RwLock<Option<sled::Db>>,
     unflushed: AtomicU64,
@@ -57,12 +57,12 @@ fn connect(dir: &Path) -> sled::Result<sled::Db> {
 
 impl Store {
     /// What is there, unless it is distrusted. A node whose keys all fit into memory has none.
-    pub fn open(dir: &Path, distrust: bool, room: Arc<AtomicU32>) -> Self {
-        if distrust && dir.exists() {
+    pub fn open(dir: &Path, discard: bool, space_level: Arc<AtomicU32>) -> Self {
+        if discard && dir.exists() {
             tracing::warn!("the last process ended by a panic: the key index is made anew");
             let _ = std::fs::remove_dir_all(dir);
         }
-        let store = Self { dir: dir.to_owned(), room, db: RwLock::new(None), unflushed: AtomicU64::new(0) };
+        let store = Self { dir: dir.to_owned(), space_level, db: RwLock::new(None), unflushed: AtomicU64::new(0) };
         if dir.exists() {
             store.connect();
         }
@@ -84,7 +84,7 @@ impl Store {
     }
 
     /// After an error nothing here is good for anything.
-    fn start_over(&self, error: &sled::Error) {
+    fn reset(&self, error: &sled::Error) {
         tracing::warn!(%error, "the key index failed: it is made anew");
         metrics::counter!("quorate_key_index_failures_total").increment(1);
         *self.db.write().unwrap_or_else(PoisonError::into_inner) = None;
@@ -95,12 +95,12 @@ impl Store {
     /// `None` also if it fails.
     fn with<T>(&self, act: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Option<T> {
         let result = act(self.db.read().unwrap_or_else(PoisonError::into_inner).as_ref()?);
-        result.inspect_err(|error| self.start_over(error)).ok()
+        result.inspect_err(|error| self.reset(error)).ok()
     }
 
     /// Stores a block. False if it is not there afterwards.
     pub fn put(&self, group: GroupId, block: &KeyBlock, keys: &SortedKeys) -> bool {
-        if Room::from_number(self.room.load(Ordering::Relaxed)) != Room::Ample {
+        if DiskSpace::from_number(self.space_level.load(Ordering::Relaxed)) != DiskSpace::Sufficient {
             return false;
         }
         self.connect();
@@ -109,12 +109,12 @@ impl Store {
             db.insert(key(b'b', group, id), &block.name().through.get().to_be_bytes())?;
             // Of an earlier one, whose places were others.
             remove(db, key(b's', group, id))?;
-            for (number, page) in keys.pieces(PAGE_KEYS).enumerate() {
+            for (number, page) in keys.chunks(PAGE_KEYS).enumerate() {
                 let name = numbered(key(b'k', group, id), number);
-                db.insert(name, [page, &sum(&name, block.seed(), page)].concat())?;
+                db.insert(name, [page, &checksum(&name, block.seed(), page)].concat())?;
             }
             let summary = block.to_bytes();
-            for (number, piece) in summary.chunks(PIECE).enumerate() {
+            for (number, piece) in summary.chunks(SUMMARY_CHUNK_BYTES).enumerate() {
                 db.insert(numbered(key(b's', group, id), number), piece)?;
             }
             Ok(summary.len() + keys.count() * IndexedKey::LEN)
@@ -139,12 +139,12 @@ impl Store {
     }
 
     /// The key at a place, if it can be read.
-    pub fn key(&self, group: GroupId, block: &KeyBlock, place: KeyPlace) -> Option<IndexedKey> {
-        let at = place.at as usize;
+    pub fn key(&self, group: GroupId, block: &KeyBlock, place: KeyLocation) -> Option<IndexedKey> {
+        let at = place.slot as usize;
         let name = numbered(key(b'k', group, place.block), at / PAGE_KEYS);
         let value = self.with(|db| db.get(name))??;
-        let (keys, stored) = value.split_at_checked(value.len().checked_sub(SUM)?)?;
-        if sum(&name, block.seed(), keys) != stored {
+        let (keys, stored) = value.split_at_checked(value.len().checked_sub(CHECKSUM_LEN)?)?;
+        if checksum(&name, block.seed(), keys) != stored {
             tracing::warn!(%group, "key index: a page is damaged");
             return None;
         }
@@ -154,7 +154,7 @@ impl Store {
     }
 
     /// Removes a block, in pieces; what a crash leaves of it the next start sweeps.
-    pub fn forget(&self, group: GroupId, id: BlockId) {
+    pub fn remove_block(&self, group: GroupId, id: BlockId) {
         self.with(|db| {
             for kind in [b's', b'k', b'b'] {
                 remove(db, key(kind, group, id))?;
@@ -188,6 +188,6 @@ fn remove(db: &sled::Db, prefix: [u8; 17]) -> sled::Result<()> {
 }
 
 /// Over the page, its name, and how its block is spread: a page of another order is as bad as a damaged one.
-fn sum(name: &[u8], seed: u64, keys: &[u8]) -> [u8; SUM] {
+fn checksum(name: &[u8], seed: u64, keys: &[u8]) -> [u8; CHECKSUM_LEN] {
     crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(name), &seed.to_le_bytes()), keys).to_le_bytes()
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_consensus::partition::{KeyFate, KeysOnDisk, Partition, PartitionLimits};
+use quorate_consensus::partition::{KeyStatus, KeysOnDisk, Partition, PartitionLimits};
 use quorate_consensus::policy::Production;
 use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, Record};
 use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryView, KeyToResolve};
@@ -71,14 +71,14 @@ impl Node {
         let mut entry = EntryBuilder::new();
         entry.push(BatchMeta::default(), batch.finish(anonymous));
         let entry = EntryView::parse(entry.finish(LogTime(1_000))).unwrap();
-        let old = self.machine.recall(&entry, &KeysFound::new()).expect("they are new");
+        let old = self.machine.lookup_keys(&entry, &KeyIndexResults::new()).expect("they are new");
         let index = self.machine.applied().0.next();
         let applied = self.machine.apply_as::<Production>(index, Term(2), &entry, &old).unwrap();
         self.storage.append(GROUP, vec![applied.entry], &Arc::default());
-        let table = self.machine.surplus_keys(0).expect("none is to stay in memory");
+        let table = self.machine.keys_to_spill(0).expect("none is to stay in memory");
         self.index.put(GROUP, table);
         let KeyNotice::Indexed { block, .. } = self.notice() else { panic!("the table is in the index") };
-        assert!(self.machine.indexed(block));
+        assert!(self.machine.on_keys_indexed(block));
     }
 
     fn checkpoint(&self) -> Checkpoint {
@@ -94,15 +94,15 @@ impl Node {
     fn knows(&self, keys: u64) {
         for key in (0..keys).step_by(97).chain([keys - 1, keys]) {
             let asked = KeyToResolve { key: key_hash(key.to_string().as_bytes()), created_at: LogTime::ZERO };
-            let fate = self.machine.fate(&asked, &KeysFound::new()).unwrap_or_else(|places| {
-                self.index.find(GROUP, KeyQuestion(key), places);
-                let KeyNotice::Found { question, found, .. } = self.notice() else { panic!("an answer") };
-                assert_eq!(question, KeyQuestion(key));
-                self.machine.fate(&asked, &found).expect("nothing more to ask")
+            let fate = self.machine.key_outcome(&asked, &KeyIndexResults::new()).unwrap_or_else(|places| {
+                self.index.find(GROUP, KeyLookupId(key), places);
+                let KeyNotice::Found { lookup: question, found, .. } = self.notice() else { panic!("an answer") };
+                assert_eq!(question, KeyLookupId(key));
+                self.machine.key_outcome(&asked, &found).expect("nothing more to ask")
             });
             match fate {
-                KeyFate::Committed(offset, _) => assert_eq!(offset, Offset(key)),
-                other => assert_eq!((other, key), (KeyFate::Unseen, keys)),
+                KeyStatus::Committed(offset, _) => assert_eq!(offset, Offset(key)),
+                other => assert_eq!((other, key), (KeyStatus::Unseen, keys)),
             }
         }
     }
@@ -191,8 +191,8 @@ fn damaged_key_runs_are_told_of_and_never_answered_from() {
     bytes[200] ^= 1;
     std::fs::write(&runs, bytes).unwrap();
     let asked = KeyToResolve { key: key_hash(b"7"), created_at: LogTime::ZERO };
-    let places = node.machine.fate(&asked, &KeysFound::new()).unwrap_err();
-    node.index.find(GROUP, KeyQuestion(1), places);
+    let places = node.machine.key_outcome(&asked, &KeyIndexResults::new()).unwrap_err();
+    node.index.find(GROUP, KeyLookupId(1), places);
     let StorageNotice::Damaged { group, .. } = node.stored.recv().unwrap() else { panic!("B6") };
     assert_eq!(group, GROUP);
     assert!(node.told.try_recv().is_err(), "who asked is set aside");

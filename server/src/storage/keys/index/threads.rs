@@ -7,17 +7,17 @@ use std::sync::{Arc, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_consensus::partition::{BlockId, KeyBlock, KeyPlace, KeysFound, SortedKeys};
-use quorate_host::space::passes;
+use quorate_consensus::partition::{BlockId, KeyBlock, KeyIndexResults, KeyLocation, SortedKeys};
+use quorate_host::space::is_resource_exhausted;
 use quorate_proto::ids::GroupId;
 
-use super::{Find, Inner, KeyIndex, KeyNotice, KeyWork, Put};
+use super::{Inner, KeyIndex, KeyIndexWorkers, KeyNotice, LookupJob, WriteJob};
 use crate::storage::{StorageError, StorageHandle};
 
 /// What the system lacked is asked for again after so long.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-impl KeyWork {
+impl KeyIndexWorkers {
     /// Starts the threads, which end with the last [`KeyIndex`]. They call `notify`, which must not block.
     ///
     /// # Errors
@@ -29,29 +29,31 @@ impl KeyWork {
     ) -> io::Result<[JoinHandle<()>; 2]> {
         let Self { index, puts, finds } = self;
         // What no checkpoint named when the partitions were opened.
-        let _ = index.puts.send(Put::Sweep);
+        let _ = index.puts.send(WriteJob::Sweep);
         // Not the whole handle: the threads would wait for themselves to let go of their queues.
         let KeyIndex { inner, .. } = index;
         let thread = |name: &str| std::thread::Builder::new().name(name.to_owned());
-        let (own, tell) = (Arc::clone(&inner), notify.clone());
+        let (own, report) = (Arc::clone(&inner), notify.clone());
         let storing = thread("keys-in").spawn(move || {
-            puts.into_iter().for_each(|put| own.execute(put, &tell));
+            puts.into_iter().for_each(|put| own.execute(put, &report));
             own.store.flush();
         })?;
         let finding = thread("keys-out").spawn(move || {
-            for Find { group, question, places } in finds {
+            for LookupJob { group, lookup: question, places } in finds {
                 let found = loop {
                     match inner.find(group, &places, &storage) {
-                        Err(StorageError::Io { source, .. }) if passes(&source) => std::thread::sleep(AGAIN),
+                        Err(StorageError::Io { source, .. }) if is_resource_exhausted(&source) => {
+                            std::thread::sleep(RETRY_DELAY)
+                        }
                         found => break found,
                     }
                 };
                 match found {
-                    Ok(found) => notify(KeyNotice::Found { group, question, found }),
+                    Ok(found) => notify(KeyNotice::Found { group, lookup: question, found }),
                     // The node is closing, or has deleted the replica.
                     Err(StorageError::Stopped | StorageError::UnknownGroup(_)) => {}
                     // B6: the replica is quarantined. Until then its entries wait.
-                    Err(error) => storage.damaged(group, error.to_string()),
+                    Err(error) => storage.report_damage(group, error.to_string()),
                 }
             }
         })?;
@@ -60,51 +62,56 @@ impl KeyWork {
 }
 
 impl Inner {
-    fn execute(&self, put: Put, tell: &impl Fn(KeyNotice)) {
+    fn execute(&self, put: WriteJob, report: &impl Fn(KeyNotice)) {
         match put {
-            Put::Table { group, table } => {
-                let (block, keys) = KeyBlock::of(&table);
+            WriteJob::Table { group, table } => {
+                let (block, keys) = KeyBlock::from_table(&table);
                 drop(table);
                 if !self.store.put(group, &block, &keys) {
                     tracing::warn!(%group, "keys are not in the index: they will be read out of their runs");
                 }
                 metrics::counter!("quorate_keys_indexed_total").increment(keys.count() as u64);
-                let block = self.keep(group, block);
-                tell(KeyNotice::Indexed { group, block });
+                let block = self.register(group, block);
+                report(KeyNotice::Indexed { group, block });
             }
-            Put::ForgetBefore { group, needed } => self.forget(group, |block| block.name().through < needed),
-            Put::Forget { group } => self.forget(group, |_| true),
-            Put::Sweep => {
+            WriteJob::RemoveBefore { group, needed } => self.remove_if(group, |block| block.name().through < needed),
+            WriteJob::RemoveGroup { group } => self.remove_if(group, |_| true),
+            WriteJob::Sweep => {
                 for (group, id) in self.store.blocks() {
                     if self.block(group, id).is_none() {
-                        self.store.forget(group, id);
+                        self.store.remove_block(group, id);
                     }
                 }
             }
         }
     }
 
-    pub(super) fn holds_any(&self, group: GroupId) -> bool {
-        self.blocks.read().unwrap_or_else(PoisonError::into_inner).range(all(group)).next().is_some()
+    pub(super) fn has_blocks(&self, group: GroupId) -> bool {
+        self.blocks.read().unwrap_or_else(PoisonError::into_inner).range(group_range(group)).next().is_some()
     }
 
-    fn forget(&self, group: GroupId, gone: impl Fn(&KeyBlock) -> bool) {
+    fn remove_if(&self, group: GroupId, gone: impl Fn(&KeyBlock) -> bool) {
         let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
-        let own = blocks.range(all(group));
+        let own = blocks.range(group_range(group));
         let ids: Vec<BlockId> = own.filter(|(_, block)| gone(block)).map(|((_, id), _)| *id).collect();
         for id in &ids {
             blocks.remove(&(group, *id));
         }
         drop(blocks);
-        ids.into_iter().for_each(|id| self.store.forget(group, id));
+        ids.into_iter().for_each(|id| self.store.remove_block(group, id));
     }
 
     /// What lies at these places. Those of a block that has left the window are passed over: nobody needs them.
-    fn find(&self, group: GroupId, places: &[KeyPlace], storage: &StorageHandle) -> Result<KeysFound, StorageError> {
-        let (mut found, mut again) = (KeysFound::new(), BTreeMap::<BlockId, SortedKeys>::new());
+    fn find(
+        &self,
+        group: GroupId,
+        places: &[KeyLocation],
+        storage: &StorageHandle,
+    ) -> Result<KeyIndexResults, StorageError> {
+        let (mut found, mut rebuilt) = (KeyIndexResults::new(), BTreeMap::<BlockId, SortedKeys>::new());
         for place in places {
             let Some(block) = self.block(group, place.block) else { continue };
-            let known = again.get(&place.block).map(|keys| keys.get(place.at));
+            let known = rebuilt.get(&place.block).map(|keys| keys.get(place.slot));
             let stored = known.unwrap_or_else(|| self.store.key(group, &block, *place));
             if let Some(key) = stored {
                 found.insert(*place, key);
@@ -112,9 +119,9 @@ impl Inner {
             }
             // Not there, the state machine that asked has gone on: a snapshot took its place, or the keys left its
             // window.
-            let Some(keys) = self.again(group, &block, storage)? else { continue };
-            found.extend(keys.get(place.at).map(|key| (*place, key)));
-            again.insert(place.block, keys);
+            let Some(keys) = self.rebuild(group, &block, storage)? else { continue };
+            found.extend(keys.get(place.slot).map(|key| (*place, key)));
+            rebuilt.insert(place.block, keys);
         }
         metrics::counter!("quorate_keys_looked_up_total").increment(found.len() as u64);
         Ok(found)
@@ -123,7 +130,7 @@ impl Inner {
     /// All keys of a block that the store does not give, each at the place that its state machine knows. `None`: its
     /// key runs are not
     /// here any more.
-    fn again(
+    fn rebuild(
         &self,
         group: GroupId,
         block: &KeyBlock,
@@ -136,7 +143,7 @@ impl Inner {
             Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => return Ok(None),
             runs => runs?,
         };
-        let Some((same, keys)) = KeyBlock::again(name, runs, block.seed()) else { return Ok(None) };
+        let Some((same, keys)) = KeyBlock::rebuild(name, runs, block.seed()) else { return Ok(None) };
         self.store.put(group, &same, &keys);
         Ok(Some(keys))
     }
@@ -148,12 +155,12 @@ impl Inner {
     /// From here on the places of the block's keys are these. If it was there already they stay what they were: a state
     /// machine may
     /// go by them.
-    pub(super) fn keep(&self, group: GroupId, block: KeyBlock) -> Arc<KeyBlock> {
+    pub(super) fn register(&self, group: GroupId, block: KeyBlock) -> Arc<KeyBlock> {
         let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(blocks.entry((group, block.name().id)).or_insert_with(|| Arc::new(block)))
     }
 }
 
-fn all(group: GroupId) -> RangeInclusive<(GroupId, BlockId)> {
+fn group_range(group: GroupId) -> RangeInclusive<(GroupId, BlockId)> {
     (group, BlockId(0))..=(group, BlockId(u64::MAX))
 }
