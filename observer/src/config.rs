@@ -1,4 +1,4 @@
-//! Configuration of an observer. Defaults are stated here; `docs/` repeats them.
+//! The configuration of an observer: its keys, defaults and validation.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::ObserverError;
 
-/// An observer writes little: its log is at most 64 MB in files of 16 MB, a snapshot of the directory a few MB.
+/// Low thresholds suffice: an observer's log is at most 64 MB in files of 16 MB, and a snapshot takes a few MB.
 const DEFAULT_SPACE_THRESHOLDS: DiskThresholds = DiskThresholds {
     soft_bytes: 512 << 20,
     hard_bytes: 256 << 20,
@@ -26,61 +26,61 @@ const DEFAULT_SPACE_THRESHOLDS: DiskThresholds = DiskThresholds {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Member {
-    /// Its number, from 1, unique among observers.
+    /// The observer's ID. It is at least 1 and unique among the observers.
     pub id: u64,
-    /// Its name, for people.
+    /// The observer's display name.
     pub name: String,
-    /// host:port for clients and data nodes.
+    /// The `host:port` that clients and data nodes connect to.
     pub address: String,
-    /// host:port for the other observers.
+    /// The `host:port` that the other observers connect to.
     pub peer_address: String,
 }
 
-/// An observer's configuration. Unknown keys are errors. Times are in the units that the names say.
+/// An observer's configuration. Unknown keys are errors. The suffix of a key gives its unit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ObserverConfig {
-    /// Identity of the cluster, 32 hexadecimal digits.
+    /// The cluster's ID: 32 hexadecimal digits.
     pub cluster_id: String,
-    /// This observer's number, from 1, unique among observers.
+    /// This observer's ID. It must be one of the IDs in `observers`.
     pub node_id: u64,
-    /// Its name, for people.
+    /// This observer's display name.
     pub name: String,
-    /// Where the directory's log, snapshots, view and the identity live.
+    /// The directory for the observer's identity, write-ahead log, snapshots and sled view.
     pub data_dir: PathBuf,
-    /// Listener for clients, data nodes and supervisors.
+    /// The listen address for clients, data nodes and supervisors.
     pub listen: SocketAddr,
-    /// Listener for the other observers.
+    /// The listen address for the other observers.
     pub peer_listen: SocketAddr,
-    /// Listener for Prometheus; none = no metrics.
+    /// The listen address for Prometheus. If unset, no metrics are served.
     pub metrics_listen: Option<SocketAddr>,
-    /// All observers, this one included. Three or five.
+    /// All observers, including this one. The number must be odd: usually three or five.
     pub observers: Vec<Member>,
-    /// Listeners outside loopback carry plain text: they must be asked for by name.
+    /// Allows listen addresses outside loopback, although their traffic is not encrypted.
     pub allow_plaintext: bool,
-    /// Log file; none = standard error.
+    /// The log file. If unset, logs go to standard error.
     pub log_file: Option<PathBuf>,
-    /// Filter for logs, as in `RUST_LOG`.
+    /// The log filter, in the syntax of `RUST_LOG`.
     pub log_filter: String,
-    /// A snapshot of the directory is written after this many changes.
+    /// The number of applied log entries between two snapshots of the directory.
     pub snapshot_entries: u64,
-    /// With fewer free bytes on a disk the observer passes its leadership on and adds no topics (B5).
+    /// Below this many free bytes, the observer transfers its leadership and refuses new topics (protocol B5).
     pub disk_soft_bytes: u64,
-    /// With fewer it says that its disk is full; what the protocol logs goes on.
+    /// Below this many free bytes, the observer reports its disk as full. Permits and leases are still logged.
     pub disk_hard_bytes: u64,
-    /// As `disk_soft_bytes`, for inodes. 0 = no such mark.
+    /// Like `disk_soft_bytes`, for inodes. 0 disables the threshold.
     pub disk_soft_inodes: u64,
-    /// As `disk_hard_bytes`, for inodes. 0 = no such mark.
+    /// Like `disk_hard_bytes`, for inodes. 0 disables the threshold.
     pub disk_hard_inodes: u64,
-    /// Size of the file that is removed when a disk is full, so that what must go on can. 0 = none.
+    /// The size of the ballast file, which is deleted to free space when the disk is full. 0 disables it.
     pub disk_ballast_bytes: u64,
-    /// Watchers of routes; more are refused `BUSY`.
+    /// The maximum number of clients that watch routes. Further ones are refused with `BUSY`.
     pub max_route_watchers: usize,
-    /// Closing takes at most this long.
+    /// The maximum duration of a shutdown.
     pub shutdown_timeout_ms: u64,
-    /// For so long the data of a deleted topic stay, and it can be restored.
+    /// The grace period during which a deleted topic keeps its data and can be restored.
     pub deleted_topic_retention_s: u64,
-    /// For drills only: a file with the seconds by which this observer's wall clock is wrong.
+    /// For drills only: a file that holds the offset of this observer's wall clock, in seconds.
     pub drill_wall_clock_file: Option<PathBuf>,
 }
 
@@ -114,17 +114,17 @@ impl Default for ObserverConfig {
 }
 
 impl ObserverConfig {
-    /// Checks every value and the rules between them.
+    /// Checks every value and the constraints between them.
     ///
     /// # Errors
-    /// One text that names every value at fault.
+    /// [`ObserverError::Config`], with a message that lists every invalid value.
     pub fn validate(&self) -> Result<(), ObserverError> {
         let mut errors = Vec::new();
         if ClusterId::from_hex(&self.cluster_id).is_none_or(|id| id == ClusterId::NONE) {
             errors.push(format!("cluster_id '{}' must be 32 hexadecimal digits, not all zero", self.cluster_id));
         }
         if self.node_id == 0 || !self.observers.iter().any(|o| o.id == self.node_id) {
-            errors.push(format!("node_id {} must be one of the ids in observers", self.node_id));
+            errors.push(format!("node_id {} must be one of the IDs in observers", self.node_id));
         }
         if self.name.is_empty() {
             errors.push("name must not be empty".to_owned());
@@ -133,11 +133,12 @@ impl ObserverConfig {
         ids.sort_unstable();
         ids.dedup();
         if ids.len() != self.observers.len() || ids.first() == Some(&0) {
-            errors.push("observers need distinct ids of at least 1".to_owned());
+            errors.push("observers must have distinct IDs of at least 1".to_owned());
         }
         if self.observers.len().is_multiple_of(2) {
             let count = self.observers.len();
-            errors.push(format!("{count} observers: an odd number (three or five) survives as many losses with less"));
+            errors
+                .push(format!("{count} observers are configured, but the number must be odd (usually three or five)"));
         }
         for member in &self.observers {
             for (name, address) in [("address", &member.address), ("peer_address", &member.peer_address)] {
@@ -157,7 +158,7 @@ impl ObserverConfig {
             errors.push("snapshot_entries must be at least 1".to_owned());
         }
         if self.deleted_topic_retention_s == 0 {
-            errors.push("deleted_topic_retention_s must be at least 1: a deletion could not be taken back".to_owned());
+            errors.push("deleted_topic_retention_s must be at least 1, so that a deletion can be undone".to_owned());
         }
         if let Err(conflicts) = self.space_thresholds().validate() {
             errors.extend(conflicts);
@@ -172,13 +173,13 @@ impl ObserverConfig {
         }
     }
 
-    /// The cluster; `NONE` if the text is none (refused by [`Self::validate`]).
+    /// The cluster's ID, or `NONE` if `cluster_id` is invalid. [`Self::validate`] rejects that case.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         ClusterId::from_hex(&self.cluster_id).unwrap_or(ClusterId::NONE)
     }
 
-    /// Free space at which the observer changes what it does (B5).
+    /// The thresholds of free disk space (protocol B5).
     #[must_use]
     pub fn space_thresholds(&self) -> DiskThresholds {
         DiskThresholds {
@@ -190,16 +191,16 @@ impl ObserverConfig {
         }
     }
 
-    /// The disk that must have room, if it is there yet.
+    /// The disk whose free space is monitored, if it exists yet.
     ///
     /// # Errors
-    /// The directory cannot be examined.
+    /// If the data directory cannot be inspected.
     pub fn disks(&self) -> Result<Disks, ObserverError> {
         let disks = Disks::new([self.data_dir.clone()], self.space_thresholds());
         disks.map_err(|e| ObserverError::io("cannot examine the disk", e))
     }
 
-    /// This observer.
+    /// This observer's node ID.
     #[must_use]
     pub fn node(&self) -> NodeId {
         NodeId(self.node_id)
@@ -211,13 +212,13 @@ impl ObserverConfig {
         Timing { deleted_topic_retention: Duration::from_secs(self.deleted_topic_retention_s), ..Timing::default() }
     }
 
-    /// host:port of an observer for clients.
+    /// The `host:port` at which clients reach an observer.
     #[must_use]
     pub fn address_of(&self, observer: NodeId) -> Option<&str> {
         self.observers.iter().find(|o| o.id == observer.get()).map(|o| o.address.as_str())
     }
 
-    /// Closing takes at most this long.
+    /// The maximum duration of a shutdown.
     #[must_use]
     pub fn shutdown_timeout(&self) -> Duration {
         Duration::from_millis(self.shutdown_timeout_ms)
@@ -245,13 +246,13 @@ mod tests {
     }
 
     #[test]
-    fn a_valid_configuration_passes_and_each_fault_is_named() {
+    fn validation_accepts_a_valid_configuration_and_names_every_error() {
         valid().validate().expect("valid");
         let mut wrong = valid();
         wrong.node_id = 9;
         wrong.listen = SocketAddr::from(([0, 0, 0, 0], 7_101));
         wrong.observers.pop();
-        let text = wrong.validate().expect_err("three faults").to_string();
+        let text = wrong.validate().expect_err("three errors").to_string();
         for part in ["node_id 9", "allow_plaintext", "2 observers"] {
             assert!(text.contains(part), "{text}");
         }

@@ -5,42 +5,45 @@ use quorate_host::listen::ListenError;
 use quorate_host::telemetry::TelemetryError;
 use quorate_host::wal::WalError;
 
-/// Exit status for a mistake in the configuration, a port in use, or a data directory that is not this observer's.
+/// Exit status for an invalid configuration, a port in use, or a data directory that this observer cannot use.
 pub const EXIT_CONFIG: i32 = 78;
 
-/// One line for the operator each.
+/// A fatal error of an observer. Each is displayed as one line for the operator.
 #[derive(Debug, thiserror::Error)]
 pub enum ObserverError {
-    /// The configuration contradicts itself or misses something.
+    /// The configuration is incomplete or inconsistent.
     #[error("configuration: {0}")]
     Config(String),
-    /// The data directory is in use, foreign, or of a newer format.
+    /// The data directory is in use, belongs to another node or cluster, or has a newer format.
     #[error("{0}")]
     DataDir(String),
-    /// The data directory or the log can't be opened now, for a reason that may be gone at the next start.
+    /// The data directory or the log cannot be opened now, but the next start may succeed.
     #[error("{0}")]
     Transient(String),
     /// A listener could not be opened.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// The metrics' listener could not be opened.
+    /// The metrics listener could not be opened.
     #[error(transparent)]
     Metrics(#[from] TelemetryError),
     /// The write-ahead log could not be opened.
     #[error("{0}")]
     Wal(String),
-    /// Log and snapshot do not fit, or hold what this software does not know.
-    #[error("{0}; keep the directory for analysis, empty a copy of it and start again: the other observers fill it")]
+    /// The log and the snapshot do not match, or contain something that this version cannot apply.
+    #[error(
+        "{0}; keep a copy of the data directory for analysis, then empty it and \
+         restart: the other observers restore the state"
+    )]
     Directory(String),
-    /// A snapshot or view file can't be read or written.
+    /// A snapshot, the view or the log cannot be read, written or closed.
     #[error("{0}")]
     Files(String),
-    /// Anything else of the operating system.
+    /// Any other error of the operating system.
     #[error("{context}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         context: String,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
 }

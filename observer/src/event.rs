@@ -15,56 +15,57 @@ use crate::config::ObserverConfig;
 use crate::files::SnapshotFile;
 use crate::routes::ClientInfo;
 
-/// One thing that happened.
+/// An event for the observer's event loop.
 pub(crate) enum ShellEvent {
-    /// As the core takes it.
+    /// An event that is passed to the core unchanged.
     Core(ObserverEvent),
-    /// From a service.
+    /// A request from a gRPC service.
     Request(Request),
-    /// From the write-ahead log.
+    /// A notification from the write-ahead log.
     Wal(WalNotice),
     /// A snapshot file is durable.
     SnapshotSaved(SnapshotFile),
-    /// A snapshot file could not be written. Without it this observer takes no part (if it came from the leader), or its log grows.
+    /// A snapshot file could not be written. Until a retry succeeds, the log is not compacted. If the snapshot came
+    /// from the leader, this observer also cannot catch up.
     SnapshotFailed(SnapshotFile, String),
-    /// The write-ahead log failed (B3). The process ends within 200 ms.
+    /// The write-ahead log failed (protocol B3). The process exits within 200 ms.
     WalFailed(String),
-    /// A write found no room; it is tried again (B5).
+    /// A write failed because the disk is full, and is being retried (protocol B5).
     DiskFull,
-    /// Stop in order.
+    /// Shut down gracefully.
     Terminate,
 }
 
-/// A session that the loop opened.
+/// A session that the event loop has opened.
 #[derive(Debug)]
 pub struct OpenedSession {
-    /// Its name within this process.
+    /// The session's ID within this process.
     pub session: Ticket,
-    /// What goes to the node.
+    /// The messages to send to the data node.
     pub outbound: mpsc::Receiver<internal::SessionDown>,
-    /// Fires when the loop closes the session.
+    /// Completes when the event loop closes the session.
     pub closed: oneshot::Receiver<()>,
 }
 
-/// Looks at the core from within the loop.
+/// A read-only query that runs inside the event loop.
 pub type CoreQuery = Box<dyn FnOnce(&ObserverCore, &ObserverConfig, BootTime) + Send>;
 
-/// What the services ask of the loop.
+/// A request from a gRPC service to the event loop.
 pub enum Request {
-    /// A node opened a stream.
+    /// A data node opened a session stream.
     OpenSession(oneshot::Sender<OpenedSession>),
-    /// Something happened on it.
+    /// A session received a message or was closed.
     Session(ObserverEvent),
-    /// It sent what means nothing.
+    /// A session received a message that cannot be decoded.
     MalformedMessage(Ticket, String),
-    /// A supervisor's word.
+    /// A supervisor reports the exit of its node's process.
     ExitNotice(ExitNotice, oneshot::Sender<Result<(), Refusal>>),
-    /// An administrator's change; answered once its outcome is known.
+    /// An administrative request. It is answered when its outcome is known.
     Admin(AdminRequest, oneshot::Sender<Result<(), Refusal>>),
-    /// A client wants routes of these topics (none = all).
+    /// A client subscribes to the routes of these topics, or of all topics if the list is empty.
     Watch(ClientInfo, Vec<String>, oneshot::Sender<Result<mpsc::Receiver<v1::Routes>, Refusal>>),
-    /// Who watches.
+    /// Lists the clients that watch routes.
     ListClients(oneshot::Sender<Vec<v1::ClientsOfVersion>>),
-    /// Reads.
+    /// Runs a read-only query.
     Query(CoreQuery),
 }

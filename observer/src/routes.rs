@@ -12,16 +12,16 @@ use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 use tokio::sync::mpsc;
 
-/// Version of the routes' protocol.
+/// The version of the routing protocol.
 pub const PROTOCOL_VERSION: u32 = 1;
-/// Messages that wait for one watcher. One that reads slower is cut off and starts over with a full picture.
+/// The maximum number of queued messages per watcher. A slower watcher is disconnected and must subscribe again.
 pub const WATCHER_QUEUE_CAPACITY: usize = 64;
-/// Characters kept of a client's version and id.
+/// A client's version and ID are truncated to this many characters.
 const MAX_NAME_CHARS: usize = 64;
-/// Ids told of the clients of one version.
+/// The maximum number of client IDs listed per client version.
 const MAX_IDS_PER_VERSION: usize = 8;
 
-/// The routes of one moment.
+/// The routing table at one instant.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RouteTable {
     version: u64,
@@ -32,7 +32,7 @@ pub struct RouteTable {
 }
 
 impl RouteTable {
-    /// As `core` sees it now. `leader_address`: of the observer that leads.
+    /// Builds the table from the current state of `core`. `leader_address` is the observer leader's address.
     #[must_use]
     pub fn capture(core: &ObserverCore, leader_address: Option<&str>, now: BootTime) -> Self {
         let directory = core.directory();
@@ -63,18 +63,18 @@ impl RouteTable {
         }
     }
 
-    /// Version of the directory.
+    /// The directory version that the table reflects.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Leader of each partition, by topic and number.
+    /// The route of each partition, with its topic's name.
     pub fn leaders(&self) -> impl Iterator<Item = (&str, &v1::PartitionRoute)> {
         self.topics.values().flat_map(|t| t.partitions.iter().map(|p| (t.name.as_str(), p)))
     }
 
-    /// Everything.
+    /// A message with the whole table.
     #[must_use]
     pub fn full(&self) -> v1::Routes {
         v1::Routes {
@@ -85,7 +85,7 @@ impl RouteTable {
         }
     }
 
-    /// What is different from `older`; `None` if nothing.
+    /// A message with the changes since `older`, or `None` if nothing changed.
     #[must_use]
     pub fn delta_since(&self, older: &Self) -> Option<v1::Routes> {
         let nodes: Vec<_> =
@@ -134,7 +134,7 @@ fn topic_route(directory: &Directory, topic: &Topic) -> v1::TopicRoute {
     }
 }
 
-/// Slots in equal runs, the first ones longer by one where they do not divide.
+/// Divides the slots into one contiguous range per partition. The lengths differ by at most one.
 fn slot_runs(partitions: usize) -> Vec<v1::SlotRange> {
     let partitions = u32::try_from(partitions).unwrap_or(u32::MAX);
     let bound = |partition| quorate_proto::slot::first_slot(partition, partitions);
@@ -146,25 +146,25 @@ fn slot_runs(partitions: usize) -> Vec<v1::SlotRange> {
         .collect()
 }
 
-/// Who gets what changes.
+/// The clients that are subscribed to route changes.
 #[derive(Debug, Default)]
 pub struct Watchers {
     all: Vec<Watcher>,
 }
 
-/// A client as it names itself.
+/// A client's own description of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientInfo {
-    /// Version of its software.
+    /// The client's software version.
     pub version: String,
-    /// Highest protocol version that it speaks.
+    /// The highest protocol version that the client supports.
     pub protocol: u32,
-    /// Its id.
+    /// The client's ID.
     pub id: String,
 }
 
 impl ClientInfo {
-    /// From what it asked for. Names are bounded: whoever watches keeps them here.
+    /// Extracts the description from a request. Strings are truncated, because they are stored for every watcher.
     #[must_use]
     pub fn from_request(request: &v1::WatchRoutesRequest) -> Self {
         let sanitize = |name: &str| name.chars().filter(|c| !c.is_control()).take(MAX_NAME_CHARS).collect();
@@ -190,29 +190,29 @@ impl Watcher {
 }
 
 impl Watchers {
-    /// How many there are.
+    /// The number of watchers.
     #[must_use]
     pub fn len(&self) -> usize {
         self.all.len()
     }
 
-    /// Nobody watches.
+    /// Whether there are no watchers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
-    /// A new one: it gets the full picture at once. Topics by full name; none = all.
+    /// Adds a watcher and queues the whole table for it. `topics` holds full names; an empty list means all topics.
     pub fn add(&mut self, client: ClientInfo, topics: Vec<String>, table: &RouteTable) -> mpsc::Receiver<v1::Routes> {
         let (queue, routes) = mpsc::channel(WATCHER_QUEUE_CAPACITY);
         let watcher = Watcher { client, topics, queue };
-        // An empty queue takes the first message.
+        // This cannot fail, because the queue is empty.
         let _ = watcher.queue.try_send(watcher.filter_topics(table.full()));
         self.all.push(watcher);
         routes
     }
 
-    /// Who watches, by version.
+    /// The connected watchers, grouped by client version.
     #[must_use]
     pub fn clients(&self) -> Vec<v1::ClientsOfVersion> {
         let mut versions = BTreeMap::<(&str, u32), (u32, BTreeSet<&str>)>::new();
@@ -233,12 +233,12 @@ impl Watchers {
         versions.into_iter().map(summarize).collect()
     }
 
-    /// Sends a change to everybody. Who does not keep up is cut off.
+    /// Sends a change to all watchers, and disconnects those whose queue is full.
     pub fn broadcast(&mut self, routes: &v1::Routes) {
         self.all.retain(|watcher| watcher.queue.try_send(watcher.filter_topics(routes.clone())).is_ok());
     }
 
-    /// Forgets those that left.
+    /// Removes the watchers that have disconnected.
     pub fn remove_closed(&mut self) {
         self.all.retain(|watcher| !watcher.queue.is_closed());
     }
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_all_given_to_exactly_one_partition() {
+    fn every_slot_belongs_to_exactly_one_partition() {
         for partitions in [1, 3, 7, 1_024] {
             let runs = slot_runs(partitions);
             let mut next = 0;
@@ -292,12 +292,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_watcher_gets_the_full_picture_first_and_is_cut_off_when_it_does_not_read() {
+    async fn a_watcher_gets_the_whole_table_first_and_is_dropped_if_slow() {
         let mut watchers = Watchers::default();
         let first = route_table(1, 1);
         let mut reader = watchers.add(ClientInfo::default(), vec!["default/a".to_owned()], &first);
         let _idle = watchers.add(ClientInfo::default(), Vec::new(), &first);
-        let got = reader.recv().await.expect("the first picture");
+        let got = reader.recv().await.expect("the whole table");
         assert!(got.full && got.topics.len() == 1, "only the topics of interest");
         for version in 2..(WATCHER_QUEUE_CAPACITY as u64 + 2) {
             let delta =
@@ -305,11 +305,11 @@ mod tests {
             watchers.broadcast(&delta);
             assert_eq!(reader.recv().await.expect("delta").directory_version, version);
         }
-        assert_eq!(watchers.len(), 1, "the one that reads stays");
+        assert_eq!(watchers.len(), 1, "the watcher that reads stays connected");
     }
 
     #[test]
-    fn clients_are_counted_by_version_with_some_of_their_names() {
+    fn clients_are_counted_by_version_with_a_sample_of_their_ids() {
         let mut watchers = Watchers::default();
         let client = |version: &str, id: &str| {
             let request = v1::WatchRoutesRequest {

@@ -1,4 +1,4 @@
-//! Three observers in one process, on loopback, with real logs, spoken to over gRPC: sessions, routes, administration.
+//! Runs three observers in one process, with real logs, and tests sessions, routes and administration over gRPC.
 
 use std::future::Future;
 use std::net::{SocketAddr, TcpListener};
@@ -58,7 +58,7 @@ fn channel(address: SocketAddr) -> Channel {
     Channel::from_shared(format!("http://{address}")).expect("an address").connect_lazy()
 }
 
-/// Repeats `ask` until it gives something.
+/// Repeats `ask` until it returns a value, for about 30 s at most.
 async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
     for _ in 0..1_500 {
         if let Some(found) = ask().await {
@@ -98,14 +98,14 @@ struct Session {
 impl Session {
     async fn open(address: SocketAddr, hello: Hello) -> Self {
         let (up, out) = mpsc::channel(16);
-        up.send(SessionUp::Hello(hello).into()).await.expect("room");
+        up.send(SessionUp::Hello(hello).into()).await.expect("the queue has capacity");
         let down = SessionClient::new(channel(address)).open(ReceiverStream::new(out)).await.expect("opens");
         Self { up, down: down.into_inner() }
     }
 
     async fn next(&mut self) -> Option<SessionDown> {
         let message = self.down.message().await.ok()??;
-        Some(SessionDown::try_from(message).expect("means something"))
+        Some(SessionDown::try_from(message).expect("a valid message"))
     }
 }
 
@@ -130,15 +130,15 @@ async fn create(address: SocketAddr, partitions: u32) -> Result<v1::TopicDescrip
         ..Default::default()
     };
     let answer = AdminClient::new(channel(address)).create_topic(request).await;
-    answer.map(tonic::Response::into_inner).map_err(|status| refusal(&status).expect("four parts"))
+    answer.map(tonic::Response::into_inner).map_err(|status| refusal(&status).expect("a structured refusal"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn observers_register_nodes_make_topics_push_routes_and_take_exit_notices() {
+async fn observers_register_nodes_create_topics_push_routes_and_accept_exit_notices() {
     let dir = tempfile::tempdir().expect("a directory");
     let configs = configs(dir.path());
     for config in configs.clone() {
-        // They run to the end of the process.
+        // The observers run until the test process exits.
         std::thread::spawn(move || run_observer(config));
     }
     let leader = leader(&configs).await;
@@ -172,15 +172,15 @@ async fn watches(address: SocketAddr) {
     };
     let mut client = DirectoryClient::new(channel(address));
     let refused = client.watch_routes(request(ClusterId(9))).await.expect_err("another cluster");
-    assert_eq!(refusal(&refused).expect("four parts").reason, Reason::ClusterMismatch);
+    assert_eq!(refusal(&refused).expect("a structured refusal").reason, Reason::ClusterMismatch);
     let mut routes = client.watch_routes(request(CLUSTER)).await.expect("watches").into_inner();
-    let first = routes.message().await.expect("open").expect("the full picture");
+    let first = routes.message().await.expect("open").expect("the whole table");
     assert!(first.full && !first.observer_leader_address.is_empty());
     let slots: u32 = first.topics[0].slots.iter().map(|run| run.count).sum();
     assert_eq!((first.nodes.len(), first.topics.len(), slots), (3, 1, 4_096));
 }
 
-/// Nodes are told what to host; once a majority reports, the preferred leader is permitted, by the leader alone.
+/// Nodes get their assignments. Once a majority reports, the observer leader permits the preferred leader.
 async fn assigned_and_permitted(sessions: &mut [(u64, SocketAddr, Session)], leader: SocketAddr) {
     for (_, address, session) in sessions.iter_mut() {
         let replicas = loop {
@@ -205,7 +205,7 @@ async fn assigned_and_permitted(sessions: &mut [(u64, SocketAddr, Session)], lea
             reports: replicas.iter().map(report).collect(),
             ..Heartbeat::default()
         };
-        session.up.send(SessionUp::Heartbeat(beat).into()).await.expect("room");
+        session.up.send(SessionUp::Heartbeat(beat).into()).await.expect("the queue has capacity");
         let _ = address;
     }
     let (_, _, session) = sessions.iter_mut().find(|(_, address, _)| *address == leader).expect("a session");
@@ -232,7 +232,7 @@ async fn exits(leader: SocketAddr, follower: SocketAddr) {
     assert!(!forged.logged && forged.error.starts_with("FORBIDDEN"), "{forged:?}");
     let logged = client.exit_notice(notice(SECRET)).await.expect("answers").into_inner();
     assert!(logged.logged && logged.incarnation == 1, "{logged:?}");
-    // Every observer knows it soon, and any of them acknowledges a repetition.
+    // The follower soon applies the death, and then acknowledges a repeated notice.
     until("the death everywhere", || async {
         let mut client = SessionClient::new(channel(follower));
         client.exit_notice(notice(SECRET)).await.ok().filter(|answer| answer.get_ref().logged)
@@ -245,7 +245,7 @@ async fn exits(leader: SocketAddr, follower: SocketAddr) {
 }
 
 #[test]
-fn a_start_that_fails_says_why_in_one_line() {
+fn a_failed_start_reports_its_reason_in_one_line() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = configs(dir.path()).remove(0);
     let held = TcpListener::bind(config.listen).expect("a port");

@@ -117,7 +117,7 @@ fn damaged(damage: Damage, words: &str) {
     damage(&cluster, victim, before);
     let lines = dev_output(&cluster, victim).lines().count();
     cluster.start_process("observer", victim).unwrap_or_else(|e| panic!("{e}"));
-    for what in [words, "is sound again: it votes"] {
+    for what in [words, "is trusted again"] {
         until(what, || dev_output(&cluster, victim).lines().skip(lines).any(|line| line.contains(what)).then_some(()));
     }
     wait_for_three_voters(&cluster);
@@ -167,7 +167,7 @@ fn damaged(damage: Damage, words: &str) {
 fn an_empty_disk() {
     damaged(
         |cluster, id, _| std::fs::remove_dir_all(data_dir(cluster, id)).expect("removable"),
-        "this observer remembers nothing",
+        "this observer has no log",
     );
 }
 
@@ -176,7 +176,7 @@ fn an_empty_disk() {
 fn a_deleted_log() {
     damaged(
         |cluster, id, _| std::fs::remove_dir_all(data_dir(cluster, id).join("wal")).expect("removable"),
-        "its log is gone",
+        "the log is missing",
     );
 }
 

@@ -192,7 +192,7 @@ fn an_operator_breaks_the_glass_by_a_plan_and_leaves_a_record() {
     };
     assert_eq!(plan["done"], false);
     let effect = plan["effect"].to_string();
-    assert!(effect.contains("node-2: log up to") && effect.contains("node-3: its log is not known"), "{effect}");
+    assert!(effect.contains("node-2: log up to") && effect.contains("node-3: log unknown"), "{effect}");
     assert!(describe(&cluster)["leader"].is_null(), "showing a plan does nothing");
     let stale = break_glass(&cluster, &["--plan", "0000-00"]);
     assert_eq!(stale.json()["error"]["reason"], "PLAN_STALE");

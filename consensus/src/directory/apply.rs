@@ -14,75 +14,75 @@ use super::command::{CommandKind, DirectoryCommand, Lease, Placement};
 use super::{Directory, Node, Partition, Topic, MAX_AUDIT_RECORDS, MAX_FAILOVER_RECORDS, MAX_PARTITIONS};
 use crate::policy::{Policy, Production, Rule};
 
-/// What a command did.
+/// The effect of an applied command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Applied {
-    /// The cluster has its identity.
+    /// The cluster ID is set.
     Bootstrapped,
     /// A node is registered.
     Registered {
-        /// Which.
+        /// The node's ID.
         node: NodeId,
-        /// Its older incarnation that is dead by this (S2).
+        /// The older incarnation that this registration proves dead, if any (protocol S2).
         died: Option<Incarnation>,
     },
-    /// The topic is there, from this call or from an earlier copy of it.
+    /// The topic was created, by this call or by an earlier attempt with the same operation ID.
     TopicCreated(TopicId),
-    /// Permits issued; those of the command that came too late are missing.
+    /// Permits were issued.
     Permits {
-        /// The death recorded with them, if it was news.
+        /// The death that the same command recorded, unless it was already known.
         died: Option<(NodeId, Incarnation)>,
-        /// With basis and `clear` as the log has them.
+        /// The permits, with their basis computed from the directory. Stale permits of the command are omitted.
         issued: Vec<Permit>,
     },
-    /// The lease is granted (also: was granted before).
+    /// The lease is granted, or was already granted.
     LeaseGranted(Lease),
-    /// The lease is not granted: the term is not newer, was released, or its process is dead. Final.
+    /// The lease is refused for good: its term is not newer, or was released, or its process is dead.
     LeaseRefused,
-    /// A term is over.
+    /// The release of a term is recorded.
     Released,
-    /// A process is dead.
+    /// The death of a process is recorded.
     DeathRecorded,
-    /// A failover is recorded under this number.
+    /// A failover is recorded under this ID.
     FailoverRecorded(u64),
-    /// A change of members began.
+    /// A membership change began.
     ChangeBegun(TaskId),
-    /// It is in its next phase.
+    /// A membership change entered its next phase.
     ChangeAdvanced,
-    /// It is over.
+    /// A membership change ended.
     ChangeFinished(TaskId),
-    /// An operator's wish about the place of leaders is recorded.
+    /// A drain or a pin was set or removed.
     LeaderPlacementChanged,
-    /// A topic's settings are changed, or it is deleted, or restored.
+    /// A topic was altered, deleted or restored, or its grace period advanced.
     TopicChanged,
-    /// The cluster uses a higher feature level.
+    /// The feature level was raised.
     Finalized,
-    /// Cluster time is right: partitions whose ageing stopped go on.
+    /// A clock jump was accepted, so expiry resumes.
     TimeAccepted,
-    /// The directory is that of the data nodes.
+    /// The directory was rebuilt from a data node's copy.
     Rebuilt,
-    /// Known before; nothing changed.
+    /// The command changed nothing.
     Unchanged,
 }
 
-/// Result of one command.
+/// The result of applying one command.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ApplyOutcome {
-    /// What it did, or why not.
+    /// The command's effect, or the reason why it was refused.
     pub result: Result<Applied, Refusal>,
-    /// The directory has a new version.
+    /// Whether the directory version increased.
     pub changed: bool,
 }
 
 pub(super) type ApplyResult = Result<Applied, Refusal>;
 
 impl Directory {
-    /// Applies the command at `index`. Indices only grow.
+    /// Applies the command at `index`, which must be greater than the last applied index.
     pub fn apply(&mut self, index: LogIndex, term: Term, command: DirectoryCommand) -> ApplyOutcome {
         self.apply_as::<Production>(index, term, command)
     }
 
-    /// The same under a policy.
+    /// Like [`Self::apply`], under the policy `P`.
     pub fn apply_as<P: Policy>(&mut self, index: LogIndex, term: Term, command: DirectoryCommand) -> ApplyOutcome {
         self.skip_to(index, term);
         let version = self.version;
@@ -125,20 +125,20 @@ impl Directory {
         ApplyOutcome { result, changed: self.version != version }
     }
 
-    /// An entry without a command (a leader's no-op, a membership change) was applied.
+    /// Marks an entry without a command, such as a leader's no-op, as applied.
     ///
     /// # Panics
-    /// If an entry is applied twice: the machine would differ between observers.
+    /// If an entry is applied twice, because the observers' state machines would diverge.
     pub fn skip_to(&mut self, index: LogIndex, term: Term) {
         assert!(index > self.applied.0, "directory entry {index} applied after {}", self.applied.0);
         self.applied = (index, term);
     }
 
-    /// Whether `hello` may register, by what is known here. Facts only accumulate, so a refusal is final even on an
+    /// Checks whether the directory allows `hello` to register. Facts only accumulate, so a refusal is final even on an
     /// observer that lags.
     ///
     /// # Errors
-    /// Why not.
+    /// `UNSUPPORTED_VERSION`, `REFUSED_UNSAFE` for a wrong data directory, or `STALE_INCARNATION`.
     pub fn check_registration(&self, hello: &Hello) -> Result<(), Refusal> {
         let refuse = |reason, what: String, action: &str| {
             let subject = format!("{} incarnation {}", hello.node, hello.incarnation.get());
@@ -146,7 +146,7 @@ impl Directory {
         };
         if hello.feature_level.max(FIRST_LEVEL) < self.feature_level {
             let what = format!(
-                "the cluster uses {}, this software knows {}",
+                "the cluster uses {}, but this version supports only {}",
                 self.feature_level,
                 hello.feature_level.max(FIRST_LEVEL)
             );
@@ -160,20 +160,22 @@ impl Directory {
         }
         let Some(node) = self.nodes.get(&hello.node) else { return Ok(()) };
         let known = &node.registration;
-        // M1: an empty disk may take the place of a lost one. That the old process is gone is for the observer leader
-        // to see before it proposes the registration.
+        // An empty disk may replace a lost one (protocol M1). The observer leader checks that the old process is gone
+        // before it proposes the registration.
         if known.disk != hello.disk && !hello.fresh {
-            let what = format!("{} is registered with disk {}, this one is {}", hello.node, known.disk, hello.disk);
+            let what =
+                format!("{} is registered with disk {}, but this disk is {}", hello.node, known.disk, hello.disk);
             return refuse(Reason::RefusedUnsafe, what, "start the node with its own data directory");
         }
         if hello.incarnation <= node.dead_incarnation {
             let what = format!("incarnations up to {} are dead", node.dead_incarnation.get());
-            return refuse(Reason::StaleIncarnation, what, "start the process again: it then has a new incarnation");
+            return refuse(Reason::StaleIncarnation, what, "restart the process to give it a new incarnation");
         }
         let cloned = hello.incarnation == known.incarnation && hello.lock != known.lock;
         if hello.incarnation < known.incarnation || cloned {
-            let what = format!("incarnation {} runs elsewhere: a copied data directory?", known.incarnation.get());
-            return refuse(Reason::StaleIncarnation, what, "keep one process per node, stop the other one");
+            let what =
+                format!("incarnation {} runs elsewhere; the data directory may be a copy", known.incarnation.get());
+            return refuse(Reason::StaleIncarnation, what, "run only one process per node; stop the other one");
         }
         Ok(())
     }
@@ -219,7 +221,7 @@ impl Directory {
         if node.registration == hello {
             return Ok(Applied::Unchanged);
         }
-        // S2: the kernel gave the newer incarnation the lock that the older one held, on the same boot.
+        // The older incarnation is dead if the newer one holds the same lock on the same boot (protocol S2).
         let older = node.registration.incarnation;
         let same_lock = holds_same_lock(&node.registration.lock, &hello.lock) || !P::enforces(Rule::DeathProof);
         let proven = older < hello.incarnation && same_lock && older > node.dead_incarnation && !older_still_leads;
@@ -249,14 +251,14 @@ impl Directory {
             }
             return Err(Refusal::new(
                 Reason::AlreadyExists,
-                "a topic of this name exists",
+                "a topic with this name already exists",
                 format!("topic {name}, {} partitions", known.groups.len()),
                 "use it, or choose another name",
             ));
         }
         if self.has_applied_operation(operation) {
-            let what = "this call was made before, and the topic that it made was deleted since";
-            let action = "repeat it with a new operation_id if the topic is to be made again";
+            let what = "this operation was already applied, and the topic that it created has since been deleted";
+            let action = "use a new operation_id to create the topic again";
             return Err(Refusal::new(Reason::InvalidArgument, what, format!("topic {name}"), action));
         }
         self.check_placements(&name, id, partitions)?;
@@ -284,11 +286,15 @@ impl Directory {
             |reason, what: String, action: &str| Err(Refusal::new(reason, what, format!("topic {name}"), action));
         let count = u32::try_from(partitions.len()).unwrap_or(u32::MAX);
         if count == 0 || count > MAX_PARTITIONS {
-            let what = format!("{count} partitions, allowed are 1 to {MAX_PARTITIONS}");
-            return refuse(Reason::InvalidArgument, what, "choose another number");
+            let what = format!("the partition count is {count}, but must be from 1 to {MAX_PARTITIONS}");
+            return refuse(Reason::InvalidArgument, what, "choose a count in that range");
         }
         if id == TopicId::NONE || self.topics.contains_key(&id) {
-            return refuse(Reason::InvalidArgument, "the topic id is not new".to_owned(), "repeat the call");
+            return refuse(
+                Reason::InvalidArgument,
+                "the topic ID is zero or already in use".to_owned(),
+                "repeat the call",
+            );
         }
         for nodes in partitions {
             let mut domains = Vec::new();
@@ -308,7 +314,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Numbers a record and keeps it.
+    /// Assigns the next ID to an audit record and stores it.
     pub(super) fn record_audit(&mut self, record: AuditRecord) {
         let id = self.audit.back().map_or(1, |last| last.id + 1);
         self.audit.push_back(AuditRecord { id, ..record });
@@ -338,7 +344,7 @@ impl Directory {
     fn set_pin(&mut self, group: GroupId, node: Option<NodeId>) -> ApplyResult {
         let Some(partition) = self.partitions.get_mut(&group) else { return Ok(Applied::Unchanged) };
         if let Some(node) = node.filter(|node| partition.replica_on(*node).is_none()) {
-            let (what, action) = (format!("{node} holds no replica"), "name a node that `partition describe` lists");
+            let (what, action) = (format!("{node} hosts no replica"), "name a node that `partition describe` lists");
             return Err(Refusal::new(Reason::InvalidArgument, what, group.to_string(), action));
         }
         if partition.pinned_node == node {
@@ -350,7 +356,7 @@ impl Directory {
     }
 
     fn record_failover(&mut self, mut failover: Failover) -> Applied {
-        // A leader is elected once; it may be suspected in vain more than once.
+        // A term has only one election, but its leader can be falsely suspected more than once.
         let key = |f: &Failover| (f.group_id, f.new_term, f.withdrawn, if f.withdrawn { f.at_us } else { 0 });
         let known = |f: &&Failover| key(f) == key(&failover);
         if self.failovers.iter().rev().any(|f| known(&f)) {
@@ -366,7 +372,7 @@ impl Directory {
     }
 }
 
-/// Two incarnations held the same lock on the same boot of the same host. An empty proof proves nothing.
+/// Whether two incarnations held the same lock on the same boot of the same host. An empty proof never matches.
 fn holds_same_lock(older: &LockProof, newer: &LockProof) -> bool {
     !older.boot_id.is_empty() && older == newer
 }

@@ -16,183 +16,182 @@ use super::schema::{required_field, CommandError, MAX_SUPPORTED_LEVEL, SCHEMA};
 use super::topic_command::TopicCommand;
 use super::Directory;
 
-/// Replicas of a partition.
+/// The number of replicas of a partition.
 pub const REPLICATION_FACTOR: usize = 3;
 
-/// Nodes of one partition's replicas; the first is the preferred first leader.
+/// The nodes of one partition's replicas. The first is the preferred initial leader.
 pub type Placement = [NodeId; REPLICATION_FACTOR];
 
-/// One change of the directory.
+/// One change to the directory.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DirectoryCommand {
-    /// Cluster time when proposed.
+    /// Cluster time of the proposal.
     pub at: LogTime,
-    /// Names the operator's call, so that a repeated one changes nothing; `NONE` for the observers' own commands.
+    /// Identifies an administrative call, so that retries are idempotent. `NONE` for the observers' own commands.
     pub operation: OperationId,
-    /// What changes.
+    /// The change.
     pub kind: CommandKind,
 }
 
-/// A node process that is gone (S2).
+/// The confirmed exit of a node's process (protocol S2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Death {
     /// The node.
     pub node: NodeId,
-    /// The incarnation that is dead; all older ones are too.
+    /// The dead incarnation. All older ones are dead too.
     pub incarnation: Incarnation,
-    /// How it is known, for people.
+    /// A human-readable description of the proof.
     pub cause: String,
 }
 
-/// The right to serve as granted to one leader (L1).
+/// A leader's right to serve (protocol L1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
     /// The leader.
     pub replica: ReplicaId,
-    /// Its term; the leader epoch of routes.
+    /// The leader's term. Routes call it the leader epoch.
     pub term: Term,
-    /// The permit epoch that it won with.
+    /// The epoch of the permit with which the leader was elected.
     pub epoch: PermitEpoch,
-    /// Incarnation of its node.
+    /// The incarnation of the leader's node.
     pub incarnation: Incarnation,
 }
 
-/// Kinds of commands.
+/// The kinds of directory commands.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CommandKind {
-    /// First command of a cluster.
+    /// Sets the cluster ID. It is the first command of a cluster.
     Bootstrap(ClusterId),
-    /// A node came up (S2: with proof, its older incarnation is dead).
+    /// Registers a node's process. This may prove its previous incarnation dead (protocol S2).
     Register(Box<Hello>),
-    /// Make a topic with one partition per placement.
+    /// Creates a topic with one partition per placement.
     CreateTopic {
         /// `namespace/name`.
         name: String,
-        /// Its identity.
+        /// The topic's ID.
         topic: TopicId,
-        /// Replicas of each partition, chosen by the proposer, checked at apply.
+        /// The nodes of each partition, chosen by the proposer and checked at apply.
         partitions: Vec<Placement>,
-        /// How long its records are kept.
+        /// The topic's retention.
         retention: Retention,
     },
-    /// A topic's settings, deletion and restoration.
+    /// Alters, deletes or restores a topic.
     Topic(TopicCommand),
-    /// Consent to elections (P1). The death of a node and the permits for all its partitions are one command.
-    /// `basis` and `clear` of the permits are set at apply, from the log alone; those whose epoch is not the next one
-    /// are left out.
+    /// Permits elections (protocol P1). The death of a node and the permits for all its partitions are one command. The
+    /// basis of each permit is computed at apply, from the directory alone. A permit without the next epoch is skipped.
     IssuePermits {
-        /// The death that they follow from, if any.
+        /// The death that caused the elections, if any.
         death: Option<Death>,
-        /// Group, epoch, candidate, its incarnation, configuration version, kind.
+        /// The proposed permits.
         permits: Vec<Permit>,
     },
-    /// The winner of an election may serve (L1).
+    /// Lets the winner of an election serve (protocol L1).
     GrantLease {
         /// The partition.
         group: GroupId,
-        /// To whom.
+        /// The lease and its holder.
         lease: Lease,
     },
-    /// A leader gave up its term and every older one (H1, F3).
+    /// Records that a leader released its term and all older ones (protocol H1, F3).
     Release {
         /// The partition.
         group: GroupId,
-        /// Who led.
+        /// The former leader.
         replica: ReplicaId,
-        /// The term that is over.
+        /// The released term.
         term: Term,
-        /// For lack of contact.
+        /// Whether the leader resigned because it lost quorum contact.
         fenced: bool,
     },
-    /// A node process is gone (S2).
+    /// Records the death of a node's process (protocol S2).
     Death(Death),
-    /// Phases of a failover that is over.
+    /// Records a finished failover or stall.
     Failover(Box<Failover>),
-    /// An operator drains a node, or takes that back (H2).
+    /// Starts or ends the drain of a node (protocol H2).
     SetDraining {
         /// The node.
         node: NodeId,
-        /// Its leaders are to go.
+        /// `true` starts the drain.
         draining: bool,
     },
-    /// An operator placed a partition's leader, or leaves the place to the cluster again.
+    /// Pins a partition's leader to a node, or removes the pin.
     SetPin {
         /// The partition.
         group: GroupId,
-        /// Where its leader belongs; `None` = anywhere.
+        /// The leader's node. `None` removes the pin.
         node: Option<NodeId>,
     },
-    /// An operator permits a replica although too few logs may vote (B2). Leaves an audit record.
+    /// Permits a replica to campaign although too few logs may vote (protocol B2). Adds an audit record.
     BreakGlass {
         /// The permit.
         permit: Permit,
-        /// Who asked.
+        /// The caller, for the audit record.
         principal: String,
-        /// What was shown before it was done.
+        /// The preview that the caller confirmed.
         effect: String,
     },
-    /// The directory is made anew from what the data nodes know (M5). Leaves an audit record.
+    /// Replaces the directory by one rebuilt from the data nodes (protocol M5). Adds an audit record.
     Rebuild {
-        /// `DirectoryState`.
+        /// The rebuilt directory, as an encoded `DirectoryState`.
         snapshot: Bytes,
-        /// Who asked.
+        /// The caller, for the audit record.
         principal: String,
-        /// What was shown before it was done.
+        /// The preview that the caller confirmed.
         effect: String,
     },
-    /// A replica is to take the place of another one (M1).
+    /// Begins the replacement of a replica (protocol M1).
     BeginChange {
         /// The partition.
         group: GroupId,
-        /// Whose place.
+        /// The replica to replace.
         remove: ReplicaId,
-        /// Where the new one is to be.
+        /// The node of the new replica.
         node: NodeId,
-        /// Why, for people.
+        /// A human-readable reason for the change.
         reason: String,
     },
-    /// The change goes on, or is given up.
+    /// Promotes the new replica of a membership change, or cancels the change.
     AdvanceChange {
         /// The partition.
         group: GroupId,
-        /// Which change.
+        /// The change's task.
         task: TaskId,
-        /// Its next phase.
+        /// The next phase.
         phase: ChangePhase,
-        /// Why it is given up; empty if it is not.
+        /// The reason for a cancellation; otherwise empty.
         reason: String,
     },
-    /// Everybody understands this feature level: it may be used, and nobody goes back behind it.
+    /// Raises the feature level. Versions that do not support it can no longer join the cluster.
     Finalize(FeatureLevel),
-    /// Cluster time leapt, and an operator says that it is right now (W5). Leaves an audit record.
+    /// Accepts cluster time after a clock jump (protocol W5). Adds an audit record.
     AcceptTime {
-        /// Who asked.
+        /// The caller, for the audit record.
         principal: String,
-        /// What was shown before it was done.
+        /// The preview that the caller confirmed.
         effect: String,
-        /// It had leapt forward.
+        /// Whether the clock jumped forward.
         forward: bool,
     },
-    /// The leader's membership is what the change wanted.
+    /// Ends a membership change, once the partition leader reports the intended membership.
     FinishChange {
         /// The partition.
         group: GroupId,
-        /// Which change.
+        /// The change's task.
         task: TaskId,
     },
 }
 
-/// How a death reads that was an orderly exit.
+/// The cause of a death that was a clean exit.
 const CLEAN_EXIT: &str = "exit notice, status 0";
 
 impl Death {
-    /// By the word of a node's supervisor.
+    /// A death that the node's supervisor reported, with the process's exit status.
     #[must_use]
     pub fn from_exit_notice(node: NodeId, incarnation: Incarnation, status: i32) -> Self {
         Self { node, incarnation, cause: format!("exit notice, status {status}") }
     }
 
-    /// The process ended in order: no fault of its node (H1).
+    /// Whether the process exited cleanly. That does not count as a fault of its node (protocol H1).
     #[must_use]
     pub fn is_clean_exit(&self) -> bool {
         self.cause == CLEAN_EXIT
@@ -212,7 +211,7 @@ impl Death {
 }
 
 impl DirectoryCommand {
-    /// The bytes of the log entry.
+    /// Encodes the command as the payload of a log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         use wire::directory_command::Kind;
@@ -302,10 +301,10 @@ impl DirectoryCommand {
             .into()
     }
 
-    /// From the bytes of a log entry.
+    /// Decodes the payload of a log entry.
     ///
     /// # Errors
-    /// [`CommandError`]: the observer must stop.
+    /// [`CommandError`]. The observer must then stop.
     pub fn decode(bytes: Bytes) -> Result<Self, CommandError> {
         let raw = wire::DirectoryCommand::decode(bytes).map_err(|e| CommandError::Malformed(e.to_string()))?;
         if raw.schema != SCHEMA {
@@ -381,7 +380,8 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
             effect: raw.effect,
         },
         Kind::Rebuild(raw) => {
-            // Newer observers would take it over, this one would refuse it, and go on with another directory than theirs.
+            // Fail now if this version cannot read the snapshot. At apply, this observer would refuse the command while
+            // newer ones accept it, and their directories would diverge.
             Directory::decode(&raw.state).map_err(|e| CommandError::State(e.to_string()))?;
             CommandKind::Rebuild { snapshot: raw.state, principal: raw.principal, effect: raw.effect }
         }
@@ -408,13 +408,13 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
     })
 }
 
-/// A level that this software understands.
+/// Decodes a feature level that this version supports.
 fn known_level(number: u32) -> Result<FeatureLevel, CommandError> {
     let level = FeatureLevel(number);
     required_field((level <= MAX_SUPPORTED_LEVEL).then_some(level), "FinalizeLevel", "feature_level")
 }
 
-/// A node's registration as stored. The cluster is not repeated: it is the directory's own.
+/// Encodes a node's registration. The cluster ID is omitted, because it equals the directory's.
 pub(super) fn registration_to_wire(hello: &Hello) -> wire::RegisterNode {
     wire::RegisterNode {
         node: hello.node.get(),
@@ -435,7 +435,7 @@ pub(super) fn registration_to_wire(hello: &Hello) -> wire::RegisterNode {
     }
 }
 
-/// The registration; its cluster is left `NONE`.
+/// Decodes a node's registration. Its cluster ID is `NONE`.
 pub(super) fn registration_from_wire(raw: wire::RegisterNode) -> Result<Hello, CommandError> {
     use quorate_proto::control::LockProof;
     use quorate_proto::ids::DiskId;

@@ -46,15 +46,18 @@ impl Directory {
         };
         let host = self.node_name(node);
         let what = format!(
-            "{host} would have to remember {} idempotency keys: {count} partitions of this topic with {min_keys} each, and {} of \
-             other topics; its `node_keys_max` is {}, for {} MiB of memory",
+            "{host} would have to hold {} idempotency keys: {count} partitions of this topic with {min_keys} \
+             each, and {} for other topics; its `node_keys_max` is {}, which needs {} MiB of memory",
             total(&node, count),
             reserved(&node),
             max_keys(node),
             KeyWindowLimits::memory_bytes(max_keys(node), u64::MAX).div_ceil(1 << 20),
         );
-        let fewer = if own.is_some() { "" } else { "make fewer partitions, " };
-        let others = format!("{fewer}let other topics remember fewer keys (`topic alter --keys`; deleted ones count until their data go, and can be restored for that), or add nodes");
+        let fewer = if own.is_some() { "" } else { "create fewer partitions, " };
+        let others = format!(
+            "{fewer}lower the key minimum of other topics (`topic alter --keys`; deleted topics count \
+             until they are purged, and can be restored to alter them), or add nodes"
+        );
         let action = match fits.filter(|fits| *fits >= u64::from(KEYS_MIN_FLOOR)) {
             Some(fits) => format!("`--keys {fits}` fits; or {others}"),
             None => others,

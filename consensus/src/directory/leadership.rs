@@ -31,8 +31,8 @@ impl Directory {
     ) -> ApplyResult {
         let (subject, candidate) = (self.label(permit.group), permit.candidate);
         let Some(issued) = self.issue_permit(permit) else {
-            let what = "another permit was issued meanwhile, or the process is gone";
-            let action = "call again without a plan, and look at the effect that it shows";
+            let what = "another permit has been issued since, or the candidate's process is dead";
+            let action = "call again without a plan, and review the new preview";
             return Err(Refusal::new(Reason::PlanStale, what, subject, action));
         };
         if issued.kind == PermitKind::SoleSurvivor {

@@ -47,15 +47,15 @@ pub struct Task {
 /// Why the directory forbids replacing `remove` by a replica on `node`, if it does.
 fn objection(nodes: &BTreeMap<NodeId, Node>, partition: &Partition, remove: ReplicaId, node: NodeId) -> Option<String> {
     if partition.change.is_some() {
-        return Some("another change of its members is under way".to_owned());
+        return Some("another membership change of the partition is in progress".to_owned());
     }
     let slot = partition.replicas.iter().find(|(replica, _)| *replica == remove);
-    let Some((_, from)) = slot else { return Some(format!("{remove} is no member")) };
+    let Some((_, from)) = slot else { return Some(format!("{remove} is not a member")) };
     let Some(target) = nodes.get(&node) else { return Some(format!("{node} is not registered")) };
     let others = partition.replicas.iter().filter(|(replica, _)| *replica != remove);
     for (_, other) in others {
         if *other == node {
-            return Some(format!("{node} hosts another replica of it"));
+            return Some(format!("{node} already hosts another replica of the partition"));
         }
         let domain = nodes.get(other).map(|n| &n.registration.fault_domain);
         if node != *from && domain == Some(&target.registration.fault_domain) {
@@ -105,8 +105,8 @@ impl Directory {
         let (task, add) = (self.next_task, self.next_replica);
         self.next_task = task.next();
         self.next_replica = add.next();
-        let partition = self.partitions.get_mut(&group).expect("it was just checked");
-        let from = partition.node_of(remove).expect("it was just checked");
+        let partition = self.partitions.get_mut(&group).expect("check_change found the partition");
+        let from = partition.node_of(remove).expect("check_change found the member");
         let phase = ChangePhase::Learn;
         partition.change = Some(MembershipChange { task, add, node, remove, phase });
         self.tasks.push_back(Task {
@@ -171,7 +171,7 @@ impl Directory {
             if let Some(task) = self.tasks.iter_mut().find(|task| task.id == change.task) {
                 (task.phase, task.ended_at) = (phase, Some(at));
                 if phase == ChangePhase::Cancel {
-                    "the other members were given up".clone_into(&mut task.cancel_reason);
+                    "break-glass abandoned the other members".clone_into(&mut task.cancel_reason);
                 }
             }
         }

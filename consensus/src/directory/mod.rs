@@ -46,27 +46,27 @@ pub use schema::{CommandError, SCHEMA};
 pub use snapshot::SnapshotDecodeError;
 pub use topic_command::TopicCommand;
 
-/// Failover records kept.
+/// The number of failover records retained.
 pub const MAX_FAILOVER_RECORDS: usize = 5_000;
-/// Audit records kept.
+/// The number of audit records retained.
 pub const MAX_AUDIT_RECORDS: usize = 10_000;
-/// Replicas of deleted topics remembered, for nodes that were away when their data were to go. What is forgotten before its
-/// node was told stays there, and is deleted by nobody.
+/// The number of purged replicas retained, for nodes that were offline during the purge. If an entry is evicted before
+/// its node has seen it, that replica's data stays on the node.
 pub const MAX_PURGED_REPLICAS: usize = 10_000;
-/// Partitions of one topic.
+/// The maximum number of partitions of a topic.
 pub const MAX_PARTITIONS: u32 = 1_024;
 
-/// The machine.
+/// The cluster's metadata, as a deterministic state machine.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Directory {
     applied: (LogIndex, Term),
     version: DirectoryVersion,
-    /// `version` of the last change of nodes or of where replicas live.
+    /// The `version` of the last change that affects assignments.
     topology_version: DirectoryVersion,
     cluster: ClusterId,
-    /// When it was begun: another one, begun later, is no successor of it (M5). Zero: written before this was kept.
+    /// Cluster time of the bootstrap. A directory with another creation time is unrelated to this one (protocol M5).
     created_at: LogTime,
-    /// When an operator last accepted cluster time after a leap (W5), on that time.
+    /// Cluster time at which an operator last accepted a clock jump (protocol W5).
     time_accepted: LogTime,
     clock_jump_accepted: LogTime,
     next_group: GroupId,
@@ -80,7 +80,7 @@ pub struct Directory {
     next_task: TaskId,
     tasks: VecDeque<Task>,
     audit: VecDeque<AuditRecord>,
-    /// Replicas of deleted topics whose data may go, with their nodes, oldest first.
+    /// The replicas of purged topics, with their nodes, oldest first.
     purged: VecDeque<(GroupId, ReplicaId, NodeId)>,
     feature_level: FeatureLevel,
 }
@@ -113,7 +113,7 @@ impl Default for Directory {
 }
 
 impl Directory {
-    /// An empty directory that the log after `index` applies to.
+    /// An empty directory whose next entry follows `index`.
     #[must_use]
     pub fn starting_at(index: LogIndex, term: Term) -> Self {
         Self { applied: (index, term), ..Self::default() }
@@ -125,19 +125,19 @@ impl Directory {
         self.applied
     }
 
-    /// Grows with every change; readers ignore older pictures.
+    /// A counter that increases with every visible change. Readers ignore older versions.
     #[must_use]
     pub fn version(&self) -> DirectoryVersion {
         self.version
     }
 
-    /// Version of the last change of nodes, or of where replicas live: only then do assignments change.
+    /// The version of the last change that affects assignments, such as a change of nodes, topics or members.
     #[must_use]
     pub fn topology_version(&self) -> DirectoryVersion {
         self.topology_version
     }
 
-    /// The cluster; `NONE` before its first command.
+    /// The cluster ID, or `NONE` before the bootstrap.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.cluster
@@ -167,7 +167,7 @@ impl Directory {
         self.partitions.values().filter(|p| p.replica_on(node).is_some()).map(|p| p.group).collect()
     }
 
-    /// The node of this name, or of this number. One that is dead may have left its name to another.
+    /// Finds a node by name or by ID. A live node is preferred, because a dead node's name can be reused.
     #[must_use]
     pub fn node_by_name(&self, text: &str) -> Option<&Node> {
         let number = text.parse().ok().map(NodeId);
@@ -177,24 +177,24 @@ impl Directory {
         named.find(|node| node.is_live()).or(first)
     }
 
-    /// All topics but those that are deleted.
+    /// All topics that are not deleted.
     pub fn topics(&self) -> impl Iterator<Item = &Topic> {
         self.topics.values().filter(|topic| topic.deleted.is_none())
     }
 
-    /// One topic, also a deleted one.
+    /// Finds a topic by ID, even if it is deleted.
     #[must_use]
     pub fn topic(&self, topic: TopicId) -> Option<&Topic> {
         self.topics.get(&topic)
     }
 
-    /// The topic of a full name (`namespace/name`).
+    /// Finds a topic that is not deleted by its full name (`namespace/name`).
     #[must_use]
     pub fn topic_by_name(&self, name: &str) -> Option<&Topic> {
         self.topic_ids.get(name).and_then(|id| self.topics.get(id))
     }
 
-    /// All partitions, also those of deleted topics: until their data go they are led and repaired like any other.
+    /// All partitions. Those of deleted topics are included: until the purge they have leaders and are repaired.
     #[must_use]
     pub fn partitions(&self) -> &BTreeMap<GroupId, Partition> {
         &self.partitions
@@ -206,37 +206,37 @@ impl Directory {
         self.partitions.get(&group)
     }
 
-    /// What clients are told of a partition's leader.
+    /// The partition's route, as it is sent to clients.
     #[must_use]
     pub fn route_of(&self, group: GroupId) -> Route {
         self.partitions.get(&group).map(|partition| partition.route(&self.nodes)).unwrap_or_default()
     }
 
-    /// The node that leads a partition by the log, with its lease.
+    /// The partition's leader according to the directory: its node and its lease.
     #[must_use]
     pub fn leader_of(&self, group: GroupId) -> Option<(NodeId, Lease)> {
         self.partitions.get(&group).and_then(|p| p.leader(&self.nodes))
     }
 
-    /// When it was begun.
+    /// Cluster time of the directory's bootstrap.
     #[must_use]
     pub fn created_at(&self) -> LogTime {
         self.created_at
     }
 
-    /// Cluster time at which an operator last accepted it after a leap (W5); zero: never.
+    /// Cluster time at which an operator last accepted a clock jump (protocol W5), or zero if that never happened.
     #[must_use]
     pub fn time_accepted(&self) -> LogTime {
         self.time_accepted
     }
 
-    /// The same, of acceptances after a leap forward: a log that ends before it would age by that leap.
+    /// Like [`Self::time_accepted`], for forward jumps only. A log that ends before this time must not age by the jump.
     #[must_use]
     pub fn clock_jump_accepted(&self) -> LogTime {
         self.clock_jump_accepted
     }
 
-    /// The finalized feature level: nothing above it is proposed, so that until it is raised the older version can come back.
+    /// The finalized feature level. No feature above it is used, so an upgrade can be rolled back until it is raised.
     #[must_use]
     pub fn feature_level(&self) -> FeatureLevel {
         self.feature_level
@@ -248,26 +248,26 @@ impl Directory {
         &self.failovers
     }
 
-    /// What operators did that is dangerous, oldest first.
+    /// The audit records of dangerous operations, oldest first.
     #[must_use]
     pub fn audit(&self) -> &VecDeque<AuditRecord> {
         &self.audit
     }
 
-    /// An operator's call with this id was applied before.
+    /// Whether an administrative operation with this ID was recently applied.
     #[must_use]
     pub fn has_applied_operation(&self, operation: OperationId) -> bool {
         self.operations.contains(operation)
     }
 
-    /// `topic/partition` for people.
+    /// The partition's display name, `topic/partition`.
     #[must_use]
     pub fn label(&self, group: GroupId) -> String {
         let named = self.partitions.get(&group).and_then(|p| self.topics.get(&p.topic).map(|t| (t, p)));
         named.map_or_else(|| group.to_string(), |(topic, p)| format!("{}/{}", topic.name, p.number.get()))
     }
 
-    /// What a node is to host, and who its peers are.
+    /// The replicas that a node must host or delete, and the addresses of its peers.
     #[must_use]
     pub fn assignments_for(&self, node: NodeId) -> Assignments {
         let peer = |peer: &Node| PeerInfo {
@@ -279,7 +279,7 @@ impl Directory {
         };
         let hosted = self.partitions.values().filter_map(|p| {
             let replica = p.assigned_to(node, &self.nodes)?;
-            // A disk hosts nothing of what was lost with an older one, or given up, and waits for its successor (M1, B2).
+            // A lost or abandoned replica is never hosted again. The node waits for its replacement (protocol M1, B2).
             if p.lost.contains(&replica) {
                 return None;
             }

@@ -11,36 +11,37 @@ use quorate_proto::time::LogTime;
 
 use super::command::Lease;
 
-/// What clients are told of a partition's leader.
+/// A partition's route, as it is sent to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Route {
-    /// Who leads by the log.
+    /// The leader's node, according to the directory.
     pub leader: Option<NodeId>,
-    /// Term of the newest leader. One that is gone keeps it: only a newer one may take its place.
+    /// The term of the newest leader. It stays when that leader is gone, so that only a newer one can replace it.
     pub epoch: Term,
-    /// The newest leader was elected in a planned handoff (H1): the one before answers what was sent to it.
+    /// Whether the newest leader was elected in a handoff (protocol H1). If so, the previous leader still answers the
+    /// requests that it received.
     pub handed_over: bool,
 }
 
 /// A data node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
-    /// What it said when it last registered; `cluster` is left out.
+    /// The node's latest registration, without the cluster ID.
     pub registration: Hello,
     /// This incarnation and all older ones are dead (S2).
     pub dead_incarnation: Incarnation,
-    /// An operator drains it: its leaders are handed over, and it gets none (H2).
+    /// Whether the node is being drained: its leaders are handed off, and it gets no new ones (protocol H2).
     pub draining: bool,
 }
 
 impl Node {
-    /// Its registered process is not known to be dead.
+    /// Whether the registered process is not known to be dead.
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.registration.incarnation > self.dead_incarnation
     }
 
-    /// Its registered incarnation.
+    /// The registered incarnation.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.registration.incarnation
@@ -50,44 +51,44 @@ impl Node {
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {
-    /// Identity; a re-created namesake has another one.
+    /// The topic's ID. A re-created topic with the same name has a different one.
     pub id: TopicId,
     /// `namespace/name`.
     pub name: String,
-    /// By partition number.
+    /// The group ID of each partition, indexed by partition number.
     pub groups: Vec<GroupId>,
     /// Cluster time of its creation.
     pub created: LogTime,
-    /// How long its records are kept.
+    /// The topic's retention.
     pub retention: Retention,
     /// Set while it is deleted and can be restored.
     pub deleted: Option<Deletion>,
 }
 
-/// A topic that nobody sees any more.
+/// The state of a deleted topic during its grace period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deletion {
-    /// Cluster time of its deletion.
+    /// Cluster time of the deletion.
     pub at: LogTime,
-    /// For so long its data still stay. Counted while an observer leads, on its own monotonic clock: no wall clock deletes
-    /// anything (W5).
+    /// The time left until the purge. The observer leader counts it down on its monotonic clock, so a wrong wall clock
+    /// cannot delete data (protocol W5).
     pub remaining: Duration,
 }
 
 /// A partition.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Partition {
-    /// Its incarnation.
+    /// The ID of the partition's Raft group.
     pub group: GroupId,
-    /// Topic that it is part of.
+    /// The partition's topic.
     pub topic: TopicId,
-    /// Which part.
+    /// The partition number within the topic.
     pub number: PartitionNo,
-    /// Replicas with their nodes; the first is the preferred first leader.
+    /// The members and their nodes. The first is the preferred initial leader.
     pub replicas: Vec<(ReplicaId, NodeId)>,
     /// Version of `replicas`.
     pub config_version: ConfigVersion,
-    /// Newest permit epoch; zero = never permitted.
+    /// The newest permit epoch, or zero before the first permit.
     pub permit_epoch: PermitEpoch,
     /// Newest permit of each holder that is neither released nor dead (V1c).
     pub open_permits: Vec<Permit>,
@@ -95,34 +96,35 @@ pub struct Partition {
     pub newest_permit: Option<Permit>,
     /// Newest lease ever granted.
     pub lease: Option<Lease>,
-    /// Newest released term by replica (H1).
+    /// The newest released term of each replica (protocol H1).
     pub released: BTreeMap<ReplicaId, Term>,
-    /// Node that an operator placed the leader on.
+    /// The node to which an operator pinned the leader.
     pub pinned_node: Option<NodeId>,
-    /// The change of members that is under way (M1).
+    /// The membership change in progress (protocol M1).
     pub change: Option<MembershipChange>,
-    /// Replicas whose disk was replaced by an empty one, or that an operator gave up.
+    /// Replicas whose disk was replaced by an empty one, or that break-glass abandoned.
     pub lost: BTreeSet<ReplicaId>,
-    /// An operator gave all other members up: this one is the whole membership, until the first of them is replaced (B2).
+    /// The only member after break-glass abandoned the others, until the first replacement is promoted (protocol B2).
     pub sole_survivor: Option<ReplicaId>,
     /// Replicas that were removed, with their nodes, oldest first.
     pub retired: Vec<(ReplicaId, NodeId)>,
 }
 
 impl Partition {
-    /// Node of a replica, also of one that is to become a member.
+    /// The node of a member, or of the new replica of a change in progress.
     #[must_use]
     pub fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
         self.all_replicas().find(|(r, _)| *r == replica).map(|(_, node)| node)
     }
 
-    /// Replica that a node hosts: the one that is to become a member, before one that it replaces in the same place.
+    /// The replica on a node. During a replacement on the same node, this is the new replica.
     #[must_use]
     pub fn replica_on(&self, node: NodeId) -> Option<ReplicaId> {
         self.all_replicas().filter(|(_, n)| *n == node).last().map(|(replica, _)| replica)
     }
 
-    /// Replica that a node is to host now. One that leads hands over before another takes its place on its node (M4).
+    /// The replica that a node must host now. A leader stays until its handoff, even if it is being replaced on the
+    /// same node (protocol M4).
     #[must_use]
     pub fn assigned_to(&self, node: NodeId, nodes: &BTreeMap<NodeId, Node>) -> Option<ReplicaId> {
         let here = self.replica_on(node)?;
@@ -136,12 +138,12 @@ impl Partition {
         }
     }
 
-    /// Replicas of the node whose data may go.
+    /// The removed replicas whose data the node may delete.
     pub fn retired_on(&self, node: NodeId) -> impl Iterator<Item = (GroupId, ReplicaId)> + '_ {
         self.retired.iter().filter(move |(_, on)| *on == node).map(|(replica, _)| (self.group, *replica))
     }
 
-    /// Replicas that make a majority.
+    /// The number of replicas that form a majority.
     #[must_use]
     pub fn majority(&self) -> usize {
         if self.sole_survivor.is_some() {
@@ -151,13 +153,13 @@ impl Partition {
         }
     }
 
-    /// (replica, term) was given up for good (H1).
+    /// Whether the replica has released `term` or a later one (protocol H1).
     #[must_use]
     pub fn is_released(&self, replica: ReplicaId, term: Term) -> bool {
         self.released.get(&replica).is_some_and(|newest| term <= *newest)
     }
 
-    /// The basis of a permit: what ended earlier leaders, by the log (P1).
+    /// The basis of a permit: the releases and deaths that ended earlier leaderships (protocol P1).
     #[must_use]
     pub fn permit_basis(&self, nodes: &BTreeMap<NodeId, Node>) -> Vec<LeadershipEnd> {
         let mut facts = Vec::new();
@@ -172,8 +174,8 @@ impl Partition {
         facts
     }
 
-    /// The holder of `permit` is released or dead: it leads no more and never will under it. A release of term T
-    /// covers the epoch that T was won with and all older ones; an unspent permit is covered by death only.
+    /// Whether the holder of `permit` can never again lead under it. The release of a term covers the epoch with which
+    /// that term was won, and all older epochs. Only a death covers an unused permit.
     fn is_permit_closed(&self, permit: &Permit, nodes: &BTreeMap<NodeId, Node>) -> bool {
         let dead = self
             .node_of(permit.candidate)
@@ -187,14 +189,15 @@ impl Partition {
         permit.candidate_incarnation <= dead || released
     }
 
-    /// Forgets permits whose holder is released or dead.
+    /// Removes the permits whose holder is released or dead.
     pub(super) fn prune_open_permits(&mut self, nodes: &BTreeMap<NodeId, Node>) {
         let mut open_permits = std::mem::take(&mut self.open_permits);
         open_permits.retain(|permit| !self.is_permit_closed(permit, nodes));
         self.open_permits = open_permits;
     }
 
-    /// Remembers `permit` as not yet over. One per process is enough: whatever covers a newer one of it covers the older.
+    /// Records `permit` as open. One permit per process suffices, because closing a newer one closes the older ones
+    /// too.
     pub(super) fn record_permit(&mut self, permit: Permit) {
         self.open_permits.retain(|earlier| earlier.holder() != permit.holder());
         self.open_permits.push(permit.clone());
@@ -208,7 +211,7 @@ impl Partition {
         self.lease.as_ref().is_some_and(won)
     }
 
-    /// What clients are told of its leader.
+    /// The partition's route, as it is sent to clients.
     #[must_use]
     pub fn route(&self, nodes: &BTreeMap<NodeId, Node>) -> Route {
         let leader = self.leader(nodes).map(|(node, _)| node);
@@ -216,7 +219,7 @@ impl Partition {
         Route { leader, epoch, handed_over: self.handed_over() }
     }
 
-    /// The leader that serves by the log: holder of the newest lease, if it is neither released nor dead.
+    /// The leader according to the directory: the holder of the newest lease, unless it is released or dead.
     #[must_use]
     pub fn leader(&self, nodes: &BTreeMap<NodeId, Node>) -> Option<(NodeId, Lease)> {
         let lease = self.lease?;

@@ -44,8 +44,8 @@ pub fn place_partitions(
             return Err(Refusal::new(
                 Reason::Degraded,
                 format!(
-                    "a new topic needs data nodes in {REPLICATION_FACTOR} fault domains, a majority of them live; \
-                     there are {}, {live_domains} of them live",
+                    "a new topic needs data nodes in {REPLICATION_FACTOR} fault domains, a majority of \
+                     them live; the cluster has {}, of which {live_domains} are live",
                     order.len()
                 ),
                 format!("{} live data nodes", live.len()),

@@ -14,30 +14,30 @@ use quorate_proto::v1::AuditRecord;
 use super::command::Lease;
 use super::{Applied, Directory};
 
-/// Versions grow with every lease and permit; so many of them cannot have passed since a node was shown the directory.
+/// Added to the version. It exceeds the number of leases and permits that can have followed a node's copy.
 const VERSION_JUMP: u64 = 1 << 40;
-/// Permits are at least half a second apart: six days of them.
+/// Added to each permit epoch. Permits are at least 500 ms apart, so this covers six days of them.
 const EPOCH_JUMP: u64 = 1 << 20;
-/// Groups, replicas and tasks that no node has heard of.
+/// Added to the next group, replica and task IDs, to skip those that no node has seen.
 const ID_JUMP: u64 = 1 << 10;
 
-/// What the nodes report of one partition.
+/// What the data nodes report about one partition.
 #[derive(Clone, Debug, Default)]
 pub struct PartitionEvidence {
     /// The newest permit epoch that any replica has seen or won with.
     pub epoch: PermitEpoch,
-    /// The leader of the greatest term, if one leads.
+    /// The leader with the highest term, if there is one.
     pub leader: Option<Lease>,
 }
 
 impl Directory {
-    /// No topic was ever made in it.
+    /// Whether the directory has no topics, not even deleted ones.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.topics.is_empty() && self.partitions.is_empty()
     }
 
-    /// For data nodes to keep: without the history of failovers.
+    /// Encodes the copy that data nodes cache. It omits the failover records.
     #[must_use]
     pub fn encode_for_nodes(&self) -> Bytes {
         let mut copy = self.clone();
@@ -45,8 +45,9 @@ impl Directory {
         copy.encode()
     }
 
-    /// This directory, as a node kept it, raised beyond everything that anybody may have seen. `traces`: what the replicas of a
-    /// partition report; `incarnations`: of the nodes that run now; `groups`: greatest group and replica id found on them.
+    /// Returns this cached directory with every counter raised above any value that may have been issued. `own` is the
+    /// version of the observers' current directory. `evidence` returns what a partition's replicas report, and
+    /// `incarnation` a node's current incarnation. `newest` holds the highest group and replica IDs on the nodes.
     #[must_use]
     pub fn with_advanced_counters(
         &self,
@@ -64,11 +65,12 @@ impl Directory {
         for partition in advanced.partitions.values_mut() {
             let PartitionEvidence { epoch, leader } = evidence(partition.group);
             partition.permit_epoch = PermitEpoch(partition.permit_epoch.max(epoch).get().saturating_add(EPOCH_JUMP));
-            // L1: whoever leads now has the right to the lease of its term; an older one has not.
+            // The current leader keeps the lease of its term, and older leaders cannot get one (protocol L1).
             if let Some(leader) = leader.filter(|leader| partition.lease.is_none_or(|last| leader.term > last.term)) {
                 partition.lease = Some(leader);
             }
-            // V1c: any replica may have been permitted since. None is known to be over until it dies, or releases.
+            // Any replica may have got a permit since the copy. It stays open until a death or a release (protocol
+            // V1c).
             let holders: Vec<(ReplicaId, NodeId)> = partition.all_replicas().collect();
             for (candidate, node) in holders {
                 partition.open_permits.retain(|permit| permit.candidate != candidate);
@@ -98,14 +100,16 @@ impl Directory {
         effect: String,
     ) -> Result<Applied, Refusal> {
         let refuse = |what: String| {
-            Refusal::new(Reason::PlanStale, what, "the directory", "call again without a plan, and look at the effect")
+            Refusal::new(Reason::PlanStale, what, "the directory", "call again without a plan, and review it")
         };
         if !self.is_empty() {
-            return Err(refuse("the observers have a directory".to_owned()));
+            return Err(refuse("the observers already have a directory".to_owned()));
         }
         let rebuilt = Self::decode(state).map_err(|error| refuse(error.to_string()))?;
         if rebuilt.cluster != self.cluster || rebuilt.version <= self.version {
-            return Err(refuse("it is of another cluster, or not newer than this one".to_owned()));
+            return Err(refuse(
+                "the rebuilt directory belongs to another cluster, or is not newer than the current one".to_owned(),
+            ));
         }
         *self = Self { applied: self.applied, ..rebuilt };
         self.record_audit(AuditRecord {

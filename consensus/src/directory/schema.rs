@@ -10,22 +10,22 @@ pub const SCHEMA: u32 = 1;
 /// Highest feature level that a command or snapshot may name. Unit tests accept one more, to exercise an upgrade.
 pub(super) const MAX_SUPPORTED_LEVEL: FeatureLevel = FeatureLevel(FEATURE_LEVEL.0 + cfg!(test) as u32);
 
-/// A command that this software does not know. Applying observers stop: skipping it would make them differ.
+/// A command that this version cannot decode. The observer must stop, because skipping it would make it diverge.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
-    /// Not protobuf.
-    #[error("command is not protobuf: {0}")]
+    /// The bytes are not valid protobuf.
+    #[error("command is not valid protobuf: {0}")]
     Malformed(String),
-    /// Written by newer software.
-    #[error("command has schema {0}, this software knows {SCHEMA}")]
+    /// The command has an unsupported schema version.
+    #[error("command has schema {0}, but this version supports only {SCHEMA}")]
     Schema(u32),
-    /// No kind, or one of newer software.
+    /// The command has no kind, or one from a newer version.
     #[error("command of an unknown kind")]
     UnknownKind,
-    /// A field means nothing.
+    /// A field is missing or invalid.
     #[error("command field {0}")]
     Field(#[from] ConvertError),
-    /// The directory that it carries, for the place of the one that was lost.
+    /// The snapshot in a rebuild command cannot be decoded.
     #[error("rebuilt directory: {0}")]
     State(String),
 }

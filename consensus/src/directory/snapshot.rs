@@ -22,17 +22,17 @@ use super::{Deletion, Directory, Node, Partition, Task, Topic};
 /// Why a snapshot cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotDecodeError {
-    /// Not protobuf.
-    #[error("snapshot is not protobuf: {0}")]
+    /// The bytes are not valid protobuf.
+    #[error("snapshot is not valid protobuf: {0}")]
     Malformed(String),
-    /// Written by newer software.
-    #[error("snapshot has schema {0}, this software knows {SCHEMA}")]
+    /// The snapshot has an unsupported schema version.
+    #[error("snapshot has schema {0}, but this version supports only {SCHEMA}")]
     Schema(u32),
-    /// The cluster was finalized by newer software.
-    #[error("the cluster uses feature level {0}, this software knows {FEATURE_LEVEL}: use a newer version")]
+    /// The cluster was finalized by a newer version.
+    #[error("the cluster uses feature level {0}, but this version supports only {FEATURE_LEVEL}")]
     Level(u64),
     /// A record is invalid.
-    #[error("snapshot record {0}")]
+    #[error("invalid snapshot record: {0}")]
     Record(String),
 }
 

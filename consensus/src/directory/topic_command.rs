@@ -10,46 +10,46 @@ use quorate_proto::internal::directory_command::Kind;
 
 use super::schema::{required_field, CommandError};
 
-/// One of them. What operators ask for leaves an audit record.
+/// A command for an existing topic. Those that an operator requests add an audit record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TopicCommand {
-    /// Records are kept for another time.
+    /// Changes the topic's retention.
     Alter {
-        /// Which topic.
+        /// The topic.
         topic: TopicId,
-        /// What changes.
+        /// The settings to change.
         change: RetentionChange,
-        /// Who asked.
+        /// The caller, for the audit record.
         principal: String,
     },
-    /// Nobody sees it any more. Its data stay for a while.
+    /// Hides the topic from clients, and starts its grace period.
     Delete {
-        /// Which topic.
+        /// The topic.
         topic: TopicId,
-        /// For so long.
+        /// The time until the topic's data is purged.
         grace_period: Duration,
-        /// Who asked.
+        /// The caller, for the audit record.
         principal: String,
-        /// What was shown before it was done.
+        /// The preview that the caller confirmed.
         effect: String,
     },
-    /// It is there again, as it was.
+    /// Restores a deleted topic.
     Restore {
-        /// Which topic.
+        /// The topic.
         topic: TopicId,
-        /// Who asked.
+        /// The caller, for the audit record.
         principal: String,
     },
-    /// So much of the time for which a deleted topic's data stay has passed; they go when none is left.
+    /// Counts down the grace period of a deleted topic, and purges the topic when no time is left.
     AdvanceGracePeriod {
-        /// Which topic.
+        /// The topic.
         topic: TopicId,
-        /// How much.
+        /// The time that has passed since the last such command.
         elapsed: Duration,
     },
 }
 
-/// On the wire and on disk.
+/// A duration in whole milliseconds, as it is encoded.
 pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -59,7 +59,7 @@ fn id(topic: TopicId) -> Bytes {
 }
 
 impl TopicCommand {
-    /// Which topic.
+    /// The topic that the command concerns.
     #[must_use]
     pub fn topic(&self) -> TopicId {
         match self {

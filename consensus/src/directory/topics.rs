@@ -1,12 +1,12 @@
-//! What becomes of a topic after its creation.
+//! Applies the commands that alter, delete, restore and purge a topic.
 //!
 //! ```text
-//!  live ── Delete ─► deleted: no name, no routes, no client ── 72 h of Age ─► purged: replicas retired, nothing is left
+//!  live ── Delete ─► deleted: hidden from clients ── grace period (72 h) ─► purged: replicas are deleted
 //!    ▲                     │
 //!    └────── Restore ──────┘
 //! ```
-//! A deleted topic's partitions go on: they have leaders, and lost replicas are repaired. So a restored topic is served at
-//! once, and is as safe as it was.
+//! The partitions of a deleted topic still have leaders, and their lost replicas are repaired. A restored topic is
+//! therefore served immediately and is fully replicated.
 
 use std::collections::BTreeSet;
 
@@ -25,37 +25,33 @@ impl Directory {
         self.topics.values().filter(|topic| topic.deleted.is_some())
     }
 
-    /// The partition's topic is deleted: no client misses its leader.
+    /// Whether the partition's topic is deleted. No client then depends on its leader.
     #[must_use]
     pub fn is_deleted(&self, group: GroupId) -> bool {
         let topic = self.partitions.get(&group).and_then(|partition| self.topics.get(&partition.topic));
         topic.is_some_and(|topic| topic.deleted.is_some())
     }
 
-    /// The one deleted topic that is meant by its name, and by its id where several had that name.
+    /// Finds a deleted topic by name. `id` selects one if several had that name.
     ///
     /// # Errors
-    /// There is none, or more than one.
+    /// `UNKNOWN_TOPIC` if none matches; `INVALID_ARGUMENT` if several do.
     pub fn deleted_topic_by_name(&self, name: &str, id: Option<TopicId>) -> Result<&Topic, Refusal> {
         let mut found = self.deleted_topics().filter(|t| t.name == name && id.is_none_or(|id| t.id == id));
         let refuse = |reason, what: String, action: &str| Refusal::new(reason, what, format!("topic {name}"), action);
         let first = found.next().ok_or_else(|| {
-            let action = "see `quorate topic list --deleted`; data are kept for 72 h after a deletion";
-            refuse(Reason::UnknownTopic, "no deleted topic of this name can be restored".to_owned(), action)
+            let action = "see `quorate topic list --deleted`; data is retained for 72 h after a deletion";
+            refuse(Reason::UnknownTopic, "no deleted topic with this name can be restored".to_owned(), action)
         })?;
         let others: Vec<String> = found.map(|topic| topic.id.to_string()).collect();
         if others.is_empty() {
             return Ok(first);
         }
         let what = format!("{} deleted topics had this name: {}, {}", others.len() + 1, first.id, others.join(", "));
-        Err(refuse(
-            Reason::InvalidArgument,
-            what,
-            "name one by `--id`; `quorate topic list --deleted` tells them apart",
-        ))
+        Err(refuse(Reason::InvalidArgument, what, "select one with `--id`; see `quorate topic list --deleted`"))
     }
 
-    /// Replicas of the node whose topics are gone for good.
+    /// The node's replicas of purged topics.
     pub(super) fn purged_on(&self, node: NodeId) -> impl Iterator<Item = (GroupId, ReplicaId)> + '_ {
         self.purged.iter().filter(move |(.., on)| *on == node).map(|(group, replica, _)| (*group, *replica))
     }
@@ -67,7 +63,7 @@ impl Directory {
         let id = command.topic();
         let Some(topic) = self.topics.get_mut(&id) else {
             let action = "see `quorate topic list`, also with `--deleted`";
-            return Err(Refusal::new(Reason::UnknownTopic, "there is no such topic any more", id.to_string(), action));
+            return Err(Refusal::new(Reason::UnknownTopic, "the topic no longer exists", id.to_string(), action));
         };
         let name = topic.name.clone();
         let record = |principal, verb: &str, arguments, effect| AuditRecord {
@@ -89,7 +85,7 @@ impl Directory {
                     false => {
                         let (now, before) = (keys(topic.retention), keys(before));
                         format!(
-                            "records are kept {}, at least {now} keys a partition; before: {before}",
+                            "records are kept {}, with at least {now} keys per partition; before: {before}",
                             topic.retention
                         )
                     }
@@ -103,13 +99,13 @@ impl Directory {
             }
             (TopicCommand::Restore { principal, .. }, Some(_)) => {
                 if let Some(other) = self.topic_ids.get(&name) {
-                    let what = format!("another topic has its name now ({other})");
-                    let action = "delete that one first, or leave this one deleted";
+                    let what = format!("another topic now has this name ({other})");
+                    let action = "delete the other topic first, or leave this one deleted";
                     return Err(Refusal::new(Reason::AlreadyExists, what, format!("topic {name}"), action));
                 }
                 topic.deleted = None;
                 self.topic_ids.insert(name.clone(), id);
-                record(principal, "topic restore", id.to_string(), "it is served again".to_owned())
+                record(principal, "topic restore", id.to_string(), "the topic is served again".to_owned())
             }
             (TopicCommand::AdvanceGracePeriod { elapsed: by, .. }, Some(deleted)) => {
                 let left = deleted.remaining.saturating_sub(by);
@@ -119,7 +115,7 @@ impl Directory {
                 }
                 return Ok(Applied::TopicChanged);
             }
-            // It was deleted, or restored, a moment ago.
+            // A concurrent command has already deleted or restored the topic.
             _ => return Ok(Applied::Unchanged),
         };
         self.record_audit(record);
@@ -128,7 +124,7 @@ impl Directory {
         Ok(Applied::TopicChanged)
     }
 
-    /// The topic is gone for good; its nodes are told to delete the data.
+    /// Removes the topic permanently. The next assignments tell its nodes to delete the data.
     fn purge(&mut self, at: LogTime, id: TopicId) {
         let Some(topic) = self.topics.remove(&id) else { return };
         let groups: BTreeSet<GroupId> = topic.groups.into_iter().collect();

@@ -102,15 +102,15 @@ pub enum StartError {
 impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::BadSnapshot(why) => write!(f, "directory snapshot can't be read: {why}"),
+            Self::BadSnapshot(why) => write!(f, "cannot read the directory snapshot: {why}"),
             Self::NewerVersion(why) => {
-                write!(f, "the directory is of newer software: {why}; start the observer with that")
+                write!(f, "the directory was written by a newer version: {why}; start the observer with that version")
             }
             Self::MembershipMismatch(why) => {
-                write!(f, "{why}; an observer keeps its id when its host changes, and their number stays")
+                write!(f, "{why}; the set of observer IDs cannot change, even if an observer moves to another host")
             }
-            Self::LogGap(why) => write!(f, "directory log and snapshot do not meet: {why}"),
-            Self::Quarantined(why) => write!(f, "directory log can't be used: {why}"),
+            Self::LogGap(why) => write!(f, "there is a gap between the directory's log and its snapshot: {why}"),
+            Self::Quarantined(why) => write!(f, "cannot use the directory's log: {why}"),
         }
     }
 }

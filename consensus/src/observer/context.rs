@@ -72,10 +72,10 @@ impl<P: Policy> SharedState<P> {
     pub fn not_leader(&self, subject: &str) -> Refusal {
         let leader = self.log.leader().filter(|leader| *leader != self.cfg.node());
         let (reason, action) = match leader {
-            Some(_) => (Reason::NotLeader, "ask the observer that leads"),
-            None => (Reason::NoLeader, "repeat the call, the observers elect a leader within a second"),
+            Some(_) => (Reason::NotLeader, "send the request to the observer leader"),
+            None => (Reason::NoLeader, "repeat the call; the observers usually elect a leader within a second"),
         };
-        Refusal::new(reason, "this observer does not lead", subject, action)
+        Refusal::new(reason, "this observer is not the leader", subject, action)
             .with_leader(leader)
             .retry_after(Duration::from_millis(200))
     }

@@ -1,12 +1,13 @@
-//! Snapshot files of the directory: written beside, flushed, renamed; two generations are kept.
+//! Snapshot files of the directory. Each is written to a temporary file, flushed and renamed. Two generations are kept.
 //!
 //! ```text
 //! <data_dir>/directory/<index, 20 digits>.snapshot
-//!   FileHeader 32 · index u64 LE · term u64 LE · length u64 LE · crc32c u32 LE over all after the header but itself
-//!   · DirectoryState (protobuf)
+//!   FileHeader (32 bytes) · index u64 LE · term u64 LE · length u64 LE · crc32c u32 LE · DirectoryState (protobuf)
 //! ```
-//! The older generation is what a start falls back to whose log does not yet reach the newer one: a snapshot received
-//! from the leader is durable before the log that it replaces is given up.
+//! The checksum covers the index, term, length and state.
+//!
+//! A snapshot from the leader becomes durable before the log that it replaces is discarded. After a crash between those
+//! two steps the log does not reach the newer snapshot, so the observer starts from the older one.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -16,17 +17,17 @@ use bytes::Bytes;
 use quorate_proto::file_header::{FileHeader, FileKind, FILE_HEADER_LEN};
 use quorate_proto::ids::{LogIndex, Term};
 
-/// Snapshot files kept.
+/// The number of snapshot files retained.
 pub const GENERATIONS: usize = 2;
 const HEADER_LEN: usize = FILE_HEADER_LEN + 8 + 8 + 8 + 4;
 const SUFFIX: &str = ".snapshot";
 
-/// A snapshot as read.
+/// The contents of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
-    /// Its position.
+    /// Index of the snapshot's last entry.
     pub index: LogIndex,
-    /// Its term.
+    /// Term of the snapshot's last entry.
     pub term: Term,
     /// `DirectoryState`, encoded.
     pub data: Bytes,
@@ -39,19 +40,19 @@ pub struct SnapshotStore {
 }
 
 impl SnapshotStore {
-    /// Makes the folder if needed.
+    /// Opens the folder, and creates it if necessary.
     ///
     /// # Errors
-    /// If it can't be made.
+    /// If the folder cannot be created.
     pub fn open(dir: &Path) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         Ok(Self { dir: dir.into() })
     }
 
-    /// Writes a snapshot durably, then drops all but the newest [`GENERATIONS`].
+    /// Writes a snapshot durably, then deletes all but the newest [`GENERATIONS`].
     ///
     /// # Errors
-    /// If anything fails the older files are untouched.
+    /// Any I/O error. Older files are deleted only after the new one is durable.
     pub fn save(&self, snapshot: &SnapshotFile) -> io::Result<()> {
         let path = self.path_of(snapshot.index);
         let temp_path = path.with_extension("writing");
@@ -68,11 +69,10 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// The newest readable snapshot whose position lies within `first..=last` of the log. Damaged files are passed
-    /// over and reported.
+    /// The newest readable snapshot whose index lies within `first..=last`. Damaged files are logged and skipped.
     ///
     /// # Errors
-    /// If the folder can't be read, or a file was written by newer software.
+    /// If the folder or a file cannot be read, or a file was written by a newer version.
     pub fn newest(&self, first: LogIndex, last: LogIndex) -> io::Result<Option<SnapshotFile>> {
         for (index, path) in self.list()?.into_iter().rev() {
             if index < first || index > last {
@@ -81,11 +81,11 @@ impl SnapshotStore {
             match parse(&fs::read(&path)?) {
                 Ok(snapshot) if snapshot.index == index => return Ok(Some(snapshot)),
                 Ok(snapshot) => {
-                    tracing::warn!(file = %path.display(), index = %snapshot.index, "snapshot under a wrong name");
+                    tracing::warn!(file = %path.display(), index = %snapshot.index, "skipping a misnamed snapshot");
                 }
                 Err(ParseError::Newer(why)) => return Err(io::Error::new(io::ErrorKind::Unsupported, why)),
                 Err(ParseError::Damaged(why)) => {
-                    tracing::warn!(file = %path.display(), why, "damaged snapshot passed over");
+                    tracing::warn!(file = %path.display(), why, "skipping a damaged snapshot");
                 }
             }
         }
@@ -172,12 +172,12 @@ mod tests {
         }
         assert_eq!(newest(&snapshots), Some(30));
         let older = snapshots.newest(LogIndex(5), LogIndex(25)).expect("readable");
-        assert_eq!(older, Some(snapshot(20)), "the log ends before the newest");
+        assert_eq!(older, Some(snapshot(20)), "the log ends before the newest snapshot");
         assert_eq!(snapshots.newest(LogIndex(5), LogIndex(15)).expect("readable"), None, "the oldest is gone");
     }
 
     #[test]
-    fn a_damaged_snapshot_is_passed_over() {
+    fn a_damaged_snapshot_is_skipped() {
         let dir = tempfile::tempdir().expect("a directory");
         let snapshots = SnapshotStore::open(dir.path()).expect("opens");
         snapshots.save(&snapshot(10)).expect("saves");

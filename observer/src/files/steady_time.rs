@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_proto::time::{BootTime, LogTime};
 
-/// See the module.
+/// The file `STEADY_TIME` in an observer's data directory.
 #[derive(Debug)]
 pub struct SteadyTimeFile {
     path: PathBuf,
@@ -15,13 +15,13 @@ pub struct SteadyTimeFile {
 }
 
 impl SteadyTimeFile {
-    /// That of a data directory, on this boot of its host.
+    /// The file in `data_dir`, for the host's current boot.
     #[must_use]
     pub fn new(data_dir: &Path, boot_id: &str) -> Self {
         Self { path: data_dir.join("STEADY_TIME"), boot_id: boot_id.to_owned() }
     }
 
-    /// What was written last on this boot.
+    /// The value that was last written during this boot, if it is readable.
     #[must_use]
     pub fn read(&self) -> Option<(LogTime, BootTime)> {
         let text = std::fs::read_to_string(&self.path).ok()?;
@@ -29,10 +29,10 @@ impl SteadyTimeFile {
         Some((LogTime(time.parse().ok()?), BootTime(at.parse().ok()?)))
     }
 
-    /// Replaces it.
+    /// Replaces the value atomically.
     ///
     /// # Errors
-    /// If the disk refuses; then there is none, as far as the disk allows: an older time could tell of a leap that is over.
+    /// Any I/O error. The old file is then deleted if possible, because a stale value could signal a past clock jump.
     pub fn write(&self, (time, at): (LogTime, BootTime)) -> io::Result<()> {
         let temp_path = self.path.with_extension("new");
         std::fs::write(&temp_path, format!("{} {} {}\n", self.boot_id, time.0, at.0))
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_read_on_the_same_boot_only_and_only_if_it_is_whole() {
+    fn steady_time_is_read_only_if_complete_and_from_the_same_boot() {
         let dir = tempfile::tempdir().expect("a directory");
         let (file, time) = (SteadyTimeFile::new(dir.path(), "a"), (LogTime(77), BootTime(55)));
         assert_eq!(file.read(), None);

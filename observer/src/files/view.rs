@@ -1,9 +1,9 @@
-//! The directory as sled records, for tools that look at a stopped observer. A view, never the truth: that is the log
-//! and the snapshot file. It carries the log index that it reflects, and is rebuilt on any doubt.
+//! A copy of the directory in sled, for tools that inspect a stopped observer. The log and the snapshot files are the
+//! source of truth. The view stores the log index that it reflects, and is rebuilt if it may be damaged.
 //!
 //! ```text
 //! "applied" → index u64 BE · "n/"node → NodeRecord · "p/"group → PartitionRecord
-//! "t/"name → TopicRecord · "d/"topic id → TopicRecord of a deleted one
+//! "t/"name → TopicRecord · "d/"topic ID → TopicRecord of a deleted topic
 //! ```
 
 use std::collections::BTreeMap;
@@ -16,50 +16,51 @@ use quorate_proto::ids::LogIndex;
 use quorate_proto::internal::DirectoryState;
 
 const APPLIED: &[u8] = b"applied";
-/// sled's default of 1 GiB is for a database; this is a few megabytes.
+/// sled's default cache is 1 GiB, but the view holds only a few megabytes.
 const CACHE_BYTES: u64 = 8 << 20;
-/// A view that is locked is tried so often, with so long a pause, and then made anew.
+/// Attempts to open a locked view before it is re-created. They take 2 s in total.
 const LOCK_ATTEMPTS: u32 = 100;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Why the view can't be used. It is never a reason to stop.
+/// An error of the view. It never stops the observer.
 #[derive(Debug, thiserror::Error)]
 pub enum ViewError {
-    /// sled refused.
+    /// A sled operation failed.
     #[error("view: {0}")]
     Sled(#[from] sled::Error),
-    /// The directory's own encoding was not understood.
+    /// The encoded directory could not be decoded.
     #[error("view: {0}")]
     Encoding(#[from] prost::DecodeError),
 }
 
-/// Somebody looks at it, or closed it a moment ago: sled's threads let it go by and by. (It says so in words only.)
+/// Whether another handle holds the view's lock. sled releases the lock asynchronously after a close, and reports this
+/// case only in the error's text.
 fn is_locked(error: &sled::Error) -> bool {
     matches!(error, sled::Error::Io(error) if error.to_string().contains("acquire lock"))
 }
 
-/// The view.
+/// The directory's copy in sled.
 #[derive(Debug)]
 pub struct DirectoryView {
     db: sled::Db,
-    /// There until the view was refreshed.
+    /// A marker file that exists from opening the view until its first refresh.
     open_marker: PathBuf,
 }
 
 impl DirectoryView {
-    /// Opens it; a damaged one is emptied. sled panics at some kinds of damage, which ends the process: a start that finds the mark of
-    /// one that did not get through begins a new view.
+    /// Opens the view, or re-creates it if it is damaged. Some kinds of damage make sled panic, which ends the process.
+    /// The next start then finds a marker file and re-creates the view.
     ///
     /// # Errors
-    /// If a new one can't be made either.
+    /// If a new view cannot be created either.
     pub fn open(dir: &Path) -> Result<Self, ViewError> {
         let open_marker = dir.with_extension("trial");
         if open_marker.exists() {
-            tracing::warn!("the last start did not get through with the view: rebuilding it");
+            tracing::warn!("the previous start ended before the view was refreshed; rebuilding the view");
             let _ = std::fs::remove_dir_all(dir);
         }
         if let Err(error) = std::fs::write(&open_marker, "") {
-            tracing::warn!(%error, "going on without a mark for a view that cannot be opened");
+            tracing::warn!(%error, "cannot write the view's marker file; continuing without it");
         }
         let open = || sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None).open();
         let mut opened = open();
@@ -73,7 +74,7 @@ impl DirectoryView {
         let db = match opened {
             Ok(db) => db,
             Err(error) => {
-                tracing::warn!(%error, "the view is damaged: rebuilding it");
+                tracing::warn!(%error, "the view is damaged; rebuilding it");
                 let _ = std::fs::remove_dir_all(dir);
                 open()?
             }
@@ -81,17 +82,18 @@ impl DirectoryView {
         Ok(Self { db, open_marker })
     }
 
-    /// Log index that the view reflects; `None` = nothing certain.
+    /// The log index that the view reflects, or `None` if the view may be incomplete.
     #[must_use]
     pub fn applied(&self) -> Option<LogIndex> {
         let value = self.db.get(APPLIED).ok()??;
         Some(LogIndex(u64::from_be_bytes(value.as_ref().try_into().ok()?)))
     }
 
-    /// Makes the view equal to `directory`. Doubtful while it is done: the index is taken off first.
+    /// Makes the view equal to `directory`. The index is removed first and written last, so that an interrupted refresh
+    /// is detected.
     ///
     /// # Errors
-    /// The view stays without an index, so the next refresh does everything again.
+    /// [`ViewError`]. The view is then left without an index until the next refresh.
     pub fn refresh(&self, directory: &Directory) -> Result<(), ViewError> {
         let state = DirectoryState::decode(directory.encode())?;
         let mut wanted: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
@@ -100,7 +102,7 @@ impl DirectoryView {
             wanted.insert([b"n/".as_slice(), &id.to_be_bytes()].concat(), node.encode_to_vec());
         }
         for topic in &state.topics {
-            // A deleted one may have a living namesake.
+            // Key deleted topics by ID, because their names can be reused.
             let key = if topic.deleted_left_ms == 0 {
                 [b"t/", topic.name.as_bytes()].concat()
             } else {
@@ -129,7 +131,7 @@ impl DirectoryView {
         Ok(())
     }
 
-    /// Records of one kind ("n/", "t/", "p/"), encoded.
+    /// The encoded records whose key has this prefix: `n/`, `t/`, `d/` or `p/`.
     ///
     /// # Errors
     /// If sled fails.
@@ -154,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_view_carries_its_index_and_forgets_what_is_gone() {
+    fn a_refresh_stores_the_index_and_removes_stale_records() {
         let dir = tempfile::tempdir().expect("a directory");
         let view = DirectoryView::open(dir.path()).expect("opens");
         assert_eq!(view.applied(), None);
@@ -169,7 +171,7 @@ mod tests {
         assert_eq!(again.applied(), Some(LogIndex(7)));
         drop(again);
         let anew = DirectoryView::open(dir.path()).expect("opens");
-        assert_eq!(anew.applied(), None, "the last one was never refreshed");
+        assert_eq!(anew.applied(), None, "the previous open was not followed by a refresh");
         anew.refresh(&directory(8)).expect("refreshes");
     }
 }

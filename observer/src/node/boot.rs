@@ -29,26 +29,26 @@ use crate::error::ObserverError;
 use crate::event::ShellEvent;
 use crate::files::{SnapshotStore, SteadyTimeFile};
 
-/// What a start yields.
+/// The components of a started observer.
 pub(super) struct Booted {
     pub mailbox: Mailbox<ShellEvent>,
     pub shell: Shell,
     pub sink: Arc<dyn PeerSink>,
     pub transport_config: TransportConfig,
-    /// Keeps the lock.
+    /// Holds the lock on the data directory.
     pub data_dir: DataDir,
-    /// Writes snapshot files and the view.
+    /// The thread that writes snapshot files and the view.
     pub file_thread: JoinHandle<()>,
 }
 
-/// Starts everything but the listeners' services. Call it within the runtime.
+/// Starts everything except the gRPC services. It must be called inside the Tokio runtime.
 pub(super) fn boot(config: Arc<ObserverConfig>, closing: watch::Sender<bool>) -> Result<Booted, ObserverError> {
     let released =
         config.disks()?.release_ballast_if_full().map_err(|e| ObserverError::io("cannot release the ballast", e))?;
     let mut data_dir = DataDir::open(&config.data_dir, NodeKind::Observer, config.cluster(), config.node())?;
     let clock: Arc<dyn Clock> = match &config.drill_wall_clock_file {
         Some(file) => {
-            tracing::warn!(file = %file.display(), "DRILL: this observer's wall clock is off by what a file says");
+            tracing::warn!(file = %file.display(), "DRILL: this observer's wall clock is offset by a file");
             Arc::new(OffsetClock::new(file.clone()))
         }
         None => Arc::new(SystemClock),
@@ -68,7 +68,7 @@ pub(super) fn boot(config: Arc<ObserverConfig>, closing: watch::Sender<bool>) ->
     let mut transport = Transport::new(transport_config.clone(), Arc::clone(&sink));
     transport.set_peers(config.observers.iter().map(|o| (NodeId(o.id), o.peer_address.clone())));
     if released {
-        tracing::warn!("the disk was full at the start: the ballast is released");
+        tracing::warn!("the disk was full at startup; released the ballast");
     }
     let report_space = move |disks| monitor_sender.push(ShellEvent::Core(ObserverEvent::DiskSpaceMeasured(disks)));
     let disk_monitor = DiskSpaceSampler::start(config.disks()?, report_space)
@@ -99,15 +99,15 @@ pub(super) fn boot(config: Arc<ObserverConfig>, closing: watch::Sender<bool>) ->
     Ok(Booted { mailbox, shell, sink, transport_config, data_dir, file_thread })
 }
 
-/// The log, and what was made of it.
+/// The opened log, and the core that was recovered from it.
 struct RecoveredState {
     wal: Arc<Wal>,
     core: ObserverCore,
     snapshots: SnapshotStore,
 }
 
-/// Opens the log and judges it (B2). One that cannot be read is set aside: this observer then knows nothing, and learns
-/// everything from the others.
+/// Opens the log and checks its integrity (protocol B2). An unreadable log is moved aside. The observer then starts
+/// empty and catches up from the others.
 fn recover(
     config: &ObserverConfig,
     data_dir: &DataDir,
@@ -132,13 +132,13 @@ fn recover(
             }
         }
         Err(WalError::Engine { reason, .. } | WalError::Damaged { reason, .. }) => {
-            format!("its log cannot be opened: {reason}")
+            format!("the log cannot be opened: {reason}")
         }
         Err(error) => return Err(error.into()),
     };
     let quarantine_dir = log_integrity::quarantine(dir, data_dir.incarnation())
-        .map_err(|e| ObserverError::io("cannot set the damaged log aside", e))?;
-    tracing::error!(why, kept = %quarantine_dir.display(), "log and snapshots cannot be read: they are set aside");
+        .map_err(|e| ObserverError::io("cannot move the damaged log aside", e))?;
+    tracing::error!(why, kept = %quarantine_dir.display(), "the log and snapshots cannot be read; moved them aside");
     let verdict = IntegrityVerdict::new(LogIntegrity::Lost, format!("{why}; kept in {}", quarantine_dir.display()));
     persist_verdict(dir, &verdict)?;
     let (wal, _) = open_log(config, clock, notices)?;
@@ -158,15 +158,18 @@ fn open_log(
     Wal::open(wal_config, Arc::new(NoFaults), Arc::clone(clock), Arc::clone(notices))
 }
 
-/// The verdict is durable before this observer says a word.
+/// Logs and stores a negative verdict. It must be durable before this observer sends any message.
 fn persist_verdict(dir: &Path, verdict: &IntegrityVerdict) -> Result<(), ObserverError> {
     let IntegrityVerdict { integrity, reason: why } = verdict;
     match integrity {
         LogIntegrity::Intact => return Ok(()),
-        LogIntegrity::Empty => tracing::warn!(why, "this observer remembers nothing: it votes only after all others answered"),
+        LogIntegrity::Empty => {
+            tracing::warn!(why, "this observer has no log; it votes only after all other observers have answered")
+        }
         LogIntegrity::Suspect | LogIntegrity::Lost => tracing::error!(
             why,
-            "the write-ahead log lost flushed entries: this observer votes only after all others answered and it caught up"
+            "the write-ahead log lost flushed entries; this observer votes only after \
+             all other observers have answered and it has caught up"
         ),
     }
     log_integrity::write_marker(dir, verdict)
@@ -212,7 +215,7 @@ fn build_core(
     core_config.steady_time = steady_time(config, data_dir).read();
     let data = snapshot.as_ref().map(|s| s.data.as_ref());
     let core = ObserverCore::new(core_config, restored, data, now).map_err(|error| match error {
-        // What another version wrote is neither damaged nor lost, nor is the log of another set of observers.
+        // Do not move the log aside: data from a newer version, or from another set of observers, is not damaged.
         StartError::NewerVersion(_) | StartError::MembershipMismatch(_) => ObserverError::DataDir(error.to_string()),
         _ => ObserverError::Directory(error.to_string()),
     })?;

@@ -59,7 +59,7 @@ impl EventLog {
                 tracing::warn!(
                     id = failover.id, partition = format!("{}/{}", failover.topic, failover.partition),
                     cause = %failover.cause, leader = failover.old_leader_node,
-                    "false alarm: the leader was given up, and goes on"
+                    "false alarm: a permit was issued, but the old leader continues"
                 );
                 continue;
             }
@@ -92,7 +92,7 @@ impl EventLog {
             }
         }
         if more > 0 {
-            tracing::info!(more, "further partitions changed their leader");
+            tracing::info!(more, "more partitions changed their leader");
         }
     }
 }

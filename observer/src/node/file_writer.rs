@@ -38,9 +38,9 @@ impl FileWriter {
         notify: impl Fn(ShellEvent) + Send + 'static,
     ) -> Result<(Self, JoinHandle<()>), ObserverError> {
         let view = DirectoryView::open(&config.data_dir.join("view"));
-        let view = view.inspect_err(|error| tracing::warn!(%error, "going on without the view")).ok();
+        let view = view.inspect_err(|error| tracing::warn!(%error, "cannot open the view; continuing without it")).ok();
         if view.as_ref().is_some_and(|view| view.applied() > Some(directory.applied().0)) {
-            tracing::warn!("the view is ahead of the directory: it will be rebuilt");
+            tracing::warn!("the view is ahead of the directory and will be rebuilt");
         }
         let (jobs, queue) = mpsc::channel();
         let run = move || {
@@ -52,19 +52,19 @@ impl FileWriter {
                     }),
                     Job::SteadyTime(time) => {
                         if let Err(error) = steady_time.write(time) {
-                            tracing::warn!(%error, "cluster time was not kept: the next start learns it from the others");
+                            tracing::warn!(%error, "cannot save steady time; the next start gets it from peers");
                         }
                     }
                     Job::RefreshView(directory) => {
                         if let Some(Err(error)) = view.as_ref().map(|view| view.refresh(&directory)) {
-                            tracing::warn!(%error, "the view was not refreshed");
+                            tracing::warn!(%error, "cannot refresh the view");
                         }
                     }
                 }
             }
         };
         let thread = std::thread::Builder::new().name("files".to_owned()).spawn(run);
-        let thread = thread.map_err(|e| ObserverError::io("cannot start the files' thread", e))?;
+        let thread = thread.map_err(|e| ObserverError::io("cannot start the file writer thread", e))?;
         Ok((Self { jobs, newest_snapshot: LogIndex::ZERO, failed_snapshot: None, view_stale: true }, thread))
     }
 

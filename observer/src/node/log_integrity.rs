@@ -46,14 +46,18 @@ pub(super) fn assess(
     let missing = recovered.flushes_missing;
     let cut = recovered.tail_truncation.as_ref().filter(|cut| cut.lost_flushed || since != SinceLogCheck::SameBoot);
     let found = if !has_log && missing > 0 {
-        Some(IntegrityVerdict::new(LogIntegrity::Lost, format!("its log is gone, with {missing} flushes")))
+        Some(IntegrityVerdict::new(
+            LogIntegrity::Lost,
+            format!("the log is missing, although it had {missing} flushes"),
+        ))
     } else if let Some(cut) = cut.filter(|_| has_log) {
-        let how = if cut.lost_flushed { "flushed records are damaged" } else { "it was cut off by a power loss" };
+        let how =
+            if cut.lost_flushed { "flushed records are damaged" } else { "the log was truncated by a power loss" };
         let why =
             format!("{how}: {} bytes of {} after byte {}", cut.dropped_bytes, cut.file.display(), cut.valid_bytes);
         Some(IntegrityVerdict::new(LogIntegrity::Suspect, why))
     } else if missing > 0 {
-        Some(IntegrityVerdict::new(LogIntegrity::Suspect, format!("its last {missing} flushes are missing")))
+        Some(IntegrityVerdict::new(LogIntegrity::Suspect, format!("the log's last {missing} flushes are missing")))
     } else if has_log && since == SinceLogCheck::Interrupted {
         Some(IntegrityVerdict::new(LogIntegrity::Suspect, LOG_CHECK_INTERRUPTED))
     } else {
@@ -62,9 +66,10 @@ pub(super) fn assess(
     match (before, found) {
         // Keep the worse result. Later writes do not make a lost log complete.
         (Some(before), found) if before.integrity == LogIntegrity::Lost || found.is_none() => before,
-        (Some(before), Some(_)) if before.integrity == LogIntegrity::Empty => {
-            IntegrityVerdict::new(LogIntegrity::Lost, format!("it had only begun to learn: {}", before.reason))
-        }
+        (Some(before), Some(_)) if before.integrity == LogIntegrity::Empty => IntegrityVerdict::new(
+            LogIntegrity::Lost,
+            format!("the log was damaged before the observer had caught up: {}", before.reason),
+        ),
         (_, Some(found)) => found,
         (None, None) if has_log => IntegrityVerdict::new(LogIntegrity::Intact, String::new()),
         (_, None) => IntegrityVerdict::new(LogIntegrity::Empty, "there is no log on this disk"),
@@ -143,24 +148,28 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_judged_by_its_cut_its_flushes_and_what_was_found_before() {
+    fn the_verdict_depends_on_truncation_missing_flushes_and_the_previous_start() {
         assert_eq!(verdict(None, &log(true, 0, None), SameBoot), LogIntegrity::Intact);
         assert_eq!(verdict(None, &log(true, 0, Some(false)), SameBoot), LogIntegrity::Intact, "a torn last write");
         assert_eq!(verdict(None, &log(true, 0, Some(false)), Rebooted), LogIntegrity::Suspect, "after a power loss");
         assert_eq!(
             verdict(None, &log(true, 0, None), Interrupted),
             LogIntegrity::Suspect,
-            "cut by a start that ended early"
+            "an interrupted start may have truncated the log"
         );
-        assert_eq!(verdict(None, &log(false, 0, None), Interrupted), LogIntegrity::Empty, "there was nothing to cut");
+        assert_eq!(
+            verdict(None, &log(false, 0, None), Interrupted),
+            LogIntegrity::Empty,
+            "there was no log to truncate"
+        );
         assert_eq!(verdict(None, &log(true, 0, Some(true)), SameBoot), LogIntegrity::Suspect, "records are damaged");
-        assert_eq!(verdict(None, &log(true, 3, None), SameBoot), LogIntegrity::Suspect, "cut back");
+        assert_eq!(verdict(None, &log(true, 3, None), SameBoot), LogIntegrity::Suspect, "truncated");
         assert_eq!(verdict(None, &log(false, 3, None), SameBoot), LogIntegrity::Lost, "deleted");
         assert_eq!(verdict(None, &log(false, 0, None), SameBoot), LogIntegrity::Empty, "a new disk");
     }
 
     #[test]
-    fn a_verdict_stays_until_it_is_cleared_and_never_becomes_better() {
+    fn a_verdict_persists_until_it_is_cleared_and_never_improves() {
         assert_eq!(verdict(Some(LogIntegrity::Suspect), &log(true, 0, None), SameBoot), LogIntegrity::Suspect);
         assert_eq!(verdict(Some(LogIntegrity::Lost), &log(true, 3, None), SameBoot), LogIntegrity::Lost);
         assert_eq!(verdict(Some(LogIntegrity::Empty), &log(true, 0, None), SameBoot), LogIntegrity::Empty);
@@ -176,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_set_aside_whole() {
+    fn an_unreadable_log_is_moved_aside_unchanged() {
         let dir = tempfile::tempdir().expect("a directory");
         fs::create_dir_all(dir.path().join("wal")).expect("makes");
         fs::write(dir.path().join("wal/log"), "bytes").expect("writes");

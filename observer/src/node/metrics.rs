@@ -14,50 +14,70 @@ const fn metric(name: &'static str, kind: MetricKind, unit: Unit, help: &'static
     Metric { name, kind, unit, help }
 }
 
-/// All of them, with units.
+/// The observer's metrics, with their units and help texts.
 pub(super) const METRICS: &[Metric] = &[
-    metric("quorate_observer_leader", G, Unit::Count, "1 on the observer that leads"),
-    metric("quorate_observer_term", G, Unit::Count, "Raft term of the observers"),
-    metric("quorate_observer_sessions", G, Unit::Count, "Open sessions of data nodes"),
+    metric("quorate_observer_leader", G, Unit::Count, "1 on the observer leader, 0 on the others"),
+    metric("quorate_observer_term", G, Unit::Count, "Term of the observers' Raft group"),
+    metric("quorate_observer_sessions", G, Unit::Count, "Open sessions with data nodes"),
     metric("quorate_observer_route_watchers", G, Unit::Count, "Clients that watch routes"),
-    metric("quorate_wal_queue_bytes", G, Unit::Bytes, "Bytes that wait for their flush"),
+    metric("quorate_wal_queue_bytes", G, Unit::Bytes, "Bytes waiting to be flushed"),
     metric(
         "quorate_disk_ok",
         G,
         Unit::Count,
-        "0 when flushes of the write-ahead log do not end in time, or the log is damaged",
+        "0 if flushes of the write-ahead log are stalled or the log is damaged, otherwise 1",
     ),
-    metric("quorate_disk_space_level", G, Unit::Count, "Room on the disk: 0 ample, 1 nearly full, 2 full"),
+    metric("quorate_disk_space_level", G, Unit::Count, "Free disk space: 0 sufficient, 1 nearly full, 2 full"),
     metric("quorate_disk_free_bytes", G, Unit::Bytes, "Free bytes, by directory"),
     metric("quorate_disk_free_inodes", G, Unit::Count, "Free inodes, by directory"),
-    metric("quorate_disk_ballast_bytes", G, Unit::Bytes, "Bytes that are released when the disk is full, by directory"),
-    metric("quorate_directory_lost", G, Unit::Count, "1 if the observers lost their directory and data nodes keep it"),
+    metric(
+        "quorate_disk_ballast_bytes",
+        G,
+        Unit::Bytes,
+        "Size of the ballast that is freed when the disk is full, by directory",
+    ),
+    metric(
+        "quorate_directory_lost",
+        G,
+        Unit::Count,
+        "1 if the observers lost their directory and data nodes have a copy of it",
+    ),
     metric("quorate_directory_version", G, Unit::Count, "Version of the directory"),
-    metric("quorate_directory_applied_index", G, Unit::Count, "Last applied entry of the observers' log"),
-    metric("quorate_node_heartbeat_age_seconds", G, Unit::Seconds, "Since this observer heard a data node"),
-    metric("quorate_node_up", G, Unit::Count, "1 if a data node is neither dead nor suspect"),
-    metric("quorate_partitions", G, Unit::Count, "Partitions"),
-    metric("quorate_partitions_without_leader", G, Unit::Count, "Partitions that nobody leads"),
-    metric("quorate_lease_remaining_min_seconds", G, Unit::Seconds, "Shortest rest of a lease (observer leader only)"),
-    metric("quorate_permits_pushed_total", C, Unit::Count, "Permits handed to data nodes"),
+    metric("quorate_directory_applied_index", G, Unit::Count, "Index of the last applied entry of the observers' log"),
+    metric(
+        "quorate_node_heartbeat_age_seconds",
+        G,
+        Unit::Seconds,
+        "Time since this observer last heard from a data node",
+    ),
+    metric("quorate_node_up", G, Unit::Count, "1 if a data node is neither dead nor suspected"),
+    metric("quorate_partitions", G, Unit::Count, "Number of partitions"),
+    metric("quorate_partitions_without_leader", G, Unit::Count, "Partitions without a leader"),
+    metric(
+        "quorate_lease_remaining_min_seconds",
+        G,
+        Unit::Seconds,
+        "Shortest remaining time of any lease (observer leader only)",
+    ),
+    metric("quorate_permits_pushed_total", C, Unit::Count, "Permits sent to data nodes"),
     metric("quorate_failovers_total", C, Unit::Count, "Failovers recorded, by cause"),
     metric("quorate_stalls_total", C, Unit::Count, "Outages in which the leader did not change, by cause"),
     metric(
         "quorate_failovers_aborted_total",
         C,
         Unit::Count,
-        "Leaders that were given up, with a permit, and went on all the same, by cause",
+        "Failovers in which a permit was issued but the old leader continued, by cause",
     ),
     metric(
         "quorate_failover_seconds",
         H,
         Unit::Seconds,
-        "Whole failover, from the last sign to the first acknowledgement",
+        "Duration of a failover, from when the old leader last served to the first acknowledgement",
     ),
-    metric("quorate_failover_phase_seconds", H, Unit::Seconds, "One phase of a failover"),
+    metric("quorate_failover_phase_seconds", H, Unit::Seconds, "Duration of one phase of a failover"),
 ];
 
-/// Handles.
+/// The handles of the metrics without labels.
 pub(super) struct Metrics {
     leader: Gauge,
     term: Gauge,
@@ -134,7 +154,7 @@ impl Metrics {
         let leaderless = directory
             .partitions()
             .keys()
-            // The directory names the last one until it is known to be over: its lease tells.
+            // The directory names the last leader until its release or death, so check the lease too.
             .filter(|g| directory.leader_of(**g).is_none() || core.lease_remaining(**g, now) == Some(Duration::ZERO))
             .filter(|g| !directory.is_deleted(**g))
             .count();
@@ -146,7 +166,7 @@ impl Metrics {
             let age_seconds = core.view().node(*id).map_or(0.0, |view| now.since(view.last_contact).as_secs_f64());
             gauge!("quorate_node_heartbeat_age_seconds", &labels).set(age_seconds);
             let up = node.is_live() && !core.view().is_suspect(*id, now);
-            // One that was drained and emptied is not missed: no number, so that no alarm goes by it.
+            // Report NaN for a node that was drained and has no replicas left, so that it triggers no alert.
             let removed = !up && node.draining && !directory.partitions().values().any(|p| p.replica_on(*id).is_some());
             gauge!("quorate_node_up", &labels).set(if removed { f64::NAN } else { f64::from(u8::from(up)) });
         }

@@ -30,25 +30,25 @@ use crate::config::ObserverConfig;
 use crate::error::ObserverError;
 use crate::event::ShellEvent;
 
-/// The core gets a tick this often: half of the observers' own Raft tick.
+/// The interval between ticks of the core: half of the observers' Raft tick.
 const TICK: Duration = Duration::from_millis(10);
-/// After the last turn, connections get this long to end by themselves.
+/// The time that connections get to close after the event loop has ended.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How an observer's life ended without an error.
+/// What the process must do after the observer has stopped without an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitAction {
-    /// It was told to stop.
+    /// Exit, because a signal requested the shutdown.
     Stopped,
-    /// It goes on in a new life: with a greater incarnation, or without trust in its log (B2). Replace the process by a new
-    /// one with the same arguments.
+    /// Replace the process by a new one with the same arguments. The observer needs a higher incarnation, or must
+    /// restart with a suspect log (protocol B2).
     Restart,
 }
 
-/// Runs an observer until it is told to stop (SIGTERM, SIGINT) or must stop.
+/// Runs an observer until it receives SIGTERM or SIGINT, or must stop or restart.
 ///
 /// # Errors
-/// Everything that keeps it from starting, one line each, and what made it stop; `ObserverError::exit_code`.
+/// The error that prevented the start or forced the stop. [`ObserverError::exit_code`] gives the exit status.
 pub fn run_observer(config: ObserverConfig) -> Result<ExitAction, ObserverError> {
     install_abort_hook();
     config.validate()?;
@@ -110,7 +110,7 @@ async fn stop(
 ) -> Result<(), ObserverError> {
     let fatal = shell.fatal.clone();
     let wal = Arc::clone(&shell.wal);
-    // Sessions, watchers and the files' queue end with what they hold.
+    // Dropping the shell closes the sessions, the watchers and the file writer's queue. Queued items are processed.
     drop(shell);
     let ended = tokio::task::spawn_blocking(move || {
         let files = files.join();
@@ -121,7 +121,7 @@ async fn stop(
     });
     match tokio::time::timeout(config.shutdown_timeout(), ended).await {
         Ok(Ok(Ok(()))) => {}
-        _ => return Err(ObserverError::Files("snapshot or log could not be closed in time".to_owned())),
+        _ => return Err(ObserverError::Files("timed out closing the snapshot files and the log".to_owned())),
     }
     if let Some(reason) = fatal {
         return Err(ObserverError::Directory(reason));

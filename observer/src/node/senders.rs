@@ -47,7 +47,8 @@ impl WalListener for WalSender {
     fn damaged(&self, what: &str) {
         tracing::error!(
             what,
-            "the write-ahead log is damaged, and grows from now on: see docs/runbooks/observers-lost.md, step 4"
+            "the write-ahead log is damaged and can no longer be compacted; \
+             see docs/runbooks/observers-lost.md, step 4"
         );
         self.mailbox.push(ShellEvent::Core(ObserverEvent::LogDamaged));
     }
@@ -55,7 +56,7 @@ impl WalListener for WalSender {
     fn hung(&self, since: std::time::Duration) {
         // Leadership was transferred after the first second (B4). Log from a detached thread, because the log file may
         // hang too.
-        let line = move || tracing::error!(?since, "a flush of the write-ahead log hangs: leaving with status 75");
+        let line = move || tracing::error!(?since, "a flush of the write-ahead log hangs; exiting with status 75");
         let _ = std::thread::Builder::new().name("last-line".to_owned()).spawn(line).map(|line| {
             std::thread::sleep(FINAL_LOG_TIMEOUT);
             line.is_finished()

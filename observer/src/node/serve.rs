@@ -1,4 +1,4 @@
-//! The listeners' services: clients, data nodes and supervisors on one, the other observers on the other.
+//! Starts the gRPC services. One listener serves clients, data nodes and supervisors; the other serves observers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use crate::config::ObserverConfig;
 use crate::event::ShellEvent;
 use crate::services::{CoreHandle, DirectoryService, SessionService};
 
-/// Calls at a time on one connection: bounds what one client can have waiting.
+/// The maximum number of concurrent calls on one connection. It bounds the pending requests of one client.
 const MAX_CONCURRENT_STREAMS: u32 = 1_024;
-/// A connection that is silent for this long is pinged …
+/// A connection is pinged after this much silence.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// … and given up this much later: half-open sessions are noticed before a node is suspect for silence.
+/// The timeout of a ping. A half-open session is closed before its node is suspected for silence.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Everything that the services need.
+/// The inputs of [`start`].
 pub(super) struct Services<'a> {
     pub clients: Incoming,
     pub peers: Incoming,
@@ -55,15 +55,15 @@ pub(super) fn start(services: Services<'_>) {
         .add_service(admin)
         .add_service(SessionService::server(core))
         .add_service(health_service)
-        .add_service(reflection().build_v1().expect("the build made the descriptors"))
-        .add_service(reflection().build_v1alpha().expect("the build made the descriptors"));
+        .add_service(reflection().build_v1().expect("the generated descriptors are valid"))
+        .add_service(reflection().build_v1alpha().expect("the generated descriptors are valid"));
     let mut ended = closing.clone();
     tokio::spawn(async move {
         let ended = async move {
             let _ = ended.wait_for(|closing| *closing).await;
         };
         if let Err(error) = router.serve_with_incoming_shutdown(clients, ended).await {
-            tracing::error!(%error, "the client listener ended");
+            tracing::error!(%error, "the client listener failed");
         }
     });
     tokio::spawn(async move {
@@ -76,7 +76,7 @@ pub(super) fn start(services: Services<'_>) {
     let router = server().add_service(peer_server(&transport, sink, Arc::new(InMemorySnapshots)));
     tokio::spawn(async move {
         if let Err(error) = router.serve_with_incoming(peers).await {
-            tracing::error!(%error, "the peer listener ended");
+            tracing::error!(%error, "the peer listener failed");
         }
     });
 }

@@ -31,20 +31,20 @@ use crate::event::{OpenedSession, Request, ShellEvent};
 use crate::files::SnapshotFile;
 use crate::routes::ClientInfo;
 
-/// Messages that wait for one data node; a node that reads slower has lost its session.
+/// The maximum number of queued messages per data node. The session is closed when its queue overflows.
 const SESSION_QUEUE_CAPACITY: usize = 1_024;
 /// Metrics, node states and the view are refreshed this often.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 type ReplySender = oneshot::Sender<Result<(), Refusal>>;
 
-/// An open session on the shell's side. Dropping it ends the stream after what is queued.
+/// The shell's end of an open session. Dropping it ends the stream after the queued messages.
 pub(super) struct SessionHandle {
     outbound: mpsc::Sender<internal::SessionDown>,
     _ended: oneshot::Sender<()>,
 }
 
-/// Everything that the turns own.
+/// The state that the event loop owns.
 pub(super) struct Shell {
     pub core: ObserverCore,
     pub clock: Arc<dyn Clock>,
@@ -52,7 +52,7 @@ pub(super) struct Shell {
     pub transport: Transport,
     pub config: Arc<ObserverConfig>,
     pub metrics: Metrics,
-    /// Measures the disk and keeps the ballast (B5).
+    /// Measures free disk space and manages the ballast (protocol B5).
     pub disk_monitor: DiskSpaceSampler,
     pub closing: watch::Sender<bool>,
     pub files: FileWriter,
@@ -64,9 +64,9 @@ pub(super) struct Shell {
     pub effects: Vec<ObserverEffect>,
     pub wal_requests: Vec<WalRequest>,
     pub next_refresh: BootTime,
-    /// Why the process must end, beside an order to.
+    /// The fatal error that stops the process, if there is one.
     pub fatal: Option<String>,
-    /// It must start anew, with an incarnation above this one.
+    /// Set if the process must restart with an incarnation above this one.
     pub restart_above: Option<Incarnation>,
     pub wal_failed: bool,
     pub terminated: bool,
@@ -98,7 +98,7 @@ impl Shell {
                 self.dispatch(event);
             }
             Request::MalformedMessage(session, reason) => {
-                tracing::warn!(%session, reason, "a session message that means nothing");
+                tracing::warn!(%session, reason, "received a malformed session message");
                 self.send_to_node(session, SessionDown::Refused { reason, fatal: false, raise_above: None });
             }
             Request::ExitNotice(notice, reply) => {
@@ -134,28 +134,28 @@ impl Shell {
         reply: oneshot::Sender<Result<mpsc::Receiver<v1::Routes>, Refusal>>,
     ) {
         if reply.is_closed() {
-            // After an outage thousands ask at once, and again before they were answered: a picture takes milliseconds.
+            // Skip abandoned requests. After an outage, thousands of clients subscribe and retry at once, and each full
+            // routing table takes milliseconds to build.
             return;
         }
         let watchers = self.routes.count_watchers();
         let answer = if watchers >= self.config.max_route_watchers {
             let subject = format!("observer {}, {watchers} watchers", self.config.node_id);
             let action = "watch at another observer, or repeat the call later";
-            Err(Refusal::new(Reason::Busy, "too many watchers of routes", subject, action)
-                .retry_after(REFRESH_INTERVAL))
+            Err(Refusal::new(Reason::Busy, "too many route watchers", subject, action).retry_after(REFRESH_INTERVAL))
         } else {
-            // What changed in this turn goes to the older watchers first: the picture must be the same for all.
+            // Push this iteration's changes to the existing watchers first, so that all watchers have the same table.
             self.push_routes();
             Ok(self.routes.watch(client, topics))
         };
         let _ = reply.send(answer);
     }
 
-    /// A session whose node does not read is broken.
+    /// Queues a message for a data node, and closes the session if the queue is full.
     fn send_to_node(&mut self, session: Ticket, message: SessionDown) {
         let Some(end) = self.sessions.get(&session) else { return };
         if end.outbound.try_send(message.into()).is_err() {
-            // Its pump ends with it and reports the session closed.
+            // Dropping the handle ends the session's inbound task, which reports the session as closed.
             self.sessions.remove(&session);
         }
     }
@@ -190,7 +190,7 @@ impl Shell {
             ObserverEffect::SaveSteadyTime(time) => self.files.save_steady_time(time),
             ObserverEffect::LeaderChanged { leader } => {
                 self.routes.mark_stale();
-                tracing::info!(leader = leader.map_or(0, NodeId::get), term = %self.core.term(), "observers' leader");
+                tracing::info!(leader = leader.map_or(0, NodeId::get), term = %self.core.term(), "observer leader");
             }
             ObserverEffect::Fatal(reason) => self.fatal = Some(reason),
             ObserverEffect::RejoinStatus { integrity, text } => self.on_rejoin_status(integrity, &text),
@@ -198,11 +198,11 @@ impl Shell {
                 self.request_restart(above, suspect_reason)
             }
             ObserverEffect::DiskSpaceChanged(disk_space) => match disk_space {
-                DiskSpace::Sufficient => tracing::info!("the disk has room again"),
+                DiskSpace::Sufficient => tracing::info!("the disk has enough free space again"),
                 DiskSpace::Low => {
-                    tracing::warn!("the disk is nearly full: leadership is passed on, no topics are added")
+                    tracing::warn!("the disk is nearly full; this observer avoids leadership and refuses new topics")
                 }
-                DiskSpace::Full => tracing::error!("the disk is full: only what the protocol needs is logged"),
+                DiskSpace::Full => tracing::error!("the disk is full; only the protocol's own commands are logged"),
             },
             ObserverEffect::Ballast(order) => self.disk_monitor.update_ballast(order),
             ObserverEffect::Note(quorate_consensus::effect::Note::Implausible { from, field }) => {
@@ -215,30 +215,27 @@ impl Shell {
 
     fn on_rejoin_status(&mut self, integrity: LogIntegrity, text: &str) {
         if integrity != LogIntegrity::Intact {
-            tracing::warn!(memory = integrity.name(), "{text}");
+            tracing::warn!(integrity = integrity.name(), "{text}");
             return;
         }
         tracing::info!("{text}");
         if let Err(error) = log_integrity::remove_marker(&self.config.data_dir) {
-            // The next start only waits for the others once more.
-            tracing::warn!(%error, "the marker of a suspect log could not be removed");
+            // This is harmless: the next start waits at the rejoin barrier again.
+            tracing::warn!(%error, "cannot remove the marker of a suspect log");
         }
     }
 
     fn request_restart(&mut self, above: Incarnation, suspect_reason: Option<String>) {
         if let Some(why) = suspect_reason {
-            tracing::error!(
-                why,
-                "this log contradicts what the other observers know: starting again without trust in it"
-            );
+            tracing::error!(why, "this observer's log contradicts the other observers; restarting with a suspect log");
             let written = log_integrity::mark_suspect(&self.config.data_dir, &why);
             if let Err(error) = written {
-                self.fatal = Some(format!("the marker of a suspect log could not be written: {error}"));
+                self.fatal = Some(format!("cannot write the marker of a suspect log: {error}"));
             }
         } else {
             tracing::warn!(
                 above = above.get(),
-                "the others know greater incarnations of this observer: starting again"
+                "the other observers know a higher incarnation of this observer; restarting"
             );
         }
         self.restart_above = Some(above);
@@ -247,7 +244,7 @@ impl Shell {
     fn wal(&mut self, notice: WalNotice) {
         match notice {
             WalNotice::Persisted { group, id, .. } => self.dispatch(ObserverEvent::Persisted { group, id }),
-            // The core asks for neither; compaction follows its own snapshots.
+            // The core requests none of these, and compacts the log after its own snapshots.
             WalNotice::Token { .. }
             | WalNotice::Canary { .. }
             | WalNotice::Fetched { .. }
@@ -255,7 +252,7 @@ impl Shell {
         }
     }
 
-    /// Sends what is different from the last picture, then tells the core (for the failover record).
+    /// Sends the route changes to the watchers, then notifies the core for its failover records.
     fn push_routes(&mut self) {
         if self.routes.publish(&self.core, &self.config, &self.metrics, self.clock.now()) {
             let version = self.core.directory().version();
@@ -269,7 +266,7 @@ impl Shell {
             return;
         }
         self.next_refresh = now + REFRESH_INTERVAL;
-        // Suspicion is no change of the directory, but clients see it in the nodes' states.
+        // A suspicion does not change the directory, but clients see it in the node states.
         self.routes.mark_stale();
         let watchers = self.routes.count_watchers();
         self.metrics.refresh(&self.core, self.sessions.len(), watchers, self.wal.queued_bytes(), now);
@@ -289,11 +286,11 @@ impl EventHandler for Shell {
                 self.dispatch(ObserverEvent::SnapshotSaved { index, term, data });
             }
             ShellEvent::SnapshotFailed(snapshot, error) => {
-                tracing::error!(error, "the directory's snapshot could not be written; trying again in a second");
+                tracing::error!(error, "cannot write the directory snapshot; retrying in 1 s");
                 self.files.on_snapshot_failed(snapshot);
             }
             ShellEvent::WalFailed(reason) => {
-                tracing::error!(reason, "the write-ahead log failed: stopping with status 74");
+                tracing::error!(reason, "the write-ahead log failed; exiting with status 74");
                 self.wal_failed = true;
             }
             ShellEvent::DiskFull => self.disk_monitor.measure(),
@@ -317,7 +314,7 @@ impl EventHandler for Shell {
 
     fn end_iteration(&mut self) -> ControlFlow<()> {
         if self.wal_failed {
-            // Say nothing more; the exit is on its way.
+            // Send nothing more. The process is about to exit.
             return ControlFlow::Continue(());
         }
         self.push_routes();

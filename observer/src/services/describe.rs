@@ -14,12 +14,12 @@ use quorate_proto::v1;
 
 use crate::config::ObserverConfig;
 
-/// A report older than this is not shown as the state of now: three heartbeats.
+/// An older report is not shown as the current state: three heartbeat intervals.
 fn max_report_age(core: &ObserverCore) -> Duration {
     core.timing().node_heartbeat * core.timing().missed_heartbeats
 }
 
-/// All topics; or those that are deleted and can be restored.
+/// Describes the live topics, or the restorable ones if `deleted` is set.
 #[must_use]
 pub fn topics(core: &ObserverCore, deleted: bool, now: BootTime) -> v1::ListTopicsResponse {
     let directory = core.directory();
@@ -29,7 +29,7 @@ pub fn topics(core: &ObserverCore, deleted: bool, now: BootTime) -> v1::ListTopi
     v1::ListTopicsResponse { directory_version: directory.version().get(), topics }
 }
 
-/// One topic by its full name.
+/// Describes a topic, given its full name.
 #[must_use]
 pub fn topic(core: &ObserverCore, name: &str, now: BootTime) -> Option<v1::TopicDescription> {
     core.directory().topic_by_name(name).map(|topic| describe_topic(core, topic, now))
@@ -53,7 +53,7 @@ fn describe_topic(core: &ObserverCore, topic: &Topic, now: BootTime) -> v1::Topi
     }
 }
 
-/// One partition of a topic.
+/// Describes one partition of a topic.
 #[must_use]
 pub fn partition_of(
     core: &ObserverCore,
@@ -89,7 +89,7 @@ fn describe_partition(
     let last = leading.map(|latest| latest.report.last_index).or_else(furthest);
     let replica = |(replica, node): (ReplicaId, NodeId)| {
         let latest = report(replica, node);
-        // Of a process that is not heard: how far its log was flushed by its last word.
+        // Without a fresh report, use the last index that the replica reported as flushed.
         let known = || core.view().flushed(partition.group, replica, node).map(|known| known.index);
         let index = latest.map(|s| s.report.last_index).or_else(known).unwrap_or_default();
         v1::ReplicaDescription {
@@ -125,7 +125,7 @@ fn describe_partition(
         permit_epoch: partition.permit_epoch.get(),
         replicas: partition.all_replicas().map(replica).collect(),
         lease_remaining_ms: remaining.map_or(-1, |duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)),
-        // Without a leader: what a replica last knew to be committed.
+        // Without a leader, use the highest committed offset that a replica has reported.
         high_watermark: leading.map_or_else(known_end, |latest| latest.report.high_watermark.get()),
         digest: leading.map(|latest| hex(&latest.report.digest)).unwrap_or_default(),
         authoritative: core.is_leading() && (leader.is_none() || leading.is_some()),
@@ -151,7 +151,7 @@ fn state_of(
         return if !live || core.view().is_suspect(node, now) { "down" } else { "unknown" };
     };
     match latest.report.role {
-        // It was voted out and has not heard of it.
+        // A deposed leader that has not learned of the newer term yet.
         Role::Leader if partition.lease.is_some_and(|lease| lease.term > latest.report.term) => "unknown",
         Role::Leader => "leader",
         Role::Follower if latest.report.learner => "learner",
@@ -165,7 +165,7 @@ fn name_of(core: &ObserverCore, node: NodeId) -> String {
     core.directory().node(node).map(|n| n.registration.name.clone()).unwrap_or_default()
 }
 
-/// Data nodes, then observers.
+/// Describes the data nodes, followed by the observers.
 #[must_use]
 pub fn nodes(core: &ObserverCore, config: &ObserverConfig, now: BootTime) -> v1::ListNodesResponse {
     let directory = core.directory();
@@ -226,7 +226,7 @@ fn observer(core: &ObserverCore, id: NodeId, info: Option<&ObserverInfo>, age: D
     }
 }
 
-/// Why an observer does not vote (B2).
+/// Says why an observer does not vote (protocol B2).
 fn integrity_text(integrity: LogIntegrity) -> &'static str {
     match integrity {
         LogIntegrity::Intact => "",
@@ -236,7 +236,7 @@ fn integrity_text(integrity: LogIntegrity) -> &'static str {
     }
 }
 
-/// One data node by name or number.
+/// Describes one data node, given its name or ID.
 #[must_use]
 pub fn node_named(core: &ObserverCore, text: &str, now: BootTime) -> Option<v1::NodeDescription> {
     core.directory().node_by_name(text).map(|node| data_node(core, node.registration.node, node, now))
@@ -273,7 +273,7 @@ fn data_node(core: &ObserverCore, id: NodeId, node: &Node, now: BootTime) -> v1:
     }
 }
 
-/// What is wrong with a data node's disk, as it last said; empty = nothing.
+/// The problem that a data node last reported about its disk, or an empty string.
 fn disk_of(core: &ObserverCore, node: NodeId) -> &'static str {
     match core.view().node(node) {
         Some(view) if !view.disk_ok && view.wal_age <= core.timing().wal_stall => "disk failed",
@@ -291,12 +291,12 @@ fn disk_text(disk_space: DiskSpace) -> &'static str {
     }
 }
 
-/// The newest failovers, and since when every one is on record.
+/// The newest `limit` failovers, and the time since which the stored records are complete.
 #[must_use]
 pub fn failovers(core: &ObserverCore, limit: usize, now: BootTime) -> v1::ListFailoversResponse {
     let directory = core.directory();
     let all = directory.failovers();
-    // As long as none was dropped, there was none before the first of them: since the first topic was made.
+    // If no record was evicted, the records are complete since the creation of the first topic.
     let dropped = all.front().is_some_and(|oldest| oldest.id > 1);
     let first_topic = directory.topics().map(|topic| topic.created.0).min();
     let since = if dropped { all.front().map(|oldest| oldest.at_us) } else { first_topic };

@@ -20,19 +20,19 @@ use tonic::{Request as Call, Response, Status};
 use super::{describe, explain, tasks, CoreHandle, Request, MAX_MESSAGE_BYTES};
 use crate::routes::{ClientInfo, PROTOCOL_VERSION};
 
-/// Failovers listed when the caller names no limit.
+/// The number of failovers listed if the request has no limit.
 const DEFAULT_FAILOVER_LIMIT: u32 = 100;
-/// Tasks listed if the caller does not say how many.
+/// The number of tasks or audit records listed if the request has no limit.
 const DEFAULT_TASK_LIMIT: u32 = 100;
 
-/// Both services.
+/// Implements the `Directory` and `Admin` services.
 #[derive(Clone)]
 pub struct DirectoryService {
     pub(super) core: CoreHandle,
 }
 
 impl DirectoryService {
-    /// Ready for a tonic router.
+    /// Creates both servers, for a tonic router.
     #[must_use]
     pub fn servers(core: CoreHandle) -> (DirectoryServer<Self>, AdminServer<Self>) {
         let service = Self { core };
@@ -56,7 +56,7 @@ impl DirectoryService {
             return refuse(
                 Reason::UnsupportedVersion,
                 what,
-                "set protocol_version to what the client speaks, or upgrade it",
+                "set protocol_version to the version that the client supports, or upgrade the client",
             );
         }
         let topics = request.topics.iter().map(|name| full_name(name)).collect::<Result<Vec<_>, _>>()?;
@@ -80,8 +80,8 @@ impl DirectoryService {
         self.found_or_refuse(found, unknown).await
     }
 
-    /// What was found; else why it was not. Observers that lost their directory know of no topic at all, and must not send
-    /// anybody to create it anew.
+    /// Returns `found`, or else the refusal `unknown`. If the observers have lost their directory, the refusal says so
+    /// instead, because the caller must not create the topic again.
     async fn found_or_refuse<T>(&self, found: Option<T>, unknown: Refusal) -> Result<T, Refusal> {
         let Some(found) = found else {
             let lost = self.core.query(|core, _, now| core.observers(now).lost_directory()).await?;
@@ -90,7 +90,7 @@ impl DirectoryService {
         Ok(found)
     }
 
-    /// The same call done once, however often it comes.
+    /// Like [`Self::admin`], but applies the request at most once per operation ID.
     pub(super) async fn admin_idempotent(
         &self,
         id: &Bytes,
@@ -101,14 +101,14 @@ impl DirectoryService {
         self.admin(AdminRequest::Idempotent { operation, request: Box::new(request) }).await
     }
 
-    /// Asks the core for a change and waits for its outcome.
+    /// Sends an administrative request to the core and waits for its outcome.
     pub(super) async fn admin(&self, request: AdminRequest) -> Result<(), Refusal> {
         let (reply, done) = oneshot::channel();
         self.core.try_send(Request::Admin(request, reply))?;
         self.core.await_reply(done).await?.map_err(|mut refusal| {
             let address = refusal.leader.and_then(|leader| self.core.config.address_of(leader));
             if let Some(address) = address.filter(|_| refusal.reason == Reason::NotLeader) {
-                refusal.action = format!("ask the observer that leads, at {address}");
+                refusal.action = format!("send the request to the observer leader at {address}");
             }
             refusal
         })
@@ -212,36 +212,37 @@ pub(super) fn invalid_argument(name: &str, what: impl Into<String>, action: &str
     Refusal::new(Reason::InvalidArgument, what, format!("topic {name}"), action)
 }
 
-/// The call's id; one that has none gets a new one.
+/// Parses an operation ID, or generates a random one if `bytes` is empty.
 pub(super) fn parse_operation_id(name: &str, bytes: &Bytes) -> Result<OperationId, Refusal> {
     if bytes.is_empty() {
         return Ok(OperationId(rand::random()));
     }
-    let unreadable = || invalid_argument(name, "operation_id has not 16 bytes", "send 16 random bytes, or none");
+    let unreadable = || invalid_argument(name, "operation_id is not 16 bytes long", "send 16 random bytes, or none");
     OperationId::from_slice(bytes).ok_or_else(unreadable)
 }
 
-/// `namespace/name`, checked.
+/// Validates a topic name and returns it as `namespace/name`.
 pub(super) fn full_name(text: &str) -> Result<String, Refusal> {
     text.parse::<TopicName>().map(|name| name.to_string()).map_err(|error| {
-        let action = "use 1 to 200 of A-Z a-z 0-9 . _ -, with `namespace/` before it if you need one";
+        let action = "use 1 to 200 characters from A-Z a-z 0-9 . _ -, optionally prefixed by `namespace/`";
         Refusal::new(Reason::InvalidArgument, error.to_string(), format!("topic {text}"), action)
     })
 }
 
 fn unknown_task(subject: &str) -> Refusal {
-    let action = "see `quorate task list`; tasks that ended long ago are forgotten";
+    let action = "see `quorate task list`; old finished tasks are not retained";
     Refusal::new(Reason::InvalidArgument, "there is no such task", subject, action)
 }
 
 fn directory_lost(subject: String) -> Refusal {
-    let what = "the observers lost their directory, and data nodes keep it: nothing is served until it is rebuilt";
-    let action = "`quorate observer rebuild --from-nodes`, see docs/runbooks/observers-rebuild.md; create nothing anew";
+    let what = "the observers lost their directory, but data nodes have a copy; nothing is served until it is rebuilt";
+    let action = "run `quorate observer rebuild --from-nodes` (see \
+         docs/runbooks/observers-rebuild.md); do not re-create topics";
     Refusal::new(Reason::NeedsOperator, what, subject, action)
 }
 
 fn unknown_topic(name: &str) -> Refusal {
-    let action = "check the name (`quorate topic list`), or create it: topics are never made by use";
+    let action = "check the name (`quorate topic list`), or create the topic: topics are never created automatically";
     Refusal::new(Reason::UnknownTopic, "there is no such topic", format!("topic {name}"), action)
 }
 
@@ -422,7 +423,7 @@ impl Admin for DirectoryService {
     }
 }
 
-/// Who calls, until there is TLS.
+/// The caller's identity for audit records. There is no authentication, so it is the caller's IP address.
 fn principal<T>(call: &Call<T>) -> String {
     let from = call.remote_addr().map_or_else(|| "unknown".to_owned(), |address| address.ip().to_string());
     format!("anonymous@{from}")

@@ -7,11 +7,11 @@ use quorate_proto::ids::PartitionNo;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 
-/// Explanations of one answer.
+/// The maximum number of explanations in one response.
 const MAX_EXPLANATIONS: usize = 200;
 
-/// One partition, those of a topic, or all: of several, only those that are not simply served are explained.
-/// `None` if there is no such topic or partition.
+/// Explains one partition, the partitions of a topic, or all partitions. Unless a single partition is requested,
+/// healthy ones without remarks are omitted. Returns `None` if the topic or partition does not exist.
 pub(super) fn explain(
     core: &ObserverCore,
     topic: Option<&str>,

@@ -23,12 +23,12 @@ pub use session::SessionService;
 use crate::config::ObserverConfig;
 use crate::event::ShellEvent;
 
-/// Public messages are at most this long.
+/// The maximum size of a message of the public services.
 pub const MAX_MESSAGE_BYTES: usize = 5 << 20;
-/// A call that the loop did not answer by then is told so: an observer that lost its majority answers nothing.
+/// The timeout for the event loop's reply. An observer that has lost its majority may never reply.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The loop as the services see it.
+/// The services' handle to the event loop.
 #[derive(Clone)]
 pub struct CoreHandle {
     mailbox: MailboxSender<ShellEvent>,
@@ -44,7 +44,7 @@ impl CoreHandle {
         self.mailbox.push(ShellEvent::Request(request));
     }
 
-    /// Posts what a client wants; `BUSY` when the mailbox is full.
+    /// Queues a client's request, or refuses it with `BUSY` if the mailbox is full.
     fn try_send(&self, request: Request) -> Result<(), Refusal> {
         self.mailbox.offer(ShellEvent::Request(request)).map_err(|_| {
             Refusal::new(Reason::Busy, "the observer's mailbox is full", self.subject(), "repeat the call")
@@ -60,25 +60,25 @@ impl CoreHandle {
         format!("observer {}", self.config.node_id)
     }
 
-    /// Waits for the loop's answer.
+    /// Waits for the event loop's reply. After a timeout or a shutdown, the outcome is reported as unknown.
     async fn await_reply<T>(&self, reply: oneshot::Receiver<T>) -> Result<T, Refusal> {
         let timed_out =
             |what| Refusal::new(Reason::NoLeader, what, self.subject(), "repeat the call").with_unknown_outcome();
         match tokio::time::timeout(REPLY_TIMEOUT, reply).await {
             Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(_)) => Err(timed_out("the observer is closing")),
+            Ok(Err(_)) => Err(timed_out("the observer is shutting down")),
             Err(_) => Err(timed_out("the observers did not decide in time").retry_after(Duration::from_millis(200))),
         }
     }
 
-    /// Reads from the core.
+    /// Runs a read-only query on the core, inside the event loop.
     async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&ObserverCore, &ObserverConfig, BootTime) -> T + Send + 'static,
     ) -> Result<T, Refusal> {
         let (reply, answer) = oneshot::channel();
         self.try_send(Request::Query(Box::new(move |core, config, now| {
-            // A caller that left needs no answer.
+            // Ignore the error: the caller has disconnected.
             let _ = reply.send(query(core, config, now));
         })))?;
         self.await_reply(answer).await

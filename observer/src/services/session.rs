@@ -18,11 +18,11 @@ use tonic::{Request as Call, Response, Status, Streaming};
 
 use super::{CoreHandle, OpenedSession, Request};
 
-/// Reports of thousands of replicas in one heartbeat, and the whole directory, which every node keeps.
+/// Large enough for a heartbeat with thousands of reports, and for the directory copy that every node caches.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
-/// Pause before the loop is asked again whether it has room.
+/// The interval at which a full mailbox is polled for capacity.
 const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// Answers that wait for one supervisor.
+/// The maximum number of queued replies per supervisor.
 const REPLY_QUEUE_CAPACITY: usize = 16;
 
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -33,7 +33,7 @@ pub struct SessionService {
 }
 
 impl SessionService {
-    /// Ready for a tonic router.
+    /// Creates the server, for a tonic router.
     #[must_use]
     pub fn server(core: CoreHandle) -> SessionServer<Self> {
         SessionServer::new(Self { core })
@@ -42,7 +42,7 @@ impl SessionService {
     }
 }
 
-/// Feeds a node's messages to the loop until either side ends the session.
+/// Forwards a node's messages to the event loop until either side closes the session.
 async fn forward_inbound(
     core: CoreHandle,
     session: Ticket,
@@ -71,7 +71,7 @@ async fn forward_inbound(
     core.send(Request::Session(ObserverEvent::SessionClosed { session }));
 }
 
-/// One notice; `None` if the message only keeps the stream warm.
+/// Handles one exit notice. Returns `None` if the message is only a keepalive.
 async fn handle_exit_notice(core: &CoreHandle, request: ExitNoticeRequest) -> Option<ExitNoticeResponse> {
     let incarnation = request.incarnation;
     let answer = |error: Option<String>| ExitNoticeResponse {
@@ -122,7 +122,7 @@ impl Session for SessionService {
         let mut requests = call.into_inner();
         tokio::spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
-                // Each notice by itself: one that waits for a majority must not hold up its repetition.
+                // Handle each notice in its own task, so that one that waits for a majority does not block its retry.
                 let (core, answers) = (core.clone(), answers.clone());
                 tokio::spawn(async move {
                     if let Some(answer) = handle_exit_notice(&core, request).await {

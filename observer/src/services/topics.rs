@@ -10,7 +10,7 @@ use quorate_proto::v1;
 use super::directory::{full_name, invalid_argument, parse_operation_id, DirectoryService};
 
 fn validate_retention(name: &str, retention: Retention) -> Result<Retention, Refusal> {
-    let action = "choose a bound that is allowed, with its unit (7d, 10GiB); `forever` takes one away";
+    let action = "choose a valid limit with its unit (7d, 10GiB), or `forever` for no limit";
     retention.validate().map_err(|what| invalid_argument(name, what, action)).map(|()| retention)
 }
 
@@ -19,8 +19,8 @@ impl DirectoryService {
         let name = full_name(&request.topic)?;
         let partitions = request.partitions;
         if partitions == 0 || partitions > MAX_PARTITIONS {
-            let what = format!("{partitions} partitions, allowed are 1 to {MAX_PARTITIONS}");
-            return Err(invalid_argument(&name, what, "choose another number"));
+            let what = format!("the partition count is {partitions}, but must be from 1 to {MAX_PARTITIONS}");
+            return Err(invalid_argument(&name, what, "choose a count in that range"));
         }
         let operation = parse_operation_id(&name, &request.operation_id)?;
         let retention = Retention::from_numbers(request.retention_age_ms, request.retention_bytes, request.keys_min);
@@ -42,8 +42,8 @@ impl DirectoryService {
         if change == RetentionChange::default() {
             return Err(invalid_argument(
                 &name,
-                "nothing is to be changed",
-                "give a retention_age_ms, a retention_bytes, or keys_min",
+                "the request changes no setting",
+                "set retention_age_ms, retention_bytes or keys_min",
             ));
         }
         validate_retention(&name, change.apply_to(Retention::default()))?;
@@ -78,7 +78,7 @@ impl DirectoryService {
             None
         } else {
             let unreadable =
-                || invalid_argument(&name, "topic_id has not 16 bytes", "see `quorate topic list --deleted`");
+                || invalid_argument(&name, "topic_id is not 16 bytes long", "see `quorate topic list --deleted`");
             Some(TopicId::from_slice(&request.topic_id).ok_or_else(unreadable)?)
         };
         self.admin(AdminRequest::RestoreTopic { name: name.clone(), id, operation, principal }).await?;

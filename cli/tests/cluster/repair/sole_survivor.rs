@@ -41,7 +41,7 @@ fn an_operator_goes_on_from_the_only_disk_that_is_left() {
     let why = quorate(&cluster, &["why", "safe/0"]).text();
     assert!(why.contains("needs operator"), "{why}");
     let effect = plan["effect"].to_string();
-    assert!(effect.contains("It goes on alone") && effect.contains("are given up"), "{effect}");
+    assert!(effect.contains("continues alone") && effect.contains("are abandoned"), "{effect}");
     let other = break_glass(&cluster, &format!("node-{}", lost[0]), &[]);
     assert_eq!(other.json()["error"]["reason"], "REFUSED_UNSAFE", "nothing is left there");
     break_glass(&cluster, &left, &["--plan", plan["plan"].as_str().expect("a token")]).ok();

@@ -1,4 +1,4 @@
-//! Replaced disks and changes of members (M1).
+//! Tests of replaced disks and membership changes (protocol M1).
 
 use quorate_proto::control::ChangePhase;
 
@@ -18,7 +18,7 @@ impl Fixture {
         let mut fixture = Self::new();
         fixture.cluster();
         fixture.register(hello(4, 1)).result.expect("registers");
-        // The topic lies on the first three: they have the fewest replicas and the smallest numbers.
+        // The topic is placed on nodes 1 to 3: all nodes are empty, and ties go to the lowest ID.
         fixture.topic("default/t", 1).result.expect("made");
         fixture
     }
@@ -39,7 +39,7 @@ impl Fixture {
 }
 
 #[test]
-fn an_empty_disk_takes_the_place_of_a_lost_one_and_its_replicas_are_lost() {
+fn registering_an_empty_disk_marks_the_nodes_replicas_as_lost() {
     let mut fixture = Fixture::with_topic();
     let old = fixture.replica(2);
     let foreign = Hello { fresh: false, ..fresh(2, 5, 99) };
@@ -48,7 +48,7 @@ fn an_empty_disk_takes_the_place_of_a_lost_one_and_its_replicas_are_lost() {
     assert_eq!(low.reason, Reason::StaleIncarnation);
     fixture.register(fresh(2, 5, 99)).result.expect("an empty disk");
     assert!(fixture.0.partition(GROUP).expect("there").lost.contains(&old));
-    // It hosts nothing until its successor is made: never again under its old id.
+    // The node hosts nothing until the replacement begins. The old replica ID is never reused.
     assert!(fixture.0.assignments_for(NodeId(2)).replicas.is_empty());
     let task = match fixture.begin(old, 2) {
         Ok(Applied::ChangeBegun(task)) => task,
@@ -57,25 +57,25 @@ fn an_empty_disk_takes_the_place_of_a_lost_one_and_its_replicas_are_lost() {
     let hosted = fixture.0.assignments_for(NodeId(2)).replicas;
     assert_eq!(hosted.len(), 1);
     assert!(hosted[0].replica > old && hosted[0].change.is_some_and(|c| c.task == task && c.remove == old));
-    assert_eq!(hosted[0].members.len(), 4, "all members hear of the learner");
+    assert_eq!(hosted[0].members.len(), 4, "the members include the learner");
 }
 
 #[test]
-fn a_change_ends_with_the_new_replica_in_the_old_one_s_place() {
+fn a_finished_change_replaces_the_old_replica_by_the_new_one() {
     let mut fixture = Fixture::with_topic();
     let old = fixture.replica(3);
     fixture.permit(1, 3);
     fixture.begin(old, 4).expect("node 4 is free");
     let task = TaskId(1);
-    assert_eq!(fixture.finish(task), Applied::Unchanged, "it only learns");
+    assert_eq!(fixture.finish(task), Applied::Unchanged, "the new replica is still a learner");
     assert_eq!(fixture.advance(task, ChangePhase::Promote), Applied::ChangeAdvanced);
-    assert_eq!(fixture.advance(task, ChangePhase::Cancel), Applied::Unchanged, "what is promoted is finished");
+    assert_eq!(fixture.advance(task, ChangePhase::Cancel), Applied::Unchanged, "a promotion cannot be cancelled");
     let version = fixture.0.partition(GROUP).expect("there").config_version;
     assert_eq!(fixture.finish(task), Applied::ChangeFinished(task));
     let partition = fixture.0.partition(GROUP).expect("there");
     assert_eq!(partition.replicas[2].1, NodeId(4));
     assert!(partition.config_version > version && partition.change.is_none());
-    assert!(partition.open_permits.is_empty(), "a permit of a removed replica elects nobody");
+    assert!(partition.open_permits.is_empty(), "the permit of a removed replica is closed");
     assert_eq!(fixture.0.assignments_for(NodeId(3)).retired, [(GROUP, old)]);
     assert!(fixture.0.assignments_for(NodeId(3)).replicas.is_empty());
     let ended = fixture.0.task(task).expect("kept");
@@ -83,7 +83,7 @@ fn a_change_ends_with_the_new_replica_in_the_old_one_s_place() {
 }
 
 #[test]
-fn a_cancelled_change_leaves_the_members_and_retires_the_learner() {
+fn a_cancelled_change_keeps_the_members_and_retires_the_learner() {
     let mut fixture = Fixture::with_topic();
     let old = fixture.replica(3);
     fixture.begin(old, 4).expect("node 4 is free");
@@ -95,17 +95,17 @@ fn a_cancelled_change_leaves_the_members_and_retires_the_learner() {
 }
 
 #[test]
-fn who_was_given_up_neither_decides_nor_gets_a_lease_also_after_the_first_replacement() {
+fn an_abandoned_replica_gets_no_lease_even_after_the_first_replacement() {
     let mut fixture = Fixture::with_topic();
     let (given_up, alone) = (fixture.replica(1), fixture.replica(2));
     fixture.begin(fixture.replica(3), 4).expect("node 4 is free");
     let permit = Permit { kind: PermitKind::SoleSurvivor, ..fixture.permit(1, 2).remove(0) };
     let permit = Permit { epoch: PermitEpoch(2), ..permit };
-    let (principal, effect) = ("somebody".to_owned(), "it goes on alone".to_owned());
+    let (principal, effect) = ("operator".to_owned(), "continues alone".to_owned());
     fixture.apply(CommandKind::BreakGlass { permit, principal, effect }).result.expect("issued");
     let partition = fixture.0.partition(GROUP).expect("there");
     assert_eq!((partition.sole_survivor, partition.majority(), partition.change), (Some(alone), 1, None));
-    assert!(fixture.0.task(TaskId(1)).expect("kept").ended_at.is_some(), "a change under way is over");
+    assert!(fixture.0.task(TaskId(1)).expect("kept").ended_at.is_some(), "the change in progress has ended");
     assert_eq!(Directory::decode(&fixture.0.encode()).expect("own encoding"), fixture.0);
     assert!(matches!(fixture.lease(2, 5, 2), Applied::LeaseGranted(_)));
     assert_eq!(fixture.lease(1, 6, 2), Applied::LeaseRefused);
@@ -114,14 +114,14 @@ fn who_was_given_up_neither_decides_nor_gets_a_lease_also_after_the_first_replac
     fixture.advance(TaskId(2), ChangePhase::Promote);
     let partition = fixture.0.partition(GROUP).expect("there");
     assert!(partition.sole_survivor.is_none() && partition.majority() == 2 && partition.lost.contains(&given_up));
-    assert_eq!(fixture.lease(1, 7, 2), Applied::LeaseRefused, "it is still no member");
+    assert_eq!(fixture.lease(1, 7, 2), Applied::LeaseRefused, "the abandoned replica is still excluded");
 }
 
 #[test]
-fn changes_that_make_no_sense_are_refused() {
+fn invalid_membership_changes_are_refused() {
     let mut fixture = Fixture::with_topic();
     let (second, third) = (fixture.replica(2), fixture.replica(3));
-    assert!(fixture.begin(ReplicaId(99), 4).is_err(), "no member");
+    assert!(fixture.begin(ReplicaId(99), 4).is_err(), "not a member");
     assert!(fixture.begin(third, 2).is_err(), "the node hosts another replica");
     assert!(fixture.begin(third, 9).is_err(), "no such node");
     fixture.register(Hello { fault_domain: "d1".to_owned(), ..hello(5, 1) }).result.expect("registers");
@@ -143,17 +143,17 @@ fn changes_survive_a_snapshot() {
 }
 
 #[test]
-fn a_leader_hands_over_before_another_replica_takes_its_place_on_its_node() {
+fn a_leader_stays_assigned_until_its_handoff_when_replaced_in_place() {
     let mut fixture = Fixture::with_topic();
     let old = fixture.replica(2);
     fixture.permit(1, 2);
     assert!(matches!(fixture.lease(2, 3, 1), Applied::LeaseGranted(_)));
     fixture.begin(old, 2).expect("the same node");
     let hosted = |fixture: &Fixture| fixture.0.assignments_for(NodeId(2)).replicas[0].replica;
-    assert_eq!(hosted(&fixture), old, "it leads");
+    assert_eq!(hosted(&fixture), old, "the old replica still leads");
     let topology = fixture.0.topology_version();
     fixture.permit(2, 3);
     assert!(matches!(fixture.lease(3, 4, 2), Applied::LeaseGranted(_)));
     assert!(hosted(&fixture) > old);
-    assert!(fixture.0.topology_version() > topology, "the node is told");
+    assert!(fixture.0.topology_version() > topology, "the node gets new assignments");
 }

@@ -1,4 +1,4 @@
-//! The machine, command by command.
+//! Tests of the directory's state machine, command by command.
 
 mod change;
 mod topics;
@@ -14,7 +14,7 @@ use quorate_proto::v1::{Failover, Reason};
 use super::*;
 
 impl Directory {
-    /// A topic whose only partition is `group`, for tests of other modules.
+    /// Creates a topic whose only partition is `group`, for the tests of other modules.
     pub(crate) fn apply_test_topic(&mut self, group: GroupId, _number: PartitionNo) {
         let mut fixture = Fixture(std::mem::take(self));
         fixture.cluster();
@@ -144,7 +144,7 @@ fn decoded_without_cluster(command: &DirectoryCommand) -> DirectoryCommand {
 }
 
 #[test]
-fn replicas_of_a_topic_lie_in_distinct_domains_and_preferred_leaders_rotate() {
+fn replicas_are_placed_in_distinct_domains_and_preferred_leaders_rotate() {
     let mut fixture = Fixture::new();
     fixture.cluster();
     fixture.topic("default/a", 3).result.expect("made");
@@ -167,7 +167,7 @@ fn a_topic_needs_three_fault_domains_two_of_them_live() {
     fixture.cluster();
     let two: BTreeSet<NodeId> = [NodeId(1), NodeId(2)].into();
     let placed = place_partitions(&fixture.0, &two, 4).expect("a majority is live");
-    assert!(placed.iter().all(|nodes| nodes[2] == NodeId(3)), "the node that is down never leads first: {placed:?}");
+    assert!(placed.iter().all(|nodes| nodes[2] == NodeId(3)), "a node that is down is not preferred: {placed:?}");
     assert_eq!(place_partitions(&fixture.0, &[NodeId(1)].into(), 1).expect_err("refused").reason, Reason::Degraded);
     let shared = vec![[NodeId(1), NodeId(1), NodeId(2)]];
     let kind = CommandKind::CreateTopic {
@@ -180,27 +180,27 @@ fn a_topic_needs_three_fault_domains_two_of_them_live() {
 }
 
 #[test]
-fn permit_epochs_grow_by_one_and_basis_and_clear_come_from_the_log() {
+fn permit_epochs_are_consecutive_and_the_basis_is_computed_at_apply() {
     let mut fixture = Fixture::new();
     fixture.cluster();
     fixture.topic("default/t", 1).result.expect("made");
     assert!(fixture.permit(2, 1).is_empty(), "not the next epoch");
     let first = fixture.permit(1, 1);
-    assert!(first[0].predecessors_ended && first[0].evidence.is_empty(), "nobody led before: {first:?}");
-    assert!(fixture.permit(1, 2).is_empty(), "spent epoch");
+    assert!(first[0].predecessors_ended && first[0].evidence.is_empty(), "there was no earlier leader: {first:?}");
+    assert!(fixture.permit(1, 2).is_empty(), "the epoch is already used");
     let second = fixture.permit(2, 2);
     assert!(!second[0].predecessors_ended, "the first holder may still win");
     fixture.record_death(1, 1);
-    assert!(!fixture.permit(3, 3)[0].predecessors_ended, "the second may too");
+    assert!(!fixture.permit(3, 3)[0].predecessors_ended, "the second holder may still win");
     fixture.record_death(2, 1);
     let fourth = fixture.permit(4, 3);
     assert!(fourth[0].predecessors_ended, "only the candidate itself may still win");
-    assert!(fixture.permit(5, 1).is_empty(), "a dead process is no candidate");
+    assert!(fixture.permit(5, 1).is_empty(), "a dead process cannot be a candidate");
 }
 
-/// Nobody has proven that the process from before a reboot is dead: it might still win, and only it would know.
+/// The process from before a reboot is not proven dead, so it may still win with its permit.
 #[test]
-fn an_earlier_process_of_the_candidate_is_not_the_candidate() {
+fn a_permit_of_the_candidates_earlier_incarnation_stays_open() {
     let mut fixture = Fixture::new();
     fixture.cluster();
     fixture.topic("default/t", 1).result.expect("made");
@@ -216,7 +216,7 @@ fn an_earlier_process_of_the_candidate_is_not_the_candidate() {
 }
 
 #[test]
-fn a_release_clears_the_permit_that_its_term_was_won_with() {
+fn a_release_closes_the_permit_that_won_its_term() {
     let mut fixture = Fixture::new();
     fixture.cluster();
     fixture.topic("default/t", 1).result.expect("made");
@@ -230,7 +230,7 @@ fn a_release_clears_the_permit_that_its_term_was_won_with() {
 }
 
 #[test]
-fn an_unspent_permit_is_not_cleared_by_the_release_of_an_older_term() {
+fn releasing_an_older_term_does_not_close_an_unused_permit() {
     let mut fixture = Fixture::new();
     fixture.cluster();
     fixture.topic("default/t", 1).result.expect("made");
@@ -242,7 +242,7 @@ fn an_unspent_permit_is_not_cleared_by_the_release_of_an_older_term() {
 }
 
 #[test]
-fn a_lease_goes_to_a_greater_term_only_and_never_to_a_released_or_dead_one() {
+fn a_lease_needs_a_higher_unreleased_term_and_a_live_process() {
     let mut fixture = Fixture::new();
     fixture.cluster();
     fixture.topic("default/t", 1).result.expect("made");
@@ -308,7 +308,7 @@ fn another_cluster_is_refused() {
 }
 
 #[test]
-fn commands_of_newer_software_stop_the_observer() {
+fn commands_from_a_newer_version_fail_to_decode() {
     use prost::Message as _;
     use quorate_proto::internal as wire;
     let newer = wire::DirectoryCommand { schema: SCHEMA + 1, ..Default::default() };
@@ -318,11 +318,11 @@ fn commands_of_newer_software_stop_the_observer() {
     let state = wire::DirectoryState { schema: SCHEMA + 1, ..Default::default() }.encode_to_vec().into();
     let rebuilt = CommandKind::Rebuild { snapshot: state, principal: "a test".into(), effect: String::new() };
     let rebuilt = DirectoryCommand { at: LogTime(1), operation: OperationId::NONE, kind: rebuilt }.encode();
-    assert!(matches!(DirectoryCommand::decode(rebuilt), Err(CommandError::State(_))), "the others take it over");
+    assert!(matches!(DirectoryCommand::decode(rebuilt), Err(CommandError::State(_))), "newer observers would apply it");
 }
 
 #[test]
-fn the_last_failovers_are_kept_and_none_twice() {
+fn the_newest_failovers_are_retained_without_duplicates() {
     let kept = MAX_FAILOVER_RECORDS;
     let mut fixture = Fixture::new();
     fixture.cluster();
@@ -354,7 +354,7 @@ fn a_repeated_operation_changes_nothing() {
     assert_eq!(other.result.expect_err("taken").reason, Reason::AlreadyExists);
 }
 
-/// One random command of those that a running cluster sees.
+/// A random command of the kinds that a running cluster applies.
 #[derive(Clone, Debug)]
 enum Step {
     Register(u64, u64),
@@ -378,7 +378,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn a_snapshot_is_the_machine_and_facts_only_accumulate(steps in prop::collection::vec(step(), 0..40)) {
+    fn snapshots_round_trip_and_facts_only_accumulate(steps in prop::collection::vec(step(), 0..40)) {
         let mut machine = Fixture::new();
         machine.cluster();
         machine.topic("default/t", 1).result.expect("made");

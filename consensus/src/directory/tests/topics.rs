@@ -1,4 +1,4 @@
-//! Topics after their creation.
+//! Tests of altering, deleting, restoring and purging topics.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ fn with_topic() -> (Fixture, TopicId) {
 }
 
 #[test]
-fn a_node_promises_to_remember_so_many_keys_and_no_more() {
+fn key_minimums_are_limited_by_each_nodes_capacity() {
     let mut fixture = Fixture::new();
     fixture.cluster();
     let check = |fixture: &Fixture, name: &str, partitions: usize, min_keys: u32| {
@@ -60,13 +60,13 @@ fn a_node_promises_to_remember_so_many_keys_and_no_more() {
     assert!(refusal.message.contains("201000000") && refusal.action.contains("--keys 995024"), "{refusal}");
     fixture.topic("default/t", 150).result.expect("made");
     fixture.delete(fixture.id("default/t"));
-    let refusal = check(&fixture, "default/other", 100, 1_000_000).expect_err("the deleted one may come back");
+    let refusal = check(&fixture, "default/other", 100, 1_000_000).expect_err("the deleted topic can be restored");
     assert!(refusal.action.contains("--keys 500000"), "{refusal}");
     assert_eq!(check(&fixture, "default/other", 100, 500_000), Ok(()));
     let deleted = fixture.0.deleted_topics().next().expect("one").id;
     fixture.restore(deleted).expect("restored");
-    assert_eq!(check(&fixture, "default/t", 150, 1_333_333), Ok(()), "its own promise is the one that changes");
-    // What is advised fits on every node, not only on the fullest.
+    assert_eq!(check(&fixture, "default/t", 150, 1_333_333), Ok(()), "the topic's own old minimum does not count");
+    // The suggested number must fit on every node, not only on the fullest.
     let holders = [1, 2, 3].map(NodeId).into_iter().chain([9; 3].map(NodeId));
     let refusal =
         fixture.0.check_key_capacity("default/other", holders, 80_000_000, |_| 200_000_000).expect_err("far too many");
@@ -76,7 +76,7 @@ fn a_node_promises_to_remember_so_many_keys_and_no_more() {
 }
 
 #[test]
-fn other_settings_reach_the_nodes_and_leave_a_record() {
+fn altered_settings_reach_the_assignments_and_are_audited() {
     let (mut fixture, topic) = with_topic();
     assert!(fixture.0.assignments_for(NodeId(1)).replicas[0].retention.is_unlimited());
     let change = RetentionChange { age: Some(Some(24 * HOUR)), bytes: None, keys: None };
@@ -84,7 +84,7 @@ fn other_settings_reach_the_nodes_and_leave_a_record() {
     fixture
         .apply_topic_command(TopicCommand::Alter { topic, change, principal: OPERATOR.to_owned() })
         .expect("altered");
-    assert!(fixture.0.topology_version() > before, "nodes are told");
+    assert!(fixture.0.topology_version() > before, "nodes get new assignments");
     let change = RetentionChange { age: None, bytes: Some(Some(1 << 30)), keys: None };
     fixture
         .apply_topic_command(TopicCommand::Alter { topic, change, principal: OPERATOR.to_owned() })
@@ -97,7 +97,7 @@ fn other_settings_reach_the_nodes_and_leave_a_record() {
 }
 
 #[test]
-fn a_deleted_topic_has_no_name_and_keeps_its_replicas_and_comes_back_as_it_was() {
+fn a_deleted_topic_frees_its_name_keeps_its_replicas_and_is_restorable() {
     let (mut fixture, old) = with_topic();
     fixture.delete(old);
     assert!(fixture.0.topic_by_name("default/t").is_none() && fixture.0.topics().next().is_none());
@@ -105,7 +105,7 @@ fn a_deleted_topic_has_no_name_and_keeps_its_replicas_and_comes_back_as_it_was()
     assert!(fixture.0.is_deleted(GroupId(2)));
     fixture.topic("default/t", 1).result.expect("the name is free");
     let new = fixture.id("default/t");
-    assert_eq!(fixture.hosted_by(1), [(GroupId(2), true), (GroupId(3), false)], "a new incarnation beside the old one");
+    assert_eq!(fixture.hosted_by(1), [(GroupId(2), true), (GroupId(3), false)], "the new topic has a new group ID");
     assert_eq!(fixture.restore(old).expect_err("the name is taken").reason, Reason::AlreadyExists);
     fixture.delete(new);
     assert_eq!(fixture.0.deleted_topic_by_name("default/t", None).expect_err("two").reason, Reason::InvalidArgument);
@@ -117,7 +117,7 @@ fn a_deleted_topic_has_no_name_and_keeps_its_replicas_and_comes_back_as_it_was()
 }
 
 #[test]
-fn the_data_go_when_no_time_is_left_and_a_node_that_was_away_hears_of_it() {
+fn a_topic_is_purged_after_its_grace_period_and_its_replicas_retired() {
     let (mut fixture, topic) = with_topic();
     fixture.delete(topic);
     fixture.apply_topic_command(TopicCommand::AdvanceGracePeriod { topic, elapsed: 71 * HOUR }).expect("aged");
@@ -130,7 +130,7 @@ fn the_data_go_when_no_time_is_left_and_a_node_that_was_away_hears_of_it() {
     assert!(fixture.0.partitions().is_empty());
     assert_eq!(fixture.restore(topic).expect_err("too late").reason, Reason::UnknownTopic);
     assert_eq!(fixture.round_trip(), fixture.0);
-    // Its disk was replaced: nothing of it is left there.
+    // A replaced disk has no data left to delete.
     let mut empty = hello(2, 2);
     (empty.disk, empty.fresh) = (DiskId(99), true);
     fixture.register(empty).result.expect("registers");
@@ -138,7 +138,7 @@ fn the_data_go_when_no_time_is_left_and_a_node_that_was_away_hears_of_it() {
 }
 
 #[test]
-fn a_late_copy_of_a_call_changes_nothing() {
+fn a_late_duplicate_of_a_topic_operation_changes_nothing() {
     let mut fixture = Fixture::new();
     fixture.cluster();
     let make = || CommandKind::CreateTopic {
@@ -153,7 +153,7 @@ fn a_late_copy_of_a_call_changes_nothing() {
     let delete = CommandKind::Topic(delete);
     fixture.apply_as(OperationId(2), delete.clone()).result.expect("deleted");
     let late = fixture.apply_as(OperationId(1), make());
-    assert_eq!((late.changed, late.result.expect_err("not made again").reason), (false, Reason::InvalidArgument));
+    assert_eq!((late.changed, late.result.expect_err("not re-created").reason), (false, Reason::InvalidArgument));
     fixture.restore(TopicId(9)).expect("restored");
     assert_eq!(fixture.apply_as(OperationId(2), delete).result, Ok(Applied::Unchanged));
     assert!(fixture.0.topic_by_name("default/t").is_some());

@@ -13,8 +13,8 @@ use crate::observer::context::{AdminCall, Context, SharedState};
 use crate::policy::Policy;
 
 const SUBJECT: &str = "cluster time";
-const EFFECT: &str = "Partitions whose ageing was stopped age again. What they hold now counts as new, so nothing is \
-                      deleted for the leap.";
+const EFFECT: &str = "Expiry resumes on the partitions where it was paused. Their current \
+     records count as new, so the clock jump deletes nothing.";
 
 /// The preview of accepting cluster time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub fn execute<P: Policy>(
     principal: String,
 ) -> Result<(), Refusal> {
     let TimePlan { time, effect, .. } = plan(ctx, ctx.now)?;
-    plan_token::verify(token, &basis(ctx), time, SUBJECT, "cluster time leapt again, or was accepted")?;
+    plan_token::verify(token, &basis(ctx), time, SUBJECT, "cluster time jumped again, or was already accepted")?;
     // An unknown steady time is zero, and so counts as a forward jump.
     let forward = time.since(ctx.steady.own(ctx.now)) > CLOCK_JUMP_THRESHOLD;
     ctx.propose_admin(call, CommandKind::AcceptTime { principal, effect: effect.to_owned(), forward }, SUBJECT)

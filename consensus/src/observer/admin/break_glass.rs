@@ -50,33 +50,33 @@ pub fn plan<P: Policy>(
     let (partition, node) = (lookup::partition(directory, name)?, lookup::node(directory, node)?);
     let refuse = |what: &str, action: &str| Err(Refusal::new(Reason::RefusedUnsafe, what, subject.as_str(), action));
     if serving_leader(&inputs, partition).is_some() {
-        return refuse("a leader serves", "nothing is to be done");
+        return refuse("the partition has a serving leader", "no action is needed");
     }
     let stuck = arbiter.stuck_for(partition.group, now).unwrap_or_default();
     if stuck < NEEDS_OPERATOR_AFTER {
         let left = (NEEDS_OPERATOR_AFTER - stuck).as_secs() + 1;
-        let action = "let it elect by itself, `quorate why` says what it waits for; repeat the call if it cannot";
-        return refuse(&format!("the partition does not need an operator (yet: {left} s)"), action);
+        let action = "wait for the election (see `quorate why`), and repeat the call if it does not succeed";
+        return refuse(&format!("the partition does not need an operator (wait at least {left} s)"), action);
     }
     // A replica that is being promoted may already be a voter in the Raft membership.
     let promoted = partition.change.filter(|change| change.phase == ChangePhase::Promote);
     let members = || promoted.map(|change| (change.add, change.node)).into_iter().chain(partition.replicas.clone());
     let Some(replica) = members().find(|(_, on)| *on == node).map(|(replica, _)| replica) else {
-        return refuse("that node holds no replica of it", "name one that `partition describe` lists");
+        return refuse("that node hosts no replica of the partition", "name one that `partition describe` lists");
     };
     if partition.lost.contains(&replica) {
-        return refuse("its log is gone, or was given up", "name the node whose log is left");
+        return refuse("that replica is lost or was abandoned", "name a node that still has its log");
     }
     let Some(latest) = inputs.view.report(directory, partition.group, replica, node) else {
         return refuse("that node does not report the replica", "start the node, or name another one");
     };
     if latest.report.role == Role::Quarantined {
-        return refuse("its data are damaged: it cannot lead", "name another one");
+        return refuse("that replica is quarantined and cannot lead", "name another node");
     }
     // Once the authoritative log is chosen, every reachable member may vote, even with a suspect log.
     let votes = |(member, on): &(ReplicaId, NodeId)| reporting_member(&inputs, partition, *member, *on).is_some();
     if !votes(&(replica, node)) {
-        return refuse("that node is not heard now", "start the node, or name another one");
+        return refuse("that node is unreachable", "start the node, or name another one");
     }
     let sole_survivor = partition.sole_survivor.is_some() || members().filter(votes).count() < partition.majority();
     let incarnation = inputs.view.node(node).map(|view| view.incarnation).unwrap_or_default();
@@ -84,7 +84,7 @@ pub fn plan<P: Policy>(
     let mut basis = format!("{} {} {}", state.cfg.cluster, partition.group, partition.config_version);
     for (member, on) in &partition.replicas {
         let name = directory.node_name(*on);
-        let chosen = if *member == replica { "  <- is the truth from then on" } else { "" };
+        let chosen = if *member == replica { "  <- becomes the authoritative log" } else { "" };
         effect.push(match inputs.view.report(directory, partition.group, *member, *on) {
             Some(latest) => {
                 let (term, index) = (latest.report.last_term, latest.report.last_index);
@@ -93,21 +93,20 @@ pub fn plan<P: Policy>(
                 let _ = write!(basis, " {member} {term} {index}");
                 format!("{name}: log up to {index} of {term}{suspect}{chosen}")
             }
-            None => format!("{name}: its log is not known{chosen}"),
+            None => format!("{name}: log unknown{chosen}"),
         });
     }
     // Reachability can change at any time. The execution must not discard members that the preview kept.
     let _ = write!(basis, " {replica} {incarnation} alone {sole_survivor}");
-    effect.push("Committed records that the chosen log lacks are lost for good.".to_owned());
+    effect.push("Committed records that the chosen log lacks are permanently lost.".to_owned());
     if sole_survivor {
         let others = partition.replicas.iter().filter(|(member, _)| *member != replica);
         let others = others.map(|(_, on)| directory.node_name(*on)).collect::<Vec<_>>().join(" and ");
         effect.push(format!(
-            "It goes on alone. {others} are given up, also if their disks come back: start them first if that is \
-             possible, and make sure that they do not run unseen."
+            "The chosen replica continues alone. {others} are abandoned, even if their disks come back. Start \
+             them first if possible, and make sure that they are not running in isolation."
         ));
-        effect
-            .push("New replicas are made from it on their nodes, or on others, as soon as these are there.".to_owned());
+        effect.push("New replicas are copied from it as soon as nodes are available for them.".to_owned());
     }
     let kind = if sole_survivor { PermitKind::SoleSurvivor } else { PermitKind::BreakGlass };
     let permit = Permit { kind, ..permit_for(partition, replica, incarnation) };
@@ -125,10 +124,10 @@ pub fn execute<P: Policy>(
     principal: String,
 ) -> Result<(), Refusal> {
     let (plan, subject) = (plan(ctx, ctx.now, arbiter, name, node)?, subject(name, node));
-    plan_token::verify(token, &plan.basis, ctx.cluster_time(), &subject, "the logs moved, or it is too old")?;
+    plan_token::verify(token, &plan.basis, ctx.cluster_time(), &subject, "the logs changed, or the plan expired")?;
     // The arbiter keeps issuing permits meanwhile, and a proposed one would take this permit's epoch (P1).
     if arbiter.is_pending(plan.permit.group) {
-        let what = "another permit for the partition is being logged";
+        let what = "another permit for the partition is being committed";
         let busy = Refusal::new(Reason::Busy, what, subject, "repeat the call with the same plan");
         return Err(busy.retry_after(COMMIT_LATENCY));
     }

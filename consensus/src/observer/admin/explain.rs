@@ -87,7 +87,7 @@ impl<P: Policy> Explainer<'_, P> {
         let partition = self.inputs.directory.partition(group).filter(|_| self.state.is_leading())?;
         match next_step(&self.inputs, partition, partition.change.as_ref()?, false) {
             ChangeStep::Wait(what) => Some(what),
-            ChangeStep::HandOff(_) => Some("the leader to hand over"),
+            ChangeStep::HandOff(_) => Some("the leader's handoff"),
             ChangeStep::Promote | ChangeStep::Cancel(_) | ChangeStep::Finish => None,
         }
     }

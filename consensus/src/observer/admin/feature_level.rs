@@ -47,8 +47,8 @@ pub fn finalize<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall) -> Result<
     if level < own {
         let older = supported_levels(ctx).into_iter().filter(|(_, level)| *level < own);
         let older: Vec<String> = older.map(|(name, level)| format!("{name} ({level})")).collect();
-        let what = format!("this observer knows {own}, others do not: {}", older.join(", "));
-        let action = "start them with the newer version, then call again";
+        let what = format!("this observer supports {own}, but these nodes do not: {}", older.join(", "));
+        let action = "upgrade them, then repeat the call";
         return Err(Refusal::new(Reason::RefusedUnsafe, what, SUBJECT, action));
     }
     ctx.answer_admin(call.ticket);

@@ -24,7 +24,7 @@ pub fn hand_off<P: Policy>(
     let (group, to) = (partition.group, lookup::node(inputs.directory, to)?);
     let subject = inputs.directory.label(group);
     if controller.handoffs().running(group).is_some() || controller.arbiter().is_pending(group) {
-        let what = "another election or handoff of the partition is under way";
+        let what = "another election or handoff of the partition is in progress";
         return Err(Refusal::new(Reason::Busy, what, subject, "repeat the call").retry_after(HANDOFF_TIMEOUT));
     }
     let already_leads = serving_leader(&inputs, partition).is_some_and(|leader| leader.node == to);

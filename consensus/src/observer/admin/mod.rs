@@ -51,7 +51,7 @@ impl AdminHandler<'_> {
         call: AdminCall,
         request: AdminRequest,
     ) -> Result<(), Refusal> {
-        // A request's own operation ID takes precedence over that of an enclosing `Once`.
+        // A request's own operation ID takes precedence over that of an enclosing `Idempotent`.
         let call_with = |operation| if operation == OperationId::NONE { call } else { AdminCall { operation, ..call } };
         match request {
             AdminRequest::Idempotent { operation, .. }

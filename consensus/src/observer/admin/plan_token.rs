@@ -22,8 +22,8 @@ pub fn verify(token: &str, basis: &str, time: LogTime, subject: &str, hint: &str
     if (0..=VALID_MINUTES).any(|ago| token_in(basis, minute - ago) == given) {
         return Ok(());
     }
-    let what = format!("plan {token} does not stand for what would happen now ({hint})");
-    let action = "call again without a plan, and look at what it shows";
+    let what = format!("plan {token} no longer matches what would happen ({hint})");
+    let action = "call again without a plan, and review the new preview";
     Err(Refusal::new(Reason::PlanStale, what, subject, action))
 }
 

@@ -51,7 +51,7 @@ pub fn ensure_not_needed<P: Policy>(state: &SharedState<P>, sessions: &Sessions,
         return Ok(());
     }
     let problem = if state.directory().is_empty() { "lost" } else { "have an old copy of" };
-    let what = format!("the observers {problem} their directory, {} know a newer one", ahead.join(", "));
+    let what = format!("the observers {problem} their directory; a newer one is cached on {}", ahead.join(", "));
     Err(Refusal::new(Reason::NeedsOperator, what, subject, "rebuild it first: docs/runbooks/observers-rebuild.md"))
 }
 
@@ -64,18 +64,18 @@ pub fn plan<P: Policy>(
     state.ensure_leading(SUBJECT)?;
     let (own, ahead) = (state.directory(), sessions.nodes_with_newer_directory(state).join(", "));
     if !own.is_empty() {
-        let what = format!("the observers have a directory, with {} topics", own.topics().count());
+        let what = format!("the observers already have a directory, with {} topics", own.topics().count());
         if ahead.is_empty() {
-            return Err(refused(what, "nothing is to be rebuilt"));
+            return Err(refused(what, "no rebuild is needed"));
         }
-        let action = "set the old copies aside first: docs/runbooks/observers-rebuild.md, step 2";
-        return Err(refused(format!("{what}; {ahead} know a newer one"), action));
+        let action = "move the old copies aside first: docs/runbooks/observers-rebuild.md, step 2";
+        return Err(refused(format!("{what}; a newer one is cached on {ahead}"), action));
     }
     let sources = Sources::collect(own, &state.view, sessions)?;
     let left = old_grants_remaining(state, now.since(rejoin.history_start()));
     if !left.is_zero() {
-        let what = format!("a lease or permit of the lost observers may last {} more", human_duration(left));
-        return Err(refused(what, "repeat the call then").retry_after(left));
+        let what = format!("a lease or permit of the lost observers may be valid for another {}", human_duration(left));
+        return Err(refused(what, "repeat the call after that time").retry_after(left));
     }
     sources.ensure_some_majority()?;
     let mut effect = sources.describe(&ahead);
@@ -94,14 +94,14 @@ pub fn plan<P: Policy>(
     }
     let more = sources.newest.partitions().len().saturating_sub(MAX_LISTED);
     if more > 0 {
-        effect.push(format!("and {more} further partitions"));
+        effect.push(format!("and {more} more partitions"));
     }
     for group in sources.unknown_groups() {
-        effect.push(format!("{group}: its data are on a node, and no topic is known for it; they are kept"));
+        effect.push(format!("{group}: a node has its data, but its topic is unknown; the data is kept"));
     }
     effect.push(
-        "What the observers logged after a node was last shown the directory is lost: pins, drains, the history of \
-         failovers, a topic or a change of members that no node has heard of."
+        "Changes that the observers logged after this copy are lost: pins, drains, failover \
+         records, and any topic or membership change that reached no node."
             .to_owned(),
     );
     let snapshot = sources.rebuild::<P>(own).encode();
@@ -118,7 +118,7 @@ pub fn execute<P: Policy>(
     principal: String,
 ) -> Result<(), Refusal> {
     let plan = plan(ctx, ctx.now, sessions, rejoin)?;
-    plan_token::verify(token, &plan.basis, ctx.cluster_time(), SUBJECT, "the directory moved, or the plan is too old")?;
+    plan_token::verify(token, &plan.basis, ctx.cluster_time(), SUBJECT, "the directory changed, or the plan expired")?;
     let command = CommandKind::Rebuild { snapshot: plan.snapshot, principal, effect: plan.effect.join("; ") };
     ctx.propose_admin(call, command, SUBJECT)
 }
@@ -145,8 +145,8 @@ impl<'a> Sources<'a> {
         let Some(newest) =
             newest.filter(|cached| cached.version() > own.version() || cached.created_at() != own.created_at())
         else {
-            let action = "start the data nodes; each tells what it keeps as soon as it reaches the observers";
-            return Err(refused("no data node has told of a directory".to_owned(), action));
+            let action = "start the data nodes; each sends its cached directory when it connects";
+            return Err(refused("no data node has sent a cached directory".to_owned(), action));
         };
         let nodes = sessions.cached_directories().map(|(hello, _)| (hello.node, hello.incarnation)).collect();
         Ok(Self { newest, nodes, view })
@@ -171,7 +171,8 @@ impl<'a> Sources<'a> {
         }
         let (label, reporting, of) =
             (self.newest.label(first.group), self.reports(first).count(), first.replicas.len());
-        let what = format!("{label}: only {reporting} of its {of} replicas report, and of no other partition more");
+        let what =
+            format!("{label}: only {reporting} of its {of} replicas report, and no other partition has a majority");
         Err(refused(what, "start the other data nodes, then repeat the call"))
     }
 
@@ -217,7 +218,7 @@ impl<'a> Sources<'a> {
     fn describe(&self, cached_by: &str) -> Vec<String> {
         let newest = self.newest;
         let mut lines = vec![format!(
-            "directory version {}, kept by {cached_by}: {} nodes, {} topics, {} partitions",
+            "directory version {}, cached on {cached_by}: {} nodes, {} topics, {} partitions",
             newest.version().get(),
             newest.nodes().len(),
             newest.topics().count(),
@@ -226,7 +227,10 @@ impl<'a> Sources<'a> {
         let missing = newest.nodes().values().filter(|node| !self.nodes.contains_key(&node.registration.node));
         let missing: Vec<&str> = missing.map(|node| node.registration.name.as_str()).collect();
         if !missing.is_empty() {
-            lines.push(format!("not heard: {}; if one of them knows more, start it first", missing.join(", ")));
+            lines.push(format!(
+                "not connected: {}; if one of them may have a newer copy, start it first",
+                missing.join(", ")
+            ));
         }
         lines
     }
@@ -235,9 +239,7 @@ impl<'a> Sources<'a> {
         let label = self.newest.label(partition.group);
         let (reporting, of) = (self.reports(partition).count(), partition.replicas.len());
         if !self.has_majority(partition) {
-            return format!(
-                "{label}: only {reporting} of {of} replicas report; it serves when a majority of them is back"
-            );
+            return format!("{label}: only {reporting} of {of} replicas report; it is served once a majority is back");
         }
         let epoch = evidence.epoch.max(partition.permit_epoch);
         let Some(lease) = evidence.leader else {
@@ -245,6 +247,6 @@ impl<'a> Sources<'a> {
         };
         let node = partition.node_of(lease.replica).and_then(|node| self.newest.node(node));
         let leader = node.map_or_else(|| lease.replica.to_string(), |node| node.registration.name.clone());
-        format!("{label}: {reporting} of {of} replicas, {epoch}; {leader} of {} goes on", lease.term)
+        format!("{label}: {reporting} of {of} replicas, {epoch}; {leader} continues to lead in {}", lease.term)
     }
 }

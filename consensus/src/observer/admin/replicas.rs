@@ -25,16 +25,16 @@ pub fn replace<P: Policy>(
     let partition = lookup::partition(directory, name)?;
     let (group, from, to) = (partition.group, lookup::node(directory, from)?, lookup::node(directory, to)?);
     let Some((remove, _)) = partition.replicas.iter().copied().find(|(_, node)| *node == from) else {
-        let what = "that node holds no replica of the partition";
+        let what = "that node hosts no replica of the partition";
         let action = "name one that `quorate partition describe` lists";
         return Err(Refusal::new(Reason::InvalidArgument, what, subject, action));
     };
     if let Err(what) = check_removable(&inputs, partition, remove) {
-        let action = "wait until the partition is healthy, see `quorate why`, then repeat the call";
+        let action = "wait until the partition is healthy (see `quorate why`), then repeat the call";
         return Err(Refusal::new(Reason::RefusedUnsafe, what, subject, action));
     }
     if !inputs.view.placement_candidates(directory, inputs.timing, inputs.now).any(|node| node == to) {
-        let what = "the node of the new replica is not connected, draining, or its disk is failing or slow";
+        let what = "the target node is disconnected or draining, or its disk is failing or slow";
         return Err(Refusal::new(Reason::RefusedUnsafe, what, subject, "choose another node"));
     }
     directory.check_change(group, remove, to)?;
@@ -51,13 +51,13 @@ pub fn cancel_task<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, id: Tas
     };
     if task.ended_at.is_some() || task.phase != ChangePhase::Learn {
         let what = match task.ended_at {
-            Some(_) => "the task is over",
-            None => "the membership is being changed already, which is finished within moments",
+            Some(_) => "the task has already ended",
+            None => "the task is already changing the membership, and will end shortly",
         };
-        return Err(Refusal::new(Reason::RefusedUnsafe, what, subject, "nothing is to be done"));
+        return Err(Refusal::new(Reason::RefusedUnsafe, what, subject, "no action is needed"));
     }
     if let Some(what) = objection_to_cancelling(&ctx.inputs(), task.group) {
-        let action = "wait until that partition is healthy, see `quorate why`, or let the task end";
+        let action = "wait until that partition is healthy (see `quorate why`), or let the task finish";
         return Err(Refusal::new(Reason::RefusedUnsafe, what, subject, action));
     }
     let why = "an operator cancelled it".to_owned();
@@ -76,6 +76,6 @@ fn objection_to_cancelling(inputs: &DecisionInputs<'_>, group: GroupId) -> Optio
     inputs.directory.partitions().values().filter(|other| other.group != group).find_map(|other| {
         let why = check_removable(inputs, other, other.replica_on(node)?).err()?;
         let label = inputs.directory.label(other.group);
-        Some(format!("giving it up starts its node again, which {label} cannot spare: {why}"))
+        Some(format!("cancelling restarts the node, which {label} cannot spare: {why}"))
     })
 }

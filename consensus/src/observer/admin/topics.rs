@@ -58,8 +58,8 @@ pub fn create<P: Policy>(
     disk.ensure_space(ctx, &subject)?;
     rebuild::ensure_not_needed(ctx, sessions, &subject)?;
     if partitions == 0 || partitions > MAX_PARTITIONS {
-        let what = format!("{partitions} partitions, allowed are 1 to {MAX_PARTITIONS}");
-        return Err(Refusal::new(Reason::InvalidArgument, what, subject, "choose another number"));
+        let what = format!("the partition count is {partitions}, but must be from 1 to {MAX_PARTITIONS}");
+        return Err(Refusal::new(Reason::InvalidArgument, what, subject, "choose a count in that range"));
     }
     // A retry or a name conflict is decided when the command is applied, and needs no live nodes.
     let placements = if ctx.directory().topic_by_name(&name).is_some() {
@@ -106,10 +106,10 @@ pub fn deletion_plan<P: Policy>(state: &SharedState<P>, now: BootTime, name: &st
     let short = name.strip_prefix("default/").unwrap_or(name);
     let effect = vec![
         format!("{} partitions with {records} records, as last reported", topic.groups.len()),
-        "No client can read or write them any more: UNKNOWN_TOPIC, at once.".to_owned(),
-        "The name is free for a new topic, which knows nothing of this one.".to_owned(),
-        format!("The data stay for {hours} h: `quorate topic restore {short}`."),
-        format!("Then they are deleted for good, on {}.", host_names(state.directory(), topic).join(", ")),
+        "Reads and writes fail immediately with UNKNOWN_TOPIC.".to_owned(),
+        "The name becomes free. A new topic with that name starts empty.".to_owned(),
+        format!("The data is retained for {hours} h: `quorate topic restore {short}`."),
+        format!("Then it is permanently deleted from {}.", host_names(state.directory(), topic).join(", ")),
     ];
     let basis = format!("delete {} {} {}", state.cfg.cluster, topic.id, topic.groups.len());
     Ok(DeletionPlan { token: plan_token::issue(&basis, state.clock.read(now)), effect, topic: topic.id, basis })
@@ -123,7 +123,7 @@ pub fn delete<P: Policy>(
     principal: String,
 ) -> Result<(), Refusal> {
     let (plan, subject) = (deletion_plan(ctx, ctx.now, name)?, subject(name));
-    let hint = "the topic was made anew, or the plan is too old";
+    let hint = "the topic was re-created, or the plan expired";
     plan_token::verify(token, &plan.basis, ctx.cluster_time(), &subject, hint)?;
     let (keep, effect) = (ctx.cfg.timing.deleted_topic_retention, plan.effect.join(" "));
     let command = TopicCommand::Delete { topic: plan.topic, grace_period: keep, principal, effect };
@@ -201,14 +201,14 @@ fn check_key_capacity(
     }
     let host = inputs.directory.node_name(node);
     let what = format!(
-        "{keys} more idempotency keys in each of {count} partitions take {} MiB on {host}, which has {} MiB free \
-         beside {} MiB for keys promised before",
+        "{keys} more idempotency keys in each of {count} partitions need {} MiB on {host}, which \
+         has {} MiB free after reserving {} MiB for existing key windows",
         needed >> 20,
         free >> 20,
         reserved(node) >> 20,
     );
     let fits = free / count / KeyWindowLimits::disk_bytes(1) + u64::from(old_keys);
-    let alternatives = format!("make fewer partitions, or give {host} more room");
+    let alternatives = format!("create fewer partitions, or add disk space on {host}");
     let action = match fits >= u64::from(KEYS_MIN_FLOOR) {
         true => format!("`--keys {fits}` fits; or {alternatives}"),
         false => alternatives,

@@ -114,7 +114,7 @@ impl Elections {
         groups
     }
 
-    /// Proposes the release of a term that a leader on `node` has given up (protocol H1, F3).
+    /// Proposes the release of a term, as reported by its leader on `node` (protocol H1, F3).
     pub fn on_release<P: Policy>(
         &mut self,
         ctx: &mut Context<'_, P>,

@@ -60,14 +60,15 @@ impl Handoff {
         let to = target.map_or_else(String::new, |node| node.registration.name.clone());
         let (reason, what, action) = if self.is_released(directory, group) {
             let term = self.from.term;
-            let what = format!("the target did not take over from the leader of {term}; another one is elected");
+            let what =
+                format!("the target did not take over from the leader of {term}; another leader is being elected");
             (Reason::Handoff, what, "see `quorate partition describe`, then repeat the call")
         } else if !target.is_some_and(Node::is_live) {
-            let what = "the target died before it could take over: the leader goes on".to_owned();
-            (Reason::Handoff, what, "name another target, or wait until the node is back for 30 s")
+            let what = "the target died before it could take over; the old leader continues".to_owned();
+            (Reason::Handoff, what, "name another target, or wait until the node has been back for 30 s")
         } else {
-            let what = "the target lagged, the leader could not reach it, or the last entries did not commit within \
-                        1 s: the leader goes on";
+            let what = "the target lagged, the leader could not reach it, or the last entries \
+                 did not commit within 1 s; the old leader continues";
             (Reason::Lagging, what.to_owned(), "repeat the call when the load is lower or the target is faster")
         };
         Refusal::new(reason, what, format!("{}, to {to}", directory.label(group)), action)

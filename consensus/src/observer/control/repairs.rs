@@ -173,13 +173,13 @@ impl Repairs {
         if has_lasted(low_on_space, &mut self.learner_low_on_space) {
             self.no_space.retain(|_, at| now.since(*at) < NO_SPACE_BACKOFF);
             self.no_space.insert((partition.group, change.node), now);
-            ChangeStep::Cancel("the disk of the new replica's node has no room for it")
+            ChangeStep::Cancel("the new replica's node has too little disk space")
         } else if old_is_back && learning {
             ChangeStep::Cancel("the node of the old replica is back")
         } else if partition.lost.contains(&change.add) && learning {
             ChangeStep::Cancel("the disk of the new replica was replaced")
         } else if preempted && learning {
-            ChangeStep::Cancel("another member is lost, and is repaired first")
+            ChangeStep::Cancel("another member is lost and is repaired first")
         } else {
             next_step(inputs, partition, &change, learner_overdue)
         }

@@ -94,9 +94,9 @@ impl DiskHealth {
         let what = match self.space_level() {
             DiskSpace::Sufficient if state.log.replica().majority_has_disk_space() => return Ok(()),
             DiskSpace::Sufficient => "the disks of a majority of the observers are full".to_owned(),
-            level => format!("the disk of the observer that leads is {level}"),
+            level => format!("the disk of the observer leader is {level}"),
         };
-        let action = "make room there, see `quorate node list` and docs/runbooks/disk-full.md";
+        let action = "free disk space there; see `quorate node list` and docs/runbooks/disk-full.md";
         Err(Refusal::new(Reason::StorageFull, what, subject, action).retry_after(RETRY_AFTER))
     }
 }
@@ -108,7 +108,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_write_that_is_not_flushed_within_a_second_is_a_stall_until_it_is() {
+    fn a_write_unflushed_for_a_second_is_a_stall_until_it_is_flushed() {
         let (mut disk, timing) = (DiskHealth::default(), Timing::default());
         let mut now = BootTime(1_000_000_000);
         disk.update_stalled(now, &timing);
@@ -124,14 +124,14 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_of_the_process_is_no_stall() {
+    fn a_process_pause_is_not_a_stall() {
         let (mut disk, timing) = (DiskHealth::default(), Timing::default());
         let now = BootTime(1_000_000_000);
         disk.update_stalled(now, &timing);
         disk.on_write(PersistId(1), now);
         assert!(
             !disk.update_stalled(now + 5_000 * MS, &timing) && !disk.is_stalled(),
-            "the flush may have ended meanwhile"
+            "the flush may have completed during the pause"
         );
         disk.on_flushed(PersistId(1));
         assert!(!disk.update_stalled(now + 5_100 * MS, &timing) && !disk.is_stalled());

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transfer_that_came_to_nothing_is_repeated_later() {
+    fn a_failed_transfer_is_retried_after_a_delay() {
         let (mut transfer, timing) = (LeaderTransfer::default(), Timing::default());
         let now = BootTime(1_000_000_000);
         assert!(transfer.try_attempt(now, &timing) && !transfer.try_attempt(now + Duration::from_millis(1), &timing));

@@ -108,7 +108,8 @@ impl RejoinBarrier {
         };
         // Peers ignore this incarnation. If the log looked intact, the disk was rolled back and cannot be trusted.
         let looked_intact = !ctx.log.replica().is_suspect();
-        let suspect_reason = looked_intact.then(|| "the other observers know a newer life of this observer".to_owned());
+        let suspect_reason =
+            looked_intact.then(|| "the other observers know a newer incarnation of this observer".to_owned());
         ctx.stop(ObserverEffect::Restart { above_incarnation: newer.incarnation, suspect_reason });
         false
     }
@@ -148,7 +149,7 @@ impl RejoinBarrier {
             self.complete(ctx);
         } else if self.last_report.is_none_or(|at| ctx.now.since(at) >= REPORT_INTERVAL) {
             self.last_report = Some(ctx.now);
-            let text = format!("it does not vote: {}", self.waits_for(ctx, ctx.now));
+            let text = format!("this observer does not vote: {}", self.waits_for(ctx, ctx.now));
             ctx.emit(ObserverEffect::RejoinStatus { integrity: self.integrity, text });
         }
     }
@@ -158,16 +159,16 @@ impl RejoinBarrier {
         if before == LogIntegrity::Empty {
             self.history_start = ctx.now;
         }
-        let text = format!("its memory, {} at the start, is sound again: it votes", before.name());
+        let text = format!("the log was {} at startup and is trusted again; this observer votes", before.name());
         ctx.emit(ObserverEffect::RejoinStatus { integrity: LogIntegrity::Intact, text });
     }
 
     /// Describes what the barrier waits for.
     pub fn waits_for<P: Policy>(&self, state: &SharedState<P>, now: BootTime) -> String {
         match self.decide(state, now) {
-            Decision::Rejoin => "it catches up with the observers' leader".to_owned(),
-            Decision::Bootstrap => "no observer has a log: they begin a new directory".to_owned(),
-            Decision::RecoverFromAll => "all logs are known: the longest leads".to_owned(),
+            Decision::Rejoin => "it is catching up with the observer leader".to_owned(),
+            Decision::Bootstrap => "no observer has a log, so they bootstrap a new directory".to_owned(),
+            Decision::RecoverFromAll => "all logs are known, so the most up-to-date one is elected".to_owned(),
             Decision::Wait(reason) => reason,
         }
     }
@@ -206,11 +207,11 @@ impl RejoinBarrier {
         let untrusted: Vec<String> =
             untrusted.map(|peer| format!("{} ({})", peer.process.node.get(), peer.integrity.name())).collect();
         if untrusted.is_empty() || !mutual {
-            return Decision::Wait("the other observers have not all heard of each other".to_owned());
+            return Decision::Wait("the other observers have not all acknowledged each other".to_owned());
         }
         Decision::Wait(format!(
-            "neither do observers {} remember; nobody can tell what was committed (all answered within {}): \
-             see docs/runbooks/observers-rebuild.md",
+            "the logs of observers {} are untrusted too, so the committed state is unknown (all \
+             answered within {}); see docs/runbooks/observers-rebuild.md",
             untrusted.join(", "),
             human_duration(max_age)
         ))

@@ -97,8 +97,11 @@ impl<P: Policy> DirectoryLog<P> {
         wanted.sort_unstable();
         if voters != wanted {
             let ids = |all: &[ReplicaId]| all.iter().map(|id| id.get().to_string()).collect::<Vec<_>>().join(", ");
-            let what =
-                format!("the observers of this cluster are {}, the configuration names {}", ids(&voters), ids(&wanted));
+            let what = format!(
+                "the observers of this cluster are {}, but the configuration names {}",
+                ids(&voters),
+                ids(&wanted)
+            );
             return Err(StartError::MembershipMismatch(what));
         }
         Ok(Self {

@@ -75,13 +75,13 @@ fn immediate_answer<P: Policy>(state: &SharedState<P>, notice: &ExitNotice) -> O
         if !state.is_leading() {
             return Some(Err(state.not_leader(&subject)));
         }
-        return refuse(Reason::InvalidArgument, "this node never registered", "check the node id");
+        return refuse(Reason::InvalidArgument, "this node has never registered", "check the node ID");
     };
     let hash = blake3::hash(notice.secret.as_bytes()).to_hex();
     let expected = node.registration.supervisor_hash.as_str();
     if expected.is_empty() || hash.as_str() != expected {
         let action = "only the supervisor that started the node may report its exit";
-        return refuse(Reason::Forbidden, "the secret is not that of the node's supervisor", action);
+        return refuse(Reason::Forbidden, "the secret does not match the node's supervisor", action);
     }
     if notice.incarnation <= node.dead_incarnation {
         return Some(Ok(()));
@@ -90,8 +90,8 @@ fn immediate_answer<P: Policy>(state: &SharedState<P>, notice: &ExitNotice) -> O
         return Some(Err(state.not_leader(&subject)));
     }
     if state.directory().older_incarnation_leads(notice.node, notice.incarnation) && P::enforces(Rule::DeathPerLock) {
-        let what = "an older process of this node led last, and may run elsewhere with another copy of the disk";
-        let action = "nothing is to be done: the notice is taken once all that it led has other leaders";
+        let what = "an older incarnation of this node still leads, and may be running elsewhere on a copy of the disk";
+        let action = "no action is needed; the notice is accepted once its partitions have other leaders";
         return refuse(Reason::RefusedUnsafe, what, action);
     }
     None

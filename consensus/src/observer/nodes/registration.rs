@@ -42,7 +42,10 @@ impl Registrar {
             // Not fatal: one misconfigured observer would otherwise stop every node.
             let (name, cluster) = (&ctx.cfg.me.name, ctx.cfg.cluster);
             let what = Reason::ClusterMismatch.as_str_name();
-            let reason = format!("{what}: observer {name} is of cluster {cluster}; correct `cluster_id` there or here");
+            let reason = format!(
+                "{what}: observer {name} belongs to cluster {cluster}; correct \
+                 `cluster_id` on that observer or on this node"
+            );
             return Err(Rejection::retryable(reason));
         }
         let now = ctx.now;
@@ -98,8 +101,8 @@ impl Registrar {
             if is_copy {
                 let (what, node) = (Reason::RefusedUnsafe.as_str_name(), hello.node);
                 return Err(Rejection::retryable(format!(
-                    "{what}: {node} is running at {address}, and this data directory is a copy of its own; stop one \
-                     of the two processes"
+                    "{what}: {node} is running at {address}, and this data directory is a copy \
+                     of its data directory; stop one of the two processes"
                 )));
             }
         }
@@ -113,7 +116,7 @@ impl Registrar {
             self.check_disk_replacement(&inputs, node, hello)?;
         }
         if let Some(known) = rolled_back_from(&inputs, hello) {
-            let reason = format!("{} ran as incarnation {} since this disk was copied", hello.node, known.get());
+            let reason = format!("{} has run as incarnation {} since this disk was copied", hello.node, known.get());
             return Err(Rejection::stale_incarnation(reason, known));
         }
         if let Err(refusal) = inputs.directory.check_registration(hello) {
@@ -121,7 +124,7 @@ impl Registrar {
         }
         if let Some(other) = name_owner(&inputs, hello).filter(|_| ctx.is_leading()) {
             let (what, name) = (Reason::InvalidArgument.as_str_name(), &hello.name);
-            let reason = format!("{what}: {other} is called {name}, too; give {} a `name` of its own", hello.node);
+            let reason = format!("{what}: {other} is already named {name}; give {} a unique `name`", hello.node);
             return Err(Rejection::retryable(reason));
         }
         Ok(())
@@ -148,7 +151,8 @@ impl Registrar {
         let old_disk_seen = last_incarnation == Some(node.incarnation()) || last_incarnation != Some(hello.incarnation);
         if node.is_live() && old_disk_seen && silence < lease {
             let reason = format!(
-                "{what}: {} runs with another disk at {}; stop that process, or give this one another node id",
+                "{what}: {} is running with another disk at {}; stop that \
+                 process, or give this one another node ID",
                 hello.node, node.registration.peer_address
             );
             // If both processes keep running, two hosts share the ID. The new one must exit, or it would replace the
@@ -159,14 +163,15 @@ impl Registrar {
         if let Some(partition) = partition_needing_disk(inputs, hello.node) {
             self.claims.insert(hello.node, EmptyDiskClaim { old_disk_needed: true, ..claim });
             return Err(Rejection::retryable(format!(
-                "{what}: this disk is empty, and {partition} is served by nobody: the disk that {} had may be needed. \
-                 Is it mounted? If it is gone for good: docs/runbooks/needs-operator.md",
+                "{what}: this disk is empty, and {partition} has no serving leader, so the previous disk of \
+                 {} may be needed. Check that it is mounted. If it is permanently lost, see \
+                 docs/runbooks/needs-operator.md",
                 hello.node
             )));
         }
         let known = node.registration.incarnation.max(node.dead_incarnation);
         if hello.incarnation <= known {
-            let reason = format!("a new disk of {}: its incarnation must be above {}", hello.node, known.get());
+            let reason = format!("{} has a new disk; its incarnation must be above {}", hello.node, known.get());
             return Err(Rejection::stale_incarnation(reason, known));
         }
         Ok(())

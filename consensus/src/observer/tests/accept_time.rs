@@ -1,4 +1,4 @@
-//! Cluster time after a leap: accepted by a plan, told to every node (W5).
+//! Tests of accepting a clock jump (protocol W5).
 
 use super::*;
 use crate::directory::Directory;
@@ -17,11 +17,11 @@ fn last_time_accepted(cluster: &TestCluster) -> LogTime {
         SessionDown::HeartbeatAck { time_accepted, .. } => Some(*time_accepted),
         _ => None,
     });
-    newest.expect("beats are acknowledged")
+    newest.expect("heartbeats are acknowledged")
 }
 
 #[test]
-fn an_operator_accepts_cluster_time_by_a_plan_and_every_node_is_told() {
+fn an_accepted_time_plan_is_audited_and_sent_to_the_nodes() {
     let mut cluster = TestCluster::serving(1);
     cluster.run(MS(1_000));
     assert_eq!(last_time_accepted(&cluster), LogTime::ZERO);
@@ -38,7 +38,7 @@ fn an_operator_accepts_cluster_time_by_a_plan_and_every_node_is_told() {
 }
 
 #[test]
-fn only_an_acceptance_after_a_leap_forward_is_remembered_as_one() {
+fn only_forward_jumps_advance_the_accepted_jump_time() {
     let mut cluster = TestCluster::serving(1);
     cluster.run(MS(2_000));
     let mut accept_after = |hours: i64| {
@@ -49,11 +49,11 @@ fn only_an_acceptance_after_a_leap_forward_is_remembered_as_one() {
         accept(&mut cluster, &shown.token).expect("accepted");
         (cluster.directory().time_accepted(), cluster.directory().clock_jump_accepted())
     };
-    assert_eq!(accept_after(0).1, LogTime::ZERO, "partitions at rest would age anew for nothing");
+    assert_eq!(accept_after(0).1, LogTime::ZERO, "idle partitions would needlessly restart their retention");
     let (leap, remembered) = accept_after(25);
-    assert_eq!((remembered, accept_after(0).1), (leap, leap), "also when the operator repeats it");
+    assert_eq!((remembered, accept_after(0).1), (leap, leap), "a repeated acceptance does not change it");
     let (back, remembered) = accept_after(-24);
     assert_eq!(remembered, back);
     let kept = Directory::decode(&cluster.directory().encode_for_nodes()).expect("a copy");
-    assert_eq!(kept.clock_jump_accepted(), back, "a directory that is rebuilt from a node's copy knows it");
+    assert_eq!(kept.clock_jump_accepted(), back, "a data node's copy of the directory includes it");
 }

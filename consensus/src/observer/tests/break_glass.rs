@@ -1,4 +1,4 @@
-//! What is taken back or refused because it would say more than is known: plans that were read, deaths of copies.
+//! Tests of break-glass plans, and of exit notices from a copy of a node.
 
 use quorate_proto::ids::Incarnation;
 use quorate_proto::refusal::{Reason, Refusal};
@@ -16,7 +16,8 @@ fn plan(cluster: &TestCluster, node: NodeId) -> BreakGlassPlan {
         .expect("an operator is needed")
 }
 
-/// The leader is gone, and of the other two logs only `sound` may vote, until an operator is needed (B2).
+/// Disconnects the leader `old`, marks all logs but those of `old` and `trusted` as suspect, and waits until the
+/// partition needs an operator (protocol B2).
 fn lose_trusted_majority(cluster: &mut TestCluster, old: NodeId, trusted: NodeId) {
     for (id, node) in &mut cluster.nodes {
         node.campaigns = false;
@@ -27,23 +28,23 @@ fn lose_trusted_majority(cluster: &mut TestCluster, old: NodeId, trusted: NodeId
 }
 
 #[test]
-fn a_plan_that_gave_nobody_up_does_not_stand_once_somebody_would_be() {
+fn a_plan_becomes_stale_once_it_would_abandon_replicas() {
     let mut cluster = TestCluster::new();
     cluster.start(1);
     let old = led_by(&cluster, group());
     let left: Vec<NodeId> = cluster.nodes.keys().copied().filter(|node| *node != old).collect();
     lose_trusted_majority(&mut cluster, old, left[0]);
     let shown = plan(&cluster, left[0]);
-    assert!(!shown.effect.join(" ").contains("given up"), "{:?}", shown.effect);
+    assert!(!shown.effect.join(" ").contains("abandoned"), "{:?}", shown.effect);
     cluster.disconnect(left[1], true);
     cluster.run(Duration::from_secs(2));
     let now = plan(&cluster, left[0]);
-    assert!(now.effect.join(" ").contains("given up"), "{:?}", now.effect);
+    assert!(now.effect.join(" ").contains("abandoned"), "{:?}", now.effect);
     assert_ne!(shown.token, now.token);
 }
 
 #[test]
-fn a_plan_stands_although_the_arbiter_is_logging_a_permit_that_elects_nobody() {
+fn a_plan_stays_valid_while_the_arbiter_proposes_another_permit() {
     let mut cluster = TestCluster::serving(1);
     let old = led_by(&cluster, group());
     let left = cluster.nodes.keys().copied().find(|node| *node != old).expect("three nodes");
@@ -57,7 +58,7 @@ fn a_plan_stands_although_the_arbiter_is_logging_a_permit_that_elects_nobody() {
     };
     let leader = cluster.leader().expect("observers are led");
     let followers: Vec<NodeId> = cluster.cores.keys().copied().filter(|id| *id != leader).collect();
-    // To just before the next permit, whose flushes then do not end.
+    // Run until just before the next permit, then block its flushes.
     let newest = |cluster: &TestCluster| cluster.cores[&leader].arbiter().permitted_at(group()).expect("there was one");
     let before = newest(&cluster);
     cluster.run_until("a permit", |w| newest(w) > before);
@@ -67,18 +68,18 @@ fn a_plan_stands_although_the_arbiter_is_logging_a_permit_that_elects_nobody() {
     let first = cluster.send_admin(&request);
     followers.into_iter().for_each(|follower| cluster.resume_flushes(follower));
     let refusal = cluster.admin[&first].as_ref().expect_err("its epoch is taken");
-    assert_eq!((refusal.reason, refusal.maybe_applied), (Reason::Busy, false), "clients repeat that by themselves");
+    assert_eq!((refusal.reason, refusal.maybe_applied), (Reason::Busy, false), "clients retry this automatically");
     let again = cluster.send_admin(&request);
     assert!(cluster.admin[&again].is_ok(), "{:?}", cluster.admin[&again]);
 }
 
 #[test]
-fn the_end_of_a_copy_says_nothing_of_the_process_that_leads() {
+fn the_exit_of_a_copy_does_not_prove_the_leader_dead() {
     let mut cluster = TestCluster::serving(1);
     let old = led_by(&cluster, group());
     let dead = |cluster: &TestCluster| cluster.directory().node(old).expect("registered").dead_incarnation;
     cluster.nodes.values_mut().for_each(|node| node.campaigns = false);
-    // The observers do not hear it any more; a copy of its disk starts on another host.
+    // The observers lose contact with the leader, and a copy of its disk starts on another host.
     cluster.disconnect(old, true);
     let copy = cluster.nodes.get_mut(&old).expect("there");
     (copy.hello.incarnation, copy.hello.lock.boot_id) = (Incarnation(2), "elsewhere".to_owned());

@@ -1,5 +1,5 @@
-//! B4 and B5 at the observers: one whose disk hangs or is nearly full does not lead, and nobody notices the change; a data
-//! node with little room gives its leaders away.
+//! Tests of stalled and nearly full disks (protocol B4, B5). An affected observer transfers its leadership without
+//! disturbing the partitions. A data node that is low on space hands off its leaders.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use crate::space::DiskSample;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
-/// A change of the directory, so that there is something to flush.
+/// Changes the directory, so that the observers have something to flush.
 fn change_directory(cluster: &mut TestCluster, number: u128) {
     cluster.create_topic(&format!("default/t{number}"), 1, OperationId(number));
 }
 
 #[test]
-fn a_leader_whose_disk_hangs_passes_its_leadership_on_and_does_not_take_it_back_while_it_hangs() {
+fn an_observer_with_a_stalled_disk_transfers_leadership_and_stays_follower() {
     let mut cluster = TestCluster::serving(3);
     let sick = cluster.leader().expect("one leads");
     cluster.hung.insert(sick);
@@ -53,7 +53,7 @@ fn an_observer_whose_disk_hangs_is_not_elected_when_the_leader_dies() {
     cluster.run(MS(1_500));
     cluster.cores.remove(&dead);
     cluster.run(MS(5_000));
-    assert_eq!(cluster.leader(), None, "neither of the two can be elected without the flush of the other");
+    assert_eq!(cluster.leader(), None, "an election needs a flush on both remaining observers");
     cluster.resume_flushes(sick);
     cluster.run_until("a leader", |w| w.leader().is_some());
     assert!(cluster.leader() == Some(sound) || cluster.leader() == Some(sick));
@@ -65,7 +65,7 @@ fn report_free_space(cluster: &mut TestCluster, observer: NodeId, bytes: u64) {
 }
 
 #[test]
-fn a_data_node_with_little_room_hands_its_leaders_over_as_planned() {
+fn a_data_node_low_on_space_hands_off_its_leaders() {
     let mut cluster = TestCluster::serving(3);
     let scarce = led_by(&cluster, group());
     let since = cluster.now;
@@ -75,15 +75,15 @@ fn a_data_node_with_little_room_hands_its_leaders_over_as_planned() {
     assert!(cluster.now.since(since) <= MS(200), "took {:?}", cluster.now.since(since));
     assert!(cluster.permits(since).iter().all(|(_, _, permit)| permit.handoff.is_some()), "no election");
     cluster.nodes.values_mut().for_each(|node| node.disk_space = DiskSpace::Full);
-    // Until all have said so, the last one seems to be a way out.
+    // Until every node has reported its full disk, the last one looks like a valid target.
     cluster.run(MS(2_000));
     let since = cluster.now;
     cluster.run(MS(10_000));
-    assert_eq!(cluster.permits(since), vec![], "with little room everywhere leaders stay where they are");
+    assert_eq!(cluster.permits(since), vec![], "leaders stay when every disk is full");
 }
 
 #[test]
-fn an_observer_with_little_room_passes_its_leadership_on_and_one_alone_adds_nothing() {
+fn an_observer_low_on_space_transfers_leadership_or_refuses_new_topics() {
     let mut cluster = TestCluster::serving(1);
     let scarce = cluster.leader().expect("one leads");
     let since = cluster.now;
@@ -94,9 +94,9 @@ fn an_observer_with_little_room_passes_its_leadership_on_and_one_alone_adds_noth
         report_free_space(&mut cluster, observer, 1 << 30);
     }
     cluster.run(MS(3_000));
-    let leader = cluster.leader().expect("one leads all the same");
+    let leader = cluster.leader().expect("there is still a leader");
     cluster.run(MS(3_000));
-    assert_eq!(cluster.leader(), Some(leader), "and nobody passes it round");
+    assert_eq!(cluster.leader(), Some(leader), "the leadership does not rotate");
     let ticket = cluster.create_topic("default/more", 1, OperationId(77));
     let refusal = cluster.admin[&ticket].clone().expect_err("refused");
     assert_eq!((refusal.reason, refusal.maybe_applied), (Reason::StorageFull, false));

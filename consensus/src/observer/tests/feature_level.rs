@@ -1,4 +1,4 @@
-//! The finalized feature level: a new cluster begins at what everybody understands, an old one waits for its operator.
+//! Tests of the feature level. A new cluster starts at the highest common level; an upgrade waits for an operator.
 
 use quorate_proto::entry::FIRST_LEVEL;
 
@@ -6,14 +6,14 @@ use super::harness::{hello, TestCluster};
 use super::*;
 use crate::observer::event::AdminRequest;
 
-/// The level of an imagined next release.
+/// The level of a hypothetical next release.
 const NEXT_LEVEL: FeatureLevel = FeatureLevel(FIRST_LEVEL.0 + 1);
 
 fn upgrade_observers(cluster: &mut TestCluster) {
     cluster.cores.values_mut().for_each(|core| core.config_mut().me.feature_level = NEXT_LEVEL);
 }
 
-/// The process of a node starts again, with another version.
+/// Restarts a node with a version that supports `level`.
 fn restart_node(cluster: &mut TestCluster, node: u64, incarnation: u64, level: FeatureLevel) {
     cluster.disconnect(NodeId(node), true);
     cluster.run(MS(50));
@@ -24,7 +24,7 @@ fn restart_node(cluster: &mut TestCluster, node: u64, incarnation: u64, level: F
 }
 
 #[test]
-fn a_new_cluster_uses_what_all_its_members_understand() {
+fn a_new_cluster_starts_at_the_highest_common_level() {
     let mut cluster = TestCluster::new();
     upgrade_observers(&mut cluster);
     cluster.nodes.values_mut().for_each(|node| node.hello.feature_level = NEXT_LEVEL);
@@ -34,7 +34,7 @@ fn a_new_cluster_uses_what_all_its_members_understand() {
 }
 
 #[test]
-fn an_upgrade_can_be_undone_until_an_operator_finalizes_it_and_he_is_told_who_is_older() {
+fn an_upgrade_can_be_rolled_back_until_an_operator_finalizes_it() {
     let mut cluster = TestCluster::serving(1);
     upgrade_observers(&mut cluster);
     cluster.run(MS(500));
@@ -51,7 +51,7 @@ fn an_upgrade_can_be_undone_until_an_operator_finalizes_it_and_he_is_told_who_is
     for node in 1..=3 {
         restart_node(&mut cluster, node, 4, NEXT_LEVEL);
     }
-    assert_eq!(cluster.directory().feature_level(), FIRST_LEVEL, "nobody decides it by himself");
+    assert_eq!(cluster.directory().feature_level(), FIRST_LEVEL, "the level is not raised automatically");
     let ticket = cluster.send_admin(&AdminRequest::Finalize);
     cluster.run_until("the answer", |w| w.admin.contains_key(&ticket));
     assert!(cluster.admin[&ticket].is_ok());
@@ -60,9 +60,12 @@ fn an_upgrade_can_be_undone_until_an_operator_finalizes_it_and_he_is_told_who_is
         crate::directory::Directory::decode(&cluster.directory().encode()).expect("reads").feature_level(),
         NEXT_LEVEL
     );
-    // There is no way back now.
+    // A rollback is now refused.
     cluster.sent.clear();
     restart_node(&mut cluster, 1, 5, FIRST_LEVEL);
-    let refused = |message: &SessionDown| matches!(message, SessionDown::Refused { reason, fatal: true, .. } if reason.contains("UNSUPPORTED_VERSION"));
+    let refused = |message: &SessionDown| match message {
+        SessionDown::Refused { reason, fatal: true, .. } => reason.contains("UNSUPPORTED_VERSION"),
+        _ => false,
+    };
     assert!(cluster.sent.iter().any(|(_, _, to, message)| *to == NodeId(1) && refused(message)));
 }

@@ -1,4 +1,4 @@
-//! H1, H2 on the observer leader: checks, drains, pins, and handoffs that do not come to their end.
+//! Tests of handoffs, drains and pins on the observer leader (protocol H1, H2).
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn leader_and_followers(cluster: &TestCluster) -> (NodeId, u64, u64) {
 }
 
 #[test]
-fn a_leader_moves_where_it_is_told_and_stays_there() {
+fn a_pinned_handoff_moves_the_leader_and_keeps_it_there() {
     let mut cluster = TestCluster::serving(1);
     let (old, to, _) = leader_and_followers(&cluster);
     let since = cluster.now;
@@ -55,7 +55,7 @@ fn a_leader_moves_where_it_is_told_and_stays_there() {
 }
 
 #[test]
-fn a_leader_is_pinned_where_it_is_without_a_handoff() {
+fn pinning_the_current_leader_needs_no_handoff() {
     let mut cluster = TestCluster::serving(1);
     let (leader, ..) = leader_and_followers(&cluster);
     let since = cluster.now;
@@ -67,9 +67,9 @@ fn a_leader_is_pinned_where_it_is_without_a_handoff() {
     assert_eq!(refused(&cluster, again).reason, Reason::InvalidArgument, "nothing is left to do");
 }
 
-/// Nor does a pin bring the leader there: it would be sent away again at once.
+/// A pin does not move the leader there either, because it would have to move again immediately.
 #[test]
-fn a_replica_that_is_about_to_go_is_no_target() {
+fn a_replica_that_is_being_replaced_is_not_a_handoff_target() {
     let mut cluster = TestCluster::serving(1);
     let (_, to, _) = leader_and_followers(&cluster);
     cluster.connect(NodeId(4));
@@ -85,7 +85,7 @@ fn a_replica_that_is_about_to_go_is_no_target() {
 }
 
 #[test]
-fn a_target_that_cannot_take_it_is_refused_with_the_reason() {
+fn an_unsuitable_target_is_refused_with_the_reason() {
     let mut cluster = TestCluster::serving(1);
     let (leader, to, third) = leader_and_followers(&cluster);
     let ticket = cluster.send_admin(&handoff(leader.get(), false));
@@ -128,17 +128,17 @@ fn a_target_that_cannot_take_it_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_leader_that_goes_on_is_left_in_office() {
+fn the_old_leader_continues_if_the_target_does_not_campaign() {
     let mut cluster = TestCluster::serving(1);
     let (leader, to, _) = leader_and_followers(&cluster);
     cluster.nodes.get_mut(&NodeId(to)).expect("there").campaigns = false;
     let since = cluster.now;
     let ticket = cluster.send_admin(&handoff(to, true));
     cluster.run(MS(1_000));
-    assert!(!cluster.admin.contains_key(&ticket), "its own deadline runs");
+    assert!(!cluster.admin.contains_key(&ticket), "the handoff has not timed out yet");
     cluster.run_until("the answer", |w| w.admin.contains_key(&ticket));
     let refusal = refused(&cluster, ticket);
-    assert!(refusal.reason == Reason::Lagging && refusal.message.contains("goes on"), "{refusal}");
+    assert!(refusal.reason == Reason::Lagging && refusal.message.contains("old leader continues"), "{refusal}");
     cluster.run(Duration::from_secs(5));
     assert_eq!(led_by(&cluster, group()), leader);
     let epochs: std::collections::BTreeSet<_> = cluster.permits(since).iter().map(|(_, _, p)| p.epoch).collect();
@@ -161,7 +161,7 @@ fn a_target_that_dies_after_the_release_is_replaced_at_once() {
     cluster.send_from_node(leader, release);
     cluster.run(MS(20));
     let since = cluster.now;
-    assert!(cluster.permits(since).is_empty(), "the target still has its chance");
+    assert!(cluster.permits(since).is_empty(), "the target may still win");
     cluster.disconnect(NodeId(to), true);
     cluster.exit_notice(NodeId(to), SECRET);
     cluster.run_until("another permit", |w| !w.permits(since).is_empty());
@@ -188,7 +188,7 @@ fn a_drained_node_loses_every_leader_and_gets_none_until_it_is_undrained() {
     cluster.disconnect(NodeId(1), true);
     cluster.exit_notice(NodeId(1), SECRET);
     cluster.run_until("all led again", |w| w.all_led());
-    assert_eq!(led(&cluster), 0, "while another node can");
+    assert_eq!(led(&cluster), 0, "another node can lead");
     cluster.connect(NodeId(1));
     let ticket = cluster.send_admin(&drain(2, false));
     cluster.run_until("the answer", |w| w.admin.contains_key(&ticket));
@@ -196,7 +196,7 @@ fn a_drained_node_loses_every_leader_and_gets_none_until_it_is_undrained() {
 }
 
 #[test]
-fn a_pinned_leader_returns_after_a_failover_once_its_node_was_well_for_a_while() {
+fn a_pinned_leader_returns_once_its_node_has_been_healthy_long_enough() {
     let mut cluster = TestCluster::serving(1);
     let (_, to, _) = leader_and_followers(&cluster);
     let ticket = cluster.send_admin(&handoff(to, true));
@@ -219,7 +219,7 @@ fn a_pinned_leader_returns_after_a_failover_once_its_node_was_well_for_a_while()
 }
 
 #[test]
-fn a_handoff_without_a_pin_lifts_an_older_one_and_a_late_copy_of_it_moves_nothing() {
+fn an_unpinned_handoff_removes_the_pin_and_its_duplicate_is_ignored() {
     let mut cluster = TestCluster::serving(1);
     let (old, to, _) = leader_and_followers(&cluster);
     let ticket = cluster.send_admin(&handoff(to, true));
@@ -230,7 +230,7 @@ fn a_handoff_without_a_pin_lifts_an_older_one_and_a_late_copy_of_it_moves_nothin
     cluster.run_until("the answer", |w| w.admin.contains_key(&ticket));
     assert!(cluster.admin[&ticket].is_ok(), "{:?}", cluster.admin[&ticket]);
     cluster.run(Duration::from_secs(10));
-    assert_eq!(led_by(&cluster, group()), old, "it does not go back");
+    assert_eq!(led_by(&cluster, group()), old, "the leader does not move back");
     assert_eq!(cluster.directory().partition(group()).expect("there").pinned_node, None);
 
     let ticket = cluster.send_admin(&handoff(to, false));
@@ -243,9 +243,9 @@ fn a_handoff_without_a_pin_lifts_an_older_one_and_a_late_copy_of_it_moves_nothin
     assert_eq!((led_by(&cluster, group()), cluster.permits(since)), (NodeId(to), vec![]));
 }
 
-/// H1: what looked dead for a while is no target, whether its connection broke with it or not.
+/// A node that recently looked dead is not a target, whether or not its connection broke (protocol H1).
 #[test]
-fn a_node_that_was_silent_for_as_long_as_a_dead_one_is_no_target_for_half_a_minute() {
+fn a_recently_silent_node_is_not_a_target_for_thirty_seconds() {
     let mut cluster = TestCluster::serving(1);
     let (_, to, _) = leader_and_followers(&cluster);
     cluster.disconnect(NodeId(to), true);
@@ -262,7 +262,7 @@ fn a_node_that_was_silent_for_as_long_as_a_dead_one_is_no_target_for_half_a_minu
 }
 
 #[test]
-fn a_handoff_that_was_called_off_is_on_record_and_moved_nobody() {
+fn an_aborted_handoff_is_recorded_as_withdrawn() {
     let mut cluster = TestCluster::serving(1);
     let (old, to, _) = leader_and_followers(&cluster);
     cluster.nodes.values_mut().for_each(|node| node.campaigns = false);
@@ -275,7 +275,7 @@ fn a_handoff_that_was_called_off_is_on_record_and_moved_nobody() {
 }
 
 #[test]
-fn a_leader_that_dies_in_the_middle_of_its_handoff_leaves_one_failover_on_record() {
+fn a_leader_that_dies_during_its_handoff_yields_one_failover_record() {
     let mut cluster = TestCluster::serving(1);
     let (old, to, _) = leader_and_followers(&cluster);
     cluster.nodes.values_mut().for_each(|node| node.campaigns = false);
@@ -291,9 +291,9 @@ fn a_leader_that_dies_in_the_middle_of_its_handoff_leaves_one_failover_on_record
     assert_eq!(records, [(old.get(), false)]);
 }
 
-/// Case 14. No supervisor is left to tell of it.
+/// The supervisor crashed with the host, so there is no exit notice.
 #[test]
-fn a_host_that_crashed_and_is_back_at_once_had_a_fault() {
+fn a_host_crash_counts_as_a_fault_despite_a_quick_restart() {
     let mut cluster = TestCluster::serving(1);
     let (_, to, _) = leader_and_followers(&cluster);
     let reports = cluster.nodes[&NodeId(to)].reports.clone();

@@ -1,4 +1,4 @@
-//! The observers together: who may decide, when, and what reaches the data nodes.
+//! Tests of three observers together: which one decides, when, and what it sends to the data nodes.
 
 mod accept_time;
 mod break_glass;
@@ -52,8 +52,8 @@ fn a_new_topic_gets_its_preferred_leaders_without_waiting() {
     let permits = cluster.permits(before);
     assert!(permits.iter().all(|(_, _, p)| p.predecessors_ended && p.epoch == PermitEpoch(1)));
     let told: BTreeSet<NodeId> = permits.iter().filter(|(_, _, p)| p.group == group()).map(|(_, n, _)| *n).collect();
-    assert_eq!(told.len(), 3, "every replica's node hears of the permit");
-    assert!(permits.iter().all(|(o, ..)| Some(*o) == cluster.leader()), "only the leader says it");
+    assert_eq!(told.len(), 3, "the permit is sent to every replica's node");
+    assert!(permits.iter().all(|(o, ..)| Some(*o) == cluster.leader()), "only the observer leader sends permits");
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_healthy_leader_is_left_alone() {
 }
 
 #[test]
-fn an_exit_notice_is_one_record_with_permits_for_all_partitions_of_the_node() {
+fn an_exit_notice_logs_one_entry_with_permits_for_all_affected_partitions() {
     let mut cluster = TestCluster::serving(9);
     let victim = NodeId(2);
     let hit: Vec<GroupId> = (2..11).map(GroupId).filter(|g| led_by(&cluster, *g) == victim).collect();
@@ -125,7 +125,7 @@ fn a_killed_leader_is_replaced_at_once_and_the_phases_add_up() {
     assert_eq!(sum, 30_000, "10 ms to the notice, 20 ms to the first acknowledgement: {:?}", record.phases);
 }
 
-/// One partition whose leader was killed and has a successor.
+/// A cluster with one partition whose leader was killed and replaced. Also returns the old and the new leader.
 fn after_a_kill() -> (TestCluster, NodeId, NodeId) {
     let mut cluster = TestCluster::serving(1);
     let old = led_by(&cluster, group());
@@ -137,13 +137,13 @@ fn after_a_kill() -> (TestCluster, NodeId, NodeId) {
 }
 
 #[test]
-fn a_failover_that_the_observers_leader_did_not_live_to_record_is_recorded_by_its_successor() {
+fn the_next_observer_leader_records_a_failover_that_its_predecessor_missed() {
     let (mut cluster, old, new) = after_a_kill();
     let first = cluster.leader().expect("there");
     cluster.cut_links =
         [NodeId(101), NodeId(102), NodeId(103)].into_iter().filter(|o| *o != first).map(|o| (first, o)).collect();
     cluster.run_until("another observer", |w| w.leader().is_some_and(|leader| leader != first));
-    assert!(cluster.directory().failovers().is_empty(), "nobody published: the marks that it waits for did not come");
+    assert!(cluster.directory().failovers().is_empty(), "without a publish, the new leader sends no timings");
     cluster.run_until("a record", |w| !w.directory().failovers().is_empty());
     let record = cluster.directory().failovers()[0].clone();
     assert_eq!((record.old_leader_node, record.new_leader_node), (old.get(), new.get()));
@@ -162,7 +162,7 @@ fn an_exit_notice_without_the_supervisors_secret_is_refused() {
 }
 
 #[test]
-fn a_silent_node_is_suspect_after_three_missed_beats_and_a_broken_stream_makes_it_earlier() {
+fn a_node_is_suspected_after_three_missed_heartbeats_or_a_broken_session() {
     for (broken, latest) in [(false, MS(1_700)), (true, MS(400))] {
         let mut cluster = TestCluster::serving(1);
         let old = led_by(&cluster, group());
@@ -177,7 +177,7 @@ fn a_silent_node_is_suspect_after_three_missed_beats_and_a_broken_stream_makes_i
 }
 
 #[test]
-fn an_observer_leader_without_majority_gives_no_lease_and_no_permit() {
+fn an_observer_leader_without_a_majority_grants_no_lease_or_permit() {
     let mut cluster = TestCluster::serving(1);
     let stale = cluster.leader().expect("leads");
     let others: Vec<NodeId> = cluster.cores.keys().copied().filter(|n| *n != stale).collect();
@@ -199,7 +199,7 @@ fn an_observer_leader_without_majority_gives_no_lease_and_no_permit() {
 }
 
 #[test]
-fn a_permit_leaves_only_after_it_is_committed() {
+fn a_permit_is_sent_only_after_it_is_committed() {
     let mut cluster = TestCluster::serving(1);
     let old = led_by(&cluster, group());
     let since = cluster.now;
@@ -224,11 +224,11 @@ fn the_loss_of_the_observer_leader_costs_no_lease() {
 }
 
 #[test]
-fn a_lease_that_is_not_renewed_lapses_and_the_partition_is_worked_on() {
+fn an_expired_lease_triggers_an_election() {
     let mut cluster = TestCluster::serving(1);
     let old = led_by(&cluster, group());
     cluster.nodes.get_mut(&old).expect("there").disk_ok = true;
-    // Its reports go on, but it never renews: as if only its lease requests were lost.
+    // The leader keeps reporting but cannot renew, as if only its lease requests were lost.
     let since = cluster.now;
     cluster.nodes.get_mut(&old).expect("there").reports.get_mut(&group()).expect("there").won_epoch = PermitEpoch(99);
     cluster.run_until("a permit", |w| !w.permits(since).is_empty());
@@ -236,7 +236,7 @@ fn a_lease_that_is_not_renewed_lapses_and_the_partition_is_worked_on() {
 }
 
 #[test]
-fn the_same_candidate_is_not_chosen_for_ever() {
+fn a_candidate_that_never_wins_is_not_chosen_forever() {
     let mut cluster = TestCluster::serving(1);
     let old = led_by(&cluster, group());
     cluster.nodes.values_mut().for_each(|n| n.campaigns = false);
@@ -262,7 +262,7 @@ fn the_same_candidate_is_not_chosen_for_ever() {
 }
 
 #[test]
-fn a_failing_disk_or_a_lost_fence_costs_the_leadership() {
+fn a_failed_disk_or_lost_quorum_contact_triggers_an_election() {
     for fence in [false, true] {
         let mut cluster = TestCluster::serving(1);
         let old = led_by(&cluster, group());
@@ -300,7 +300,7 @@ fn a_release_permits_a_successor_at_once() {
 }
 
 #[test]
-fn a_failover_of_a_hanging_disk_begins_with_the_flush_that_hung() {
+fn a_disk_failover_is_measured_from_the_stalled_flush() {
     let mut cluster = TestCluster::serving(1);
     let old = led_by(&cluster, group());
     let report = cluster.nodes[&old].reports[&group()].clone();
@@ -329,13 +329,14 @@ fn a_restarted_node_proves_its_older_incarnation_dead_by_its_lock() {
 }
 
 #[test]
-fn a_copied_directory_is_refused_for_good_and_a_foreign_cluster_is_not() {
+fn a_copied_data_directory_is_fatal_but_a_cluster_mismatch_is_not() {
     let mut cluster = TestCluster::serving(1);
     let mut foreign = hello(3, 5);
     foreign.cluster = ClusterId(1);
     let mut copied = hello(2, 9);
     copied.node = NodeId(3);
-    // One observer with a wrong identity would end every node; what is registered, the leader knows.
+    // A mismatch is not fatal, or one misconfigured observer would stop every node. Only the leader rejects a copy as
+    // fatal.
     for (wrong, observers) in [(foreign, 0), (copied, 1)] {
         cluster.disconnect(NodeId(3), true);
         let since = cluster.sent.len();
@@ -347,7 +348,7 @@ fn a_copied_directory_is_refused_for_good_and_a_foreign_cluster_is_not() {
 }
 
 #[test]
-fn a_repeated_create_call_makes_one_topic() {
+fn a_retried_create_call_creates_one_topic() {
     let mut cluster = TestCluster::serving(1);
     let again = cluster.create_topic("default/t", 1, OperationId(1));
     let other = cluster.create_topic("default/t", 1, OperationId(2));
@@ -357,7 +358,7 @@ fn a_repeated_create_call_makes_one_topic() {
 }
 
 #[test]
-fn an_observer_that_was_away_catches_up_by_snapshot() {
+fn a_disconnected_observer_catches_up_by_snapshot() {
     let mut cluster = TestCluster::with_snapshots(20);
     cluster.start(1);
     let away = cluster.cores.keys().copied().find(|n| Some(*n) != cluster.leader()).expect("a follower");
@@ -399,5 +400,5 @@ fn a_message_for_a_group_that_no_observer_hosts_is_answered_stale() {
         })
         .collect();
     assert_eq!(answers, [(leader, true, GroupId(77))]);
-    assert_eq!(core.term(), term, "it was stepped");
+    assert_eq!(core.term(), term, "the message must not reach Raft");
 }

@@ -1,4 +1,4 @@
-//! The stalls that leaders report: what `why` says of them, and how they are recorded.
+//! Tests of the stalls that leaders report: how `why` explains them, and how they are recorded.
 
 use std::time::Duration;
 

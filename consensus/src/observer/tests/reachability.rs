@@ -1,4 +1,4 @@
-//! An observer that leads and that data nodes do not reach: their leases must not end for it.
+//! Tests of an observer leader that data nodes cannot reach. Their leases must not expire because of it.
 
 use std::time::Duration;
 
@@ -11,25 +11,25 @@ use super::{group, led_by};
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
 #[test]
-fn a_leader_that_data_nodes_do_not_reach_passes_its_leadership_on_before_any_lease_ends() {
+fn an_unreachable_observer_leader_transfers_leadership_before_any_lease_expires() {
     let mut cluster = TestCluster::serving(3);
     let apart = cluster.leader().expect("one leads");
     cluster.unreachable.insert(apart);
     let since = cluster.now;
     cluster.run_until("another leader", |w| w.leader().is_some_and(|leader| leader != apart));
-    // A lease is renewed when it is 5 s old, and serves for 7.75 s.
+    // A lease is renewed when it is 5 s old, and is usable for 7.75 s.
     assert!(cluster.now.since(since) <= MS(2_250), "took {:?}", cluster.now.since(since));
     let lease = cluster.cores[&apart].timing().lease;
     cluster.run(lease * 3);
-    assert_ne!(cluster.leader(), Some(apart), "it does not take it back");
-    assert!(cluster.permits(since).is_empty(), "no partition noticed");
+    assert_ne!(cluster.leader(), Some(apart), "the unreachable observer does not lead again");
+    assert!(cluster.permits(since).is_empty(), "no partition had an election");
     let verdicts = cluster.verdicts(since);
     assert!(verdicts.len() > 20 && verdicts.iter().all(|(_, verdict)| *verdict == LeaseVerdict::Granted));
 }
 
-/// Case 23. Only the leader registers a process.
+/// Only the observer leader can register a process, so restarted nodes must be able to reach it.
 #[test]
-fn data_nodes_that_all_start_again_out_of_the_leaders_reach_get_another_one() {
+fn restarted_nodes_that_cannot_reach_the_observer_leader_get_another_one() {
     let mut cluster = TestCluster::serving(3);
     let apart = cluster.leader().expect("one leads");
     let nodes: Vec<NodeId> = cluster.nodes.keys().copied().collect();
@@ -56,7 +56,7 @@ fn data_nodes_that_all_start_again_out_of_the_leaders_reach_get_another_one() {
 }
 
 #[test]
-fn data_nodes_that_nobody_hears_move_no_observer_out_of_office() {
+fn nodes_that_no_observer_hears_cause_no_leadership_transfer() {
     let mut cluster = TestCluster::serving(3);
     let leader = cluster.leader();
     let nodes: Vec<NodeId> = cluster.nodes.keys().copied().collect();
@@ -72,7 +72,7 @@ fn data_nodes_that_nobody_hears_move_no_observer_out_of_office() {
 }
 
 #[test]
-fn of_two_observers_out_of_reach_neither_hands_over_to_the_other() {
+fn leadership_is_not_transferred_between_two_unreachable_observers() {
     let mut cluster = TestCluster::serving(3);
     let first = cluster.leader().expect("one leads");
     let others: Vec<NodeId> = cluster.cores.keys().copied().filter(|node| *node != first).collect();
@@ -83,7 +83,7 @@ fn of_two_observers_out_of_reach_neither_hands_over_to_the_other() {
 }
 
 #[test]
-fn a_leader_that_its_followers_do_not_hear_is_replaced_also_if_they_were_started_again_meanwhile() {
+fn a_leader_that_restarted_followers_do_not_hear_is_replaced() {
     let mut cluster = TestCluster::serving(1);
     let old = led_by(&cluster, group());
     cluster.run(MS(2_000));

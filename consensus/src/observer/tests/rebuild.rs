@@ -1,4 +1,4 @@
-//! M5: all observers' disks are lost, the data nodes are whole.
+//! Tests of rebuilding the directory after all observers lost their disks (protocol M5).
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::observer::event::AdminRequest;
 
 const OBSERVERS: [u64; 3] = [101, 102, 103];
 
-/// All observers begin anew on empty disks; the nodes come back to them.
+/// Restarts all observers on empty disks, and reconnects the data nodes.
 fn wiped(cluster: &mut TestCluster) {
     for observer in OBSERVERS {
         cluster.kill(observer);
@@ -49,10 +49,10 @@ fn an_intact_directory_is_not_rebuilt() {
 }
 
 #[test]
-fn an_empty_directory_takes_nobody_over_who_knows_a_newer_one() {
+fn an_empty_directory_does_not_register_nodes_with_a_newer_copy() {
     let mut cluster = TestCluster::serving(2);
     wiped(&mut cluster);
-    assert!(cluster.directory().nodes().is_empty(), "nobody is registered");
+    assert!(cluster.directory().nodes().is_empty(), "no node is registered");
     let leader = cluster.leader().expect("leads");
     assert_eq!(cluster.cores[&leader].observers(cluster.now).nodes_ahead, ["n1", "n2", "n3"]);
     let ticket = cluster.create_topic("default/other", 1, OperationId(9));
@@ -60,13 +60,13 @@ fn an_empty_directory_takes_nobody_over_who_knows_a_newer_one() {
     assert_eq!(cluster.admin[&ticket].as_ref().map_err(|refusal| refusal.reason), Err(Reason::NeedsOperator));
 }
 
-/// Versions only count: an empty directory grows as well, and must not take the nodes over when it is as new by number.
+/// The version of a new directory grows too. It must not register the nodes when it reaches their cached version.
 #[test]
-fn an_empty_directory_that_grew_is_still_another_one() {
+fn a_new_directory_stays_unrelated_when_its_version_catches_up() {
     let mut cluster = TestCluster::serving(2);
     let born = cluster.directory().created_at();
     wiped(&mut cluster);
-    assert_ne!(cluster.directory().created_at(), born, "it was begun at another time");
+    assert_ne!(cluster.directory().created_at(), born, "the directory has a new creation time");
     for node in cluster.nodes.values_mut() {
         node.hello.cached_directory_version = DirectoryVersion(1);
     }
@@ -76,17 +76,17 @@ fn an_empty_directory_that_grew_is_still_another_one() {
     }
     cluster.run(MS(2_000));
     assert!(cluster.directory().version() >= DirectoryVersion(1));
-    assert!(cluster.directory().nodes().is_empty(), "nobody is registered");
+    assert!(cluster.directory().nodes().is_empty(), "no node is registered");
     assert_eq!(cluster.cores[&leader].observers(cluster.now).nodes_ahead, ["n1", "n2", "n3"]);
 }
 
 #[test]
-fn it_is_rebuilt_by_a_plan_once_the_old_leases_have_ended_and_fences_everything_older() {
+fn a_rebuild_waits_for_old_leases_and_fences_everything_older() {
     let mut cluster = TestCluster::serving(2);
     let (before, leader_before) = (cluster.directory().clone(), led_by(&cluster, group()));
     let lease = before.partition(group()).and_then(|p| p.lease).expect("a lease");
     wiped(&mut cluster);
-    assert_eq!(plan(&cluster).expect_err("a lease may run"), Reason::RefusedUnsafe);
+    assert_eq!(plan(&cluster).expect_err("a lease may still be valid"), Reason::RefusedUnsafe);
     cluster.run(Duration::from_secs(14));
     for node in cluster.nodes.values_mut() {
         for report in node.reports.values_mut() {
@@ -95,35 +95,35 @@ fn it_is_rebuilt_by_a_plan_once_the_old_leases_have_ended_and_fences_everything_
     }
     cluster.run(MS(600));
     let shown = plan(&cluster).expect("a plan");
-    assert!(shown.effect[0].contains("kept by n1, n2, n3"), "{:?}", shown.effect);
-    assert!(shown.effect.iter().any(|line| line.contains("goes on")), "{:?}", shown.effect);
+    assert!(shown.effect[0].contains("cached on n1, n2, n3"), "{:?}", shown.effect);
+    assert!(shown.effect.iter().any(|line| line.contains("continues to lead")), "{:?}", shown.effect);
     assert_eq!(rebuild(&mut cluster, "0000-00"), Err(Reason::PlanStale));
     assert!(cluster.directory().nodes().is_empty(), "showing a plan does nothing");
     rebuild(&mut cluster, &shown.token).expect("done");
     cluster.run_until("all led", TestCluster::all_led);
     let after = cluster.directory().clone();
-    assert_eq!(led_by(&cluster, group()), leader_before, "whoever leads goes on");
+    assert_eq!(led_by(&cluster, group()), leader_before, "the current leader continues");
     let partition = after.partition(group()).expect("there");
     assert_eq!(partition.replicas, before.partition(group()).expect("there").replicas);
     assert!(partition.permit_epoch > PermitEpoch(77) && partition.lease.expect("leased").term >= lease.term);
     assert!(after.version() > before.version() && after.topology_version() > before.topology_version());
-    assert!(partition.open_permits.len() >= 3, "no earlier permit is known to be over");
+    assert!(partition.open_permits.len() >= 3, "earlier permits count as open");
     assert!(after.audit().back().expect("a record").operation.contains("observer rebuild"));
-    assert_eq!(rebuild(&mut cluster, &shown.token), Err(Reason::RefusedUnsafe), "once is enough");
-    // Ids of what is made now are beyond whatever the lost observers may have given out.
+    assert_eq!(rebuild(&mut cluster, &shown.token), Err(Reason::RefusedUnsafe), "a second rebuild is refused");
+    // New IDs lie above any that the lost observers may have issued.
     let newest = before.partitions().keys().max().copied().expect("some");
     let ticket = cluster.create_topic("default/new", 1, OperationId(10));
     cluster.run_until("the topic", |w| w.admin.contains_key(&ticket));
     let made = cluster.directory().topic_by_name("default/new").expect("made").groups[0];
     assert!(made.get() > newest.get() + 1_000, "{made}");
-    // And elections go on, with permits that the voters take for the newest.
+    // Elections still work, because the new permits have the highest epochs.
     cluster.disconnect(leader_before, true);
     cluster.exit_notice(leader_before, super::SECRET);
     cluster.run_until("another leader", |w| w.all_led() && led_by(w, group()) != leader_before);
 }
 
 #[test]
-fn with_too_few_nodes_it_is_refused() {
+fn a_rebuild_with_too_few_nodes_is_refused() {
     let mut cluster = TestCluster::serving(1);
     for observer in OBSERVERS {
         cluster.kill(observer);
@@ -134,17 +134,17 @@ fn with_too_few_nodes_it_is_refused() {
         cluster.start_observer(observer, LogIntegrity::Empty);
     }
     cluster.run_until("an empty directory", |w| w.leader().is_some() && w.all_logs_intact());
-    assert_eq!(plan(&cluster).expect_err("nobody told"), Reason::RefusedUnsafe);
+    assert_eq!(plan(&cluster).expect_err("no node has sent its copy"), Reason::RefusedUnsafe);
     cluster.connect(NodeId(1));
     cluster.run(Duration::from_secs(15));
     assert_eq!(plan(&cluster).expect_err("one of three replicas"), Reason::RefusedUnsafe);
     cluster.connect(NodeId(2));
     cluster.run(MS(600));
-    assert!(plan(&cluster).expect("two of three").effect.iter().any(|line| line.contains("not heard: n3")));
+    assert!(plan(&cluster).expect("two of three").effect.iter().any(|line| line.contains("not connected: n3")));
 }
 
 #[test]
-fn a_partition_without_majority_does_not_keep_the_others_waiting() {
+fn a_partition_without_a_majority_does_not_block_the_rebuild() {
     let mut cluster = TestCluster::serving(2);
     let groups: Vec<_> = cluster.directory().partitions().keys().copied().collect();
     let other = groups.into_iter().find(|known| *known != group()).expect("two partitions");
@@ -161,5 +161,5 @@ fn a_partition_without_majority_does_not_keep_the_others_waiting() {
     let led = |w: &TestCluster| w.directory().partition(group()).is_some_and(|p| p.lease.is_some());
     cluster.run_until("the other one is led", led);
     let after = cluster.directory().partition(other).expect("there").permit_epoch;
-    assert!(after.get() > before.get() + (1 << 40), "no permit of the lost observers is as new: {after}");
+    assert!(after.get() > before.get() + (1 << 40), "the epoch exceeds every permit of the lost observers: {after}");
 }

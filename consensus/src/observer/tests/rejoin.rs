@@ -1,4 +1,5 @@
-//! B2, M1 for observers: one whose memory is gone never helps to elect a leader that lacks what was committed.
+//! Tests of the rejoin barrier (protocol B2, M1). An observer that lost entries never helps to elect a leader that
+//! lacks committed ones.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +14,7 @@ const A: NodeId = NodeId(101);
 const B: NodeId = NodeId(102);
 const C: NodeId = NodeId(103);
 
-/// A topic that a majority committed.
+/// Creates a topic and waits until it is committed.
 fn topic(cluster: &mut TestCluster, name: &str) {
     let operation = OperationId(1_000 + u128::from(cluster.ticket().get()));
     let ticket = cluster.create_topic(name, 1, operation);
@@ -31,11 +32,11 @@ fn reconnect(cluster: &mut TestCluster) {
     }
 }
 
-/// A leads, B missed the last topic and is cut off, C has it.
+/// A cluster in which A and C have the newest topic. B is cut off and lacks it.
 fn only_two_have_it(snapshots: u64) -> TestCluster {
     let mut cluster = TestCluster::with_snapshots(snapshots);
     cluster.start(1);
-    // Observers' lives with disks from the first write on.
+    // Make sure that B is not the leader before cutting it off.
     let leader = cluster.leader().expect("leads");
     for other in [A, B, C].into_iter().filter(|other| *other != leader && *other != B) {
         cluster.cut_links.insert((B, other));
@@ -48,7 +49,7 @@ fn only_two_have_it(snapshots: u64) -> TestCluster {
         cluster.run(MS(500));
     }
     cluster.cut_links = [(A, B), (B, C)].into();
-    cluster.run_until("A and C go on", |w| w.leader().is_some_and(|leader| leader != B));
+    cluster.run_until("A or C leads", |w| w.leader().is_some_and(|leader| leader != B));
     cluster.run(MS(2_000));
     reconnect(&mut cluster);
     topic(&mut cluster, "default/precious");
@@ -58,7 +59,7 @@ fn only_two_have_it(snapshots: u64) -> TestCluster {
     cluster
 }
 
-/// A is gone, C lives again with this memory: with B it must not elect. Then A comes back.
+/// Kills A and restarts C with a log of the given integrity. B and C must not elect a leader until A is back.
 fn nothing_is_lost(mut cluster: TestCluster, integrity: LogIntegrity) {
     cluster.kill(A.get());
     cluster.kill(C.get());
@@ -76,9 +77,9 @@ fn nothing_is_lost(mut cluster: TestCluster, integrity: LogIntegrity) {
     assert!(cluster.rejoin_reports.iter().any(|(who, _, text)| *who == C && text.contains("101 has not answered")));
     cluster.start_observer(A.get(), LogIntegrity::Intact);
     cluster.run_until("A leads", |w| w.leader() == Some(A));
-    cluster.run_until("C remembers", TestCluster::all_logs_intact);
+    cluster.run_until("C trusts its log", TestCluster::all_logs_intact);
     assert!(has_topic(&cluster, C, "default/precious"));
-    // It votes again, and what it votes for has everything.
+    // C votes again, and the elected leader has every committed entry.
     cluster.kill(A.get());
     cluster.run_until("B or C leads", |w| w.leader().is_some());
     let leader = cluster.leader().expect("leads");
@@ -86,22 +87,22 @@ fn nothing_is_lost(mut cluster: TestCluster, integrity: LogIntegrity) {
 }
 
 #[test]
-fn an_empty_disk_does_not_elect_what_lacks_committed_entries() {
+fn an_empty_disk_does_not_elect_a_stale_leader() {
     nothing_is_lost(only_two_have_it(10_000), LogIntegrity::Empty);
 }
 
 #[test]
-fn a_deleted_log_does_not_elect_either() {
+fn a_deleted_log_does_not_elect_a_stale_leader() {
     nothing_is_lost(only_two_have_it(10_000), LogIntegrity::Lost);
 }
 
 #[test]
-fn a_log_that_was_cut_back_does_not_elect_either() {
+fn a_truncated_log_does_not_elect_a_stale_leader() {
     nothing_is_lost(only_two_have_it(10_000), LogIntegrity::Suspect);
 }
 
 #[test]
-fn what_is_compacted_comes_as_a_snapshot() {
+fn a_rejoining_observer_gets_compacted_entries_as_a_snapshot() {
     let mut cluster = only_two_have_it(4);
     for n in 0..10 {
         topic(&mut cluster, &format!("default/more-{n}"));
@@ -110,7 +111,7 @@ fn what_is_compacted_comes_as_a_snapshot() {
 }
 
 #[test]
-fn an_empty_disk_is_filled_under_the_same_leader_and_votes_again() {
+fn an_empty_observer_catches_up_without_an_election_and_votes_again() {
     let mut cluster = TestCluster::serving(1);
     let leader = cluster.leader().expect("leads");
     let term = cluster.cores[&leader].term();
@@ -120,12 +121,12 @@ fn an_empty_disk_is_filled_under_the_same_leader_and_votes_again() {
     cluster.wipe(victim.get());
     cluster.run(MS(300));
     cluster.start_observer(victim.get(), LogIntegrity::Empty);
-    cluster.run_until("it is told that it was somebody else", |w| !w.restarts.is_empty() || w.all_logs_intact());
+    cluster.run_until("a restart request or a completed rejoin", |w| !w.restarts.is_empty() || w.all_logs_intact());
     cluster.restart_requested();
-    cluster.run_until("it remembers", TestCluster::all_logs_intact);
+    cluster.run_until("all logs are trusted", TestCluster::all_logs_intact);
     assert!(has_topic(&cluster, victim, "default/precious"));
     assert_eq!((cluster.leader(), cluster.cores[&leader].term()), (Some(leader), term), "no election was needed");
-    // The others' majority may change now: the third one dies, and leader and newcomer commit.
+    // The rejoined observer counts for the majority: it commits with the leader after the third one dies.
     let third = [A, B, C].into_iter().find(|other| *other != leader && *other != victim).expect("a third");
     cluster.kill(third.get());
     topic(&mut cluster, "default/later");
@@ -136,7 +137,7 @@ fn an_empty_disk_is_filled_under_the_same_leader_and_votes_again() {
 }
 
 #[test]
-fn a_new_disk_whose_incarnation_is_too_low_begins_another_life() {
+fn a_new_disk_with_too_low_an_incarnation_restarts_above_it() {
     let mut cluster = TestCluster::serving(1);
     let leader = cluster.leader().expect("leads");
     let victim = [A, B, C].into_iter().find(|other| *other != leader).expect("a follower");
@@ -149,15 +150,15 @@ fn a_new_disk_whose_incarnation_is_too_low_begins_another_life() {
     cluster.kill(victim.get());
     cluster.wipe(victim.get());
     cluster.start_observer(victim.get(), LogIntegrity::Empty);
-    cluster.run_until("it is told so", |w| !w.restarts.is_empty());
+    cluster.run_until("a restart request", |w| !w.restarts.is_empty());
     assert_eq!(cluster.restarts[0].1.get(), before);
     cluster.restart_requested();
     assert!(cluster.disks[&victim].incarnation > before);
-    cluster.run_until("it remembers", TestCluster::all_logs_intact);
+    cluster.run_until("all logs are trusted", TestCluster::all_logs_intact);
 }
 
 #[test]
-fn a_new_cluster_begins_when_all_are_there_and_not_before() {
+fn a_new_cluster_bootstraps_only_when_all_observers_are_present() {
     let mut cluster = TestCluster::new();
     cluster.cores.clear();
     for observer in [101, 102, 103] {
@@ -175,7 +176,7 @@ fn a_new_cluster_begins_when_all_are_there_and_not_before() {
 }
 
 #[test]
-fn one_that_died_while_the_cluster_began_finds_its_way() {
+fn an_observer_that_dies_during_the_bootstrap_rejoins() {
     for after in (0..1_000).step_by(10) {
         let mut cluster = TestCluster::new();
         cluster.cores.clear();
@@ -195,7 +196,7 @@ fn one_that_died_while_the_cluster_began_finds_its_way() {
 }
 
 #[test]
-fn when_all_logs_are_suspect_and_all_of_them_there_the_longest_leads() {
+fn the_longest_log_leads_when_all_are_suspect_and_present() {
     let mut cluster = only_two_have_it(10_000);
     for observer in [A, B, C] {
         cluster.kill(observer.get());
@@ -210,11 +211,11 @@ fn when_all_logs_are_suspect_and_all_of_them_there_the_longest_leads() {
     assert_eq!(cluster.leader(), None, "two of three suspect logs prove nothing");
     cluster.start_observer(A.get(), LogIntegrity::Suspect);
     cluster.run_until("the longest leads", |w| w.leader() == Some(A));
-    cluster.run_until("all remember", TestCluster::all_logs_intact);
+    cluster.run_until("all logs are trusted", TestCluster::all_logs_intact);
 }
 
 #[test]
-fn two_that_forgot_everything_need_an_operator() {
+fn two_empty_observers_need_an_operator() {
     let mut cluster = TestCluster::serving(1);
     cluster.run(MS(300));
     for observer in [B, C] {
@@ -228,7 +229,7 @@ fn two_that_forgot_everything_need_an_operator() {
         cluster.step();
         cluster.restart_requested();
         let electors: BTreeSet<NodeId> = cluster.leader().into_iter().collect();
-        assert!(electors.is_subset(&[A].into()), "nobody is elected by those who forgot");
+        assert!(electors.is_subset(&[A].into()), "the empty observers elect no leader");
     }
     assert!(
         cluster.cores[&B].rejoin_waits_for(cluster.now).contains("observers-rebuild.md"),
@@ -237,7 +238,7 @@ fn two_that_forgot_everything_need_an_operator() {
     );
 }
 
-/// A generator for the random runs.
+/// A seeded pseudo-random generator.
 struct Rng(u64);
 
 impl Rng {
@@ -247,9 +248,9 @@ impl Rng {
     }
 }
 
-/// Whatever dies, whichever disk is replaced or cut back, one at a time: what was committed stays, and they go on.
+/// Random crashes, cut links, and one replaced or truncated disk at a time lose no committed entry.
 #[test]
-fn random_lives_lose_nothing() {
+fn random_faults_lose_no_committed_entry() {
     for seed in 0..60 {
         let mut dice = Rng(seed);
         let mut cluster = TestCluster::with_snapshots(if seed % 2 == 0 { 10_000 } else { 8 });

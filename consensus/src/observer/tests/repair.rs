@@ -1,4 +1,4 @@
-//! Lost members are replaced (M1, M2), and only where it is safe (M4).
+//! Tests of replacing lost members (protocol M1, M2), which happens only when it is safe (protocol M4).
 
 use quorate_proto::control::{ChangePhase, ChangeReport, Role};
 
@@ -13,7 +13,7 @@ fn kill(cluster: &mut TestCluster, node: u64) {
     cluster.run_until("the death is logged", |w| w.exits.contains_key(&ticket));
 }
 
-/// The node comes up again with an empty disk.
+/// Reconnects the node with an empty disk.
 fn wipe(cluster: &mut TestCluster, node: u64, incarnation: u64) {
     let data = cluster.nodes.get_mut(&NodeId(node)).expect("known");
     data.hello.incarnation = Incarnation(incarnation);
@@ -28,7 +28,7 @@ fn follower(cluster: &TestCluster, group: GroupId) -> NodeId {
     *cluster.nodes.keys().find(|node| **node != leader).expect("three nodes")
 }
 
-/// What the leader of the group says of a change.
+/// Makes the partition leader report its progress on the membership change.
 fn report_change(
     cluster: &mut TestCluster,
     group: GroupId,
@@ -51,7 +51,7 @@ fn report_change(
 }
 
 #[test]
-fn a_new_disk_is_turned_away_while_the_old_process_lives_and_told_its_incarnation_once_it_is_dead() {
+fn a_new_disk_needs_the_old_process_dead_and_a_higher_incarnation() {
     let mut cluster = TestCluster::serving(1);
     let mut other = hello(2, 9);
     other.disk = DiskId(77);
@@ -75,13 +75,13 @@ fn a_new_disk_is_turned_away_while_the_old_process_lives_and_told_its_incarnatio
     assert_eq!(turned_away(&mut cluster, &other), Some((false, None)), "another process of that node runs");
     kill(&mut cluster, 2);
     other.incarnation = Incarnation(1);
-    assert_eq!(turned_away(&mut cluster, &other), Some((false, Some(Incarnation(1)))), "it must start above it");
+    assert_eq!(turned_away(&mut cluster, &other), Some((false, Some(Incarnation(1)))), "the incarnation is too low");
     other.incarnation = Incarnation(2);
     assert_eq!(turned_away(&mut cluster, &other), None);
 }
 
 #[test]
-fn a_wiped_node_is_repaired_after_half_a_minute_on_the_same_node() {
+fn a_wiped_node_is_repaired_in_place_after_thirty_seconds() {
     let mut cluster = TestCluster::serving(1);
     let lost = follower(&cluster, group());
     let old = cluster.directory().partition(group()).and_then(|p| p.replica_on(lost)).expect("hosted");
@@ -93,9 +93,10 @@ fn a_wiped_node_is_repaired_after_half_a_minute_on_the_same_node() {
     cluster.run(REPAIR_AFTER - Duration::from_secs(2));
     assert_eq!(cluster.directory().partition(group()).and_then(|p| p.change), None, "not yet");
     cluster.run(Duration::from_secs(3));
-    let change = cluster.directory().partition(group()).and_then(|p| p.change).expect("it begins by itself");
+    let change =
+        cluster.directory().partition(group()).and_then(|p| p.change).expect("the repair begins automatically");
     assert_eq!((change.remove, change.node, change.phase), (old, lost, ChangePhase::Learn));
-    // The leader tells how far it is.
+    // The partition leader reports its progress.
     report_change(&mut cluster, group(), |wanted, report| report.learners = vec![wanted.add]);
     cluster.run(Duration::from_secs(2));
     let phase = |cluster: &TestCluster| cluster.directory().partition(group()).and_then(|p| p.change).map(|c| c.phase);
@@ -129,7 +130,7 @@ fn nothing_is_repaired_while_another_member_is_not_healthy() {
 }
 
 #[test]
-fn a_damaged_replica_is_repaired_and_a_stopped_node_without_a_spare_one_is_waited_for() {
+fn a_quarantined_replica_is_repaired_but_a_dead_one_needs_a_spare() {
     let mut cluster = TestCluster::serving(1);
     let victim = follower(&cluster, group());
     kill(&mut cluster, victim.get());
@@ -144,20 +145,21 @@ fn a_damaged_replica_is_repaired_and_a_stopped_node_without_a_spare_one_is_waite
 }
 
 #[test]
-fn a_change_whose_new_replica_lost_its_disk_too_is_given_up() {
+fn a_change_is_cancelled_if_its_new_replica_loses_its_disk() {
     let mut cluster = TestCluster::serving(1);
     let lost = follower(&cluster, group());
     kill(&mut cluster, lost.get());
     wipe(&mut cluster, lost.get(), 2);
     cluster.run(REPAIR_AFTER + Duration::from_secs(2));
-    let change = cluster.directory().partition(group()).and_then(|p| p.change).expect("it begins by itself");
+    let change =
+        cluster.directory().partition(group()).and_then(|p| p.change).expect("the repair begins automatically");
     kill(&mut cluster, lost.get());
     let data = cluster.nodes.get_mut(&lost).expect("known");
     data.hello.disk = DiskId(4_000);
     data.hello.incarnation = Incarnation(3);
     data.reports.clear();
     cluster.connect(lost);
-    cluster.run_until("it is given up", |w| {
+    cluster.run_until("the cancellation", |w| {
         let change = w.directory().partition(group()).and_then(|p| p.change);
         change.is_none_or(|c| c.phase == ChangePhase::Cancel)
     });
@@ -169,7 +171,7 @@ fn a_change_whose_new_replica_lost_its_disk_too_is_given_up() {
 }
 
 #[test]
-fn a_member_on_its_way_out_is_permitted_no_more() {
+fn a_member_that_is_being_removed_gets_no_permit() {
     let mut cluster = TestCluster::serving(1);
     let victim = follower(&cluster, group());
     cluster.nodes.get_mut(&victim).expect("known").reports.get_mut(&group()).expect("hosted").role = Role::Quarantined;
@@ -180,7 +182,7 @@ fn a_member_on_its_way_out_is_permitted_no_more() {
     });
     let phase = |cluster: &TestCluster| cluster.directory().partition(group()).and_then(|p| p.change).map(|c| c.phase);
     cluster.run_until("promotion", |w| phase(w) == Some(ChangePhase::Promote));
-    let change = cluster.directory().partition(group()).and_then(|p| p.change).expect("under way");
+    let change = cluster.directory().partition(group()).and_then(|p| p.change).expect("in progress");
     let since = cluster.now;
     let leader = led_by(&cluster, group()).get();
     kill(&mut cluster, leader);
@@ -190,9 +192,9 @@ fn a_member_on_its_way_out_is_permitted_no_more() {
     assert!(permits.iter().all(|(_, _, permit)| permit.candidate != change.remove), "{permits:?}");
 }
 
-/// Where the new replica takes its place on its own node, the old one does not take part, and two lost ones would be a majority.
+/// During a replacement in place the old replica is closed. With another lost member, a majority would be missing.
 #[test]
-fn a_replacement_on_purpose_gives_way_when_another_member_is_lost() {
+fn a_requested_replacement_is_cancelled_when_another_member_is_lost() {
     let mut cluster = TestCluster::serving(1);
     let (leader, replaced) = (led_by(&cluster, group()), follower(&cluster, group()));
     let old = cluster.directory().partition(group()).and_then(|p| p.replica_on(replaced)).expect("hosted");
@@ -210,13 +212,13 @@ fn a_replacement_on_purpose_gives_way_when_another_member_is_lost() {
         w.directory().task(change.task).is_some_and(|t| t.ended_at.is_some())
     });
     let partition = cluster.directory().partition(group()).expect("there");
-    assert_eq!(partition.replica_on(replaced), Some(old), "the old replica is wanted again");
+    assert_eq!(partition.replica_on(replaced), Some(old), "the old replica is assigned again");
     assert!(!cluster.directory().task(change.task).expect("kept").cancel_reason.is_empty());
 }
 
-/// M4: giving up a replacement in place starts its node again, which takes the node's other replicas away for a moment.
+/// Cancelling a replacement in place restarts the node, which briefly stops its other replicas (protocol M4).
 #[test]
-fn a_replacement_in_place_is_not_given_up_while_another_partition_could_not_spare_its_node() {
+fn cancelling_in_place_is_refused_while_another_partition_needs_the_node() {
     let mut cluster = TestCluster::serving(2);
     let place = follower(&cluster, group()).get().to_string();
     let (topic, partition) = ("default/t".to_owned(), PartitionNo(0));
@@ -243,7 +245,7 @@ fn a_replacement_in_place_is_not_given_up_while_another_partition_could_not_spar
 }
 
 #[test]
-fn a_change_whose_new_replica_does_not_trust_its_log_is_given_up() {
+fn a_change_is_cancelled_if_its_new_replica_has_a_suspect_log() {
     let mut cluster = TestCluster::serving(1);
     let victim = follower(&cluster, group());
     cluster.nodes.get_mut(&victim).expect("known").reports.get_mut(&group()).expect("hosted").role = Role::Quarantined;

@@ -1,4 +1,4 @@
-//! Observers' disks, and lives that begin on them.
+//! Simulated disks of the observers, and helpers that kill and restart observers.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use crate::effect::{PersistWrite, RecoveredLog};
 use crate::observer::{ObserverConfig, ObserverCore};
 use crate::replica::{recover_log, META_KEY};
 
-/// What an observer's disk holds. Every write is flushed.
+/// The contents of an observer's disk. Every write is flushed.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
-    /// Which disk it is; drawn anew when it is emptied.
+    /// The disk's ID. It changes when the disk is wiped.
     pub id: u128,
     pub incarnation: u64,
     pub hard_state: Option<HardState>,
@@ -42,7 +42,7 @@ impl Disk {
         self.puts.extend(write.puts.iter().cloned());
     }
 
-    /// Its last entries were never there.
+    /// Drops the last `entries` entries.
     pub fn truncate(&mut self, entries: usize) {
         for _ in 0..entries {
             self.entries.pop_last();
@@ -56,23 +56,23 @@ impl Disk {
     fn restored(&self) -> Option<RecoveredLog> {
         let meta = self.puts.get(META_KEY)?;
         let entries = self.entries.values().cloned().collect();
-        Some(recover_log(meta, self.hard_state.clone(), entries).expect("a log that was written so"))
+        Some(recover_log(meta, self.hard_state.clone(), entries).expect("the log is valid"))
     }
 }
 
 impl TestCluster {
-    /// An observer's process is gone; its disk stays.
+    /// Kills an observer's process and keeps its disk.
     pub fn kill(&mut self, observer: u64) {
         self.cores.remove(&NodeId(observer));
     }
 
-    /// Another, empty disk.
+    /// Replaces the observer's disk by an empty one.
     pub fn wipe(&mut self, observer: u64) {
         let id = self.now.0.into();
         self.disks.insert(NodeId(observer), Disk { id, ..Disk::default() });
     }
 
-    /// An observer starts on its disk, which is worth this.
+    /// Starts an observer from its disk, with the given result of the integrity check.
     pub fn start_observer(&mut self, observer: u64, integrity: LogIntegrity) {
         let node = NodeId(observer);
         let disk = self.disks.entry(node).or_default();
@@ -91,7 +91,7 @@ impl TestCluster {
         self.cores.insert(node, core);
     }
 
-    /// Observers that ask for it live again, with a greater incarnation.
+    /// Restarts the observers that requested it, with a higher incarnation.
     pub fn restart_requested(&mut self) {
         for (node, above, suspect_reason) in std::mem::take(&mut self.restarts) {
             let disk = self.disks.entry(node).or_default();

@@ -1,4 +1,4 @@
-//! Deletion by a plan, restoration, and the end of the data.
+//! Tests of deleting, restoring and purging topics, and of the capacity for idempotency keys.
 
 use super::harness::DELETED_RETENTION;
 use super::*;
@@ -23,14 +23,14 @@ fn plan(cluster: &TestCluster) -> crate::observer::DeletionPlan {
     cluster.cores[&leader].deletion_plan(cluster.now, NAME).expect("a plan")
 }
 
-/// What the nodes were told last: replicas to host, those of deleted topics marked, and replicas whose data may go.
+/// The node's latest assignments: the hosted groups, each with its `deleted` flag, and the retired groups.
 fn last_assignments(cluster: &TestCluster, node: u64) -> (Vec<(GroupId, bool)>, Vec<GroupId>) {
     let said = cluster.sent.iter().rev().filter(|(_, _, to, _)| *to == NodeId(node));
     let newest = said.filter_map(|(.., message)| match message {
         SessionDown::Assignments(all) => Some(all),
         _ => None,
     });
-    let all = newest.max_by_key(|all| all.version).expect("it was told");
+    let all = newest.max_by_key(|all| all.version).expect("the node has assignments");
     let hosted = all.replicas.iter().map(|one| (one.group, one.deleted)).collect();
     (hosted, all.retired.iter().map(|(group, _)| *group).collect())
 }
@@ -47,16 +47,16 @@ fn a_topic_is_deleted_by_a_plan_and_audited() {
     let record = cluster.directory().audit().back().expect("audited").clone();
     assert_eq!((record.operation.as_str(), record.subject.as_str()), ("topic delete", NAME));
     assert_eq!(record.effect, shown.effect.join(" "));
-    delete(&mut cluster, &shown.token, 6).expect("a repeated call is answered as the first");
+    delete(&mut cluster, &shown.token, 6).expect("a retry gets the same answer");
     assert_eq!(delete(&mut cluster, &shown.token, 7).expect_err("another one").reason, Reason::UnknownTopic);
     assert_eq!(last_assignments(&cluster, 2).0, [(group(), true)]);
-    // The plan was for that topic, not for a namesake.
+    // The plan does not apply to a re-created topic with the same name.
     let made = cluster.create_topic(NAME, 1, OperationId(8));
-    cluster.run_until("the namesake", |w| w.admin.contains_key(&made));
+    cluster.run_until("the re-created topic", |w| w.admin.contains_key(&made));
     assert_eq!(delete(&mut cluster, &shown.token, 9).expect_err("another topic").reason, Reason::PlanStale);
 }
 
-/// Asks for a topic of 300 partitions.
+/// Requests a topic with 300 partitions.
 fn create_wide(
     cluster: &mut TestCluster,
     operation: u128,
@@ -74,7 +74,7 @@ fn create_wide(
 }
 
 #[test]
-fn keys_must_fit_the_smallest_node_and_the_disk_beside_those_that_are_still_to_come() {
+fn keys_must_fit_every_nodes_memory_and_unreserved_disk_space() {
     let mut cluster = TestCluster::serving(1);
     let report_capacity = |cluster: &mut TestCluster, keys_max, held| {
         let node = cluster.nodes.get_mut(&NodeId(2)).expect("known");
@@ -82,20 +82,20 @@ fn keys_must_fit_the_smallest_node_and_the_disk_beside_those_that_are_still_to_c
         cluster.send_heartbeat(NodeId(2));
     };
     report_capacity(&mut cluster, 4_000_000, 1_000_000);
-    let refusal = create_wide(&mut cluster, 51, Some(20_000)).expect_err("six million beside one");
+    let refusal = create_wide(&mut cluster, 51, Some(20_000)).expect_err("six million keys plus one million reserved");
     assert!(
         refusal.message.contains("`node_keys_max` is 4000000") && refusal.action.contains("--keys 10000`"),
         "{refusal}"
     );
     report_capacity(&mut cluster, 7_000_000, 0);
-    let refusal = create_wide(&mut cluster, 52, Some(20_000)).expect_err("600 MB beside 100");
-    assert!(refusal.message.contains("beside 95 MiB"), "{refusal}");
+    let refusal = create_wide(&mut cluster, 52, Some(20_000)).expect_err("600 MB plus 100 MB reserved");
+    assert!(refusal.message.contains("reserving 95 MiB"), "{refusal}");
     report_capacity(&mut cluster, 7_000_000, 1_000_000);
-    create_wide(&mut cluster, 53, Some(20_000)).expect("the others have their room already");
+    create_wide(&mut cluster, 53, Some(20_000)).expect("the other topic's keys are already stored");
 }
 
 #[test]
-fn a_topic_whose_keys_do_not_fit_is_refused_and_one_that_says_how_many_is_made() {
+fn a_topic_whose_keys_do_not_fit_is_refused_with_a_suggestion() {
     let ask = create_wide;
     let mut cluster = TestCluster::serving(1);
     let refusal = ask(&mut cluster, 53, None).expect_err("300 million keys on every node");
@@ -118,7 +118,7 @@ fn a_topic_whose_keys_do_not_fit_is_refused_and_one_that_says_how_many_is_made()
     let ticket = cluster.send_admin(&wide);
     cluster.run_until("an answer", |w| w.admin.contains_key(&ticket));
     let refusal = cluster.admin[&ticket].clone().expect_err("9 GB more");
-    assert!(refusal.action.contains("--keys 207374"), "with those that are promised: {refusal}");
+    assert!(refusal.action.contains("--keys 207374"), "the suggestion includes the reserved keys: {refusal}");
     free(&mut cluster, 1 << 50);
     let kept = |cluster: &TestCluster| cluster.directory().topic_by_name("default/wide").expect("made").retention.keys;
     assert_eq!(kept(&cluster), Some(100_000));
@@ -141,13 +141,13 @@ fn a_topic_whose_keys_do_not_fit_is_refused_and_one_that_says_how_many_is_made()
 }
 
 #[test]
-fn the_data_of_a_deleted_topic_stay_for_their_time_whoever_leads_and_then_go() {
+fn a_deleted_topic_keeps_its_full_grace_period_across_leader_changes() {
     let mut cluster = TestCluster::serving(1);
     let token = plan(&cluster).token;
     delete(&mut cluster, &token, 5).expect("deleted");
     let deleted = cluster.now;
     cluster.run(DELETED_RETENTION / 2);
-    // What the old leader counted and did not log is counted again.
+    // Time that the old observer leader counted but did not log is counted again.
     let old = cluster.leader().expect("led");
     for other in [101, 102, 103].map(NodeId).into_iter().filter(|other| *other != old) {
         cluster.cut_links.insert((old, other));
@@ -164,7 +164,7 @@ fn the_data_of_a_deleted_topic_stay_for_their_time_whoever_leads_and_then_go() {
 }
 
 #[test]
-fn a_restored_topic_is_served_by_the_leader_that_it_had() {
+fn a_restored_topic_keeps_its_leader() {
     let mut cluster = TestCluster::serving(1);
     let leader = led_by(&cluster, group());
     let token = plan(&cluster).token;
@@ -179,5 +179,5 @@ fn a_restored_topic_is_served_by_the_leader_that_it_had() {
     assert_eq!(cluster.directory().topic_by_name(NAME).map(|t| t.groups.clone()), Some(vec![group()]));
     assert_eq!(last_assignments(&cluster, 1).0, [(group(), false)]);
     cluster.run(DELETED_RETENTION + Duration::from_secs(1));
-    assert!(cluster.directory().topic_by_name(NAME).is_some(), "no time runs for it any more");
+    assert!(cluster.directory().topic_by_name(NAME).is_some(), "the grace period has stopped");
 }

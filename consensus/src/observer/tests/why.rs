@@ -1,4 +1,4 @@
-//! What `why` makes of the observers' own state, on their way through a failover and without a majority.
+//! Tests of the explanations that `why` derives from the observers' state, during failovers and without a majority.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ fn leading(cluster: &TestCluster) -> Explanation {
 }
 
 #[test]
-fn a_served_partition_names_its_leader_and_for_how_long() {
+fn a_serving_partition_names_its_leader_and_its_tenure() {
     let mut cluster = TestCluster::serving(1);
     cluster.run(Duration::from_secs(5));
     let said = leading(&cluster);
@@ -20,7 +20,7 @@ fn a_served_partition_names_its_leader_and_for_how_long() {
     assert_eq!((said.state, said.leader.as_deref()), (Diagnosis::Serving, Some(led.as_str())), "{said:?}");
     assert!(said.since.is_some_and(|span| span >= Duration::from_secs(5)), "{said:?}");
     assert!(said.remarks.is_empty(), "{said:?}");
-    // Another observer says the same, as hearsay.
+    // A follower gives the same explanation, with a remark that it is not the leader.
     let other = cluster.cores.keys().copied().find(|id| Some(*id) != cluster.leader()).expect("three");
     let heard = cluster.cores[&other].explain(group(), cluster.now).expect("known");
     assert_eq!((heard.state, heard.leader), (Diagnosis::Serving, said.leader));
@@ -54,9 +54,9 @@ fn a_silent_leader_is_explained_from_the_suspicion_to_the_successor() {
 }
 
 #[test]
-fn a_dead_process_and_then_a_second_one_are_told_by_how_they_ended() {
+fn dead_processes_are_explained_with_their_exit_status() {
     let (mut cluster, old, second) = after_a_kill();
-    // One of three wins nothing.
+    // The last of three replicas cannot win an election.
     cluster.nodes.values_mut().for_each(|node| node.campaigns = false);
     cluster.disconnect(second, true);
     cluster.exit_notice(second, SECRET);
@@ -70,7 +70,7 @@ fn a_dead_process_and_then_a_second_one_are_told_by_how_they_ended() {
 }
 
 #[test]
-fn a_suspect_log_beside_a_missing_replica_needs_a_person_after_a_while() {
+fn a_suspect_log_and_a_missing_replica_eventually_need_an_operator() {
     let mut cluster = TestCluster::serving(1);
     let old = led_by(&cluster, group());
     let other = (1..=3).map(NodeId).find(|node| *node != old).expect("three");
@@ -88,7 +88,7 @@ fn a_suspect_log_beside_a_missing_replica_needs_a_person_after_a_while() {
 }
 
 #[test]
-fn an_observer_that_is_alone_says_so_and_what_it_still_hears() {
+fn an_isolated_observer_reports_its_isolation_and_what_it_still_hears() {
     let mut cluster = TestCluster::serving(1);
     let all: Vec<NodeId> = cluster.cores.keys().copied().collect();
     for (a, b) in [(0, 1), (0, 2), (1, 2)] {
@@ -109,7 +109,7 @@ fn an_observer_that_is_alone_says_so_and_what_it_still_hears() {
 }
 
 #[test]
-fn a_drained_node_and_a_pin_are_remarked() {
+fn a_draining_node_gets_a_remark() {
     let mut cluster = TestCluster::serving(1);
     let old = led_by(&cluster, group());
     let request = crate::observer::event::AdminRequest::Drain { node: format!("n{}", old.get()), draining: true };

@@ -68,23 +68,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cluster_time_is_the_median_and_goes_on_between_tables() {
+    fn cluster_time_is_the_median_and_advances_between_gossip_messages() {
         let mut clock = ClusterClock::default();
         let at = BootTime(5_000_000_000);
         clock.observe(NodeId(1), LogTime(1_000_000), at);
         assert_eq!(clock.read(at + Duration::from_secs(1)), LogTime(2_000_000));
         clock.observe(NodeId(2), LogTime(1_500_000), at);
         clock.observe(NodeId(3), LogTime(900_000_000_000), at);
-        assert_eq!(clock.read(at), LogTime(1_500_000), "one wild clock does not move it");
+        assert_eq!(clock.read(at), LogTime(1_500_000), "one wrong clock does not move the median");
         let later = at + Duration::from_secs(600);
         for observer in [2, 3] {
             clock.observe(NodeId(observer), LogTime(if observer == 2 { 601_500_000 } else { 900_600_000_000 }), later);
         }
-        assert_eq!(clock.read(later), LogTime(601_000_000 + 500_000), "nor when another one has been down for minutes");
+        assert_eq!(
+            clock.read(later),
+            LogTime(601_000_000 + 500_000),
+            "not even when another observer is down for minutes"
+        );
     }
 
     #[test]
-    fn one_clock_alone_is_not_told() {
+    fn time_is_not_published_from_a_single_clock() {
         let (mut clock, at) = (ClusterClock::default(), BootTime(5_000_000_000));
         clock.observe(NodeId(1), LogTime(1_000_000), at);
         assert_eq!(clock.published(at, 3), LogTime::ZERO);

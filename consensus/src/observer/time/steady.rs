@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn it_follows_steps_that_are_no_leap_and_stays_behind_others_until_they_are_accepted() {
+    fn steady_time_follows_small_steps_and_ignores_jumps_until_accepted() {
         let mut cluster = Cluster::new();
         for (offset_s, steady) in [(240, 240), (480, 480), (DAY, 480), (-DAY, 480), (500, 500), (8 * DAY, 500)] {
             cluster.offsets_s = [offset_s; 3];
@@ -150,11 +150,11 @@ mod tests {
         assert_eq!(cluster.published(), [cluster.time(8 * DAY); 3]);
         cluster.offsets_s = [0; 3];
         cluster.gossip(&ALL);
-        assert_eq!(cluster.published(), [cluster.time(8 * DAY); 3], "the next leap is another one");
+        assert_eq!(cluster.published(), [cluster.time(8 * DAY); 3], "the next jump needs its own acceptance");
     }
 
     #[test]
-    fn clocks_that_are_set_while_every_observer_is_down_are_told_from_a_day_off() {
+    fn a_jump_while_all_observers_are_down_is_distinguished_from_downtime() {
         for offset_s in [0, 8 * DAY, -DAY] {
             let mut cluster = Cluster::new();
             cluster.now += Duration::from_secs(2 * 86_400);
@@ -162,14 +162,14 @@ mod tests {
             for n in ALL {
                 cluster.start(n, false);
             }
-            assert_eq!(cluster.published(), [cluster.time(0); 3], "{offset_s}: before anybody was heard");
+            assert_eq!(cluster.published(), [cluster.time(0); 3], "{offset_s}: before any gossip");
             cluster.gossip(&ALL);
             assert_eq!(cluster.published(), [cluster.time(0); 3], "{offset_s}");
         }
     }
 
     #[test]
-    fn hosts_that_boot_one_after_the_other_learn_of_a_leap_from_the_rest() {
+    fn rebooted_hosts_learn_of_a_jump_from_the_other_observers() {
         let mut cluster = Cluster::new();
         cluster.offsets_s = [DAY; 3];
         for n in ALL {
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_missed_the_acceptance_raises_no_alarm_and_is_overruled() {
+    fn an_observer_that_missed_the_acceptance_is_overruled_without_an_alarm() {
         let mut cluster = Cluster::new();
         cluster.offsets_s = [DAY; 3];
         cluster.gossip(&ALL);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn one_wild_clock_is_never_taken_for_it() {
+    fn one_wrong_clock_never_becomes_steady_time() {
         let mut cluster = Cluster::new();
         cluster.offsets_s = [-DAY, 0, 0];
         for n in ALL {

@@ -184,7 +184,7 @@ impl<P: Policy> World<P> {
 /// Plans a rebuild. As the runbook says, waits for any unreachable node, which may have a newer directory.
 fn plan_rebuild<P: Policy>(core: &ObserverCore<P>, clock: BootTime) -> Result<AdminRequest, &'static str> {
     let preview = core.rebuild_plan(clock).map_err(|_| "rebuilds refused")?;
-    if preview.effect.iter().any(|line| line.starts_with("not heard")) {
+    if preview.effect.iter().any(|line| line.starts_with("not connected")) {
         return Err("rebuilds that wait for a node");
     }
     Ok(AdminRequest::Rebuild { plan: preview.token, principal: PRINCIPAL.to_owned() })

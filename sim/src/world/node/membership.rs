@@ -206,7 +206,7 @@ impl<P: Policy> World<P> {
             .observers
             .values()
             .find_map(|observer| observer.process.as_ref()?.core.change_waits_for(group, observer.clock.read(now)));
-        let hands_over = waits == Some("the leader to hand over");
+        let hands_over = waits == Some("the leader's handoff");
         // The handoff may only just have happened, because its target must be free of faults for 30 s (H1). There is no
         // leader for a few milliseconds then.
         let just_did = self.leader_changed_at.get(&group).is_some_and(|at| now.since(*at) < HANDOFF_GRACE);

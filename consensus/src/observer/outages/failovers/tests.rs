@@ -1,4 +1,4 @@
-//! Phases add up whatever is missing or out of order.
+//! Tests of failover records: the phases add up even if points are missing or out of order.
 
 use quorate_proto::control::{LastServed, PermitKind};
 use quorate_proto::ids::{ConfigVersion, Incarnation, PartitionNo, ReplicaId, Term};
@@ -39,7 +39,7 @@ fn finished(failovers: &mut Failovers, directory: &Directory, view: &ClusterView
 }
 
 #[test]
-fn the_sum_is_the_whole_even_if_the_winning_permit_came_before_the_death() {
+fn phases_add_up_even_if_the_winning_permit_precedes_the_death() {
     let t = BootTime(1_000_000_000_000);
     let suspicion = Suspicion { cause: Cause::Silence, old_leader: None, last_healthy: t, detected_at: t + MS(300) };
     let mut directory = Directory::default();
@@ -74,7 +74,7 @@ fn the_sum_is_the_whole_even_if_the_winning_permit_came_before_the_death() {
 }
 
 #[test]
-fn a_permit_after_which_the_old_leader_goes_on_is_recorded_as_withdrawn_once_it_cannot_elect_any_more() {
+fn a_false_alarm_is_recorded_as_withdrawn_after_its_permit_expires() {
     let t = BootTime(1_000_000_000_000);
     let mut directory = Directory::default();
     directory.apply_test_topic(GroupId(2), PartitionNo(0));
@@ -86,7 +86,10 @@ fn a_permit_after_which_the_old_leader_goes_on_is_recorded_as_withdrawn_once_it_
     failovers.on_permit(&permit(1), suspicion, &directory, t + MS(1_510));
     view.session_opened((node, Incarnation(1)), quorate_proto::ids::Ticket(1), t + MS(1_600), |_| true);
     failovers.withdraw(GroupId(2), t + MS(1_600));
-    assert!(finished(&mut failovers, &directory, &view, t + MS(6_000)).is_empty(), "its permit may still elect");
+    assert!(
+        finished(&mut failovers, &directory, &view, t + MS(6_000)).is_empty(),
+        "the permit may still elect a leader"
+    );
     let at = t + MS(1_600) + RECORD_TIMEOUT;
     view.on_heartbeat(node, quorate_proto::control::Heartbeat::default(), at);
     let records = finished(&mut failovers, &directory, &view, at);
@@ -99,7 +102,7 @@ fn a_permit_after_which_the_old_leader_goes_on_is_recorded_as_withdrawn_once_it_
 }
 
 #[test]
-fn a_permit_that_elects_after_all_is_a_failover_and_the_next_suspicion_begins_anew() {
+fn a_new_suspicion_after_a_false_alarm_starts_a_new_failover() {
     let t = BootTime(1_000_000_000_000);
     let mut directory = Directory::default();
     directory.apply_test_topic(GroupId(2), PartitionNo(0));
@@ -113,10 +116,10 @@ fn a_permit_that_elects_after_all_is_a_failover_and_the_next_suspicion_begins_an
     assert_eq!(
         (progress.suspicion.last_healthy, progress.withdrawn),
         (later.last_healthy, None),
-        "nothing of the first one is left"
+        "no state of the first suspicion is left"
     );
     let records = finished(&mut failovers, &directory, &view(t), t + MS(60_311));
-    assert!(matches!(records.as_slice(), [record] if record.withdrawn), "the first one is on record: {records:?}");
+    assert!(matches!(records.as_slice(), [record] if record.withdrawn), "the false alarm is recorded: {records:?}");
     let lease = Lease { replica: ReplicaId(1), term: Term(4), epoch: PermitEpoch(2), incarnation: Incarnation(1) };
     failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(60_320));
     failovers.withdraw(GroupId(2), t + MS(60_330));
@@ -124,10 +127,10 @@ fn a_permit_that_elects_after_all_is_a_failover_and_the_next_suspicion_begins_an
     assert!(matches!(records.as_slice(), [record] if !record.withdrawn && record.new_term == 4), "{records:?}");
 }
 
-/// The target of a planned handoff serves on the lease that its permit carries: its first acknowledgement may be told
+/// The target of a handoff serves under the lease in its permit. It may therefore report its first acknowledgement
 /// before its own lease is applied.
 #[test]
-fn marks_that_come_before_the_lease_are_kept() {
+fn timings_that_arrive_before_the_lease_are_kept() {
     let t = BootTime(1_000_000_000_000);
     let mut directory = Directory::default();
     directory.apply_test_topic(GroupId(2), PartitionNo(0));
@@ -147,7 +150,7 @@ fn marks_that_come_before_the_lease_are_kept() {
     failovers.on_election_timings(marks(3, 6));
     failovers.on_election_timings(marks(4, 7));
     failovers.on_election_timings(marks(3, 6));
-    assert!(finished(&mut failovers, &directory, &view(t), t + MS(14)).is_empty(), "nobody holds a lease yet");
+    assert!(finished(&mut failovers, &directory, &view(t), t + MS(14)).is_empty(), "no lease is granted yet");
     let lease = Lease { replica: ReplicaId(1), term: Term(4), epoch: PermitEpoch(7), incarnation: Incarnation(1) };
     failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(20));
     failovers.on_routes_pushed(DirectoryVersion(9), t + MS(20));
@@ -158,7 +161,7 @@ fn marks_that_come_before_the_lease_are_kept() {
 }
 
 #[test]
-fn a_failover_that_the_next_one_overtakes_is_recorded_all_the_same() {
+fn a_failover_is_recorded_even_if_the_next_one_supersedes_it() {
     let t = BootTime(1_000_000_000_000);
     let mut directory = Directory::default();
     directory.apply_test_topic(GroupId(2), PartitionNo(0));
@@ -173,7 +176,7 @@ fn a_failover_that_the_next_one_overtakes_is_recorded_all_the_same() {
     assert!(matches!(records.as_slice(), [record] if record.new_term == 4), "{records:?}");
 }
 
-/// Where the record of a failover begins: `since` is the last sign of the old leader, 400 ms before the permit.
+/// The old leader was last seen healthy 400 ms before the permit. `last_us` is relative to the permit.
 #[test]
 fn a_failover_begins_when_the_old_leader_last_served() {
     let t = BootTime(1_000_000_000_000);
@@ -204,12 +207,16 @@ fn a_failover_begins_when_the_old_leader_last_served() {
     };
     assert_eq!(began(Cause::Silence, -300_000, false), 320, "it served after its last heartbeat");
     assert_eq!(began(Cause::Silence, -450_000, false), 470, "its last heartbeat came after its last record");
-    assert_eq!(began(Cause::Silence, -950_000, false), 420, "nobody published for a while");
-    assert_eq!(began(Cause::Unheard, -900_000, true), 920, "publishes waited although it was heard");
-    assert_eq!(began(Cause::Unheard, -650_000, false), 670, "it was heard for 230 ms after it heard nothing any more");
+    assert_eq!(began(Cause::Silence, -950_000, false), 420, "the partition was idle");
+    assert_eq!(began(Cause::Unheard, -900_000, true), 920, "publishes waited while the node still sent heartbeats");
+    assert_eq!(
+        began(Cause::Unheard, -650_000, false),
+        670,
+        "the node kept sending for 230 ms after it stopped receiving"
+    );
     assert_eq!(began(Cause::Handoff, 3_000, false), 17, "it served until after the permit");
-    assert_eq!(began(Cause::ExitNotice, -470_000, false), 490, "its session broke when it had been dead for 70 ms");
-    assert_eq!(began(Cause::ExitNotice, -900_000, false), 420, "it had nothing to do");
-    assert_eq!(began(Cause::Released, -1_700_000, false), 1_720, "its fence had been closed");
-    assert_eq!(began(Cause::Disk, -300_000, true), 420, "its followers commit what it cannot flush");
+    assert_eq!(began(Cause::ExitNotice, -470_000, false), 490, "the session broke 70 ms after the process died");
+    assert_eq!(began(Cause::ExitNotice, -900_000, false), 420, "the partition was idle");
+    assert_eq!(began(Cause::Released, -1_700_000, false), 1_720, "the leader was already fenced");
+    assert_eq!(began(Cause::Disk, -300_000, true), 420, "the followers commit entries that the leader cannot flush");
 }

@@ -1,4 +1,4 @@
-//! Three observer cores on an instant network, and scripted data nodes that obey permits.
+//! Three observer cores on a network without latency, and scripted data nodes that obey permits.
 
 mod nodes;
 
@@ -18,31 +18,31 @@ pub use nodes::DataNode;
 pub const CLUSTER: ClusterId = ClusterId(77);
 pub const SECRET: &str = "a supervisor's secret";
 const STEP: Duration = Duration::from_millis(10);
-/// Instead of 72 h.
+/// The grace period of deleted topics, shortened from 72 h.
 pub const DELETED_RETENTION: Duration = Duration::from_secs(10);
 
 pub struct TestCluster {
     pub now: BootTime,
-    /// By how much all wall clocks were set.
+    /// The offset of all wall clocks.
     pub wall_offset_us: i64,
     pub cores: BTreeMap<NodeId, ObserverCore>,
     pub nodes: BTreeMap<NodeId, DataNode>,
-    /// Cut links between observers, both ways.
+    /// The links between observers that are cut in both directions.
     pub cut_links: BTreeSet<(NodeId, NodeId)>,
-    /// Observers that no data node reaches, nor hears.
+    /// Observers that are cut off from all data nodes.
     pub unreachable: BTreeSet<NodeId>,
-    /// Observers whose flushes do not end.
+    /// Observers whose flushes do not complete.
     pub hung: BTreeSet<NodeId>,
-    /// What they wait for.
+    /// The flush completions withheld from the `hung` observers.
     unflushed: Vec<(NodeId, ObserverEvent)>,
-    /// Everything that observers said to data nodes.
+    /// All messages from observers to data nodes: time, observer, node and message.
     pub sent: Vec<(BootTime, NodeId, NodeId, SessionDown)>,
     pub admin: BTreeMap<Ticket, Result<DirectoryVersion, Refusal>>,
     pub exits: BTreeMap<Ticket, Vec<Result<(), Refusal>>>,
     pub fatal: Vec<String>,
-    /// What observers said of their memory.
+    /// The observers' reports about the rejoin barrier.
     pub rejoin_reports: Vec<(NodeId, LogIntegrity, String)>,
-    /// Observers that want another life.
+    /// The observers' requests for a restart.
     pub restarts: Vec<(NodeId, Incarnation, Option<String>)>,
     pub disks: BTreeMap<NodeId, super::storage::Disk>,
     pub snapshot_entries: u64,
@@ -74,7 +74,7 @@ pub fn hello(node: u64, incarnation: u64) -> Hello {
 }
 
 impl TestCluster {
-    /// Observers 101 to 103, data nodes 1 to 3, nothing has happened yet.
+    /// A new cluster with observers 101 to 103 and data nodes 1 to 4. No node is connected yet.
     pub fn new() -> Self {
         Self::with_snapshots(10_000)
     }
@@ -134,7 +134,7 @@ impl TestCluster {
         }
     }
 
-    /// Observers elected, three nodes registered, a topic of `partitions` led.
+    /// A cluster with an observer leader, three registered nodes, and one topic whose partitions all have leaders.
     pub fn serving(partitions: u32) -> Self {
         let mut cluster = Self::new();
         cluster.start(partitions);
@@ -192,7 +192,7 @@ impl TestCluster {
 
     pub fn send_admin(&mut self, request: &AdminRequest) -> Ticket {
         let ticket = self.ticket();
-        let leader = self.leader().expect("somebody leads");
+        let leader = self.leader().expect("there is an observer leader");
         self.send(leader, ObserverEvent::Admin { ticket, request: request.clone() });
         self.deliver_all();
         ticket
@@ -203,7 +203,7 @@ impl TestCluster {
         self.deliver_all();
     }
 
-    /// Opens sessions of a node with every observer that is there.
+    /// Opens a session from the node to every running, reachable observer.
     pub fn connect(&mut self, node: NodeId) {
         let data = self.nodes.get_mut(&node).expect("known");
         data.up = true;
@@ -219,7 +219,7 @@ impl TestCluster {
         }
     }
 
-    /// A node stops talking; its connections break if `broken`.
+    /// Silences a node. If `broken` is set, the observers also see its connections close.
     pub fn disconnect(&mut self, node: NodeId, broken: bool) {
         let data = self.nodes.get_mut(&node).expect("known");
         data.up = false;
@@ -245,7 +245,7 @@ impl TestCluster {
         ticket
     }
 
-    /// The observer's flushes end again.
+    /// Completes the observer's withheld flushes, and stops withholding them.
     pub fn resume_flushes(&mut self, observer: NodeId) {
         self.hung.remove(&observer);
         let (ended, others) = std::mem::take(&mut self.unflushed).into_iter().partition(|(of, _)| *of == observer);
@@ -255,14 +255,14 @@ impl TestCluster {
         }
     }
 
-    /// Observers that hear the node, by their sessions with it.
+    /// The node's sessions with reachable observers.
     fn sessions_of(&self, node: NodeId) -> Vec<(NodeId, Ticket)> {
         let sessions =
             self.sessions.iter().filter(|((observer, _), of)| **of == node && !self.unreachable.contains(observer));
         sessions.map(|(key, _)| *key).collect()
     }
 
-    /// A node says something to all observers.
+    /// Sends a message from a node to all observers.
     pub fn send_from_node(&mut self, node: NodeId, message: SessionUp) {
         for (observer, session) in self.sessions_of(node) {
             if self.cores.contains_key(&observer) {
@@ -365,7 +365,7 @@ impl TestCluster {
         }
     }
 
-    /// 10 ms pass; leaders renew at every full second.
+    /// Advances time by 10 ms. Partition leaders renew their leases at every full second.
     pub fn step(&mut self) {
         self.now += STEP;
         let wall = LogTime(i64::try_from(self.now.0 / 1_000).expect("small") + 1_000_000 + self.wall_offset_us);
@@ -394,7 +394,7 @@ impl TestCluster {
         }
     }
 
-    /// Steps until `done`, at most 20 virtual seconds.
+    /// Steps until `done` holds, for at most 20 s of virtual time.
     pub fn run_until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
         for _ in 0..2_000 {
             if done(self) {
@@ -405,7 +405,7 @@ impl TestCluster {
         panic!("never saw {what}");
     }
 
-    /// Permits that `node` was given after `since`, with the observer that gave them.
+    /// The permits sent at or after `since`, each with the sending observer and the receiving node.
     pub fn permits(&self, since: BootTime) -> Vec<(NodeId, NodeId, Permit)> {
         let sent = self.sent.iter().filter(|(at, ..)| *at >= since);
         sent.filter_map(|(_, observer, node, message)| match message {
@@ -416,7 +416,7 @@ impl TestCluster {
         .collect()
     }
 
-    /// Lease verdicts given after `since`.
+    /// The lease verdicts sent at or after `since`, each with the sending observer.
     pub fn verdicts(&self, since: BootTime) -> Vec<(NodeId, LeaseVerdict)> {
         let sent = self.sent.iter().filter(|(at, ..)| *at >= since);
         sent.filter_map(|(_, observer, _, message)| match message {

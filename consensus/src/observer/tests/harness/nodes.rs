@@ -15,7 +15,7 @@ use crate::observer::ObserverEvent;
 pub struct DataNode {
     pub hello: Hello,
     pub up: bool,
-    /// Campaigns when permitted, and wins.
+    /// Whether the node campaigns when it is permitted. It always wins.
     pub campaigns: bool,
     pub disk_ok: bool,
     pub disk_space: DiskSpace,
@@ -23,7 +23,7 @@ pub struct DataNode {
     pub keys_max: u64,
     pub promised_keys_held: u64,
     pub reports: BTreeMap<GroupId, ReplicaReport>,
-    /// The directory that it keeps (M5).
+    /// The node's cached copy of the directory (protocol M5).
     pub cached_directory: bytes::Bytes,
     pub(super) members: BTreeMap<GroupId, Vec<(ReplicaId, NodeId)>>,
     pub(super) next_heartbeat: BootTime,
@@ -31,7 +31,7 @@ pub struct DataNode {
 }
 
 impl TestCluster {
-    /// A data node hears an observer: hosts what it is assigned, campaigns when permitted, asks for its lease.
+    /// Delivers a message to a data node, which hosts its assignments, campaigns when permitted and requests leases.
     pub(super) fn deliver_to_node(&mut self, id: NodeId, message: SessionDown) {
         let Some(node) = self.nodes.get_mut(&id).filter(|n| n.up) else { return };
         match message {
@@ -96,7 +96,7 @@ impl TestCluster {
 
     fn win_election(&mut self, id: NodeId, permit: &Permit) {
         if let Some(planned) = permit.handoff {
-            // The old leader hands over: it releases its term, then the target wins.
+            // In a handoff, the old leader releases its term before the target wins.
             let holds = |n: &&DataNode| n.reports.values().any(|r| r.replica == planned.from);
             let old = self.nodes.values().find(holds).map(|n| n.hello.node).expect("the old leader");
             let (group, replica, term) = (permit.group, planned.from, planned.term);
@@ -127,7 +127,7 @@ impl TestCluster {
         self.request_leases(id, &[permit.group]);
     }
 
-    /// The node asks for the leases of the groups that it leads.
+    /// Requests leases for those of `groups` that the node leads.
     pub fn request_leases(&mut self, id: NodeId, groups: &[GroupId]) {
         let node = &self.nodes[&id];
         let items = groups.iter().filter_map(|g| node.reports.get(g)).filter(|r| r.role == Role::Leader);
