@@ -62,7 +62,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_holds_what_a_tree_holds(steps in prop::collection::vec((0..3u8, 0..8u8, any::<u8>()), 0..40)) {
+        fn behaves_like_a_btree_map(steps in prop::collection::vec((0..3u8, 0..8u8, any::<u8>()), 0..40)) {
             let (mut small, mut tree) = (SmallMap::default(), BTreeMap::new());
             for (step, key, value) in steps {
                 match step {

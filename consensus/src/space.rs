@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn room_falls_at_its_marks_and_rises_a_quarter_above_them() {
+    fn the_level_drops_at_a_threshold_and_recovers_a_quarter_above_it() {
         let mut space = DiskSpaceMonitor::default();
         let mut seen = Vec::new();
         for bytes in [1_000, 400, 399, 200, 199, 249, 250, 399, 499, 500, 10] {
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ballast_goes_when_less_than_its_size_is_left_and_comes_back_with_ample_room() {
+    fn the_ballast_is_deleted_when_needed_and_recreated_with_sufficient_space() {
         let mut space = DiskSpaceMonitor::default();
         let mut measure = |bytes, ballast| {
             let disks = [DiskSample { ballast, ..free(bytes) }];
@@ -222,16 +222,16 @@ mod tests {
         };
         assert_eq!(measure(1_000, 0), (DiskSpace::Sufficient, Some(BallastAction::Restore)));
         assert_eq!(measure(900, 100), (DiskSpace::Sufficient, None));
-        assert_eq!(measure(150, 100), (DiskSpace::Full, None), "there is still enough to work with");
+        assert_eq!(measure(150, 100), (DiskSpace::Full, None), "more than the ballast's size is free");
         assert_eq!(measure(50, 100), (DiskSpace::Full, Some(BallastAction::Release)));
-        assert_eq!(measure(150, 0), (DiskSpace::Full, None), "its release is no recovery");
+        assert_eq!(measure(150, 0), (DiskSpace::Full, None), "deleting the ballast is not a recovery");
         assert_eq!(measure(480, 0), (DiskSpace::Low, None));
         assert_eq!(measure(600, 0), (DiskSpace::Sufficient, Some(BallastAction::Restore)));
-        assert_eq!(measure(499, 100), (DiskSpace::Sufficient, None), "and its return no shortage");
+        assert_eq!(measure(499, 100), (DiskSpace::Sufficient, None), "recreating it is not a shortage");
     }
 
     #[test]
-    fn a_full_disk_still_takes_what_was_under_way() {
+    fn a_full_disk_accepts_records_during_the_grace_period() {
         let mut space = DiskSpaceMonitor::default();
         assert!(space.update(at(1), &[free(10)], &MARKS));
         assert!(!space.update(at(2), &[free(10)], &MARKS));
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_that_make_no_sense_are_named() {
+    fn inconsistent_thresholds_are_reported_by_name() {
         assert_eq!(DiskThresholds::default().validate(), Ok(()));
         assert_eq!(MARKS.validate(), Ok(()));
         let none = DiskThresholds { soft_bytes: 0, hard_bytes: 0, soft_inodes: 0, hard_inodes: 0, ballast_bytes: 0 };

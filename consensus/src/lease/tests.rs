@@ -14,7 +14,7 @@ const GROUP: GroupId = GroupId(2);
 fn apply(directory: &mut Directory, kind: CommandKind) {
     let index = directory.applied().0.next();
     let command = DirectoryCommand { at: LogTime(1), operation: OperationId::NONE, kind };
-    directory.apply(index, Term(1), command).result.expect("taken");
+    directory.apply(index, Term(1), command).result.expect("the command is accepted");
 }
 
 fn permit(directory: &mut Directory, epoch: u64, node: u64) {
@@ -61,7 +61,7 @@ fn leased_partition() -> (Directory, LeaseTable, BootTime) {
 }
 
 #[test]
-fn the_winner_is_granted_at_once_and_its_renewals_whatever_later_permits_exist() {
+fn an_unexpired_lease_is_renewed_despite_later_permits() {
     let (mut directory, table, now) = leased_partition();
     permit(&mut directory, 2, 2);
     let renewal = item(&directory, 1, 4, 1);
@@ -69,14 +69,14 @@ fn the_winner_is_granted_at_once_and_its_renewals_whatever_later_permits_exist()
 }
 
 #[test]
-fn a_lapsed_lease_is_taken_again_only_while_no_later_permit_is_committed() {
+fn an_expired_lease_is_renewed_only_until_a_later_permit_commits() {
     let (mut directory, table, now) = leased_partition();
     let late = now + LEASE;
     let renewal = item(&directory, 1, 4, 1);
     assert!(table.is_expired(GROUP, late));
     assert_eq!(table.decide(&directory, requester(1), &renewal, late), LeaseDecision::Renew);
     let pending = LeaseRequester { permit_pending: true, ..requester(1) };
-    assert_eq!(table.decide(&directory, pending, &renewal, late), LeaseDecision::Retry, "a permit is on its way");
+    assert_eq!(table.decide(&directory, pending, &renewal, late), LeaseDecision::Retry, "a permit is in flight");
     permit(&mut directory, 2, 2);
     assert_eq!(table.decide(&directory, requester(1), &renewal, late), LeaseDecision::Superseded);
 }
@@ -98,7 +98,7 @@ fn an_older_or_released_term_is_superseded_for_good() {
 }
 
 #[test]
-fn no_proof_of_life_no_lease() {
+fn a_lease_requires_a_recent_flush() {
     let (mut directory, table, now) = leased_partition();
     let without = LeaseRequester { write_proof: false, ..requester(1) };
     let renewal = item(&directory, 1, 4, 1);
@@ -112,7 +112,7 @@ fn no_proof_of_life_no_lease() {
 }
 
 #[test]
-fn who_is_dead_unknown_or_no_member_gets_nothing() {
+fn dead_unknown_and_non_member_nodes_get_no_lease() {
     let (mut directory, table, now) = leased_partition();
     let renewal = item(&directory, 1, 4, 1);
     assert_eq!(table.decide(&directory, requester(2), &renewal, now), LeaseDecision::Retry, "not its replica");
@@ -125,7 +125,7 @@ fn who_is_dead_unknown_or_no_member_gets_nothing() {
 }
 
 #[test]
-fn a_new_observer_leader_treats_all_leases_as_full() {
+fn a_new_observer_leader_treats_all_leases_as_just_renewed() {
     let (directory, _, now) = leased_partition();
     let mut table = LeaseTable::default();
     assert_eq!(table.remaining(GROUP, now), None);

@@ -128,14 +128,14 @@ pub enum NodeEffect {
         /// Its outcome.
         result: Result<Receipt, Refusal>,
     },
-    /// The answer to a `ReadLatest`.
+    /// The answer to a `ReadEndOffset`.
     EndOffsetAnswer {
         /// The request's ticket.
         ticket: Ticket,
         /// The high watermark and the leader's term.
         result: Result<(Offset, Term), Refusal>,
     },
-    /// The answer to an `Outcome` or a `Resolve`.
+    /// The answer to a `ReadKeyOutcome` or a `Resolve`.
     KeyAnswer {
         /// The request's ticket.
         ticket: Ticket,
@@ -166,7 +166,7 @@ pub enum NodeEffect {
         /// The view.
         view: View,
     },
-    /// Store the serving deadline that readers check (F1). This precedes any effect that gives up leadership.
+    /// Store the serving deadline that readers check (F1). This precedes any effect that ends the leadership.
     ServeUntil {
         /// The group.
         group: GroupId,
@@ -211,7 +211,7 @@ pub enum NodeEffect {
         /// The positions of the keys.
         locations: Vec<KeyLocation>,
     },
-    /// List the group's segments, then send `Surveyed` (W6).
+    /// List the group's segments, then send `SegmentsSurveyed` (W6).
     SurveySegments {
         /// The group.
         group: GroupId,

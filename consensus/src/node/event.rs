@@ -134,7 +134,7 @@ pub enum NodeEvent {
         /// The message.
         message: Box<SessionDown>,
     },
-    /// The result of a `Fetch`.
+    /// The result of a `FetchEntries`.
     EntriesFetched {
         /// The group.
         group: GroupId,
@@ -213,7 +213,7 @@ pub enum NodeEvent {
         /// The key at each requested position.
         found: KeyIndexResults,
     },
-    /// The result of a `Survey`.
+    /// The result of a `SurveySegments`.
     SegmentsSurveyed {
         /// The group.
         group: GroupId,

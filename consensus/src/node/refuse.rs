@@ -28,15 +28,15 @@ pub(crate) fn not_hosted(group: GroupId, node: NodeId) -> Refusal {
         Reason::StaleIncarnation,
         "this node hosts no replica of the partition",
         format!("{group}, {node}"),
-        "fetch the routes anew and send it to the leader they name",
+        "refresh the routes and retry at the partition's leader",
     )
     .retry_after(DEFAULT_RETRY)
 }
 
 /// The keys that were looked up in the key index have left the key window.
 pub(crate) fn key_window_moved(assignment: &Assignment) -> Refusal {
-    let what = "the partition forgot old keys while it looked for this one";
-    Refusal::new(Reason::Busy, what, subject(assignment), "ask again").retry_after(DEFAULT_RETRY)
+    let what = "old keys left the key window during the lookup";
+    Refusal::new(Reason::Busy, what, subject(assignment), "retry the request").retry_after(DEFAULT_RETRY)
 }
 
 /// The topic is deleted, and not restored yet.
@@ -55,16 +55,16 @@ pub(crate) fn not_leader(assignment: &Assignment, leader: Option<NodeId>) -> Ref
     match leader {
         Some(leader) => Refusal::new(
             Reason::NotLeader,
-            format!("another replica leads: {leader}"),
+            format!("this replica is not the leader; the leader is {leader}"),
             subject(assignment),
-            "send it to the leader",
+            "retry at the leader",
         )
         .with_leader(Some(leader)),
         None => Refusal::new(
             Reason::NoLeader,
             "no leader is known",
             subject(assignment),
-            "wait for the routes to name a leader",
+            "retry when the routes name a leader",
         )
         .retry_after(DEFAULT_RETRY),
     }
@@ -73,8 +73,8 @@ pub(crate) fn not_leader(assignment: &Assignment, leader: Option<NodeId>) -> Ref
 /// Leadership ended after the request was proposed and before it was applied (W4).
 pub(crate) fn outcome_unknown(assignment: &Assignment, leader: Option<NodeId>, term: Term) -> Refusal {
     let mut refusal = not_leader(assignment, leader).with_unknown_outcome();
-    refusal.message = format!("leadership of {term} ended before the fate of the request was decided");
-    refusal.action = "send it again under the same identity: the answer tells its one true fate".into();
+    refusal.message = format!("leadership of {term} ended before the outcome of the request was known");
+    refusal.action = "retry with the same producer ID and sequence; duplicates are detected".into();
     refusal
 }
 
@@ -87,9 +87,9 @@ fn fence_retry(elected: Option<Duration>) -> Duration {
 pub(crate) fn fenced(assignment: &Assignment, node: NodeId, elected: Option<Duration>) -> Refusal {
     Refusal::new(
         Reason::Fenced,
-        "the leader may not serve: contact to a majority or its lease is missing",
+        "leader is fenced: no quorum contact or no valid lease",
         format!("{}, {node}", subject(assignment)),
-        "try again; another leader follows if this one does not recover",
+        "retry; a new leader is elected if this one does not recover",
     )
     .retry_after(fence_retry(elected))
 }
@@ -98,9 +98,9 @@ pub(crate) fn fenced(assignment: &Assignment, node: NodeId, elected: Option<Dura
 pub(crate) fn handoff_failed(assignment: &Assignment, leader: Option<NodeId>) -> Refusal {
     Refusal::new(
         Reason::Handoff,
-        "the leader handed over and the next one did not take the request",
+        "the new leader did not confirm the request after a handoff",
         subject(assignment),
-        "send it again under the same identity, to the leader that the routes name",
+        "refresh the routes and retry with the same producer ID and sequence",
     )
     .with_leader(leader)
     .retry_after(DEFAULT_RETRY)
@@ -110,20 +110,20 @@ pub(crate) fn handoff_failed(assignment: &Assignment, leader: Option<NodeId>) ->
 pub(crate) fn shutting_down(assignment: &Assignment, node: NodeId) -> Refusal {
     Refusal::new(
         Reason::Handoff,
-        "the node is closing and takes no more publishes",
+        "the node is shutting down and accepts no new requests",
         format!("{}, {node}", subject(assignment)),
-        "send it to the new leader once the routes name it",
+        "retry when the routes name the new leader",
     )
     .retry_after(DEFAULT_RETRY)
 }
 
 /// The leader's disk is nearly full (B5).
-pub(crate) fn storage_full(assignment: &Assignment, node: NodeId, room: DiskSpace) -> Refusal {
+pub(crate) fn storage_full(assignment: &Assignment, node: NodeId, level: DiskSpace) -> Refusal {
     Refusal::new(
         Reason::StorageFull,
-        format!("the disk of the leader's node is {room}"),
+        format!("the disk of the leader's node is {level}"),
         format!("{}, {node}", subject(assignment)),
-        "try again: leadership moves to a node with room, if there is one; see docs/runbooks/disk-full.md",
+        "retry: leadership moves to a node with free disk space, if there is one; see docs/runbooks/disk-full.md",
     )
     .retry_after(DISK_FULL_RETRY)
 }
@@ -134,7 +134,7 @@ pub(crate) fn replicas_full(assignment: &Assignment) -> Refusal {
         Reason::StorageFull,
         "the disks of a majority of the replicas are full",
         subject(assignment),
-        "make room on their nodes, see `quorate node list` and docs/runbooks/disk-full.md; writing goes on by itself",
+        "free disk space on their nodes and retry; see `quorate node list` and docs/runbooks/disk-full.md",
     )
     .retry_after(DISK_FULL_RETRY)
 }
@@ -145,7 +145,7 @@ pub(crate) fn busy(assignment: &Assignment, what: &str, bytes: u64, limit: u64, 
         Reason::Busy,
         format!("{what}: {bytes} of {limit} bytes"),
         subject(assignment),
-        "send it again after the given delay",
+        "retry after the given delay",
     )
     .retry_after(delay)
 }
@@ -154,9 +154,9 @@ pub(crate) fn busy(assignment: &Assignment, what: &str, bytes: u64, limit: u64, 
 pub(crate) fn busy_count(assignment: &Assignment, what: &str, limit: usize, delay: Duration) -> Refusal {
     Refusal::new(
         Reason::Busy,
-        format!("{what}: {limit} wait already"),
+        format!("too many {what}: the limit is {limit}"),
         subject(assignment),
-        "send it again after the given delay",
+        "retry after the given delay",
     )
     .retry_after(delay)
 }
@@ -166,12 +166,12 @@ pub(crate) fn degraded(assignment: &Assignment, level: OverloadLevel, lag: Durat
     Refusal::new(
         Reason::Degraded,
         format!(
-            "the log is behind, its oldest entry waits for {} ms: {} is refused",
+            "the log is behind: its oldest entry has waited {} ms, so {} is refused",
             lag.as_millis(),
             level.shed_priorities()
         ),
         subject(assignment),
-        "send it again after the given delay; see docs/runbooks/log-behind.md",
+        "retry after the given delay; see docs/runbooks/log-behind.md",
     )
     .retry_after(delay)
 }
@@ -180,9 +180,9 @@ pub(crate) fn degraded(assignment: &Assignment, level: OverloadLevel, lag: Durat
 pub(crate) fn deadline_exceeded(assignment: &Assignment) -> Refusal {
     Refusal::new(
         Reason::Deadline,
-        "the deadline had passed when the request came to the partition",
+        "the deadline passed before the request reached the partition",
         subject(assignment),
-        "give it a later deadline if it is still wanted",
+        "retry with a later deadline",
     )
 }
 
@@ -190,16 +190,21 @@ pub(crate) fn deadline_exceeded(assignment: &Assignment) -> Refusal {
 pub(crate) fn quarantined(assignment: &Assignment, reason: &str) -> Refusal {
     Refusal::new(
         Reason::NoLeader,
-        format!("this replica is set aside: {reason}"),
+        format!("this replica is quarantined: {reason}"),
         subject(assignment),
-        "wait for the routes to name another leader",
+        "retry when the routes name another leader",
     )
     .retry_after(DEFAULT_RETRY)
 }
 
 /// The batch passed the shell's checks but cannot be parsed.
 pub(crate) fn bad_batch(assignment: &Assignment, what: impl Into<String>) -> Refusal {
-    Refusal::new(Reason::BadBatch, what, subject(assignment), "build the batch as docs/reference/formats.md says")
+    Refusal::new(
+        Reason::BadBatch,
+        what,
+        subject(assignment),
+        "encode the batch as specified in docs/reference/formats.md",
+    )
 }
 
 #[cfg(test)]
@@ -207,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_hears_of_a_leader_before_it_serves_asks_again_after_as_long_as_it_has_led() {
+    fn the_retry_delay_of_a_new_leader_grows_with_its_age() {
         let after = |ms| fence_retry(Some(Duration::from_millis(ms))).as_millis();
         assert_eq!([after(0), after(7), after(900), fence_retry(None).as_millis()], [2, 7, 50, 50]);
     }

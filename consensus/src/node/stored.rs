@@ -14,9 +14,9 @@ use crate::replica::Quarantine;
 /// assignment changes, so that a node finds its replicas at start without the observers.
 pub const ASSIGNMENT: &str = "assignment";
 
-/// A stored assignment that can't be read.
+/// A stored assignment that cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("stored assignment can't be read: {0}")]
+#[error("cannot decode the stored assignment: {0}")]
 pub struct BadAssignment(String);
 
 /// Encodes the value for [`ASSIGNMENT`].
@@ -48,10 +48,10 @@ pub fn encode_assignment(assignment: &Assignment) -> Bytes {
 /// Reads what [`encode_assignment`] wrote.
 ///
 /// # Errors
-/// If it is not protobuf or names no topic id.
+/// The bytes are not valid protobuf, or a field is invalid.
 pub fn decode_assignment(bytes: Bytes) -> Result<Assignment, BadAssignment> {
     let stored = internal::Assignment::decode(bytes).map_err(|error| BadAssignment(error.to_string()))?;
-    let topic_id = TopicId::from_slice(&stored.topic_id).ok_or_else(|| BadAssignment("topic id".into()))?;
+    let topic_id = TopicId::from_slice(&stored.topic_id).ok_or_else(|| BadAssignment("invalid topic ID".into()))?;
     Ok(Assignment {
         group: GroupId(stored.group_id),
         replica: ReplicaId(stored.replica),

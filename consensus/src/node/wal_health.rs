@@ -149,10 +149,10 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_token_that_does_not_come_back_stops_the_beat_and_shows_the_stall() {
+    fn a_stuck_token_stops_heartbeats_and_counts_as_a_stall() {
         let (mut wal, timing) = (WalHealth::default(), Timing::default());
         let start = BootTime(1_000_000_000);
-        let seq = wal.issue_token(start, &timing).expect("the first beat is due at once");
+        let seq = wal.issue_token(start, &timing).expect("the first heartbeat is due at once");
         assert_eq!(wal.issue_token(start + 500 * MS, &timing), None);
         assert_eq!(wal.check(None, start + 900 * MS, &timing), None);
         let late = start + 1_100 * MS;
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn proof_of_life_is_a_flush_within_the_last_second() {
+    fn write_proof_is_a_flush_within_the_last_second() {
         let (mut wal, timing) = (WalHealth::default(), Timing::default());
         let start = BootTime(5_000_000_000);
         assert!(!wal.has_write_proof(start, &timing));

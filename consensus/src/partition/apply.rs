@@ -30,14 +30,14 @@ impl Partition {
     /// discard this state machine.
     ///
     /// # Panics
-    /// If some keys are only in the key index. Use [`Self::recall`] and [`Self::apply_as`] then.
+    /// If some keys are only in the key index. Use [`Self::lookup_keys`] and [`Self::apply_as`] then.
     pub fn apply(&mut self, index: LogIndex, term: Term, entry: &EntryView) -> Result<Applied, ApplyError> {
-        assert!(!self.keys.has_blocks(), "keys in the index are looked up before an entry is applied");
+        assert!(!self.keys.has_blocks(), "keys in the key index must be looked up before an entry is applied");
         self.apply_as::<Production>(index, term, entry, &SpilledKeys::default())
     }
 
-    /// Like [`Self::apply`], under a policy. `old` must come from [`Self::recall`] for this entry, called after the
-    /// previous entry was applied.
+    /// Like [`Self::apply`], under a policy. `old` must come from [`Self::lookup_keys`] for this entry, called after
+    /// the previous entry was applied.
     ///
     /// # Errors
     /// As [`Self::apply`].

@@ -94,7 +94,7 @@ impl Partition {
         let runs = parse_runs(keys.runs, applied)?;
         let block_names = state.key_blocks.iter().map(BlockName::from);
         if !keys.blocks.is_empty() && !keys.blocks.iter().map(|block| *block.name()).eq(block_names) {
-            return Err(damaged("the key index holds other blocks"));
+            return Err(damaged("the key index's blocks differ from the checkpoint's"));
         }
         let evicted_through = LogTime(state.evicted_through_us);
         let saved_window = SavedWindow { count: state.key_count, applied: state.keys_applied, evicted_through };
@@ -228,7 +228,7 @@ fn restore_producers(states: Vec<ProducerState>, evicted_at: LogTime) -> Result<
             producer.push_result(restore_result(result)?);
         }
         if !producers.restore(id, producer) {
-            return Err(damaged("a producer stands twice"));
+            return Err(damaged("a producer is listed twice"));
         }
     }
     Ok(producers)

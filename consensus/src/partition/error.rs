@@ -9,7 +9,7 @@ use quorate_proto::key_run::BadKeyRun;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     /// Entries must come in order without gaps.
-    #[error("{found} came where {expected} was due")]
+    #[error("entries are out of order: expected {expected}, found {found}")]
     Gap {
         /// The next index.
         expected: LogIndex,
@@ -58,7 +58,7 @@ pub enum RestoreError {
     #[error(transparent)]
     Run(#[from] BadKeyRun),
     /// The runs are out of order.
-    #[error("key run of {found} stands after that of {previous}")]
+    #[error("key runs are out of order: {found} follows {previous}")]
     RunOrder {
         /// Index of the run before.
         previous: LogIndex,

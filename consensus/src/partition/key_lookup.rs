@@ -74,7 +74,8 @@ impl Partition {
         self.keys.table_to_spill(max_keys)
     }
 
-    /// The keys from [`Self::keys_to_spill`] are in the key index. Returns false if they have left the window meanwhile.
+    /// The keys from [`Self::keys_to_spill`] are in the key index. Returns false if they have left the window
+    /// meanwhile.
     pub fn on_keys_indexed(&mut self, block: Arc<KeyBlock>) -> bool {
         self.keys.on_indexed(block)
     }

@@ -215,29 +215,29 @@ fn record_refusal(index: u32, outcome: SuppressReason, with_batch: bool, full: b
             "correct the refused record and send all records again as a new batch",
         ),
         SuppressReason::Conflict(offset) => (
-            format!("the idempotency key was used at {offset} with another record key or payload"),
-            "use a new idempotency key for a new message; read the first one at that offset",
+            format!("the idempotency key was used at {offset} with a different record key or payload"),
+            "use a new idempotency key for each new message; the original record is at that offset",
         ),
         SuppressReason::ConflictWithin => (
-            "another record of the same batch has this idempotency key with another record key or payload".to_owned(),
-            "use one idempotency key for one message",
+            "another record of the same batch has this idempotency key with a different record key or payload"
+                .to_owned(),
+            "use a separate idempotency key for each message",
         ),
         SuppressReason::TooOld { evicted: true } => (
-            "the idempotency key is older than the key window: a first copy may have been applied and forgotten"
-                .to_owned(),
-            "find out whether the message had its effect before you send it under a new key",
+            "the idempotency key is older than the key window: the record may already have been applied".to_owned(),
+            "check whether the message was processed before you resend it with a new idempotency key",
         ),
         SuppressReason::TooOld { evicted: false } => (
             "the idempotency key is older than the key window".to_owned(),
-            "send the message under a new idempotency key if it is still wanted",
+            "resend the message with a new idempotency key if it is still needed",
         ),
         SuppressReason::Void => (
             "the idempotency key was declared void".to_owned(),
-            "send the message under a new idempotency key if it is still wanted",
+            "resend the message with a new idempotency key if it is still needed",
         ),
         SuppressReason::Expired | SuppressReason::Duplicate(_) => (
-            "the log time of its entry is later than its `not_after`".to_owned(),
-            "decide whether the message is still wanted; if so send it with a later `not_after`",
+            "the record expired: log time is past its `not_after`".to_owned(),
+            "resend the message with a later `not_after` if it is still needed",
         ),
     };
     let subject = if full { format!("record {index} of the batch") } else { String::new() };
@@ -282,23 +282,23 @@ pub(super) fn refuse_batch(label: &str, header: &BatchHeader, cause: BatchRefusa
         }
         BatchRefusal::Fenced { newest } => Refusal::new(
             Reason::ProducerFenced,
-            format!("the producer has gone on to {newest}; whether an earlier copy was applied is not kept"),
+            format!("the producer is fenced by {newest}; an earlier attempt may have been applied"),
             subject,
-            "let the newer producer go on, or raise the epoch above it if this one is to be the only one",
+            "stop this producer, or raise its epoch above that one to fence the other producer",
         )
         .with_unknown_outcome(),
         BatchRefusal::SessionFenced => Refusal::new(
             Reason::ProducerFenced,
-            "another process has taken this named producer over; whether an earlier copy was applied is not kept",
+            "another process has taken over this named producer; an earlier attempt may have been applied",
             subject,
-            "let the other one go on, or stop it and start this one again",
+            "stop this process, or stop the other one and restart this one",
         )
         .with_unknown_outcome(),
         BatchRefusal::Quota { producers } => Refusal::new(
             Reason::Quota,
-            format!("the partition remembers {producers} producers and all were used in the last 10 minutes"),
+            format!("the partition tracks {producers} producers, and all were active in the last 10 minutes"),
             subject,
-            "use fewer producers (one client object can serve a whole process) and try again later",
+            "use fewer producers (one client object can serve a whole process) and retry later",
         )
         .retry_after(Duration::from_secs(10)),
     }

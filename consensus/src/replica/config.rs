@@ -94,8 +94,8 @@ pub enum ProposeError {
 impl fmt::Display for ProposeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { leader: Some(leader) } => write!(f, "not the leader; {leader} is"),
-            Self::NotLeader { leader: None } => f.write_str("not the leader; none is known"),
+            Self::NotLeader { leader: Some(leader) } => write!(f, "not the leader; the leader is {leader}"),
+            Self::NotLeader { leader: None } => f.write_str("not the leader; no leader is known"),
             Self::Full => f.write_str("too many uncommitted bytes"),
         }
     }

@@ -106,7 +106,7 @@ impl<P: Policy> FollowerHandler<'_, P> {
             return Ok(());
         }
         if self.raft.is_governed() && self.ended.contains(from, term, incarnation) {
-            note(out, Note::Dropped("over"));
+            note(out, Note::Dropped("ended leadership"));
             return Ok(());
         }
         if self.leading_term == Some(term) {
@@ -120,7 +120,7 @@ impl<P: Policy> FollowerHandler<'_, P> {
         }
         self.follower.contradiction.take_if(|(claim, _)| claim.is_refuted_at(now));
         if kind == MessageType::MsgSnapshot && self.is_installing {
-            note(out, Note::Dropped("installing"));
+            note(out, Note::Dropped("snapshot while installing one"));
             return Ok(());
         }
         self.gate.acknowledge(from, term, incarnation, now);
@@ -144,7 +144,7 @@ fn find_contradiction(raft: &RaftNode, from: ReplicaId, message: &Message) -> Op
     match message.get_msg_type() {
         MessageType::MsgHeartbeat if commit > last => Some((
             "commit index",
-            format!("{from} committed up to {commit} what it saw here, but the log ends at {last}"),
+            format!("{from} reports entries up to {commit} as committed and stored here, but the log ends at {last}"),
         )),
         // The leader has another entry at an index that is committed here: an operator chose another log (B2). raft-rs
         // would report a match up to its commit index, and be counted for entries that it does not have.
@@ -155,7 +155,10 @@ fn find_contradiction(raft: &RaftNode, from: ReplicaId, message: &Message) -> Op
                 .take_while(|(index, _)| *index <= raft.log().committed)
                 .find(|(index, term)| raft.raw.store().term(*index).is_ok_and(|local| local != *term))?;
             let index = LogIndex(index);
-            Some(("committed entry", format!("{from} leads with another entry at {index} than was committed here")))
+            Some((
+                "committed entry",
+                format!("the leader {from} has a different entry at {index} than the one committed here"),
+            ))
         }
         _ => None,
     }

@@ -101,7 +101,7 @@ impl Peers {
             return Err(reason);
         }
         if envelope.stale {
-            return Err("an answer");
+            return Err("stale response");
         }
         if envelope.message.to != envelope.to.0 || envelope.message.from != envelope.from.0 {
             return Err("sender");

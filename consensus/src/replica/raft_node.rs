@@ -58,7 +58,7 @@ impl RaftNode {
         store.evict(applied);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&raft_config(&cfg, applied), store, &logger)
-            .map_err(|e| Quarantine::new(format!("raft refuses the restored state: {e}")))?;
+            .map_err(|e| Quarantine::new(format!("Raft rejected the recovered state: {e}")))?;
         let members = Membership::new(applied, restored.conf_state);
         Ok(Self { cfg, raw, members, disk_space: DiskSpace::Sufficient, quarantined: false, wal_failed: false })
     }
@@ -122,7 +122,7 @@ impl RaftNode {
     pub fn step(&mut self, message: Message, out: &mut Effects) {
         if self.raw.step(message).is_err() {
             // A response from a replica that is not a member.
-            note(out, Note::Dropped("member"));
+            note(out, Note::Dropped("not a member"));
         }
     }
 
@@ -179,7 +179,7 @@ fn checked_hard_state(cfg: &ReplicaConfig, restored: &RecoveredLog) -> Result<Ha
     let (start, start_term) = restored.compacted;
     for (entry, index) in restored.entries.iter().zip(start.0 + 1..) {
         if entry.index != index {
-            return Err(Quarantine::new(format!("log has index {} where {index} belongs", entry.index)));
+            return Err(Quarantine::new(format!("the log has index {} where {index} was expected", entry.index)));
         }
     }
     let last = start.0 + restored.entries.len() as u64;
@@ -187,22 +187,22 @@ fn checked_hard_state(cfg: &ReplicaConfig, restored: &RecoveredLog) -> Result<Ha
     let mut hard_state = restored.hard_state.clone();
     if hard_state == HardState::default() {
         if !restored.entries.is_empty() || start != BOOTSTRAP_INDEX {
-            return Err(Quarantine::new("a log without a hard state"));
+            return Err(Quarantine::new("the log has no hard state"));
         }
         hard_state.term = start_term.0;
     }
     // The commit index is never written on its own, but anything compacted or checkpointed was committed.
     hard_state.commit = hard_state.commit.max(start.0).max(restored.applied.0);
     if restored.applied < start {
-        return Err(Quarantine::new(format!("checkpoint at {} is older than the log after {start}", restored.applied)));
+        return Err(Quarantine::new(format!("the checkpoint at {} is before the log start {start}", restored.applied)));
     }
     if hard_state.commit > last {
         let commit = LogIndex(hard_state.commit);
-        return Err(Quarantine::new(format!("committed up to {commit}, but the log ends at {}", LogIndex(last))));
+        return Err(Quarantine::new(format!("the log is committed up to {commit}, but ends at {}", LogIndex(last))));
     }
     if hard_state.term < last_term.max(start_term.0) {
         return Err(Quarantine::new(format!(
-            "hard state of {} with entries of {}",
+            "the hard state has {}, but the log has entries of {}",
             Term(hard_state.term),
             Term(last_term)
         )));

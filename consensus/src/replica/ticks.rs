@@ -83,15 +83,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_voters_never_stand_for_election_at_once() {
+    fn staggered_timeouts_keep_voters_apart() {
         let bounds = TimeoutBounds { low: 20, high: 40 };
         let all = |rank| (20..40).map(move |ticks| bounds.stagger(ticks, 3, (rank, 3)));
         for (one, other) in [(0, 1), (1, 2), (0, 2)] {
             assert!(all(one).all(|a| all(other).all(|b| a.abs_diff(b) >= 3)), "{one} and {other}");
         }
         assert!((0..3).flat_map(all).all(|ticks| (20..40).contains(&ticks)));
-        assert!(all(1).any(|ticks| ticks != bounds.stagger(20, 3, (1, 3))), "still drawn");
-        assert_eq!(TimeoutBounds { low: 20, high: 25 }.stagger(23, 3, (1, 3)), 23, "no room for it");
-        assert_eq!(bounds.stagger(23, 3, (0, 0)), 23, "nobody votes");
+        assert!(all(1).any(|ticks| ticks != bounds.stagger(20, 3, (1, 3))), "the timeout is still random");
+        assert_eq!(TimeoutBounds { low: 20, high: 25 }.stagger(23, 3, (1, 3)), 23, "the range is too narrow");
+        assert_eq!(bounds.stagger(23, 3, (0, 0)), 23, "there are no voters");
     }
 }

@@ -177,7 +177,7 @@ mod tests {
     const EVERY: Duration = Duration::from_secs(30);
 
     #[test]
-    fn a_long_tail_or_an_old_one_asks_for_a_checkpoint_once() {
+    fn a_long_or_old_tail_triggers_one_checkpoint() {
         let start = BootTime(1);
         let mut checkpoints = Checkpoints::new(LogIndex(5), start);
         assert!(!checkpoints.is_due(start + EVERY, 1_000, EVERY), "nothing was applied");
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stretch_of_the_log_is_kept_for_followers() {
+    fn part_of_the_log_is_retained_for_followers() {
         let mut checkpoints = Checkpoints::new(LogIndex(5), BootTime(1));
         for index in 6..=15 {
             checkpoints.on_applied(LogIndex(index), 100 - ENTRY_OVERHEAD as usize);
@@ -214,30 +214,34 @@ mod tests {
         assert_eq!(checkpoints.finish(LogIndex(15), 300, None), Some(LogIndex(12)));
         checkpoints.on_applied(LogIndex(16), 100);
         checkpoints.start(LogIndex(16), BootTime(2));
-        assert_eq!(checkpoints.finish(LogIndex(16), 10_000, None), Some(LogIndex::ZERO), "nothing more may go");
+        assert_eq!(checkpoints.finish(LogIndex(16), 10_000, None), Some(LogIndex::ZERO), "everything else is retained");
         checkpoints.on_applied(LogIndex(17), 100);
         checkpoints.drop_retained(None);
         assert_eq!(
             checkpoints.log.front().map(|(index, _)| *index),
             Some(LogIndex(17)),
-            "all that a checkpoint covers went"
+            "all checkpointed entries were dropped"
         );
     }
 
     #[test]
-    fn a_follower_that_is_served_out_of_the_log_finds_what_it_needs() {
+    fn entries_are_retained_for_a_follower_that_is_catching_up() {
         let catch_up = |from| Some(CatchUp { from: LogIndex(from), max_bytes: 20_000 });
         let mut checkpoints = Checkpoints::new(LogIndex(5), BootTime(1));
         for index in 6..=15 {
             checkpoints.on_applied(LogIndex(index), 1_000);
         }
         checkpoints.start(LogIndex(15), BootTime(1));
-        assert_eq!(checkpoints.finish(LogIndex(15), 0, catch_up(9)), Some(LogIndex(9)), "it got a snapshot at 9");
+        assert_eq!(
+            checkpoints.finish(LogIndex(15), 0, catch_up(9)),
+            Some(LogIndex(9)),
+            "the follower got a snapshot at 9"
+        );
         assert_eq!(checkpoints.drop_retained(catch_up(11)), LogIndex(11));
         checkpoints.on_applied(LogIndex(16), 20_000);
-        assert_eq!(checkpoints.retained_bytes(), 4 * (1_000 + ENTRY_OVERHEAD), "what counts for the node's bound");
+        assert_eq!(checkpoints.retained_bytes(), 4 * (1_000 + ENTRY_OVERHEAD), "these count against the node's limit");
         checkpoints.start(LogIndex(16), BootTime(2));
-        assert_eq!(checkpoints.finish(LogIndex(16), 0, catch_up(11)), Some(LogIndex(15)), "too much is too much");
+        assert_eq!(checkpoints.finish(LogIndex(16), 0, catch_up(11)), Some(LogIndex(15)), "over the catch-up limit");
         assert_eq!(checkpoints.drop_retained(None), LogIndex(16));
     }
 }

@@ -23,7 +23,7 @@ impl KeyIndexClient {
         Self { last_lookup: KeyLookupId(first_id), spilling: false }
     }
 
-    /// Asks for the keys at `places`. Returns the ID that the answer will carry.
+    /// Requests the keys at `locations`. Returns the ID that the answer will carry.
     pub(crate) fn look_up(
         &mut self,
         group: GroupId,

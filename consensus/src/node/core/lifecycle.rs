@@ -100,7 +100,7 @@ impl<P: Policy> NodeCore<P> {
         self.replicas.quarantine(assignment, reason, out);
     }
 
-    /// Stops hosting a replica, after it has given up leadership and answered all requests. Its data stays on disk.
+    /// Stops hosting a replica, after it has stepped down and answered all requests. Its data stays on disk.
     fn stop(&mut self, group: GroupId, now: BootTime, out: &mut Vec<NodeEffect>) {
         self.dispatch(group, now, out, |p, ctx| p.stop("replaced", ctx));
         if let Some(Hosted::Live(partition)) = self.replicas.remove(group) {

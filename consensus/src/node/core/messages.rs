@@ -53,7 +53,7 @@ impl<P: Policy> NodeCore<P> {
             None => Err("unknown group"),
             // The sender has the right address. The observers learn of the quarantine from the reports.
             Some(Hosted::Quarantined { .. }) => {
-                return out.push(NodeEffect::Note { group, note: Note::Dropped("set aside") });
+                return out.push(NodeEffect::Note { group, note: Note::Dropped("quarantined") });
             }
             Some(Hosted::Live(partition)) => {
                 let local = partition.local_mut();

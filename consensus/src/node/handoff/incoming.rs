@@ -44,7 +44,7 @@ impl IncomingHandoff {
             if BatchView::parse(publish.batch.clone()).is_err() {
                 answers.push(from, publish.ticket, Err(local.not_leader_refusal()));
             } else if self.bytes > 0 && self.bytes + size > limit {
-                let what = "publishes forwarded to the new leader";
+                let what = "the new leader's queue of forwarded publishes is full";
                 let refusal = refuse::busy(local.assignment(), what, self.bytes, limit, refuse::DEFAULT_RETRY);
                 answers.push(from, publish.ticket, Err(refusal));
             } else {

@@ -26,7 +26,7 @@ const FORCED_DEADLINE: Duration = Duration::from_millis(500);
 /// A message of forwarded publishes is closed once it holds this many bytes.
 const MESSAGE_BYTES: usize = 1 << 20;
 
-const TARGET_GONE: &str = "the target is gone: the leader goes on";
+const TARGET_GONE: &str = "the target is unreachable; the leader resumes";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -141,8 +141,8 @@ impl OutgoingHandoff {
         let (size, limits) = (publish.batch.len() as u64, &ctx.config.limits);
         let node_limit = partition_limit(limits.node_pending_bytes, transfer.held_bytes + size, ctx.partitions);
         let queues = [
-            ("publishes held for the next leader", transfer.held_bytes, limits.partition_pending_bytes),
-            ("publishes of this node wait", ctx.node_usage.pending_bytes, node_limit),
+            ("the queue for the next leader is full", transfer.held_bytes, limits.partition_pending_bytes),
+            ("the node's publish queue is full", ctx.node_usage.pending_bytes, node_limit),
         ];
         let full = queues.into_iter().find(|(_, used, limit)| transfer.held_bytes > 0 && used + size > *limit);
         if let Some((what, used, limit)) = full {
@@ -249,9 +249,9 @@ impl OutgoingHandoff {
                 self.0 = None;
                 return;
             }
-            Stage::Committing => "the target lags or the last entries do not commit: the leader goes on",
+            Stage::Committing => "the target lags or the last entries did not commit; the leader resumes",
             Stage::Released => "the target did not take over",
-            Stage::Forwarding(_) => "the new leader did not answer what was forwarded",
+            Stage::Forwarding(_) => "the new leader did not answer the forwarded publishes",
         };
         report_failure(why, transfer.is_forced(), local, ctx);
         self.end(publisher, local, ctx);

@@ -43,7 +43,7 @@ fn quarantined_view(assignment: &Assignment) -> NodeEffect {
 #[derive(Debug)]
 pub(crate) enum Hosted<P: Policy> {
     Live(Box<PartitionReplica<P>>),
-    /// Its data cannot be trusted (M3). It keeps its files and is reported, but serves nobody.
+    /// Its data cannot be trusted (M3). It keeps its files and is reported, but does not serve.
     Quarantined {
         assignment: Box<Assignment>,
         reason: String,
@@ -209,9 +209,9 @@ impl<P: Policy> HostedReplicas<P> {
         let create = |log, suspect_log| StartPlan::Create(Box::new(InitialState { log, image: None, suspect_log }));
         match assignment.change.filter(|change| change.add == assignment.replica) {
             Some(change) if change.phase != ChangePhase::Promote => create(empty_learner(), false),
-            Some(_) => StartPlan::Quarantine("its data are not here, and it may have voted already".to_owned()),
+            Some(_) => StartPlan::Quarantine("its data is missing, and it may already have voted".to_owned()),
             None if assignment.config_version > FIRST_CONFIG => StartPlan::Quarantine(format!(
-                "its data are not here, and {} is not its first membership",
+                "its data is missing, and {} is not the partition's initial membership",
                 assignment.config_version
             )),
             None => {

@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_all_others_take_the_last_partition_has_its_share() {
+    fn every_partition_gets_its_reserved_share_of_a_full_queue() {
         const LIMIT: u64 = 64 << 20;
         for (partitions, batch) in [(2, 1 << 20), (100, 1 << 20), (100, 50_000), (1_000, 3 << 20), (1_000, 999)] {
             let mut used = 0;

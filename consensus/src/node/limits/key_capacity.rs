@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_windows_are_cut_and_what_is_short_or_promised_is_left() {
+    fn the_longest_windows_shrink_but_not_below_their_minimum() {
         let windows = [(1_000, 100), (600, 100), (50, 100), (900, 800)].map(|(keys, min)| KeyWindowSize { keys, min });
         let length = |capacity| fair_length(windows.iter().copied(), capacity);
         assert_eq!([2_550, 2_500, 1_850, 1_050, 1_049].map(length), [u32::MAX, 950, 500, 100, 0]);

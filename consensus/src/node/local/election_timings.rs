@@ -208,7 +208,7 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     #[test]
-    fn marks_count_from_the_permit_and_are_told_once() {
+    fn timings_count_from_the_permit_and_are_reported_once() {
         let mut timings = ElectionTimings::default();
         timings.on_record_applied(LogIndex(5), BootTime(4 * MS));
         timings.on_permit(PermitEpoch(3), false, BootTime(10 * MS));
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_record_was_acknowledged_when_it_was_flushed_not_when_a_heartbeat_told_of_it() {
+    fn the_last_acknowledgement_is_dated_by_the_local_flush() {
         let mut timings = ElectionTimings::default();
         let report = |timings: &mut ElectionTimings| {
             timings.on_elected(Term(7), PermitEpoch(3), false, BootTime(900 * MS));
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn time_in_which_nobody_waited_is_no_part_of_a_failover() {
+    fn time_without_a_waiting_client_does_not_count_as_failover() {
         let took = |planned: bool, asked: u64| {
             let mut timings = ElectionTimings::default();
             timings.on_permit(PermitEpoch(3), planned, BootTime(10 * MS));
@@ -258,24 +258,24 @@ mod tests {
             timings.on_publish_admitted(BootTime((asked + 1) * MS));
             timings.on_acknowledged(GroupId(2), BootTime((asked + 2) * MS)).expect("complete").first_ack.as_millis()
         };
-        assert_eq!(took(false, 500), 492, "a client that tried again late");
-        assert_eq!(took(false, 6_000), 8, "until it could serve, and what the publish took");
-        assert_eq!(took(true, 50), 42, "one that heard late of the new leader");
-        assert_eq!(took(true, 500), 8, "everybody else had heard of it");
+        assert_eq!(took(false, 500), 492, "the client retried late");
+        assert_eq!(took(false, 6_000), 8, "the time until serving plus the publish latency");
+        assert_eq!(took(true, 50), 42, "the client learned of the new leader late");
+        assert_eq!(took(true, 500), 8, "the client was not waiting");
     }
 
     #[test]
-    fn a_partition_that_nobody_publishes_to_tells_its_marks_as_well() {
+    fn an_idle_partition_reports_its_election_timings() {
         let mut timings = ElectionTimings::default();
         timings.on_permit(PermitEpoch(3), false, BootTime(10 * MS));
         timings.on_elected(Term(7), PermitEpoch(3), false, BootTime(12 * MS));
         timings.on_noop_applied(Term(7), BootTime(15 * MS));
         assert_eq!(timings.finish_if_idle(GroupId(2), BootTime(9_000 * MS)), None, "it has no lease");
         timings.on_lease(Term(7), BootTime(16 * MS));
-        assert_eq!(timings.finish_if_idle(GroupId(2), BootTime(1_016 * MS)), None, "a client may still try again");
+        assert_eq!(timings.finish_if_idle(GroupId(2), BootTime(1_016 * MS)), None, "a client may still retry");
         let report = timings.finish_if_idle(GroupId(2), BootTime(1_017 * MS)).expect("complete");
         assert_eq!([report.elected, report.lease, report.first_ack].map(|phase| phase.as_millis()), [2, 6, 6]);
-        assert_eq!(timings.on_acknowledged(GroupId(2), BootTime(2_000 * MS)), None, "told once");
+        assert_eq!(timings.on_acknowledged(GroupId(2), BootTime(2_000 * MS)), None, "reported only once");
     }
 
     #[test]
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deposed_leader_tells_nothing() {
+    fn a_deposed_leader_reports_no_timings() {
         let mut timings = ElectionTimings::default();
         timings.on_elected(Term(7), PermitEpoch(3), true, BootTime(12 * MS));
         timings.on_step_down();

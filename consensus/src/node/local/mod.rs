@@ -320,7 +320,7 @@ impl<P: Policy> LocalReplica<P> {
         Some(term)
     }
 
-    /// Makes the Raft replica give up its leadership, if it has one.
+    /// Makes the Raft replica step down, if it leads.
     pub(crate) fn release_leadership(&mut self, why: &'static str, now: BootTime) {
         self.raft.release(now, why, &mut self.effects);
     }
@@ -474,7 +474,7 @@ impl<P: Policy> LocalReplica<P> {
         (&mut self.raft, &self.nodes)
     }
 
-    /// Tells Raft when each member's node was last heard (P2: `hears_quorum` is about nodes).
+    /// Tells Raft when each member's node was last heard (P2: `has_quorum_contact` is about nodes).
     pub(crate) fn update_last_heard(&mut self, last_heard: &BTreeMap<NodeId, BootTime>) {
         for (replica, node) in self.nodes.iter() {
             if let Some(at) = last_heard.get(&node) {

@@ -110,7 +110,7 @@ impl<P: Policy> PartitionReplica<P> {
         }
         self.key_index.spill(max_keys_in_memory, &mut self.local, ctx);
         let reason = self.local.failure()?.to_owned();
-        self.stop("set aside", ctx);
+        self.stop("quarantined", ctx);
         Some(reason)
     }
 
@@ -129,7 +129,7 @@ impl<P: Policy> PartitionReplica<P> {
         incoming::send_answers(self.publisher.forwarded_answers(), &self.local, ctx);
     }
 
-    /// Gives up leadership and answers all requests, before the node drops this replica.
+    /// Steps down and answers all requests, before the node drops this replica.
     pub(crate) fn stop(&mut self, why: &'static str, ctx: &mut Context<'_>) {
         self.local.release_leadership(why, ctx.now);
         self.execute_effects(ctx);
@@ -212,7 +212,7 @@ impl<P: Policy> PartitionReplica<P> {
         self.resolver.on_shutdown(&self.local, ctx);
     }
 
-    /// Gives up leadership once all writes are answered, or at once if the wait for that has `timed_out`.
+    /// Steps down once all writes are answered, or at once if the wait for that has `timed_out`.
     pub(crate) fn release_for_shutdown(&mut self, timed_out: bool, now: BootTime) {
         if self.local.is_leader() && (timed_out || !self.has_pending_writes()) {
             self.local.release_leadership("shutdown", now);

@@ -53,7 +53,7 @@ impl<P: Policy> PartitionReplica<P> {
             || self.local.lease_due(now).is_some()
     }
 
-    /// Whether more than `max` keys are in memory and none are on their way to the key index.
+    /// Whether more than `max` keys are in memory and no spill to the key index is in flight.
     pub(crate) fn needs_key_spill(&self, max: usize) -> bool {
         self.local.state_machine().keys_in_memory() > max && !self.key_index.is_spilling()
     }

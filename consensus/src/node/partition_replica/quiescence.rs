@@ -57,7 +57,7 @@ impl WakeState {
         (self.flush_queued, self.next_tick) = (false, next_tick);
     }
 
-    /// A node heartbeat carries `report`, which [stays valid](report_is_stable) or not.
+    /// A node heartbeat carries this partition's report, which [stays valid](report_is_stable) or not.
     pub(crate) fn on_reported(&mut self, stays_valid: bool) {
         self.reported = stays_valid;
     }

@@ -87,15 +87,25 @@ fn check_queues<P: Policy>(
     let (pending, backlog) = (pipeline.bytes(), local.storage_backlog());
     let (node_pending, node_backlog) = (ctx.node_usage.pending_bytes, ctx.node_storage_backlog);
     let queues = [
-        ("publishes of this partition wait", pending, own_limit(limits.partition_pending_bytes), pipeline.busy_delay()),
         (
-            "publishes of this node wait",
+            "the partition's publish queue is full",
+            pending,
+            own_limit(limits.partition_pending_bytes),
+            pipeline.busy_delay(),
+        ),
+        (
+            "the node's publish queue is full",
             node_pending,
             node_limit(limits.node_pending_bytes, pending),
             ctx.node_drain_rate.time_for(node_pending),
         ),
         // Storage writes what is applied here, so the same rate estimates how fast it catches up.
-        ("its storage is behind", backlog, own_limit(limits.storage_backlog_bytes), pipeline.time_for(backlog)),
+        (
+            "the partition's storage is behind",
+            backlog,
+            own_limit(limits.storage_backlog_bytes),
+            pipeline.time_for(backlog),
+        ),
         (
             "the node's storage is behind",
             node_backlog,
@@ -111,7 +121,7 @@ fn check_queues<P: Policy>(
     }
     let max_requests = own_limit(limits.partition_pending_requests as u64).max(1) as usize;
     if pipeline.requests() >= max_requests {
-        let what = "publishes of this partition";
+        let what = "pending publishes in this partition";
         return Err(refuse::busy_count(local.assignment(), what, max_requests, pipeline.busy_delay()));
     }
     Ok(())

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_priority_goes_first_and_comes_back_last() {
+    fn the_lowest_priority_is_shed_first_and_readmitted_last() {
         let threshold = Duration::from_millis(500);
         let mut level = OverloadLevel::None;
         let waited = [0, 499, 500, 999, 1_000, 1_999, 2_000, 1_000, 999, 500, 499, 250, 249, 0];
@@ -74,7 +74,7 @@ mod tests {
         assert_eq!(
             next_level(OverloadLevel::Core, Duration::ZERO, threshold),
             OverloadLevel::None,
-            "all at once when nothing waits"
+            "an empty queue ends all levels at once"
         );
     }
 }

@@ -76,7 +76,12 @@ impl Resolver {
         }
         local.check_disk_space(ctx)?;
         if self.queued.len() >= QUEUED_MAX {
-            return Err(refuse::busy_count(local.assignment(), "keys to resolve", QUEUED_MAX, refuse::DEFAULT_RETRY));
+            return Err(refuse::busy_count(
+                local.assignment(),
+                "pending resolve requests",
+                QUEUED_MAX,
+                refuse::DEFAULT_RETRY,
+            ));
         }
         Ok(known)
     }

@@ -43,7 +43,7 @@ impl Reader {
         if let Err(refusal) = local.check_serving(ctx) {
             refuse_read(&read, refusal, ctx);
         } else if self.pending.len() >= limit {
-            let what = "reads of this partition";
+            let what = "pending reads in this partition";
             refuse_read(&read, refuse::busy_count(local.assignment(), what, limit, refuse::DEFAULT_RETRY), ctx);
         } else if !P::enforces(Rule::ReadBarrier) {
             self.answer(read, KeyIndexResults::new(), key_index, local, ctx);

@@ -1,8 +1,8 @@
 //! Decides which records may be deleted, and when (protocol W6).
 //!
 //! ```text
-//!  tick ─► Survey ─► Surveyed (segments on disk) ─► every replica: Roll, if the active segment is too old or large
-//!                                                └► serving leader: proposes `trim`, if a limit is exceeded
+//!  tick ─► SurveySegments ─► SegmentsSurveyed ─► every replica: RollSegment, if the active one is too old or large
+//!                                             └► serving leader: proposes `trim`, if a limit is exceeded
 //!  trim applied on every replica ─► low watermark ─► checkpoint ─► storage deletes the whole segments below it
 //! ```
 //! Ages are measured in log time. After a clock jump nothing is deleted until an operator accepts the new time (W5).
@@ -189,7 +189,7 @@ mod tests {
         LogTime(1_000_000).after(HOUR * hours)
     }
 
-    /// Closed segments of 100 bytes and ten records, one an hour; the one in use has 10 bytes.
+    /// One closed segment per hour, each with 100 bytes and 10 records. The active segment has 10 bytes.
     fn survey(closed: u32) -> SegmentSurvey {
         let segment = |n| ClosedSegment { end: Offset(u64::from(n) * 10 + 10), bytes: 100, newest: at(n) };
         SegmentSurvey {
@@ -205,25 +205,25 @@ mod tests {
     }
 
     #[test]
-    fn only_segments_whose_newest_record_is_too_old_go() {
+    fn a_segment_is_trimmed_only_when_its_newest_record_has_expired() {
         let day = limits(Some(HOUR * 24), None);
-        assert_eq!(trim_point(day, &survey(5), at(24)), None, "exactly as old as promised");
+        assert_eq!(trim_point(day, &survey(5), at(24)), None, "exactly at the retention age");
         assert_eq!(trim_point(day, &survey(5), at(25)), Some(Offset(10)));
-        assert_eq!(trim_point(day, &survey(5), at(99)), Some(Offset(50)), "never the one in use");
+        assert_eq!(trim_point(day, &survey(5), at(99)), Some(Offset(50)), "the active segment is never trimmed");
         assert_eq!(trim_point(Retention::default(), &survey(5), at(99)), None);
     }
 
     #[test]
-    fn at_least_the_promised_bytes_stay() {
+    fn trimming_keeps_at_least_the_retention_size() {
         assert_eq!(trim_point(limits(None, Some(310)), &survey(5), at(5)), Some(Offset(20)));
         assert_eq!(trim_point(limits(None, Some(311)), &survey(5), at(5)), Some(Offset(10)));
         assert_eq!(trim_point(limits(None, Some(511)), &survey(5), at(5)), None);
         let both = limits(Some(HOUR), Some(400));
-        assert_eq!(trim_point(both, &survey(5), at(5)), Some(Offset(40)), "whichever bound is passed first");
+        assert_eq!(trim_point(both, &survey(5), at(5)), Some(Offset(40)), "the stricter limit applies");
     }
 
     #[test]
-    fn a_segment_spans_a_quarter_of_a_bound_at_most() {
+    fn a_segment_is_rolled_at_a_quarter_of_a_retention_limit() {
         let quiet = SegmentSurvey { closed: Vec::new(), ..survey(0) };
         assert!(!should_roll(limits(Some(HOUR * 4), None), &quiet, at(1)));
         assert!(should_roll(limits(Some(HOUR * 4), None), &quiet, at(2)));
@@ -232,12 +232,12 @@ mod tests {
         );
         assert!(
             !should_roll(limits(Some(HOUR), None), &SegmentSurvey { active: None, ..quiet }, at(99)),
-            "nothing is in it"
+            "the active segment is empty"
         );
     }
 
     #[test]
-    fn what_is_kept_for_long_is_looked_at_seldom() {
+    fn long_retention_is_surveyed_less_often() {
         let every = Duration::from_secs(10);
         assert_eq!(survey_interval(limits(Some(HOUR * 24 * 7), None), every), SURVEY_INTERVAL_MAX);
         assert_eq!(survey_interval(limits(Some(HOUR), None), every), HOUR / 64);

@@ -101,7 +101,7 @@ mod tests {
         ReplicaReport { group: GroupId(group), lease_remaining, ..ReplicaReport::default() }
     }
 
-    /// An observer that remembers has everything.
+    /// An observer that accepts deltas has acknowledged a full report.
     fn synced() -> ReportedState {
         let mut reported = ReportedState::default();
         reported.on_session_opened(OBSERVER);
@@ -111,31 +111,31 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_said_until_an_observer_that_remembers_has_it() {
+    fn full_reports_are_sent_until_an_observer_accepts_deltas() {
         let mut reported = ReportedState::default();
         reported.on_session_opened(OBSERVER);
-        // A change was told before the first beat: its acknowledgement says nothing of the others.
+        // This acknowledges a partial heartbeat that preceded the first full report.
         reported.on_ack(OBSERVER, 1, true);
         assert!(reported.needs_full_report(2, START, |_| true));
         reported.on_ack(OBSERVER, 1, true);
         assert!(reported.needs_full_report(3, START + MS, |_| true));
-        // An older version drops what a beat does not name.
+        // This observer does not accept deltas.
         reported.on_ack(OBSERVER, 3, false);
         assert!(reported.needs_full_report(4, START + 2 * MS, |_| true));
         reported.on_ack(OBSERVER, 4, true);
         assert!(!reported.needs_full_report(5, START + 3 * MS, |_| true));
         reported.on_session_opened(OBSERVER);
-        assert!(reported.needs_full_report(6, START + 4 * MS, |_| true), "a new session may be that of a new process");
+        assert!(reported.needs_full_report(6, START + 4 * MS, |_| true), "the observer may have restarted");
         reported.on_session_closed(OBSERVER);
-        assert!(!reported.needs_full_report(7, START + 5 * MS, |_| true), "nobody waits for it");
+        assert!(!reported.needs_full_report(7, START + 5 * MS, |_| true), "no observer needs a full report");
         assert!(
             reported.needs_full_report(8, START + FULL_REPORT_INTERVAL + 5 * MS, |_| true),
-            "and again now and then"
+            "the periodic full report"
         );
     }
 
     #[test]
-    fn a_replica_that_is_gone_is_left_out_of_everything() {
+    fn removing_a_replica_triggers_one_full_report() {
         let mut reported = synced();
         assert!(reported.record(&mut report(7, Duration::ZERO), START));
         assert!(!reported.needs_full_report(2, START, |_| true));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_only_grows_shorter_is_nothing_new() {
+    fn a_lease_running_down_is_not_a_change() {
         let mut reported = synced();
         let mut first = report(7, 8_000 * MS);
         assert!(reported.record(&mut first, START));
@@ -155,7 +155,7 @@ mod tests {
         assert!(!reported.record(&mut report(7, Duration::ZERO), START + 9_500 * MS));
         assert!(reported.record(&mut ReplicaReport { serving: true, ..report(7, Duration::ZERO) }, START + 9_500 * MS));
     }
-    /// A node whose replicas come, go and change.
+    /// A node whose replicas are added, changed and removed at random.
     #[derive(Default)]
     struct Node {
         replicas: BTreeMap<GroupId, (ReplicaReport, BootTime)>,
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn observers_know_the_same_whether_everything_is_repeated_or_not() {
+    fn delta_and_full_heartbeats_give_observers_the_same_view() {
         let known = |view: &ClusterView| format!("{:?}", view.node(NodeId(1)).map(|node| &node.reports));
         let mut left_out = 0;
         for seed in 0..100 {
@@ -216,11 +216,11 @@ mod tests {
                     left_out += all.len() - news.len();
                     let delta = Heartbeat { reports: news, delta: !is_full, ..heartbeat.clone() };
                     let changed = full_view.on_heartbeat(NodeId(1), Heartbeat { reports: all, ..heartbeat }, at);
-                    assert_eq!(changed, delta_view.on_heartbeat(NodeId(1), delta, at), "seed {seed}, beat {seq}");
+                    assert_eq!(changed, delta_view.on_heartbeat(NodeId(1), delta, at), "seed {seed}, heartbeat {seq}");
                 }
-                assert_eq!(known(&full_view), known(&delta_view), "seed {seed}, beat {seq}");
+                assert_eq!(known(&full_view), known(&delta_view), "seed {seed}, heartbeat {seq}");
                 let served = |view: &ClusterView| (1..=6).map(|g| view.last_served(GroupId(g))).collect::<Vec<_>>();
-                assert_eq!(served(&full_view), served(&delta_view), "seed {seed}, beat {seq}");
+                assert_eq!(served(&full_view), served(&delta_view), "seed {seed}, heartbeat {seq}");
             }
         }
         assert!(left_out > 5_000, "{left_out}");

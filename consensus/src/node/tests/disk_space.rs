@@ -1,4 +1,4 @@
-//! B5: what a node with little room on its disks does, and what the others do.
+//! The behaviour of nodes that are short of disk space, and of their peers (protocol B5).
 
 use quorate_proto::control::DiskSpace;
 use quorate_proto::refusal::Reason;
@@ -24,11 +24,11 @@ fn set_free_space(cluster: &mut Cluster, id: u64, mib: u64) {
     cluster.event(id, NodeEvent::DiskSpaceMeasured(vec![DiskSample { bytes: mib * MIB, inodes: None, ballast: 0 }]));
 }
 
-/// Long enough that a full replica takes nothing more, and that its leader knows.
+/// After this long a full replica accepts no more records, and its leader knows that.
 const DISK_FULL_PROPAGATION_MS: u64 = 1_500;
 
 #[test]
-fn a_leader_with_little_room_refuses_publishes_says_so_at_once_and_goes_on_with_the_rest() {
+fn a_leader_low_on_disk_space_refuses_only_new_publishes() {
     let mut cluster = Cluster::with_leader_and_limits(&limits());
     let before = cluster.publish(1, batch(0, 0, 1));
     cluster.nodes.get_mut(&1).expect("a node").sent_to_observers.clear();
@@ -41,19 +41,19 @@ fn a_leader_with_little_room_refuses_publishes_says_so_at_once_and_goes_on_with_
     cluster.settle();
     cluster.receipt(1, before);
     let again = cluster.publish(1, batch(0, 0, 1));
-    assert!(cluster.receipt(1, again).duplicate_batch, "what is known is answered");
+    assert!(cluster.receipt(1, again).duplicate_batch, "a duplicate is still answered");
     let read = cluster.read(1);
     cluster.settle();
     assert!(cluster.read_answer(1, read).expect("answered").is_ok());
     cluster.plan_handoff(1, 2);
     cluster.advance(200);
-    assert!(cluster.serving(2) && !cluster.serving(1), "it hands over");
+    assert!(cluster.serving(2) && !cluster.serving(1), "the handoff succeeds");
     set_free_space(&mut cluster, 1, 1_000);
-    assert_eq!(cluster.heartbeats(1).last().expect("told").disk_space, DiskSpace::Sufficient);
+    assert_eq!(cluster.heartbeats(1).last().expect("a heartbeat").disk_space, DiskSpace::Sufficient);
 }
 
 #[test]
-fn a_full_follower_takes_no_records_follows_and_votes_and_catches_up_with_room() {
+fn a_full_follower_takes_no_records_but_votes_and_catches_up_later() {
     let mut cluster = Cluster::with_leader_and_limits(&limits());
     set_free_space(&mut cluster, 3, 10);
     cluster.advance(DISK_FULL_PROPAGATION_MS);
@@ -66,7 +66,7 @@ fn a_full_follower_takes_no_records_follows_and_votes_and_catches_up_with_room()
     cluster.advance(1_000);
     assert_eq!(cluster.report(3).last_index, at, "nothing was appended");
     assert!(!cluster.report(3).leader_silent && cluster.serving(1));
-    // It votes, and takes the new leader's no-op once it may have what lies before it.
+    // The follower votes. It accepts the new leader's no-op only after the records before it.
     cluster.plan_handoff(1, 2);
     cluster.advance(200);
     assert!(cluster.serving(2));
@@ -79,7 +79,7 @@ fn a_full_follower_takes_no_records_follows_and_votes_and_catches_up_with_room()
 }
 
 #[test]
-fn with_a_majority_of_full_disks_publishes_are_refused_and_nothing_is_left_undecided() {
+fn a_majority_of_full_disks_refuses_publishes_as_not_applied() {
     let mut cluster = Cluster::with_leader_and_limits(&limits());
     let before = cluster.publish(1, batch(0, 0, 1));
     set_free_space(&mut cluster, 2, 10);
@@ -87,16 +87,16 @@ fn with_a_majority_of_full_disks_publishes_are_refused_and_nothing_is_left_undec
     cluster.settle();
     cluster.receipt(1, before);
     cluster.advance(300);
-    // The followers said so with their next answers, and would still have taken what was under way.
+    // The followers have reported their full disks, and are still within the grace period.
     let refused = cluster.publish(1, batch(0, 1, 1));
     let refusal = cluster.refusal(1, refused);
     assert_eq!((refusal.reason, refusal.maybe_applied), (Reason::StorageFull, false));
     cluster.advance(DISK_FULL_PROPAGATION_MS);
-    assert!(cluster.serving(1), "reads go on");
+    assert!(cluster.serving(1), "reads are still served");
     // A new leader's no-op carries no records.
     cluster.plan_handoff(1, 2);
     cluster.advance(200);
-    assert!(cluster.serving(2), "elections go on");
+    assert!(cluster.serving(2), "elections still work");
     let full = cluster.publish(2, batch(0, 1, 1));
     assert_eq!(cluster.refusal(2, full).reason, Reason::StorageFull);
     for id in 2..=3 {
@@ -106,13 +106,13 @@ fn with_a_majority_of_full_disks_publishes_are_refused_and_nothing_is_left_undec
     let after = cluster.publish(2, batch(0, 1, 1));
     cluster.settle();
     assert_eq!(cluster.receipt(2, after).base_offset, 1);
-    // The commit index rides on the next heartbeat.
+    // The next heartbeat carries the commit index.
     cluster.advance(300);
     assert_eq!(cluster.offsets(2), cluster.offsets(3));
 }
 
 #[test]
-fn everything_full_and_restarted_elects_and_reads() {
+fn a_restarted_cluster_with_full_disks_elects_and_serves_reads() {
     let mut cluster = Cluster::with_leader_and_limits(&limits());
     let ticket = cluster.publish(1, batch(0, 0, 2));
     cluster.settle();

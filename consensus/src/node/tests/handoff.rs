@@ -1,4 +1,4 @@
-//! H1, H2: a leadership moves on purpose.
+//! Planned handoffs of a leadership (protocol H1, H2).
 
 use quorate_proto::control::{Role, SessionUp};
 use quorate_proto::ids::{NodeId, Term, Ticket};
@@ -14,7 +14,7 @@ fn isolate(cluster: &mut Cluster, id: u64) {
 }
 
 #[test]
-fn what_is_in_flight_commits_here_and_what_is_held_commits_there_and_every_client_is_answered_once() {
+fn a_handoff_answers_in_flight_and_held_publishes_exactly_once() {
     let mut cluster = Cluster::with_leader();
     let first = cluster.publish(1, batch(0, 0, 2));
     cluster.settle();
@@ -35,21 +35,21 @@ fn what_is_in_flight_commits_here_and_what_is_held_commits_there_and_every_clien
 }
 
 #[test]
-fn the_winner_serves_under_the_lease_that_its_permit_contains() {
+fn the_new_leader_serves_under_the_lease_in_its_permit() {
     let mut cluster = Cluster::with_leader();
     cluster.verdict = None;
     cluster.lease_requests.clear();
     cluster.plan_handoff(1, 2);
     cluster.settle();
-    assert!(cluster.serving(2), "no round to the observers lies in the gap");
+    assert!(cluster.serving(2), "serving does not wait for the observers");
     assert!(
         cluster.lease_requests.iter().any(|(id, _)| *id == 2),
-        "it asks all the same, so that the winner is logged"
+        "it still requests a lease, so that the winner is logged"
     );
 }
 
 #[test]
-fn what_was_on_its_way_when_the_leader_released_is_answered_by_the_winner_although_that_is_known_already() {
+fn a_publish_arriving_just_after_the_handoff_is_forwarded() {
     let mut cluster = Cluster::with_leader();
     cluster.plan_handoff(1, 2);
     cluster.settle();
@@ -58,7 +58,7 @@ fn what_was_on_its_way_when_the_leader_released_is_answered_by_the_winner_althou
     let slow = cluster.publish(1, batch(0, 0, 1));
     cluster.settle();
     let receipt = cluster.receipt(1, slow);
-    assert_eq!((receipt.base_offset, receipt.duplicate_batch), (0, false), "its client need not send it again");
+    assert_eq!((receipt.base_offset, receipt.duplicate_batch), (0, false), "the client needs no retry");
 }
 
 #[test]
@@ -69,11 +69,11 @@ fn nothing_is_forwarded_to_a_winner_whose_connection_broke() {
     cluster.advance(50);
     cluster.event(1, NodeEvent::PeerLost(NodeId(2)));
     let late = cluster.publish(1, batch(0, 0, 1));
-    assert!(!cluster.refusal(1, late).maybe_applied, "the client may go elsewhere at once");
+    assert!(!cluster.refusal(1, late).maybe_applied, "the client may retry elsewhere at once");
 }
 
 #[test]
-fn what_comes_after_the_handoff_is_sent_to_the_new_leader_by_name() {
+fn a_publish_long_after_the_handoff_is_redirected_to_the_leader() {
     let mut cluster = Cluster::with_leader();
     cluster.plan_handoff(1, 2);
     cluster.settle();
@@ -81,7 +81,7 @@ fn what_comes_after_the_handoff_is_sent_to_the_new_leader_by_name() {
     let late = cluster.publish(1, batch(0, 0, 1));
     let refusal = cluster.refusal(1, late);
     assert_eq!((refusal.reason, refusal.leader), (Reason::NotLeader, Some(NodeId(2))));
-    let released = refusal.released_ago.expect("it says when it released").as_millis();
+    let released = refusal.released_ago.expect("the refusal dates the release").as_millis();
     assert!((550..600).contains(&released), "{released} ms");
     let elsewhere = cluster.publish(3, batch(0, 0, 1));
     assert_eq!(cluster.refusal(3, elsewhere).released_ago, None, "it never led");
@@ -91,7 +91,7 @@ fn what_comes_after_the_handoff_is_sent_to_the_new_leader_by_name() {
 }
 
 #[test]
-fn a_target_that_lags_stops_nothing_the_leader_goes_on_with_what_it_held() {
+fn the_leader_resumes_with_held_publishes_if_the_target_lags() {
     let mut cluster = Cluster::with_leader();
     isolate(&mut cluster, 2);
     let before = cluster.publish(1, batch(0, 0, 1));
@@ -107,7 +107,7 @@ fn a_target_that_lags_stops_nothing_the_leader_goes_on_with_what_it_held() {
     assert_eq!((cluster.report(1).role, cluster.report(1).term), (Role::Leader, term));
 }
 
-/// Node 1 leads in the term, and node 2 is cut off and lacks the newest entry.
+/// Node 1 leads in the returned term. Node 2 is isolated and lacks the newest entry.
 fn with_lagging_target() -> (Cluster, Term) {
     let mut cluster = Cluster::with_leader();
     isolate(&mut cluster, 2);
@@ -117,27 +117,27 @@ fn with_lagging_target() -> (Cluster, Term) {
     (cluster, term)
 }
 
-/// What came during the handoff is in the log at once, not after the deadline, and the leader is the same.
+/// The held publish is committed without waiting for the deadline, and the leader has not changed.
 fn assert_leader_resumed(cluster: &Cluster, publish: Ticket, term: Term) {
     assert_eq!(cluster.receipt(1, publish).base_offset, 1);
     assert_eq!((cluster.report(1).term, cluster.report(1).role), (term, Role::Leader));
 }
 
 #[test]
-fn a_target_that_dies_before_the_release_costs_nothing() {
+fn the_leader_resumes_if_the_target_dies_before_the_release() {
     let (mut cluster, term) = with_lagging_target();
     cluster.plan_handoff(1, 2);
     let held = cluster.publish(1, batch(0, 1, 1));
     cluster.event(1, NodeEvent::PeerLost(NodeId(3)));
     cluster.settle();
-    assert!(cluster.answer(1, held).is_none(), "the target has not everything yet, and another peer is no reason");
+    assert!(cluster.answer(1, held).is_none(), "the target lags, and losing another peer does not end the handoff");
     cluster.event(1, NodeEvent::PeerLost(NodeId(2)));
     cluster.settle();
     assert_leader_resumed(&cluster, held, term);
 }
 
 #[test]
-fn a_target_that_died_while_its_permit_was_on_its_way_costs_nothing() {
+fn the_leader_resumes_if_the_target_died_before_the_permit_arrived() {
     let (mut cluster, term) = with_lagging_target();
     cluster.event(1, NodeEvent::PeerLost(NodeId(2)));
     cluster.plan_handoff(1, 2);
@@ -157,7 +157,7 @@ fn a_target_whose_connection_broke_and_came_back_takes_over() {
 }
 
 #[test]
-fn a_target_that_dies_after_the_release_leaves_no_request_unanswered_and_any_replica_may_follow() {
+fn held_publishes_are_refused_if_the_target_dies_after_the_release() {
     let mut cluster = Cluster::with_leader();
     cluster.advance(200);
     isolate(&mut cluster, 2);
@@ -176,14 +176,14 @@ fn a_target_that_dies_after_the_release_leaves_no_request_unanswered_and_any_rep
     assert_eq!(refusal.reason, Reason::Handoff);
     assert!(!refusal.maybe_applied, "it was never sent anywhere");
     cluster.elect(1);
-    assert!(cluster.serving(1), "in a new term, itself included");
+    assert!(cluster.serving(1), "the old leader can be elected again");
     let again = cluster.publish(1, batch(0, 0, 1));
     cluster.settle();
     assert_eq!(cluster.receipt(1, again).base_offset, 0);
 }
 
 #[test]
-fn a_publish_that_is_held_when_the_same_replica_is_elected_again_commits_there() {
+fn a_held_publish_commits_if_the_old_leader_is_reelected() {
     let mut cluster = Cluster::with_leader();
     cluster.advance(200);
     isolate(&mut cluster, 2);
@@ -195,13 +195,13 @@ fn a_publish_that_is_held_when_the_same_replica_is_elected_again_commits_there()
 }
 
 #[test]
-fn a_forwarded_publish_whose_answer_is_lost_has_an_unknown_fate_and_one_result() {
+fn a_publish_forwarded_late_is_committed_exactly_once() {
     let mut cluster = Cluster::with_leader();
     cluster.advance(200);
     cluster.plan_handoff(1, 2);
     let held = cluster.publish(1, batch(0, 0, 1));
     cluster.blocked_links.insert((2, 1));
-    // The winner is heard of through nobody: node 1 learns it only when the cut heals.
+    // Node 1 learns of the winner only when the link is restored.
     cluster.settle();
     assert!(cluster.serving(2));
     cluster.blocked_links.clear();
@@ -212,12 +212,12 @@ fn a_forwarded_publish_whose_answer_is_lost_has_an_unknown_fate_and_one_result()
 }
 
 #[test]
-fn an_unreleased_planned_permit_elects_nobody() {
+fn a_planned_permit_elects_no_leader_without_the_release() {
     let mut cluster = Cluster::with_leader();
     isolate(&mut cluster, 1);
     cluster.plan_handoff(1, 2);
-    // Longer than silence would take (F + D), while the permit is valid.
+    // Wait longer than the silence window (F + D), but within the permit's validity.
     cluster.advance(2_500);
-    assert!(cluster.report(1).role == Role::Follower, "it resigned for lack of contact: a release");
-    assert_ne!(cluster.report(2).role, Role::Leader, "which nobody heard of");
+    assert!(cluster.report(1).role == Role::Follower, "the leader stepped down for lack of contact");
+    assert_ne!(cluster.report(2).role, Role::Leader, "the target did not receive the release");
 }

@@ -1,5 +1,5 @@
-//! Three data nodes with one clock, wires that can be cut, disks that can hang, storages that keep what they are
-//! given, and observers that grant leases unless told otherwise.
+//! A test cluster: three data nodes with one clock, links that can be cut, disks that can stall, in-memory storage,
+//! and observers that grant leases by default.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(super) const GROUP: GroupId = GroupId(7);
 pub(super) const PRODUCER: ProducerId = ProducerId(77);
 /// Key under which the test's storage keeps its checkpoint.
 pub(super) const STORAGE: &str = "storage";
-/// Cluster time when the node's clock stands at zero.
+/// Cluster time when the node's clock reads zero.
 const EPOCH_US: i64 = 1_700_000_000_000_000;
 
 pub(super) fn ms(n: u64) -> Duration {
@@ -54,7 +54,7 @@ pub(super) fn assignment(node: u64) -> Assignment {
     }
 }
 
-/// What a read of the end is answered with.
+/// The answer to a read of the end offset.
 pub(super) type ReadResult = Result<(Offset, Term), Refusal>;
 
 /// One batch of `count` records of [`PRODUCER`].
@@ -82,9 +82,9 @@ pub(super) struct Cluster {
     pub(super) wire: VecDeque<(u64, u64, Envelope)>,
     /// One-way cuts: from, to.
     pub(super) blocked_links: BTreeSet<(u64, u64)>,
-    /// Nothing of these groups arrives.
+    /// All messages of these groups are dropped.
     pub(super) dropped_groups: BTreeSet<GroupId>,
-    /// The observers' answer to lease requests; `None` = none.
+    /// The observers' answer to lease requests. With `None` they do not answer.
     pub(super) verdict: Option<LeaseVerdict>,
     pub(super) lease_requests: Vec<(u64, LeaseRequest)>,
     /// How far the observers' wall clocks were set forward, or back.
@@ -127,7 +127,7 @@ pub(super) fn config(node: u64, incarnation: u64, limits: &NodeLimits) -> NodeCo
 }
 
 impl Cluster {
-    /// Three nodes with one partition, nobody leads.
+    /// Three nodes with one partition and no leader.
     pub(super) fn new() -> Self {
         Self::with_limits(&NodeLimits::default())
     }
@@ -166,7 +166,7 @@ impl Cluster {
         cluster
     }
 
-    /// Permits the replica of `id` and lets the election happen.
+    /// Issues a permit to the replica on node `id`, and runs the election.
     pub(super) fn elect(&mut self, id: u64) {
         self.permit(id);
         self.settle();
@@ -180,7 +180,7 @@ impl Cluster {
         }
     }
 
-    /// A planned handoff from the leader of node `from` to `to`, as the observers permit it.
+    /// Issues the permit for a planned handoff from node `from` to node `to`.
     pub(super) fn plan_handoff(&mut self, from: u64, to: u64) {
         let term = self.report(from).term;
         let lease_from = self.now;
@@ -218,7 +218,7 @@ impl Cluster {
         self.now < self.nodes[&id].serve_until
     }
 
-    /// Hands an event to a node, ends its turn, executes what it asks for.
+    /// Runs one event-loop iteration with one event, and executes its effects.
     pub(super) fn event(&mut self, id: u64, event: NodeEvent) {
         let mut out = Vec::new();
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
@@ -230,7 +230,7 @@ impl Cluster {
         self.execute(id, out);
     }
 
-    /// Several events in one turn.
+    /// Runs one event-loop iteration with several events.
     pub(super) fn iteration(&mut self, id: u64, events: Vec<NodeEvent>) {
         let mut out = Vec::new();
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
@@ -261,7 +261,7 @@ impl Cluster {
         (ticket, NodeEvent::Publish(publish))
     }
 
-    /// Publishes at `id`, without letting anything else happen.
+    /// Publishes at node `id`, without delivering messages or finishing writes.
     pub(super) fn publish(&mut self, id: u64, batch: Bytes) -> Ticket {
         let (ticket, event) = self.publish_event(batch);
         self.event(id, event);
@@ -275,7 +275,7 @@ impl Cluster {
         ticket
     }
 
-    /// The one answer to a publish, if it was given.
+    /// The answer to a publish, if there is one. Panics if there are two.
     pub(super) fn answer(&self, id: u64, ticket: Ticket) -> Option<Result<Receipt, Refusal>> {
         let mut answers = self.nodes[&id].answers.iter().filter(|(t, _)| *t == ticket);
         let first = answers.next().map(|(_, result)| result.clone());
@@ -300,7 +300,7 @@ impl Cluster {
         heartbeats.filter_map(|(_, up)| if let SessionUp::Heartbeat(beat) = up { Some(beat) } else { None }).collect()
     }
 
-    /// Delivers everything on the wire and finishes everything on the disks that do not hang, until all is quiet.
+    /// Delivers all messages and finishes the jobs of all disks that are not stalled, until no work is left.
     pub(super) fn settle(&mut self) {
         for _ in 0..100_000 {
             if let Some((from, to, envelope)) = self.wire.pop_front() {
@@ -314,7 +314,7 @@ impl Cluster {
             let Some(id) = ready else { return };
             self.finish_disk_job(id);
         }
-        panic!("the cluster does not come to rest");
+        panic!("the cluster does not settle");
     }
 
     /// Finishes the oldest job on a node's disk.
@@ -333,7 +333,7 @@ impl Cluster {
         self.event(id, event);
     }
 
-    /// Time passes in steps of half a tick.
+    /// Advances time in steps of half a tick (50 ms).
     pub(super) fn advance(&mut self, millis: u64) {
         for _ in 0..millis.div_ceil(50) {
             self.now += ms(50);
@@ -378,12 +378,12 @@ impl Cluster {
         self.nodes.get_mut(&id).expect("a node of the cluster").sent_to_observers.push((to, message));
     }
 
-    /// Executes effects that a test provoked by hand.
+    /// Executes effects that a test obtained from the core directly.
     pub(super) fn run_effects(&mut self, id: u64, effects: Vec<NodeEffect>) {
         self.execute(id, effects);
     }
 
-    /// The process dies: what was not flushed is lost. Everybody waiting there is gone.
+    /// Kills the process. Unflushed writes and its messages in flight are lost.
     pub(super) fn kill(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
         node.up = false;
@@ -391,7 +391,7 @@ impl Cluster {
         self.wire.retain(|(from, _, _)| *from != id);
     }
 
-    /// Starts it again from what is stored.
+    /// Restarts the node from its stored state.
     pub(super) fn restart(&mut self, id: u64) {
         let now = self.now;
         let old = self.nodes.get_mut(&id).expect("a node of the cluster");
@@ -418,7 +418,7 @@ impl Cluster {
         self.event(id, NodeEvent::SessionOpened(NodeId(101)));
     }
 
-    /// Offset → first payload byte of every visible batch, as storage holds it: equal on all replicas.
+    /// The base and end offset of every stored batch. They must be equal on all replicas.
     pub(super) fn offsets(&self, id: u64) -> Vec<(u64, u64)> {
         let batches = self.nodes[&id].appended.iter().flat_map(|entry| &entry.batches);
         batches.map(|batch| (batch.base_offset.get(), batch.end_offset.get())).collect()

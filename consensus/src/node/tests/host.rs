@@ -1,4 +1,4 @@
-//! One data node of the harness: its core, its disk, its storage, and everything that its effects did.
+//! One data node of the test cluster: its core, disk and storage, and a record of its effects.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::node::effect::{AppliedEntry, KeyReport, ObserverTarget, ProducerRepor
 use crate::node::{NodeCore, NodeEffect, NodeEvent, NodeLimits, StateMachineImage};
 use crate::partition::{KeyBlock, KeyIndexResults, KeyLocation};
 
-/// What survives a crash of one group.
+/// The state of one group that survives a crash.
 #[derive(Default)]
 pub(super) struct Stored {
     pub(super) entries: BTreeMap<u64, Entry>,
@@ -50,18 +50,18 @@ pub(super) enum DiskJob {
     Canary,
 }
 
-/// One node: its core and everything that its effects did.
+/// One node: its core, and a record of its effects.
 pub(super) struct Node {
     pub(super) core: NodeCore,
     pub(super) up: bool,
     pub(super) disk: VecDeque<DiskJob>,
-    /// The disk does not finish anything.
+    /// The disk finishes no jobs.
     pub(super) disk_stalled: bool,
     pub(super) stored: BTreeMap<GroupId, Stored>,
     /// Storage: entries appended since the start or the last snapshot, and the newest checkpoint's state.
     pub(super) appended: Vec<AppliedEntry>,
     pub(super) checkpoint: Option<(LogIndex, Term, Bytes)>,
-    /// The key index, and what it is to answer once it is let.
+    /// The key index, and its answers that a test holds back.
     pub(super) key_index: KeyIndexResults,
     pub(super) delayed_lookups: Option<Vec<NodeEvent>>,
     /// Storage answers `Checkpoint` by itself.
@@ -128,7 +128,7 @@ impl Node {
             NodeEffect::KeyAnswer { ticket, result } => self.key_outcomes.push((ticket, result)),
             NodeEffect::ProducerAnswer { ticket, result } => self.producers.push((ticket, result)),
             NodeEffect::Open(assignment) => {
-                // The data of a replica whose place is taken are not mixed with the new one's.
+                // A replacement replica must not inherit the data of its predecessor.
                 if self.opened.contains(&assignment.group) {
                     self.stored.remove(&assignment.group);
                     self.disk.clear();
@@ -202,12 +202,12 @@ pub(super) fn name_of(effect: &NodeEffect) -> String {
         NodeEffect::PublishAnswer { ticket, result } => format!("answer {} {}", ticket.get(), result.is_ok()),
         NodeEffect::Append { .. } => "append".into(),
         NodeEffect::View { view, .. } => format!("view {}", view.high_watermark.get()),
-        NodeEffect::ServeUntil { until, .. } if *until == BootTime::ZERO => "serve no more".into(),
+        NodeEffect::ServeUntil { until, .. } if *until == BootTime::ZERO => "stop serving".into(),
         NodeEffect::ServeUntil { .. } => "serve".into(),
         NodeEffect::Session { message, .. } => match &**message {
             SessionUp::Hello(_) => "hello".into(),
             SessionUp::Heartbeat(beat) if beat.partial => "changes".into(),
-            SessionUp::Heartbeat(_) => "beat".into(),
+            SessionUp::Heartbeat(_) => "heartbeat".into(),
             SessionUp::Lease(_) => "lease".into(),
             SessionUp::Release { .. } => "release".into(),
             SessionUp::RequestPermit { .. } => "ask".into(),

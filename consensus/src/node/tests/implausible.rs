@@ -1,4 +1,4 @@
-//! One bad message from a peer is refused and logged, and the partition goes on as before.
+//! An implausible message from a peer is dropped and logged, and does not affect the partition (protocol M3).
 
 use quorate_proto::control::{LeadershipEnd, Role};
 use quorate_proto::ids::{Incarnation, NodeId, PermitEpoch, ReplicaId, Term};
@@ -69,7 +69,7 @@ fn an_implausible_message_is_refused_and_logged() {
 }
 
 #[test]
-fn an_incarnation_that_does_not_exist_locks_the_real_peer_out_only_briefly() {
+fn a_forged_incarnation_locks_the_real_peer_out_only_briefly() {
     let mut cluster = Cluster::with_leader();
     for to in [2, 3] {
         send_falsified(&mut cluster, (1, to), |e| e.from_incarnation = Incarnation(2));

@@ -1,4 +1,4 @@
-//! A node that remembers too many keys has its windows cut, alike on every replica.
+//! A node with too many idempotency keys shrinks its key windows, equally on every replica (protocol I7).
 
 use quorate_proto::control::{Assignment, Assignments, Retention, SessionDown};
 use quorate_proto::entry::{BatchMeta, KeyToResolve};
@@ -22,14 +22,14 @@ fn send_assignments(cluster: &mut Cluster, version: u64) {
     cluster.advance(1_500);
 }
 
-/// Whether the key was new.
+/// Publishes a record with `key`. Returns whether the key was new.
 fn publish(cluster: &mut Cluster, leader: u64, producer: u128, key: u128) -> bool {
     let ticket = cluster.publish(leader, keyed_batch(producer, key.to_string().leak()));
     cluster.settle();
     cluster.receipt(leader, ticket).exceptions.is_empty()
 }
 
-/// Fifty keys, of which node `small` has room for `most`.
+/// Publishes 50 keys, and then limits node `small` to `max` keys.
 fn fill(cluster: &mut Cluster, small: u64, max: u64) {
     assert!((1..=50).all(|key| publish(cluster, 1, key, key)));
     cluster.nodes.get_mut(&small).expect("a node").core.config_mut().limits.node_keys_max = max;
@@ -41,7 +41,7 @@ fn keys(cluster: &Cluster) -> [usize; 3] {
 }
 
 #[test]
-fn the_alarm_ends_a_day_after_the_last_key_went_although_nobody_publishes() {
+fn the_short_window_alarm_ends_after_a_day_without_publishes() {
     let mut cluster = Cluster::with_leader();
     send_assignments(&mut cluster, 2);
     fill(&mut cluster, 1, 32);
@@ -53,7 +53,7 @@ fn the_alarm_ends_a_day_after_the_last_key_went_although_nobody_publishes() {
 }
 
 #[test]
-fn a_forgotten_key_is_not_declared_void_because_it_is_said_to_be_made_in_the_future() {
+fn an_evicted_key_with_a_future_creation_time_is_not_voided() {
     let mut cluster = Cluster::with_leader();
     send_assignments(&mut cluster, 2);
     fill(&mut cluster, 1, 32);
@@ -72,7 +72,7 @@ fn a_forgotten_key_is_not_declared_void_because_it_is_said_to_be_made_in_the_fut
 }
 
 #[test]
-fn whichever_replica_lacks_room_all_forget_the_same_keys_for_good_and_raise_the_alarm() {
+fn all_replicas_evict_the_same_keys_when_one_lacks_capacity() {
     for (small, partition_keys_in_memory) in [(1, 1_000), (3, 1_000), (3, 8)] {
         let mut cluster =
             Cluster::with_leader_and_limits(&NodeLimits { partition_keys_in_memory, ..NodeLimits::default() });
@@ -86,16 +86,16 @@ fn whichever_replica_lacks_room_all_forget_the_same_keys_for_good_and_raise_the_
         cluster.advance(1_600);
         cluster.elect(2);
         cluster.advance(500);
-        assert!(!publish(&mut cluster, 2, 100, 21), "the oldest that is left");
-        assert!(publish(&mut cluster, 2, 101, 20), "the newest that went");
+        assert!(!publish(&mut cluster, 2, 100, 21), "the oldest remaining key");
+        assert!(publish(&mut cluster, 2, 101, 20), "the newest evicted key");
         cluster.advance(1_500);
-        assert_eq!(keys(&cluster), [31; 3], "a cut is no new bound");
+        assert_eq!(keys(&cluster), [31; 3], "shrinking sets no new limit");
         assert!((2..=3).all(|id| cluster.digest(id) == cluster.digest(1)));
     }
 }
 
 #[test]
-fn nothing_is_cut_that_was_promised() {
+fn a_window_never_shrinks_below_its_guaranteed_keys() {
     let mut cluster = Cluster::with_leader();
     send_assignments(&mut cluster, 2);
     fill(&mut cluster, 2, 1);
@@ -103,7 +103,7 @@ fn nothing_is_cut_that_was_promised() {
     assert_eq!(keys(&cluster), [GUARANTEED_KEYS as usize; 3]);
     let last = cluster.report(1).last_index;
     cluster.advance(3_000);
-    assert_eq!(cluster.report(1).last_index, last, "nothing more is to be had");
-    let heartbeat = cluster.heartbeats(2).pop().expect("it beats");
+    assert_eq!(cluster.report(1).last_index, last, "no further shrink is proposed");
+    let heartbeat = cluster.heartbeats(2).pop().expect("a heartbeat");
     assert_eq!((heartbeat.key_capacity, heartbeat.guaranteed_keys_stored), (1, GUARANTEED_KEYS.into()));
 }

@@ -18,7 +18,7 @@ pub(super) fn key_to_resolve(key: &'static str) -> KeyToResolve {
     KeyToResolve { key: key_hash(key.as_bytes()), created_at: LogTime::ZERO }
 }
 
-/// One record with this key, from a producer of its own.
+/// A batch of one record with this idempotency key.
 pub(super) fn keyed_batch(producer: u128, key: &'static str) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let record = Record { idempotency_key: Some(Bytes::from_static(key.as_bytes())), ..Record::default() };
@@ -38,7 +38,7 @@ impl Cluster {
         self.event(id, NodeEvent::Resolve(resolve));
     }
 
-    /// The one answer to a question, if it was given.
+    /// The answer to an outcome or resolve request, if there is one. Panics if there are two.
     pub(super) fn fate(&self, id: u64, ticket: u64) -> Option<Result<KeyStatus, Refusal>> {
         let mut answers = self.nodes[&id].key_outcomes.iter().filter(|(given, _)| *given == Ticket(ticket));
         let first = answers.next().map(|(_, result)| result.clone().map(|report| report.outcome));
@@ -52,7 +52,7 @@ impl Cluster {
 }
 
 #[test]
-fn an_outcome_is_confirmed_by_the_majority_and_says_what_is_applied() {
+fn an_outcome_read_waits_for_the_majority_and_reflects_applied_state() {
     let mut cluster = Cluster::with_leader();
     cluster.publish(1, keyed_batch(5, "paid"));
     cluster.settle();
@@ -70,7 +70,7 @@ fn an_outcome_is_confirmed_by_the_majority_and_says_what_is_applied() {
 }
 
 #[test]
-fn a_resolved_key_is_void_on_every_replica_and_asking_again_costs_no_entry() {
+fn a_void_is_replicated_and_a_repeated_resolve_needs_no_entry() {
     let mut cluster = Cluster::with_leader();
     let before = cluster.proposed(1);
     cluster.resolve(1, 1, "lost");
@@ -80,11 +80,11 @@ fn a_resolved_key_is_void_on_every_replica_and_asking_again_costs_no_entry() {
     for ticket in [1, 2] {
         assert_eq!(cluster.fate(1, ticket), Some(Ok(KeyStatus::Void)));
     }
-    assert_eq!(cluster.proposed(1), before + 2, "the second gathered while the first was in flight");
+    assert_eq!(cluster.proposed(1), before + 2, "the second was queued while the first was in flight");
     cluster.resolve(1, 3, "lost");
     assert_eq!(cluster.fate(1, 3), Some(Ok(KeyStatus::Void)));
     assert_eq!(cluster.proposed(1), before + 2);
-    // The next leader knows it, also from its disk.
+    // The void survives a restart and a failover.
     cluster.advance(100);
     for id in [2, 3] {
         cluster.kill(id);
@@ -102,17 +102,17 @@ fn a_resolved_key_is_void_on_every_replica_and_asking_again_costs_no_entry() {
 }
 
 #[test]
-fn a_publish_in_flight_is_decided_by_the_log_and_both_are_told_the_same() {
+fn a_resolve_behind_a_publish_in_flight_reports_it_as_committed() {
     let mut cluster = Cluster::with_leader();
     let publish = cluster.publish(1, keyed_batch(5, "k"));
     cluster.resolve(1, 1, "k");
     cluster.settle();
     assert!(cluster.receipt(1, publish).exceptions.is_empty());
-    assert!(matches!(cluster.fate(1, 1), Some(Ok(KeyStatus::Committed(Offset(0), _)))), "it came first");
+    assert!(matches!(cluster.fate(1, 1), Some(Ok(KeyStatus::Committed(Offset(0), _)))), "the publish came first");
 }
 
 #[test]
-fn a_leader_that_loses_its_majority_decides_nothing_and_the_next_one_answers() {
+fn the_next_leader_resolves_what_an_isolated_leader_could_not() {
     let mut cluster = Cluster::with_leader();
     cluster.blocked_links.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
     cluster.resolve(1, 1, "k");
@@ -121,7 +121,7 @@ fn a_leader_that_loses_its_majority_decides_nothing_and_the_next_one_answers() {
     cluster.resolve(1, 3, "late");
     cluster.outcome(1, 4, "late");
     cluster.advance(400);
-    let reported = |ticket| cluster.fate(1, ticket).expect("answered at the resignation").expect_err("refused");
+    let reported = |ticket| cluster.fate(1, ticket).expect("answered at the step-down").expect_err("refused");
     assert!(reported(1).maybe_applied && !reported(3).maybe_applied);
     assert_eq!((reported(3).reason, reported(4).reason), (Reason::Fenced, Reason::Fenced));
     assert_eq!(reported(2).reason, Reason::NoLeader);
@@ -132,7 +132,7 @@ fn a_leader_that_loses_its_majority_decides_nothing_and_the_next_one_answers() {
 }
 
 #[test]
-fn a_handoff_waits_for_the_key_that_is_being_decided() {
+fn a_handoff_waits_for_a_resolve_in_flight() {
     let mut cluster = Cluster::with_leader();
     cluster.publish(1, batch(0, 0, 1));
     cluster.settle();

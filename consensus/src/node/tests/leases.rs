@@ -1,4 +1,4 @@
-//! Leases held, releases told, elections marked.
+//! Lease requests, release notices and failover timings.
 
 use quorate_proto::control::{LeaseVerdict, Role, SessionUp};
 use quorate_proto::refusal::Reason;
@@ -8,13 +8,13 @@ use crate::node::effect::ObserverTarget;
 use crate::node::NodeEvent;
 
 #[test]
-fn the_first_lease_is_asked_in_the_turn_of_the_election() {
+fn the_first_lease_is_requested_immediately_after_the_election() {
     let mut cluster = Cluster::new();
     cluster.verdict = None;
     let elected_at = cluster.now;
     cluster.permit(1);
     cluster.settle();
-    let (node, request) = cluster.lease_requests.first().expect("asked without waiting for a tick");
+    let (node, request) = cluster.lease_requests.first().expect("requested without waiting for a tick");
     assert_eq!((*node, request.sent, request.write_proof), (1, elected_at, true));
     assert_eq!(request.items[0].group, GROUP);
     assert!(!cluster.serving(1), "not before the lease is granted (F1)");
@@ -23,7 +23,7 @@ fn the_first_lease_is_asked_in_the_turn_of_the_election() {
 }
 
 #[test]
-fn a_leader_without_first_lease_resigns_and_tells_it() {
+fn a_leader_without_a_first_lease_steps_down_and_releases() {
     let mut cluster = Cluster::new();
     cluster.verdict = None;
     cluster.elect(1);
@@ -37,7 +37,7 @@ fn a_leader_without_first_lease_resigns_and_tells_it() {
 }
 
 #[test]
-fn a_superseded_leader_resigns_at_once() {
+fn a_superseded_leader_steps_down_at_once() {
     let mut cluster = Cluster::with_leader();
     cluster.verdict = Some(LeaseVerdict::Superseded);
     cluster.advance(5_200);
@@ -57,11 +57,11 @@ fn renewals_begin_at_five_seconds_and_prove_a_recent_flush() {
     assert_eq!(cluster.nodes[&1].canaries, 1, "an idle node flushes a canary first (L4)");
     assert!(cluster.lease_requests[0].1.write_proof);
     cluster.advance(60_000);
-    assert!(cluster.serving(1), "a healthy leader serves on");
+    assert!(cluster.serving(1), "a healthy leader keeps serving");
 }
 
 #[test]
-fn without_proof_of_life_no_lease_is_asked_for() {
+fn no_lease_is_requested_without_a_recent_flush() {
     let mut cluster = Cluster::with_leader();
     cluster.advance(4_500);
     cluster.lease_requests.clear();
@@ -71,30 +71,30 @@ fn without_proof_of_life_no_lease_is_asked_for() {
 }
 
 #[test]
-fn a_leader_that_observers_do_not_answer_serves_to_the_end_of_its_lease_only() {
+fn a_leader_without_observers_serves_only_until_its_lease_ends() {
     let mut cluster = Cluster::with_leader();
     cluster.verdict = None;
     cluster.advance(7_500);
     assert!(cluster.serving(1));
     cluster.advance(400);
-    assert!(!cluster.serving(1), "8 s − 250 ms from the sending (L2)");
+    assert!(!cluster.serving(1), "8 s − 250 ms after the request was sent (L2)");
     cluster.advance(1_100);
-    assert_ne!(cluster.nodes[&1].view.role, Role::Leader, "and resigns, or its voters would protect it (F3)");
+    assert_ne!(cluster.nodes[&1].view.role, Role::Leader, "it must step down, or its voters would protect it (F3)");
 }
 
 #[test]
-fn serving_stops_before_the_release_is_told() {
+fn serving_stops_before_the_release_is_sent() {
     let mut cluster = Cluster::with_leader();
     cluster.nodes.get_mut(&1).expect("a node").trace.clear();
     cluster.event(1, NodeEvent::Shutdown);
     cluster.advance(50);
     let trace = &cluster.nodes[&1].trace;
     let at = |what: &str| trace.iter().position(|line| line == what).expect(what);
-    assert!(at("serve no more") < at("release"), "{trace:?}");
+    assert!(at("stop serving") < at("release"), "{trace:?}");
 }
 
 #[test]
-fn the_phases_of_an_election_are_told_after_the_first_acknowledgement() {
+fn failover_timings_are_reported_after_the_first_acknowledgement() {
     let mut cluster = Cluster::with_leader();
     let phases = |cluster: &Cluster| {
         let sent = cluster.nodes[&1].sent_to_observers.iter();

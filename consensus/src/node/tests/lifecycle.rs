@@ -1,4 +1,4 @@
-//! Session, beats, WAL faults, closing, strangers.
+//! Observer sessions, node heartbeats, WAL faults, shutdown, misdirected messages and quarantine.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,11 +15,11 @@ use crate::node::effect::ObserverTarget;
 use crate::node::NodeEvent;
 
 #[test]
-fn a_session_begins_with_hello_and_a_full_beat_follows() {
+fn a_session_starts_with_a_hello_and_a_full_heartbeat() {
     let mut cluster = Cluster::with_leader();
     cluster.nodes.get_mut(&1).expect("a node").sent_to_observers.clear();
     cluster.event(1, NodeEvent::SessionOpened(NodeId(102)));
-    let (to, first) = cluster.nodes[&1].sent_to_observers.first().expect("told");
+    let (to, first) = cluster.nodes[&1].sent_to_observers.first().expect("a message to the observers");
     assert!(*to == ObserverTarget::One(NodeId(102)) && matches!(first, SessionUp::Hello(_)));
     cluster.settle();
     let heartbeats = cluster.heartbeats(1);
@@ -28,7 +28,7 @@ fn a_session_begins_with_hello_and_a_full_beat_follows() {
 }
 
 #[test]
-fn a_beat_needs_its_token_back_through_the_wal_queue() {
+fn a_heartbeat_waits_for_its_token_to_pass_through_the_wal() {
     let mut cluster = Cluster::with_leader();
     cluster.advance(1_000);
     let full = |cluster: &Cluster| cluster.heartbeats(2).iter().filter(|beat| !beat.partial).count();
@@ -56,7 +56,7 @@ fn a_stalled_wal_stops_serving_releases_and_reports() {
     });
     assert!(
         stalled_for.expect("released") > Duration::from_secs(1),
-        "since then it acknowledged nothing: {stalled_for:?}"
+        "the notice has the duration of the stall: {stalled_for:?}"
     );
     let heartbeats = cluster.heartbeats(1);
     let last = heartbeats.last().expect("reported at once");
@@ -65,16 +65,16 @@ fn a_stalled_wal_stops_serving_releases_and_reports() {
     assert!(cluster.serving(2));
     cluster.nodes.get_mut(&1).expect("a node").disk_stalled = false;
     cluster.advance(1_000);
-    assert!(cluster.heartbeats(1).last().expect("beats again").disk_ok);
+    assert!(cluster.heartbeats(1).last().expect("heartbeats resume").disk_ok);
 }
 
 #[test]
-fn a_paused_process_does_not_take_its_own_pause_for_a_stalled_disk() {
+fn a_process_pause_is_not_mistaken_for_a_wal_stall() {
     let mut cluster = Cluster::with_leader();
     cluster.nodes.get_mut(&1).expect("a node").disk_stalled = true;
     cluster.advance(500);
-    assert!(cluster.nodes[&1].disk.iter().any(|job| matches!(job, DiskJob::Token(_))), "a token is under way");
-    // Stopped for 1.1 s; the flush ended meanwhile, but the tick is first in the mailbox.
+    assert!(cluster.nodes[&1].disk.iter().any(|job| matches!(job, DiskJob::Token(_))), "a token is in flight");
+    // The process is paused for 1.1 s. The flush ends meanwhile, but the tick is first in the mailbox.
     cluster.now += Duration::from_millis(1_100);
     cluster.event(1, NodeEvent::Tick);
     assert!(cluster.heartbeats(1).iter().all(|beat| beat.disk_ok));
@@ -85,7 +85,7 @@ fn a_paused_process_does_not_take_its_own_pause_for_a_stalled_disk() {
 }
 
 #[test]
-fn a_failed_wal_serves_no_more_and_releases() {
+fn a_failed_wal_stops_serving_and_releases() {
     let mut cluster = Cluster::with_leader();
     let ticket = cluster.publish(1, batch(0, 0, 1));
     cluster.event(1, NodeEvent::WalPoisoned);
@@ -104,12 +104,12 @@ fn a_change_is_reported_at_once() {
     cluster.permit(1);
     cluster.settle();
     let heartbeats = cluster.heartbeats(2);
-    let change = heartbeats.iter().find(|beat| beat.partial).expect("without waiting for the beat (P2)");
+    let change = heartbeats.iter().find(|beat| beat.partial).expect("without waiting for the periodic heartbeat (P2)");
     assert_eq!(change.reports[0].leader, Some(ReplicaId(11)));
 }
 
 #[test]
-fn a_closing_node_takes_nothing_new_finishes_and_releases() {
+fn shutdown_refuses_new_publishes_finishes_pending_ones_and_releases() {
     let mut cluster = Cluster::with_leader();
     let before = cluster.publish(1, batch(0, 0, 1));
     cluster.event(1, NodeEvent::Shutdown);
@@ -121,13 +121,13 @@ fn a_closing_node_takes_nothing_new_finishes_and_releases() {
     cluster.advance(50);
     assert_eq!(cluster.nodes[&1].core.status(cluster.now).leaders, 0);
     cluster.advance(500);
-    assert!(cluster.heartbeats(1).last().expect("beats").draining);
+    assert!(cluster.heartbeats(1).last().expect("a heartbeat").draining);
     cluster.elect(2);
     assert!(cluster.serving(2));
 }
 
 #[test]
-fn a_release_is_told_again_on_every_new_session() {
+fn a_release_is_repeated_in_every_new_session() {
     let mut cluster = Cluster::with_leader();
     cluster.event(1, NodeEvent::Shutdown);
     cluster.advance(50);
@@ -140,7 +140,7 @@ fn a_release_is_told_again_on_every_new_session() {
 }
 
 #[test]
-fn a_release_goes_with_the_beats_for_a_while() {
+fn a_release_is_repeated_with_heartbeats_for_a_limited_time() {
     let mut cluster = Cluster::with_leader();
     cluster.event(1, NodeEvent::Shutdown);
     cluster.advance(2_000);
@@ -155,11 +155,11 @@ fn a_release_goes_with_the_beats_for_a_while() {
     assert_eq!(releases(&cluster), by_then);
 }
 
-/// Delivers `change`d copies of an append to node 2: none may be stepped, each is answered to where it came from.
+/// Delivers an append after `change` has modified it. It must be answered as stale, and must not be stepped.
 fn assert_answered_as_stale(change: impl FnOnce(&mut crate::envelope::Envelope)) {
     let mut cluster = Cluster::with_leader();
     cluster.publish(1, batch(0, 0, 1));
-    let (from, to, mut envelope) = cluster.wire.pop_front().expect("an append is under way");
+    let (from, to, mut envelope) = cluster.wire.pop_front().expect("an append is in flight");
     cluster.wire.clear();
     let log_end = cluster.nodes[&to].core.partition(GROUP, cluster.now).expect("hosted").report.last_index;
     change(&mut envelope);
@@ -173,7 +173,7 @@ fn assert_answered_as_stale(change: impl FnOnce(&mut crate::envelope::Envelope))
     let now = cluster.now;
     let report = |cluster: &Cluster, id: u64| cluster.nodes[&id].core.partition(GROUP, now).expect("hosted").report;
     assert_eq!(report(&cluster, to).last_index, log_end, "it was stepped");
-    // The answer is noted at the sender; it is no message, and is not answered again.
+    // The sender only records the response. It neither steps nor answers it.
     let before = report(&cluster, from);
     cluster.event(from, NodeEvent::Peer { from: NodeId(to), envelope: Box::new(answer) });
     assert_eq!(cluster.nodes[&from].core.status(cluster.now).counters.stale_answers, 1);
@@ -196,7 +196,7 @@ fn a_message_for_another_replica_is_answered_stale() {
 }
 
 #[test]
-fn a_message_of_a_replica_that_is_no_member_is_answered_stale() {
+fn a_message_from_a_non_member_is_answered_stale() {
     assert_answered_as_stale(|envelope| {
         envelope.from = ReplicaId(5);
         envelope.message.from = 5;
@@ -204,7 +204,7 @@ fn a_message_of_a_replica_that_is_no_member_is_answered_stale() {
 }
 
 #[test]
-fn a_message_of_an_incarnation_that_is_over_is_answered_stale() {
+fn a_message_from_an_old_incarnation_is_answered_stale() {
     assert_answered_as_stale(|envelope| envelope.from_incarnation = quorate_proto::ids::Incarnation(0));
 }
 
@@ -217,9 +217,9 @@ fn an_assignment_opens_a_replica_once() {
     assert_eq!(cluster.nodes[&1].opened, [GROUP]);
 }
 
-/// A directory that forgot a partition is no reason to delete it.
+/// A partition that is missing from the directory must not be deleted.
 #[test]
-fn a_replica_that_the_directory_does_not_name_is_kept_goes_on_and_is_reported() {
+fn an_unassigned_replica_keeps_serving_and_is_reported() {
     let mut cluster = Cluster::with_leader();
     for id in 1..=3 {
         let blank = Assignments { replicas: Vec::new(), ..assignments(id, 9) };
@@ -243,7 +243,7 @@ fn a_refused_identity_is_fatal() {
 }
 
 #[test]
-fn the_node_asks_to_be_called_within_half_a_tick() {
+fn the_next_deadline_is_within_half_a_tick() {
     let mut cluster = Cluster::with_leader();
     cluster.advance(100);
     let core = &cluster.nodes[&1].core;
@@ -251,9 +251,9 @@ fn the_node_asks_to_be_called_within_half_a_tick() {
     assert!(core.next_deadline() <= cluster.now + core.config().timing.tick / 2);
 }
 
-/// A node with a thousand partitions has time for little more than their messages.
+/// With a thousand partitions, a node cannot afford frequent ticks for each.
 #[test]
-fn a_partition_at_rest_is_ticked_seldom_and_silence_is_noticed_all_the_same() {
+fn a_quiescent_partition_ticks_rarely_but_still_detects_leader_silence() {
     let mut cluster = Cluster::with_leader();
     cluster.advance(2_000);
     let mut ticks: BTreeMap<u64, usize> = BTreeMap::new();
@@ -270,9 +270,9 @@ fn a_partition_at_rest_is_ticked_seldom_and_silence_is_noticed_all_the_same() {
     cluster.advance(1_000);
     assert!(!cluster.report(2).leader_silent);
     cluster.advance(300);
-    let reported = cluster.heartbeats(2).into_iter().rfind(|beat| beat.partial).expect("told at once");
+    let reported = cluster.heartbeats(2).into_iter().rfind(|beat| beat.partial).expect("reported at once");
     assert!(reported.reports[0].leader_silent);
-    // V4: the time-out counts from the leader's last message.
+    // The election timeout counts from the leader's last message (V4).
     cluster.advance(10_500);
     assert!(!cluster.report(2).wants_permit && !cluster.report(3).wants_permit);
     cluster.advance(3_500);
@@ -280,7 +280,7 @@ fn a_partition_at_rest_is_ticked_seldom_and_silence_is_noticed_all_the_same() {
 }
 
 #[test]
-fn an_entry_that_cannot_be_applied_sets_the_replica_aside() {
+fn an_entry_that_cannot_be_applied_quarantines_the_replica() {
     let mut cluster = Cluster::with_leader();
     let ticket = cluster.publish(1, batch(0, 0, 1));
     cluster.settle();
@@ -295,7 +295,7 @@ fn an_entry_that_cannot_be_applied_sets_the_replica_aside() {
     let effects = std::mem::take(&mut out);
     cluster.run_effects(1, effects);
     cluster.settle();
-    // The others learn of the commit from a next leader, and stop as well.
+    // The others learn of the commit from the next leader, and are quarantined too.
     cluster.elect(2);
     for id in [1, 2] {
         assert_eq!(cluster.nodes[&id].quarantined.len(), 1, "skipping would diverge");
@@ -309,7 +309,7 @@ fn an_entry_that_cannot_be_applied_sets_the_replica_aside() {
 }
 
 #[test]
-fn damaged_records_set_their_replica_aside_and_a_damaged_log_takes_all_leaders_away() {
+fn damaged_records_quarantine_a_replica_and_a_damaged_wal_ends_leaderships() {
     let mut cluster = Cluster::with_leader();
     let ticket = cluster.publish(1, batch(0, 0, 1));
     cluster.settle();
@@ -318,17 +318,17 @@ fn damaged_records_set_their_replica_aside_and_a_damaged_log_takes_all_leaders_a
     assert!(!cluster.serving(1));
     assert_eq!(cluster.nodes[&1].quarantined, ["a segment"]);
     let trusts = |id: u64| cluster.nodes[&id].core.all_logs_trusted(cluster.now);
-    assert_eq!((trusts(1), trusts(2)), (false, true), "one that is set aside has not caught up");
-    assert_eq!(cluster.heartbeats(1).last().expect("told").reports[0].role, Role::Quarantined);
+    assert_eq!((trusts(1), trusts(2)), (false, true), "a quarantined replica has not caught up");
+    assert_eq!(cluster.heartbeats(1).last().expect("a message to the observers").reports[0].role, Role::Quarantined);
     cluster.elect(2);
-    assert!(cluster.serving(2), "the others go on");
+    assert!(cluster.serving(2), "the other replicas continue");
 
     cluster.nodes.get_mut(&2).expect("a node").sent_to_observers.clear();
     cluster.event(2, NodeEvent::WalDamaged);
     assert!(!cluster.serving(2));
     assert!(cluster.nodes[&2].sent_to_observers.iter().any(|(_, up)| matches!(up, SessionUp::Release { .. })));
     cluster.advance(5_000);
-    assert!(!cluster.heartbeats(2).last().expect("beats").disk_ok, "it does not pass");
+    assert!(!cluster.heartbeats(2).last().expect("a heartbeat").disk_ok, "the damage is permanent");
     let last = cluster.report(2).last_index;
-    assert!(last >= cluster.report(3).last_index, "it goes on following");
+    assert!(last >= cluster.report(3).last_index, "it still follows");
 }

@@ -1,4 +1,4 @@
-//! Members change (M1): learner, snapshot, joint consensus, retirement, on several nodes together.
+//! Membership changes (protocol M1): learners, snapshots, joint consensus and retirement.
 
 use quorate_proto::control::{
     Assignment, Assignments, ChangePhase, ChangeReport, MembershipChange, Role, SessionDown, SessionUp,
@@ -16,7 +16,7 @@ use crate::node::{NodeEvent, NodeLimits};
 const OLD: ReplicaId = ReplicaId(13);
 const NEW: ReplicaId = ReplicaId(20);
 
-/// What the directory says while `NEW` takes the place of `OLD` (on node 3) on node `on`, or once it has.
+/// Plays the directory while `NEW`, on node `on`, replaces `OLD`, on node 3.
 struct Replacement {
     on: u64,
     version: u64,
@@ -65,7 +65,7 @@ fn progress(cluster: &Cluster, leader: u64) -> ChangeReport {
     cluster.report(leader).change.expect("the leader knows of the change")
 }
 
-/// A led cluster with records, a fourth node, and a plan for `NEW` on node `on`.
+/// A cluster with a leader, 20 records and a fourth node, in which `NEW` starts as a learner on node `on`.
 fn start_replacement(on: u64) -> (Cluster, Replacement) {
     let mut cluster = Cluster::with_leader();
     for sequence in 0..20 {
@@ -84,14 +84,14 @@ fn watermark(cluster: &Cluster, id: u64) -> u64 {
 }
 
 #[test]
-fn a_learner_gets_everything_and_counts_for_nothing() {
+fn a_learner_receives_the_log_but_does_not_count_for_quorum() {
     let (mut cluster, _) = start_replacement(4);
     cluster.advance(2_000);
     let report = progress(&cluster, 1);
     assert!(report.caught_up && report.learners == [NEW] && report.outgoing.is_empty(), "{report:?}");
     assert_eq!(watermark(&cluster, 4), 20);
     assert!(cluster.report(4).learner);
-    // With one voter left beside the leader's own, the learner makes no majority.
+    // The leader and the learner are not a majority.
     for id in [2, 3] {
         cluster.nodes.get_mut(&id).expect("a node").up = false;
     }
@@ -101,15 +101,15 @@ fn a_learner_gets_everything_and_counts_for_nothing() {
 }
 
 #[test]
-fn a_learner_at_rest_tells_whom_its_node_hears_with_the_next_beat() {
+fn a_quiescent_learner_reports_quorum_contact_in_the_next_heartbeat() {
     let (mut cluster, _) = start_replacement(4);
     enable_delta_heartbeats(&mut cluster, 4);
-    // A replica that knows of a change never rests.
+    // A replica that knows of a change is never quiescent.
     let learner = cluster.nodes.get_mut(&4).expect("a node").core.replica_mut(GROUP);
     learner.local_mut().assignment_mut().change = None;
     let (mut reported, mut changes) = (false, 0);
     for step in 0..600 {
-        // Its leader's node alone is no majority. Occasional frames from another node wake no partition.
+        // The leader's node alone is not a majority. Occasional frames from another node wake no partition.
         if step % 47 == 46 {
             let envelope =
                 Box::new(Envelope { stale: true, ..Envelope::new(GROUP, Incarnation(1), Message::default()) });
@@ -142,15 +142,15 @@ fn a_promoted_replica_takes_the_place_of_the_lost_one() {
     cluster.nodes.get_mut(&2).expect("a node").up = false;
     let ticket = cluster.publish(1, batch(0, 20, 1));
     cluster.settle();
-    assert_eq!(cluster.receipt(1, ticket).durable_on, [1, 4], "the new one makes the majority");
-    // It may lead, too.
+    assert_eq!(cluster.receipt(1, ticket).durable_on, [1, 4], "the new replica completes the majority");
+    // The new replica is a voter.
     cluster.nodes.get_mut(&2).expect("a node").up = true;
     cluster.advance(1_000);
     assert!(!cluster.report(4).learner);
 }
 
 #[test]
-fn a_cancelled_learner_is_removed_and_its_data_may_go() {
+fn a_cancelled_learner_is_removed() {
     let (mut cluster, mut plan) = start_replacement(4);
     cluster.advance(2_000);
     plan.send_assignments(&mut cluster, Some(ChangePhase::Cancel));
@@ -160,10 +160,10 @@ fn a_cancelled_learner_is_removed_and_its_data_may_go() {
 }
 
 #[test]
-fn a_replica_on_the_same_node_begins_anew_and_is_no_amnesiac_voter() {
+fn a_replacement_on_the_same_node_starts_as_an_empty_learner() {
     let (mut cluster, mut plan) = start_replacement(3);
     let report = cluster.report(3);
-    assert_eq!((report.replica, report.learner), (NEW, true), "the old one is not heard of any more");
+    assert_eq!((report.replica, report.learner), (NEW, true), "the old replica is no longer reported");
     cluster.advance(2_000);
     assert_eq!(watermark(&cluster, 3), 20);
     plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
@@ -175,14 +175,18 @@ fn a_replica_on_the_same_node_begins_anew_and_is_no_amnesiac_voter() {
 }
 
 #[test]
-fn two_of_three_elect_as_soon_as_a_replica_has_taken_anothers_place_on_its_node() {
+fn two_replicas_can_elect_right_after_an_in_place_replacement() {
     let (mut cluster, mut plan) = start_replacement(3);
     cluster.advance(2_000);
     plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
     let report = progress(&cluster, 1);
     let voters = [ReplicaId(11), ReplicaId(12), NEW];
-    assert_eq!((&report.voters[..], &report.outgoing[..]), (&voters[..], &[][..]), "nobody counts the closed one");
-    // The others hear of it with the next record. Then the leader is lost for good.
+    assert_eq!(
+        (&report.voters[..], &report.outgoing[..]),
+        (&voters[..], &[][..]),
+        "the replaced replica is not a voter"
+    );
+    // The followers learn of the change with the next record. Then the leader is lost permanently.
     let ticket = cluster.publish(1, batch(0, 20, 1));
     cluster.settle();
     cluster.receipt(1, ticket);
@@ -197,10 +201,10 @@ fn two_of_three_elect_as_soon_as_a_replica_has_taken_anothers_place_on_its_node(
 }
 
 #[test]
-fn a_replica_whose_successor_on_the_same_node_was_given_up_is_opened_again() {
+fn a_replica_is_reopened_if_its_in_place_replacement_is_abandoned() {
     let (mut cluster, _) = start_replacement(3);
     assert_eq!(cluster.report(3).replica, NEW);
-    assert!(!cluster.nodes[&3].core.all_logs_trusted(cluster.now), "the closed one may have lost its tail");
+    assert!(!cluster.nodes[&3].core.all_logs_trusted(cluster.now), "the retained replica may have lost its tail");
     let back = Assignments {
         version: DirectoryVersion(20),
         peers: Vec::new(),
@@ -210,9 +214,9 @@ fn a_replica_whose_successor_on_the_same_node_was_given_up_is_opened_again() {
     };
     cluster.observer_sends(3, SessionDown::Assignments(back.clone()));
     let node = &cluster.nodes[&3];
-    assert_eq!(node.reopened, [(GROUP, OLD)], "a start judges its log and opens it");
+    assert_eq!(node.reopened, [(GROUP, OLD)], "a restart checks its log and opens it");
     assert_eq!((&node.retired[..], &node.quarantined[..]), (&[(GROUP, NEW)][..], &[][..] as &[String]));
-    // Nobody takes part until then, and once its data may go it is not waited for any more.
+    // No replica is hosted until the restart, nor after the old one is retired too.
     assert!(node.core.partition(GROUP, cluster.now).is_none());
     cluster.observer_sends(
         3,
@@ -227,10 +231,10 @@ fn a_replica_whose_successor_on_the_same_node_was_given_up_is_opened_again() {
 }
 
 #[test]
-fn whoever_leads_a_joint_membership_leaves_it() {
+fn a_new_leader_leaves_an_inherited_joint_membership() {
     let (mut cluster, mut plan) = start_replacement(4);
     cluster.advance(2_000);
-    // The leave is held: the leader falls silent as soon as the joint membership is in force.
+    // The leader dies in the joint membership, before it proposes to leave it.
     plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
     assert_eq!(progress(&cluster, 1).outgoing.len(), 3, "the next step waits for a tick");
     cluster.nodes.get_mut(&1).expect("a node").up = false;
@@ -243,7 +247,7 @@ fn whoever_leads_a_joint_membership_leaves_it() {
 }
 
 #[test]
-fn a_replica_whose_data_are_gone_is_not_made_anew() {
+fn a_replica_with_missing_data_is_quarantined_instead_of_recreated() {
     let mut cluster = Cluster::with_leader();
     cluster.nodes.insert(4, node(4, 1, &NodeLimits::default(), cluster.now));
     let one = Assignment {
@@ -265,18 +269,18 @@ fn a_replica_whose_data_are_gone_is_not_made_anew() {
 }
 
 #[test]
-fn a_replica_that_is_being_promoted_and_whose_data_are_gone_is_not_made_anew() {
+fn a_promoted_replica_with_missing_data_is_quarantined() {
     let (mut cluster, mut plan) = start_replacement(3);
     cluster.advance(2_000);
     plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
-    // Its host comes back with an empty disk: the replica has voted, and remembers nothing of it.
+    // The host returns with an empty disk, so the replica has lost any vote that it cast.
     cluster.nodes.insert(3, node(3, 2, &NodeLimits::default(), cluster.now));
     plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
     assert_eq!((cluster.report(3).replica, cluster.report(3).role), (NEW, Role::Quarantined));
 }
 
 #[test]
-fn a_learner_that_a_leader_took_for_a_stray_is_added_again() {
+fn a_learner_removed_as_a_stray_is_added_again() {
     let (mut cluster, mut plan) = start_replacement(4);
     cluster.advance(2_000);
     assert_eq!(progress(&cluster, 1).learners, [NEW]);
@@ -293,7 +297,7 @@ fn a_learner_that_a_leader_took_for_a_stray_is_added_again() {
 }
 
 #[test]
-fn a_leader_that_is_to_go_hands_over_before_it_does_anything_for_its_removal() {
+fn a_leader_being_replaced_hands_off_before_its_removal_starts() {
     let (mut cluster, mut plan) = start_replacement(4);
     cluster.advance(2_000);
     cluster.plan_handoff(1, 3);
@@ -310,7 +314,7 @@ fn a_leader_that_is_to_go_hands_over_before_it_does_anything_for_its_removal() {
 }
 
 #[test]
-fn a_leader_that_is_to_go_stays_in_a_joint_membership_until_it_has_handed_over() {
+fn a_leader_being_replaced_stays_joint_until_it_has_handed_off() {
     let (mut cluster, mut plan) = start_replacement(4);
     cluster.advance(2_000);
     plan.send_assignments(&mut cluster, Some(ChangePhase::Promote));
@@ -320,7 +324,7 @@ fn a_leader_that_is_to_go_stays_in_a_joint_membership_until_it_has_handed_over()
     cluster.advance(2_000);
     cluster.elect(3);
     cluster.advance(1_000);
-    assert_eq!(progress(&cluster, 3).outgoing.len(), 3, "it would lead what it is no member of");
+    assert_eq!(progress(&cluster, 3).outgoing.len(), 3, "it would otherwise lead without being a member");
     assert!(cluster.serving(3));
     cluster.plan_handoff(3, 2);
     cluster.settle();

@@ -1,4 +1,4 @@
-//! The node's core among its peers, one test per rule.
+//! Tests of the node's core in a cluster of three nodes.
 
 mod disk_space;
 mod handoff;

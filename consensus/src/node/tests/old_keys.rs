@@ -1,4 +1,4 @@
-//! Keys that only the key index holds: entries wait for its answer, and nothing overtakes them.
+//! Keys that are only in the key index: an entry waits for their lookup, and later entries wait behind it.
 
 use quorate_proto::ids::{Offset, Ticket};
 use quorate_proto::v1::record_exception::Kind;
@@ -8,18 +8,18 @@ use super::keys::keyed_batch;
 use crate::node::{NodeEvent, NodeLimits};
 use crate::partition::KeyStatus;
 
-/// Every key goes into the index at once.
+/// A cluster that spills every key to the key index at once.
 fn cluster() -> Cluster {
     let limits = NodeLimits { partition_keys_in_memory: 0, ..NodeLimits::default() };
     let mut cluster = Cluster::with_leader_and_limits(&limits);
     cluster.publish(1, keyed_batch(5, "paid"));
     cluster.advance(300);
-    assert!((1..=3).all(|id| cluster.nodes[&id].key_index.len() == 1), "each replica has its own");
+    assert!((1..=3).all(|id| cluster.nodes[&id].key_index.len() == 1), "each replica has its own key index");
     cluster
 }
 
 impl Cluster {
-    /// The key index of a node takes its time from here on.
+    /// Holds back the answers of a node's key index.
     fn delay_lookups(&mut self, id: u64) {
         self.nodes.get_mut(&id).expect("a node of the cluster").delayed_lookups = Some(Vec::new());
     }
@@ -41,7 +41,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_copy_of_an_old_key_waits_for_the_index_and_what_follows_waits_behind_it() {
+fn a_duplicate_of_a_spilled_key_blocks_later_entries_until_looked_up() {
     let mut cluster = cluster();
     cluster.delay_lookups(1);
     let copy = cluster.publish(1, keyed_batch(6, "paid"));
@@ -51,8 +51,8 @@ fn a_copy_of_an_old_key_waits_for_the_index_and_what_follows_waits_behind_it() {
     cluster.settle();
     let waiting = (cluster.answer(1, copy), cluster.answer(1, next), cluster.read_answer(1, read));
     assert!(matches!(waiting, (None, None, None)), "{waiting:?}");
-    assert!(cluster.serving(1), "the node goes on");
-    assert_eq!(cluster.release_lookups(1), 1, "one question");
+    assert!(cluster.serving(1), "the leader still serves");
+    assert_eq!(cluster.release_lookups(1), 1, "one lookup");
     assert_eq!(cluster.duplicate_of(1, copy), Some(0));
     assert_eq!(cluster.receipt(1, next).base_offset, 1);
     assert_eq!(cluster.read_answer(1, read).expect("answered").expect("served").0, Offset(2));
@@ -62,7 +62,7 @@ fn a_copy_of_an_old_key_waits_for_the_index_and_what_follows_waits_behind_it() {
 }
 
 #[test]
-fn an_outcome_of_an_old_key_is_told_once_the_index_has_answered_and_only_by_a_leader_that_serves_then() {
+fn an_outcome_read_needs_a_serving_leader_after_the_index_lookup() {
     let mut cluster = cluster();
     cluster.delay_lookups(1);
     cluster.outcome(1, 1, "paid");
@@ -76,11 +76,11 @@ fn an_outcome_of_an_old_key_is_told_once_the_index_has_answered_and_only_by_a_le
     cluster.blocked_links.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
     cluster.advance(1_300);
     cluster.release_lookups(1);
-    assert!(cluster.fate(1, 2).expect("answered").is_err(), "fenced: another one may lead by now");
+    assert!(cluster.fate(1, 2).expect("answered").is_err(), "the leader is fenced, and another may lead by now");
 }
 
 #[test]
-fn a_resolve_of_an_old_key_finds_it() {
+fn a_resolve_finds_a_spilled_key() {
     let mut cluster = cluster();
     cluster.resolve(1, 1, "paid");
     cluster.settle();
@@ -94,7 +94,7 @@ fn a_resolve_of_an_old_key_finds_it() {
 }
 
 #[test]
-fn a_leader_that_ends_while_an_entry_waits_says_that_its_fate_is_open_and_applies_it_all_the_same() {
+fn stepping_down_during_a_lookup_reports_an_unknown_outcome_and_applies_later() {
     let mut cluster = cluster();
     cluster.delay_lookups(1);
     let copy = cluster.publish(1, keyed_batch(6, "paid"));
@@ -107,7 +107,7 @@ fn a_leader_that_ends_while_an_entry_waits_says_that_its_fate_is_open_and_applie
     cluster.blocked_links.clear();
     let again = cluster.publish(2, keyed_batch(6, "paid"));
     cluster.advance(300);
-    assert!(cluster.receipt(2, again).duplicate_batch, "the next leader knows what became of it");
+    assert!(cluster.receipt(2, again).duplicate_batch, "the next leader knows the outcome");
     assert!(cluster.release_lookups(1) > 0);
     cluster.advance(300);
     assert_eq!(cluster.digest(1), cluster.digest(2));
@@ -115,14 +115,14 @@ fn a_leader_that_ends_while_an_entry_waits_says_that_its_fate_is_open_and_applie
 }
 
 #[test]
-fn a_handoff_waits_for_an_entry_that_waits() {
+fn a_handoff_waits_for_an_entry_blocked_on_a_lookup() {
     let mut cluster = cluster();
     cluster.delay_lookups(1);
     let copy = cluster.publish(1, keyed_batch(6, "paid"));
     cluster.settle();
     cluster.plan_handoff(1, 2);
     cluster.settle();
-    assert!(cluster.serving(1) && !cluster.serving(2), "it still owes an answer");
+    assert!(cluster.serving(1) && !cluster.serving(2), "a publish is still unanswered");
     cluster.release_lookups(1);
     cluster.advance(50);
     assert!(cluster.serving(2));
@@ -130,7 +130,7 @@ fn a_handoff_waits_for_an_entry_that_waits() {
 }
 
 #[test]
-fn a_late_answer_about_a_machine_that_is_gone_concerns_nobody() {
+fn a_lookup_result_from_before_a_restart_is_ignored() {
     let mut cluster = cluster();
     cluster.delay_lookups(1);
     cluster.publish(1, keyed_batch(6, "paid"));

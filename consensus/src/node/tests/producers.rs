@@ -1,4 +1,4 @@
-//! What the leader says of a producer (I4).
+//! Reads of a producer's state (protocol I4).
 
 use quorate_proto::ids::{Offset, ProducerId, ProducerSession, Sequence, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
@@ -19,11 +19,11 @@ impl Cluster {
 }
 
 #[test]
-fn what_is_known_of_a_producer_is_confirmed_by_the_majority_and_names_its_newest_record() {
+fn a_producer_read_waits_for_the_majority_and_returns_its_newest_record() {
     let mut cluster = Cluster::with_leader();
     cluster.publish(1, batch(0, 0, 2));
     cluster.settle();
-    // Whoever asks does not know the run.
+    // The caller need not know the producer's current session.
     cluster.describe(1, 1, PRODUCER.with_session(ProducerSession(9)));
     cluster.describe(1, 2, ProducerId(4));
     assert_eq!(
@@ -32,12 +32,12 @@ fn what_is_known_of_a_producer_is_confirmed_by_the_majority_and_names_its_newest
         "not before the majority confirmed (R1)"
     );
     cluster.settle();
-    let known = cluster.described(1, 1).expect("answered").expect("told").state.expect("it published");
+    let known = cluster.described(1, 1).expect("answered").expect("not refused").state.expect("it published");
     assert_eq!(
         (known.id, known.next, known.newest.map(|newest| newest.offset)),
         (PRODUCER, Sequence(2), Some(Offset(1)))
     );
-    assert_eq!(cluster.described(1, 2).expect("answered").expect("told").state, None);
+    assert_eq!(cluster.described(1, 2).expect("answered").expect("not refused").state, None);
     cluster.describe(2, 3, PRODUCER);
     assert_eq!(cluster.described(2, 3).expect("at once").expect_err("refused").reason, Reason::NotLeader);
 }

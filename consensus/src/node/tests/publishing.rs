@@ -1,4 +1,4 @@
-//! Admission, answers, reads.
+//! Admission of publishes, their answers, backpressure, and linearizable reads.
 
 use quorate_proto::batch::{BatchIdentity, Priority};
 use quorate_proto::control::OverloadLevel;
@@ -41,7 +41,7 @@ fn two_followers_commit_while_the_leaders_own_flush_hangs() {
 }
 
 #[test]
-fn the_record_is_readable_before_its_publisher_hears_of_it() {
+fn a_record_is_readable_before_it_is_acknowledged() {
     let mut cluster = Cluster::with_leader();
     cluster.nodes.get_mut(&1).expect("a node").trace.clear();
     cluster.publish(1, batch(0, 0, 2));
@@ -52,7 +52,7 @@ fn the_record_is_readable_before_its_publisher_hears_of_it() {
 }
 
 #[test]
-fn everything_of_a_turn_goes_into_one_entry() {
+fn publishes_of_one_iteration_share_one_entry() {
     let mut cluster = Cluster::with_leader();
     let before = cluster.nodes[&1].core.status(cluster.now).counters.proposed;
     let (tickets, events): (Vec<_>, Vec<_>) = (0..100).map(|n| cluster.publish_event(batch(0, n, 1))).unzip();
@@ -73,14 +73,14 @@ fn a_follower_names_the_leader() {
 }
 
 #[test]
-fn nobody_leads_and_the_refusal_says_so() {
+fn a_publish_without_a_leader_is_refused_as_no_leader() {
     let mut cluster = Cluster::new();
     let ticket = cluster.publish(2, batch(0, 0, 1));
     assert_eq!(cluster.refusal(2, ticket).reason, Reason::NoLeader);
 }
 
 #[test]
-fn a_partition_that_is_not_here_is_refused() {
+fn a_publish_to_an_unhosted_partition_is_refused() {
     let mut cluster = Cluster::with_leader();
     let (ticket, event) = cluster.publish_event(batch(0, 0, 1));
     let NodeEvent::Publish(mut publish) = event else { panic!("a publish") };
@@ -103,7 +103,7 @@ fn a_repeated_batch_gets_its_first_result_without_a_new_entry() {
 }
 
 #[test]
-fn a_copy_of_something_in_flight_gets_the_one_true_result() {
+fn a_duplicate_of_a_batch_in_flight_is_stored_once() {
     let mut cluster = Cluster::with_leader();
     let first = cluster.publish(1, batch(0, 0, 3));
     let copy = cluster.publish(1, batch(0, 0, 3));
@@ -114,7 +114,7 @@ fn a_copy_of_something_in_flight_gets_the_one_true_result() {
 }
 
 #[test]
-fn the_next_sequence_counts_what_is_in_flight() {
+fn the_expected_sequence_includes_batches_in_flight() {
     let mut cluster = Cluster::with_leader();
     let known = cluster.publish(1, batch(0, 0, 1));
     cluster.settle();
@@ -130,7 +130,7 @@ fn the_next_sequence_counts_what_is_in_flight() {
 }
 
 #[test]
-fn a_late_publish_is_not_admitted() {
+fn a_publish_past_its_deadline_is_refused() {
     let mut cluster = Cluster::with_leader();
     let (ticket, event) = cluster.publish_event(batch(0, 0, 1));
     let NodeEvent::Publish(mut publish) = event else { panic!("a publish") };
@@ -141,7 +141,7 @@ fn a_late_publish_is_not_admitted() {
 }
 
 #[test]
-fn a_full_partition_is_busy_lowest_priority_first() {
+fn a_full_partition_queue_refuses_the_lowest_priority_first() {
     let limits = NodeLimits { partition_pending_bytes: 10_000, ..NodeLimits::default() };
     let mut cluster = Cluster::with_leader_and_limits(&limits);
     for id in [2, 3] {
@@ -155,17 +155,17 @@ fn a_full_partition_is_busy_lowest_priority_first() {
     assert_eq!((refusal.reason, refusal.maybe_applied), (Reason::Busy, false));
     assert!(refusal.retry_after.is_some());
     let mut normal = cluster.publish(1, anonymous(Priority::Normal, 1_000));
-    assert_eq!(cluster.answer(1, normal), None, "there is room for normal priority");
+    assert_eq!(cluster.answer(1, normal), None, "normal priority is still admitted");
     while cluster.answer(1, normal).is_none() {
         normal = cluster.publish(1, anonymous(Priority::Normal, 1_000));
     }
     assert_eq!(cluster.refusal(1, normal).reason, Reason::Busy);
     let core = cluster.publish(1, anonymous(Priority::Core, 100));
-    assert_eq!(cluster.answer(1, core), None, "core comes last");
+    assert_eq!(cluster.answer(1, core), None, "core priority is refused last");
 }
 
 #[test]
-fn a_partition_that_is_stuck_leaves_a_part_of_the_nodes_budget_to_the_others() {
+fn a_stuck_partition_leaves_node_capacity_for_the_others() {
     let stuck = |others: u64| {
         let mut cluster =
             Cluster::with_leader_and_limits(&NodeLimits { node_pending_bytes: 100_000, ..NodeLimits::default() });
@@ -188,7 +188,7 @@ fn a_partition_that_is_stuck_leaves_a_part_of_the_nodes_budget_to_the_others() {
 }
 
 #[test]
-fn a_leader_whose_log_is_behind_refuses_low_priority_first_until_it_has_caught_up() {
+fn a_lagging_leader_sheds_low_priority_until_it_catches_up() {
     let mut cluster = Cluster::with_leader();
     let hang = |cluster: &mut Cluster, hang: bool| {
         for id in [2, 3] {
@@ -203,7 +203,7 @@ fn a_leader_whose_log_is_behind_refuses_low_priority_first_until_it_has_caught_u
     assert_eq!((refusal.reason, refusal.maybe_applied), (Reason::Degraded, false));
     assert!(refusal.retry_after.is_some());
     let normal = cluster.publish(1, anonymous(Priority::Normal, 100));
-    assert_eq!(cluster.answer(1, normal), None, "taken");
+    assert_eq!(cluster.answer(1, normal), None, "admitted");
     assert_eq!(cluster.report(1).overload, OverloadLevel::Low);
     hang(&mut cluster, false);
     cluster.settle();
@@ -216,7 +216,7 @@ fn a_leader_whose_log_is_behind_refuses_low_priority_first_until_it_has_caught_u
 }
 
 #[test]
-fn slow_followers_or_a_slow_flush_of_its_own_make_a_leader_refuse_one_priority_after_the_other() {
+fn growing_lag_sheds_one_priority_after_another() {
     for slow in [&[1][..], &[2, 3]] {
         let degraded_after = super::harness::ms(150);
         let mut cluster = Cluster::with_leader_and_limits(&NodeLimits { degraded_after, ..NodeLimits::default() });
@@ -235,12 +235,12 @@ fn slow_followers_or_a_slow_flush_of_its_own_make_a_leader_refuse_one_priority_a
 }
 
 #[test]
-fn by_default_a_slow_log_refuses_normal_priority_before_it_costs_the_leadership() {
+fn by_default_normal_priority_is_shed_before_a_wal_stall() {
     assert!(NodeLimits::default().degraded_after * 2 < crate::timing::Timing::default().wal_stall);
 }
 
 #[test]
-fn the_nodes_budget_is_given_back_with_the_answers() {
+fn pending_bytes_are_released_when_publishes_are_answered() {
     let mut cluster = Cluster::with_leader();
     cluster.publish(1, batch(0, 0, 3));
     assert!(cluster.nodes[&1].core.status(cluster.now).pending_bytes > 0);
@@ -258,7 +258,7 @@ fn storage_that_is_behind_makes_the_partition_busy() {
 }
 
 #[test]
-fn a_read_of_the_end_is_confirmed_by_the_majority() {
+fn an_end_offset_read_is_confirmed_by_the_majority() {
     let mut cluster = Cluster::with_leader();
     cluster.publish(1, batch(0, 0, 3));
     cluster.settle();
@@ -271,7 +271,7 @@ fn a_read_of_the_end_is_confirmed_by_the_majority() {
 
 /// R1, `reads = "lease"`.
 #[test]
-fn a_read_by_lease_asks_nobody_and_ends_with_the_fence() {
+fn a_lease_read_needs_no_round_trip_and_stops_when_fenced() {
     let mut cluster = Cluster::with_leader();
     cluster.nodes.get_mut(&1).expect("a node").core.config_mut().lease_reads = true;
     cluster.publish(1, batch(0, 0, 3));
@@ -285,7 +285,7 @@ fn a_read_by_lease_asks_nobody_and_ends_with_the_fence() {
 }
 
 #[test]
-fn a_leader_without_majority_answers_no_read_and_decides_nothing() {
+fn a_leader_without_quorum_neither_answers_reads_nor_commits() {
     let mut cluster = Cluster::with_leader();
     cluster.publish(1, batch(0, 0, 1));
     cluster.settle();
@@ -299,14 +299,14 @@ fn a_leader_without_majority_answers_no_read_and_decides_nothing() {
     let fenced = cluster.publish(1, batch(0, 2, 1));
     assert_eq!(cluster.refusal(1, fenced).reason, Reason::Fenced);
     cluster.advance(400);
-    assert!(cluster.read_answer(1, read).expect("answered at the resignation").is_err());
+    assert!(cluster.read_answer(1, read).expect("answered at the step-down").is_err());
     let refusal = cluster.refusal(1, proposed);
-    assert!(refusal.maybe_applied, "it is in the log of a resigned leader (W4)");
+    assert!(refusal.maybe_applied, "it is in the old leader's log (W4)");
     assert_eq!(refusal.reason, Reason::NoLeader);
 }
 
 #[test]
-fn what_was_never_proposed_is_refused_decisively() {
+fn publishes_never_proposed_are_refused_as_not_applied() {
     let mut cluster = Cluster::with_leader();
     cluster.nodes.get_mut(&1).expect("a node").disk_stalled = true;
     cluster.blocked_links.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
@@ -317,10 +317,10 @@ fn what_was_never_proposed_is_refused_decisively() {
 }
 
 #[test]
-fn a_new_leader_answers_what_the_old_one_left_undecided() {
+fn the_new_leader_deduplicates_a_retry_with_an_unknown_outcome() {
     let mut cluster = Cluster::with_leader();
     let lost = cluster.publish(1, batch(0, 0, 2));
-    // The followers have it; their answers never reach the leader.
+    // The followers store the entry, but their responses never reach the leader.
     cluster.blocked_links.extend([(2, 1), (3, 1)]);
     cluster.settle();
     cluster.advance(1_600);
@@ -330,7 +330,7 @@ fn a_new_leader_answers_what_the_old_one_left_undecided() {
     let again = cluster.publish(2, batch(0, 0, 2));
     cluster.settle();
     let receipt = cluster.receipt(2, again);
-    assert!(receipt.duplicate_batch, "one copy, and its first result");
+    assert!(receipt.duplicate_batch, "the retry gets the original result");
     assert_eq!(receipt.base_offset, 0);
     let fresh = cluster.publish(
         2,

@@ -1,4 +1,4 @@
-//! What is left out for a partition at rest changes nothing of what its node says.
+//! The fast path for quiescent partitions must not change any message that a node sends.
 
 use quorate_proto::control::{Role, SessionDown};
 use quorate_proto::ids::{NodeId, Offset};
@@ -7,10 +7,10 @@ use quorate_proto::time::LogTime;
 use super::harness::{batch, ms, Cluster, GROUP};
 use crate::node::NodeEvent;
 
-/// Two clusters in lock step; in the second one nothing ever rests.
+/// Two clusters in lockstep. The second one is woken before every step.
 struct Pair {
     clusters: [Cluster; 2],
-    /// Steps after which node 1 of the first cluster went on resting.
+    /// The number of steps after which node 1 of the first cluster was still quiescent.
     quiescent_steps: usize,
 }
 
@@ -39,7 +39,7 @@ impl Pair {
     }
 }
 
-/// The node's observer says that it remembers: beats name only what is new from now on.
+/// Makes the node's observer accept deltas, so that heartbeats carry only changes.
 pub(super) fn enable_delta_heartbeats(cluster: &mut Cluster, id: u64) {
     let ack = SessionDown::HeartbeatAck {
         seq: u64::MAX,
@@ -54,7 +54,7 @@ pub(super) fn enable_delta_heartbeats(cluster: &mut Cluster, id: u64) {
     cluster.observer_sends(id, ack);
 }
 
-/// 50 ms pass: what was sent to peers and observers, and until when each node serves.
+/// Advances by 50 ms. Returns the messages to peers and observers, and each node's serving deadline.
 fn step(cluster: &mut Cluster) -> String {
     cluster.now += ms(50);
     (1..=3).for_each(|id| cluster.event(id, NodeEvent::Tick));
@@ -69,9 +69,9 @@ fn step(cluster: &mut Cluster) -> String {
 }
 
 #[test]
-fn peers_and_observers_are_sent_the_same_at_rest() {
+fn quiescence_does_not_change_messages_to_peers_and_observers() {
     let mut pair = Pair::new();
-    // With renewals of the lease, and raft-rs's checks of its quorum.
+    // Long enough to include lease renewals and raft-rs's quorum checks.
     pair.run(30_000);
     assert!(pair.quiescent_steps > 300, "{} of 600 steps", pair.quiescent_steps);
     for sequence in 0..5 {
@@ -85,7 +85,7 @@ fn peers_and_observers_are_sent_the_same_at_rest() {
 }
 
 #[test]
-fn a_cut_is_found_out_as_soon_at_any_moment_of_a_rest() {
+fn quiescence_does_not_delay_detecting_a_cut_link() {
     for wait in (0..1_200).step_by(50) {
         for cut_off in [1, 3] {
             let mut pair = Pair::new();
@@ -100,7 +100,7 @@ fn a_cut_is_found_out_as_soon_at_any_moment_of_a_rest() {
 }
 
 #[test]
-fn a_leader_rests_again_after_a_connection_broke() {
+fn a_leader_becomes_quiescent_again_after_a_broken_connection() {
     let mut pair = Pair::new();
     pair.both(|cluster| cluster.event(1, NodeEvent::PeerLost(NodeId(2))));
     pair.run(10_000);
@@ -108,7 +108,7 @@ fn a_leader_rests_again_after_a_connection_broke() {
 }
 
 #[test]
-fn a_leader_at_rest_does_not_outlast_its_lease() {
+fn a_quiescent_leader_steps_down_when_its_lease_expires() {
     let mut pair = Pair::new();
     pair.both(|cluster| cluster.verdict = None);
     pair.run(10_000);

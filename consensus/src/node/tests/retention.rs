@@ -1,4 +1,4 @@
-//! Retention among three nodes (W5, W6), and what becomes of the replicas of a deleted topic.
+//! Retention and clock jumps (protocol W5, W6), and the replicas of a deleted topic.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::node::NodeEvent;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// The directory tells every node what became of the topic.
+/// Sends the topic's new settings to every node.
 fn alter(cluster: &mut Cluster, version: u64, retention: Retention, deleted: bool) {
     for id in 1..=3 {
         let replicas = vec![Assignment { retention, deleted, ..assignment(id) }];
@@ -32,7 +32,7 @@ fn publish(cluster: &mut Cluster, sequences: std::ops::Range<u64>) {
     }
 }
 
-/// Ten records in each of four closed segments of 1 000 bytes, the newest of this time.
+/// A survey of four closed segments, each with 10 records and 1 000 bytes, last written at `newest`.
 fn survey(newest: LogTime) -> NodeEvent {
     let segment = |n: u64| ClosedSegment { end: Offset(n * 10), bytes: 1_000, newest };
     let held =
@@ -49,13 +49,13 @@ fn time_of(cluster: &Cluster) -> LogTime {
 }
 
 #[test]
-fn the_leader_trims_what_is_beyond_a_bound_and_every_replica_follows_the_log() {
+fn the_leader_trims_by_size_and_every_replica_applies_the_trim() {
     let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..45);
     let now = time_of(&cluster);
     cluster.event(1, survey(now));
     cluster.settle();
-    assert_eq!(low_watermarks(&cluster), [Offset::ZERO; 3], "kept for ever");
+    assert_eq!(low_watermarks(&cluster), [Offset::ZERO; 3], "retention is unlimited");
     alter(&mut cluster, 2, Retention { age: None, bytes: Some(2_000), keys: None }, false);
     cluster.event(2, survey(now));
     cluster.settle();
@@ -65,15 +65,15 @@ fn the_leader_trims_what_is_beyond_a_bound_and_every_replica_follows_the_log() {
     cluster.advance(300);
     assert_eq!(low_watermarks(&cluster), [Offset(20); 3]);
     for id in 1..=3 {
-        assert!(cluster.nodes[&id].checkpoint.is_some(), "storage may delete the files behind it");
+        assert!(cluster.nodes[&id].checkpoint.is_some(), "a checkpoint lets storage delete the segments");
         assert_eq!(cluster.report(id).low_watermark, Offset(20));
     }
-    // The same picture again: nothing new is proposed.
+    // The same survey again proposes nothing.
     let last = cluster.report(1).last_index;
     cluster.event(1, survey(now));
     cluster.settle();
     assert_eq!(cluster.report(1).last_index, last);
-    // It is kept over a restart, and by the next leader.
+    // The low watermark survives a restart and a failover.
     cluster.kill(1);
     cluster.restart(1);
     cluster.advance(1_600);
@@ -100,7 +100,7 @@ fn keys_min(cluster: &Cluster) -> [usize; 3] {
 }
 
 #[test]
-fn how_many_keys_are_remembered_stands_in_the_log_once_and_for_every_later_leader() {
+fn the_key_window_size_is_logged_once_and_survives_failover() {
     let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..3);
     assert_eq!(keys_min(&cluster), [1_000_000; 3]);
@@ -110,7 +110,7 @@ fn how_many_keys_are_remembered_stands_in_the_log_once_and_for_every_later_leade
     assert_eq!(keys_min(&cluster), [20_000; 3]);
     let last = cluster.report(1).last_index;
     cluster.advance(2_000);
-    assert_eq!(cluster.report(1).last_index, last, "said once");
+    assert_eq!(cluster.report(1).last_index, last, "proposed only once");
     cluster.kill(1);
     cluster.restart(1);
     cluster.advance(1_600);
@@ -120,7 +120,7 @@ fn how_many_keys_are_remembered_stands_in_the_log_once_and_for_every_later_leade
 }
 
 #[test]
-fn a_leap_of_cluster_time_deletes_nothing_and_stands_in_the_log_at_once() {
+fn a_clock_jump_deletes_nothing_and_is_logged_at_once() {
     let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..45);
     alter(&mut cluster, 2, Retention { age: Some(HOUR), bytes: Some(1_000), keys: None }, false);
@@ -140,7 +140,7 @@ fn a_leap_of_cluster_time_deletes_nothing_and_stands_in_the_log_at_once() {
     cluster.event(1, survey(now));
     cluster.settle();
     assert_eq!(low_watermarks(&cluster), [Offset::ZERO; 3]);
-    // Nobody publishes. A leader that has started since the leap must know of it all the same.
+    // The jump is logged without a publish, because a leader that starts later must know of it.
     cluster.advance(500);
     for id in 1..=3 {
         let status = cluster.nodes[&id].core.partition(GROUP, cluster.now).expect("hosted");
@@ -151,7 +151,7 @@ fn a_leap_of_cluster_time_deletes_nothing_and_stands_in_the_log_at_once() {
     assert_eq!(low_watermarks(&cluster), [Offset::ZERO; 3]);
 }
 
-/// Observers acknowledge a beat of each node.
+/// Acknowledges a heartbeat of each node.
 fn acknowledge(cluster: &mut Cluster, time_accepted: LogTime) {
     acknowledge_clock_jump(cluster, time_accepted, LogTime::ZERO);
 }
@@ -178,7 +178,7 @@ fn expiry_paused(cluster: &Cluster) -> [bool; 3] {
 }
 
 #[test]
-fn ageing_goes_on_once_an_operator_accepted_the_time_and_stops_again_at_the_next_leap() {
+fn expiry_resumes_on_acceptance_and_pauses_at_the_next_jump() {
     let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..45);
     acknowledge(&mut cluster, LogTime::ZERO);
@@ -192,7 +192,7 @@ fn ageing_goes_on_once_an_operator_accepted_the_time_and_stops_again_at_the_next
         }
         assert_eq!(expiry_paused(&cluster), [true; 3], "{hours} h");
         acknowledge(&mut cluster, accepted);
-        assert_eq!(expiry_paused(&cluster), [true; 3], "{hours} h: what was accepted before counts no more");
+        assert_eq!(expiry_paused(&cluster), [true; 3], "{hours} h: an earlier acceptance does not count");
         accepted = cluster.cluster_time();
         acknowledge(&mut cluster, accepted);
         assert_eq!(expiry_paused(&cluster), [false; 3], "{hours} h");
@@ -200,7 +200,7 @@ fn ageing_goes_on_once_an_operator_accepted_the_time_and_stops_again_at_the_next
 }
 
 #[test]
-fn clocks_that_were_set_back_while_every_node_was_down_raise_the_alarm_too() {
+fn clocks_set_back_during_a_full_outage_pause_expiry() {
     let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..1);
     let before = time_of(&cluster);
@@ -213,7 +213,7 @@ fn clocks_that_were_set_back_while_every_node_was_down_raise_the_alarm_too() {
     acknowledge(&mut cluster, LogTime::ZERO);
     assert_eq!(expiry_paused(&cluster), [true; 3]);
     publish(&mut cluster, 1..2);
-    assert!(time_of(&cluster) > before, "the log's own time goes on");
+    assert!(time_of(&cluster) > before, "log time keeps advancing");
     let accepted = cluster.cluster_time();
     acknowledge(&mut cluster, accepted);
     publish(&mut cluster, 2..3);
@@ -222,7 +222,7 @@ fn clocks_that_were_set_back_while_every_node_was_down_raise_the_alarm_too() {
 }
 
 #[test]
-fn a_partition_without_a_leader_from_a_leap_until_after_its_acceptance_ages_anew_too() {
+fn expiry_restarts_for_a_partition_that_missed_a_jump_and_its_acceptance() {
     for minutes_later in [0, 60] {
         let mut cluster = Cluster::with_leader();
         publish(&mut cluster, 0..45);
@@ -237,7 +237,7 @@ fn a_partition_without_a_leader_from_a_leap_until_after_its_acceptance_ages_anew
         cluster.advance(1_600);
         cluster.elect(1);
         cluster.advance(2_000);
-        assert_eq!(expiry_paused(&cluster), [minutes_later > 0; 3], "who comes late is accepted again");
+        assert_eq!(expiry_paused(&cluster), [minutes_later > 0; 3], "a late leader needs another acceptance");
         let again = cluster.cluster_time();
         for last in [accepted, again] {
             acknowledge_clock_jump(&mut cluster, last, accepted);
@@ -249,9 +249,9 @@ fn a_partition_without_a_leader_from_a_leap_until_after_its_acceptance_ages_anew
     }
 }
 
-/// A record that is valid for an hour (`not_after`) would else expire at once.
+/// Otherwise a record with a `not_after` of one hour would expire at once.
 #[test]
-fn clocks_that_are_wrong_for_a_while_leave_no_trace_in_the_log() {
+fn temporarily_wrong_clocks_do_not_affect_log_time() {
     let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..1);
     acknowledge(&mut cluster, LogTime::ZERO);
@@ -266,18 +266,18 @@ fn clocks_that_are_wrong_for_a_while_leave_no_trace_in_the_log() {
     acknowledge(&mut cluster, accepted);
     publish(&mut cluster, 5..6);
     assert_eq!(expiry_paused(&cluster), [false; 3]);
-    assert!((time_of(&cluster).0 - cluster.cluster_time().0).abs() < 1_000_000, "nothing aged");
+    assert!((time_of(&cluster).0 - cluster.cluster_time().0).abs() < 1_000_000, "log time did not jump");
 }
 
 #[test]
-fn a_topic_that_is_made_while_clocks_are_wrong_begins_with_the_right_time() {
+fn a_topic_created_during_a_clock_jump_starts_with_steady_time() {
     for hours in [8 * 24, -26] {
         let mut cluster = Cluster::new();
         acknowledge(&mut cluster, LogTime::ZERO);
         cluster.clock_offset_us = hours * 3_600_000_000;
         acknowledge(&mut cluster, LogTime::ZERO);
         let right = cluster.cluster_time().0 - cluster.clock_offset_us;
-        // As a replica that was just made: neither its log nor its clock knows a time.
+        // Like a new replica, it has no time in its log or its clock.
         for node in cluster.nodes.values_mut() {
             node.core.replica_mut(GROUP).local_mut().reset_clock();
         }
@@ -291,7 +291,7 @@ fn a_topic_that_is_made_while_clocks_are_wrong_begins_with_the_right_time() {
 }
 
 #[test]
-fn a_deleted_topics_replicas_go_on_and_serve_no_client_until_it_is_restored() {
+fn a_deleted_topic_keeps_its_replicas_but_refuses_clients_until_restored() {
     let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..45);
     let bound = Retention { age: None, bytes: Some(1_000), keys: None };
@@ -312,9 +312,9 @@ fn a_deleted_topics_replicas_go_on_and_serve_no_client_until_it_is_restored() {
     assert!(!cluster.nodes[&1].view.deleted);
 }
 
-/// The same name and number, another incarnation.
+/// A re-created topic has the same name and partition number, but another group ID.
 #[test]
-fn messages_of_a_recreated_partition_reach_no_replica_of_its_namesake() {
+fn messages_of_a_recreated_topic_never_reach_the_old_replicas() {
     let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..5);
     alter(&mut cluster, 2, Retention::default(), true);

@@ -23,7 +23,7 @@ fn a_long_tail_is_checkpointed_and_the_log_compacted_in_one_write() {
     let mut cluster = Cluster::with_leader_and_limits(&small());
     publish_many(&mut cluster, 1, 0..40);
     let node = &cluster.nodes[&1];
-    let (index, _, _) = node.checkpoint.as_ref().expect("asked for");
+    let (index, _, _) = node.checkpoint.as_ref().expect("a checkpoint was requested");
     let stored = &node.stored[&GROUP];
     assert!(stored.puts.contains_key("storage"), "the storage's pair is in the same write");
     assert!(stored.entries.len() < 40);
@@ -45,7 +45,7 @@ fn an_idle_partition_is_checkpointed_after_a_while() {
 }
 
 #[test]
-fn no_checkpoint_reaches_beyond_the_own_flushed_log() {
+fn a_checkpoint_never_passes_the_locally_flushed_log() {
     let mut cluster = Cluster::with_leader_and_limits(&small());
     publish_many(&mut cluster, 1, 0..2);
     cluster.nodes.get_mut(&1).expect("a node").disk_stalled = true;
@@ -64,7 +64,7 @@ fn no_checkpoint_reaches_beyond_the_own_flushed_log() {
 }
 
 #[test]
-fn a_checkpoint_that_storage_did_not_finish_compacts_nothing() {
+fn an_unfinished_checkpoint_compacts_nothing() {
     let mut cluster = Cluster::with_leader_and_limits(&small());
     cluster.nodes.get_mut(&1).expect("a node").auto_checkpoint = false;
     publish_many(&mut cluster, 1, 0..40);
@@ -87,7 +87,7 @@ fn a_follower_that_lags_behind_the_log_gets_a_snapshot() {
     publish_many(&mut cluster, 1, 60..63);
     cluster.advance(300);
     assert_eq!(cluster.digest(3), cluster.digest(1));
-    // It can lead, knows the producer, and survives a restart on what it was given.
+    // The follower can lead, knows the producer, and restarts from the snapshot.
     cluster.kill(1);
     cluster.advance(1_600);
     cluster.elect(3);
@@ -100,7 +100,7 @@ fn a_follower_that_lags_behind_the_log_gets_a_snapshot() {
 }
 
 #[test]
-fn a_follower_a_little_behind_is_served_from_the_log_that_was_kept() {
+fn a_slightly_lagging_follower_is_served_from_the_retained_log() {
     let mut cluster = Cluster::with_leader_and_limits(&NodeLimits { retained_log_bytes: 100_000, ..small() });
     publish_many(&mut cluster, 1, 0..2);
     cluster.kill(3);
@@ -112,7 +112,7 @@ fn a_follower_a_little_behind_is_served_from_the_log_that_was_kept() {
 }
 
 #[test]
-fn a_node_whose_log_needs_room_keeps_nothing_for_followers_that_a_checkpoint_covers() {
+fn a_compaction_request_drops_the_entries_retained_for_followers() {
     let mut cluster = Cluster::with_leader_and_limits(&NodeLimits { retained_log_bytes: 100_000, ..small() });
     publish_many(&mut cluster, 1, 0..60);
     let kept = cluster.nodes[&1].stored[&GROUP].entries.len();
@@ -127,7 +127,7 @@ fn a_node_whose_log_needs_room_keeps_nothing_for_followers_that_a_checkpoint_cov
 }
 
 #[test]
-fn a_restarted_node_finds_its_replicas_and_applies_the_rest_again() {
+fn a_restarted_node_reopens_its_replicas_and_replays_the_log() {
     let mut cluster = Cluster::with_leader_and_limits(&small());
     publish_many(&mut cluster, 1, 0..45);
     let (digest, offsets) = (cluster.digest(1), cluster.offsets(1));
@@ -146,7 +146,7 @@ fn a_restarted_node_finds_its_replicas_and_applies_the_rest_again() {
 }
 
 #[test]
-fn everything_restarted_at_once_keeps_every_acknowledged_record() {
+fn a_full_cluster_restart_keeps_every_acknowledged_record() {
     let mut cluster = Cluster::with_leader_and_limits(&small());
     publish_many(&mut cluster, 1, 0..30);
     for round in 0..5 {
@@ -170,7 +170,7 @@ fn everything_restarted_at_once_keeps_every_acknowledged_record() {
 }
 
 #[test]
-fn a_damaged_checkpoint_sets_the_replica_aside_and_the_others_go_on() {
+fn a_damaged_checkpoint_quarantines_only_that_replica() {
     let mut cluster = Cluster::with_leader_and_limits(&small());
     publish_many(&mut cluster, 1, 0..45);
     cluster.kill(3);

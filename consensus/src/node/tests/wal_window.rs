@@ -1,4 +1,4 @@
-//! Many partitions on one disk that is slower than their producers.
+//! The WAL window: many partitions share one disk that is slower than their producers.
 
 use quorate_proto::batch::{BatchIdentity, Priority};
 use quorate_proto::control::{Assignment, Assignments, OverloadLevel, Permit, SessionDown};
@@ -10,7 +10,7 @@ use crate::node::{NodeEvent, NodeLimits};
 
 const PARTITIONS: u64 = 40;
 const LARGE: usize = 10_000;
-/// Room for three large records.
+/// The window, in bytes. It fits three large records.
 const WINDOW: u64 = 30_000;
 
 fn group(number: u64) -> GroupId {
@@ -58,7 +58,7 @@ fn unflushed_groups(cluster: &Cluster) -> Vec<GroupId> {
     cluster.nodes[&1].disk.iter().filter_map(of).collect()
 }
 
-/// Time passes while each disk finishes one write in 50 ms.
+/// Advances time while each disk finishes one write per 50 ms.
 fn advance_with_slow_disks(cluster: &mut Cluster, millis: u64) {
     cluster.nodes.values_mut().for_each(|node| node.disk_stalled = true);
     for _ in 0..millis / 50 {
@@ -73,7 +73,7 @@ fn advance_with_slow_disks(cluster: &mut Cluster, millis: u64) {
 }
 
 #[test]
-fn a_disk_that_is_merely_busy_costs_no_leadership_and_everybody_is_served_in_turn() {
+fn a_busy_disk_keeps_its_leaderships_and_serves_partitions_in_order() {
     let flooded = |window| {
         let mut cluster = cluster_with_window(window);
         let tickets: Vec<Ticket> = (0..PARTITIONS).map(|n| publish(&mut cluster, n, 1, LARGE)).collect();
@@ -84,11 +84,11 @@ fn a_disk_that_is_merely_busy_costs_no_leadership_and_everybody_is_served_in_tur
     assert_eq!(leaders(&cluster), PARTITIONS);
     let served = cluster.nodes[&1].answers.iter().filter(|(_, result)| result.is_ok()).map(|(ticket, _)| *ticket);
     assert_eq!(served.collect::<Vec<_>>(), tickets);
-    assert_eq!(leaders(&flooded(u64::MAX).0), 0, "without a window the log's queue looks like a stall (B4)");
+    assert_eq!(leaders(&flooded(u64::MAX).0), 0, "without a window the WAL's queue looks like a stall (B4)");
 }
 
 #[test]
-fn a_partition_with_little_passes_the_line() {
+fn a_partition_within_its_share_bypasses_the_queue() {
     let mut cluster = cluster_with_window(WINDOW);
     for partition in 1..PARTITIONS {
         publish(&mut cluster, partition, 1, LARGE);
@@ -98,7 +98,7 @@ fn a_partition_with_little_passes_the_line() {
 }
 
 #[test]
-fn whoever_stands_in_line_for_long_is_degraded_and_that_ends_by_itself() {
+fn a_long_wait_for_the_window_sheds_load_until_it_ends() {
     let mut cluster = cluster_with_window(WINDOW);
     for partition in 0..PARTITIONS {
         publish(&mut cluster, partition, 1, LARGE);
@@ -115,7 +115,7 @@ fn whoever_stands_in_line_for_long_is_degraded_and_that_ends_by_itself() {
 }
 
 #[test]
-fn partitions_that_find_no_majority_hold_no_room() {
+fn partitions_without_a_majority_hold_none_of_the_window() {
     let mut cluster = cluster_with_window(WINDOW);
     cluster.dropped_groups = (1..PARTITIONS).map(group).collect();
     let tickets: Vec<Ticket> = (0..PARTITIONS).rev().map(|n| publish(&mut cluster, n, 1, LARGE)).collect();
@@ -125,7 +125,7 @@ fn partitions_that_find_no_majority_hold_no_room() {
 }
 
 #[test]
-fn a_leader_that_hands_over_while_it_stands_in_line_loses_nothing() {
+fn a_handoff_while_queued_for_the_window_loses_no_publish() {
     let mut cluster = cluster_with_window(WINDOW);
     let tickets: Vec<Ticket> = (0..PARTITIONS).rev().map(|n| publish(&mut cluster, n, 1, LARGE)).collect();
     cluster.plan_handoff(1, 2);

@@ -115,7 +115,7 @@ mod tests {
     const JUMP: Duration = Duration::from_secs(301);
 
     #[test]
-    fn cluster_time_advances_with_the_nodes_own_clock_from_the_sending() {
+    fn cluster_time_advances_with_the_local_clock_from_the_send_time() {
         let mut time = ClusterTime::default();
         let sent = BootTime(5_000_000_000);
         time.on_sample(LogTime(1_000_000), sent, sent);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_answer_changes_nothing() {
+    fn an_older_sample_is_ignored() {
         let mut time = ClusterTime::default();
         let sent = BootTime(5_000_000_000);
         time.on_sample(LogTime(9_000_000), sent, sent);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn who_slept_for_a_night_between_question_and_answer_sees_no_leap() {
+    fn a_node_suspended_during_a_request_detects_no_clock_jump() {
         let (mut time, sent, begun) = (ClusterTime::default(), BootTime(5_000_000_000), LogTime(1_000_000));
         let night = Duration::from_secs(86_400);
         time.on_sample(begun, sent, sent);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leap_is_told_from_an_idle_day() {
+    fn a_clock_jump_is_distinguished_from_an_idle_day() {
         let day = Duration::from_secs(86_400);
         let (mut idle, mut jumped) = (ClusterTime::default(), ClusterTime::default());
         let sent = BootTime(5_000_000_000);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leap_before_the_start_is_learned_with_the_first_lease() {
+    fn the_first_lease_reveals_a_clock_jump_from_before_the_start() {
         let (sent, steady) = (BootTime(5_000_000_000), LogTime(900_000_000_000));
         for set in [steady.after(JUMP), LogTime(1_000_000)] {
             let mut time = ClusterTime::default();
@@ -169,12 +169,12 @@ mod tests {
             assert_eq!(time.without_jump(sent + SECOND), Some(steady.min(set).after(SECOND)));
             time.on_accepted(set, sent);
             time.on_steady_time(steady, sent, sent + SECOND);
-            assert!(time.is_accepted(sent + SECOND), "an answer that crossed the acceptance");
+            assert!(time.is_accepted(sent + SECOND), "the lease answer predates the acceptance");
         }
     }
 
     #[test]
-    fn who_started_with_clocks_that_were_ahead_does_not_keep_to_them_once_they_are_right() {
+    fn corrected_clocks_replace_an_initial_time_that_was_ahead() {
         let (mut time, sent, right) = (ClusterTime::default(), BootTime(5_000_000_000), LogTime(1_000_000));
         time.on_sample(right.after(JUMP * 9), sent - SECOND, sent - SECOND);
         time.on_sample(right, sent, sent);
@@ -183,19 +183,19 @@ mod tests {
     }
 
     #[test]
-    fn an_accepted_time_ends_a_leap_and_no_later_one() {
+    fn an_acceptance_ends_the_current_clock_jump_but_no_later_one() {
         let (mut time, sent) = (ClusterTime::default(), BootTime(5_000_000_000));
         let day = Duration::from_secs(86_400);
         let (begun, later) = (LogTime(1_000_000), sent + SECOND);
         time.on_sample(begun, sent, sent);
         time.on_accepted(LogTime::ZERO, sent);
-        assert!(!time.is_accepted(sent), "nobody accepted anything");
+        assert!(!time.is_accepted(sent), "no time was accepted");
         let right = begun.after(day);
         time.on_sample(right, later, later);
         assert!(time.entry_time(later).clock_jumped);
         time.on_accepted(right, later + SECOND);
         assert!(!time.entry_time(later + SECOND).clock_jumped && time.is_accepted(later + SECOND));
-        // Forth and back again: the old word counts for neither, however often it is repeated.
+        // The clocks jump forward and back. Repeating the old acceptance does not end these jumps.
         for (n, wrong) in [(2, right.after(day * 8)), (3, right), (4, begun)] {
             let at = later + SECOND * n;
             time.on_sample(wrong, at, at);
@@ -205,12 +205,12 @@ mod tests {
     }
 
     #[test]
-    fn an_accepted_leap_is_remembered_against_observers_that_lag() {
+    fn a_lagging_observer_does_not_undo_an_accepted_jump() {
         let (mut time, sent, log) = (ClusterTime::default(), BootTime(5_000_000_000), LogTime(1_000_000));
         let accepted = log.after(JUMP);
         time.on_sample(accepted.after(JUMP * 9), sent, sent);
         time.on_forward_jump_accepted(accepted.after(JUMP * 99), sent);
-        assert!(!time.missed_jump(log), "from before clocks were set back");
+        assert!(!time.missed_jump(log), "accepted before the clocks were set back");
         for reported in [accepted, LogTime::ZERO, log] {
             time.on_forward_jump_accepted(reported, sent);
             assert!(time.missed_jump(log));
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_away_when_time_was_accepted_does_not_take_it_for_a_later_leap() {
+    fn an_old_acceptance_does_not_resume_expiry() {
         let (mut time, sent) = (ClusterTime::default(), BootTime(5_000_000_000));
         let accepted = LogTime(1_000_000);
         time.on_sample(accepted.after(JUMP), sent, sent);

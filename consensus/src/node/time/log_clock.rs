@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_goes_on_between_entries_however_late_these_are_applied() {
+    fn the_clock_advances_between_entries_even_if_they_apply_late() {
         let (mut clock, ms) = (LogClock::default(), |ms: u64| BootTime(5_000_000_000 + ms * 1_000_000));
         let stamp = |ms: i64| LogTime(1_000_000 + ms * 1_000);
         clock.start_at(stamp(0), ms(9));
@@ -121,32 +121,36 @@ mod tests {
         }
         assert_eq!(clock.read(ms(10_000)), stamp(9_991));
         clock.advance_to(stamp(10_000), ms(10_002));
-        assert_eq!(clock.read(ms(20_002)), stamp(20_000), "an entry that came sooner is nearer to the truth");
+        assert_eq!(clock.read(ms(20_002)), stamp(20_000), "an entry applied sooner is more accurate");
         clock.start_at(stamp(0), ms(8_000_000));
-        assert_eq!(clock.read(ms(8_000_002)), stamp(8_000_000), "where the log ends says nothing any more");
+        assert_eq!(clock.read(ms(8_000_002)), stamp(8_000_000), "the end of the log is ignored once the clock runs");
     }
 
     #[test]
-    fn who_hears_of_a_leap_only_from_the_log_forgets_what_the_cluster_said() {
+    fn a_jump_entry_resets_a_clock_that_was_not_confirmed() {
         let (mut clock, ms) = (LogClock::default(), |ms: u64| BootTime(5_000_000_000 + ms * 1_000_000));
         let (right, wrong) = (LogTime(1_000_000), LogTime(700_000_000_000));
         clock.advance_to(wrong, ms(0));
         clock.on_applied(right, true, ms(1));
         assert_eq!(clock.read(ms(1)), right);
         clock.on_applied(right, true, ms(2));
-        assert_eq!(clock.read(ms(2)), right.after(Duration::from_millis(1)), "it goes on from there");
+        assert_eq!(clock.read(ms(2)), right.after(Duration::from_millis(1)), "the clock continues from the entry");
     }
 
     #[test]
-    fn who_was_cut_off_when_time_leapt_keeps_its_clock() {
+    fn a_replica_disconnected_during_a_jump_keeps_its_clock() {
         let (mut clock, ms) = (LogClock::default(), |ms: u64| BootTime(5_000_000_000 + ms * 1_000_000));
         let (begun, away) = (LogTime(700_000_000_000), Duration::from_secs(3_000));
         clock.on_applied(LogTime(1_000_000), false, ms(0));
-        // As after a start: it was down for days, and the next record says that it is that late.
+        // As after a restart: the node was down for days, and the next entry confirms the new time.
         clock.advance_to(begun, ms(1));
         clock.on_applied(begun, false, ms(2));
         let later = ms(2) + away;
         clock.on_applied(begun.after(Duration::from_secs(300)), true, later);
-        assert_eq!(clock.read(later), begun.after(away + Duration::from_millis(1)), "not as old as the entry");
+        assert_eq!(
+            clock.read(later),
+            begun.after(away + Duration::from_millis(1)),
+            "the clock is newer than the entry"
+        );
     }
 }

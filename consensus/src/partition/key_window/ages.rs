@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_are_read_as_they_were_added_in_a_few_bytes_each() {
+    fn runs_round_trip_in_a_few_bytes_each() {
         let run = |n: u64| RunInfo {
             index: LogIndex(1_000 + n + n / 7),
             log_time: LogTime(1_700_000_000_000_000 + i64::try_from(n * 8_700).unwrap()),
@@ -79,6 +79,6 @@ mod tests {
         }
         assert_eq!(decoded.next(&mut cursor), None);
         ages.push(run(1_000));
-        assert_eq!(ages.next(&mut cursor), Some(run(1_000)), "a reader at the end sees what comes later");
+        assert_eq!(ages.next(&mut cursor), Some(run(1_000)), "a cursor at the end sees later runs");
     }
 }

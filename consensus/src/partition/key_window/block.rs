@@ -350,7 +350,7 @@ impl KeyTable {
     /// Adds the keys of a stored run for sorting, without hash chains.
     pub(super) fn push_run(&mut self, run: &KeyRun) {
         run.items().for_each(|item| self.insert(&item, Link::default()));
-        let keys = u32::try_from(run.count()).expect("a run has fewer keys");
+        let keys = u32::try_from(run.count()).expect("a run's key count fits in its integer type");
         self.close_run(RunInfo { index: run.index, log_time: run.log_time, keys });
     }
 }
@@ -374,7 +374,7 @@ mod tests {
 
     /// A rebuilt block must have the same slots as the original, whichever version built it.
     #[test]
-    fn keys_lie_in_the_order_of_their_hashes_and_copies_in_the_order_applied() {
+    fn keys_are_sorted_by_hash_and_duplicates_by_apply_order() {
         for count in [0, 1, 300, 50_000] {
             let mut table = KeyTable::new(7, 0);
             for number in 0..count {

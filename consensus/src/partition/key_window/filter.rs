@@ -115,7 +115,7 @@ pub(super) struct KeyFilter {
 
 impl std::fmt::Debug for KeyFilter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Seen({} filters from {})", self.filters.len() + 1, self.from)
+        write!(f, "KeyFilter({} filters from {})", self.filters.len() + 1, self.from)
     }
 }
 
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_window_that_keeps_its_length_has_one_filter_of_that_size_which_few_new_keys_pass() {
+    fn a_constant_window_needs_one_filter_with_few_false_positives() {
         let mut filling = TestWindow::starting(0);
         for length in [10_000, 100_000, 5_000] {
             (0..5_000).for_each(|_| filling.apply((0..100).map(|_| None), length));
@@ -226,14 +226,14 @@ mod tests {
     }
 
     #[test]
-    fn few_filters_hold_the_keys_of_a_window_that_grows() {
+    fn a_growing_window_needs_few_filters() {
         let mut filling = TestWindow::starting(0);
         (0..10_000).for_each(|_| filling.apply((0..100).map(|_| None), usize::MAX));
         assert_eq!(filling.window.filter.filters.len() + 1, 2);
     }
 
     #[test]
-    fn what_is_taken_back_leaves_nothing() {
+    fn a_rollback_restores_the_buckets() {
         let mut key_filter = KeyFilter::starting_at(7, 0, 0);
         let mut insert = |numbers: Range<u64>| {
             for number in numbers {

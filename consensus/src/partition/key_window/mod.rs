@@ -255,7 +255,7 @@ impl KeyWindow {
         if keys == 0 {
             return;
         }
-        let keys = u32::try_from(keys).expect("an entry has fewer keys");
+        let keys = u32::try_from(keys).expect("an entry's key count fits in its integer type");
         self.recent.close_run(RunInfo { index, log_time, keys });
         self.filter.close(self.first, &mut self.recent);
         if self.oldest.is_none() {

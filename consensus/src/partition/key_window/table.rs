@@ -130,7 +130,7 @@ impl KeyTable {
         while let Some(age) = self.ages.next(cursor) {
             ages.push(age);
         }
-        self.evicted = u32::try_from(start - self.first).expect("a table has fewer keys");
+        self.evicted = u32::try_from(start - self.first).expect("a table's key count fits in its integer type");
         (self.from, self.ages, *cursor) = (oldest.index, ages, new_cursor);
     }
 

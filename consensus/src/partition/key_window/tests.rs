@@ -36,7 +36,7 @@ impl TestWindow {
         let new =
             |(name, number): (Option<u64>, u64)| KeyItem { offset: Offset(number), ..item(name.unwrap_or(number)) };
         let items: Vec<KeyItem> = names.zip(before..).map(new).collect();
-        // Its last batch is refused.
+        // The entry's last batch is refused and rolled back.
         items.iter().chain(&[item(!0), item(!1)]).for_each(|item| self.window.insert(item));
         self.window.roll_back(2);
         self.runs.extend(KeyRun::parse(&encode(LogIndex(before + 1), LogTime(1), &items)).map(|(run, _)| run));
@@ -72,8 +72,8 @@ impl TestWindow {
 }
 
 #[test]
-fn every_key_is_found_while_it_is_in_the_window_and_no_longer() {
-    // Links have 32 bits.
+fn a_key_is_found_exactly_while_it_is_in_the_window() {
+    // Some cases cross the point where the 32-bit links wrap.
     for (start, in_memory) in [(0, usize::MAX), (0, 3_000), ((1 << 32) - 70_000, 30_000), (u64::from(u32::MAX), 9_000)]
     {
         let (mut model, mut numbers) = (TestWindow::starting(start), BTreeMap::new());

@@ -279,11 +279,11 @@ mod tests {
     use crate::policy::Production;
 
     #[test]
-    fn the_results_of_idle_producers_go_before_a_partition_has_too_many() {
+    fn results_of_idle_producers_are_dropped_at_the_partition_limit() {
         let (mut producers, large) = (Producers::default(), 32_768);
         let outcomes: Option<Box<[OutcomeRange]>> =
             (0..large).map(|at| OutcomeRange::from_parts(at, 1, 1, Offset(9))).collect();
-        let outcomes = outcomes.expect("a copy of a record at that offset");
+        let outcomes = outcomes.expect("a valid duplicate outcome");
         let identity = |producer| BatchIdentity {
             producer: ProducerId(u128::from(producer) << 64),
             epoch: ProducerEpoch(1),
@@ -303,7 +303,7 @@ mod tests {
             producers.advance(&identity(producer), result, now);
             assert!(producers.weight <= PARTITION_RESULTS);
         }
-        assert_eq!(producers.len() as u64, many, "nobody is forgotten");
+        assert_eq!(producers.len() as u64, many, "no producer is evicted");
         assert_eq!(producers.check_sequence::<Production>(&identity(1), large), SequenceCheck::Duplicate(None));
         assert!(matches!(
             producers.check_sequence::<Production>(&identity(many), large),

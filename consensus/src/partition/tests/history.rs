@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// One batch of a history, small numbers so that everything meets everything.
+/// One batch of a history. The value ranges are small, so that producers and keys collide often.
 #[derive(Clone, Debug)]
 pub(super) struct Step {
     producer: u128,
@@ -96,7 +96,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn a_machine_restored_anywhere_goes_on_exactly_as_the_first(
+    fn a_restored_state_machine_continues_exactly_like_the_original(
         steps in prop::collection::vec(any_step(), 1..60),
         cut in any::<prop::sample::Index>(),
         bounds in (1usize..6, 1usize..6, 1usize..5),
@@ -111,7 +111,7 @@ proptest! {
         let needed = |applied: &Applied| applied.entry.index >= from;
         let runs: Vec<Bytes> = before.iter().filter(|a| needed(a)).map(|a| a.entry.keys.clone()).collect();
         let after = run(&mut whole, &history[cut..]);
-        // Runs of later entries may stand in storage too.
+        // Storage may also hold the runs of later entries.
         let later = after.iter().map(|applied| applied.entry.keys.clone());
         let pieces = runs.iter().cloned().chain(later.clone());
         let mut restored = Partition::restore_with_limits("t/0", &state, on_disk(pieces), limits).unwrap();
@@ -122,7 +122,7 @@ proptest! {
         }
         prop_assert_eq!(restored.state(), whole.state());
         prop_assert_eq!(restored.digest(), whole.digest());
-        // All runs ever written, older ones included, give the same machine; in one piece as well.
+        // All runs, including the unneeded ones and in a single chunk, restore the same state.
         let all: Vec<u8> = before.iter().flat_map(|applied| applied.entry.keys.to_vec()).collect();
         let mut other = Partition::restore_with_limits("t/0", &state, on_disk([Bytes::from(all)]), limits).unwrap();
         run(&mut other, &history[cut..]);
@@ -137,7 +137,7 @@ proptest! {
     }
 
     #[test]
-    fn every_record_stands_once_and_answers_name_where(steps in prop::collection::vec(any_step(), 1..80)) {
+    fn each_record_is_stored_once_and_receipts_give_its_offset(steps in prop::collection::vec(any_step(), 1..80)) {
         let mut machine = partition();
         let mut log: Vec<(Option<Bytes>, Bytes)> = Vec::new();
         let mut ages_out = false;
@@ -146,7 +146,7 @@ proptest! {
             let applied = apply_at(&mut machine, time, &batches);
             let mut stored = applied.entry.batches.iter();
             for (bytes, outcome) in batches.iter().zip(&applied.outcomes) {
-                // This history also re-uses sequences for other records, which are answered with the first ones' fate.
+                // The history also reuses sequences for other records, which get the original batch's outcome.
                 let Some(receipt) = outcome.as_ref().ok().filter(|receipt| !receipt.duplicate_batch) else { continue };
                 let records: Vec<Record> =
                     BatchView::parse(bytes.clone()).unwrap().records().unwrap().map(Result::unwrap).collect();
@@ -182,7 +182,7 @@ proptest! {
 }
 
 #[test]
-fn a_state_of_a_newer_schema_is_refused_by_number() {
+fn a_newer_schema_is_refused_and_named_in_the_error() {
     let mut state = partition().state();
     state.schema = 9;
     let bytes = prost::Message::encode_to_vec(&state);

@@ -17,7 +17,7 @@ fn a_repeated_batch_is_answered_with_its_first_result_and_stored_once() {
 }
 
 #[test]
-fn a_gap_is_refused_and_names_what_is_expected_and_stores_nothing() {
+fn a_sequence_gap_is_refused_with_the_expected_sequence() {
     let mut state_machine = partition();
     publish(&mut state_machine, (1, 0, 0), &[plain("a")]).unwrap();
     let refused = refusal(publish(&mut state_machine, (1, 0, 2), &[plain("c")]));
@@ -41,7 +41,7 @@ fn beyond_the_remembered_results_a_duplicate_has_no_offset() {
 }
 
 #[test]
-fn other_cuts_of_the_same_sequences_are_refused() {
+fn the_same_sequences_split_differently_are_refused() {
     let mut state_machine = partition();
     publish(&mut state_machine, (1, 0, 0), &[plain("a"), plain("b")]).unwrap();
     for (base, count) in [(0, 1), (0, 3), (1, 1), (1, 2)] {
@@ -72,7 +72,7 @@ fn a_higher_epoch_starts_at_zero_and_fences_the_older_one() {
 }
 
 #[test]
-fn an_unknown_producer_starts_anywhere_and_that_is_its_floor() {
+fn an_unknown_producer_may_start_at_any_sequence() {
     let mut state_machine = partition();
     publish(&mut state_machine, (1, 4, 100), &[plain("a"), plain("b")]).unwrap();
     let below = refusal(publish(&mut state_machine, (1, 4, 98), &[plain("x"), plain("y")]));
@@ -95,7 +95,7 @@ fn anonymous_batches_are_always_appended_and_leave_no_state() {
 }
 
 #[test]
-fn idle_producers_are_forgotten_by_log_time() {
+fn idle_producers_are_evicted_by_log_time() {
     let mut state_machine = partition();
     apply_at(&mut state_machine, LogTime(T0), &[batch((1, 0, 0), &[plain("a")])]);
     apply_at(&mut state_machine, LogTime(T0 + HOUR), &[batch((2, 0, 0), &[plain("b")])]);
@@ -116,7 +116,7 @@ fn too_many_producers_evict_the_longest_idle_or_refuse_new_ones() {
     assert_eq!(refused.reason, Reason::Quota);
     assert!(refused.retry_after.is_some() && refused.is_definite());
     assert_eq!(state_machine.high_watermark(), Offset(2));
-    // A known one goes on, and is then the youngest.
+    // A known producer is still accepted, and becomes the most recently used.
     apply_at(&mut state_machine, full, &[batch((1, 0, 1), &[plain("d")])]).outcomes.remove(0).unwrap();
     let later = LogTime(T0 + 11 * MINUTE + 1);
     apply_at(&mut state_machine, later, &[batch((3, 0, 0), &[plain("c")])]).outcomes.remove(0).unwrap();
@@ -130,7 +130,7 @@ fn too_many_producers_evict_the_longest_idle_or_refuse_new_ones() {
 }
 
 #[test]
-fn nothing_ages_after_a_leap_of_cluster_time_until_it_is_accepted() {
+fn nothing_expires_after_a_clock_jump_until_it_is_accepted() {
     let mut state_machine = partition();
     apply_at(&mut state_machine, LogTime(T0), &[batch((1, 0, 0), &[plain("a")])]);
     let jumped = EntryTime { log_time: LogTime(T0 + 30 * 24 * HOUR), clock_jumped: true, jump_accepted: false };
@@ -145,7 +145,7 @@ fn nothing_ages_after_a_leap_of_cluster_time_until_it_is_accepted() {
 }
 
 #[test]
-fn admission_sees_what_is_in_flight() {
+fn admission_accounts_for_batches_in_flight() {
     let mut state_machine = partition();
     let mut in_flight = InFlight::new();
     let batches: Vec<Bytes> = (0..4).map(|i| batch((1, 0, i), &[plain("x")])).collect();
@@ -153,10 +153,10 @@ fn admission_sees_what_is_in_flight() {
         assert_eq!(state_machine.admit(&header(batch), &in_flight), Admission::Append);
         in_flight.add(&header(batch));
     }
-    // A gap behind what is in flight.
+    // A gap after the batches in flight.
     let far = state_machine.admit(&header(&batch((1, 0, 4), &[plain("x")])), &in_flight);
     assert!(matches!(far, Admission::Refuse(refusal) if refusal.expected_sequence == Some(Sequence(3))));
-    // A copy of what is in flight goes in again; apply will know it.
+    // A duplicate of a batch in flight is appended, and detected at apply.
     assert_eq!(state_machine.admit(&header(&batches[1]), &in_flight), Admission::Append);
     // A newer epoch in flight fences at once.
     let raised = batch((1, 1, 0), &[plain("y")]);
@@ -173,7 +173,7 @@ fn admission_sees_what_is_in_flight() {
 }
 
 #[test]
-fn admission_answers_what_is_applied_while_later_batches_are_in_flight() {
+fn admission_detects_an_applied_duplicate_while_later_batches_are_in_flight() {
     let mut state_machine = partition();
     publish(&mut state_machine, (1, 0, 0), &[plain("a")]).unwrap();
     let mut in_flight = InFlight::new();
@@ -185,7 +185,7 @@ fn admission_answers_what_is_applied_while_later_batches_are_in_flight() {
 }
 
 #[test]
-fn a_copy_in_flight_does_not_hide_what_is_expected_next() {
+fn a_duplicate_in_flight_does_not_lower_the_expected_sequence() {
     let state_machine = partition();
     let mut in_flight = InFlight::new();
     for i in [0, 1, 0] {
@@ -197,7 +197,7 @@ fn a_copy_in_flight_does_not_hide_what_is_expected_next() {
     assert!(matches!(gap, Admission::Refuse(r) if r.expected_sequence == Some(Sequence(2))));
 }
 
-/// Producer 1 in its run `run`.
+/// The ID of producer 1 in the given session.
 const fn in_session(run: u32) -> u128 {
     ProducerId(1).with_session(ProducerSession(run)).0
 }
@@ -207,7 +207,7 @@ fn expired() -> Record {
 }
 
 #[test]
-fn a_later_run_fences_the_older_ones_and_nobody_reads_its_fence() {
+fn a_later_session_fences_earlier_ones_without_storing_a_record() {
     let mut state_machine = partition();
     publish(&mut state_machine, (in_session(1), 0, 0), &[plain("a"), plain("b")]).unwrap();
     publish(&mut state_machine, (in_session(1), 7, 0), &[plain("c")]).unwrap();
@@ -215,7 +215,7 @@ fn a_later_run_fences_the_older_ones_and_nobody_reads_its_fence() {
     assert_eq!((exceptions(&fence), fence.duplicate_batch), (vec![(0, Err(Reason::Expired))], false));
     assert!(
         publish(&mut state_machine, (in_session(2), 0, 0), &[expired()]).unwrap().duplicate_batch,
-        "somebody was first"
+        "the session was already claimed"
     );
     assert_eq!(state_machine.high_watermark(), Offset(3));
     let late = batch((in_session(1), 7, 1), &[plain("late")]);
@@ -234,7 +234,7 @@ fn a_later_run_fences_the_older_ones_and_nobody_reads_its_fence() {
 }
 
 #[test]
-fn the_newest_record_of_a_producer_outlives_its_epochs_and_runs() {
+fn the_newest_record_is_kept_across_epochs_and_sessions() {
     let mut state_machine = partition();
     let newest = |state_machine: &Partition| {
         let newest = state_machine.producer(ProducerId(1)).unwrap().newest.unwrap();
@@ -242,7 +242,7 @@ fn the_newest_record_of_a_producer_outlives_its_epochs_and_runs() {
     };
     publish(&mut state_machine, (in_session(1), 3, 0), &[keyed("k", "a"), plain("b"), expired(), keyed("k", "a")])
         .unwrap();
-    assert_eq!(newest(&state_machine), (1, in_session(1), 3, 1), "what has no offset does not count");
+    assert_eq!(newest(&state_machine), (1, in_session(1), 3, 1), "records without an offset do not count");
     publish(&mut state_machine, (in_session(1), 4, 0), &[expired()]).unwrap();
     publish(&mut state_machine, (in_session(2), 0, 0), &[expired()]).unwrap();
     assert_eq!(newest(&state_machine), (1, in_session(1), 3, 1));
@@ -254,10 +254,10 @@ fn the_newest_record_of_a_producer_outlives_its_epochs_and_runs() {
 }
 
 #[test]
-fn who_asks_for_a_forgotten_producer_is_told_since_when_all_are_known() {
+fn evicting_a_producer_advances_the_eviction_time() {
     let mut state_machine = partition();
     apply_at(&mut state_machine, LogTime(T0), &[batch((in_session(1), 0, 0), &[plain("a")])]);
-    assert_eq!(state_machine.producers_evicted_through(), LogTime::ZERO, "nobody was forgotten");
+    assert_eq!(state_machine.producers_evicted_through(), LogTime::ZERO, "no producer was evicted");
     apply_at(&mut state_machine, LogTime(T0 + 8 * 24 * HOUR), &[batch((2, 0, 0), &[plain("b")])]);
     assert_eq!((state_machine.producer(ProducerId(1)), state_machine.producers_evicted_through()), (None, LogTime(T0)));
 }

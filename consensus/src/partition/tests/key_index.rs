@@ -12,13 +12,13 @@ use quorate_proto::key_run::KeyRun;
 use super::history::{any_step, entries, same};
 use super::*;
 
-/// A machine that keeps few keys in memory, and the index that holds the others.
+/// A state machine that keeps few keys in memory, and the key index that holds the others.
 struct SpillingPartition {
     state_machine: Partition,
     index: KeyIndexResults,
-    /// Keys in memory at most.
+    /// The maximum number of keys in memory.
     max_in_memory: usize,
-    /// Entries that had to wait.
+    /// The number of lookups that entries waited for.
     waits: usize,
 }
 
@@ -57,7 +57,7 @@ impl SpillingPartition {
         self.state_machine.apply_as::<Production>(index, Term(3), &entry, &old).unwrap()
     }
 
-    /// Starts again; the index is gone if `damaged`, and made again out of the key runs.
+    /// Restarts, and rebuilds the blocks from the key runs. If `damaged`, the index is cleared first.
     fn restart(&mut self, runs: &[Bytes], limits: PartitionLimits, damaged: bool) {
         let state = self.state_machine.state_bytes();
         let mut blocks = Vec::new();
@@ -74,7 +74,7 @@ impl SpillingPartition {
         let keys = KeysOnDisk { blocks, runs: runs.to_vec(), seed: 0x5eed };
         self.state_machine = Partition::restore_with_limits("t/0", &state, keys, limits).unwrap();
         let (before, mut now) = (PartitionState::decode(state).unwrap(), self.state_machine.state());
-        // Of a table that is not closed yet only what is in the window is needed.
+        // For a table that is not sealed yet, only the runs within the window are needed.
         assert!(now.key_runs_from >= before.key_runs_from);
         now.key_runs_from = before.key_runs_from;
         assert_eq!(now, before);
@@ -85,7 +85,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn where_the_keys_lie_changes_no_answer(
+    fn spilling_keys_to_the_index_changes_no_outcome(
         steps in prop::collection::vec(any_step(), 1..80),
         restarts in prop::collection::vec(prop::bool::weighted(0.1), 80),
         bounds in (1usize..9, 1usize..9, 1usize..5),
@@ -105,7 +105,7 @@ proptest! {
             prop_assert_eq!(spilling.state_machine.keys_evicted_through(), whole.keys_evicted_through());
             spilling.spill();
             prop_assert!(spilling.state_machine.keys_in_memory() <= most);
-            // The storage keeps what the machine says that it needs.
+            // Storage keeps only the runs that the state machine needs.
             let needed = spilling.state_machine.key_runs_from().unwrap_or(LogIndex(u64::MAX));
             prop_assert!(needed <= whole.key_runs_from().unwrap_or(LogIndex(u64::MAX)));
             runs.retain(|(index, _)| *index >= needed);
@@ -124,22 +124,22 @@ fn publish_keys(spilling: &mut SpillingPartition, keys: std::ops::Range<u32>) ->
 }
 
 #[test]
-fn new_keys_wait_for_no_disk_and_old_ones_are_found_there() {
+fn new_keys_need_no_disk_read_and_spilled_keys_are_found() {
     let mut spilling = SpillingPartition::new(PartitionLimits::default(), 8_000);
     for n in 0..20 {
         assert!(publish_keys(&mut spilling, n * 1_000..(n + 1) * 1_000).exceptions.is_empty());
         spilling.spill();
     }
-    assert!(spilling.state_machine.keys_in_memory() >= 4_000, "the newest stay");
+    assert!(spilling.state_machine.keys_in_memory() >= 4_000, "the newest keys stay in memory");
     assert_eq!((spilling.state_machine.key_count(), spilling.waits), (20_000, 0));
     let receipt = publish_keys(&mut spilling, 3_000..3_100);
     assert_eq!(receipt.exceptions.len(), 100);
     assert_eq!(exceptions(&receipt)[7], (7, Ok(3_007)));
-    assert_eq!(spilling.waits, 1, "one question for the whole entry");
+    assert_eq!(spilling.waits, 1, "one lookup for the whole entry");
 }
 
 #[test]
-fn the_fate_of_an_old_key_is_told_once_the_index_has_answered() {
+fn the_outcome_of_a_spilled_key_needs_an_index_lookup() {
     let mut spilling = SpillingPartition::new(PartitionLimits::default(), 0);
     publish_keys(&mut spilling, 0..3);
     spilling.spill();
@@ -151,7 +151,7 @@ fn the_fate_of_an_old_key_is_told_once_the_index_has_answered() {
 }
 
 #[test]
-fn a_block_that_changed_on_the_disk_is_not_taken() {
+fn a_damaged_block_is_rejected() {
     let mut spilling = SpillingPartition::new(PartitionLimits::default(), 0);
     publish_keys(&mut spilling, 0..40);
     let (block, _) = KeyBlock::from_table(&spilling.state_machine.keys_to_spill(0).unwrap());

@@ -7,7 +7,7 @@ fn has_key(state_machine: &Partition, key: &'static str) -> bool {
 }
 
 #[test]
-fn a_second_copy_of_a_key_is_suppressed_and_answered_with_the_first_offset() {
+fn a_duplicate_key_is_suppressed_and_gets_the_original_offset() {
     let mut state_machine = partition();
     publish(&mut state_machine, (1, 0, 0), &[plain("x"), keyed("k1", "a"), keyed("k2", "b")]).unwrap();
     let applied = apply(&mut state_machine, &[batch((2, 0, 0), &[keyed("k1", "a"), plain("new"), keyed("k2", "b")])]);
@@ -18,7 +18,7 @@ fn a_second_copy_of_a_key_is_suppressed_and_answered_with_the_first_offset() {
 }
 
 #[test]
-fn a_batch_of_nothing_but_copies_is_not_stored_and_its_sequence_counts() {
+fn a_batch_of_only_duplicates_stores_nothing_but_advances_the_sequence() {
     let mut state_machine = partition();
     publish(&mut state_machine, (1, 0, 0), &[keyed("k1", "a"), keyed("k2", "b")]).unwrap();
     let applied = apply(&mut state_machine, &[batch((2, 0, 0), &[keyed("k1", "a"), keyed("k2", "b")])]);
@@ -38,13 +38,13 @@ fn the_same_key_with_another_record_key_or_payload_is_a_conflict() {
     let receipt = publish(&mut state_machine, (1, 0, 1), &[keyed("k", "b"), moved, plain("fine")]).unwrap();
     assert_eq!(exceptions(&receipt), [(0, Err(Reason::KeyConflict)), (1, Err(Reason::KeyConflict))]);
     assert_eq!(state_machine.high_watermark(), Offset(2));
-    // Headers and times are no part of what is compared.
+    // Headers and timestamps are not compared.
     let stamped = Record { timestamp: quorate_proto::batch::ClientTime(9), ..keyed("k", "a") };
     assert_eq!(exceptions(&publish(&mut state_machine, (1, 0, 4), &[stamped]).unwrap()), [(0, Ok(0))]);
 }
 
 #[test]
-fn copies_within_one_batch_and_one_entry_are_noticed() {
+fn duplicates_within_a_batch_or_an_entry_are_detected() {
     let mut state_machine = partition();
     let applied = apply(
         &mut state_machine,
@@ -68,7 +68,7 @@ fn a_refused_batch_leaves_no_keys() {
 }
 
 #[test]
-fn a_record_past_its_time_is_refused_but_a_copy_of_an_applied_one_is_known() {
+fn an_expired_record_is_refused_unless_it_is_a_duplicate() {
     let mut state_machine = partition();
     let until = |time| Record { not_after: LogTime(time), ..keyed("k", "a") };
     let late = Record { not_after: LogTime(T0 - 1), ..plain("late") };
@@ -79,7 +79,7 @@ fn a_record_past_its_time_is_refused_but_a_copy_of_an_applied_one_is_known() {
 }
 
 #[test]
-fn a_key_made_before_the_windows_horizon_is_refused() {
+fn a_key_created_before_the_window_is_refused() {
     let mut state_machine = partition();
     let made = |name: &str, time| Record { key_created_at: LogTime(time), ..keyed(name, "a") };
     let records = [made("old", T0 - 24 * HOUR - 1), made("young", T0 - 24 * HOUR), keyed("ageless", "b")];
@@ -91,13 +91,13 @@ fn a_key_made_before_the_windows_horizon_is_refused() {
 }
 
 #[test]
-fn a_key_that_may_have_been_forgotten_is_refused_as_perhaps_applied() {
+fn a_possibly_evicted_key_is_refused_with_an_unknown_outcome() {
     let mut state_machine = small(1, 2, 10);
     for (i, key) in ["a", "b", "c"].into_iter().enumerate() {
         let time = LogTime(T0 + i as i64 * SECOND);
         apply_at(&mut state_machine, time, &[batch((1, 0, i as u64), &[keyed(key, "x")])]);
     }
-    assert_eq!(state_machine.key_count(), 2, "the oldest had to go, however young");
+    assert_eq!(state_machine.key_count(), 2, "the oldest key is evicted regardless of its age");
     let copy = |made| Record { key_created_at: LogTime(made), ..keyed("a", "x") };
     let receipt = publish(&mut state_machine, (2, 0, 0), &[copy(T0)]).unwrap();
     let Some(record_exception::Kind::Refused(error)) = &receipt.exceptions[0].kind else { panic!("{receipt:?}") };
@@ -106,7 +106,7 @@ fn a_key_that_may_have_been_forgotten_is_refused_as_perhaps_applied() {
 }
 
 #[test]
-fn keys_leave_by_age_but_a_minimum_stays_and_a_maximum_is_kept() {
+fn keys_expire_by_age_within_the_minimum_and_maximum_size() {
     let mut state_machine = small(2, 4, 10);
     let mut sequence = 0;
     let mut add = |state_machine: &mut Partition, time: i64, keys: &[&str]| {
@@ -124,11 +124,11 @@ fn keys_leave_by_age_but_a_minimum_stays_and_a_maximum_is_kept() {
     assert_eq!(state_machine.key_count(), 4);
     assert!(!has_key(&state_machine, "d"));
     add(&mut state_machine, T0 + 24 * HOUR + 3, &["a"]);
-    assert!(has_key(&state_machine, "a"), "a forgotten key is new again");
+    assert!(has_key(&state_machine, "a"), "an evicted key is new again");
 }
 
 #[test]
-fn a_config_entry_sets_how_many_keys_stay_and_a_restored_machine_goes_on_so() {
+fn a_config_entry_resizes_the_window_and_survives_a_restore() {
     let mut state_machine = small(1, 2, 10);
     let configure = |state_machine: &mut Partition, keys| {
         let entry = EntryView::parse(EntryBuilder::config(keys, None, state_machine.log_time())).unwrap();
@@ -141,9 +141,9 @@ fn a_config_entry_sets_how_many_keys_stay_and_a_restored_machine_goes_on_so() {
         let applied = apply(&mut state_machine, &[batch((1, 0, n), &[keyed(&n.to_string(), "x")])]);
         runs.push(applied.entry.keys);
     }
-    assert_eq!(state_machine.key_count(), 40, "ten times as many as promised while they are young");
+    assert_eq!(state_machine.key_count(), 40, "unexpired keys fill ten times the minimum");
     configure(&mut state_machine, 2);
-    assert_eq!(state_machine.key_count(), 20, "they go with the entry itself");
+    assert_eq!(state_machine.key_count(), 20, "the config entry itself evicts them");
     let limits = PartitionLimits { keys_min: 1, keys_max: 2, producers_max: 10 };
     let mut restored =
         Partition::restore_with_limits("default/orders/0", &state_machine.state_bytes(), on_disk(runs), limits)
@@ -181,12 +181,12 @@ fn all_or_nothing_stores_nothing_if_one_record_is_refused() {
     let conflict = Err(Reason::KeyConflict);
     assert_eq!(exceptions(&receipt), [(0, conflict), (1, conflict), (2, Ok(1)), (3, conflict)]);
     assert_eq!((state_machine.high_watermark(), state_machine.key_count()), (Offset(2), 2));
-    // The key of the record that was fine is free.
+    // The valid record's key was not consumed.
     assert!(publish(&mut state_machine, (2, 0, 4), &[keyed("new", "other")]).unwrap().exceptions.is_empty());
 }
 
 #[test]
-fn all_or_nothing_with_copies_only_stores_the_rest() {
+fn all_or_nothing_stores_the_rest_if_records_are_only_duplicates() {
     let mut state_machine = partition();
     publish(&mut state_machine, (1, 0, 0), &[keyed("k", "a")]).unwrap();
     let (receipt, applied) = all_or_nothing(&mut state_machine, (2, 0, 0), &[keyed("k", "a"), plain("p")]);
@@ -221,9 +221,9 @@ fn long_runs_of_refusals_stay_below_the_message_limit() {
     assert_eq!(kept, 1, "consecutive offsets are remembered as one run");
 }
 
-/// An operator accepted a time that is a month ahead (W5): nothing is forgotten for it.
+/// An operator accepts a time that is a month ahead (W5). That must not evict anything.
 #[test]
-fn what_is_there_when_a_leapt_time_is_accepted_ages_from_then_on() {
+fn existing_keys_age_from_the_acceptance_of_a_clock_jump() {
     let mut state_machine = small(0, 9, 9);
     let time =
         |at, jumped, accepted| EntryTime { log_time: LogTime(at), clock_jumped: jumped, jump_accepted: accepted };
@@ -240,7 +240,7 @@ fn what_is_there_when_a_leapt_time_is_accepted_ages_from_then_on() {
     assert_eq!(Partition::restore("t/0", &state_machine.state_bytes(), runs).unwrap().state(), state_machine.state());
     apply_at(&mut state_machine, LogTime(month + 24 * HOUR + 1), &[batch((2, 0, 2), &[keyed("d", "x")])]);
     assert!(!has_key(&state_machine, "a") && !has_key(&state_machine, "b") && has_key(&state_machine, "c"));
-    // Whoever made `b` may have had the right clock.
+    // The creator of `b` may already have used the accepted time.
     let copy = Record { key_created_at: LogTime(month - 1), ..keyed("b", "x") };
     let receipt = publish(&mut state_machine, (2, 0, 3), &[copy]).unwrap();
     assert_eq!(exceptions(&receipt), [(0, Err(Reason::KeyTooOld))]);
@@ -248,9 +248,9 @@ fn what_is_there_when_a_leapt_time_is_accepted_ages_from_then_on() {
     assert_eq!(state_machine.producer_count(), 1);
 }
 
-/// It was made while cluster time was in doubt, and has forgotten nothing.
+/// The partition was created during a clock jump, and has evicted nothing.
 #[test]
-fn a_new_partition_knows_every_key_that_it_ever_had_also_after_a_time_was_accepted() {
+fn accepting_a_jump_refuses_no_key_if_none_was_evicted() {
     let mut state_machine = small(9, 9, 9);
     let time =
         |at, jumped, accepted| EntryTime { log_time: LogTime(at), clock_jumped: jumped, jump_accepted: accepted };
@@ -262,9 +262,9 @@ fn a_new_partition_knows_every_key_that_it_ever_had_also_after_a_time_was_accept
     assert!(receipt.exceptions.is_empty());
 }
 
-/// A partition that is full of keys lets some go at once. Records that were under way meanwhile are none of them.
+/// A full window evicts keys at once. That must not refuse records that were in flight during the jump.
 #[test]
-fn keys_that_go_for_want_of_room_after_a_time_was_accepted_are_as_old_as_they_are() {
+fn keys_evicted_for_capacity_after_a_jump_keep_their_age() {
     let mut state_machine = small(1, 2, 9);
     let time =
         |at, jumped, accepted| EntryTime { log_time: LogTime(at), clock_jumped: jumped, jump_accepted: accepted };
@@ -278,7 +278,7 @@ fn keys_that_go_for_want_of_room_after_a_time_was_accepted_are_as_old_as_they_ar
     assert!(publish(&mut state_machine, (1, 0, 3), &[under_way("c")]).unwrap().exceptions.is_empty());
     assert!(!has_key(&state_machine, "a"));
     assert!(publish(&mut state_machine, (1, 0, 4), &[under_way("d")]).unwrap().exceptions.is_empty());
-    // Now one went that was applied while the time was in doubt.
+    // This evicted key was applied while expiry was paused.
     assert!(!has_key(&state_machine, "b"));
     assert_eq!(
         exceptions(&publish(&mut state_machine, (1, 0, 5), &[under_way("e")]).unwrap()),

@@ -20,7 +20,7 @@ const START: (LogIndex, Term) = (LogIndex(5), Term(1));
 const SECOND: i64 = 1_000_000;
 const MINUTE: i64 = 60 * SECOND;
 const HOUR: i64 = 60 * MINUTE;
-/// Some Tuesday.
+/// An arbitrary start time.
 const T0: i64 = 1_700_000_000 * SECOND;
 
 fn partition() -> Partition {
@@ -132,7 +132,7 @@ fn records_get_offsets_in_order_without_gaps() {
 }
 
 #[test]
-fn log_time_never_goes_back() {
+fn log_time_never_decreases() {
     let mut state_machine = partition();
     apply_at(&mut state_machine, LogTime(T0 + 10), &[batch((1, 0, 0), &[plain("a")])]);
     let applied = apply_at(&mut state_machine, LogTime(T0), &[batch((1, 0, 1), &[plain("b")])]);
@@ -162,7 +162,7 @@ fn a_damaged_copy_of_a_batch_stops_the_replica() {
 }
 
 #[test]
-fn a_kind_that_is_not_supported_yet_stops_the_replica() {
+fn an_unsupported_entry_kind_stops_the_replica() {
     // Kind `positions`, well formed: header, no metadata.
     let mut bytes = vec![0; 32];
     (bytes[0], bytes[1], bytes[8]) = (1, 2, 1);
@@ -173,7 +173,7 @@ fn a_kind_that_is_not_supported_yet_stops_the_replica() {
     assert!(matches!(error, ApplyError::Unsupported { kind: quorate_proto::entry::EntryKind::Positions, .. }));
 }
 
-/// Bitwise CRC32C over header bytes 0..4 and 8..32, written down again to check the documented layout.
+/// Bitwise CRC32C over header bytes 0..4 and 8..32. It is reimplemented here to check the documented layout.
 fn crc32c_of(bytes: &[u8]) -> u32 {
     let mut crc = !0u32;
     for byte in bytes[..4].iter().chain(&bytes[8..]) {
@@ -186,7 +186,7 @@ fn crc32c_of(bytes: &[u8]) -> u32 {
 }
 
 #[test]
-fn the_low_watermark_moves_by_trim_entries_only_and_never_past_the_end_or_back() {
+fn a_trim_moves_the_low_watermark_forward_within_the_log() {
     let mut state_machine = partition();
     apply(&mut state_machine, &[batch((1, 0, 0), &[plain("a"), plain("b"), plain("c")])]);
     assert_eq!(state_machine.low_watermark(), Offset(0));
@@ -199,7 +199,7 @@ fn the_low_watermark_moves_by_trim_entries_only_and_never_past_the_end_or_back()
 }
 
 #[test]
-fn the_digest_depends_on_what_was_stored_and_where_and_on_nothing_else() {
+fn the_digest_depends_only_on_the_stored_batches() {
     let (mut one, mut two, mut other) = (partition(), partition(), partition());
     assert_eq!(one.digest(), Digest::default());
     let first = batch((1, 0, 0), &[keyed("k", "a")]);

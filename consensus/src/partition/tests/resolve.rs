@@ -27,7 +27,7 @@ fn resolve(state_machine: &mut Partition, key: &str) -> KeyStatus {
 }
 
 #[test]
-fn a_key_that_was_never_applied_is_void_and_late_copies_are_refused() {
+fn resolving_an_unseen_key_voids_it_and_refuses_late_records() {
     let mut state_machine = partition();
     assert_eq!(outcome_of(&state_machine, &key_query("k", 0)), KeyStatus::Unseen);
     let applied = resolve_at(&mut state_machine, T0, &[key_query("k", 0), key_query("k", 0)]);
@@ -37,7 +37,7 @@ fn a_key_that_was_never_applied_is_void_and_late_copies_are_refused() {
     let receipt = publish(&mut state_machine, (1, 0, 0), &[keyed("k", "late"), plain("other")]).unwrap();
     assert_eq!(exceptions(&receipt), [(0, Err(Reason::KeyVoid))]);
     assert_eq!(state_machine.high_watermark(), Offset(1));
-    assert_eq!(resolve(&mut state_machine, "k"), KeyStatus::Void, "a copy of the call changes nothing");
+    assert_eq!(resolve(&mut state_machine, "k"), KeyStatus::Void, "a repeated resolve changes nothing");
     assert_eq!(state_machine.key_count(), 1);
 }
 
@@ -52,20 +52,20 @@ fn a_committed_key_stays_committed_at_its_first_offset() {
 }
 
 #[test]
-fn what_may_have_been_forgotten_is_not_declared_void() {
+fn a_possibly_evicted_key_is_not_voided() {
     let mut state_machine = small(1, 2, 10);
     for (i, key) in ["a", "b", "c"].into_iter().enumerate() {
         let time = LogTime(T0 + i as i64 * SECOND);
         apply_at(&mut state_machine, time, &[batch((1, 0, i as u64), &[keyed(key, "x")])]);
     }
-    assert_eq!(state_machine.keys_evicted_through(), LogTime(T0), "`a` had to go");
-    // `a` stands in the log. Without the time of its making, or with the right one, nobody may say that it does not.
+    assert_eq!(state_machine.keys_evicted_through(), LogTime(T0), "`a` was evicted");
+    // `a` is in the log, so it must not be voided, with or without its creation time.
     for created_at in [0, T0 - HOUR, T0] {
         let applied = resolve_at(&mut state_machine, T0 + MINUTE, &[key_query("a", created_at)]);
-        assert_eq!(applied.key_outcomes, [KeyStatus::Evicted], "made at {created_at}");
+        assert_eq!(applied.key_outcomes, [KeyStatus::Evicted], "created at {created_at}");
         assert!(applied.entry.keys.is_empty());
     }
-    // A younger key would be remembered.
+    // A key created later would still be in the window.
     assert_eq!(
         resolve_at(&mut state_machine, T0 + MINUTE, &[key_query("new", T0 + 1)]).key_outcomes,
         [KeyStatus::Void]
@@ -73,7 +73,7 @@ fn what_may_have_been_forgotten_is_not_declared_void() {
 }
 
 #[test]
-fn a_void_ages_like_any_key_and_a_record_that_says_how_old_its_key_is_stays_refused() {
+fn a_dated_record_stays_refused_after_its_void_is_evicted() {
     let mut state_machine = small(0, 10, 10);
     resolve_at(&mut state_machine, T0, &[key_query("k", T0 - HOUR)]);
     let late = T0 + 24 * HOUR + 1;
@@ -84,7 +84,7 @@ fn a_void_ages_like_any_key_and_a_record_that_says_how_old_its_key_is_stays_refu
     assert_eq!(exceptions(&receipt), [(0, Err(Reason::KeyTooOld))]);
 }
 
-/// One thing that happens to one of a few keys.
+/// One step of a history over a few keys.
 #[derive(Clone, Debug)]
 enum Step {
     Publish(u8),
@@ -96,7 +96,7 @@ fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![(0u8..6).prop_map(Step::Publish), (0u8..6).prop_map(Step::Resolve), (0..9 * HOUR).prop_map(Step::Wait)]
 }
 
-/// Applies a history from sequence `next` on; what each key was told, in order.
+/// Applies a history, starting at sequence `next`. Returns the resolved outcomes and the key runs, in order.
 fn play(state_machine: &mut Partition, steps: &[Step], next: &mut u64, now: &mut i64) -> (Vec<KeyStatus>, Vec<Bytes>) {
     let (mut told, mut runs) = (Vec::new(), Vec::new());
     for step in steps {
@@ -141,7 +141,7 @@ proptest! {
     }
 
     #[test]
-    fn what_was_decided_inside_the_window_stays_decided(steps in prop::collection::vec(any_step(), 1..60)) {
+    fn an_outcome_is_final_within_the_window(steps in prop::collection::vec(any_step(), 1..60)) {
         let mut machine = partition();
         let (mut now, mut next) = (T0, 0);
         let mut decided: std::collections::BTreeMap<u8, KeyStatus> = std::collections::BTreeMap::new();

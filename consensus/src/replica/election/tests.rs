@@ -33,7 +33,7 @@ fn permit(epoch: u64, candidate: u64) -> Permit {
 }
 
 #[test]
-fn every_leader_ever_acknowledged_must_be_over_or_silent() {
+fn every_acknowledged_leader_must_have_ended_or_be_silent() {
     let (mut acks, mut ended) = (LeaderAcks::default(), EndedLeaderships::default());
     acks.record(ReplicaId(1), Term(3), Incarnation(1), at(1000));
     acks.record(ReplicaId(2), Term(4), Incarnation(1), at(1500));
@@ -57,7 +57,7 @@ fn exactly_f_plus_d_of_silence_is_not_enough() {
 }
 
 #[test]
-fn a_death_says_nothing_about_a_newer_incarnation_and_a_release_nothing_about_a_newer_term() {
+fn a_death_or_release_does_not_cover_later_incarnations_or_terms() {
     let mut ended = EndedLeaderships::default();
     ended.record(LeadershipEnd::Dead { replica: ReplicaId(1), incarnation: Incarnation(4) });
     ended.record(LeadershipEnd::Released { replica: ReplicaId(2), term: Term(7) });
@@ -68,7 +68,7 @@ fn a_death_says_nothing_about_a_newer_incarnation_and_a_release_nothing_about_a_
 }
 
 #[test]
-fn the_leader_itself_may_come_back_in_a_later_term_but_not_as_another_incarnation() {
+fn a_leader_may_be_reelected_at_once_only_in_the_same_incarnation() {
     let (mut acks, ended) = (LeaderAcks::default(), EndedLeaderships::default());
     acks.record(ReplicaId(1), Term(3), Incarnation(1), at(1000));
     let me = ReplicaId(9);
@@ -78,29 +78,32 @@ fn the_leader_itself_may_come_back_in_a_later_term_but_not_as_another_incarnatio
 }
 
 #[test]
-fn a_permit_is_clear_once_every_earlier_holder_stood_down_for_this_very_candidate() {
+fn a_permit_is_clear_once_all_earlier_holders_stood_down() {
     let mut permits = Permits::default();
     let (me, other) = ((ReplicaId(1), Incarnation(1)), (ReplicaId(2), Incarnation(4)));
     let mut own = permit(7, 1);
-    assert!(!permits.is_clear(&own, me), "without names nothing is known");
+    assert!(!permits.is_clear(&own, me), "an empty list of holders proves nothing");
     own.open_holders = vec![me, other];
     assert!(!permits.is_clear(&own, me));
     assert!(permits.stand_down(other.0, other.1, PermitEpoch(6)));
-    assert!(!permits.is_clear(&own, me), "it did not know of this permit");
+    assert!(!permits.is_clear(&own, me), "the holder did not know of this permit");
     assert!(permits.stand_down(other.0, Incarnation(5), PermitEpoch(7)));
-    assert!(!permits.is_clear(&own, me), "another process of it said so");
+    assert!(!permits.is_clear(&own, me), "the stand-down is from another incarnation");
     let mut permits = Permits::default();
     assert!(
         permits.stand_down(other.0, other.1, PermitEpoch(8)) && !permits.stand_down(other.0, other.1, PermitEpoch(7))
     );
     assert!(permits.is_clear(&own, me));
     let theirs = Permit { open_holders: vec![other], ..permit(7, 3) };
-    assert!(!permits.is_clear(&theirs, me), "said to a candidate, not to a voter");
-    assert!(permits.is_clear(&Permit { open_holders: vec![me], ..theirs }, me), "this process knows itself");
+    assert!(!permits.is_clear(&theirs, me), "a stand-down counts only for the candidate");
+    assert!(
+        permits.is_clear(&Permit { open_holders: vec![me], ..theirs }, me),
+        "the only earlier holder is this process"
+    );
 }
 
 #[test]
-fn a_permit_lapses_five_seconds_after_its_first_receipt_and_dies_when_spent_or_overtaken() {
+fn a_permit_is_unusable_once_expired_spent_or_superseded() {
     let valid = Duration::from_secs(5);
     let mut permits = Permits::default();
     assert!(permits.record(&permit(3, 1), at(0), ReplicaId(1), Incarnation(1)));

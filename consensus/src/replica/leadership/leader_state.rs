@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn contact_is_the_newest_stamp_that_a_quorum_of_both_halves_returned() {
+    fn contact_is_the_newest_stamp_echoed_by_both_majorities() {
         let mut leader = leader();
         leader.record_contact(2, at(500));
         leader.record_contact(3, at(700));
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_counts_from_its_sending_and_is_renewed_at_five_seconds_then_every_half() {
+    fn a_lease_counts_from_its_request_and_is_renewed_on_schedule() {
         let (timing, mut leader) = (Timing::default(), leader());
         assert_eq!(leader.lease_request_at(&timing), at(1000));
         leader.on_lease_requested(at(1000));
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promised_lease_counts_from_its_report_and_is_asked_for_at_once() {
+    fn a_handoff_lease_is_valid_at_once_and_still_requested() {
         let (timing, mut leader) = (Timing::default(), leader());
         leader.on_lease_promised(at(600));
         assert_eq!(leader.lease_end(&timing), at(8350));
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_lease_it_resigns_after_a_second_and_under_read_index_only_before_the_first() {
+    fn a_leader_steps_down_after_one_second_without_a_lease() {
         let (timing, mut leader) = (Timing::default(), leader());
         assert_eq!(leader.lease_step_down_at(&timing, ObserverLoss::Stop), at(2000));
         assert_eq!(leader.lease_step_down_at(&timing, ObserverLoss::ReadIndex), at(2000));

@@ -75,12 +75,12 @@ pub fn recover_log(
     mut entries: Vec<Entry>,
 ) -> Result<RecoveredLog, Quarantine> {
     let read_u64 = |at: usize| -> Result<u64, Quarantine> {
-        let bytes = meta.get(at..at + 8).ok_or_else(|| Quarantine::new("raft meta record too short"))?;
+        let bytes = meta.get(at..at + 8).ok_or_else(|| Quarantine::new("the Raft metadata record is too short"))?;
         Ok(u64::from_be_bytes(bytes.try_into().expect("eight bytes were taken")))
     };
     let (start, term, applied) = (read_u64(0)?, read_u64(8)?, read_u64(16)?);
     let conf_state = ConfState::parse_from_bytes(&meta[24..])
-        .map_err(|e| Quarantine::new(format!("raft meta record holds no membership: {e}")))?;
+        .map_err(|e| Quarantine::new(format!("the Raft metadata record has no valid membership: {e}")))?;
     entries.retain(|e| e.index > start);
     Ok(RecoveredLog {
         hard_state: hard_state.unwrap_or_default(),

@@ -140,7 +140,7 @@ impl LogPipeline {
     }
 
     pub fn on_applied(&mut self, index: LogIndex) {
-        assert!(index.0 <= self.apply_emitted, "{index} was not handed out");
+        assert!(index.0 <= self.apply_emitted, "{index} was never emitted in an `Apply`");
         self.applied = self.applied.max(index.0);
     }
 
@@ -205,7 +205,7 @@ impl LogPipeline {
         through: LogIndex,
         mut puts: Puts,
     ) -> Option<PersistId> {
-        assert!(checkpoint.0 <= self.applied, "a checkpoint at {checkpoint} is beyond what is applied");
+        assert!(checkpoint.0 <= self.applied, "a checkpoint at {checkpoint} is beyond the applied index");
         if raft.is_stopped() || self.is_installing() || checkpoint.0 < self.checkpoint {
             return None;
         }

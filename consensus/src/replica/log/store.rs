@@ -171,7 +171,7 @@ impl LogStore {
         if index <= self.start.0 {
             return;
         }
-        let term = self.term(index).expect("only what was applied is compacted, hence in the log");
+        let term = self.term(index).expect("only applied entries are compacted, and they are in the log");
         self.start = (index, term);
         while self.term_runs.len() >= 2 && self.term_runs[1].0 <= index + 1 {
             self.term_runs.pop_front();
@@ -377,7 +377,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_log_equals_a_plain_vector_after_any_appends_overwrites_and_compactions(
+        fn the_log_matches_a_vector_model_under_appends_and_compactions(
             steps in proptest::collection::vec((0_u8..4, 0_u64..12, 1_u64..6, 0_u64..3), 1..60),
         ) {
             let mut log = store(400);
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_another_term_than_the_log_are_not_taken_from_a_fetch() {
+    fn fetched_entries_with_the_wrong_term_are_rejected() {
         let mut log = store(0);
         log.append(&(6..=20).map(|i| entry(i, 2, 10)).collect::<Vec<_>>());
         log.evict(12);
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_asked_for_once_and_holds_the_log_until_it_is_sent() {
+    fn a_snapshot_is_requested_once_and_blocks_compaction_until_sent() {
         let mut log = store(1000);
         log.append(&(6..=20).map(|i| entry(i, 2, 10)).collect::<Vec<_>>());
         assert!(log.snapshot(0, 3).is_err());

@@ -22,7 +22,8 @@ use crate::replica::raft_node::{note, Effects};
 
 /// Messages from peers.
 impl<P: Policy> Replica<P> {
-    /// Checks that a message is plausible (M3). The owner calls this before [`Self::stranger`] and [`Self::receive`].
+    /// Checks that a message is plausible (M3). The owner calls this before [`Self::stale_reason`] and
+    /// [`Self::receive`].
     ///
     /// # Errors
     /// The note to log. The message must be dropped, and nothing of it is remembered.
@@ -244,8 +245,8 @@ impl<P: Policy> Replica<P> {
 
     /// Suspends or resumes serving, regardless of contact and lease. In a self-electing group it suspends campaigning.
     ///
-    /// A leader whose WAL hangs must also call [`Self::release`] or [`Self::transfer_leadership`], because its followers keep
-    /// acknowledging it (B4).
+    /// A leader whose WAL hangs must also call [`Self::release`] or [`Self::transfer_leadership`], because its
+    /// followers keep acknowledging it (B4).
     pub fn suspend_serving(&mut self, now: BootTime, suspended: bool, out: &mut Effects) {
         self.leadership.set_suspended(suspended);
         self.drive(now, out);
@@ -344,7 +345,8 @@ impl<P: Policy> Replica<P> {
     }
 
     /// Like [`Self::compact`], but keeps the entries after `through`, so that a slightly lagging follower needs no
-    /// snapshot. The caller must allow for followers that are being sent a snapshot: see [`Self::oldest_follower_position`].
+    /// snapshot. The caller must allow for followers that are being sent a snapshot: see
+    /// [`Self::oldest_follower_position`].
     ///
     /// # Panics
     /// If the owner has not reported `applied` as applied.

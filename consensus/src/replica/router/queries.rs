@@ -291,7 +291,7 @@ impl<P: Policy> Replica<P> {
     }
 
     /// The report for the observers (P2). The owner fills in the state machine's fields, and may correct
-    /// `hears_quorum`.
+    /// `has_quorum_contact`.
     #[must_use]
     pub fn report(&self, now: BootTime) -> ReplicaReport {
         let (last_term, last_index) = self.raft.last_flushed();

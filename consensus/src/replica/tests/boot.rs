@@ -1,4 +1,4 @@
-//! V1c: a process that has just started does not remember whom it acknowledged.
+//! The boot wait (protocol V1c): a restarted process does not remember which leaders it acknowledged.
 
 use quorate_proto::control::Role;
 use quorate_proto::ids::{PermitEpoch, ReplicaId};
@@ -9,7 +9,7 @@ use super::harness::{cluster_with_leader, Cluster};
 use crate::effect::ReplicaEffect;
 use crate::policy::{Policy, Production};
 
-/// Replica 1 leads with 2 alone, and 2 has just started again: it does not remember whom it acknowledged.
+/// Replica 1 leads with only replica 2 in contact, and replica 2 has just restarted.
 fn restarted<P: Policy>() -> Cluster<P> {
     let mut cluster = cluster_with_leader::<P>();
     cluster.cut_link(1, 3);
@@ -21,7 +21,7 @@ fn restarted<P: Policy>() -> Cluster<P> {
     cluster
 }
 
-/// Replica 3 asks it for its vote.
+/// Replica 3 asks the restarted replica for its vote.
 fn restarted_voter<P: Policy>(clear: bool) -> Cluster<P> {
     let mut cluster = restarted::<P>();
     cluster.cut_link(1, 2);
@@ -39,18 +39,18 @@ impl Policy for NoBootWait {
 }
 
 #[test]
-fn a_restarted_voters_empty_memory_proves_nothing() {
+fn a_restarted_voter_vetoes_during_the_boot_wait() {
     let mut cluster = restarted_voter::<Production>(false);
     assert_eq!(cluster.serving(), [1]);
     assert!(cluster.vetoes(2).contains(&"boot"));
     cluster.run_until("the boot wait ends", 2000, |c| c.serving() == [3]);
 
     let cluster = restarted_voter::<NoBootWait>(false);
-    assert_eq!(cluster.serving(), [1, 3], "the rule is what prevents this");
+    assert_eq!(cluster.serving(), [1, 3], "the mutant must break this");
 }
 
 #[test]
-fn a_clear_permit_makes_the_boot_wait_needless() {
+fn a_clear_permit_skips_the_boot_wait() {
     let mut cluster = cluster_with_leader::<Production>();
     for id in 1..=3 {
         cluster.crash(id);
@@ -62,7 +62,7 @@ fn a_clear_permit_makes_the_boot_wait_needless() {
     assert_eq!(cluster.leader(), Some(2));
 }
 
-/// It gets the next permit itself. The leader's own is not known to be over.
+/// The restarted replica gets the next permit. The old leadership is not known to have ended.
 fn restarted_candidate<P: Policy>(reaches_leader: bool) -> Cluster<P> {
     let mut cluster = restarted::<P>();
     if !reaches_leader {
@@ -74,12 +74,12 @@ fn restarted_candidate<P: Policy>(reaches_leader: bool) -> Cluster<P> {
 }
 
 #[test]
-fn a_restarted_candidate_waits_for_an_earlier_holder_that_does_not_answer() {
+fn a_restarted_candidate_waits_for_an_unreachable_earlier_holder() {
     let mut cluster = restarted_candidate::<Production>(false);
-    assert_eq!(cluster.serving(), [1], "3 stood down, but it was not the one in question");
+    assert_eq!(cluster.serving(), [1], "replica 3 stood down, but is not the earlier holder");
     assert!(cluster.vetoes(2).contains(&"boot"));
     cluster.run_until("the boot wait ends", 2000, |c| c.serving() == [2]);
-    assert_eq!(restarted_candidate::<NoBootWait>(false).serving(), [1, 2], "the rule is what prevents this");
+    assert_eq!(restarted_candidate::<NoBootWait>(false).serving(), [1, 2], "the mutant must break this");
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_leader_in_contact_does_not_stand_down() {
 }
 
 #[test]
-fn a_restarted_candidate_leads_at_once_if_the_earlier_holders_stood_down() {
+fn a_restarted_candidate_leads_at_once_if_earlier_holders_stood_down() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     cluster.crash(3);
@@ -98,7 +98,7 @@ fn a_restarted_candidate_leads_at_once_if_the_earlier_holders_stood_down() {
     cluster.open_permit(2, 3, &[dead(1)], &[2]);
     assert_eq!(cluster.leader(), Some(3));
 
-    // Both others must have answered, whoever is first.
+    // Both earlier holders must answer, in any order.
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     let over = released(1, cluster.replica(1).term());
@@ -111,7 +111,7 @@ fn a_restarted_candidate_leads_at_once_if_the_earlier_holders_stood_down() {
     assert_eq!(cluster.leader(), Some(3));
 }
 
-/// What replica 2 says to the pre-vote request of a newer permit's holder.
+/// The `stood_down` field of replica 2's response to a pre-vote under a newer permit.
 fn answer(cluster: &mut Cluster<Production>) -> PermitEpoch {
     let mut request = vote_request(cluster, 3, 3, MessageType::MsgRequestPreVote);
     request.permit = Some(Box::new(cluster.make_permit(3, 3, &[dead(1)], true)));
@@ -126,11 +126,11 @@ fn answer(cluster: &mut Cluster<Production>) -> PermitEpoch {
 }
 
 #[test]
-fn a_candidate_whose_vote_requests_are_out_does_not_stand_down() {
+fn a_candidate_with_vote_requests_in_flight_does_not_stand_down() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     cluster.crash(1);
-    assert_eq!(answer(&mut cluster), PermitEpoch(3), "it only follows");
+    assert_eq!(answer(&mut cluster), PermitEpoch(3), "a follower stands down");
 
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);

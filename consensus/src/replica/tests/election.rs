@@ -1,4 +1,4 @@
-//! Joint consent: P1, P2, V1–V4, M3.
+//! Elections with permits and the vote gate (protocol P1, P2, V1–V4, M3).
 
 use quorate_proto::control::{LeadershipEnd, Role};
 use quorate_proto::ids::{GroupId, Incarnation, PermitEpoch, ReplicaId, Term};
@@ -18,7 +18,7 @@ pub(super) fn dead(replica: u64) -> LeadershipEnd {
 }
 
 #[test]
-fn the_own_timer_asks_for_a_permit_and_never_campaigns() {
+fn an_election_timeout_requests_a_permit_and_never_campaigns() {
     let mut cluster = Cluster::<Production>::new(Mode::Governed, 3);
     cluster.run(40_000);
     for id in 1..=3 {
@@ -31,7 +31,7 @@ fn the_own_timer_asks_for_a_permit_and_never_campaigns() {
 }
 
 #[test]
-fn a_permit_elects_its_holder_which_serves_once_its_no_op_is_applied_and_its_lease_granted() {
+fn a_permit_holder_serves_after_its_no_op_and_its_lease() {
     let mut cluster = Cluster::<Production>::new(Mode::Governed, 3);
     cluster.grant_leases = false;
     cluster.permit(1, 2, &[], true);
@@ -46,7 +46,7 @@ fn a_permit_elects_its_holder_which_serves_once_its_no_op_is_applied_and_its_lea
 }
 
 #[test]
-fn a_dead_leader_is_replaced_at_once_and_a_silent_one_after_f_plus_d() {
+fn a_dead_leader_is_replaced_at_once_and_a_silent_one_later() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(1000);
     cluster.crash(1);
@@ -67,7 +67,7 @@ fn a_dead_leader_is_replaced_at_once_and_a_silent_one_after_f_plus_d() {
 fn the_candidates_own_vote_passes_the_same_gate() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
-    // Replica 3 would vote: it heard nothing for long. Replica 2 hears the leader and so may not even ask.
+    // Replica 3 has not heard the leader and would vote. Replica 2 hears it, and so must not campaign.
     cluster.cut_link(1, 3);
     cluster.run(2000);
     cluster.take_effects(2);
@@ -81,7 +81,7 @@ fn the_candidates_own_vote_passes_the_same_gate() {
 }
 
 #[test]
-fn a_voter_that_acknowledges_the_leader_vetoes_and_no_term_moves() {
+fn a_voter_that_hears_the_leader_vetoes_without_a_term_change() {
     let mut cluster = cluster_with_leader::<Production>();
     let term = cluster.replica(1).term();
     cluster.cut_link(1, 3);
@@ -98,7 +98,7 @@ fn a_voter_that_acknowledges_the_leader_vetoes_and_no_term_moves() {
 }
 
 #[test]
-fn a_voter_with_a_longer_log_tells_the_observers_at_once_that_the_permits_holder_cannot_win() {
+fn a_voter_with_a_longer_log_reports_the_losing_candidate() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.cut_link(1, 2);
     cluster.propose(1, "only 3 has it");
@@ -111,13 +111,13 @@ fn a_voter_with_a_longer_log_tells_the_observers_at_once_that_the_permits_holder
     let told = |effects: &[ReplicaEffect]| effects.iter().filter(|e| matches!(e, ReplicaEffect::ReportNow)).count();
     assert!(told(&cluster.take_effects(3)) > 0);
     cluster.run(200);
-    assert_eq!(told(&cluster.take_effects(3)), 0, "it is told once, however often the holder asks");
+    assert_eq!(told(&cluster.take_effects(3)), 0, "reported once, however often the candidate asks");
     cluster.permit(3, 3, &[dead], true);
     cluster.run_until("the longer log leads", 100, |c| c.leader() == Some(3));
 }
 
 #[test]
-fn a_leader_with_contact_vetoes_and_one_without_resigns_before_it_votes() {
+fn a_leader_vetoes_with_contact_and_steps_down_to_vote_without() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     let mut request = vote_request(&cluster, 3, 2, MessageType::MsgRequestPreVote);
@@ -189,11 +189,11 @@ fn a_permit_elects_at_most_one_leader() {
         cluster
     }
     assert_eq!(resigned::<Production>().leader(), None);
-    assert_eq!(resigned::<ReusablePermit>().leader(), Some(1), "the rule is what prevents this");
+    assert_eq!(resigned::<ReusablePermit>().leader(), Some(1), "the mutant must break this");
 }
 
 #[test]
-fn a_spent_epoch_is_vetoed_also_when_the_voter_never_saw_the_permit() {
+fn a_spent_epoch_is_vetoed_even_without_seeing_the_permit() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     let mut request = vote_request(&cluster, 3, 1, MessageType::MsgRequestPreVote);
@@ -205,7 +205,7 @@ fn a_spent_epoch_is_vetoed_also_when_the_voter_never_saw_the_permit() {
 }
 
 #[test]
-fn a_permit_lapses_five_seconds_after_its_first_receipt() {
+fn a_permit_expires_five_seconds_after_its_first_receipt() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.isolate(2);
     cluster.crash(1);
@@ -222,7 +222,7 @@ fn a_permit_lapses_five_seconds_after_its_first_receipt() {
 }
 
 #[test]
-fn only_the_named_replica_of_the_named_incarnation_may_be_voted_for() {
+fn a_permit_is_valid_only_for_its_replica_and_incarnation() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.crash(1);
     let mut other = cluster.make_permit(2, 2, &[dead(1)], true);
@@ -240,7 +240,7 @@ fn only_the_named_replica_of_the_named_incarnation_may_be_voted_for() {
 }
 
 #[test]
-fn a_vetoed_candidate_tries_again_when_the_veto_ends_and_a_lost_vote_request_is_repeated() {
+fn a_lost_vote_request_is_resent_in_the_same_term() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     cluster.crash(1);
@@ -255,7 +255,7 @@ fn a_vetoed_candidate_tries_again_when_the_veto_ends_and_a_lost_vote_request_is_
 }
 
 #[test]
-fn a_slow_flush_of_the_vote_does_not_make_terms_race() {
+fn a_slow_vote_flush_does_not_raise_the_term() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     cluster.crash(1);
@@ -278,7 +278,7 @@ fn a_vote_granted_counts_as_acknowledging_the_winner() {
     cluster.intercept = Some(MessageType::MsgRequestVoteResponse);
     cluster.permit(2, 2, &[dead(1)], true);
     cluster.intercept = None;
-    // Replica 2 has the vote of 3 on the way; 3 must not help to elect itself meanwhile.
+    // Replica 3's vote for replica 2 is in flight, so replica 3 must not vote for itself.
     cluster.isolate(2);
     cluster.take_effects(3);
     cluster.permit(3, 3, &[dead(1)], true);
@@ -306,7 +306,7 @@ fn the_winner_counts_contact_from_the_vote_request_it_sent() {
 }
 
 #[test]
-fn a_winner_by_votes_that_took_long_does_not_serve_on_them_but_is_given_time_for_contact() {
+fn a_leader_elected_by_stale_votes_serves_only_after_fresh_contact() {
     let mut cluster = Cluster::<Production>::new(Mode::Governed, 3);
     for id in [2, 3] {
         cluster.nodes.get_mut(&id).unwrap().hold_flush = true;
@@ -328,7 +328,7 @@ fn a_winner_by_votes_that_took_long_does_not_serve_on_them_but_is_given_time_for
     assert_eq!(cluster.leader(), Some(1));
     cluster.with_replica(1, |r, now, out| r.tick(now, out));
     assert!(cluster.serving().is_empty());
-    assert_eq!(cluster.leader(), Some(1), "contact is on its way");
+    assert_eq!(cluster.leader(), Some(1), "the leader gets time to make contact");
     cluster.deliver();
     cluster.run(100);
     assert_eq!(cluster.serving(), [1]);
@@ -348,7 +348,7 @@ fn a_vetoed_candidate_does_not_flood_the_observers_with_reports() {
 }
 
 #[test]
-fn what_may_not_be_stepped_is_dropped() {
+fn misaddressed_and_unexpected_messages_are_dropped() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(100);
     let sound = vote_request(&cluster, 3, 2, MessageType::MsgHeartbeatResponse);

@@ -18,7 +18,7 @@ impl Policy for ContactAtReceipt {
     }
 }
 
-/// A heartbeat waits one second on its way; its answer is the only contact that the leader has.
+/// A heartbeat is delayed by 1 s. Its response is the leader's only contact.
 fn late_heartbeat<P: Policy>() -> Cluster<P> {
     let mut cluster = cluster_with_leader::<P>();
     cluster.run(500);
@@ -36,11 +36,11 @@ fn late_heartbeat<P: Policy>() -> Cluster<P> {
 }
 
 #[test]
-fn contact_is_the_stamp_that_was_sent_not_the_time_the_answer_came() {
+fn contact_is_the_send_time_and_not_the_response_time() {
     let cluster = late_heartbeat::<Production>();
     assert!(cluster.serving().is_empty());
     let cluster = late_heartbeat::<ContactAtReceipt>();
-    assert_eq!(cluster.serving(), [1], "the rule is what prevents this");
+    assert_eq!(cluster.serving(), [1], "the mutant must break this");
 }
 
 #[test]
@@ -58,20 +58,20 @@ fn contact_restored_within_r_reopens_the_fence_without_an_election() {
 }
 
 #[test]
-fn a_leader_that_hears_nobody_resigns_tells_everybody_and_is_replaced_at_once() {
+fn a_leader_without_contact_steps_down_and_is_replaced_at_once() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     let term = cluster.replica(1).term();
     cluster.take_effects(1);
     cluster.cut_links.extend([(2, 1), (3, 1)]);
-    let took = cluster.run_until("resigned", 2500, |c| c.replica(1).role() != Role::Leader);
-    // F + R after the last stamp that came back, which is a heartbeat old at most.
+    let took = cluster.run_until("steps down", 2500, |c| c.replica(1).role() != Role::Leader);
+    // F + R after the last echoed stamp, which is at most one heartbeat interval old.
     assert!(took >= ms(1280) && took <= ms(1520), "{took:?}");
     let effects = cluster.take_effects(1);
     assert!(effects.iter().any(|e| matches!(e, ReplicaEffect::Released { term: t, for_fence: true } if *t == term)));
     assert!(effects.iter().any(|e| matches!(e, ReplicaEffect::Note(Note::SteppedDown("contact")))));
     assert!(cluster.replica(1).report(cluster.now).resigned_for_fence);
-    // The others acknowledged it until just now, and vote nevertheless: it told them.
+    // The followers acknowledged the leader until now, but vote because they received its release.
     cluster.permit(2, 2, &[], false);
     assert_eq!(cluster.leader(), Some(2));
     cluster.run(50);
@@ -87,7 +87,7 @@ impl Policy for NoResign {
 }
 
 #[test]
-fn without_resigning_a_deaf_leader_would_block_every_election() {
+fn a_leader_that_cannot_receive_blocks_elections_unless_it_steps_down() {
     let mut cluster = cluster_with_leader::<NoResign>();
     cluster.cut_links.extend([(2, 1), (3, 1)]);
     cluster.run(3000);
@@ -98,19 +98,19 @@ fn without_resigning_a_deaf_leader_would_block_every_election() {
 }
 
 #[test]
-fn a_leader_that_the_observers_cannot_hear_serves_until_its_lease_ends_and_resigns_a_second_later() {
+fn a_leader_without_renewals_stops_serving_and_then_steps_down() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.grant_leases = false;
     let took = cluster.run_until("lease ends", 9000, |c| c.serving().is_empty());
     assert!(took > ms(7500) && took <= ms(7800), "{took:?}");
     assert_eq!(cluster.replica(1).role(), Role::Leader);
-    let took = cluster.run_until("resigned", 1500, |c| c.replica(1).role() == Role::Follower);
+    let took = cluster.run_until("steps down", 1500, |c| c.replica(1).role() == Role::Follower);
     assert!(took >= ms(900) && took <= ms(1100), "{took:?}");
     assert!(!cluster.replica(1).report(cluster.now).resigned_for_fence);
 }
 
 #[test]
-fn under_read_index_it_goes_on_without_observers_but_not_without_a_first_lease() {
+fn read_index_mode_serves_without_observers_after_the_first_lease() {
     let mut cluster = Cluster::<Production>::new(Mode::Governed, 3);
     cluster.observer_loss = ObserverLoss::ReadIndex;
     for id in 1..=3 {
@@ -142,7 +142,7 @@ fn a_lease_refused_as_superseded_ends_the_leadership_at_once() {
 }
 
 #[test]
-fn the_published_word_is_never_later_than_the_rule_and_zero_before_the_role_is_given_up() {
+fn the_published_deadline_stays_within_the_fence_and_is_zeroed_first() {
     let mut cluster = cluster_with_leader::<Production>();
     for _ in 0..300 {
         cluster.run(10);
@@ -159,7 +159,7 @@ fn the_published_word_is_never_later_than_the_rule_and_zero_before_the_role_is_g
 }
 
 #[test]
-fn a_held_leader_does_not_serve_and_serves_again_when_let_go() {
+fn a_suspended_leader_serves_only_after_it_is_resumed() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.with_replica(1, |r, now, out| r.suspend_serving(now, true, out));
     cluster.run(100);
@@ -203,7 +203,7 @@ fn a_deposed_leaders_term_is_released_too() {
 }
 
 #[test]
-fn silence_loss_of_fence_and_a_broken_stream_are_reported_at_once() {
+fn leader_silence_and_a_broken_connection_are_reported_at_once() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     cluster.take_effects(2);

@@ -26,7 +26,7 @@ pub(super) fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
 }
 
-/// What survives a crash.
+/// The state that survives a crash.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
     pub(super) hard_state: Option<HardState>,
@@ -62,7 +62,7 @@ impl Disk {
     }
 }
 
-/// The machine: what was applied, by index.
+/// The state machine: the applied payloads with their indexes.
 pub(super) type StateMachine = Vec<(u64, Bytes)>;
 
 fn encode(state_machine: &StateMachine) -> Bytes {
@@ -89,7 +89,7 @@ pub(super) struct Node<P: Policy> {
     pub(super) state_machine: StateMachine,
     pub(super) suspect: bool,
     pub(super) effects: Vec<ReplicaEffect>,
-    /// When it wants its next tick.
+    /// When the replica needs its next tick.
     due: BootTime,
 }
 
@@ -101,15 +101,15 @@ pub(super) struct Cluster<P: Policy = Production> {
     pub(super) nodes: BTreeMap<u64, Node<P>>,
     pub(super) cut_links: BTreeSet<(u64, u64)>,
     pub(super) wire: VecDeque<Envelope>,
-    /// Kinds of messages that are kept back instead of delivered.
+    /// Messages of this type are held in `intercepted` instead of being delivered.
     pub(super) intercept: Option<MessageType>,
     pub(super) intercepted: Vec<Envelope>,
     pub(super) grant_leases: bool,
-    /// Ticks come when they are due, as in a node; else every 10 ms.
+    /// Tick each replica only at its deadline, as a node does. Otherwise tick every 10 ms.
     pub(super) ticks_when_due: bool,
-    /// Messages at rest go the whole way, too.
+    /// Disables the quiescent fast path.
     pub(super) full_path_only: bool,
-    /// Messages that did not.
+    /// The number of messages that took the fast path.
     pub(super) fast_path_messages: usize,
     size: u64,
 }
@@ -147,7 +147,7 @@ impl<P: Policy> Cluster<P> {
                 due: BootTime::ZERO,
             };
             cluster.nodes.insert(id, node);
-            cluster.start_at(id, BootTime::ZERO).expect("a fresh replica is sound");
+            cluster.start_at(id, BootTime::ZERO).expect("a new replica starts");
         }
         cluster
     }
@@ -186,7 +186,7 @@ impl<P: Policy> Cluster<P> {
         Ok(())
     }
 
-    /// Process gone; what was not flushed is lost.
+    /// Kills the process. Unflushed writes are lost.
     pub(super) fn crash(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
         node.replica = None;
@@ -194,7 +194,7 @@ impl<P: Policy> Cluster<P> {
     }
 
     pub(super) fn replica(&self, id: u64) -> &Replica<P> {
-        self.nodes[&id].replica.as_ref().expect("it runs")
+        self.nodes[&id].replica.as_ref().expect("the replica is running")
     }
 
     pub(super) fn with_replica<R>(
@@ -204,7 +204,7 @@ impl<P: Policy> Cluster<P> {
     ) -> R {
         let now = self.now;
         let mut out = Vec::new();
-        let replica = self.nodes.get_mut(&id).and_then(|n| n.replica.as_mut()).expect("it runs");
+        let replica = self.nodes.get_mut(&id).and_then(|n| n.replica.as_mut()).expect("the replica is running");
         let result = f(replica, now, &mut out);
         self.execute(id, out);
         if let Some(node) = self.nodes.get_mut(&id) {
@@ -258,13 +258,13 @@ impl<P: Policy> Cluster<P> {
                 }
                 _ => {}
             }
-            // In order: what an effect leads to comes after what was already emitted.
+            // New effects run after those that were already emitted.
             todo.extend(more);
         }
         self.flush(id);
     }
 
-    /// Flushes everything of `id` unless its disk hangs.
+    /// Flushes all writes of replica `id`, unless `hold_flush` is set.
     pub(super) fn flush(&mut self, id: u64) {
         loop {
             let now = self.now;
@@ -284,12 +284,12 @@ impl<P: Policy> Cluster<P> {
         }
     }
 
-    /// Delivers everything that is on the wire, and what follows from it.
+    /// Delivers all messages in flight, and those that they cause.
     pub(super) fn deliver(&mut self) {
         let mut rounds = 0;
         while let Some(envelope) = self.wire.pop_front() {
             rounds += 1;
-            assert!(rounds < 20_000, "messages without end");
+            assert!(rounds < 20_000, "the messages never stop");
             self.now += Duration::from_micros(20);
             if self.intercept == Some(envelope.message.get_msg_type()) {
                 self.intercepted.push(envelope);
@@ -311,11 +311,11 @@ impl<P: Policy> Cluster<P> {
         }
     }
 
-    /// As a node does with a message that says nothing new.
+    /// Tries the quiescent fast path, as a node does. Returns whether it handled the message.
     fn try_fast_path(&mut self, envelope: &Envelope) -> bool {
         let (now, to) = (self.now, envelope.to.0);
         let Some(replica) = self.nodes.get_mut(&to).and_then(|node| node.replica.as_mut()) else { return false };
-        // A node knows of each frame.
+        // A node records every frame, on either path.
         replica.on_peer_frame(now, envelope.from);
         let Some(fast_effect) = (!self.full_path_only).then(|| replica.receive_quiescent(now, envelope)).flatten()
         else {
@@ -330,7 +330,7 @@ impl<P: Policy> Cluster<P> {
         true
     }
 
-    /// Time passes in steps of 10 ms.
+    /// Advances time in steps of 10 ms.
     pub(super) fn run(&mut self, millis: u64) {
         for _ in 0..millis.div_ceil(10) {
             self.now += ms(10);
@@ -376,12 +376,12 @@ impl<P: Policy> Cluster<P> {
         self.nodes.iter().filter(|(_, n)| n.replica.is_some()).map(|(&id, _)| id).collect()
     }
 
-    /// A permit as the observers would send it: to every replica that runs.
+    /// Sends a permit to every running replica, as the observers would.
     pub(super) fn permit(&mut self, epoch: u64, candidate: u64, basis: &[LeadershipEnd], clear: bool) {
         self.push_permit(&self.make_permit(epoch, candidate, basis, clear));
     }
 
-    /// A permit while the processes of `open` may still lead, or win with an older one.
+    /// Sends a permit while the replicas in `open` may still lead, or win with an older permit.
     pub(super) fn open_permit(&mut self, epoch: u64, candidate: u64, basis: &[LeadershipEnd], open: &[u64]) {
         let mut permit = self.make_permit(epoch, candidate, basis, false);
         permit.open_holders = open.iter().map(|id| (ReplicaId(*id), Incarnation(self.nodes[id].incarnation))).collect();

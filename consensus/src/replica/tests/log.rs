@@ -14,7 +14,7 @@ fn dead(replica: u64) -> LeadershipEnd {
 }
 
 #[test]
-fn a_leader_commits_and_applies_by_two_followers_while_its_own_flush_hangs() {
+fn two_followers_commit_while_the_leaders_flush_is_stalled() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.nodes.get_mut(&1).unwrap().hold_flush = true;
     let (_, index) = cluster.propose(1, "a");
@@ -46,7 +46,7 @@ fn followers_that_have_not_flushed_do_not_count() {
         !cluster.values(1).is_empty()
     }
     assert!(!commits::<Production>());
-    assert!(commits::<AckBeforeFlush>(), "the rule is what prevents this");
+    assert!(commits::<AckBeforeFlush>(), "the mutant must break this");
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn an_unflushed_conflicting_suffix_is_overwritten() {
 }
 
 #[test]
-fn a_live_followers_unflushed_tail_is_overwritten_by_the_next_leader() {
+fn a_follower_with_a_longer_unflushed_log_blocks_a_shorter_candidate() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.propose(1, "kept");
     cluster.run(300);
@@ -107,7 +107,7 @@ fn a_live_followers_unflushed_tail_is_overwritten_by_the_next_leader() {
 }
 
 #[test]
-fn everything_committed_is_there_after_all_restart_though_no_commit_index_alone_is_ever_written() {
+fn committed_entries_survive_a_restart_without_commit_index_writes() {
     let mut cluster = cluster_with_leader::<Production>();
     for n in 0..20 {
         cluster.propose(1, &format!("{n}"));
@@ -130,7 +130,7 @@ fn everything_committed_is_there_after_all_restart_though_no_commit_index_alone_
 }
 
 #[test]
-fn a_checkpoint_shortens_the_log_and_a_restart_goes_on_from_it() {
+fn a_checkpoint_compacts_the_log_and_a_restart_resumes_from_it() {
     let mut cluster = cluster_with_leader::<Production>();
     for n in 0..10 {
         cluster.propose(1, &format!("{n}"));
@@ -161,7 +161,7 @@ fn an_older_checkpoint_does_not_replace_a_newer_one() {
 }
 
 #[test]
-fn a_follower_older_than_the_cache_is_served_from_the_wal() {
+fn a_follower_behind_the_cache_is_served_from_the_wal() {
     let mut cluster = Cluster::<Production>::new(Mode::Governed, 3);
     cluster.cache_bytes = 0;
     for id in 1..=3 {
@@ -197,7 +197,7 @@ fn behind() -> Cluster<Production> {
 }
 
 #[test]
-fn a_follower_older_than_the_log_is_given_a_snapshot_and_goes_on() {
+fn a_follower_behind_the_log_catches_up_from_a_snapshot() {
     let mut cluster = behind();
     cluster.cut_links.clear();
     cluster.run(1000);
@@ -212,12 +212,12 @@ fn a_follower_older_than_the_log_is_given_a_snapshot_and_goes_on() {
 }
 
 #[test]
-fn whoever_got_a_snapshot_is_served_from_its_position_on() {
+fn the_log_is_retained_from_the_index_of_a_sent_snapshot() {
     let mut cluster = behind();
     assert_eq!(
         cluster.replica(1).oldest_follower_position(cluster.now),
         Some(cluster.replica(1).last_index()),
-        "of replica 2"
+        "the position of replica 2"
     );
     cluster.nodes.get_mut(&3).unwrap().hold_restore = true;
     cluster.cut_links.clear();
@@ -227,14 +227,18 @@ fn whoever_got_a_snapshot_is_served_from_its_position_on() {
         cluster.propose(1, &format!("meanwhile {n}"));
     }
     cluster.run(300);
-    assert_eq!(cluster.replica(1).oldest_follower_position(cluster.now), Some(at), "it puts the snapshot in place");
+    assert_eq!(
+        cluster.replica(1).oldest_follower_position(cluster.now),
+        Some(at),
+        "the follower is installing the snapshot"
+    );
     cluster.isolate(3);
     cluster.run(100_000);
-    assert!(cluster.replica(1).oldest_follower_position(cluster.now) > Some(at), "nobody waits for one that is gone");
+    assert!(cluster.replica(1).oldest_follower_position(cluster.now) > Some(at), "a silent follower retains no log");
 }
 
 #[test]
-fn nothing_is_written_or_campaigned_for_while_a_snapshot_is_installed() {
+fn a_replica_neither_writes_nor_campaigns_while_installing_a_snapshot() {
     let mut cluster = behind();
     cluster.nodes.get_mut(&3).unwrap().hold_restore = true;
     cluster.cut_links.clear();
@@ -261,7 +265,7 @@ fn nothing_is_written_or_campaigned_for_while_a_snapshot_is_installed() {
 }
 
 #[test]
-fn a_crash_between_receiving_and_installing_a_snapshot_leaves_the_old_log() {
+fn a_crash_before_a_snapshot_is_installed_keeps_the_old_log() {
     let mut cluster = behind();
     cluster.nodes.get_mut(&3).unwrap().hold_restore = true;
     cluster.cut_links.clear();
@@ -281,7 +285,7 @@ fn a_heartbeat_beyond_the_log_quarantines_instead_of_crashing() {
     cluster.propose(1, "b");
     cluster.run(300);
     cluster.crash(2);
-    // The log lost its flushed tail; nobody noticed.
+    // The log loses its flushed tail, undetected.
     let disk = &mut cluster.nodes.get_mut(&2).unwrap().disk;
     disk.entries.pop_last();
     let last = *disk.entries.keys().next_back().unwrap();
@@ -292,13 +296,13 @@ fn a_heartbeat_beyond_the_log_quarantines_instead_of_crashing() {
     let told = cluster.take_effects(2).iter().filter(|e| matches!(e, ReplicaEffect::Quarantine(_))).count();
     assert_eq!(told, 1);
     cluster.run(500);
-    assert!(cluster.take_effects(2).is_empty(), "it takes no part any more");
+    assert!(cluster.take_effects(2).is_empty(), "a quarantined replica does nothing");
     assert_eq!(cluster.serving(), [1]);
 }
 
-/// Broken glass made a shorter log the truth.
+/// Break-glass made a shorter log authoritative.
 #[test]
-fn a_replica_that_had_committed_something_else_than_its_leader_takes_no_part() {
+fn a_replica_whose_committed_entry_differs_from_the_leaders_is_quarantined() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.propose(1, "a");
     cluster.propose(1, "b");
@@ -323,7 +327,7 @@ fn a_replica_that_had_committed_something_else_than_its_leader_takes_no_part() {
 }
 
 #[test]
-fn a_log_that_contradicts_itself_is_quarantined_at_start() {
+fn an_inconsistent_log_is_quarantined_at_start() {
     let mut cluster = cluster_with_leader::<Production>();
     for n in 0..5 {
         cluster.propose(1, &format!("{n}"));
@@ -367,7 +371,7 @@ fn a_crash_loses_only_what_was_not_flushed() {
 }
 
 #[test]
-fn proposals_by_others_than_the_leader_are_refused_with_its_name() {
+fn a_follower_refuses_a_proposal_and_names_the_leader() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(300);
     let refused = cluster.with_replica(2, |r, now, out| r.propose(now, "x".into(), out));

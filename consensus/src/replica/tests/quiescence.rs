@@ -11,14 +11,14 @@ fn state(cluster: &Cluster) -> Vec<(ReplicaReport, ReportFlags, [BootTime; 3])> 
     let now = cluster.now;
     let snapshot = |id| {
         let replica = cluster.replica(id);
-        // A follower's idle ticks may fall on other instants: its flags show when one found something.
+        // An idle follower may tick at other times. Its flags show when a tick had an effect.
         let tick = if replica.is_idle_follower(now) { BootTime::ZERO } else { replica.next_deadline(now) };
         (replica.report(now), replica.report_flags(), [replica.serve_until(), replica.fence_until(now), tick])
     };
     cluster.alive().into_iter().map(snapshot).collect()
 }
 
-/// Two clusters in lock step; in one of them every message goes the whole way.
+/// Two clusters in lockstep. In the second one every message takes the full path.
 struct Pair([Cluster; 2]);
 
 impl Pair {
@@ -33,7 +33,7 @@ impl Pair {
         self.0.iter_mut().for_each(&mut act);
     }
 
-    /// They are in the same state all the time.
+    /// Advances both clusters, and compares their states after every step.
     fn run(&mut self, millis: u64) {
         for _ in 0..millis / 10 {
             self.both(|cluster| cluster.run(10));
@@ -44,7 +44,7 @@ impl Pair {
 }
 
 #[test]
-fn a_message_at_rest_leaves_what_it_leaves_the_whole_way() {
+fn the_fast_path_and_the_full_path_give_the_same_state() {
     let mut pair = Pair::new();
     pair.run(10_000);
     // 50 heartbeats to two followers, and their answers.
@@ -60,7 +60,7 @@ fn a_message_at_rest_leaves_what_it_leaves_the_whole_way() {
 }
 
 #[test]
-fn the_end_of_a_leader_is_found_out_as_soon_after_a_rest() {
+fn quiescence_does_not_delay_detecting_an_isolated_leader() {
     let mut pair = Pair::new();
     pair.run(3_000);
     pair.both(|cluster| cluster.isolate(1));
@@ -71,7 +71,7 @@ fn the_end_of_a_leader_is_found_out_as_soon_after_a_rest() {
 }
 
 #[test]
-fn a_follower_that_is_probed_and_has_the_whole_log_rests_too() {
+fn a_probed_follower_with_the_whole_log_becomes_quiescent() {
     let mut pair = Pair::new();
     pair.run(1_000);
     pair.both(|cluster| {
@@ -89,7 +89,7 @@ fn a_follower_that_is_probed_and_has_the_whole_log_rests_too() {
 }
 
 #[test]
-fn whatever_else_a_heartbeat_says_goes_the_whole_way() {
+fn a_disk_space_warning_takes_the_full_path() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.ticks_when_due = true;
     cluster.run(1_000);

@@ -74,7 +74,7 @@ impl<P: Policy> Walk<P> {
         if self.random.below(4) > 0 {
             self.cluster.permit(self.epoch, candidate, &basis, false);
         } else {
-            // Only one of them hears of it at first.
+            // At first only the candidate receives the permit.
             let permit = self.cluster.make_permit(self.epoch, candidate, &basis, false);
             if self.cluster.nodes[&candidate].replica.is_some() {
                 self.cluster.with_replica(candidate, |r, now, out| r.on_permit(now, permit, out));
@@ -98,7 +98,7 @@ impl<P: Policy> Walk<P> {
             }
             5..=6 => {
                 if self.cluster.nodes[&a].replica.is_none() {
-                    self.cluster.start(a).expect("an honest disk is never quarantined");
+                    self.cluster.start(a).expect("an intact disk is never quarantined");
                 }
             }
             7 => self.cluster.nodes.get_mut(&a).unwrap().hold_flush = true,
@@ -137,7 +137,7 @@ impl<P: Policy> Walk<P> {
             if self.random.below(8) == 0 {
                 self.inject_fault();
             }
-            // A careless referee: it permits somebody also while a leader serves. The voters must know better.
+            // Permits are issued even while a leader serves. The vote gate must prevent a second one.
             if step % 25 == 0 && (self.cluster.serving().is_empty() || self.random.below(2) == 0) {
                 self.issue_permit();
             }
@@ -152,7 +152,7 @@ impl<P: Policy> Walk<P> {
         }
     }
 
-    /// Everything heals: the cluster must serve again and agree.
+    /// Removes all faults. The cluster must serve again, and all replicas must agree.
     fn heal(&mut self, seed: u64) {
         self.cluster.cut_links.clear();
         for id in 1..=3 {
@@ -187,13 +187,13 @@ impl<P: Policy> Walk<P> {
     }
 }
 
-/// More for a longer look.
+/// The number of seeds. Set `QUORATE_WALKS` to run more.
 fn seeds(usual: u64) -> u64 {
     std::env::var("QUORATE_WALKS").ok().and_then(|n| n.parse().ok()).unwrap_or(usual)
 }
 
 #[test]
-fn no_two_serve_no_two_machines_differ_and_it_heals() {
+fn one_leader_serves_replicas_agree_and_the_cluster_recovers() {
     for seed in 0..seeds(40) {
         let mut walk = Walk::<Production>::new(seed);
         walk.run(300);
@@ -202,7 +202,7 @@ fn no_two_serve_no_two_machines_differ_and_it_heals() {
     }
 }
 
-/// The lease hides faults of the vote gate: the rules must hold without it.
+/// The lease can hide bugs in the vote gate, so the rules must hold without it.
 #[derive(Clone, Copy, Debug, Default)]
 struct NoLease;
 impl Policy for NoLease {
@@ -212,7 +212,7 @@ impl Policy for NoLease {
 }
 
 #[test]
-fn no_two_serve_also_when_the_lease_is_ignored() {
+fn at_most_one_leader_serves_even_without_leases() {
     for seed in 0..seeds(30) {
         let mut walk = Walk::<NoLease>::new(seed + 5000);
         walk.run(300);
@@ -239,11 +239,11 @@ impl Policy for NoSilenceRule {
 }
 
 #[test]
-fn without_the_silence_rule_two_serve() {
+fn two_leaders_serve_without_the_silence_rule() {
     let found = (0..60).any(|seed| {
         let mut walk = Walk::<NoSilenceRule>::new(seed);
         walk.run(200);
         walk.violations > 0
     });
-    assert!(found, "this walk could not see the fault that it is for");
+    assert!(found, "the walk did not detect the mutant");
 }

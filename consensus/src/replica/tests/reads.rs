@@ -8,7 +8,7 @@ use crate::policy::Production;
 use crate::replica::Mode;
 
 #[test]
-fn a_read_is_answered_with_the_commit_index_once_a_majority_confirms() {
+fn a_read_returns_the_commit_index_once_a_majority_confirms() {
     let mut cluster = cluster_with_leader::<Production>();
     let (_, index) = cluster.propose(1, "a");
     cluster.read(1, 1);
@@ -16,7 +16,7 @@ fn a_read_is_answered_with_the_commit_index_once_a_majority_confirms() {
     cluster.isolate(1);
     cluster.read(1, 2);
     cluster.run(500);
-    assert_eq!(cluster.reads(1).len(), 1, "nobody confirmed");
+    assert_eq!(cluster.reads(1).len(), 1, "no majority confirmed the read");
     cluster.cut_links.clear();
     cluster.run(300);
     assert_eq!(cluster.reads(1).len(), 2, "the next heartbeat asks again");
@@ -36,7 +36,7 @@ fn many_reads_share_few_rounds() {
 }
 
 #[test]
-fn a_change_of_term_fails_every_read_that_waits() {
+fn a_term_change_fails_all_pending_reads() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(300);
     let term = cluster.replica(1).term();
@@ -47,7 +47,7 @@ fn a_change_of_term_fails_every_read_that_waits() {
     cluster.run(500);
     assert_eq!(cluster.reads(1), [(1, None)]);
     cluster.read(1, 2);
-    assert_eq!(cluster.reads(1), [(1, None), (2, None)], "a follower answers none");
+    assert_eq!(cluster.reads(1), [(1, None), (2, None)], "a follower fails every read");
 }
 
 #[test]

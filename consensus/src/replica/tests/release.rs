@@ -1,4 +1,4 @@
-//! H1, F3: what a release ends, and where it may be taken from.
+//! The effect of a release, and the messages from which it is accepted (protocol H1, F3).
 
 use quorate_proto::ids::ReplicaId;
 use raft::eraftpb::MessageType;
@@ -9,7 +9,7 @@ use crate::effect::{Note, ReplicaEffect};
 use crate::policy::Production;
 
 #[test]
-fn a_release_is_taken_from_the_leader_itself_or_with_a_vote_request_and_a_death_only_from_a_permit() {
+fn releases_and_deaths_are_accepted_only_from_valid_sources() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     let term = cluster.replica(1).term();
@@ -19,19 +19,19 @@ fn a_release_is_taken_from_the_leader_itself_or_with_a_vote_request_and_a_death_
     gossip.message.term = term.0;
     gossip.ended = vec![released(1, term), dead(1)];
     cluster.deliver_one(gossip.clone());
-    assert_eq!(cluster.replica(2).leader(), Some(ReplicaId(1)), "hearsay");
+    assert_eq!(cluster.replica(2).leader(), Some(ReplicaId(1)), "a heartbeat response cannot relay a release");
     gossip.message.set_msg_type(MessageType::MsgRequestPreVote);
     gossip.message.term = term.0 + 1;
     gossip.ended = vec![dead(1)];
     cluster.deliver_one(gossip.clone());
-    assert_eq!(cluster.replica(2).leader(), Some(ReplicaId(1)), "a death only from a permit");
+    assert_eq!(cluster.replica(2).leader(), Some(ReplicaId(1)), "a death is accepted only from a permit");
     gossip.ended = vec![released(1, term)];
     cluster.deliver_one(gossip);
     assert_eq!(cluster.replica(2).leader(), None);
 }
 
 #[test]
-fn a_released_or_dead_leaders_late_messages_are_not_followed() {
+fn late_messages_from_a_dead_leader_are_dropped() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     cluster.intercept = Some(MessageType::MsgHeartbeat);
@@ -58,7 +58,7 @@ impl ContainsDropped for Vec<ReplicaEffect> {
 }
 
 #[test]
-fn time_out_now_with_the_release_and_a_permit_elects_without_pre_vote() {
+fn timeout_now_with_a_release_and_permit_elects_without_pre_vote() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.run(500);
     let term = cluster.replica(1).term();
@@ -74,7 +74,7 @@ fn time_out_now_with_the_release_and_a_permit_elects_without_pre_vote() {
     cluster.deliver_one(unreleased);
     assert_eq!(cluster.replica(2).term(), term, "no release, no election");
     order.ended = vec![released(1, term)];
-    // The first order had taught replica 2 the permit, and the release lets it campaign at once either way.
+    // Replica 2 learned the permit from the first message, so the release alone would start its campaign too.
     cluster.deliver_one(order);
     cluster.deliver();
     assert_eq!(cluster.leader(), Some(2));

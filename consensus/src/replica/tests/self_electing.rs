@@ -15,7 +15,7 @@ fn elected(size: u64) -> Cluster<Production> {
 }
 
 #[test]
-fn it_elects_itself_also_when_every_first_time_out_is_the_same() {
+fn a_leader_is_elected_even_with_equal_first_timeouts() {
     let mut cluster = elected(3);
     let leader = cluster.leader().unwrap();
     cluster.propose(leader, "a");
@@ -29,7 +29,7 @@ fn it_elects_itself_also_when_every_first_time_out_is_the_same() {
 }
 
 #[test]
-fn a_lost_leader_is_replaced_within_its_election_time_out() {
+fn a_lost_leader_is_replaced_within_the_election_timeout() {
     for seed in 0..20_u64 {
         let mut cluster = elected(3);
         cluster.run(seed * 30 + 500);
@@ -41,7 +41,7 @@ fn a_lost_leader_is_replaced_within_its_election_time_out() {
 }
 
 #[test]
-fn contact_with_the_majority_is_known_and_lost() {
+fn an_isolated_leader_loses_quorum_contact_and_fails_its_reads() {
     let mut cluster = elected(3);
     cluster.run(500);
     let leader = cluster.leader().unwrap();
@@ -65,10 +65,10 @@ fn a_single_member_leads_alone() {
     assert_eq!((cluster.values(1).len(), cluster.reads(1).len()), (1, 1));
 }
 
-/// A leader's message from before the memory was lost may come late. Whoever believed it would help to elect a leader that lacks what was
-/// committed with the help of what it forgot.
+/// A leader's message from before the data loss can arrive late. A replica that trusted it could help to elect a
+/// leader that lacks a committed entry.
 #[test]
-fn a_log_that_ends_before_the_others_did_is_not_sound_whatever_its_leader_says() {
+fn a_replica_stays_suspect_until_it_reaches_the_barrier_position() {
     let mut cluster = elected(3);
     cluster.run(500);
     let leader = cluster.leader().unwrap();

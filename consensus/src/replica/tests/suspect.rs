@@ -1,4 +1,4 @@
-//! B2, V1d: a log that may have lost flushed entries.
+//! Suspect logs, which may have lost flushed entries (protocol B2, V1d).
 
 use quorate_proto::control::{Permit, PermitKind};
 use quorate_proto::ids::{Incarnation, PermitEpoch, ReplicaId, Term};
@@ -25,7 +25,7 @@ fn a_suspect_log_only_vetoes() {
     assert!(cluster.replica(2).report(cluster.now).suspect_log);
 }
 
-/// Replica 1 led and is gone, 2 started again with a suspect log.
+/// The leader, replica 1, has crashed. Replica 2 has restarted with a suspect log.
 fn with_a_suspect_log() -> Cluster<Production> {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.propose(1, "a");
@@ -37,10 +37,10 @@ fn with_a_suspect_log() -> Cluster<Production> {
     cluster
 }
 
-/// A leader that was elected since sends its log in pieces, with the commit index that it knew before. What was acknowledged last may lie
-/// in a later piece.
+/// A new leader sends its log in several appends, with a commit index from before its election. The last acknowledged
+/// entry may be in a later append.
 #[test]
-fn a_piece_of_the_new_leaders_log_clears_no_suspicion() {
+fn a_partial_catch_up_does_not_clear_the_suspicion() {
     let mut cluster = with_a_suspect_log();
     cluster.crash(3);
     cluster.permit(2, 3, &[dead(1)], true);
@@ -58,12 +58,12 @@ fn a_piece_of_the_new_leaders_log_clears_no_suspicion() {
         cluster.replica(2).report(cluster.now).suspect_log
     };
     assert!(suspect_after(&mut cluster, append(end.0, old, old)));
-    assert_eq!(cluster.replica(2).last_index().0, end.0 + 1, "it was taken");
+    assert_eq!(cluster.replica(2).last_index().0, end.0 + 1, "the entry was appended");
     assert!(!suspect_after(&mut cluster, append(end.0 + 1, old, old.next())));
 }
 
 #[test]
-fn the_first_leader_after_a_suspect_start_clears_the_suspicion_if_it_was_permitted_since() {
+fn a_leader_permitted_after_the_restart_clears_the_suspicion() {
     let mut cluster = with_a_suspect_log();
     cluster.start(1).unwrap();
     assert!(cluster.replica(2).report(cluster.now).suspect_log);
@@ -75,19 +75,19 @@ fn the_first_leader_after_a_suspect_start_clears_the_suspicion_if_it_was_permitt
 }
 
 #[test]
-fn a_suspect_log_of_a_partition_at_rest_becomes_sound_too() {
+fn a_suspect_log_recovers_in_an_idle_partition() {
     let mut cluster = with_a_suspect_log();
     cluster.start(1).unwrap();
     cluster.permit(2, 3, &[dead(1)], true);
     cluster.run_until("replica 3 is elected", 3_000, |c| c.leader() == Some(3));
-    // The suspect one completes the majority for the leader's first entry, and nothing follows.
+    // The suspect replica completes the majority for the leader's no-op, and no other entry follows.
     cluster.crash(1);
     cluster.run(1_000);
     assert!(!cluster.replica(2).report(cluster.now).suspect_log);
 }
 
 #[test]
-fn a_suspect_log_is_sound_again_once_it_caught_up_with_a_leader_elected_since() {
+fn a_suspect_log_recovers_only_under_a_newly_elected_leader() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.propose(1, "a");
     cluster.run(500);
@@ -110,7 +110,7 @@ fn a_suspect_log_is_sound_again_once_it_caught_up_with_a_leader_elected_since() 
 }
 
 #[test]
-fn the_only_replica_that_is_left_leads_alone_and_its_log_says_so() {
+fn a_sole_survivor_leads_alone_and_logs_that_membership() {
     let mut cluster = cluster_with_leader::<Production>();
     cluster.propose(1, "kept");
     cluster.run(500);
@@ -130,5 +130,5 @@ fn the_only_replica_that_is_left_leads_alone_and_its_log_says_so() {
     cluster.crash(2);
     cluster.start(2).unwrap();
     cluster.run(100);
-    assert_eq!(cluster.replica(2).voters(), [ReplicaId(2)], "by its log, without any permit");
+    assert_eq!(cluster.replica(2).voters(), [ReplicaId(2)], "recovered from its log, without a permit");
 }

@@ -13,7 +13,7 @@ struct Network {
     commits_are_slow: bool,
     /// Bytes of entries that each follower receives per millisecond.
     entry_rate: u64,
-    /// The leader handles events only every so many milliseconds.
+    /// The interval, in milliseconds, at which the leader handles events.
     leader_period: u64,
     sent: usize,
 }
@@ -80,7 +80,7 @@ fn a_slow_leader_is_reported_for_as_long_as_its_links_are_slow() {
 }
 
 #[test]
-fn the_leader_is_not_reported_for_slow_disks_one_slow_follower_or_a_shared_fault() {
+fn slow_disks_a_slow_follower_or_shared_faults_blame_no_leader() {
     let reports = |delay: &dyn Fn([u64; 2], u64) -> u64| {
         let mut network = Network::new();
         network.run(5_000, delay);

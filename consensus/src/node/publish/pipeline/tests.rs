@@ -15,13 +15,13 @@ fn tickets(pending: &[Pending]) -> Vec<u64> {
 }
 
 fn propose(pipeline: &mut Pipeline, limits: &NodeLimits, index: u64) -> usize {
-    let entry = pipeline.next_entry(LogTime(1).into(), limits).expect("a slot is free and something waits");
+    let entry = pipeline.next_entry(LogTime(1).into(), limits).expect("a slot is free and a publish is queued");
     pipeline.on_proposed(&entry, (Term(3), LogIndex(index)), BootTime(1));
     entry.batches
 }
 
 #[test]
-fn everything_that_waits_goes_into_one_entry_up_to_its_bound() {
+fn queued_publishes_share_one_entry_up_to_the_size_limit() {
     let limits = NodeLimits { entry_bytes: 10_000, ..NodeLimits::default() };
     let mut pipeline = Pipeline::default();
     for ticket in 1..=12 {
@@ -32,7 +32,7 @@ fn everything_that_waits_goes_into_one_entry_up_to_its_bound() {
 }
 
 #[test]
-fn a_batch_above_the_bound_is_an_entry_of_its_own() {
+fn an_oversized_batch_gets_its_own_entry() {
     let limits = NodeLimits { entry_bytes: 10_000, ..NodeLimits::default() };
     let mut pipeline = Pipeline::default();
     for (ticket, size) in [(1, 100), (2, 50_000), (3, 100)] {
@@ -54,7 +54,7 @@ fn at_most_two_entries_are_proposed_and_not_flushed() {
     propose(&mut pipeline, &limits, 7);
     propose(&mut pipeline, &limits, 8);
     assert!(pipeline.next_entry(LogTime(1).into(), &limits).is_none());
-    // Committed by two followers: the own flush still counts (W2).
+    // Two followers committed the entry, but its slot is freed only by the local flush (W2).
     assert_eq!(tickets(&pipeline.on_applied(Term(3), LogIndex(7), BootTime(1))), [1]);
     assert!(pipeline.next_entry(LogTime(1).into(), &limits).is_none());
     pipeline.on_flushed(LogIndex(7));
@@ -62,7 +62,7 @@ fn at_most_two_entries_are_proposed_and_not_flushed() {
 }
 
 #[test]
-fn an_entry_of_another_term_answers_nobody() {
+fn an_entry_of_another_term_answers_no_publish() {
     let mut pipeline = Pipeline::default();
     pipeline.push(request(1, 100));
     propose(&mut pipeline, &NodeLimits::default(), 7);
@@ -71,7 +71,7 @@ fn an_entry_of_another_term_answers_nobody() {
 }
 
 #[test]
-fn the_end_of_leadership_tells_undecided_from_not_proposed() {
+fn stepping_down_separates_proposed_from_queued_publishes() {
     let mut pipeline = Pipeline::default();
     pipeline.push(request(1, 100));
     propose(&mut pipeline, &NodeLimits::default(), 7);
@@ -84,7 +84,7 @@ fn the_end_of_leadership_tells_undecided_from_not_proposed() {
 }
 
 #[test]
-fn the_advice_of_busy_follows_the_drain_rate() {
+fn the_busy_retry_delay_follows_the_drain_rate() {
     let mut pipeline = Pipeline::default();
     let second = Duration::from_secs(1);
     let (mut now, limits) = (BootTime(1), NodeLimits::default());
