@@ -65,8 +65,8 @@ async fn accept_time(plan: Option<&str>, global: &GlobalArgs, output: &Output) -
         output.line("Retention resumes within a second.");
     } else {
         output.line(&format!("Cluster time is {time}. Nothing was changed."));
-        output.item(&format!("If that is right: {}", answer.effect));
-        output.line("If it is not, set the observers' clocks first (docs/runbooks/time-leap.md).");
+        output.item(&format!("If that time is correct: {}", answer.effect));
+        output.line("Otherwise, correct the observers' clocks first (docs/runbooks/time-leap.md).");
         output.line(&format!("plan {}, valid 10 min. To execute it:", answer.plan));
         output.line(&format!("  quorate cluster accept-time --plan {}", answer.plan));
     }

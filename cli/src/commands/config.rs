@@ -95,7 +95,7 @@ mod tests {
 
     /// Users copy these examples.
     #[test]
-    fn the_configurations_of_the_installation_page_are_valid() {
+    fn the_configurations_in_the_install_guide_are_valid() {
         let page = include_str!("../../../docs/guides/install.md");
         let mut files = Vec::new();
         for block in page.split("```toml").skip(1) {

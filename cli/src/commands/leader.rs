@@ -59,12 +59,12 @@ pub async fn run(command: LeaderCommand, global: &GlobalArgs, output: &Output) -
                 let (from, to) = (partition::leader(&before), partition::leader(&after));
                 let pinned = if no_pin { "" } else { ", pinned there" };
                 if from == to {
-                    output.line(&format!("{partition}: {to} leads it already{pinned}"));
+                    output.line(&format!("{partition}: {to} is already the leader{pinned}"));
                     return Ok(Exit::Ok.into());
                 }
                 output
                     .line(&format!("{partition}: {from} -> {to} in {:.1} ms{pinned}", elapsed.as_secs_f64() * 1000.0));
-                output.line("`quorate slo` shows what the clients saw of it.");
+                output.line("`quorate slo` shows the duration of each phase.");
             }
         }
         LeaderCommand::Unpin { partition } => {

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn global_options_may_stand_behind_the_verb() {
+    fn global_options_are_accepted_after_the_subcommand() {
         let cli = Cli::try_parse_from(["quorate", "node", "list", "--output", "json", "--observers", "a:1,b:2"]);
         let global = cli.expect("parses").global;
         assert_eq!(global.output, OutputFormat::Json);

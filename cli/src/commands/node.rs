@@ -11,7 +11,7 @@ use serde_json::{json, Value};
 use crate::support::connect::{client, with_timeout};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
-use crate::support::output::Output;
+use crate::support::output::{plural, Output};
 use crate::support::time::{format_timestamp, parse_duration};
 
 /// How often `drain` counts the remaining leaders.
@@ -48,7 +48,7 @@ pub async fn run(command: NodeCommand, global: &GlobalArgs, output: &Output) -> 
             if output.json {
                 output.json(&json!({ "schema": "quorate.node.v1", "node": to_json(&after) }));
             } else {
-                output.line(&format!("{} may lead again", after.name));
+                output.line(&format!("{} is undrained and can lead partitions again", after.name));
             }
             return Ok(Exit::Ok.into());
         }
@@ -104,7 +104,7 @@ async fn drain_blocker(admin: &Admin, node: &str) -> Option<String> {
     })
 }
 
-/// Records the drain, then waits until the node leads nothing.
+/// Records the drain, then waits until the node leads no partition.
 async fn drain(
     admin: &Admin,
     node: &str,
@@ -117,15 +117,15 @@ async fn drain(
     let (started, before) = (Instant::now(), now.leaders);
     let id = now.id;
     while now.leaders > 0 {
-        output.progress(&format!("{}: {} of {before} leaders are left", now.name, now.leaders));
+        output.progress(&format!("{}: leaders remaining: {} of {before}", now.name, now.leaders));
         if started.elapsed() >= limit || global.time_left().is_some_and(|left| left < 2 * POLL) {
             output.progress("");
             let (name, left) = (&now.name, now.leaders);
             let why = with_timeout(global, "node drain", async { Ok(drain_blocker(admin, name).await) }).await;
             let why = why.ok().flatten().map(|why| format!(" ({why})")).unwrap_or_default();
-            let waited = started.elapsed();
+            let (waited, before) = (started.elapsed(), plural(before, "partition"));
             return Err(CliError::error(format!(
-                "{name} still leads {left} of {before} partitions after {waited:.1?}{why}; it stays drained and keeps \
+                "{name} still leads {left} of {before} after {waited:.1?}{why}; it stays drained and keeps \
                  handing off leaders: see `quorate why`, or undo it with `quorate node undrain {name}`"
             )));
         }
@@ -141,7 +141,7 @@ async fn drain(
         output.json(&json!({ "schema": "quorate.node.v1", "node": to_json(&now), "handed_over": before }));
     } else {
         let elapsed = started.elapsed().as_secs_f64();
-        output.line(&format!("{}: drained, {before} leaders handed off in {elapsed:.1} s", now.name));
+        output.line(&format!("{}: drained, {} handed off in {elapsed:.1} s", now.name, plural(before, "leader")));
         output.line(&format!("It leads no partition until `quorate node undrain {}`.", now.name));
     }
     Ok(Exit::Ok.into())

@@ -68,7 +68,7 @@ pub async fn rebuild(plan: Option<&str>, global: &GlobalArgs, output: &Output) -
         }));
     } else if answer.done {
         output.line("Rebuilt the directory; see `quorate audit show`.");
-        output.line("`quorate why` tells whether every partition serves.");
+        output.line("`quorate why` shows whether all partitions are served.");
     } else {
         output.line("Nothing was changed. The plan would do the following:");
         for line in &answer.effect {

@@ -183,7 +183,7 @@ impl<'a> KeyQuery<'a> {
             KeyOutcome::Committed { offset, epoch_and_time: at, .. } => {
                 let when = at.map_or_else(String::new, |(_, time)| format!(", since {}", format_timestamp(time.0)));
                 let advice = if self.has_other_record_key(outcome) {
-                    "That copy has another record key than --key. Check --key before you send the record\nagain: \
+                    "That copy has a different record key from --key. Check --key before you send the record\nagain: \
                      duplicates are detected only within a partition."
                 } else {
                     "The record is committed once. Sending it again with this key adds nothing."
@@ -211,7 +211,7 @@ impl<'a> KeyQuery<'a> {
                      '%T %i %v' --until end",
                     outcome.partition().get()
                 );
-                (format!("{partition_name} keeps only the keys since {}", format_timestamp(remembers_since.0)), advice)
+                (format!("{partition_name} only has keys since {}", format_timestamp(remembers_since.0)), advice)
             }
             KeyOutcome::Indeterminate { cause: why, .. } => {
                 let advice = format!(
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_that_cannot_tell_leaves_the_message_undecided() {
+    fn an_indeterminate_partition_leaves_the_outcome_undecided() {
         let partition = PartitionNo;
         let unseen = |no| KeyOutcome::NotSeenYet { partition: partition(no), as_of: LogTime(5) };
         let silent = KeyOutcome::Indeterminate {
@@ -288,7 +288,7 @@ mod tests {
         assert_eq!(
             partition_name(&merge_outcomes(KeyOutcome::Voided { partition: partition(0) }, vec![unseen(1)])),
             1,
-            "it may come there"
+            "a copy may still arrive in partition 1"
         );
         assert_eq!(
             exit(&merge_outcomes(KeyOutcome::Voided { partition: partition(0) }, vec![silent])),

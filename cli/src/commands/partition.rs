@@ -86,7 +86,7 @@ async fn break_glass(
         }));
     } else if answer.done {
         output.line(&format!("{partition}: {node} may now lead; see `quorate audit show`."));
-        output.line(&format!("`quorate why {partition}` tells whether it leads."));
+        output.line(&format!("`quorate why {partition}` shows whether it has been elected."));
     } else {
         output.line(&format!("{partition}: nothing was changed. The plan would do the following:"));
         for line in &answer.effect {
@@ -173,21 +173,20 @@ pub fn to_json(p: &PartitionDescription) -> Value {
 fn show(output: &Output, p: &PartitionDescription) {
     let lease = if p.lease_remaining_ms < 0 { "unknown".to_owned() } else { format!("{} ms", p.lease_remaining_ms) };
     output.line(&format!("{}/{} (group {})", p.topic, p.partition, p.group_id));
-    output.line(&format!("leader {}, epoch {}, lease {lease}, end {}", leader(p), p.epoch, p.high_watermark));
+    output.line(&format!("leader {}, epoch {}, lease {lease}, end offset {}", leader(p), p.epoch, p.high_watermark));
     if p.oldest_record_us != 0 {
-        output.line(&format!("earliest {}, appended {}", p.low_watermark, format_timestamp(p.oldest_record_us)));
+        output.line(&format!("earliest offset {}, appended {}", p.low_watermark, format_timestamp(p.oldest_record_us)));
     }
     if p.keys_since_us != 0 {
-        let short =
-            if p.key_window_shortened { ": SHORTER than the 24 h promised (docs/runbooks/keys-short.md)" } else { "" };
+        let short = if p.key_window_shortened { ": SHORTER than 24 h (docs/runbooks/keys-short.md)" } else { "" };
         output.line(&format!("idempotency keys kept since {}{short}", format_timestamp(p.keys_since_us)));
     }
     if !p.shed_priorities.is_empty() {
         let refused = &p.shed_priorities;
-        output.line(&format!("DEGRADED: its log is behind, {refused} is refused (docs/runbooks/log-behind.md)"));
+        output.line(&format!("DEGRADED: the log is behind; refusing {refused} (docs/runbooks/log-behind.md)"));
     }
     if !p.pinned_to.is_empty() {
-        output.line(&format!("pinned to {} (`quorate leader unpin` undoes that)", p.pinned_to));
+        output.line(&format!("pinned to {} (`quorate leader unpin` removes the pin)", p.pinned_to));
     }
     if !p.digest.is_empty() {
         output.line(&format!("digest {}", p.digest));
@@ -215,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_with_a_numeric_name_is_not_taken_for_a_partition() {
+    fn a_topic_with_a_numeric_name_is_not_mistaken_for_a_partition() {
         let named = |text, topics: &[&str]| topic_or_partition(text, |topic| topics.contains(&topic)).ok();
         assert_eq!(named("orders/0", &["orders"]), Some(("orders".to_owned(), Some(0))));
         assert_eq!(named("orders/0", &["orders/0"]), Some(("orders/0".to_owned(), None)));

@@ -13,7 +13,7 @@ use serde_json::{json, Value};
 use crate::support::connect::{client, with_timeout};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
-use crate::support::output::Output;
+use crate::support::output::{plural, Output};
 use crate::support::time::{format_timestamp, parse_duration};
 
 /// The observers keep this many failover records.
@@ -55,12 +55,13 @@ pub async fn run(args: SloArgs, global: &GlobalArgs, output: &Output) -> Result<
     if let Some(longest) = sum.outages.iter().max_by(|a, b| a.duration_ms.total_cmp(&b.duration_ms)) {
         let duration = |ms: f64| human_duration(Duration::from_secs_f64(ms / 1e3));
         let total = duration(sum.outages.iter().map(|outage| outage.duration_ms).sum());
-        output.line(&format!("outages, with or without a failover: {}, {total} in all", sum.outages.len()));
+        output.line(&format!("outages, with or without a failover: {}, {total} in total", sum.outages.len()));
         let (topic, partition, cause) = (&longest.topic, longest.partition, longest.cause.replace('_', " "));
         output.line(&format!("longest outage: {} on {topic}/{partition} ({cause})", duration(longest.duration_ms)));
     }
     if open > 0 {
-        output.line(&format!("not served now, and not counted above: {open} partitions, see `quorate why`"));
+        let open = plural(open, "partition");
+        output.line(&format!("not served now, and not counted above: {open}; see `quorate why`"));
     }
     for failover in newest {
         show(output, failover);
@@ -71,7 +72,7 @@ pub async fn run(args: SloArgs, global: &GlobalArgs, output: &Output) -> Result<
 fn show_summary(sum: &Summary, output: &Output) {
     let window = human_duration(Duration::from_secs_f64(sum.window_s));
     if sum.causes.is_empty() {
-        output.line(&format!("no failover is recorded in {window}"));
+        output.line(&format!("no failovers recorded in {window}"));
         return;
     }
     let figures = |spread: Option<DurationStats>| {
@@ -87,9 +88,10 @@ fn show_summary(sum: &Summary, output: &Output) {
     let mut rows: Vec<Vec<String>> =
         sum.causes.iter().map(|c| row(&c.cause.replace('_', " "), c.count, c.total_ms, false_count(c))).collect();
     rows.push(row("all unplanned", sum.failovers, sum.total_ms, sum.false_failovers.to_string()));
-    output.table(&["cause", "count", "p50 ms", "p99 ms", "worst ms", "false"], rows, &[1, 2, 3, 4, 5]);
-    let rate =
-        sum.false_per_day.map_or_else(|| "too short for a rate per day".to_owned(), |rate| format!("{rate:.2} a day"));
+    output.table(&["cause", "count", "p50 ms", "p99 ms", "max ms", "false"], rows, &[1, 2, 3, 4, 5]);
+    let rate = sum
+        .false_per_day
+        .map_or_else(|| "too short for a rate per day".to_owned(), |rate| format!("{rate:.2} per day"));
     output.line(&format!("false failovers: {} in {window} ({rate})", sum.false_failovers));
     if sum.by_operator > 0 {
         output.line(&format!("ended by break-glass: {}", sum.by_operator));
@@ -129,7 +131,7 @@ fn show(output: &Output, f: &Failover) {
         _ if f.stall => ", no failover",
         (true, _) if f.cause == HANDOFF => ", cancelled: the leader stayed",
         (true, _) => ", withdrawn: the leader stayed",
-        (false, true) => ", false: its process was heard again",
+        (false, true) => ", false: the old leader was alive",
         _ => "",
     };
     output.line("");

@@ -14,7 +14,7 @@ use crate::commands::partition::topic_or_partition;
 use crate::support::connect::{client, with_timeout};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
-use crate::support::output::Output;
+use crate::support::output::{plural, Output};
 use crate::support::units::format_size;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -202,7 +202,7 @@ fn show(comparisons: &[Comparison], read: u64, output: &Output) {
         }
     }
     let differences: usize = comparisons.iter().map(|comparison| comparison.differences.len()).sum();
-    output.line(&format!("{} read back from the disks, {differences} differences", format_size(read)));
+    output.line(&format!("{} read from disk, {}", format_size(read), plural(differences, "difference")));
 }
 
 /// `quorate verify --data-dir`.
@@ -274,12 +274,12 @@ fn show_directory(checked: &CheckedDir, output: &Output) {
         vec![name, p.replica.get().to_string(), files, p.wal_records.to_string(), result.to_owned()]
     });
     output.table(
-        &["partition", "replica", "offsets in its files", "newer, in its log", "result"],
+        &["offsets in its files", "newer, in its log" => "offsets in segments", "records in wal"", "replica", "offsets in its files", "newer, in its log", "result"],
         rows.collect(),
         &[1, 3],
     );
     if checked.partitions.iter().any(|p| p.wal_records > 0) {
-        output.line("Counts in the log include duplicates. The next start writes these records to the segments.");
+        output.line("WAL counts include duplicates. The next start writes these records to segments.");
     }
     for p in &checked.partitions {
         for fault in &p.faults {
@@ -312,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_is_all_of_its_partitions_and_unknown_names_are_refused() {
+    fn a_topic_selects_all_its_partitions_and_unknown_names_are_refused() {
         let partition =
             |topic: &str, partition| PartitionDescription { topic: topic.into(), partition, ..Default::default() };
         let all = vec![partition("default/a", 0), partition("default/a", 1), partition("bank/a", 0)];

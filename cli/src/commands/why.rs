@@ -14,7 +14,7 @@ use crate::commands::partition::topic_or_partition;
 use crate::support::connect::{client, with_timeout};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
-use crate::support::output::Output;
+use crate::support::output::{plural, Output};
 use crate::support::time::format_timestamp;
 
 /// If partitions in the same state have more different explanations than this, only the first one is printed.
@@ -117,7 +117,7 @@ fn show(answer: &ExplainResponse, one: bool, output: &Output) {
     let source = if answer.authoritative {
         format!("from {}, which leads the observers", answer.observer)
     } else if answer.observers_have_majority {
-        format!("from {}, not the observers' leader", answer.observer)
+        format!("from {}, not the observer leader", answer.observer)
     } else {
         format!("from {} alone (no majority)", answer.observer)
     };
@@ -131,11 +131,16 @@ fn show_all(answer: &ExplainResponse, output: &Output) {
         return;
     }
     let (all, serving) = (answer.partitions, answer.serving);
+    let all_serve =
+        if all == 1 { "The only partition serves".to_owned() } else { format!("All {all} partitions serve") };
     output.line(&match (serving == all, answer.explanations.len()) {
-        _ if is_uninformed(answer) => "Nothing is known of any partition until an observer leads.".to_owned(),
-        (true, 0) if !answer.remarks.is_empty() => format!("All {all} partitions serve, but see below."),
-        (true, 0) => format!("All {all} partitions serve. Nothing to do."),
-        (true, left) => format!("All {all} partitions serve; {left} of them with warnings."),
+        _ if is_uninformed(answer) => {
+            "The state of the partitions is unknown until the observers elect a leader.".to_owned()
+        }
+        (true, 0) if !answer.remarks.is_empty() => format!("{all_serve}, but see below."),
+        (true, 0) => format!("{all_serve}. Nothing to do."),
+        (true, left) => format!("{all_serve}; {left} with warnings."),
+        (false, _) if all - serving == 1 => format!("1 of {} is not served.", plural(all, "partition")),
         (false, _) => format!("{} of {all} partitions are not served.", all - serving),
     });
     let mut groups: BTreeMap<(bool, &str, &str), Vec<&Explanation>> = BTreeMap::new();
@@ -191,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_observer_that_knows_of_no_partition_is_believed_only_if_it_leads() {
+    fn only_the_observer_leader_is_trusted_to_report_no_partitions() {
         for authoritative in [false, true] {
             assert_eq!(all_is_served(&ExplainResponse { authoritative, ..ExplainResponse::default() }), authoritative);
         }

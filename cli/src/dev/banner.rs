@@ -70,7 +70,7 @@ fn diagram(setup: &Setup, state: &ClusterState, elapsed: Duration) -> Vec<String
         row(&|id| ports.node(id).to_string()),
         row(&led),
         String::new(),
-        format!("   * leads the observers.   Data and logs: {}", setup.display_path.display()),
+        format!("   * observer leader.   Data and logs: {}", setup.display_path.display()),
         String::new(),
     ]
 }
@@ -81,7 +81,7 @@ fn commands(program: &str, setup: &Setup, state: &ClusterState) -> Vec<String> {
         lines.push(format!("  export QUORATE_OBSERVERS={}", setup.ports.observers().join(",")));
         lines.push(String::new());
     }
-    lines.push("  # publish 999 orders, 200 a second".to_owned());
+    lines.push("  # publish 999 orders, 200 per second".to_owned());
     lines.push(format!("  {program} produce {TOPIC} --format csv \\"));
     lines.push(format!("      --file {} \\", setup.orders()));
     lines.push("      --key-field 3 --idempotency-field '{3}:{line}' --rate 200".to_owned());
@@ -94,12 +94,12 @@ fn commands(program: &str, setup: &Setup, state: &ClusterState) -> Vec<String> {
     lines.push("  # see the failover".to_owned());
     lines.push(format!("  {program} slo"));
     lines.push(format!("  {program} node list"));
-    lines.push("  # move a leader on purpose: no request fails".to_owned());
+    lines.push("  # hand off leadership without failing any request".to_owned());
     let leads = state.topic.partition.iter().find(|p| p.partition == 0).map(|p| p.leader_node);
     let other = (1..=NODES).rev().find(|id| Some(*id) != leads).unwrap_or(NODES);
     lines.push(format!("  {program} leader handoff {TOPIC}/0 --to node-{other}"));
     lines.push(String::new());
-    lines.push("Ctrl-C here stops everything; the next start finds its data.".to_owned());
+    lines.push("Ctrl-C stops the cluster. The data is kept for the next start.".to_owned());
     lines
 }
 

@@ -178,7 +178,7 @@ impl<'a> Processes<'a> {
     fn signal(&self, command: &str, signal: Signal) {
         for (process, pid) in &self.running {
             if process.command == command {
-                // It may have ended a moment ago.
+                // The process may have just exited.
                 let _ = pid.signal(signal);
             }
         }

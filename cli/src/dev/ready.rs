@@ -43,7 +43,7 @@ pub async fn wait(setup: &Setup, output: &Output) -> Result<ClusterState, CliErr
         }
         tokio::time::sleep(POLL).await;
     };
-    progress.update(&format!("topic {TOPIC}"));
+    progress.update(&format!("creating topic {TOPIC}"));
     loop {
         match admin.create_topic(TOPIC, PARTITIONS).await {
             Ok(_) => break,

@@ -39,7 +39,7 @@ impl Setup {
     pub fn prepare(args: &DevArgs) -> Result<Self, CliError> {
         let display_path = args.data.clone();
         let io = |what: &str, e: std::io::Error| CliError::error(format!("{what} {}: {e}", display_path.display()));
-        fs::create_dir_all(&display_path).map_err(|e| io("cannot make", e))?;
+        fs::create_dir_all(&display_path).map_err(|e| io("cannot create", e))?;
         let files = FileLayout::new(fs::canonicalize(&display_path).map_err(|e| io("cannot use", e))?);
         let marker = read_marker(&files, &display_path)?;
         let lock = take_lock(&files, &display_path)?;
@@ -59,7 +59,7 @@ impl Setup {
             write(format!("observer-{id}"), observer_config(&files, ports, cluster, id))
                 .map_err(|e| io("cannot write to", e))?;
         }
-        let parent_pipe = ParentPipe::new().map_err(|e| CliError::error(format!("cannot make a pipe: {e}")))?;
+        let parent_pipe = ParentPipe::new().map_err(|e| CliError::error(format!("cannot create a pipe: {e}")))?;
         let binary = std::env::current_exe().map_err(|e| CliError::error(format!("cannot locate this binary: {e}")))?;
         Ok(Self { files, display_path, ports, parent_pipe, binary, hosts: args.hosts.clone(), _lock: lock })
     }
@@ -88,7 +88,7 @@ fn read_marker(files: &FileLayout, display_path: &Path) -> Result<Option<Cluster
             if foreign {
                 let display_path = display_path.display();
                 return Err(CliError::error(format!(
-                    "{display_path} is not empty and was not made by `quorate dev`; choose another one with --data"
+                    "{display_path} is not empty and was not created by `quorate dev`; choose another with --data"
                 )));
             }
             return Ok(None);
@@ -99,7 +99,7 @@ fn read_marker(files: &FileLayout, display_path: &Path) -> Result<Option<Cluster
         text.lines()
             .find_map(|line| line.strip_prefix(key)?.trim().strip_prefix('=').map(|v| v.trim().trim_matches('"')))
     };
-    let damaged = || CliError::error(format!("{} is damaged: it names no format and cluster id", marker.display()));
+    let damaged = || CliError::error(format!("{} is damaged: `format` or `cluster_id` is missing", marker.display()));
     let format: u32 = value("format").and_then(|v| v.parse().ok()).ok_or_else(damaged)?;
     if format > FORMAT {
         let display_path = display_path.display();
@@ -114,7 +114,7 @@ fn read_marker(files: &FileLayout, display_path: &Path) -> Result<Option<Cluster
 fn write_marker(files: &FileLayout) -> std::io::Result<ClusterId> {
     let cluster = ClusterId(rand::rng().random());
     let text = format!("# Made by `quorate dev`.\nformat = {FORMAT}\ncluster_id = \"{cluster}\"\n");
-    // Renamed into place: a half-written identity would make the directory useless.
+    // Write atomically, because a partial file would make the directory unusable.
     let temporary = files.root.join("cluster.toml.new");
     let mut file = File::create(&temporary)?;
     file.write_all(text.as_bytes())?;
@@ -142,7 +142,7 @@ fn take_lock(files: &FileLayout, display_path: &Path) -> Result<File, CliError> 
 
 fn check_ports(ports: PortLayout) -> Result<(), CliError> {
     if ports.base.checked_add(PORT_COUNT).is_none() || ports.base < 1_024 {
-        return Err(CliError::usage(format!("--port-base must lie between 1024 and {}", u16::MAX - PORT_COUNT)));
+        return Err(CliError::usage(format!("--port-base must be between 1024 and {}", u16::MAX - PORT_COUNT)));
     }
     if ports.hosts == Hosts::Namespaces {
         // The namespaces are new, so their ports are free. They cannot be bound from here anyway.
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_start_finds_the_same_cluster_and_a_second_instance_is_refused() {
+    fn a_restart_keeps_the_cluster_id_and_a_concurrent_start_is_refused() {
         let dir = tempfile::tempdir().expect("a directory");
         let ports = quorate_chaos::cluster::layout::ReservedPorts::find().expect("ports");
         let args = args(&dir.path().join("data"), ports.ports.base);
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn configuration_files_are_what_the_processes_read() {
+    fn the_generated_configuration_files_are_valid() {
         let files = FileLayout::new("/tmp/with \"quotes\"");
         let written = |text: String| {
             let mut file = tempfile::NamedTempFile::new().expect("a file");

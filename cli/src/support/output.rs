@@ -117,6 +117,12 @@ impl Output {
     }
 }
 
+/// A count with its noun: `1 partition`, `3 partitions`. The noun must form its plural with `s`.
+pub fn plural(count: impl std::fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+}
+
 /// Wraps text between words into lines of at most `width` characters.
 fn wrap_words(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
@@ -153,6 +159,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_count_of_one_is_singular() {
+        assert_eq!([0, 1, 11].map(|count| plural(count, "row")), ["0 rows", "1 row", "11 rows"]);
+    }
+
+    #[test]
     fn paragraphs_are_broken_between_words() {
         let text = "one two three four five";
         assert_eq!(wrap_words(text, 9), ["one two", "three", "four five"]);
@@ -160,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_of_a_message_goes_on_below_and_a_short_one_stays_as_it_is() {
+    fn only_long_lines_are_wrapped_and_continuations_are_indented() {
         let short = "  127.0.0.1:7301:  refused";
         assert_eq!(wrap_line(short), short);
         let long = format!("  {}", "word ".repeat(20));

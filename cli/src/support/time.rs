@@ -56,7 +56,7 @@ fn check_not_future(at: i64, now: i64) -> Result<i64, String> {
     if LogTime(at) <= LogTime(now).after(CLOCK_JUMP_THRESHOLD) {
         return Ok(at);
     }
-    Err(format!("that is in the future: it is {} now. Is it a local time, and not UTC?", format_timestamp(now)))
+    Err(format!("the time is in the future (now: {}); is it local time instead of UTC?", format_timestamp(now)))
 }
 
 /// When a record expires.
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_may_be_given_from_now_on_with_its_unit() {
+    fn a_relative_time_needs_a_unit() {
         assert_eq!(parse_time_relative("15m", 1_000_000_000, i64::checked_sub), Ok(100_000_000));
         assert_eq!(parse_time_relative("2s", 1_000_000, i64::checked_add), Ok(3_000_000));
         assert_eq!(parse_time_relative("1970-01-01T00:00:01Z", 7, i64::checked_sub), Ok(1_000_000));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_happened_may_be_ahead_by_as_much_as_clocks_differ_but_not_by_a_time_zone() {
+    fn a_past_time_tolerates_clock_skew_but_not_a_time_zone() {
         assert_eq!(
             [0, 1_000_000, 61_000_000].map(|at| check_not_future(at, 1_000_000)),
             [Ok(0), Ok(1_000_000), Ok(61_000_000)]
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn instants_go_both_ways() {
+    fn timestamps_round_trip() {
         assert_eq!(parse_timestamp("1970-01-01T00:00:00Z"), Some(0));
         let micros = parse_timestamp("2024-02-29T23:59:59.250Z").expect("parses");
         assert_eq!(micros, 1_709_251_199_250_000);

@@ -181,7 +181,7 @@ fn a_pinned_leader_is_shown_and_unpinned_and_goes_to_no_sick_node() {
     let again = quorate(&cluster, &["leader", "handoff", "orders/0", "--to", to, "--no-pin", "--output", "json"]);
     assert_eq!(again.json()["error"]["reason"], "INVALID_ARGUMENT", "it leads already");
     let stays = quorate(&cluster, &["leader", "handoff", "orders/0", "--to", to]).ok();
-    assert!(stays.text().contains("leads it already, pinned there"), "{}", stays.text());
+    assert!(stays.text().contains("is already the leader, pinned there"), "{}", stays.text());
 
     // A node is refused as a target while it is down, and for a while afterwards.
     let refusal = || {

@@ -76,7 +76,7 @@ Examples:
     },
     /// Measure read throughput from a backlog, and publish latency in the meantime
     #[command(after_help = "\
-The page cache is not dropped. To read from the disk, choose a backlog that exceeds the memory.
+The page cache is not dropped. To read from the disk, choose a backlog that exceeds the machine's RAM.
 
 Example:
   quorate bench catch-up --backlog 2GiB --readers 2")]

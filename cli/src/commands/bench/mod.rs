@@ -19,7 +19,7 @@ use self::args::{BenchArgs, BenchCommand};
 use crate::support::connect::{observers, observers_flag_given};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
-use crate::support::output::Output;
+use crate::support::output::{plural, Output};
 use crate::support::signals::Signals;
 
 pub async fn run(args: BenchArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
@@ -150,8 +150,11 @@ fn print_report(report: &Report, output: &Output) {
     output.line(&report.summary());
     let machine = &report.machine;
     output.line(&format!(
-        "this machine: append+fdatasync {} µs, sequential write {} MB/s, loopback gRPC {} µs, {} CPUs",
-        machine.flush_us, machine.write_mb_s, machine.grpc_rtt_us, machine.cpus
+        "this machine: append+fdatasync {} µs, sequential write {} MB/s, loopback gRPC {} µs, {}",
+        machine.flush_us,
+        machine.write_mb_s,
+        machine.grpc_rtt_us,
+        plural(machine.cpus, "CPU")
     ));
     if let (Some(cpu), Some(written)) = (report.cpu_us_per_record, report.bytes_written_per_byte) {
         output.line(&format!("cost: {cpu} µs CPU per record over all processes, {written} bytes written per byte"));
@@ -165,10 +168,7 @@ fn print_report(report: &Report, output: &Output) {
     output.line(&format!("longest pause of any cause: p50 {} ms, max {} ms", pause.p50, pause.max));
     output.line(&format!("records failed: {}, resent: {}", figures.failed, figures.resent));
     if figures.resent_after_release > 0 {
-        output.line(&format!(
-            "    {} of them were first sent after the old leader's release",
-            figures.resent_after_release
-        ));
+        output.line(&format!("    {} first sent after the old leader's release", figures.resent_after_release));
     }
     for (phase, median) in &figures.phases_ms {
         output.line(&format!("    {:<24}{median:>10.2} ms (median)", phase.replace('_', " ")));

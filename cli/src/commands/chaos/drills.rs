@@ -240,7 +240,7 @@ fn exit_of_skip(skip: &Skip) -> Exit {
     }
 }
 
-/// The exit codes that drills use grow with their severity.
+/// The more severe exit code. Among the codes that drills use, a higher one is more severe.
 fn worse(a: Exit, b: Exit) -> Exit {
     std::cmp::max_by_key(a, b, |exit| *exit as u8)
 }

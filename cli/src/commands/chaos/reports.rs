@@ -8,7 +8,7 @@ use quorate_chaos::drill::report::{format_ms, format_optional_ms, Report, Verdic
 use serde_json::{json, Value};
 
 use crate::support::error::{print_stderr, CliError, Exit};
-use crate::support::output::{wrap_line, Output};
+use crate::support::output::{plural, wrap_line, Output};
 
 pub fn list(library: &Library, output: &Output) -> Result<ExitCode, CliError> {
     let contents = read(library)?;
@@ -59,7 +59,7 @@ pub fn show(library: &Library, number: Option<u64>, output: &Output) -> Result<E
         output.paragraph(label, &format!("{}: {value} (limit {limit})", objective.name));
     }
     for check in &report.checks {
-        output.paragraph(if check.passed { "holds" } else { "failed" }, &format!("{}: {}", check.name, check.detail));
+        output.paragraph(if check.passed { "holds" => "passed"" } else { "failed" }, &format!("{}: {}", check.name, check.detail));
     }
     notes.into_iter().flat_map(Note::lines).for_each(|line| output.paragraph("note", &line));
     Ok(warn_of(&contents.problems))
@@ -113,7 +113,8 @@ pub fn verify(
             "problems": problems,
         }));
     } else if problems.is_empty() {
-        output.line(&format!("intact: reports {}, notes {}; every verdict recomputed", reports.len(), notes.len()));
+        let counts = format!("{}, {}", plural(reports.len(), "report"), plural(notes.len(), "note"));
+        output.line(&format!("intact: {counts}; all verdicts were recomputed"));
         output.line(&format!("public key  {}", contents.public_key));
         output.line(&format!("head        {}", hashes.last().map_or("", String::as_str)));
         if public_key.is_none() {
@@ -171,8 +172,8 @@ pub fn summary(report: &Report, library: &Library, output: &Output) {
         }
         output.paragraph("records", &records);
         let [gap, redundancy] = [measured.gap_ms, measured.redundancy_ms].map(format_optional_ms);
-        let zero = measured.zero_ack_seconds;
-        output.paragraph("times", &format!("longest gap {gap}, {zero} zero-ack seconds, redundant after {redundancy}"));
+        let zero = plural(measured.zero_ack_seconds, "zero-ack second");
+        output.paragraph("times", &format!("longest gap {gap}, {zero}, redundant after {redundancy}"));
     }
     output.line(&format!("  report   {}", library.path_of(report, "html").display()));
 }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::support::connect::client;
 use crate::support::error::{print_stderr, CliError, Exit};
 use crate::support::options::GlobalArgs;
-use crate::support::output::Output;
+use crate::support::output::{plural, Output};
 use crate::support::signals::{exit_now, Interrupt};
 
 use args::ConsumeArgs;
@@ -34,7 +34,7 @@ const REPORT_AFTER: Duration = Duration::from_millis(200);
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a signal, exit within this time even if standard output is blocked.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
-const TRUNCATED: &str = "interrupted; the output ends too early";
+const TRUNCATED: &str = "interrupted; the output is incomplete";
 
 pub async fn run(args: ConsumeArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let printer = Printer::new(&args, output)?;
@@ -114,7 +114,7 @@ impl Reader<'_> {
                     self.printed += 1;
                     self.printer.print(&record)?
                 }
-                Ok(None) => return Err(CliError::error("every partition has ended with an error")),
+                Ok(None) => return Err(CliError::error("all partitions failed with an error")),
                 Err(_) => self.printer.flush()?,
             };
             if !pipe_is_open {
@@ -154,7 +154,7 @@ impl Reader<'_> {
     fn check_complete(&self, ended: StopReason) -> Result<(), CliError> {
         let (why, fail): (_, fn(String) -> CliError) = match ended {
             StopReason::Complete => return Ok(()),
-            StopReason::TimedOut => ("within the time given", CliError::deadline),
+            StopReason::TimedOut => ("within --timeout", CliError::deadline),
             StopReason::Interrupted => ("before the interruption", CliError::error),
         };
         if let Some(outage) = self.consumer.outages().first() {
@@ -162,11 +162,12 @@ impl Reader<'_> {
         }
         let (printed, unread) = (self.printed, self.range.unread());
         if let Some(count) = self.args.count {
-            Err(fail(format!("{printed} of {count} records arrived {why}")))
+            Err(fail(format!("received {printed} of {} {why}", plural(count, "record"))))
         } else if self.args.until.is_some() {
-            Err(fail(format!("--until was not reached {why}; {printed} records were printed")))
+            Err(fail(format!("--until was not reached {why}; printed {}", plural(printed, "record"))))
         } else if ended == StopReason::TimedOut && unread > 0 {
-            Err(fail(format!("{unread} existing records were not read {why}; use --until end to read them all")))
+            let unread = plural(unread, "existing record");
+            Err(fail(format!("could not read {unread} {why}; use --until end to read to the end")))
         } else {
             Ok(())
         }

@@ -31,7 +31,7 @@ impl FromStr for Position {
             "latest" | "end" => Ok(Self::BeforeEnd(0)),
             _ => parse_time_relative(text, now_micros(), i64::checked_sub).map(|at| Self::Time(LogTime(at))).map_err(
                 |_| {
-                    "write earliest, end, an offset, -10 for the last 10 records, a time with its zone \
+                    "expected earliest, end, an offset, -10 for the last 10 records, a time with its zone \
                  (2026-01-31T09:30:00Z, 2026-01-31T10:30:00+01:00), or 15m for 15 minutes ago"
                 },
             ),

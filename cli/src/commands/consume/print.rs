@@ -63,7 +63,7 @@ impl Template {
                 other => {
                     let specifier = other.map(String::from).unwrap_or_default();
                     return Err(CliError::usage(format!(
-                        "--format: %{specifier} is unknown; known are %v %k %i %o %p %h %T %%"
+                        "--format: %{specifier} is unknown; expected one of %v %k %i %o %p %h %T %%"
                     )));
                 }
             };
@@ -156,7 +156,7 @@ impl Printer {
         match written {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
-            Err(error) => Err(CliError::error(format!("cannot write the records: {error}; the output ends too early"))),
+            Err(error) => Err(CliError::error(format!("cannot write the records: {error}; the output is incomplete"))),
         }
     }
 }

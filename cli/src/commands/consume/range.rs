@@ -100,7 +100,7 @@ pub async fn open(args: &ConsumeArgs, offsets: &OffsetLookup<'_>) -> Result<(Con
         let next = offsets.of(partition, args.from, initial_end).await?;
         if matches!(args.from, Position::Offset(_)) && next > initial_end {
             let what = format!("offset {} is beyond the end, {}", next.get(), initial_end.get());
-            let (subject, action) = (format!("{topic}/{}", partition.get()), "give a smaller offset, or --partition");
+            let (subject, action) = (format!("{topic}/{}", partition.get()), "use a smaller offset, or --partition");
             return Err(Refusal::new(Reason::OffsetOutOfRange, what, subject, action).into());
         }
         let until = match args.until.filter(|_| until_time.is_none()) {

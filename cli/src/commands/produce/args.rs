@@ -21,7 +21,7 @@ With idempotency keys, the same file can be published again without creating dup
 
 After a failed row, no later row with its record key is published. After a row that timed out,
 nothing more is published. SIGINT or SIGTERM stops reading, waits for the rows in flight, and
-prints the summary with the last line taken.
+prints the summary with the last line processed.
 
 With --producer, a run that was killed can be repeated. It resumes where it stopped, and fences an
 older run with the same name. Rows are identified by line number, not by content, so publish

@@ -68,7 +68,7 @@ pub fn check_text(row: &[u8]) -> Result<(), String> {
 }
 
 /// Checks that `delimiter` is plausible for a CSV row. Returns true if the row confirms it, so that later rows need no
-/// check. A delimiter that the user has `given` is doubted only if the row does not have it at all.
+/// check. A delimiter that the user has `given` is rejected only if the row does not contain it.
 pub fn check_delimiter(row: &[u8], delimiter: u8, given: bool) -> Result<bool, String> {
     let unquoted: Vec<u8> = row.split(|byte| *byte == b'"').step_by(2).flatten().copied().collect();
     let count = |wanted: u8| unquoted.iter().filter(|byte| **byte == wanted).count();

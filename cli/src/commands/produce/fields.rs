@@ -49,7 +49,7 @@ impl FromStr for Selector {
 }
 
 impl Selector {
-    /// A column is given by name, so the first row of a CSV input is its header.
+    /// Whether a column is selected by name, which makes the first row of a CSV input its header.
     #[must_use]
     pub fn needs_header(&self) -> bool {
         self.pieces.iter().any(|piece| matches!(piece, Piece::Name(_)))
@@ -111,7 +111,7 @@ fn parse_template(text: &str) -> Result<Vec<Piece>, FieldError> {
         }
         let end = if brace == "{" { rest.find('}') } else { None };
         let end =
-            end.ok_or_else(|| FieldError::Invalid(format!("`{text}`: a brace has no partner ({{{{ stands for {{)")))?;
+            end.ok_or_else(|| FieldError::Invalid(format!("`{text}`: unmatched brace (write {{{{ for a literal {{)")))?;
         if !literal.is_empty() {
             pieces.push(Piece::Text(std::mem::take(&mut literal)));
         }
@@ -127,7 +127,7 @@ fn parse_template(text: &str) -> Result<Vec<Piece>, FieldError> {
 
 fn parse_field(text: &str, template: bool) -> Result<Piece, FieldError> {
     if text.is_empty() {
-        return Err(FieldError::Invalid("a field has neither number nor name".to_owned()));
+        return Err(FieldError::Invalid("a field needs a column number or a name".to_owned()));
     }
     if template && text == "line" {
         return Ok(Piece::Line);
@@ -149,7 +149,7 @@ fn find_column(header: &Row, delimiter: u8, name: &str) -> Result<usize, FieldEr
     match (found.next(), found.next()) {
         (Some(at), None) => Ok(at),
         (Some(_), Some(_)) => Err(FieldError::Invalid(format!("the header names column `{name}` more than once"))),
-        (None, _) => Err(FieldError::Invalid(format!("no column `{name}`; the first row names: {}", names.join(", ")))),
+        (None, _) => Err(FieldError::Invalid(format!("no column `{name}`; the header has: {}", names.join(", ")))),
     }
 }
 
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn json_members_are_keys_as_they_stand() {
+    fn json_members_become_keys_verbatim() {
         let data = "{\"id\": 17, \"acc\": \"DE 1\", \"none\": null}";
         assert_eq!(value("id", Format::Json, None, data).as_deref(), Ok("17"));
         assert_eq!(value("{acc}/{id}", Format::Json, None, data).as_deref(), Ok("DE 1/17"));
@@ -329,13 +329,13 @@ mod tests {
     }
 
     #[test]
-    fn lines_have_no_fields_but_their_number() {
+    fn the_lines_format_offers_only_the_line_number() {
         assert_eq!(value("{line}", Format::Lines, None, "x").as_deref(), Ok("7"));
         assert!(value("1", Format::Lines, None, "x").is_err());
     }
 
     #[test]
-    fn an_empty_key_is_no_key() {
+    fn an_empty_key_is_an_error() {
         assert!(value("2", Format::Csv, None, "a,,c").is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Turns the input into records, on a thread of its own: a pipe may be silent for a long time.
+//! Turns the input into records, on a separate thread, because reading a pipe may block for a long time.
 //!
 //! The input is checked before the first record is released: all of a regular file, and what has arrived of a pipe.
 
@@ -17,7 +17,7 @@ use super::format::Format;
 use super::rows::{Row, Rows};
 use crate::support::error::CliError;
 
-/// Rows that are read before they can be sent.
+/// Maximum number of rows that are read but not yet sent.
 const READ_AHEAD: usize = 128;
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -35,7 +35,7 @@ pub struct Malformed {
 
 /// The record key of a malformed row.
 pub enum RowKey {
-    /// It has none.
+    /// The row has no record key.
     Absent,
     Known(Bytes),
     /// The row cannot be parsed, so it could belong to any key.
@@ -154,7 +154,7 @@ fn check_flags(args: &ProduceArgs) -> Result<(), CliError> {
         ));
     }
     if args.delimiter.is_some() && args.format != Format::Csv {
-        return Err(CliError::usage("--delimiter separates the columns of --format csv"));
+        return Err(CliError::usage("--delimiter applies only to --format csv"));
     }
     if args.skip_header && args.format == Format::Raw {
         return Err(CliError::usage("--skip-header needs rows; --format raw has none"));
@@ -208,7 +208,7 @@ impl<'a, R: BufRead> Parser<'a, R> {
         let row = if self.started { self.rows.next_row()? } else { self.first_row()? };
         let Some(row) = row else { return Ok(None) };
         if self.format == Format::Csv && self.header.as_ref().is_some_and(|header| header.bytes == row.bytes) {
-            return Err(dialect::misread(row.line, "repeats the header row; publish each file by itself"));
+            return Err(dialect::misread(row.line, "repeats the header row; publish each file separately"));
         }
         Ok(Some(Item { line: row.line, record: self.record(&row)? }))
     }
@@ -219,7 +219,10 @@ impl<'a, R: BufRead> Parser<'a, R> {
         let first = self.rows.next_row()?;
         let empty = first.as_ref().is_none_or(|row| self.format == Format::Raw && row.bytes.is_empty());
         if empty && !self.args.allow_empty {
-            return Err(io::Error::new(ErrorKind::UnexpectedEof, "the input is empty (--allow-empty accepts that)"));
+            return Err(io::Error::new(
+                ErrorKind::UnexpectedEof,
+                "the input is empty (use --allow-empty to accept it)",
+            ));
         }
         let selectors = [&mut self.key_field, &mut self.idempotency_field];
         let by_name =
@@ -309,7 +312,7 @@ mod tests {
     const JSON: &str = "--format json --key-field id";
 
     #[test]
-    fn a_byte_order_mark_is_no_part_of_a_row() {
+    fn a_byte_order_mark_is_stripped_from_a_row() {
         let marked = "\u{feff}\"P\n1\",10\r\n\u{feff}P2,20\r\n";
         assert_eq!(parse(CSV, marked.as_bytes()), parse(CSV, b"\"P\n1\",10\nP2,20\n"));
         assert_eq!(keys(JSON, "\u{feff}{\"id\":1}\n".as_bytes()), ["1"]);

@@ -51,7 +51,7 @@ pub async fn run(args: ProduceArgs, global: &GlobalArgs, output: &Output) -> Res
     let stop = async {
         tokio::select! {
             () = interrupt.received() => INTERRUPTED.to_owned(),
-            Some(limit) = reading_time_over(global) => format!("--timeout {limit:?} is over"),
+            Some(limit) = reading_time_over(global) => format!("--timeout {limit:?} expired"),
         }
     };
     let stopped = sender.publish_all(&producer, &mut input, stop).await.err();

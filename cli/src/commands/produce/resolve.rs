@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures::stream::{self, StreamExt};
 
 use super::summary::Summary;
-use crate::support::output::Output;
+use crate::support::output::{plural, Output};
 
 /// Time limit for all rows together.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -17,8 +17,8 @@ pub async fn resolve_unanswered(summary: &mut Summary, until: Option<Instant>, o
     if unanswered.is_empty() {
         return;
     }
-    let rows = if unanswered.len() == 1 { "row" } else { "rows" };
-    output.note(&format!("{} {rows} got no answer: resolving their outcome", unanswered.len()));
+
+    output.note(&format!("resolving the outcome of {}", plural(unanswered.len(), "unanswered row")));
     let limit = Instant::now() + TIMEOUT;
     let until = until.map_or(limit, |until| until.min(limit));
     let lookups = unanswered.into_iter().map(|(line, record)| async move {

@@ -73,7 +73,7 @@ impl<R: BufRead> Rows<R> {
         }
     }
 
-    /// Reads on while a quoted field is open, and checks the dialect.
+    /// Reads more lines while a quoted field is open, and checks the dialect.
     fn finish_csv_row(&mut self, line: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
         let delimiter = self.delimiter();
         if !self.delimiter_confirmed {
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn line_ends_of_both_kinds_are_taken_off_and_nothing_else() {
+    fn only_lf_and_crlf_line_ends_are_stripped() {
         assert_eq!(rows("a \r\n b\t\n\rc\r", Format::Lines), owned(&[(1, "a "), (2, " b\t"), (3, "\rc\r")]));
     }
 
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quote_within_a_field_opens_nothing() {
+    fn a_quote_inside_an_unquoted_field_is_an_ordinary_character() {
         let text = "1,5\" pipe,10\n2,nut,20\n3,6\" pipe,30\n4,\"6\"\" \npipe\",40\n5,\"\",50\n";
         let rows = rows(text, Format::Csv);
         assert_eq!(rows.iter().map(|(line, _)| *line).collect::<Vec<_>>(), [1, 2, 3, 4, 6]);
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quote_that_never_ends_is_an_error_and_swallows_no_rows() {
+    fn an_unclosed_quote_is_an_error_that_names_its_line() {
         let mut rows = Rows::new(&b"1,a\n2,b\n3,\"c\n4,d\n"[..], Format::Csv, None);
         assert_eq!(rows.next_row().expect("reads").map(|row| row.line), Some(1));
         assert_eq!(rows.next_row().expect("reads").map(|row| row.line), Some(2));
@@ -220,13 +220,13 @@ mod tests {
     }
 
     #[test]
-    fn empty_lines_are_messages_only_in_lines() {
+    fn empty_lines_are_records_only_in_the_lines_format() {
         assert_eq!(rows("a\n\nb\n", Format::Csv), owned(&[(1, "a"), (3, "b")]));
         assert_eq!(rows("a\n\nb\n", Format::Lines), owned(&[(1, "a"), (2, ""), (3, "b")]));
     }
 
     #[test]
-    fn an_endless_row_is_an_error() {
+    fn an_oversized_row_is_an_error() {
         let endless = "x".repeat(MAX_ROW + 10);
         assert!(Rows::new(endless.as_bytes(), Format::Lines, None).next_row().is_err());
         let quote = format!("\"{}", "x\n".repeat(MAX_ROW));

@@ -1,6 +1,6 @@
-//! Publishes rows in input order, with many in flight. No row passes a failed row of the same record key.
+//! Publishes rows in input order, with many in flight. No row overtakes a failed row of the same record key.
 //!
-//! The SDK halts after a record that it abandons. It cannot halt after a record that the log refuses by itself
+//! The SDK halts after a record that it abandons. It cannot halt after a record that the log refuses individually
 //! (`KEY_CONFLICT`, `EXPIRED` …), because the rest of that batch is committed by then. So a row that the log could
 //! refuse stays the only one of its record key in flight.
 
@@ -137,7 +137,7 @@ impl Sender {
     /// Fails the row if an earlier row of its record key has failed.
     fn follows_failure(&mut self, row: &Queued) -> bool {
         let Some(earlier) = row.record.record_key().and_then(|key| self.failed_keys.get(key)) else { return false };
-        let why = format!("line {earlier} has the same record key and failed (--keep-going lets later rows pass)");
+        let why = format!("line {earlier} has the same record key and failed (--keep-going publishes later rows)");
         self.summary.not_sent(row.line, Some(Reason::RefusedUnsafe), &why);
         true
     }
@@ -175,14 +175,14 @@ impl Sender {
 
     /// A row failed before it was sent. Returns an error if no later row may be sent at all.
     fn failed_unsent(&mut self, line: u64, key: RowKey) -> Result<(), String> {
-        // A named producer resumes behind its last committed row, so its next run would skip this one.
+        // A named producer resumes after its last committed row, so its next run would skip this one.
         if self.resumed.is_some() {
             return Err(format!("row {line} cannot be published; correct it, and run this again"));
         }
         match key {
             RowKey::Known(key) => self.block_key(line, key),
             RowKey::Unreadable if !self.keep_going => {
-                return Err(format!("the record key of line {line} is unreadable (--keep-going lets later rows pass)"));
+                return Err(format!("the record key of line {line} is unreadable (--keep-going publishes later rows)"));
             }
             RowKey::Unreadable | RowKey::Absent => {}
         }
@@ -207,7 +207,7 @@ impl Sender {
                 "another process now publishes under this producer's name, and continues where this one stopped"
             }
             Some(_) => "the producer was halted; run it again to continue after the last committed row",
-            None => "a row was not acknowledged, and later rows must not pass it",
+            None => "a row was not acknowledged, and later rows must not overtake it",
         }
         .to_owned())
     }

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::support::error::{print_stderr, Exit};
-use crate::support::output::Output;
+use crate::support::output::{plural, Output};
 
 /// Print at most this many failures within [`BURST_TIME`].
 const BURST_MAX: usize = 10;
@@ -104,7 +104,7 @@ impl Summary {
         self.halted
     }
 
-    /// Another process took the producer over.
+    /// Whether another process has taken over the producer's name.
     pub fn taken_over(&self) -> bool {
         self.taken_over
     }
@@ -137,7 +137,7 @@ impl Summary {
                     SendError::Unresolved(record)
                         if record.key_lookup().is_none() && self.unanswered.len() < MAX_UNANSWERED =>
                     {
-                        self.print(line, &format!("no answer; its outcome is looked up at the end: {record}"));
+                        self.print(line, &format!("no answer; its outcome is resolved at the end: {record}"));
                         self.unanswered.push((line, record));
                     }
                     error if error.reason() == Reason::RefusedUnsafe => {
@@ -165,7 +165,7 @@ impl Summary {
             Some(KeyOutcome::Voided { .. }) => {
                 self.unresolved -= 1;
                 self.failed += 1;
-                let message = format!("it is not in the log, and never will be; it got no answer: {record}");
+                let message = format!("void (not committed, and never will be) after no answer: {record}");
                 self.record_failure(line, Some(record.refusal.reason), message);
             }
             _ => self.record_failure(line, Some(record.refusal.reason), record.to_string()),
@@ -215,7 +215,7 @@ impl Summary {
         }
     }
 
-    /// The run is over.
+    /// Records the duration of the run, and clears the progress bar.
     pub fn ended(&mut self, elapsed: Duration) {
         self.elapsed = elapsed;
         self.bar.take().inspect(ProgressBar::finish_and_clear);
@@ -264,22 +264,23 @@ impl Summary {
             if !original_ranges.is_empty() {
                 let more = original_ranges.len().saturating_sub(MAX_RANGES_SHOWN);
                 original_ranges.truncate(MAX_RANGES_SHOWN);
-                let more = if more > 0 { format!(" and {more} more ranges") } else { String::new() };
-                output.note(&format!("the originals are at {}{more}", original_ranges.join(", ")));
+                let more = if more > 0 { format!(" and {more} more ranges") => " and {}", plural(more, "more range"))") } else { String::new() };
+                output.note(&format!("the originals of the duplicates are at {}{more}", original_ranges.join(", ")));
             }
             output.line(&self.line(latency.p99));
         }
         if let Some(why) = stopped {
-            print_stderr(&format!("error: reading stopped: {why}; last line taken: {}", self.last_line));
+            print_stderr(&format!("error: reading stopped: {why}; last line processed: {}", self.last_line));
         }
     }
 
     fn line(&self, p99: f64) -> String {
         let Self { rows, committed, duplicates, .. } = *self;
+        let (new, rows, duplicates) = (committed - duplicates, plural(rows, "row"), plural(duplicates, "duplicate"));
         let mut text =
-            format!("{rows} rows, {committed} committed ({} new, {duplicates} duplicates)", committed - duplicates);
+            format!("{rows}, {committed} committed ({new} new, {duplicates})");
         if self.skipped > 0 {
-            text.push_str(&format!(", {} settled by earlier runs", self.skipped));
+            text.push_str(&format!(", {} skipped (handled by earlier runs)", self.skipped));
         }
         if self.failed > 0 {
             text.push_str(&format!(", {} failed", self.failed));
@@ -345,7 +346,7 @@ mod tests {
         let mut summary = Summary::default();
         summary.not_sent(7, None, "no column 3");
         assert_eq!((summary.rows, summary.failed, summary.exit()), (1, 1, Exit::Error));
-        assert!(summary.line(0.0).starts_with("1 rows, 0 committed (0 new, 0 duplicates), 1 failed"));
+        assert!(summary.line(0.0).starts_with("1 row, 0 committed (0 new, 0 duplicates), 1 failed"));
     }
 
     #[test]
@@ -355,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn first_copies_form_ranges_in_whatever_order_they_are_answered() {
+    fn original_offsets_merge_into_ranges_in_any_order() {
         let mut summary = Summary::default();
         [2, 0, 7, 1, 1, 3].into_iter().for_each(|offset| summary.record_original(0, offset));
         assert_eq!(summary.original_ranges(), ["0/0-3", "0/7"]);

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::support::error::{print_stderr, CliError};
 use crate::support::options::GlobalArgs;
-use crate::support::output::Output;
+use crate::support::output::{plural, Output};
 
 /// A token is valid for this many minutes. Records that expire within that time count as deleted by the change.
 const PLAN_MINUTES: i64 = 10;
@@ -163,17 +163,21 @@ impl<'a> Change<'a> {
         if records > 0 {
             let by_size = self.new_starts().iter().any(|start| matches!(start, StartAt::LastBytes(_)));
             lines.push(format!(
-                "{}{records} records of {stored} are beyond that limit, now or within {PLAN_MINUTES} min. They are \
+                "Beyond that limit, now or within {PLAN_MINUTES} min: {}{} of {stored}. Such records are \
                  deleted segment by segment and cannot be restored.",
-                if by_size { "About " } else { "" }
+                if by_size { "about " } else { "" },
+                plural(records, "record")
             ));
         }
         if keys > 0 {
-            lines
-                .push(format!("Up to {keys} idempotency keys are forgotten: their duplicates are no longer detected."));
+            lines.push(format!(
+                "Forgets up to {}; their duplicates are no longer detected.",
+                plural(keys, "idempotency key")
+            ));
         }
         if unanswered > 0 {
-            lines.push(format!("{unanswered} partitions did not answer; all their reported records are counted."));
+            let partitions = plural(unanswered, "partition");
+            lines.push(format!("{partitions} did not answer; the count includes all records last reported there."));
         }
         lines
     }

@@ -14,7 +14,7 @@ use serde_json::{json, Value};
 use crate::support::connect::{client, with_timeout};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
-use crate::support::output::Output;
+use crate::support::output::{plural, Output};
 use crate::support::time::format_timestamp;
 use crate::support::units::format_size;
 
@@ -40,7 +40,7 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
                     print_result(
                         output,
                         &found,
-                        &format!("{} exists, with {} partitions", found.name, found.partitions),
+                        &format!("{} exists, with {}", found.name, plural(found.partitions, "partition")),
                     );
                 }
                 topic_after => {
@@ -48,7 +48,7 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
                     print_result(
                         output,
                         &topic_after,
-                        &format!("created {} with {} partitions", topic_after.name, topic_after.partitions),
+                        &format!("created {} with {}", topic_after.name, plural(topic_after.partitions, "partition")),
                     );
                     print_key_window(output, &topic_after);
                 }
@@ -90,13 +90,13 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
         TopicCommand::Restore { topic, id } => {
             let id = id.map(|text| {
                 let unreadable =
-                    || CliError::usage(format!("`{text}` is not a valid topic id: see `topic list --deleted`"));
+                    || CliError::usage(format!("`{text}` is not a valid topic ID: see `topic list --deleted`"));
                 TopicId::from_hex(&text).ok_or_else(unreadable)
             });
             let id = id.transpose()?;
             let call = async { Ok(admin.restore_topic(&topic, id).await?) };
             let back = with_timeout(global, "topic restore", call).await?;
-            print_result(output, &back, &format!("restored {} with {} partitions", back.name, back.partitions));
+            print_result(output, &back, &format!("restored {} with {}", back.name, plural(back.partitions, "partition")));
         }
     }
     Ok(Exit::Ok.into())
@@ -140,9 +140,9 @@ fn print_key_window(output: &Output, topic: &TopicDescription) {
     let (KeyWindowLimits { min: least, max: most }, cost) =
         (KeyWindowLimits::with_min(topic.keys_min), KeyWindowCost::of(topic));
     let [disk, memory] = [cost.disk, cost.memory].map(|bytes| bytes.map(format_size).join(" to "));
-    output.line(&format!("idempotency keys: those of 24 h, {least} to {most} of each partition;"));
-    output.line(&format!("  {disk} of disk and {memory} of memory on a node,"));
-    output.line("  within its `node_keys_max`");
+    output.line(&format!("idempotency keys: kept for 24 h, {least} to {most} per partition;"));
+    output.line(&format!("  {disk} of disk and {memory} of memory per node,"));
+    output.line("  limited by the node's `node_keys_max`");
 }
 
 fn print_result(output: &Output, topic: &TopicDescription, line: &str) {
@@ -188,12 +188,12 @@ async fn list(admin: &Admin, deleted: bool, global: &GlobalArgs, output: &Output
             let hours = t.restorable_ms.div_ceil(3_600_000);
             vec![t.name.clone(), id(t).to_string(), format_timestamp(t.deleted_at_us), format!("{hours} h")]
         };
-        output.table(&["topic", "id", "deleted", "left"], topics.iter().map(row).collect(), &[3]);
+        output.table(&["left" => "purged in"", "id", "deleted", "left"], topics.iter().map(row).collect(), &[3]);
     } else {
         let row = |t: &TopicDescription| {
             vec![t.name.clone(), t.partitions.to_string(), led(t), format_timestamp(t.created_at_us)]
         };
-        output.table(&["topic", "partitions", "led", "created"], topics.iter().map(row).collect(), &[1, 2]);
+        output.table(&["led" => "with leader"", "partitions", "led", "created"], topics.iter().map(row).collect(), &[1, 2]);
     }
     Ok(())
 }
@@ -242,8 +242,8 @@ fn to_json(schema: &str, topic: &TopicDescription) -> Value {
 }
 
 fn show(output: &Output, topic: &TopicDescription) {
-    let (name, count) = (&topic.name, topic.partitions);
-    output.line(&format!("{name}: {count} partitions, created {}", format_timestamp(topic.created_at_us)));
+    let (name, count) = (&topic.name, plural(topic.partitions, "partition"));
+    output.line(&format!("{name}: {count}, created {}", format_timestamp(topic.created_at_us)));
     output.line(&format!("records are kept {}", retention_of(topic)));
     print_key_window(output, topic);
     let oldest = topic.partition.iter().filter(|p| p.oldest_record_us != 0).min_by_key(|p| p.oldest_record_us);

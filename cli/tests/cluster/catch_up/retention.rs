@@ -103,7 +103,7 @@ pub fn a_topic_remembers_as_many_keys_as_it_says(cluster: &Cluster) {
     let wide = refused(cluster, &["topic", "create", "wide", "--partitions", "300"]);
     assert!(wide["message"].as_str().is_some_and(|text| text.contains("--keys ")), "{wide}");
     let text = quorate(cluster, &["topic", "create", "few", "--keys", "10000"]).ok().text();
-    assert!(text.contains("10000 to 100000 of each partition"), "{text}");
+    assert!(text.contains("10000 to 100000 per partition"), "{text}");
     assert_eq!(json(cluster, &["topic", "describe", "few"])["keys_memory_bytes"]["max"], 100_000 * (9 + 36));
     // The leader appends the window size to the log soon after its first heartbeats.
     publish_keyed(cluster, "few", 0..100_000);

@@ -70,7 +70,7 @@ fn no_row_passes_a_failed_row_of_its_key() {
     assert_fails(&done, 1, "line 2: not published: line 1 has the same record key");
     assert_eq!((&done.json()["failed"], read("ordered").as_str()), (&6.into(), "a,1,first\nd,6\n"));
     let unparsable = feed("produce ordered --format json --key-field k", "{\"k\":1}\n{\"k\":1,\n{\"k\":1}\n");
-    assert_fails(&unparsable, 1, "last line taken: 2");
+    assert_fails(&unparsable, 1, "last line processed: 2");
     assert_fails(&feed(&format!("{csv} --keep-going"), "a,1,other\na,2\n"), 1, "KEY_CONFLICT");
     assert_eq!(read("ordered"), "a,1,first\nd,6\n{\"k\":1}\na,2\n");
 }
@@ -102,7 +102,7 @@ fn a_signal_stops_reading_and_the_summary_names_the_last_line() {
         producer.signal(signal);
         let done = producer.finish();
         let last = done.json()["last_line"].as_u64().expect("a number");
-        assert_fails(&done, 1, &format!("last line taken: {last}"));
+        assert_fails(&done, 1, &format!("last line processed: {last}"));
         assert_eq!((read(topic), &done.json()["committed"]), (numbers(0..last as u32), &last.into()));
     }
 }
