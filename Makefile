@@ -3,7 +3,10 @@
 CARGO ?= cargo
 # `make sim SEED=…` runs this one seed and prints its trace.
 SEED ?=
-# Its mode: generic, voter-restart, power-loss, one-way-cut, pause, observers, late-winner, tail-loss, disk-rollback, cloned-disk, handoff, repair, joint-consensus, observer-data-loss, disk-full, read-index, corruption, move, rebuild, break-glass, sole-survivor, clock-drift, resume, failovers, recreate-topic, clock-jump, suspend, slow-links; all in turn if left out.
+# The simulation mode; by default, all modes in turn. One of: generic, voter-restart, power-loss, one-way-cut, pause,
+# observers, late-winner, tail-loss, disk-rollback, cloned-disk, handoff, repair, joint-consensus, observer-data-loss,
+# disk-full, read-index, corruption, move, rebuild, break-glass, sole-survivor, clock-drift, resume, failovers,
+# recreate-topic, clock-jump, suspend, slow-links.
 MODE ?=
 # The number of seeds for `make sim`, and the duration of `make sim-long`.
 SEEDS ?= 10000
@@ -11,7 +14,7 @@ HOURS ?= 1
 
 .PHONY: run test test-long chaos check fix bench failovers sim sim-mutants sim-long sim-quiet docs help
 
-help:            ## this list
+help:            ## list the targets
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
 
 run:             ## build, and start a cluster on this machine; Ctrl-C stops it
@@ -31,14 +34,14 @@ chaos:           ## run the weekly chaos job on a private cluster, and print the
 check:           ## format, lints, documentation; changes nothing
 	@.ci/parts format lint docs
 
-fix:             ## format and apply what clippy can fix by itself
+fix:             ## format and apply clippy's automatic fixes
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
 bench:           ## measure this machine: throughput, latency, failover gaps, catch-up reads
 	@.ci/bench
 
-failovers:       ## one producer gives records up and decides them: 1 000 failovers simulated, 100 with real processes
+failovers:       ## check that abandoned records are resolved: 1 000 simulated failovers, 100 with real processes
 	@$(CARGO) run --quiet -p quorate-sim -- --failovers 1000 --short-timeout --seed $(or $(SEED),$$(date +%s))
 	@FAILOVERS=100 $(CARGO) test --quiet --workspace --test timing abandoned_records -- --nocapture
 

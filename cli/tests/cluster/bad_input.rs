@@ -60,7 +60,7 @@ impl Fixture {
         let producer = self.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
         let pending = producer.send(Record::new("still here").key("k")).await.unwrap_or_else(|e| panic!("{e}"));
         let receipt = pending.await.unwrap_or_else(|e| panic!("{e}"));
-        let offset = receipt.offset.expect("a place");
+        let offset = receipt.offset.expect("an offset");
         let consumer = self.client.consumer(TOPIC).start_at(StartAt::Offset(offset)).partitions([receipt.partition]);
         let mut consumer = consumer.build().await.unwrap_or_else(|e| panic!("{e}"));
         let record = consumer.next().await.expect("a record").unwrap_or_else(|e| panic!("{e}"));
@@ -143,7 +143,7 @@ fn a_malformed_batch_is_refused() {
 }
 
 #[test]
-fn a_record_with_an_idempotency_key_is_accepted_only_by_its_own_partition() {
+fn an_idempotency_key_is_accepted_only_by_its_own_partition() {
     runtime().block_on(async {
         let fixture = fixture().await;
         let producer = fixture.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
@@ -208,12 +208,12 @@ fn a_decompression_bomb_is_refused_by_its_header() {
         bomb[8..12].copy_from_slice(&crc.to_le_bytes());
         let error = refusal(fixture.leader_at, request(Payload::Batch(bomb.into()))).await;
         assert_refusal(&error, Reason::BadBatch);
-        assert!(!error.message.contains("checksum"), "the bomb itself was seen: {error:?}");
+        assert!(!error.message.contains("checksum"), "refused for its size, not its checksum: {error:?}");
         fixture.others_are_undisturbed().await;
     });
 }
 
-/// CRC32C, bit by bit: the test must not lean on the code under test.
+/// CRC32C, bit by bit: the test must not depend on the code under test.
 fn crc32c(bytes: &[u8]) -> u32 {
     let mut crc = u32::MAX;
     for byte in bytes {
@@ -258,7 +258,7 @@ fn an_unknown_topic_is_refused() {
 }
 
 #[test]
-fn an_offset_out_of_range_is_a_typed_error_and_moves_nothing() {
+fn an_offset_out_of_range_is_a_typed_error() {
     runtime().block_on(async {
         let fixture = fixture().await;
         let beyond =
@@ -312,7 +312,7 @@ fn a_client_of_another_cluster_is_refused() {
 }
 
 #[test]
-fn a_client_that_speaks_no_common_version_is_told_so_and_gets_no_routes() {
+fn an_unsupported_protocol_version_is_refused() {
     runtime().block_on(async {
         let address = cluster().observers()[0].parse().expect("an address");
         let mut directory = DirectoryClient::new(channel(address).await);
@@ -322,7 +322,7 @@ fn a_client_that_speaks_no_common_version_is_told_so_and_gets_no_routes() {
     });
 }
 
-/// Every listener of the cluster but the metrics'.
+/// All listen addresses of the cluster, except those for metrics.
 fn listeners() -> Vec<SocketAddr> {
     let ports = cluster().ports();
     (1..=3).flat_map(|id| [ports.node(id), ports.node_peer(id), ports.observer(id), ports.observer_peer(id)]).collect()
@@ -350,7 +350,7 @@ fn garbage_on_any_port_closes_the_connection() {
 }
 
 #[test]
-fn half_open_connections_disturb_nobody() {
+fn half_open_connections_do_not_affect_other_clients() {
     // One runtime for the whole test: the client's connections live on the one that opened them.
     let runtime = runtime();
     let fixture = runtime.block_on(fixture());
@@ -375,13 +375,13 @@ fn half_open_connections_disturb_nobody() {
 
 /// Resident memory of a process in bytes.
 fn resident_bytes(pid: quorate_chaos::cluster::process::ProcessId) -> u64 {
-    let text = std::fs::read_to_string(format!("/proc/{}/status", pid.0)).expect("it runs");
+    let text = std::fs::read_to_string(format!("/proc/{}/status", pid.0)).expect("a running process");
     let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line");
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") << 10
 }
 
 #[test]
-fn clients_that_never_read_cost_bounded_memory_and_disturb_nobody() {
+fn clients_that_never_read_use_bounded_memory_and_block_no_others() {
     runtime().block_on(async {
         let fixture = fixture().await;
         let producer = fixture.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
@@ -418,7 +418,7 @@ fn clients_that_never_read_cost_bounded_memory_and_disturb_nobody() {
 
 /// The consumers and the producer share one client.
 #[test]
-fn a_client_whose_consumers_stand_still_gets_its_receipts() {
+fn a_client_with_stalled_consumers_still_gets_its_receipts() {
     runtime().block_on(async {
         let fixture = fixture().await;
         let producer = fixture.client.producer(TOPIC).build().await.unwrap_or_else(|e| panic!("{e}"));
@@ -453,5 +453,5 @@ async fn key_in_partition_zero(fixture: &Fixture) -> String {
             return key;
         }
     }
-    panic!("no key of a hundred lies in partition 0");
+    panic!("none of 100 keys maps to partition 0");
 }

@@ -1,4 +1,4 @@
-//! `quorate dev`: start, stop, second start, and everything that keeps it from starting.
+//! `quorate dev`: start, stop, restart, and startup errors.
 
 use std::net::TcpListener;
 use std::process::Command;
@@ -8,7 +8,7 @@ use quorate_chaos::cluster::process::ProcessId;
 
 use crate::common::{binary, cluster, pipe, quorate, quorate_offline, CommandOutput};
 
-/// Waits until none of the processes lives.
+/// Waits until all the processes have exited.
 fn wait_gone(pids: &[ProcessId]) {
     while pids.iter().any(|pid| pid.is_alive()) {
         std::thread::yield_now();
@@ -22,7 +22,7 @@ fn dev(data: &std::path::Path, base: u16) -> CommandOutput {
 }
 
 #[test]
-fn dev_serves_says_what_to_type_next_and_finds_its_data_again() {
+fn dev_prints_next_steps_and_keeps_its_data_across_restarts() {
     let mut cluster = cluster();
     let output = cluster.dev_output();
     let mut at = 0;
@@ -30,7 +30,7 @@ fn dev_serves_says_what_to_type_next_and_finds_its_data_again() {
         let found = output[at..].find(what);
         at += found.unwrap_or_else(|| panic!("`{what}` is missing, or not in order:\n{output}"));
     }
-    // As it looks where the binary is on the path.
+    // Measure the width as if the binary were on the PATH.
     let shown = output.replace(&binary().display().to_string(), "quorate");
     assert!(shown.lines().all(|line| line.chars().count() <= 80), "{shown}");
     let topic = quorate(&cluster, &["topic", "describe", "orders", "--output", "json"]).ok().json();
@@ -43,18 +43,18 @@ fn dev_serves_says_what_to_type_next_and_finds_its_data_again() {
     let pids = cluster.pids();
     assert_eq!(pids.len(), 10, "quorate dev, three supervisors, three nodes, three observers: {pids:?}");
     let status = cluster.interrupt().unwrap_or_else(|e| panic!("{e}"));
-    assert!(status.success(), "SIGINT is an orderly end: {status}");
+    assert!(status.success(), "SIGINT causes a clean shutdown: {status}");
     wait_gone(&pids);
 
     cluster.restart().unwrap_or_else(|e| panic!("{e}"));
     let read = quorate(&cluster, &["consume", "orders", "--count", "1", "--timeout", "20s"]).ok();
     assert_eq!(read.stdout, b"kept over a restart\n");
     let again = quorate(&cluster, &["topic", "describe", "orders", "--output", "json"]).ok().json();
-    assert_eq!(again["topic_id"], topic["topic_id"], "the topic is the same, not a namesake");
+    assert_eq!(again["topic_id"], topic["topic_id"], "the topic is the same, not re-created");
 }
 
 #[test]
-fn the_death_of_dev_itself_ends_all_its_processes() {
+fn killing_dev_stops_all_its_processes() {
     let cluster = cluster();
     let pids = cluster.pids();
     cluster.dev_pid().expect("runs").kill().expect("our child");
@@ -75,7 +75,7 @@ fn a_second_instance_on_the_same_data_is_refused_in_one_line() {
 }
 
 #[test]
-fn a_port_in_use_is_named_with_its_holder_in_one_line() {
+fn a_port_in_use_is_reported_with_its_process() {
     let dir = tempfile::tempdir().expect("a directory");
     let ports = ReservedPorts::find().expect("ports");
     let _taken = TcpListener::bind(ports.ports.observer(2)).expect("free a moment ago");
@@ -90,7 +90,7 @@ fn a_port_in_use_is_named_with_its_holder_in_one_line() {
 }
 
 #[test]
-fn a_foreign_data_directory_is_refused_in_one_line_and_left_alone() {
+fn a_foreign_data_directory_is_refused_and_left_unchanged() {
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::write(dir.path().join("thesis.tex"), "years of work").expect("writes");
     let ports = ReservedPorts::find().expect("ports");
@@ -114,7 +114,7 @@ fn a_node_refuses_the_data_of_another_cluster() {
 }
 
 #[test]
-fn nothing_runs_here_is_said_with_advice_and_as_json() {
+fn an_unreachable_cluster_is_reported_with_advice_and_as_json() {
     let ports = ReservedPorts::find().expect("ports");
     let observers = ports.ports.observers().join(",");
     let args = ["node", "list", "--observers", &observers, "--timeout", "1s", "--output", "json"];

@@ -1,4 +1,4 @@
-//! Faults of a deployment, and what the cluster says about them.
+//! Deployment faults, and how the cluster reports them.
 
 use std::net::TcpStream;
 
@@ -10,7 +10,7 @@ use rustix::process::{getrlimit, prlimit, setrlimit, Pid, Resource, Rlimit};
 
 use crate::common::{cluster, kill_nodes, pipe, quorate, runtime, scrape, until};
 
-/// Waits until `why` has a remark with these words. Returns the remark.
+/// Waits until `why` has a remark with this text. Returns the remark.
 fn remark(cluster: &Cluster, words: &str) -> String {
     until(words, || {
         let answer = quorate(cluster, &["why", "--output", "json"]).json();
@@ -30,7 +30,7 @@ fn pid(cluster: &Cluster, node: u64) -> u32 {
 }
 
 #[test]
-fn silent_connections_do_not_lock_clients_out_and_why_names_them() {
+fn idle_connections_do_not_lock_clients_out_and_are_reported() {
     let cluster = cluster();
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("the soft limit can be raised");
@@ -50,7 +50,7 @@ fn silent_connections_do_not_lock_clients_out_and_why_names_them() {
 }
 
 #[test]
-fn a_second_process_with_a_node_id_displaces_nothing_and_is_reported() {
+fn a_duplicate_node_id_is_reported_and_displaces_no_process() {
     let mut cluster = cluster();
     let (ports, before) = (cluster.ports(), pid(&cluster, 2));
     let original = std::fs::read_to_string(cluster.files().config("node-2")).expect("a configuration");
@@ -77,10 +77,10 @@ fn a_second_process_with_a_node_id_displaces_nothing_and_is_reported() {
 }
 
 #[test]
-fn a_topic_is_created_while_a_node_is_down_and_its_metrics_go_when_it_is_deleted() {
+fn a_returning_node_gets_a_new_topic_and_deletion_removes_its_metrics() {
     let cluster = cluster();
     kill_nodes(&cluster, &[3]);
-    until("node-3 is missed", || quorate(&cluster, &["why"]).text().contains("node-3").then_some(()));
+    until("node-3 is reported down", || quorate(&cluster, &["why"]).text().contains("node-3").then_some(()));
     quorate(&cluster, &["topic", "create", "payments", "--partitions", "3"]).ok();
     produce(&cluster, "payments");
     cluster.dev_pid().expect("runs").signal(Signal::CONT).expect("our child");

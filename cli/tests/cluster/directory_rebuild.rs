@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::common::{self, cluster, quorate, runtime, until};
 
 #[test]
-fn a_directory_whose_disks_are_all_gone_is_rebuilt_from_the_data_nodes() {
+fn a_lost_directory_is_rebuilt_from_the_data_nodes() {
     let mut cluster = cluster();
     let runtime = runtime();
     let rebuild = |cluster: &quorate_chaos::cluster::Cluster, more: &[&str]| {
@@ -38,7 +38,7 @@ fn a_directory_whose_disks_are_all_gone_is_rebuilt_from_the_data_nodes() {
     assert_eq!(refused.json()["error"]["reason"], "REFUSED_UNSAFE", "the observers have a directory");
     let before = quorate(&cluster, &["partition", "describe", "load/0", "--output", "json"]).ok().json();
 
-    // Every observer and its disk is gone, at once.
+    // Kill all observers at once, and delete their data.
     let observers: Vec<Value> = quorate(&cluster, &["node", "list", "--output", "json"]).ok().json()["nodes"]
         .as_array()
         .cloned()
@@ -50,7 +50,7 @@ fn a_directory_whose_disks_are_all_gone_is_rebuilt_from_the_data_nodes() {
         let pid = u32::try_from(node["pid"].as_u64().unwrap_or_default()).unwrap_or_default();
         let pid = quorate_chaos::cluster::process::ProcessId(pid);
         pid.kill().expect("an observer");
-        until("its end", || (!pid.is_alive()).then_some(()));
+        until("the observer to exit", || (!pid.is_alive()).then_some(()));
     }
     for id in 1..=3 {
         std::fs::remove_dir_all(cluster.files().data(&format!("observer-{id}"))).expect("removable");
@@ -66,7 +66,7 @@ fn a_directory_whose_disks_are_all_gone_is_rebuilt_from_the_data_nodes() {
     let made = quorate(&cluster, &["topic", "create", "other", "--partitions", "1", "--output", "json"]);
     assert_eq!(made.json()["error"]["reason"], "NEEDS_OPERATOR", "{}", made.text());
 
-    // The leases run out, then a plan is shown; showing it does nothing.
+    // A plan is offered once the leases have expired. The preview changes nothing.
     let plan = until("a plan", || {
         let preview = rebuild(&cluster, &[]);
         (preview.code() == 0).then(|| preview.json())
@@ -77,14 +77,14 @@ fn a_directory_whose_disks_are_all_gone_is_rebuilt_from_the_data_nodes() {
     let stale = rebuild(&cluster, &["--plan", "0000-00"]);
     assert_eq!(stale.json()["error"]["reason"], "PLAN_STALE");
     let stopped = acknowledged();
-    let done = until("the deed", || {
+    let done = until("the rebuild", || {
         // A new report may invalidate the plan, so fetch a fresh token each time.
         let token = rebuild(&cluster, &[]).json()["plan"].as_str().unwrap_or_default().to_owned();
         let done = rebuild(&cluster, &["--plan", &token]);
         (done.code() == 0).then(|| done.json())
     });
     assert_eq!(done["done"], true);
-    until("the same client goes on", || (acknowledged() > stopped + 300).then_some(()));
+    until("the same client continues", || (acknowledged() > stopped + 300).then_some(()));
 
     let after = quorate(&cluster, &["partition", "describe", "load/0", "--output", "json"]).ok().json();
     println!("before {before}\nafter {after}");
@@ -92,12 +92,12 @@ fn a_directory_whose_disks_are_all_gone_is_rebuilt_from_the_data_nodes() {
     assert!(after["permit_epoch"].as_u64() > before["permit_epoch"].as_u64(), "{after}");
     assert!(after["epoch"].as_u64() >= before["epoch"].as_u64(), "{after}");
     let again = publish(&cluster).ok().json();
-    assert_eq!(again["duplicates"], 1, "the key window answers: {again}");
+    assert_eq!(again["duplicates"], 1, "the duplicate is detected: {again}");
     quorate(&cluster, &["topic", "create", "other", "--partitions", "1"]).ok();
     let audit = quorate(&cluster, &["audit", "show"]).ok().text();
     assert!(audit.contains("observer rebuild"), "{audit}");
     let refused = rebuild(&cluster, &[]);
-    assert_eq!(refused.json()["error"]["reason"], "REFUSED_UNSAFE", "once is enough");
+    assert_eq!(refused.json()["error"]["reason"], "REFUSED_UNSAFE", "a second rebuild is refused");
     runtime.block_on(async {
         let progress = load.stop().await.unwrap_or_else(|e| panic!("{e}"));
         let reader = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));

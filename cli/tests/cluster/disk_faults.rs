@@ -46,7 +46,7 @@ fn leader(cluster: &Cluster) -> Value {
 fn until(what: &str, mut reached: impl FnMut() -> bool) {
     let started = Instant::now();
     while !reached() {
-        assert!(started.elapsed() < LIMIT, "{what}: never seen");
+        assert!(started.elapsed() < LIMIT, "{what}: timed out");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -100,7 +100,7 @@ fn node_pids(cluster: &Cluster) -> Vec<Value> {
 
 #[test]
 #[ignore = "long: needs root"]
-fn one_full_disk_is_passed_by_all_full_disks_refuse_and_room_lets_it_go_on() {
+fn one_full_disk_is_tolerated_and_all_full_disks_refuse_publishes() {
     if !can_mount() {
         return;
     }
@@ -112,12 +112,12 @@ fn one_full_disk_is_passed_by_all_full_disks_refuse_and_room_lets_it_go_on() {
     let ballasts: Vec<PathBuf> = (1..=NODES).map(ballast).collect();
     until("the ballasts", || ballasts.iter().all(|path| path.exists()));
 
-    let first = leader(&cluster)["leader"].as_str().expect("it is led").to_owned();
+    let first = leader(&cluster)["leader"].as_str().expect("a leader").to_owned();
     let number: usize = first.trim_start_matches("node-").parse().expect("node-<number>");
     let full = fill(&cluster.volumes()[number - 1]);
     publish(&cluster, 50, 100);
-    until("the full disk is shown", || disk_of(&cluster, number as u64) == "disk full");
-    until("its leader elsewhere", || leader(&cluster)["leader"].as_str().is_some_and(|now| now != first));
+    until("the full disk is reported", || disk_of(&cluster, number as u64) == "disk full");
+    until("another leader", || leader(&cluster)["leader"].as_str().is_some_and(|now| now != first));
     publish(&cluster, 100, 150);
     let text = quorate(&cluster, &["partition", "describe", "safe/0"]).ok().text();
     assert!(text.contains("disk full"), "{text}");
@@ -134,7 +134,7 @@ fn one_full_disk_is_passed_by_all_full_disks_refuse_and_room_lets_it_go_on() {
         std::fs::remove_file(path).expect("removable");
     }
     publish(&cluster, 150, 200);
-    until("room again", || (1..=NODES).all(|node| disk_of(&cluster, node).is_empty()));
+    until("free space on all nodes", || (1..=NODES).all(|node| disk_of(&cluster, node).is_empty()));
     until("ballasts again", || ballasts.iter().all(|path| path.exists()));
     read_all(&cluster, 200);
     assert_eq!(node_pids(&cluster), pids, "nothing was restarted");
@@ -165,7 +165,7 @@ fn one_full_disk_is_passed_by_all_full_disks_refuse_and_room_lets_it_go_on() {
 /// it.
 #[test]
 #[ignore = "long: needs root"]
-fn observers_with_full_disks_pass_their_office_on_add_no_topics_and_still_elect() {
+fn observers_with_full_disks_refuse_topics_but_still_elect_leaders() {
     if !can_mount() {
         return;
     }
@@ -196,7 +196,7 @@ fn observers_with_full_disks_pass_their_office_on_add_no_topics_and_still_elect(
     let another = || quorate(&cluster, &["topic", "create", "another", "--output", "json"]);
     assert_eq!(another().json()["error"]["reason"], "STORAGE_FULL");
     fillers.iter().for_each(|path| std::fs::remove_file(path).expect("removable"));
-    until("room for a topic", || another().code() == 0);
+    until("topic creation to succeed", || another().code() == 0);
     read_all(&cluster, 100);
 }
 
@@ -210,7 +210,7 @@ fn cluster_on_volumes(folder: &str) -> (Cluster, String, usize) {
     let cluster = Cluster::start_on_volumes(common::binary(), "never", volumes).unwrap_or_else(|e| panic!("{e}"));
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     publish(&cluster, 0, 50);
-    let first = leader(&cluster)["leader"].as_str().expect("it is led").to_owned();
+    let first = leader(&cluster)["leader"].as_str().expect("a leader").to_owned();
     let number: usize = first.trim_start_matches("node-").parse().expect("node-<number>");
     (cluster, first, number)
 }
@@ -222,7 +222,7 @@ fn why_json(cluster: &Cluster) -> String {
 /// A flush that hangs for 30 s ends the process (protocol B4). The process can only exit once the disk responds.
 #[test]
 #[ignore = "long: needs root"]
-fn a_disk_that_hangs_for_long_ends_its_node_with_its_own_status() {
+fn a_hanging_disk_makes_its_node_exit_with_status_75() {
     if !can_mount() {
         return;
     }
@@ -232,7 +232,7 @@ fn a_disk_that_hangs_for_long_ends_its_node_with_its_own_status() {
     publish(&cluster, 50, 100);
     until("another leader", || leader(&cluster)["leader"].as_str().is_some_and(|now| now != first));
     until("the alarm", || why_json(&cluster).contains("wal-stalled"));
-    until("the node's last words", || cluster.logs().contains("leaving with status 75"));
+    until("the node's exit message", || cluster.logs().contains("leaving with status 75"));
     volume.thaw().unwrap_or_else(|e| panic!("{e}"));
     until("its supervisor to see it", || cluster.logs().contains("Some(75)"));
     until("the node again", || disk_of(&cluster, number as u64).is_empty());
@@ -243,7 +243,7 @@ fn a_disk_that_hangs_for_long_ends_its_node_with_its_own_status() {
 /// not be read.
 #[test]
 #[ignore = "long: needs root"]
-fn a_hanging_disk_of_records_costs_its_node_the_leaders() {
+fn a_hanging_segment_disk_moves_the_leaders_away() {
     if !can_mount() {
         return;
     }
@@ -253,15 +253,15 @@ fn a_hanging_disk_of_records_costs_its_node_the_leaders() {
     publish(&cluster, 50, 100);
     until("another leader", || leader(&cluster)["leader"].as_str().is_some_and(|now| now != first));
     volume.thaw().unwrap_or_else(|e| panic!("{e}"));
-    until("the node well again", || disk_of(&cluster, number as u64).is_empty());
+    until("the node to recover", || disk_of(&cluster, number as u64).is_empty());
     publish(&cluster, 100, 150);
     read_all(&cluster, 150);
 }
 
-/// Flushes take longer than the bound of degraded mode, 0.5 s, and less than a stall, 1 s.
+/// Flushes exceed the threshold of degraded mode (0.5 s), but not that of a stall (1 s).
 #[test]
 #[ignore = "long: needs root"]
-fn slow_flushes_show_as_degraded_mode_which_ends_by_itself() {
+fn slow_flushes_cause_degraded_mode_until_they_end() {
     if !can_mount() {
         return;
     }
@@ -286,13 +286,13 @@ fn slow_flushes_show_as_degraded_mode_which_ends_by_itself() {
         published += 1;
         described && measured && cluster.logs().contains("degraded mode")
     });
-    until("its end", || leader(&cluster)["shed_priorities"].is_null() && !(1..=NODES).any(metric));
+    until("the end of degraded mode", || leader(&cluster)["shed_priorities"].is_null() && !(1..=NODES).any(metric));
     read_all(&cluster, published);
 }
 
 #[test]
 #[ignore = "long: needs root"]
-fn a_disk_that_fails_acknowledges_nothing_more_and_its_node_leaves_with_its_own_status() {
+fn a_failed_disk_makes_its_node_exit_with_status_74() {
     if !can_mount() {
         return;
     }
@@ -310,24 +310,24 @@ fn cluster_dir(cluster: &Cluster, node: u64) -> PathBuf {
 
 #[test]
 #[ignore = "long: needs root"]
-fn inodes_count_as_bytes_do() {
+fn running_out_of_inodes_counts_as_a_full_disk() {
     if !can_mount() {
         return;
     }
     let cluster = on_small_disks();
     quorate(&cluster, &["topic", "create", "safe", "--keys", "10000", "--partitions", "1"]).ok();
     publish(&cluster, 0, 10);
-    let first = leader(&cluster)["leader"].as_str().expect("it is led").to_owned();
+    let first = leader(&cluster)["leader"].as_str().expect("a leader").to_owned();
     let number: u64 = first.trim_start_matches("node-").parse().expect("node-<number>");
     let many = cluster_dir(&cluster, number).join("many");
     std::fs::create_dir(&many).expect("a directory");
     let made = (0..8_000).take_while(|n| std::fs::File::create(many.join(n.to_string())).is_ok()).count();
     println!("{made} files took every inode");
     until("the full disk is shown", || disk_of(&cluster, number) == "disk full");
-    until("its leader elsewhere", || leader(&cluster)["leader"].as_str().is_some_and(|now| now != first));
+    until("another leader", || leader(&cluster)["leader"].as_str().is_some_and(|now| now != first));
     publish(&cluster, 10, 60);
     std::fs::remove_dir_all(&many).expect("removable");
-    until("room again", || disk_of(&cluster, number).is_empty());
+    until("free inodes", || disk_of(&cluster, number).is_empty());
     read_all(&cluster, 60);
 }
 
@@ -356,14 +356,14 @@ fn state_of(cluster: &Cluster, node: u64) -> String {
 
 #[test]
 #[ignore = "long: waits for a repair"]
-fn a_bit_flipped_in_a_segment_of_a_running_node_is_found_never_leads_and_is_repaired() {
+fn a_flipped_bit_in_a_segment_is_quarantined_and_repaired() {
     use std::os::unix::fs::FileExt;
     let cluster = common::cluster_with_config("scrub_interval_s = 1");
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     publish(&cluster, 0, 200);
     until("a leader", || leader(&cluster)["authoritative"] == true && !leader(&cluster)["leader"].is_null());
     publish(&cluster, 200, 250);
-    let first = leader(&cluster)["leader"].as_str().expect("it is led").to_owned();
+    let first = leader(&cluster)["leader"].as_str().expect("a leader").to_owned();
     let number: u64 = first.trim_start_matches("node-").parse().expect("node-<number>");
     let file = std::fs::File::options().read(true).write(true).open(segment(&cluster, number)).expect("the segment");
     let mut byte = [0];
@@ -377,7 +377,7 @@ fn a_bit_flipped_in_a_segment_of_a_running_node_is_found_never_leads_and_is_repa
     publish(&cluster, 250, 300);
     read_all(&cluster, 300);
     let log = std::fs::read_to_string(cluster.files().log(&first)).expect("a log");
-    assert!(log.contains("damaged at byte"), "the operator is told which file and where: {log}");
+    assert!(log.contains("damaged at byte"), "the log names the file and position: {log}");
 
     // The repair from the other two replicas is automatic (protocol M2).
     let is_healthy = |state: &str| state == "leader" || state == "follower";

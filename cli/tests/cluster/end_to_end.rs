@@ -27,7 +27,7 @@ fn consume_all(cluster: &Cluster, count: usize) -> Vec<(u32, u64, Vec<u8>)> {
     split_rows(&read.stdout).into_iter().map(parse).collect()
 }
 
-/// Partitions are read side by side: only the order within each is fixed.
+/// Partitions are read concurrently, so only the order within each is fixed.
 fn by_place(mut read: Vec<(u32, u64, Vec<u8>)>) -> Vec<(u32, u64, Vec<u8>)> {
     read.sort();
     read
@@ -37,7 +37,7 @@ fn order_id(row: &[u8]) -> Vec<u8> {
     row.split(|&b| b == b',').nth(2).expect("an order id").to_vec()
 }
 
-/// Every row once, byte for byte, and per order id in the order of the file.
+/// Checks that every row was read once, byte for byte, and in file order for each order ID.
 fn check_rows(read: &[(u32, u64, Vec<u8>)]) {
     let rows = split_rows(order_rows());
     assert_eq!(read.len(), rows.len());
@@ -57,13 +57,13 @@ fn check_rows(read: &[(u32, u64, Vec<u8>)]) {
 }
 
 #[test]
-fn all_rows_arrive_once_in_order_although_the_leader_is_killed_and_a_second_run_adds_nothing() {
+fn all_rows_arrive_once_and_in_order_across_a_failover() {
     let cluster = cluster();
     let file = order_file(&cluster);
     let file = file.to_str().expect("a path");
     let rows = split_rows(order_rows()).len();
 
-    // Published at 200 rows a second; half-way the leader of a partition is killed.
+    // Publish 200 rows per second, and kill the leader of partition 0 after a third of the rows.
     let mut args = vec!["produce", "orders", "--file", file, "--rate", "200", "--output", "json"];
     args.extend(PRODUCE);
     let mut command = cluster.command();
@@ -94,7 +94,7 @@ fn all_rows_arrive_once_in_order_although_the_leader_is_killed_and_a_second_run_
     let first = consume_all(&cluster, rows);
     check_rows(&first);
 
-    // The failover is on record, with phases.
+    // The failover is recorded with its phases.
     let slo = quorate(&cluster, &["slo", "--output", "json"]).ok().json();
     let failovers = slo["failovers"].as_array().expect("a list").clone();
     let of_orders: Vec<_> =
@@ -109,7 +109,7 @@ fn all_rows_arrive_once_in_order_although_the_leader_is_killed_and_a_second_run_
     assert_eq!(again["committed"], rows);
     assert_eq!(again["duplicates"], rows);
     assert!(by_place(consume_all(&cluster, rows)) == by_place(first.clone()), "the log changed");
-    // Linearizable ends; what `topic describe` shows may be half a second old.
+    // Use linearizable end offsets, because `topic describe` may be 500 ms behind.
     let ends: u64 = runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let ends = quorate_chaos::audit::end_offsets(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
@@ -138,9 +138,9 @@ fn a_reader_ends_with_the_one_it_writes_to(cluster: &Cluster) {
         command.args(["consume", "orders", "--from", "earliest"]).stdout(Stdio::piped()).spawn().expect("runs");
     let mut text = BufReader::new(reader.stdout.take().expect("piped"));
     for _ in split_rows(order_rows()) {
-        assert!(text.read_until(b'\n', &mut Vec::new()).expect("readable") > 0, "it ended early");
+        assert!(text.read_until(b'\n', &mut Vec::new()).expect("readable") > 0, "the consumer exited early");
     }
-    assert!(reader.try_wait().expect("our child").is_none(), "it waits for more");
+    assert!(reader.try_wait().expect("our child").is_none(), "the consumer waits for more records");
     drop(text);
     assert!(reader.wait().expect("our child").success());
 }
@@ -157,7 +157,7 @@ fn times(cluster: &Cluster, from: &str, count: usize) -> Vec<(u64, String)> {
     text.lines().map(parse).collect()
 }
 
-/// From the time that a record shows, reading begins with the first record of that time or later.
+/// `--from TIME` starts at the first record whose log time is at or after that time.
 fn a_time_is_where_reading_begins(cluster: &Cluster, rows: usize) {
     let end = runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
@@ -206,7 +206,7 @@ fn a_restarted_node_is_a_follower_again(cluster: &Cluster, node: u64) {
 }
 
 #[test]
-fn the_same_key_with_another_payload_is_a_conflict_and_its_row_is_named() {
+fn a_reused_key_with_another_payload_is_a_conflict() {
     let cluster = cluster();
     let file = cluster.files().root.join("conflict.csv");
     std::fs::write(&file, "1,a\n1,b\n2,c").expect("writes");

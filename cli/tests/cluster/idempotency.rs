@@ -19,7 +19,7 @@ use crate::common::{
     cluster_with_config, kill_nodes, pipe, quorate, runtime, scrape, split_rows, until, CommandOutput,
 };
 
-/// Asks about a key in JSON, with its record key if it has one.
+/// Runs `outcome` or `resolve` for a key. Returns the command's output and the outcome's name.
 fn query(cluster: &Cluster, verb: &str, key: &str, record_key: Option<&str>) -> (CommandOutput, String) {
     let mut args = vec![verb, "orders", key, "--output", "json"];
     args.extend(record_key.into_iter().flat_map(|key| ["--key", key]));
@@ -35,8 +35,8 @@ fn publish(cluster: &Cluster, key: &str, more: &[&str]) -> CommandOutput {
 }
 
 #[test]
-fn whoever_wants_to_know_whether_a_payment_went_in_gets_an_answer_that_stays_true() {
-    // Nearly every copy meets a key that is no longer in memory.
+fn outcomes_stay_true_across_kills_and_restarts() {
+    // With so few keys in memory, nearly every duplicate is detected through the key index on disk.
     let mut cluster = cluster_with_config("keys_in_memory = 4");
     keys_are_asked_for_and_decided(&cluster);
     keys_that_are_too_old_and_late_messages_are_refused_by_name(&cluster);
@@ -45,7 +45,7 @@ fn whoever_wants_to_know_whether_a_payment_went_in_gets_an_answer_that_stays_tru
         let page = scrape(cluster.ports().node_metrics(node));
         assert!(
             sample(&page, "quorate_keys_looked_up_total") > Some(20.0),
-            "node-{node} looked for none on its disk:\n{page}"
+            "node-{node} made too few lookups in its key index:\n{page}"
         );
     }
     a_named_publisher_goes_on_wherever_it_was_killed(&cluster);
@@ -74,11 +74,11 @@ fn whoever_wants_to_know_whether_a_payment_went_in_gets_an_answer_that_stays_tru
 /// Corrupts, truncates or deletes the key index of each node. All three are rebuilt from the log.
 fn damage_the_key_indexes(cluster: &Cluster) {
     let file = |id: u64| cluster.files().data(&format!("node-{id}")).join("index").join("db");
-    let mut bytes = std::fs::read(file(1)).expect("keys were put there");
+    let mut bytes = std::fs::read(file(1)).expect("the key index exists");
     bytes.iter_mut().step_by(97).for_each(|byte| *byte ^= 0x55);
     std::fs::write(file(1), &bytes).expect("writable");
     std::fs::File::options().write(true).open(file(2)).and_then(|file| file.set_len(100)).expect("writable");
-    std::fs::remove_file(file(3)).expect("keys were put there");
+    std::fs::remove_file(file(3)).expect("the key index exists");
 }
 
 fn keys_are_asked_for_and_decided(cluster: &Cluster) {
@@ -106,7 +106,7 @@ fn keys_are_asked_for_and_decided(cluster: &Cluster) {
     assert_eq!((late.code(), &late.json()["failed"]), (1, &1.into()));
     assert!(late.stderr.contains("KEY_VOID"), "{}", late.stderr);
     assert_eq!(query(cluster, "outcome", "lost", Some("account-7")).1, "void");
-    // The record key might have been mistyped, so the verdict holds in every partition.
+    // The record key might have been mistyped, so the key is void in every partition.
     assert_eq!(query(cluster, "outcome", "lost", Some("account-8")).1, "void");
 }
 
@@ -122,8 +122,8 @@ fn keys_that_are_too_old_and_late_messages_are_refused_by_name(cluster: &Cluster
     publish(cluster, "in time", &["--key-created-at", "23h", "--not-after", "1h"]).ok();
 }
 
-/// Kills a publisher midway, settles every row, publishes the file again: one copy of what was committed, and of the
-/// rest nothing. Returns the keys that were declared void.
+/// Kills a publisher midway, resolves every row, and publishes the file again. The log must hold each committed row
+/// once, and no void row. Returns the void keys.
 fn a_publisher_dies_and_every_row_is_settled(cluster: &Cluster) -> Vec<String> {
     const ROWS: usize = 60;
     let file = cluster.files().root.join("payments.csv");
@@ -167,14 +167,14 @@ fn a_publisher_dies_and_every_row_is_settled(cluster: &Cluster) -> Vec<String> {
     found.sort();
     let mut expected = committed;
     expected.sort();
-    assert_eq!(found, expected, "what was told is what the log holds");
+    assert_eq!(found, expected, "the log matches the resolved outcomes");
     void
 }
 
-/// Rows of the publisher that is killed.
+/// The number of input rows of the named producer that is killed.
 const GATEWAY_ROWS: usize = 3_000;
 
-/// `rows` rows of seven accounts, in a file.
+/// Writes a file with `rows` rows for seven accounts, and returns its path.
 fn gateway_file(cluster: &Cluster, name: &str, rows: usize) -> String {
     let file = cluster.files().root.join(format!("{name}.csv"));
     let rows: String = (0..rows).map(|n| format!("{name},account-{},{n}\n", n % 7)).collect();
@@ -190,7 +190,7 @@ fn gateway(cluster: &Cluster, name: &str, file: &str, more: &[&str]) -> Command 
     command
 }
 
-/// Rows of these files in the log: the numbers, by file and account, in the order of the log.
+/// The row numbers of `gw-3` and `gw-4` in log order, by file and account.
 fn read_gateways(cluster: &Cluster) -> BTreeMap<String, Vec<usize>> {
     let args = ["consume", "orders", "--from", "earliest", "--until", "end", "--format", "%v"];
     let read = quorate(cluster, &args).ok();
@@ -211,7 +211,7 @@ fn all_once(name: &str, rows: usize) -> impl Iterator<Item = (String, Vec<usize>
     (0..7).map(move |account| (format!("{name} account-{account}"), (account..rows).step_by(7).collect()))
 }
 
-/// Waits until so many more records are in the topic.
+/// Waits until `more` additional records are in the topic.
 fn wait_for_more(cluster: &Cluster, more: u64) {
     runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
@@ -227,8 +227,8 @@ fn wait_for_more(cluster: &Cluster, more: u64) {
     });
 }
 
-/// The application stores nothing, gives no keys, and is killed again and again at random, now and then together with
-/// the leader.
+/// A named producer without idempotency keys or local state resumes correctly after random kills. Some kills also hit
+/// the partition leader.
 fn a_named_publisher_goes_on_wherever_it_was_killed(cluster: &Cluster) {
     let file = gateway_file(cluster, "gw-3", GATEWAY_ROWS);
     let seed = rand::random();
@@ -269,7 +269,7 @@ fn a_named_publisher_goes_on_wherever_it_was_killed(cluster: &Cluster) {
     assert!(refused.code() == 1 && refused.stderr.contains("another input"), "{}", refused.stderr);
 }
 
-/// A row that cannot be published stops a named publisher: a later run would take it for published.
+/// A row that cannot be published stops a named producer, because a later run would skip that row.
 fn a_named_publisher_passes_no_gap(cluster: &Cluster) {
     let file = gateway_file(cluster, "gw-6", 5);
     let original = std::fs::read_to_string(&file).expect("readable");
@@ -368,10 +368,10 @@ fn records_without_keys_are_decided(cluster: &Cluster) {
         let mut consumer = client.consumer("keyless").build().await.expect("it can be read");
         let mut found = BTreeMap::new();
         while found.len() < end.get() as usize {
-            let record = consumer.next().await.expect("goes on").expect("is read");
+            let record = consumer.next().await.expect("a record").expect("is read");
             assert_eq!(found.insert(record.value, record.offset), None, "one copy each");
         }
-        println!("{} open, {} of them committed", outcomes.len(), outcomes.values().flatten().count());
+        println!("{} unresolved, {} of them committed", outcomes.len(), outcomes.values().flatten().count());
         for (value, offset) in outcomes {
             assert_eq!(found.get(&value).copied(), offset, "{value:?}");
         }
@@ -442,12 +442,12 @@ fn a_key_whose_record_was_given_up_waits_until_it_is_settled(
         signal_all(&all, Signal::STOP).unwrap_or_else(|e| panic!("{e}"));
         let lost = publish("account-1", "debited").await;
         signal_all(&all, Signal::CONT).unwrap_or_else(|e| panic!("{e}"));
-        let Err(SendError::Unresolved(open)) = lost else { panic!("node-{leader} stood still: {lost:?}") };
+        let Err(SendError::Unresolved(open)) = lost else { panic!("node-{leader} was paused: {lost:?}") };
         let early = publish("account-1", "closed").await.expect_err("halted");
         assert!(early.is_definite() && early.reason() == Reason::RefusedUnsafe, "{early}");
         let outcome = open.resolve(Duration::from_secs(60)).await.unwrap_or_else(|e| panic!("{e}"));
         view.wait_healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}"));
-        publish("account-2", "another").await.expect("other keys go on");
+        publish("account-2", "another").await.expect("other keys continue");
         producer.release_key(&"account-1".into());
         let closed = publish("account-1", "closed").await.expect("released");
         assert_eq!(closed.duplicate_of, None);
@@ -468,7 +468,7 @@ fn a_recreated_topic_does_not_resolve_old_records(
     let plan = quorate(cluster, &["topic", "delete", "keyless", "--output", "json"]).ok().json();
     quorate(cluster, &["topic", "delete", "keyless", "--plan", plan["plan"].as_str().expect("a token")]).ok();
     quorate(cluster, &["topic", "create", "keyless", "--partitions", "1"]).ok();
-    until("the client knows the namesake", || {
+    until("the client sees the re-created topic", || {
         let seen = runtime.block_on(client.key_lookup("keyless", "opened").outcome());
         matches!(seen, Ok(KeyOutcome::NotSeenYet { .. })).then_some(())
     });
@@ -491,13 +491,13 @@ fn reading_begins_at_a_time(cluster: &Cluster) {
 fn without_a_majority_nothing_is_known(cluster: &Cluster) {
     kill_nodes(cluster, &[1, 2]);
     let args = ["resolve", "orders", "paid", "--key", "account-7", "--timeout", "1s", "--output", "json"];
-    // A leader that lost its followers answers for a moment longer.
+    // A leader that lost its followers answers until it is fenced.
     let done = until("no answer", || Some(quorate(cluster, &args)).filter(|done| done.code() != 0));
     assert_eq!((done.code(), &done.json()["outcome"]), (3, &"indeterminate".into()), "{}", done.stderr);
 }
 
 #[test]
-fn a_node_remembers_no_more_keys_than_it_may_and_says_so() {
+fn node_keys_max_shrinks_the_key_windows_and_raises_an_alarm() {
     let cluster = cluster_with_config("node_keys_max = 64000");
     quorate(&cluster, &["topic", "alter", "orders", "--keys", "10000"]).ok();
     let refused = quorate(&cluster, &["topic", "create", "more", "--keys", "40000"]);
@@ -516,6 +516,6 @@ fn a_node_remembers_no_more_keys_than_it_may_and_says_so() {
         });
     }
     assert_eq!(publish(90_000..120_000), 30_000);
-    assert_eq!(publish(0..10), 0, "forgotten, so new again");
+    assert_eq!(publish(0..10), 0, "evicted keys count as new");
     quorate(&cluster, &["verify"]).ok();
 }

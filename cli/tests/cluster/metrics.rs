@@ -6,7 +6,7 @@ use quorate_chaos::measure::metrics::sample;
 
 use crate::common::{cluster, order_file, quorate, scrape};
 
-/// Family, type, unit that its name ends with (empty: a count, a state or a position).
+/// A metric's name, type and unit suffix. The suffix is empty for a count, a state or a position.
 type Wanted = (&'static str, &'static str, &'static str);
 
 const NODE: &[Wanted] = &[
@@ -61,7 +61,7 @@ const OBSERVER: &[Wanted] = &[
     ("quorate_failover_phase_seconds", "histogram", "seconds"),
 ];
 
-/// `# KIND name text` by name.
+/// The text of each `# KIND name text` line, by metric name.
 fn comments<'a>(page: &'a str, kind: &str) -> BTreeMap<&'a str, &'a str> {
     let prefix = format!("# {kind} ");
     page.lines().filter_map(|line| line.strip_prefix(prefix.as_str())?.split_once(' ')).collect()
@@ -76,7 +76,7 @@ fn has_all(who: &str, page: &str, wanted: &[Wanted]) {
         let series = if *kind == "histogram" { format!("{family}_count") } else { (*family).to_owned() };
         assert!(sample(page, &series).is_some(), "{who}: {family} has no sample");
     }
-    // Nothing of ours is undescribed, and every counter says that it is one.
+    // Every Quorate metric has a description, and exactly the counters end in `_total`.
     for (family, kind) in types.iter().filter(|(family, _)| family.starts_with("quorate_")) {
         assert!(help.contains_key(family), "{who}: {family} is not described");
         assert_eq!(*kind == "counter", family.ends_with("_total"), "{who}: {family} is a {kind}");
@@ -84,7 +84,7 @@ fn has_all(who: &str, page: &str, wanted: &[Wanted]) {
 }
 
 #[test]
-fn every_family_is_there_with_help_and_unit_on_data_nodes_and_observers() {
+fn nodes_and_observers_export_every_metric_with_help_and_unit() {
     let cluster = cluster();
     let rows = order_file(&cluster);
     let rows = rows.to_str().expect("a path");
@@ -93,7 +93,7 @@ fn every_family_is_there_with_help_and_unit_on_data_nodes_and_observers() {
     let before = quorate(&cluster, &["partition", "describe", "orders/0", "--output", "json"]).ok().json();
     let to = if before["leader"] == "node-2" { "node-3" } else { "node-2" };
     quorate(&cluster, &["leader", "handoff", "orders/0", "--to", to]).ok();
-    // Its first acknowledgement ends the record of a handoff.
+    // The new leader's first acknowledgement completes the handoff's record.
     quorate(&cluster, &args).ok();
     let by = std::time::Instant::now() + std::time::Duration::from_secs(60);
     let node = to.trim_start_matches("node-").parse().expect("a number");
@@ -102,7 +102,7 @@ fn every_family_is_there_with_help_and_unit_on_data_nodes_and_observers() {
         if sample(&page, "quorate_failovers_total").is_some() {
             break page;
         }
-        assert!(std::time::Instant::now() < by, "the handoff is not on record:\n{page}");
+        assert!(std::time::Instant::now() < by, "the handoff was not recorded:\n{page}");
         std::thread::sleep(std::time::Duration::from_millis(100));
     };
     let page = scrape(cluster.ports().node_metrics(node));

@@ -40,8 +40,8 @@ fn kill(cluster: &Cluster, id: u64) {
     let pid = until("its process", || observers(cluster).into_iter().find(|(o, ..)| *o == id).map(|(_, pid, _)| pid));
     let pid = quorate_chaos::cluster::process::ProcessId(pid);
     pid.kill().expect("an observer");
-    until("its end", || (!pid.is_alive()).then_some(()));
-    // Its threads let go of the listeners a moment later.
+    until("the observer to exit", || (!pid.is_alive()).then_some(()));
+    // Its threads close the listeners a moment later.
     let ports = cluster.ports();
     for port in [ports.observer(id), ports.observer_peer(id)] {
         until("its port", || std::net::TcpListener::bind(port).ok().map(drop));
@@ -104,7 +104,7 @@ fn damaged(damage: Damage, words: &str) {
     let acknowledged = || load.tracker.stats().ledger.acknowledged();
     let wait_for_acks = |more: u64| {
         let before = acknowledged();
-        until("publishing goes on", || (acknowledged() >= before + more).then_some(()));
+        until("publishing continues", || (acknowledged() >= before + more).then_some(()));
     };
     wait_for_acks(200);
 
@@ -139,7 +139,7 @@ fn damaged(damage: Damage, words: &str) {
     cluster.start_process("observer", victim).unwrap_or_else(|e| panic!("{e}"));
     cluster.start_process("observer", third).unwrap_or_else(|e| panic!("{e}"));
     let waits = format!("observer {other} has not answered");
-    until("it waits for the one that knows", || {
+    until("the victim waits for the intact observer", || {
         dev_output(&cluster, victim).lines().skip(lines).any(|line| line.contains(&waits)).then_some(())
     });
     let quiet = Instant::now();
@@ -164,7 +164,7 @@ fn damaged(damage: Damage, words: &str) {
 }
 
 #[test]
-fn an_empty_disk() {
+fn an_observer_rejoins_safely_with_an_empty_disk() {
     damaged(
         |cluster, id, _| std::fs::remove_dir_all(data_dir(cluster, id)).expect("removable"),
         "this observer has no log",
@@ -173,7 +173,7 @@ fn an_empty_disk() {
 
 #[test]
 #[ignore = "long: another kind of damage"]
-fn a_deleted_log() {
+fn an_observer_rejoins_safely_after_its_log_is_deleted() {
     damaged(
         |cluster, id, _| std::fs::remove_dir_all(data_dir(cluster, id).join("wal")).expect("removable"),
         "the log is missing",
@@ -182,10 +182,10 @@ fn a_deleted_log() {
 
 #[test]
 #[ignore = "long: another kind of damage"]
-fn a_log_that_was_cut_back() {
+fn an_observer_rejoins_safely_with_a_truncated_log() {
     let cut: Damage = |cluster, id, before| {
         let log = newest_log(cluster, id);
-        assert!(used_bytes(&log) > before, "the log went on in the same file");
+        assert!(used_bytes(&log) > before, "the log grew in the same file");
         OpenOptions::new().write(true).open(log).and_then(|file| file.set_len(before)).expect("the log file");
     };
     damaged(cut, "flushes are missing");
@@ -193,7 +193,7 @@ fn a_log_that_was_cut_back() {
 
 #[test]
 #[ignore = "long: another kind of damage"]
-fn a_log_with_flipped_bytes() {
+fn an_observer_rejoins_safely_with_a_corrupt_log() {
     let flip: Damage = |cluster, id, before| {
         let file = OpenOptions::new().write(true).open(newest_log(cluster, id)).expect("the log file");
         file.write_all_at(b"ZZZZ", before + 4).expect("writable");
@@ -201,10 +201,10 @@ fn a_log_with_flipped_bytes() {
     damaged(flip, "the write-ahead log lost flushed entries");
 }
 
-/// Every observer met a disk error: no log is trusted, but all are there, and the longest leads.
+/// Every observer had a disk error, so no log is trusted. Once all three are present, the most up-to-date log wins.
 #[test]
 #[ignore = "long: another kind of damage"]
-fn all_logs_suspect_and_all_of_them_there() {
+fn observers_with_suspect_logs_elect_only_when_all_are_present() {
     let mut cluster = cluster();
     create(&cluster, "precious");
     cluster.kill_all();
@@ -215,7 +215,9 @@ fn all_logs_suspect_and_all_of_them_there() {
     for id in [1, 2] {
         cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
     }
-    until("it waits", || dev_output(&cluster, 1).contains("observer 3 has not answered").then_some(()));
+    until("observer 1 waits for observer 3", || {
+        dev_output(&cluster, 1).contains("observer 3 has not answered").then_some(())
+    });
     assert_eq!(leader(&cluster), None, "two of three suspect logs prove nothing");
     cluster.start_process("observer", 3).unwrap_or_else(|e| panic!("{e}"));
     wait_for_three_voters(&cluster);

@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::common::{cluster, CommandOutput};
 
 #[test]
-fn python_publishes_repeats_fetches_in_the_clear_and_finds_every_service_by_reflection() {
+fn a_python_client_publishes_retries_fetches_and_uses_reflection() {
     let script =
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").join("client-sdk/python/run.py");
     let cluster = cluster();

@@ -32,7 +32,7 @@ fn segment(cluster: &Cluster, node: u64) -> PathBuf {
 
 #[test]
 #[ignore = "long: waits for a checkpoint"]
-fn what_a_newer_build_wrote_is_refused_by_its_version_and_is_neither_damage_nor_repaired() {
+fn a_newer_file_format_is_refused_and_left_unchanged() {
     let mut cluster = cluster();
     let file = order_file(&cluster).display().to_string();
     quorate(&cluster, &["produce", "orders", "--file", &file, "--format", "csv", "--key-field", "3"]).ok();

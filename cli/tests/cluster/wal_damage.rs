@@ -35,12 +35,12 @@ fn until(cluster: &Cluster, what: &str, reached: impl Fn(&Value) -> bool) {
         if reached(&now) {
             return;
         }
-        assert!(started.elapsed() < LIMIT, "{what}: never seen; now {now}");
+        assert!(started.elapsed() < LIMIT, "{what}: timed out; last state: {now}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
 
-/// A leader that never returns stays on record until its end is proven. Tests that expect no leader therefore need a
+/// A leader that never returns stays listed until its death is proven. Tests that expect no leader therefore need a
 /// known one.
 fn move_leader_to_node_1(cluster: &Cluster) {
     until(cluster, "led by node-1", |p| {
@@ -88,9 +88,9 @@ fn what_was_acknowledged_survives(damage: impl Fn(&Cluster, &PathBuf, u64)) {
     until(&cluster, "nodes 1 and 2 lead it", |p| !p["leader"].is_null() && p["authoritative"] == true);
     publish(&cluster, 50, 150);
     let led = describe(&cluster);
-    let (epoch, term) = (led["permit_epoch"].as_u64().expect("it is led"), led["term"].as_u64().expect("in a term"));
+    let (epoch, term) = (led["permit_epoch"].as_u64().expect("a leader"), led["term"].as_u64().expect("in a term"));
     cluster.kill_all();
-    assert!(used_bytes(&log) > before, "the log went on in the same file");
+    assert!(used_bytes(&log) > before, "the log grew in the same file");
     damage(&cluster, &log, before);
 
     start(&mut cluster, true, &[1, 3]);
@@ -100,7 +100,7 @@ fn what_was_acknowledged_survives(damage: impl Fn(&Cluster, &PathBuf, u64)) {
     let elected = !now["leader"].is_null() && now["term"].as_u64() != Some(term);
     assert!(!elected, "a majority that lacks acknowledged records must not elect: {now}");
     let output = std::fs::read_to_string(cluster.files().root.join("logs").join("node-1.log")).unwrap_or_default();
-    assert!(output.contains("lost flushed entries"), "the operator is told: {output}");
+    assert!(output.contains("lost flushed entries"), "the event is logged: {output}");
 
     start(&mut cluster, false, &[2]);
     until(&cluster, "a leader that has everything", |p| !p["leader"].is_null() && p["authoritative"] == true);
@@ -113,7 +113,7 @@ fn what_was_acknowledged_survives(damage: impl Fn(&Cluster, &PathBuf, u64)) {
 }
 
 #[test]
-fn bytes_flipped_in_the_log() {
+fn acknowledged_records_survive_a_corrupt_wal() {
     what_was_acknowledged_survives(|_, log, before| {
         let file = OpenOptions::new().write(true).open(log).expect("the log file");
         file.write_all_at(b"ZZZZ", before + 4).expect("writable");
@@ -122,7 +122,7 @@ fn bytes_flipped_in_the_log() {
 
 #[test]
 #[ignore = "long: another kind of damage"]
-fn a_log_cut_back_to_an_older_length() {
+fn acknowledged_records_survive_a_truncated_wal() {
     what_was_acknowledged_survives(|_, log, before| {
         OpenOptions::new().write(true).open(log).and_then(|file| file.set_len(before)).expect("the log file");
     });
@@ -130,7 +130,7 @@ fn a_log_cut_back_to_an_older_length() {
 
 #[test]
 #[ignore = "long: another kind of damage"]
-fn a_log_that_is_gone() {
+fn acknowledged_records_survive_a_deleted_wal() {
     what_was_acknowledged_survives(|_, log, _| {
         std::fs::remove_dir_all(log.parent().expect("its folder")).expect("removable");
     });
@@ -139,7 +139,7 @@ fn a_log_that_is_gone() {
 /// Every node had a disk error, so no replica may vote alone. With all three present, the longest log is complete.
 #[test]
 #[ignore = "long: another kind of damage"]
-fn all_logs_suspect_and_all_of_them_there() {
+fn replicas_with_suspect_logs_elect_only_when_all_are_present() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     publish(&cluster, 0, 100);
@@ -156,7 +156,7 @@ fn all_logs_suspect_and_all_of_them_there() {
     });
     assert!(describe(&cluster)["leader"].is_null(), "two of three suspect logs prove nothing");
     start(&mut cluster, false, &[3]);
-    until(&cluster, "a leader by full attendance", |p| !p["leader"].is_null() && p["authoritative"] == true);
+    until(&cluster, "a leader by all-replica recovery", |p| !p["leader"].is_null() && p["authoritative"] == true);
     publish(&cluster, 100, 110);
     let read = quorate(&cluster, &["consume", "safe", "--from", "earliest", "--count", "110", "--timeout", "30s"]).ok();
     assert_eq!(read.text().lines().count(), 110);
@@ -164,7 +164,7 @@ fn all_logs_suspect_and_all_of_them_there() {
 
 /// Two logs are suspect and the third is gone. No replica may lead until an operator chooses one.
 #[test]
-fn an_operator_breaks_the_glass_by_a_plan_and_leaves_a_record() {
+fn break_glass_needs_a_plan_and_is_audited() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     publish(&cluster, 0, 100);
@@ -193,7 +193,7 @@ fn an_operator_breaks_the_glass_by_a_plan_and_leaves_a_record() {
     assert_eq!(plan["done"], false);
     let effect = plan["effect"].to_string();
     assert!(effect.contains("node-2: log up to") && effect.contains("node-3: log unknown"), "{effect}");
-    assert!(describe(&cluster)["leader"].is_null(), "showing a plan does nothing");
+    assert!(describe(&cluster)["leader"].is_null(), "a preview changes nothing");
     let stale = break_glass(&cluster, &["--plan", "0000-00"]);
     assert_eq!(stale.json()["error"]["reason"], "PLAN_STALE");
     let token = plan["plan"].as_str().expect("a token").to_owned();
@@ -205,13 +205,13 @@ fn an_operator_breaks_the_glass_by_a_plan_and_leaves_a_record() {
     assert!(audit.contains("partition break-glass") && audit.contains("safe/0"), "{audit}");
 }
 
-/// Older parts of a log are damaged: it cannot be opened. It is kept, and what it held comes back from the others.
+/// A WAL with damage in an older file cannot be opened. The node keeps it, and catches up from the other replicas.
 #[test]
 #[ignore = "long: another kind of damage"]
-fn a_log_damaged_in_its_middle_is_set_aside_and_its_replicas_catch_up_from_the_others() {
+fn an_unreadable_wal_is_set_aside_and_its_replicas_catch_up() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
-    // More than one file's worth.
+    // Write enough to fill more than one WAL file.
     let filling = "x".repeat(400_000);
     let rows: String = (0..60).map(|n| format!("account-{},row {n},{filling}\n", n % 7)).collect();
     let args = ["produce", "safe", "--format", "csv", "--key-field", "1", "--idempotency-field", "2"];
@@ -228,13 +228,13 @@ fn a_log_damaged_in_its_middle_is_set_aside_and_its_replicas_catch_up_from_the_o
     file.write_all_at(&vec![0; 2 << 20], 4 << 20).expect("writable");
 
     start(&mut cluster, true, &[1, 2, 3]);
-    until(&cluster, "three replicas that count", |p| {
+    until(&cluster, "three replicas that vote", |p| {
         let is_healthy = |r: &Value| r["state"] == "leader" || r["state"] == "follower";
         p["replicas"].as_array().is_some_and(|all| all.len() == 3 && all.iter().all(is_healthy))
     });
     let root = cluster.files().root.clone();
     let output = std::fs::read_to_string(root.join("logs").join("node-1.log")).unwrap_or_default();
-    assert!(output.contains("damaged and set aside"), "the operator is told: {output}");
+    assert!(output.contains("damaged and set aside"), "the event is logged: {output}");
     let wal = root.join("node-1").join("wal");
     let kept =
         std::fs::read_dir(&wal).expect("readable").flatten().map(|entry| entry.path()).find(|path| path.is_dir());
@@ -248,7 +248,7 @@ fn a_log_damaged_in_its_middle_is_set_aside_and_its_replicas_catch_up_from_the_o
 /// The write-ahead log disks of all nodes are missing at startup. The partitions wait for them, and do not start empty.
 #[test]
 #[ignore = "long: another kind of damage"]
-fn logs_whose_disks_are_not_mounted_on_any_node() {
+fn partitions_wait_for_unmounted_wal_disks() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     publish(&cluster, 0, 100);
@@ -265,8 +265,8 @@ fn logs_whose_disks_are_not_mounted_on_any_node() {
     let why = |cluster: &Cluster| quorate(cluster, &["why", "safe/0", "--output", "json"]).text().to_lowercase();
     let started = Instant::now();
     while !why(&cluster).contains("needs_operator") {
-        assert!(describe(&cluster)["state"] != "serving", "it began anew");
-        assert!(started.elapsed() < LIMIT, "nobody is asked: {}", why(&cluster));
+        assert!(describe(&cluster)["state"] != "serving", "the partition restarted empty");
+        assert!(started.elapsed() < LIMIT, "`why` does not ask for an operator: {}", why(&cluster));
         std::thread::sleep(Duration::from_millis(300));
     }
     cluster.kill_all();

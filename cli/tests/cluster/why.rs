@@ -1,4 +1,4 @@
-//! `quorate why` of a real cluster: healthy, with a replica missing, without a majority of replicas, of observers.
+//! `quorate why` on a real cluster: healthy, with one replica down, and without a majority of replicas or observers.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -27,16 +27,16 @@ fn until(cluster: &Cluster, state: &str) -> (Value, i32) {
             let remarks = output["remarks"].as_array().cloned().unwrap_or_default();
             for page in remarks.iter().chain([output]).filter_map(|part| part["runbook"].as_str()) {
                 let path = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").join(page);
-                assert!(path.is_file(), "{page} is named and not there");
+                assert!(path.is_file(), "{page} does not exist");
             }
             return (answer, code);
         }
-        assert!(started.elapsed() < LIMIT, "{state} was never said; now {answer}");
+        assert!(started.elapsed() < LIMIT, "{state} was never reported; last answer: {answer}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// A new leader's report that it serves comes with its next heartbeat.
+/// Waits until all partitions serve. A new leader reports that only with its next heartbeat.
 fn all_serve(cluster: &Cluster) {
     let started = Instant::now();
     loop {
@@ -58,13 +58,13 @@ fn fits_on_80_columns(cluster: &Cluster, args: &[&str]) -> String {
 }
 
 #[test]
-fn it_says_what_is_missing_and_who_must_do_what() {
+fn why_names_the_missing_nodes_and_the_next_action() {
     let mut cluster = cluster();
     all_serve(&cluster);
     let (answer, code) = until(&cluster, "serving");
     let output = &answer["explanations"][0];
     assert_eq!((code, &output["serving"], &answer["authoritative"]), (0, &Value::from(true), &Value::from(true)));
-    let leader = output["leader"].as_str().expect("led").to_owned();
+    let leader = output["leader"].as_str().expect("a leader").to_owned();
     assert!(output["summary"].as_str().is_some_and(|what| what.contains(&leader)), "{output}");
     let text = fits_on_80_columns(&cluster, &["why"]);
     assert!(text.starts_with("All 3 partitions serve. Nothing to do."), "{text}");
@@ -92,7 +92,7 @@ fn it_says_what_is_missing_and_who_must_do_what() {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let view = ClusterView::new(&client);
         for id in [1, 2] {
-            view.pid("observer", id).await.unwrap_or_else(|e| panic!("{e}")).kill().expect("it runs");
+            view.pid("observer", id).await.unwrap_or_else(|e| panic!("{e}")).kill().expect("a running process");
         }
     });
     let (answer, code) = until(&cluster, "observers_without_majority");

@@ -12,7 +12,7 @@ use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::workload::orders;
 use serde_json::Value;
 
-/// Longest wait for what a cluster does by itself, on a loaded machine.
+/// Longest wait for a condition, on a loaded machine.
 const LIMIT: Duration = Duration::from_secs(120);
 
 /// Polls until `poll` returns a value. Panics after two minutes.
@@ -22,7 +22,7 @@ pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = poll() {
             return found;
         }
-        assert!(started.elapsed() < LIMIT, "{what}: never seen");
+        assert!(started.elapsed() < LIMIT, "{what}: timed out");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -171,13 +171,13 @@ pub fn kill_nodes(cluster: &Cluster, nodes: &[u64]) {
     });
     cluster.dev_pid().expect("runs").signal(Signal::STOP).expect("our child");
     for victim in victims {
-        victim.kill().expect("it runs");
+        victim.kill().expect("a running process");
     }
 }
 
 /// The peak resident memory of a process, in MiB.
 pub fn peak_memory_mib(pid: ProcessId) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", pid.0)).expect("it runs");
+    let status = std::fs::read_to_string(format!("/proc/{}/status", pid.0)).expect("a running process");
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("Linux reports it");
     peak.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10
 }

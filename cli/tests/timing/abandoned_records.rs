@@ -32,7 +32,7 @@ const DEADLINE: Duration = Duration::from_millis(400);
 /// Upper bound for every wait.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How many failovers: `make failovers` asks for a hundred.
+/// The number of failovers. `make failovers` sets it to 100.
 fn failovers() -> u32 {
     std::env::var("FAILOVERS").map_or(4, |count| count.parse().expect("FAILOVERS is a number"))
 }
@@ -88,14 +88,14 @@ impl Account {
         }
     }
 
-    /// Publishes while the application is open, and until all that it made is in the log.
+    /// Publishes while the application is open, and until all of the account's records are in the log.
     async fn run(&mut self, app: &Application) {
         let mut pending_records: VecDeque<DeliveryFuture> = VecDeque::new();
         loop {
             let mut next = self.committed + pending_records.len() as u64;
             while pending_records.len() < IN_FLIGHT_PER_ACCOUNT && (next < self.created || app.open.load(Relaxed)) {
                 if next == self.created {
-                    app.ledger.lock().expect("nobody panicked").sent(self.index(next));
+                    app.ledger.lock().expect("not poisoned").sent(self.index(next));
                     self.created += 1;
                 }
                 pending_records.push_back(app.producer.send(self.record(next)).await.expect("admitted"));
@@ -113,7 +113,7 @@ impl Account {
     fn mark_committed(&mut self, app: &Application, offset: u64) {
         app.ledger
             .lock()
-            .expect("nobody panicked")
+            .expect("not poisoned")
             .settle(self.index(self.committed), RecordState::Acknowledged { partition: 0, offset });
         self.committed += 1;
     }
@@ -129,7 +129,7 @@ impl Account {
         assert_eq!(
             there.len(),
             offsets.iter().flatten().count(),
-            "{:?}: one has passed a gap: {offsets:?}",
+            "{:?}: one overtook a missing record: {offsets:?}",
             self.key()
         );
         there.into_iter().for_each(|offset| self.mark_committed(app, offset));
@@ -168,7 +168,7 @@ impl Application {
     }
 
     fn acknowledged(&self) -> u64 {
-        self.ledger.lock().expect("nobody panicked").acknowledged()
+        self.ledger.lock().expect("not poisoned").acknowledged()
     }
 }
 
@@ -190,8 +190,8 @@ async fn fail_over(app: &Application, view: &ClusterView, pause: bool, after: u6
         view.supervisor(leader).await.unwrap_or_else(|e| panic!("{e}")),
         view.pid("server", leader).await.unwrap_or_else(|e| panic!("{e}")),
     ];
-    // Accounts keep their windows full, except while they resolve records. A slow machine is never without one that
-    // does.
+    // Accounts keep their windows full, except while they resolve records. On a slow machine some account is always
+    // resolving, so wait for any record in flight and not for full windows.
     let due = app.acknowledged() + after;
     wait_for("records in flight", async || app.acknowledged() >= due && app.in_flight.load(Relaxed) > 0).await;
     if pause { signal_all(&host, Signal::STOP) } else { signal_all(&host[1..], Signal::KILL) }
@@ -220,17 +220,17 @@ async fn run_failovers(cluster: &Cluster, count: u32, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     for number in 1..=count {
         view.wait_healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}"));
-        // The first outlasts the deadline for sure.
+        // The first fault is a pause, which always outlasts the deadline.
         let (pause, after) = (number == 1 || random.random(), random.random_range(1..5_000));
         app.open.store(true, Relaxed);
         let publishing = join_all(accounts.iter_mut().map(|account| account.run(&app)));
         let round = tokio::time::timeout(3 * TIMEOUT, join(publishing, fail_over(&app, &view, pause, after)));
         round.await.expect("all records get into the log");
-        let fault = if pause { "stood still" } else { "killed" };
+        let fault = if pause { "paused" } else { "killed" };
         println!("{number}/{count}: {fault}; {} in the log, {:?}", app.acknowledged(), app.abandoned);
     }
     let Application { ledger, abandoned, .. } = app;
-    let mut ledger = ledger.into_inner().expect("nobody panicked");
+    let mut ledger = ledger.into_inner().expect("not poisoned");
     let reached_end = read_back(&client, TOPIC, &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"));
     let (audit, findings) = ledger.close(reached_end);
     println!("{audit:?}");
@@ -240,7 +240,7 @@ async fn run_failovers(cluster: &Cluster, count: u32, seed: u64) {
 }
 
 #[test]
-fn records_that_are_given_up_in_failovers_are_decided_and_none_passes_a_gap() {
+fn records_abandoned_in_failovers_are_resolved_and_stay_in_order() {
     let _exclusive = crate::exclusive();
     let (cluster, seed) = (cluster(), rand::random());
     println!("seed {seed}");

@@ -113,7 +113,7 @@ fn is_refused_with(reason: Reason, outcome: &Option<v1::Error>) -> bool {
 }
 
 #[test]
-fn while_followers_stand_still_low_priority_is_refused_first_and_core_last_and_that_ends_by_itself() {
+fn degraded_mode_refuses_low_priority_first_and_core_last() {
     let _exclusive = crate::exclusive();
     const ORDER: [Priority; 3] = [Priority::Low, Priority::Normal, Priority::Core];
     let cluster = cluster_with_config("degraded_after_ms = 150");
@@ -124,7 +124,7 @@ fn while_followers_stand_still_low_priority_is_refused_first_and_core_last_and_t
             let fixture = Fixture::of(&cluster).await;
             let mut publisher = fixture.publisher().await;
             fixture.followers(Signal::STOP);
-            // The last of each three has core priority.
+            // Every third request has core priority.
             while !publisher.reported.keys().any(|number| number % 3 == 2) {
                 ORDER.into_iter().for_each(|priority| publisher.send(priority, 10));
                 let listening = async {
@@ -148,7 +148,7 @@ fn while_followers_stand_still_low_priority_is_refused_first_and_core_last_and_t
 }
 
 #[test]
-fn a_partition_whose_queue_is_full_is_busy_and_takes_everything_again_when_it_has_drained() {
+fn a_full_queue_refuses_with_busy_until_it_has_drained() {
     let _exclusive = crate::exclusive();
     let cluster = cluster_with_config("degraded_after_ms = 60000");
     until("BUSY", || {
@@ -169,11 +169,12 @@ fn a_partition_whose_queue_is_full_is_busy_and_takes_everything_again_when_it_ha
             is_refused_with(Reason::Busy, &first).then_some(())
         })
     });
-    pipe(cluster.command().args(["produce", TOPIC, "--priority", "low"]), "room again\n".repeat(30).as_bytes()).ok();
+    pipe(cluster.command().args(["produce", TOPIC, "--priority", "low"]), "accepted again\n".repeat(30).as_bytes())
+        .ok();
 }
 
 #[test]
-fn a_principal_and_a_consumer_get_their_rates_and_no_more() {
+fn principal_and_consumer_rate_limits_are_enforced() {
     let _exclusive = crate::exclusive();
     const RATE: usize = 200_000;
     const ROWS: usize = 800;
@@ -213,9 +214,9 @@ fn a_principal_and_a_consumer_get_their_rates_and_no_more() {
     assert_eq!(quorate(&cluster, &["consume", "paced", "--from", "earliest", "--count", &count]).ok().text(), rows);
 }
 
-/// 600 MB that nobody reads, and 600 MB that come at once.
+/// Stalled consumers request 600 MB, and then producers publish 600 MB at once.
 #[test]
-fn long_batches_take_no_more_memory_than_the_budgets_have_and_stuck_consumers_stop_nobody() {
+fn large_batches_and_stalled_consumers_stay_within_the_memory_budgets() {
     let _exclusive = crate::exclusive();
     let cluster = cluster_with_config("");
     runtime().block_on(async {

@@ -37,33 +37,33 @@ fn publish_and_steady_report_throughput_and_latency() {
 
 #[test]
 #[ignore = "long: another benchmark"]
-fn the_observer_leader_killed_with_a_leader() {
+fn bench_measures_a_leader_killed_with_the_observer_leader() {
     let _exclusive = crate::exclusive();
     assert!(failover("--fault kill-with-observer-leader")["phases_ms"]["elected"].is_number());
 }
 
 #[test]
-fn a_paused_leader_host() {
+fn bench_measures_a_paused_leader_host() {
     let _exclusive = crate::exclusive();
     assert!(failover("--fault pause")["phases_ms"]["elected"].is_number());
 }
 
 #[test]
 #[ignore = "long: another benchmark"]
-fn five_partitions_handed_over_at_once() {
+fn bench_measures_five_simultaneous_handoffs() {
     let _exclusive = crate::exclusive();
     assert_eq!(failover("--fault handoff --partitions 5")["failed"], 0);
 }
 
 #[test]
 #[ignore = "long: another benchmark"]
-fn all_partitions_fail_over_when_the_node_that_leads_them_is_killed() {
+fn all_partitions_fail_over_when_their_leader_node_is_killed() {
     let _exclusive = crate::exclusive();
     assert_eq!(failover("--fault kill --partitions 10")["failed"], 0);
 }
 
 #[test]
-fn the_size_of_the_log_is_for_a_private_cluster_on_either_side_of_the_verb() {
+fn wal_size_requires_private_before_or_after_the_subcommand() {
     let _exclusive = crate::exclusive();
     for args in [["bench", "--wal-size=production", "steady"], ["bench", "steady", "--wal-size=production"]] {
         let done = quorate_offline(&args);

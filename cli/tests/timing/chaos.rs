@@ -20,7 +20,7 @@ fn chaos(mut quorate: Command, config: &str, args: &[&str]) -> (CommandOutput, V
 }
 
 #[test]
-fn the_weekly_job_waits_for_its_window_and_passes_on_a_dev_cluster() {
+fn the_weekly_job_waits_for_its_window_and_passes() {
     let _exclusive = crate::exclusive();
     let cluster = cluster();
     let opens = Timestamp::now() + 4.seconds();

@@ -25,7 +25,7 @@ fn inject(cluster: &Cluster, fault: Fault) -> Report {
 }
 
 #[test]
-fn a_killed_leader_process_costs_half_a_second_and_its_phases_add_up_to_the_gap() {
+fn a_killed_leader_fails_over_in_500_ms_with_recorded_phases() {
     let _exclusive = crate::exclusive();
     let cluster = cluster();
     let report = inject(&cluster, Fault::Kill);
@@ -35,7 +35,7 @@ fn a_killed_leader_process_costs_half_a_second_and_its_phases_add_up_to_the_gap(
     for phase in ["permit", "elected", "noop_committed", "lease", "first_acknowledgement"] {
         assert!(figures.phases_ms.contains_key(phase), "{phase} is missing: {figures:?}");
     }
-    assert_eq!(figures.phases_sum_ms.iter().flatten().count(), 3, "every failover is on record: {figures:?}");
+    assert_eq!(figures.phases_sum_ms.iter().flatten().count(), 3, "every failover is recorded: {figures:?}");
     let pairs = figures.phases_sum_ms.iter().flatten().zip(&figures.gap_ms.all);
     assert!(pairs.filter(|(phases, gap)| (*phases - *gap).abs() <= 20.0).count() >= 2, "{figures:?}");
     let text = quorate(&cluster, &["slo"]).ok().text();
@@ -47,12 +47,12 @@ fn a_killed_leader_process_costs_half_a_second_and_its_phases_add_up_to_the_gap(
     assert!(killed["count"].as_u64() >= Some(3), "{slo}");
     let spread = &killed["total_ms"];
     assert!(spread["p50"].as_f64() <= spread["max"].as_f64() && spread["p99"] == spread["max"], "{slo}");
-    assert_eq!(slo["summary"]["false_failovers"], 0, "a dead process is no guess: {slo}");
+    assert_eq!(slo["summary"]["false_failovers"], 0, "a proven death is not a false failover: {slo}");
 }
 
 #[test]
 #[ignore = "long: repeated faults"]
-fn with_the_supervisor_killed_too_it_costs_two_seconds() {
+fn a_leader_killed_with_its_supervisor_fails_over_in_2_s() {
     let _exclusive = crate::exclusive();
     let cluster = cluster();
     let figures = inject(&cluster, Fault::KillWithSupervisor).failover.expect("figures");
@@ -61,7 +61,7 @@ fn with_the_supervisor_killed_too_it_costs_two_seconds() {
 
 #[test]
 #[ignore = "long: repeated faults"]
-fn a_killed_observer_is_not_felt_whether_it_leads_or_follows() {
+fn a_killed_observer_does_not_interrupt_publishing() {
     let _exclusive = crate::exclusive();
     let cluster = Cluster::start_with(common::binary(), "2s").unwrap_or_else(|e| panic!("{e}"));
     for fault in [Fault::Observer, Fault::ObserverLeader] {
@@ -72,7 +72,7 @@ fn a_killed_observer_is_not_felt_whether_it_leads_or_follows() {
 }
 
 #[test]
-fn without_an_observer_majority_publishing_stops_with_the_leases_and_goes_on_when_one_comes_back() {
+fn publishing_stops_without_an_observer_majority_and_resumes_with_one() {
     let _exclusive = crate::exclusive();
     let mut cluster = cluster();
     let runtime = runtime();
@@ -90,7 +90,7 @@ fn without_an_observer_majority_publishing_stops_with_the_leases_and_goes_on_whe
     let dead_at = load.tracker.now();
     // When the leases expire, acknowledgements stop. A 2 s gap proves that.
     let still = Duration::from_secs(2);
-    runtime.block_on(until(&load, "the end of the leases", Duration::from_secs(30), |p| {
+    runtime.block_on(until(&load, "lease expiry", Duration::from_secs(30), |p| {
         let last = p.timeline.last_ack().unwrap_or_default();
         load.tracker.now().saturating_sub(last) > still
     }));
@@ -98,7 +98,7 @@ fn without_an_observer_majority_publishing_stops_with_the_leases_and_goes_on_whe
     let served = stopped_at.saturating_sub(dead_at);
     println!("served for {served:?} after two observers died");
     assert!(served <= Duration::from_secs(8), "leases of 8 s end: {served:?}");
-    // A client asking meanwhile is told so, by a typed error.
+    // In the meantime, a new client gets a typed error.
     let args = ["produce", "leases", "--key", "k", "--idempotency-key", "typed", "--timeout", "2s", "--output", "json"];
     let refused = quorate(&cluster, &[&args[..], &["--allow-empty"]].concat());
     assert!(refused.code() == 1 || refused.code() == 3, "{refused:?}");
@@ -108,9 +108,9 @@ fn without_an_observer_majority_publishing_stops_with_the_leases_and_goes_on_whe
     cluster.start_process("observer", 1).unwrap_or_else(|e| panic!("{e}"));
     let back_at = load.tracker.now();
     let before = seen(&load.tracker.stats());
-    runtime.block_on(until(&load, "the same client going on", Duration::from_secs(30), |p| seen(p) > before));
+    runtime.block_on(until(&load, "the same client resuming", Duration::from_secs(30), |p| seen(p) > before));
     let elapsed = load.tracker.now().saturating_sub(back_at);
-    println!("went on {elapsed:?} after one observer was started");
+    println!("resumed {elapsed:?} after one observer was started");
     assert!(elapsed <= Duration::from_secs(3), "{elapsed:?}");
     runtime.block_on(until(&load, "a steady load again", Duration::from_secs(30), |p| seen(p) > before + 200));
     let progress = runtime.block_on(load.stop()).unwrap_or_else(|e| panic!("{e}"));
@@ -119,7 +119,7 @@ fn without_an_observer_majority_publishing_stops_with_the_leases_and_goes_on_whe
 
 #[test]
 #[ignore = "long: repeated faults"]
-fn with_read_index_leaders_go_on_without_observers_and_no_new_one_arises() {
+fn read_index_leaders_serve_without_observers_but_are_not_replaced() {
     let _exclusive = crate::exclusive();
     let mut cluster = cluster_with_config("observer_loss = \"read_index\"");
     let runtime = runtime();
@@ -156,20 +156,20 @@ fn with_read_index_leaders_go_on_without_observers_and_no_new_one_arises() {
         load.tracker.now() > killed_at + Duration::from_secs(3)
     }));
     let after = load.tracker.stats().timeline.last_ack().unwrap_or_default();
-    assert!(after < last + Duration::from_secs(1), "acknowledged {after:?} although {last:?} was its leader's end");
+    assert!(after < last + Duration::from_secs(1), "acknowledged at {after:?}, but the leader died at {last:?}");
 
     for id in [1, 2] {
         cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
     }
     let before = seen(&load.tracker.stats());
-    runtime.block_on(until(&load, "going on under a new leader", Duration::from_secs(60), |p| seen(p) > before + 200));
+    runtime.block_on(until(&load, "progress under a new leader", Duration::from_secs(60), |p| seen(p) > before + 200));
     let progress = runtime.block_on(load.stop()).unwrap_or_else(|e| panic!("{e}"));
     runtime.block_on(audit(&cluster, "unleased", &from, progress));
 }
 
 #[test]
 #[ignore = "long: repeated faults"]
-fn everything_killed_under_load_ten_times_comes_back_whole_and_no_slower() {
+fn ten_full_cluster_kills_lose_nothing_and_restarts_stay_fast() {
     let _exclusive = crate::exclusive();
     let mut cluster = cluster();
     let runtime = runtime();
@@ -191,6 +191,6 @@ fn everything_killed_under_load_ten_times_comes_back_whole_and_no_slower() {
         sorted[sorted.len() / 2]
     };
     let (first, last) = (middle(&starts[..5]), middle(&starts[5..]));
-    // Growth with what was written would show as a multiple, not as noise.
+    // A start time that grew with the stored data would multiply, which exceeds the noise.
     assert!(last < first * 2 + Duration::from_secs(1), "start time grows: {starts:?}");
 }

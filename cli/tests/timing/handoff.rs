@@ -21,7 +21,7 @@ use crate::common::{self, cluster, quorate, runtime};
 use crate::load::{audit, client, processes_of, start_load, wait_for_acks, MAX_GAP};
 
 #[test]
-fn handoffs_under_load_fail_no_request_and_send_none_again() {
+fn handoffs_under_load_fail_and_resend_no_request() {
     let _exclusive = crate::exclusive();
     let cluster = cluster();
     let settings = FailoverSettings::new(Fault::Handoff, 5);
@@ -33,7 +33,7 @@ fn handoffs_under_load_fail_no_request_and_send_none_again() {
     let figures = report.failover.expect("figures");
     // Only requests that were sent after the release are redirected to the new leader (protocol H1).
     assert_eq!((figures.failed, figures.resent - figures.resent_after_release), (0, 0), "{figures:?}");
-    assert_eq!(figures.phases_sum_ms.iter().flatten().count(), 5, "every handoff is on record: {figures:?}");
+    assert_eq!(figures.phases_sum_ms.iter().flatten().count(), 5, "every handoff is recorded: {figures:?}");
     let slo = quorate(&cluster, &["slo"]).ok().text();
     assert!(slo.contains("handoff"), "{slo}");
 }
@@ -41,7 +41,7 @@ fn handoffs_under_load_fail_no_request_and_send_none_again() {
 /// Protocol H2. The delays hit the target at different steps of the handoff.
 #[test]
 #[ignore = "long: repeated faults"]
-fn a_handoff_whose_target_dies_or_stops() {
+fn a_handoff_survives_a_killed_or_paused_target() {
     let _exclusive = crate::exclusive();
     for (kill, delay_ms) in [(true, 5), (true, 12), (false, 5), (false, 12)] {
         // A new cluster each time: a node is no valid target for 30 s after a fault.
@@ -77,7 +77,7 @@ fn leaders(cluster: &Cluster, node: &str) -> u64 {
 }
 
 #[test]
-fn a_drained_node_and_one_that_is_told_to_end_hand_their_leaders_over_under_load() {
+fn drain_and_sigterm_hand_off_leaders_under_load() {
     let _exclusive = crate::exclusive();
     let cluster = cluster();
     let runtime = runtime();
@@ -119,7 +119,7 @@ fn a_drained_node_and_one_that_is_told_to_end_hand_their_leaders_over_under_load
         }
         last
     });
-    assert!(matches!(last, Some(Pushed::GoingAway(_) | Pushed::Error(_))), "told in band: {last:?}");
+    assert!(matches!(last, Some(Pushed::GoingAway(_) | Pushed::Error(_))), "the stream ends with a notice: {last:?}");
 
     let progress = runtime.block_on(async {
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -166,7 +166,7 @@ fn wait_for_another(runtime: &tokio::runtime::Runtime, view: &ClusterView, old: 
 }
 
 #[test]
-fn a_pinned_leader_is_shown_and_unpinned_and_goes_to_no_sick_node() {
+fn a_leader_can_be_pinned_and_unhealthy_targets_are_refused() {
     let _exclusive = crate::exclusive();
     let cluster = cluster();
     let before = quorate(&cluster, &["partition", "describe", "orders/0", "--output", "json"]).ok().json();
@@ -190,11 +190,11 @@ fn a_pinned_leader_is_shown_and_unpinned_and_goes_to_no_sick_node() {
         refused.stderr
     };
     common::kill_nodes(&cluster, &[1]);
-    common::until("node 1 is missed", || {
+    common::until("node 1 is reported down", || {
         let list = quorate(&cluster, &["node", "list", "--output", "json"]).json();
         list["nodes"].as_array()?.iter().any(|node| node["name"] == "node-1" && node["health"] != "up").then_some(())
     });
-    common::until("a refusal of the dead", || refusal().contains("the target is not fit to lead").then_some(()));
+    common::until("a refusal of the dead node", || refusal().contains("the target is not fit to lead").then_some(()));
     cluster.dev_pid().expect("runs").signal(quorate_chaos::cluster::process::Signal::CONT).expect("our child");
-    common::until("a refusal of the lately sick", || refusal().contains("the target had a fault").then_some(()));
+    common::until("a refusal of the restarted node", || refusal().contains("the target had a fault").then_some(()));
 }

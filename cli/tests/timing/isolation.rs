@@ -77,7 +77,7 @@ fn producers_back_off_while_there_is_no_majority_and_resume_afterwards() {
 
 #[test]
 #[ignore = "long: saturates the machine"]
-fn a_flooded_partition_with_stuck_and_lagging_readers_leaves_others_served_in_bounded_memory() {
+fn a_flooded_partition_leaves_others_served_in_bounded_memory() {
     /// The memory budget of 512 MiB, plus a fifth.
     const MAX_MEMORY_MIB: u64 = 614;
     let _exclusive = crate::exclusive();
@@ -123,7 +123,7 @@ fn a_flooded_partition_with_stuck_and_lagging_readers_leaves_others_served_in_bo
 /// Both partitions have the same leader node. The followers of one of them are on two added nodes, which are paused.
 #[test]
 #[ignore = "long: moves replicas"]
-fn a_partition_is_served_while_another_one_of_its_node_is_stuck() {
+fn a_stuck_partition_does_not_block_others_on_its_node() {
     const ADDED: [u64; 2] = [NODES + 1, NODES + 2];
     let _exclusive = crate::exclusive();
     let (mut cluster, runtime) = (cluster(), runtime());

@@ -40,7 +40,7 @@ async fn leaders_and_processes(client: &Client) -> (Vec<(u64, u64)>, Vec<u32>) {
 
 #[test]
 #[ignore = "long: needs root"]
-fn flushes_of_200_ms_cost_nobody_the_lead() {
+fn flushes_of_200_ms_cause_no_failover() {
     let _exclusive = crate::exclusive();
     if !can_mount() {
         return;

@@ -42,7 +42,7 @@ pub fn restart_observers_with_fake_clocks(cluster: &mut Cluster) {
             ClusterView::new(&client).pid("observer", id).await.unwrap_or_else(|e| panic!("{e}"))
         });
         old.kill().expect("an observer");
-        until("its end", || (!old.is_alive()).then_some(()));
+        until("the observer to exit", || (!old.is_alive()).then_some(()));
         let path = cluster.files().config(&format!("observer-{id}"));
         let text = std::fs::read_to_string(&path).expect("a configuration");
         let more = format!("drill_wall_clock_file = \"{}\"\ndeleted_topics_kept_s = 3\n", file.display());
@@ -70,7 +70,7 @@ fn wait_for_all_nodes(cluster: &Cluster) {
     });
 }
 
-/// Waits until the observers show the time of their clocks, and accepts it.
+/// Waits until the observers report the time of their clocks, and accepts it.
 fn accept_time(cluster: &Cluster) {
     let plan = until("the observers to show the time that was set", || {
         let output = quorate(cluster, &["cluster", "accept-time", "--output", "json"]);
@@ -125,7 +125,7 @@ pub fn steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(cl
         let sent = async { producer.send(Record::new("still here").key("k")).await?.await };
         runtime.block_on(sent).unwrap_or_else(|e| panic!("{e}"))
     };
-    // Valid for an hour, by a clock that is right.
+    // Valid for an hour, by a correct clock.
     let send_soon = || {
         let made = unix_seconds();
         let at = |seconds: u64| LogTime(i64::try_from(made + seconds).expect("fits") * 1_000_000);
@@ -149,13 +149,13 @@ pub fn steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(cl
     while stepped.elapsed() < RETENTION_CHECK_TIME {
         publish(cluster, BUSY, 0, ROWS);
     }
-    assert_eq!((low(cluster, TOPIC), expiry_paused(cluster)), (Some(0), [true; 3]), "no record went");
+    assert_eq!((low(cluster, TOPIC), expiry_paused(cluster)), (Some(0), [true; 3]), "no record was deleted");
 
     let preview = json(cluster, &["cluster", "accept-time"]);
     let now = unix_seconds();
     let ahead = preview["cluster_time_us"].as_i64().expect("a time") / 1_000_000 - now.cast_signed();
     assert!((ahead - off).abs() < 60, "{ahead} s ahead, set by {off} s: {preview}");
-    assert_eq!((&preview["done"], expiry_paused(cluster)), (&false.into(), [true; 3]), "showing it does nothing");
+    assert_eq!((&preview["done"], expiry_paused(cluster)), (&false.into(), [true; 3]), "a preview changes nothing");
     let plan = preview["plan"].as_str().expect("a token");
     assert_eq!(json(cluster, &["cluster", "accept-time", "--plan", plan])["done"], true);
     until("the end of the alarm", || (expiry_paused(cluster) == [false; 3]).then_some(()));
@@ -166,7 +166,7 @@ pub fn steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(cl
 /// A step below the clock-jump threshold is applied without an alarm.
 pub fn records_go_by_age(cluster: &Cluster) {
     set_clocks(cluster, clock_offset(cluster) + 240);
-    until("records older than a minute to go", || (low(cluster, TOPIC) == Some(ROWS as u64)).then_some(()));
+    until("records older than a minute to expire", || (low(cluster, TOPIC) == Some(ROWS as u64)).then_some(()));
     assert_eq!(expiry_paused(cluster), [false; 3]);
     assert_eq!(publish(cluster, TOPIC, 0, ROWS), (ROWS.into(), ROWS.into()), "their keys are remembered");
 }
@@ -181,10 +181,10 @@ pub fn the_data_of_a_deleted_topic_go_after_their_time(cluster: &Cluster) {
     until("its data to be gone on every node", || (folders() == [false; 3]).then_some(()));
     let restored = quorate(cluster, &["topic", "restore", TOPIC, "--output", "json"]);
     assert_eq!(restored.json()["error"]["reason"], "UNKNOWN_TOPIC");
-    assert!(describe(cluster, BUSY)["leader"].is_string(), "the others go on");
+    assert!(describe(cluster, BUSY)["leader"].is_string(), "other topics are unaffected");
 }
 
-/// No running process sees this step. They detect it by comparing with their stored time.
+/// No running process sees this step. The processes detect it by comparing with their stored time.
 pub fn a_step_while_every_process_is_down_raises_the_alarm_too(cluster: &mut Cluster) {
     const NEW: &str = "made-since";
     let off = clock_offset(cluster);
@@ -226,6 +226,6 @@ pub fn a_step_that_is_accepted_while_the_data_nodes_are_down_deletes_nothing(clu
         publish(cluster, BUSY, 0, ROWS);
     }
     assert_eq!(publish(cluster, DAY, 0, ROWS), (ROWS.into(), ROWS.into()), "keys stay");
-    assert_eq!(low(cluster, DAY), Some(0), "no record went");
+    assert_eq!(low(cluster, DAY), Some(0), "no record was deleted");
     until("the end of the alarm", || (expiry_paused(cluster) == [false; 3]).then_some(()));
 }

@@ -15,7 +15,7 @@ use crate::common::{cluster, kill_nodes, pipe, quorate, scrape};
 
 const LIMIT: Duration = Duration::from_secs(120);
 const TOPIC: &str = "away";
-/// More than a partition's checkpoint bound (8 MiB) and what is kept for followers (4 MiB) together.
+/// More than a partition's checkpoint bound (8 MiB) and the log kept for followers (4 MiB) together.
 const MISSED: usize = 16_000;
 /// The leader keeps its whole log for a follower until this long after its last message.
 const LOG_RETAINED_FOR: Duration = Duration::from_secs(60);
@@ -45,7 +45,7 @@ fn until(cluster: &Cluster, what: &str, reached: impl Fn(&Value) -> bool) -> Val
         if reached(&now) {
             return now;
         }
-        assert!(started.elapsed() < LIMIT, "{what}: never seen; now {now}");
+        assert!(started.elapsed() < LIMIT, "{what}: timed out; last state: {now}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -72,21 +72,21 @@ fn hand_off(cluster: &Cluster, to: &str) {
 }
 
 #[test]
-fn a_node_that_missed_more_than_the_log_holds_catches_up_by_snapshot_and_leads_with_every_record() {
+fn a_node_far_behind_catches_up_by_snapshot_and_can_lead() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", TOPIC, "--partitions", "1"]).ok();
     publish(&cluster, 0, BEFORE);
     let led = until(&cluster, "a leader", |p| !p["leader"].is_null() && p["authoritative"] == true);
-    let victim = (1..=3).find(|id| replica(&led, *id)["state"] == "follower").expect("two follow");
+    let victim = (1..=3).find(|id| replica(&led, *id)["state"] == "follower").expect("a follower");
     let name = format!("node-{victim}");
     kill_nodes(&cluster, &[victim]);
     std::thread::sleep(LOG_RETAINED_FOR);
     publish(&cluster, BEFORE, BEFORE + MISSED);
-    let behind = until(&cluster, "the node is missed", |p| replica(p, victim)["state"] == "down");
-    assert!(!behind["leader"].is_null(), "two replicas go on: {behind}");
+    let behind = until(&cluster, "the node is reported down", |p| replica(p, victim)["state"] == "down");
+    assert!(!behind["leader"].is_null(), "two replicas keep a leader: {behind}");
 
     cluster.dev_pid().expect("runs").signal(Signal::CONT).expect("our child");
-    until(&cluster, "a healthy follower with everything", |p| {
+    until(&cluster, "a caught-up follower", |p| {
         let last = p["replicas"].as_array().into_iter().flatten().filter_map(|r| r["last_index"].as_u64()).max();
         let back = replica(p, victim);
         back["state"] == "follower"
@@ -97,10 +97,10 @@ fn a_node_that_missed_more_than_the_log_holds_catches_up_by_snapshot_and_leads_w
     let page = scrape(cluster.ports().node_metrics(victim));
     assert_eq!(sample(&page, "quorate_snapshots_installed_total"), Some(1.0), "not from the log: {page}");
     let output = std::fs::read_to_string(cluster.files().log(&name)).unwrap_or_default();
-    assert!(output.contains("snapshot installed"), "the operator is told: {output}");
+    assert!(output.contains("snapshot installed"), "the event is logged: {output}");
 
     hand_off(&cluster, &name);
-    let now = until(&cluster, "it leads", |p| p["leader"] == name.as_str());
+    let now = until(&cluster, "the node becomes the leader", |p| p["leader"] == name.as_str());
     assert_eq!(replica(&now, victim)["state"], "leader", "{now}");
     let count = (BEFORE + MISSED).to_string();
     let read = quorate(&cluster, &["consume", TOPIC, "--from", "earliest", "--count", &count, "--timeout", "60s"]).ok();
@@ -136,7 +136,7 @@ fn all_replicas_hold_the_same(cluster: &Cluster) {
     }
 }
 
-/// A backlog that has left the tail cache, read by several while publishing goes on.
+/// Several readers read a backlog that has left the tail cache, while publishing continues.
 fn a_backlog_is_read_while_publishing_goes_on(cluster: &Cluster) {
     let mut args = vec!["bench", "catch-up", "--backlog", "32MiB", "--readers", "3", "--rate", "300", "--seconds", "1"];
     args.extend(["--output", "json"]);

@@ -63,7 +63,7 @@ pub fn old_records_go_and_their_keys_stay(cluster: &Cluster) {
     let plan = preview["plan"].as_str().expect("the change deletes records");
     let altered = quorate(cluster, &[&alter[..], &["--plan", plan]].concat()).ok().json();
     assert_eq!((&altered["retention_bytes"], &altered["retention_age_ms"]), (&(4 << 20).into(), &Value::Null));
-    let oldest = until("the oldest record is known", || describe(cluster)["oldest_record_us"].as_i64());
+    let oldest = until("the oldest record is reported", || describe(cluster)["oldest_record_us"].as_i64());
     // The active segment is too large for the new limit, so it is sealed and gets an index file.
     until("the old segment is closed on every node", || {
         let closed = |(path, _): &(PathBuf, u64)| path.with_extension("index").exists();
@@ -77,7 +77,7 @@ pub fn old_records_go_and_their_keys_stay(cluster: &Cluster) {
         (gone && segments(cluster).iter().all(|node| node.iter().filter(old).count() == 0)).then_some(())
     });
 
-    let low = until("it is settled", || {
+    let low = until("the low watermark is stable", || {
         let low = describe(cluster)["low_watermark"].as_u64()?;
         (first(cluster, 1)[0].0 == low).then_some(low)
     });
@@ -91,7 +91,7 @@ pub fn old_records_go_and_their_keys_stay(cluster: &Cluster) {
     assert_eq!((&again["committed"], &again["duplicates"]), (&BEFORE.into(), &BEFORE.into()));
 }
 
-/// Rows of a topic of its own, every one with a key.
+/// Publishes one row per number, with that number as its idempotency key.
 fn publish_keyed(cluster: &Cluster, topic: &str, numbers: std::ops::Range<u32>) -> Value {
     let rows: String = numbers.map(|n| format!("{n},x\n")).collect();
     let args = ["produce", topic, "--format", "csv", "--idempotency-field", "1", "--output", "json"];
@@ -114,9 +114,9 @@ pub fn a_topic_remembers_as_many_keys_as_it_says(cluster: &Cluster) {
         (described["key_window_shortened"] == true && described["keys_since_us"].is_i64()).then_some(())
     });
     let end = json(cluster, &["partition", "describe", "few/0"])["high_watermark"].as_u64().expect("published");
-    let end = u32::try_from(end).expect("some hundred thousand");
+    let end = u32::try_from(end).expect("fits in 32 bits");
     assert_eq!(publish_keyed(cluster, "few", end - 10..end)["duplicates"], 10);
-    assert_eq!(publish_keyed(cluster, "few", 0..10)["duplicates"], 0, "forgotten, so new again");
+    assert_eq!(publish_keyed(cluster, "few", 0..10)["duplicates"], 0, "evicted keys count as new");
 }
 
 fn delete(cluster: &Cluster) {
@@ -143,7 +143,7 @@ pub fn a_deleted_topic_is_separate_from_its_recreation_and_can_be_restored(clust
     let ambiguous = refused(cluster, &["topic", "restore", TOPIC]);
     assert!(ambiguous["message"].as_str().is_some_and(|text| text.contains(&id)), "{ambiguous}");
     json(cluster, &["topic", "restore", TOPIC, "--id", &id]);
-    assert_eq!(first(cluster, 3), before, "as it was");
+    assert_eq!(first(cluster, 3), before, "the restored topic has its records");
     let fresh = 10 * (BEFORE + MISSED);
     publish(cluster, fresh, fresh + 1);
     let audit = json(cluster, &["audit", "show"]);

@@ -131,7 +131,7 @@ impl Drop for Site {
 }
 
 #[test]
-fn the_weekly_job_kills_a_node_and_an_observer_over_ssh_and_checks_the_real_topics() {
+fn the_weekly_job_kills_over_ssh_and_checks_the_real_topics() {
     let mut site = Site::new();
     let ssh = site.start_sshd();
     if ssh.is_none() {
@@ -198,7 +198,7 @@ fn a_signal_undoes_the_fault_and_no_second_drill_starts_meanwhile() {
 }
 
 #[test]
-fn after_a_sigkill_the_next_run_undoes_the_fault_first_and_so_does_an_abort_condition() {
+fn a_leftover_fault_and_an_aborted_drill_are_both_undone() {
     let site = Site::new();
     let mut drill = site.start_long_pause();
     drill.kill().and_then(|()| drill.wait()).unwrap();

@@ -40,7 +40,7 @@ fn read(dir: &Path, name: &str) -> String {
 }
 
 #[test]
-fn a_missed_objective_fails_and_the_library_shows_it_and_detects_tampering() {
+fn a_missed_objective_is_reported_and_tampering_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let plan =
@@ -88,7 +88,7 @@ fn a_bad_plan_names_its_key_before_any_plan_has_run() {
 }
 
 #[test]
-fn a_blackout_or_a_missing_tool_skips_the_drill_and_is_no_pass() {
+fn a_blackout_or_a_missing_tool_skips_the_drill() {
     let dir = tempfile::tempdir().unwrap();
     let mut without_tools = Command::new(common::binary());
     without_tools.env("PATH", dir.path());
@@ -101,7 +101,7 @@ fn a_blackout_or_a_missing_tool_skips_the_drill_and_is_no_pass() {
 }
 
 #[test]
-fn an_unhealthy_cluster_is_left_alone_and_the_missed_run_reaches_the_webhook() {
+fn an_unhealthy_cluster_skips_the_drill_and_calls_the_webhook() {
     use std::io::{BufRead, BufReader, Read, Write};
     if Command::new("curl").arg("--version").output().is_err() {
         return common::skipped("the tool curl is missing");
@@ -122,7 +122,7 @@ fn an_unhealthy_cluster_is_left_alone_and_the_missed_run_reaches_the_webhook() {
         format!("webhook = \"http://{address}/hook\"\n[commands]\nkill = \"touch killed\"\nstart = \"true\"\n");
     write(dir.path(), "chaos.toml", &config);
     kill_nodes(&cluster, &[2]);
-    common::until("the node to be missed", || {
+    common::until("the node to be reported down", || {
         let nodes = common::quorate(&cluster, &["node", "list", "--output", "json"]).json();
         nodes["nodes"].as_array()?.iter().any(|node| node["health"] != "up").then_some(())
     });

@@ -49,7 +49,7 @@ fn a_start_in_the_future_prints_no_older_record() {
 }
 
 #[test]
-fn until_end_reads_every_partition_and_a_timeout_that_leaves_records_unread_fails() {
+fn until_end_reads_every_partition_and_an_early_timeout_fails() {
     const ROWS: u32 = 30_000;
     create("backlog", 3);
     let rows: String = (0..ROWS).map(|number| format!("{number:020}\n")).collect();

@@ -1,4 +1,4 @@
-//! What a new user of the command line runs into. Most tests share one cluster, each with a topic of its own.
+//! Everyday use of the command line. Most tests share one cluster, and each uses its own topic.
 
 mod consume;
 mod offline;

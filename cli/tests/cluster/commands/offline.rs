@@ -23,7 +23,7 @@ fn lint(environment: &[(&str, &str)]) -> CommandOutput {
 }
 
 #[test]
-fn variables_that_kubernetes_injects_are_ignored_and_a_misspelled_key_is_refused() {
+fn kubernetes_variables_are_ignored_and_a_misspelled_key_is_refused() {
     let injected =
         ["SERVICE_HOST", "SERVICE_PORT", "PORT", "PORT_7301_TCP_ADDR", "OBSERVER_PORT", "SERVER_SERVICE_HOST"];
     let injected = injected.map(|name| format!("QUORATE_{name}"));

@@ -26,7 +26,7 @@ fn an_outage_is_reported_and_fails_the_command() {
     consumer.signal(Signal::INT);
     assert_fails(&consumer.finish(), 1, "cannot read orders/");
     the_timeout_bounds_the_whole_command(&cluster);
-    // Its input stays open: it stops by itself, so that no later row passes the failed one.
+    // The input stays open. The producer must stop anyway, so that no later row overtakes the failed one.
     assert_fails(&producer.finish(), 1, "later rows must not overtake it; last line processed: 2");
 
     cluster.kill_all();

@@ -40,7 +40,7 @@ fn input_that_would_be_misread_is_refused_before_anything_is_published() {
 }
 
 #[test]
-fn a_whole_input_message_keeps_every_byte_and_is_empty_only_on_request() {
+fn a_whole_input_record_keeps_every_byte_and_empty_needs_a_flag() {
     create("binary", 1);
     assert_fails(&run("produce binary --idempotency-key m1"), 2, "--allow-empty");
     feed("produce binary --idempotency-key m1", b"\x08\x0a").ok();
@@ -60,7 +60,7 @@ fn headers_and_nested_keys_come_back_in_the_output() {
 }
 
 #[test]
-fn no_row_passes_a_failed_row_of_its_key() {
+fn no_row_overtakes_a_failed_row_of_its_key() {
     create("ordered", 1);
     let csv = "produce ordered --format csv --key-field 1 --idempotency-field 2";
     feed(csv, "a,1,first\n").ok();
@@ -76,7 +76,7 @@ fn no_row_passes_a_failed_row_of_its_key() {
 }
 
 #[test]
-fn a_refusal_is_printed_while_the_pipe_is_open_and_latency_ends_at_the_answer() {
+fn an_open_pipe_delays_neither_refusals_nor_the_measured_latency() {
     create("open", 1);
     feed("produce open --idempotency-key K", "a").ok();
     let mut producer = Running::start(command("produce open --format csv --idempotency-field 1 --output json"));
@@ -108,7 +108,7 @@ fn a_signal_stops_reading_and_the_summary_names_the_last_line() {
 }
 
 #[test]
-fn a_pause_earns_no_rate_credit_and_a_relative_expiry_counts_from_each_row() {
+fn rate_and_relative_expiry_are_unaffected_by_a_pause() {
     create("paced", 1);
     let mut producer = Running::start(command("produce paced --rate 20 --not-after 1h"));
     producer.write("first\n");
@@ -135,7 +135,7 @@ fn a_mistyped_record_key_does_not_hide_a_committed_copy() {
             assert_eq!((&found["outcome"], &found["offset"]), (&"committed".into(), &0.into()), "{found}");
             elsewhere += u32::from(found["other_record_key"] == true);
         }
-        // A void verdict also holds for a late copy with the right record key.
+        // A void outcome also holds for a late copy with the right record key.
         assert!(run(&format!("resolve verdicts late{typo} --key typo{typo}")).ok().text().starts_with("void"));
         assert_fails(&feed(produce, format!("acct1,late{typo}\n")), 1, "KEY_VOID");
     }

@@ -6,7 +6,7 @@ use super::{assert_fails, create, feed, numbers, run};
 use crate::common::until;
 
 #[test]
-fn a_retention_change_that_deletes_records_counts_them_and_needs_a_plan() {
+fn a_retention_change_that_deletes_records_needs_a_plan() {
     create("aged", 2);
     run("topic alter aged --retention-age 5min").ok();
     run("topic alter aged --retention-age forever").ok();
@@ -45,7 +45,7 @@ fn creating_an_existing_topic_succeeds_only_on_request() {
 }
 
 #[test]
-fn a_mistyped_topic_fails_without_the_wait_for_its_routes() {
+fn a_mistyped_topic_fails_without_waiting_for_routes() {
     const ROUTES_WAIT: Duration = Duration::from_secs(5);
     for line in ["produce ordres --allow-empty", "consume ordres", "outcome ordres k", "resolve ordres k"] {
         until("a prompt failure", || {
@@ -57,7 +57,7 @@ fn a_mistyped_topic_fails_without_the_wait_for_its_routes() {
 }
 
 #[test]
-fn a_topic_with_a_numeric_name_is_not_confused_with_a_partition() {
+fn a_numeric_topic_name_is_not_confused_with_a_partition() {
     let verified = |name: &str| run(&format!("verify {name} --output json")).json()["partitions"][0]["topic"].clone();
     create("bank/0", 1);
     until("the topic to be served", || (run("why bank/0").code() == 0).then_some(()));

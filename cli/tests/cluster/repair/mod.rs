@@ -52,23 +52,21 @@ fn kill_starting_supervisors(cluster: &Cluster, id: u64, running: [ProcessId; 2]
     let read =
         |pid: ProcessId, file| std::fs::read_to_string(format!("/proc/{pid}/{file}", pid = pid.0)).unwrap_or_default();
     let (dev, config) = (cluster.dev_pid(), cluster.files().config(&format!("node-{id}")).display().to_string());
-    until("quorate dev to stand still", || {
-        dev.is_none_or(|dev| read(dev, "status").contains("(stopped)")).then_some(())
-    });
+    until("quorate dev to be paused", || dev.is_none_or(|dev| read(dev, "status").contains("(stopped)")).then_some(()));
     until("no other supervisor to be starting", || {
         let mut others = cluster.pids();
         others.retain(|pid| Some(*pid) != dev && !running.contains(pid));
         // Between fork and exec it still looks like its parent.
         others.retain(|pid| pid.runs_subcommand("dev") || read(*pid, "cmdline").contains(&config));
         for other in &others {
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ = other.kill();
         }
         others.is_empty().then_some(())
     });
 }
 
-/// Publishes while `act` runs, and counts every record afterwards.
+/// Publishes while `act` runs, and audits every record afterwards.
 fn under_load(cluster: &mut Cluster, run: u64, act: impl FnOnce(&mut Cluster)) {
     let runtime = runtime();
     let (client, load, from) = runtime.block_on(async {
@@ -98,10 +96,10 @@ fn pay(cluster: &Cluster, key: &str, payment: &[u8]) -> CommandOutput {
 
 /// A replica that was created after these keys were decided gives the same answers as the old ones.
 fn keys_are_known_to(cluster: &Cluster, node: &str) {
-    until("it to lead", || {
+    until("the handoff", || {
         (quorate(cluster, &["leader", "handoff", "safe/0", "--to", node]).code() == 0).then_some(())
     });
-    until("it to be named", || (describe(cluster)["leader"] == node).then_some(()));
+    until("the new leader to be reported", || (describe(cluster)["leader"] == node).then_some(()));
     assert_eq!(pay(cluster, "paid", b"10\n").ok().json()["duplicates"], 1);
     for (key, reason) in [("paid", "KEY_CONFLICT"), ("lost", "KEY_VOID")] {
         let refused = pay(cluster, key, b"20\n");
@@ -111,11 +109,11 @@ fn keys_are_known_to(cluster: &Cluster, node: &str) {
 }
 
 #[test]
-fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
+fn a_wiped_node_is_repaired_and_replicas_move_between_nodes() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     let before = until("a healthy partition", || healthy(&cluster));
-    let leader = before["leader"].as_str().expect("led").to_owned();
+    let leader = before["leader"].as_str().expect("a leader").to_owned();
     let victim = (1..=3).find(|id| format!("node-{id}") != leader).expect("a follower");
     let name = format!("node-{victim}");
     let (old, _) = replica_on(&before, &name).expect("hosted");
@@ -139,7 +137,7 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
     });
     let after = until("a healthy partition", || healthy(&cluster));
     let (new, _) = replica_on(&after, &name).expect("hosted again");
-    assert!(new > old, "never again under its old id: {after}");
+    assert!(new > old, "a replica ID is never reused: {after}");
 
     // The new replica counts towards the majority: publishing continues without another host.
     let other = (1..=3).find(|id| *id != victim && format!("node-{id}") != leader).expect("the third");
@@ -153,7 +151,7 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
         until("a healthy partition", || healthy(cluster));
     });
 
-    // A move to a fourth node: the leader itself goes, after it has handed over.
+    // Move the leader's replica to a fourth node. The leader hands off before its replica is removed.
     cluster.add_node(4).unwrap_or_else(|e| panic!("{e}"));
     until("node 4", || {
         let list = quorate(&cluster, &["node", "list", "--output", "json"]).json();
@@ -161,14 +159,14 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
         list["nodes"].as_array()?.iter().any(up).then_some(())
     });
     under_load(&mut cluster, 3, |cluster| {
-        let leader = describe(cluster)["leader"].as_str().expect("led").to_owned();
+        let leader = describe(cluster)["leader"].as_str().expect("a leader").to_owned();
         let args = ["replica", "move", "safe/0", "--from", &leader, "--to", "node-4", "--wait", "--timeout", "90s"];
         let moved = quorate(cluster, &args).ok().text();
         assert!(moved.contains("done"), "{moved}");
         let now = until("a healthy partition", || healthy(cluster));
         assert_eq!(replica_on(&now, &leader), None, "{now}");
         assert!(replica_on(&now, "node-4").is_some(), "{now}");
-        // What the moved replica had is deleted there.
+        // The old node deletes the moved replica's data.
         let partitions = cluster.files().data(&leader).join("partitions");
         let group = now["group_id"].to_string();
         until("its data to be gone", || (!partitions.join(&group).exists()).then_some(()));
@@ -176,7 +174,7 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
 
     keys_are_known_to(&cluster, "node-4");
 
-    // Refusals say why.
+    // A refusal names its cause.
     let refused = quorate(&cluster, &["replica", "move", "safe/0", "--from", "node-9", "--to", "node-4"]);
     assert_ne!(refused.code(), 0);
     assert!(refused.stderr.contains("there is no such data node"), "{}", refused.stderr);
@@ -186,7 +184,7 @@ fn a_wiped_node_repairs_itself_and_replicas_move_to_a_fourth_node() {
 /// Protocol M2.
 #[test]
 #[ignore = "long: waits for a repair"]
-fn the_replica_of_a_host_that_is_gone_is_made_anew_on_a_fourth_node_after_30_s() {
+fn a_lost_hosts_replica_is_replaced_elsewhere_after_30_s() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     until("a healthy partition", || healthy(&cluster));
@@ -204,7 +202,7 @@ fn the_replica_of_a_host_that_is_gone_is_made_anew_on_a_fourth_node_after_30_s()
 /// A snapshot transfer resumes after its receiver is killed. If the replacement is cancelled during the transfer, the
 /// old replica returns.
 #[test]
-fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm() {
+fn a_snapshot_transfer_resumes_after_a_kill_and_can_be_cancelled() {
     const PACE: u64 = 3 << 20;
     const ROWS: usize = 160;
     let mut cluster = cluster();
@@ -238,7 +236,7 @@ fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm(
         common::pipe(command.args(["produce", "safe", "--format", "lines", "--output", "json"]), rows.as_bytes());
     assert_eq!(done.ok().json()["committed"], ROWS);
 
-    let leader = before["leader"].as_str().expect("led").to_owned();
+    let leader = before["leader"].as_str().expect("a leader").to_owned();
     let victim = (1..=3).find(|id| format!("node-{id}") != leader).expect("a follower");
     let name = format!("node-{victim}");
     let (old, _) = replica_on(&before, &name).expect("hosted");
@@ -249,7 +247,7 @@ fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm(
         let chunks = groups.filter_map(|group| Some(group.ok()?.path().join("incoming").join("CHUNKS")));
         chunks.filter_map(|file| std::fs::metadata(file).ok()).map(|file| file.len()).max()
     };
-    until("a snapshot half there", || staged().filter(|bytes| *bytes > 600));
+    until("a partial snapshot", || staged().filter(|bytes| *bytes > 600));
     runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let node = ClusterView::new(&client).pid("server", victim).await.unwrap_or_else(|e| panic!("{e}"));
@@ -266,10 +264,10 @@ fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm(
     println!("bytes not sent again: {kept:?}");
     assert!(kept.unwrap_or_default() >= 1_000_000.0, "{kept:?} {after}");
 
-    // A cancelled replacement does no harm: the replica that was there is a member again, with its data.
+    // After a cancelled replacement, the old replica is a member again and still has its data.
     let (kept, _) = replica_on(&after, &name).expect("hosted");
     let begun = quorate(&cluster, &["replica", "replace", "safe/0", "--on", &name, "--output", "json"]).ok().json();
-    until("its successor to learn", || staged().filter(|bytes| *bytes > 100));
+    until("the learner to receive data", || staged().filter(|bytes| *bytes > 100));
     until("the task's progress", || {
         let shown = quorate(&cluster, &["task", "show", &begun["task"].to_string()]).ok().text();
         shown.contains("MiB of snapshot received").then_some(())
@@ -280,13 +278,13 @@ fn a_snapshot_whose_receiver_is_killed_goes_on_and_a_cancelled_one_does_no_harm(
             ClusterView::new(&client).pid("server", victim).await.ok()
         })
     };
-    let before = pid(&cluster).expect("it runs");
+    let before = pid(&cluster).expect("a running process");
     quorate(&cluster, &["task", "cancel", &begun["task"].to_string()]).ok();
-    let back = until("the old replica to be well", || {
+    let back = until("the old replica to be healthy", || {
         healthy(&cluster).filter(|now| replica_on(now, &name).is_some_and(|(replica, _)| replica == kept))
     });
-    let now = pid(&cluster).expect("it runs");
-    assert_ne!(now, before, "a start opened its data: {back}");
+    let now = pid(&cluster).expect("a running process");
+    assert_ne!(now, before, "the node restarted to reopen its data: {back}");
     let read =
         quorate(&cluster, &["consume", "safe", "--from", "earliest", "--count", &ROWS.to_string(), "--timeout", "60s"]);
     let text = read.ok().text();

@@ -7,7 +7,7 @@ use super::{describe, healthy, kill_host};
 use crate::common::{cluster, pipe, quorate, until};
 
 #[test]
-fn an_operator_goes_on_from_the_only_disk_that_is_left() {
+fn break_glass_recovers_from_the_sole_survivor() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     let publish = |cluster: &Cluster, rows: std::ops::Range<u32>| {
@@ -16,11 +16,11 @@ fn an_operator_goes_on_from_the_only_disk_that_is_left() {
         pipe(command.args(["produce", "safe"]), rows.as_bytes()).ok();
     };
     publish(&cluster, 0..200);
-    until("everything on every disk", || {
+    until("all replicas are caught up", || {
         let now = healthy(&cluster)?;
         now["replicas"].as_array()?.iter().all(|replica| replica["lag"] == 0).then_some(())
     });
-    let left = describe(&cluster)["leader"].as_str().expect("led").to_owned();
+    let left = describe(&cluster)["leader"].as_str().expect("a leader").to_owned();
     let lost: Vec<u64> = (1..=3).filter(|id| format!("node-{id}") != left).collect();
     for id in &lost {
         let _down = kill_host(&cluster, *id);
@@ -43,13 +43,13 @@ fn an_operator_goes_on_from_the_only_disk_that_is_left() {
     let effect = plan["effect"].to_string();
     assert!(effect.contains("continues alone") && effect.contains("are abandoned"), "{effect}");
     let other = break_glass(&cluster, &format!("node-{}", lost[0]), &[]);
-    assert_eq!(other.json()["error"]["reason"], "REFUSED_UNSAFE", "nothing is left there");
+    assert_eq!(other.json()["error"]["reason"], "REFUSED_UNSAFE", "an empty disk is refused");
     break_glass(&cluster, &left, &["--plan", plan["plan"].as_str().expect("a token")]).ok();
     // The other topic might still need the lost disks. The empty disks are accepted only after a decision about it too.
     let orders = quorate(&cluster, &["topic", "delete", "orders", "--output", "json"]).ok().json();
     quorate(&cluster, &["topic", "delete", "orders", "--plan", orders["plan"].as_str().expect("a token")]).ok();
 
-    until("it leads alone", || (describe(&cluster)["leader"] == left.as_str()).then_some(()));
+    until("the sole survivor leads", || (describe(&cluster)["leader"] == left.as_str()).then_some(()));
     publish(&cluster, 200..210);
     let repaired = until("new replicas on the empty disks", || healthy(&cluster));
     assert!(repaired["replicas"].as_array().is_some_and(|all| all.iter().all(|r| r["state"] != "lost")), "{repaired}");

@@ -37,7 +37,7 @@ fn flip(cluster: &Cluster, node: &str) {
     let mut middle = vec![0; 32 << 10];
     file.read_exact_at(&mut middle, length / 2).expect("a long segment");
     let batch = middle.windows(4).position(|bytes| bytes == b"QBAT").expect("a batch");
-    // Behind its header.
+    // Skip the batch header.
     let at = batch + 150;
     file.write_all_at(&[middle[at] ^ 4], length / 2 + at as u64).expect("writable");
 }
@@ -55,7 +55,7 @@ fn only(differences: &Value, end: u64) -> Value {
 pub fn a_flipped_bit_is_named_by_partition_offsets_and_node(cluster: &mut Cluster) {
     let before = until("a healthy partition", || healthy(cluster));
     let end = before["high_watermark"].as_u64().expect("records");
-    let leader = before["leader"].as_str().expect("led");
+    let leader = before["leader"].as_str().expect("a leader");
     let victim = (1..=3).find(|id| {
         let name = format!("node-{id}");
         name != leader && before["replicas"].as_array().into_iter().flatten().any(|r| r["node"] == name.as_str())
@@ -74,7 +74,7 @@ pub fn a_flipped_bit_is_named_by_partition_offsets_and_node(cluster: &mut Cluste
     let in_use = offline();
     assert!(in_use.code() == 1 && in_use.stderr.contains("in use by process"), "{}", in_use.stderr);
     let _down = kill_host(cluster, victim);
-    // The last thread of a killed process may take a moment: only its lock says that it does nothing any more.
+    // The last thread of a killed process may still run. Only the free lock proves that it has stopped writing.
     let found = until("the lock to be free", || Some(offline()).filter(|done| done.code() == 0)).json();
     let untouched = files(&dir);
     assert_eq!((&found["schema"], &found["intact"]), (&"quorate.verify_directory.v1".into(), &true.into()), "{found}");
@@ -94,20 +94,20 @@ pub fn a_flipped_bit_is_named_by_partition_offsets_and_node(cluster: &mut Cluste
         files.iter().map(|(path, length, _)| (path.clone(), *length)).collect()
     };
     let now = files(&dir);
-    assert_eq!(names(&untouched), names(&now), "nothing is made, cut or removed");
+    assert_eq!(names(&untouched), names(&now), "no file is created, truncated or removed");
     let changed = untouched.iter().zip(&now).filter(|(before, after)| before.2 != after.2).count();
-    assert_eq!(changed, 1, "nothing is written but by this test");
+    assert_eq!(changed, 1, "only this test modified a file");
     cluster.start_process("server", victim).unwrap_or_else(|e| panic!("{e}"));
     until("a healthy partition", || healthy(cluster));
 
     let online = || quorate(cluster, &["verify", "safe/0", "--output", "json"]);
-    // The observers may not have noticed yet that the node was gone: only its answer says that it is back.
+    // The observers may not have noticed the outage, so only the node's own answer proves that it is back.
     let all = |done: &CommandOutput| of_safe(&done.json())["complete"] == true;
     let found = until("every replica to be read", || Some(online()).filter(all)).ok().json();
     assert_eq!(found["identical"], true, "{found}");
     let partition = of_safe(&found);
     assert_eq!(partition["compared_to"], describe(cluster)["high_watermark"], "to the very end: {partition}");
-    // Only what a checkpoint covers is repaired from the others; the rest is written again from the log.
+    // Only checkpointed data is repaired from other replicas. Newer data is rewritten from the WAL.
     let uncovered = || sample(&scrape(cluster.ports().node_metrics(victim)), "quorate_uncheckpointed_bytes");
     until("a checkpoint", || (uncovered() == Some(0.0)).then_some(()));
     flip(cluster, &name);
@@ -116,7 +116,7 @@ pub fn a_flipped_bit_is_named_by_partition_offsets_and_node(cluster: &mut Cluste
     let difference = only(&of_safe(&damaged.json())["differences"], end);
     assert_eq!(difference["nodes"], serde_json::json!([name]), "{difference}");
     // The node confirms the damage, and quarantines the replica for repair.
-    until("the damaged replica to be set aside", || {
+    until("the damaged replica to be quarantined", || {
         let now = describe(cluster);
         let state = |r: &Value| r["node"] == name.as_str() && r["state"] == "quarantined";
         now["replicas"].as_array()?.iter().any(state).then_some(())
