@@ -300,7 +300,7 @@ fn a_failed_disk_makes_its_node_exit_with_status_74() {
     cluster.volumes()[number - 1].fail().unwrap_or_else(|e| panic!("{e}"));
     publish(&cluster, 50, 100);
     until("another leader", || leader(&cluster)["leader"].as_str().is_some_and(|now| now != first));
-    until("the alarm", || why_json(&cluster).contains("left with status 74"));
+    until("the alarm", || why_json(&cluster).contains("exited with status 74"));
     read_all(&cluster, 100);
 }
 

@@ -14,10 +14,10 @@ use crate::replica::BOOTSTRAP_INDEX;
 /// Rank of a candidate; the greatest is permitted.
 type Rank = (bool, bool, Term, Reverse<Option<BootTime>>, bool, LogIndex, bool, Reverse<usize>);
 
-/// B2: too few replicas have a log that may vote, but all logs are reported.
+/// The permit for all-replica recovery (protocol B2), if too few logs are trusted but all are reported.
 ///
-/// The longest of them holds all that was committed: it was on two disks, and none of the three lost more than its own
-/// tail. (Two that lost the same entry are beyond what any protocol can mend.)
+/// The most up-to-date log has every committed entry, because each was on two disks and a suspect log has lost only its
+/// tail. No protocol can recover an entry that both disks lost.
 #[must_use]
 pub fn all_replica_recovery(inputs: &DecisionInputs<'_>, partition: &Partition) -> Option<Permit> {
     let reports: Vec<_> = partition
@@ -26,7 +26,7 @@ pub fn all_replica_recovery(inputs: &DecisionInputs<'_>, partition: &Partition) 
         .filter_map(|(replica, node)| Some((*replica, *node, reporting_member(inputs, partition, *replica, *node)?)))
         .collect();
     let changing = partition.change.is_some_and(|change| change.phase != ChangePhase::Learn);
-    // What was led once has more than it was made with: this log is gone as a whole, or its disk is not mounted. It attends nothing.
+    // If the partition ever had a leader, an empty log is wholly lost or its disk is unmounted. It does not count.
     let log_is_empty =
         |(.., latest): &(ReplicaId, NodeId, &ReceivedReport)| latest.report.last_index <= BOOTSTRAP_INDEX;
     if partition.lease.is_some() && reports.iter().any(log_is_empty) {
@@ -43,7 +43,7 @@ pub fn all_replica_recovery(inputs: &DecisionInputs<'_>, partition: &Partition) 
     Some(Permit { kind: PermitKind::AllReplicaRecovery, ..permit_for(partition, candidate, view.incarnation) })
 }
 
-/// B2: an operator gave all other members up, and what is left needs nobody's vote.
+/// The permit for a sole survivor (protocol B2). An operator has abandoned the other members, so it needs no votes.
 #[must_use]
 pub fn sole_survivor_permit(inputs: &DecisionInputs<'_>, partition: &Partition) -> Option<Permit> {
     let survivor = partition.sole_survivor?;
@@ -53,7 +53,7 @@ pub fn sole_survivor_permit(inputs: &DecisionInputs<'_>, partition: &Partition) 
     Some(Permit { kind: PermitKind::SoleSurvivor, ..permit_for(partition, survivor, view.incarnation) })
 }
 
-/// Replicas that report and whose log may vote.
+/// Counts the replicas that report a trusted log.
 #[must_use]
 pub fn count_trusted_logs(inputs: &DecisionInputs<'_>, partition: &Partition) -> usize {
     let votes = |(replica, node): &(ReplicaId, NodeId)| {
@@ -62,7 +62,7 @@ pub fn count_trusted_logs(inputs: &DecisionInputs<'_>, partition: &Partition) ->
     partition.all_replicas().filter(votes).count()
 }
 
-/// Whether the replicas whose log may vote make a majority of every membership that may be in force.
+/// Whether the replicas with a trusted log form a majority of every membership that may be in force.
 #[must_use]
 pub fn can_elect(inputs: &DecisionInputs<'_>, partition: &Partition) -> bool {
     if partition.sole_survivor.is_some() {
@@ -80,7 +80,7 @@ pub fn can_elect(inputs: &DecisionInputs<'_>, partition: &Partition) -> bool {
     };
     let stay = count(&mut partition.replicas.iter().copied().filter(|(replica, _)| *replica != change.remove));
     let old_node = partition.node_of(change.remove);
-    // In place there is one membership at a time, and the new replica is a learner until it is the new one.
+    // A replacement on the same node has no joint configuration. The new replica is a learner until the swap.
     let old = stay + old_node.map_or(0, |node| votes(change.remove, node));
     stay + votes(change.add, change.node) >= majority && (old >= majority || old_node == Some(change.node))
 }
@@ -89,7 +89,7 @@ fn last_entry(latest: &ReceivedReport) -> (Term, LogIndex) {
     (latest.report.last_term, latest.report.last_index)
 }
 
-/// A member whose process reports its log freshly, suspect or not. One that was given up is none, whatever its disk holds (B2).
+/// A member's fresh report, whether or not its log is suspect. An abandoned replica is not a member (B2).
 pub(crate) fn reporting_member<'a>(
     inputs: &DecisionInputs<'a>,
     partition: &Partition,
@@ -122,11 +122,10 @@ pub(crate) fn permit_for(partition: &Partition, candidate: ReplicaId, candidate_
     }
 }
 
-/// Among reports at most `max_report_age` old with a healthy disk, by: hears a quorum, neither draining nor behind
-/// slow links (S4), last flushed term,
-/// did not fail lately or failed longest ago, room on its disks (B5), last flushed index, pinned by an operator, place in the
-/// replica list (the first is the preferred leader).
-/// `failed`: when its permit ran out without a leader, within the last 10 s. `among`: who comes into question.
+/// Chooses the best of the eligible replicas that `allowed` accepts (protocol P2). The criteria, in order: it has
+/// quorum contact; its node is neither draining nor degraded (S4); highest last term; it has not failed recently, or
+/// failed longest ago; enough disk space (B5); highest last index; it is pinned; earliest in the replica list. `failed`
+/// returns when a replica last failed to win with a permit, within the last 10 s.
 #[must_use]
 pub fn choose_candidate(
     inputs: &DecisionInputs<'_>,
@@ -134,14 +133,15 @@ pub fn choose_candidate(
     failed: impl Fn(ReplicaId) -> Option<BootTime>,
     allowed: impl Fn(ReplicaId, NodeId) -> bool,
 ) -> Option<Permit> {
-    // M4: nor one that is on its way out.
+    // M4: exclude a replica that is being removed.
     let leaving = partition.change.filter(|change| change.phase == ChangePhase::Promote).map(|change| change.remove);
     choose_including_leaving(inputs, partition, failed, |replica, node| {
         Some(replica) != leaving && allowed(replica, node)
     })
 }
 
-/// The same, also a replica that is on its way out: with a longer log than all others it alone can win, and hands over then.
+/// Like [`choose_candidate`], but includes a replica that is being removed. If that replica has the longest log, only
+/// it can win, and it hands off afterwards.
 #[must_use]
 pub fn choose_including_leaving(
     inputs: &DecisionInputs<'_>,
@@ -161,13 +161,14 @@ pub fn choose_including_leaving(
         let report = &latest.report;
         let failed = failed(replica).or(report.resigned_for_fence.then_some(BootTime::ZERO));
         let failed = Reverse(failed.filter(|_| inputs.demote_failed_candidates));
-        // With a member gone and two memberships in force, only whoever campaigns hears a quorum of both. It would be permitted
-        // for ever, though only a longer log can win.
+        // In a joint configuration with a member down, only the current candidate has contact with both majorities. It
+        // would get every permit, although only a longer log can win.
         let has_quorum = report.has_quorum_contact || two_memberships || !inputs.demote_failed_candidates;
         let not_evacuating =
             !inputs.view.is_draining(inputs.directory, node) && !inputs.view.is_degraded(node, inputs.now);
         let pinned = partition.pinned_node == Some(node);
-        // B5: after what decides whether it can win at all: a candidate that lags only loses an election.
+        // B5: disk space ranks below the criteria that decide whether a candidate can win at all. A lagging candidate
+        // only loses an election.
         let has_space = view.disk_space == DiskSpace::Sufficient;
         let rank: Rank = (
             has_quorum,
@@ -185,8 +186,8 @@ pub fn choose_including_leaving(
     Some(permit_for(partition, candidate, candidate_incarnation))
 }
 
-/// A replica that may be permitted: fresh report, healthy disk, alive, reachable by a directive, with a log that may
-/// vote. One that still calls itself leader must resign first: a leader that campaigns would only depose itself.
+/// The report of a replica that may get a permit: it is connected, with a fresh report, a healthy disk and a trusted
+/// log. A replica that still reports itself as leader must resign first, or it would only depose itself.
 pub(super) fn eligible<'a>(
     inputs: &DecisionInputs<'a>,
     partition: &Partition,

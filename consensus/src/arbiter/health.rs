@@ -16,25 +16,25 @@ use crate::timing::Timing;
 /// What started a failover. The texts are part of the failover record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
-    /// The leader's process is dead, by its supervisor or by its own successor (S2).
+    /// The leader's process has exited, as proven by its supervisor or its next incarnation (protocol S2).
     ExitNotice,
     /// Its node was silent: a majority of the observers missed three heartbeats.
     Silence,
-    /// A majority of its replicas have not heard it for longer than F, whatever the observers hear.
+    /// A majority of the replicas has not heard from the leader for longer than the fence window.
     Unheard,
-    /// It reports its fence closed for lack of contact.
+    /// The leader reports that it is fenced for lack of quorum contact.
     FenceLost,
-    /// Its lease ran out at the observers.
+    /// Its lease expired at the observers.
     LeaseLapsed,
     /// Its disk fails or stalls.
     Disk,
-    /// It was handed over on purpose (H1).
+    /// It stepped down in a planned handoff (H1).
     Handoff,
     /// Its commits were slow because of its own network links (S4).
     SlowLinks,
     /// It released its term.
     Released,
-    /// No replica says that it leads.
+    /// No replica reports itself as leader.
     NoLeader,
 }
 
@@ -58,9 +58,9 @@ impl fmt::Display for Cause {
 /// A leader as its node reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// Where.
+    /// Its node.
     pub node: NodeId,
-    /// Which replica.
+    /// Its replica.
     pub replica: ReplicaId,
     /// Its term.
     pub term: Term,
@@ -71,44 +71,44 @@ pub struct Leader {
 pub enum LeaderHealth {
     /// A leader serves, or has just been elected and asks for its lease: no permit is issued.
     Healthy(Leader),
-    /// The holder of the lease has not been heard here, and nothing says that it is gone: wait.
+    /// This observer has no report from the lease holder, and no evidence that it has failed. The arbiter waits.
     Unknown,
     /// Never had a leader.
     New,
     /// Needs a leader.
     Leaderless {
-        /// Why.
+        /// The cause of the failover.
         cause: Cause,
-        /// Who led, if known.
+        /// The old leader, if known.
         old_leader: Option<Leader>,
-        /// Where the failover begins: the last sign that the old leader was in order.
+        /// The start of the failover: when the old leader was last known to be healthy.
         since: BootTime,
     },
 }
 
-/// What an assessment looks at.
+/// The inputs of the arbiter's decisions.
 #[derive(Clone, Copy)]
 pub struct DecisionInputs<'a> {
     /// The directory as applied.
     pub directory: &'a Directory,
-    /// What was heard.
+    /// The latest reports and gossip.
     pub view: &'a ClusterView,
-    /// Leases on this clock.
+    /// The leases, on this observer's clock.
     pub leases: &'a LeaseTable,
-    /// Durations.
+    /// The protocol's timing constants.
     pub timing: &'a Timing,
-    /// Now.
+    /// The current time.
     pub now: BootTime,
-    /// P2: a candidate that failed, resigned or hears nobody comes last. False only in a mutant.
+    /// P2: a candidate that failed, resigned or has no quorum contact ranks last. False only in a mutant.
     pub demote_failed_candidates: bool,
-    /// H1: a leader is handed only to a node that is well. False only in a mutant.
+    /// H1: the target of a handoff must be healthy. False only in a mutant.
     pub require_healthy_target: bool,
     /// S4: a leader is moved away from a node whose links are slow. False only in a mutant.
     pub move_slow_leaders: bool,
 }
 
 impl<'a> DecisionInputs<'a> {
-    /// Under the rules of `P`.
+    /// Builds the inputs with the rules that `P` enforces.
     #[must_use]
     pub fn new<P: Policy>(
         directory: &'a Directory,
@@ -132,14 +132,14 @@ impl<'a> DecisionInputs<'a> {
     }
 }
 
-/// How long an elected leader may take to its first lease before it counts as none: it resigns by itself after
+/// How long an elected leader may go without its first lease before it is suspected. It resigns by itself after
 /// `lease_resign` (F3).
 fn first_lease_timeout(timing: &Timing) -> Duration {
     timing.lease_resign + timing.node_heartbeat
 }
 
-/// The leader of the greatest term among live processes' reports, with when it reported. A released term is no
-/// leadership any more, whatever an older report says.
+/// The reported leader with the highest term, among live processes. A released term does not count, even if an older
+/// report still shows its leader.
 #[must_use]
 pub fn reported_leader(inputs: &DecisionInputs<'_>, partition: &Partition) -> Option<Leader> {
     let reports = partition.all_replicas().filter_map(|(replica, node)| {
@@ -150,7 +150,7 @@ pub fn reported_leader(inputs: &DecisionInputs<'_>, partition: &Partition) -> Op
     reports.max_by_key(|leader| leader.term)
 }
 
-/// S1. `elected_at`: when the reported leader was first seen in its term.
+/// Assesses a partition's leader (protocol S1). `elected_at` returns when a leader was first seen in its term.
 #[must_use]
 pub fn assess(
     inputs: &DecisionInputs<'_>,
@@ -179,7 +179,7 @@ fn assess_unreported(inputs: &DecisionInputs<'_>, partition: &Partition, holder:
         return LeaderHealth::Leaderless { cause: Cause::NoLeader, old_leader: None, since: served };
     };
     let lost = |cause, since| LeaderHealth::Leaderless { cause, old_leader: Some(leader), since };
-    // B4: it gave up because a flush hung, and acknowledged nothing since that began.
+    // B4: the leader stepped down because a flush hung, and has acknowledged nothing since the stall began.
     let hung = inputs.view.flush_stalled_since(partition.group, leader.term).map(|since| lost(Cause::Disk, since));
     let last_contact = inputs.view.failure_time(leader.node, inputs.now);
     if inputs.directory.leader_of(partition.group).is_none() {
@@ -189,7 +189,7 @@ fn assess_unreported(inputs: &DecisionInputs<'_>, partition: &Partition, holder:
         return lost(Cause::ExitNotice, last_contact);
     }
     if inputs.view.report(inputs.directory, partition.group, leader.replica, leader.node).is_some() {
-        // It says itself that it leads no more; its release may not be logged yet.
+        // The holder reports that it no longer leads. Its release may not be logged yet.
         return hung.unwrap_or(lost(Cause::NoLeader, served));
     }
     if inputs.view.is_suspect(leader.node, inputs.now) {
@@ -221,7 +221,7 @@ fn leader_fault(
         return Some((Cause::FenceLost, now - timing.fence));
     }
     let members = partition.replicas.iter().filter(|(replica, _)| !partition.lost.contains(replica));
-    // One that was started again knows no leader before it hears one; right after an election nobody does.
+    // A restarted replica knows no leader until it hears from one. Right after an election that is normal.
     let settled = now.since(elected_at) > timing.fence;
     let silent = members.filter(|(replica, node)| {
         view.report(directory, partition.group, *replica, *node)
@@ -237,6 +237,6 @@ fn leader_fault(
     if !leased && now.since(elected_at) > first_lease_timeout(timing) {
         return Some((Cause::LeaseLapsed, elected_at));
     }
-    // One that is only being drained goes on until it has handed over (H2).
+    // A draining leader stays healthy until it has handed off (H2).
     None
 }

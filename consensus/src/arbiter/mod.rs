@@ -43,45 +43,45 @@ use crate::timing::Timing;
 
 /// Delays between permits for one partition while nothing changes.
 const PERMIT_BACKOFF: [Duration; 3] = [Duration::from_millis(500), Duration::from_secs(1), Duration::from_secs(2)];
-/// A candidate whose permit ran out without a leader comes last for this long (P2).
+/// A candidate that failed to win with its permit ranks last for this long (protocol P2).
 const DEMOTION_PERIOD: Duration = Duration::from_secs(10);
-/// Time that an election takes once voters may vote; a permit that had less than this did not run out.
+/// The time allowed for an election once voters may vote. A candidate that had less time has not failed.
 const ELECTION_TIME: Duration = Duration::from_millis(300);
 /// A new topic waits this long for its preferred first leader once a majority of the replicas report.
 const PREFERRED_LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The rest of the logs did not come back within this: an operator must decide (B2).
+/// If no election has been possible for this long, an operator must decide (protocol B2).
 pub const NEEDS_OPERATOR_AFTER: Duration = Duration::from_secs(15);
 
 /// A failover in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Suspicion {
-    /// Why.
+    /// The cause of the failover.
     pub cause: Cause,
-    /// Who led, if known.
+    /// The old leader, if known.
     pub old_leader: Option<Leader>,
-    /// Last sign that the old leader was in order.
+    /// When the old leader was last known to be healthy.
     pub last_healthy: BootTime,
-    /// When it was found out.
+    /// When the failure was detected.
     pub detected_at: BootTime,
 }
 
-/// The arbiter's memory of one partition.
+/// The arbiter's state for one partition.
 #[derive(Clone, Debug, Default)]
 struct ElectionState {
-    /// Its leader was in order at the last look, and nothing was heard of it since.
+    /// The leader was healthy at the last check, and nothing relevant has changed since.
     has_healthy_leader: bool,
     suspicion: Option<Suspicion>,
     last_permit: Option<LastPermit>,
-    /// When the newest permit was applied, whatever became of it.
+    /// When the newest permit was applied, whatever its outcome.
     last_issued_at: Option<BootTime>,
     backoff_step: usize,
-    /// Decide again without waiting: a fact arrived that makes the last permit useless or a new one better.
+    /// Skip the backoff, because new evidence makes the last permit useless or allows a better one.
     urgent: bool,
     /// A permit is proposed and not yet applied.
     permit_pending: bool,
     failed_candidates: BTreeMap<ReplicaId, BootTime>,
-    /// Since when no majority of logs may vote and not all are there.
+    /// Since when neither an election nor all-replica recovery has been possible.
     stuck_since: Option<BootTime>,
     leader_seen: Option<(ReplicaId, Term, BootTime)>,
     majority_since: Option<BootTime>,
@@ -93,22 +93,22 @@ struct LastPermit {
     candidate: ReplicaId,
     incarnation: Incarnation,
     issued_at: BootTime,
-    /// It names what ended the old leader.
+    /// The permit carries proof that the old leader has ended.
     old_leader_ended: bool,
-    /// Before this it could not have been used up: voters may still have to wait for silence, then elect.
+    /// The candidate cannot have failed before this time, because voters may still be waiting for silence or voting.
     election_deadline: BootTime,
 }
 
-/// The observer leader's decisions.
+/// Decides, on the observer leader, when to issue permits and to which replicas.
 #[derive(Clone, Debug, Default)]
 pub struct Arbiter {
     elections: BTreeMap<GroupId, ElectionState>,
-    /// Partitions whose leader was given up, with a permit, and goes on in the same term.
+    /// Partitions whose leader continues in the same term although a permit was issued to replace it.
     withdrawn: BTreeSet<GroupId>,
 }
 
 impl Arbiter {
-    /// Something about the partition changed: permits come at their fastest pace again.
+    /// Resets the permit backoff after a change to the partition.
     pub fn mark_changed(&mut self, group: GroupId) {
         if let Some(election) = self.elections.get_mut(&group) {
             election.backoff_step = 0;
@@ -116,7 +116,7 @@ impl Arbiter {
         }
     }
 
-    /// A fact arrived that ended the leader, or the permit's holder.
+    /// Skips the backoff, because the leader or the permit's holder is known to have ended.
     pub fn mark_urgent(&mut self, group: GroupId) {
         let election = self.elections.entry(group).or_default();
         election.backoff_step = 0;
@@ -124,7 +124,7 @@ impl Arbiter {
         election.urgent = true;
     }
 
-    /// Its leader was in order at the last look, and nothing that concerns elections was heard of it since.
+    /// Whether the leader was healthy at the last check, and nothing that affects elections has changed since.
     #[must_use]
     pub fn has_healthy_leader(&self, group: GroupId) -> bool {
         self.elections.get(&group).is_some_and(|election| election.has_healthy_leader)
@@ -136,8 +136,8 @@ impl Arbiter {
         self.elections.get(&group).is_some_and(|w| w.permit_pending)
     }
 
-    /// The old leader's death makes no better permit than the newest one: that was applied in this very instant, in one
-    /// command with the death, or rests on the leader's own release.
+    /// Whether the old leader's death needs no new permit. That holds if the newest permit was applied at `now`, in the
+    /// same command as the death, or if it already proves that the leader has ended.
     #[must_use]
     pub fn permit_covers_death(&self, group: GroupId, now: BootTime) -> bool {
         self.elections
@@ -146,14 +146,15 @@ impl Arbiter {
             .is_some_and(|last| last.issued_at == now || last.old_leader_ended)
     }
 
-    /// Permits were proposed, or the proposal came to an end.
+    /// Marks permits as proposed, or their proposal as finished.
     pub fn set_pending(&mut self, groups: impl IntoIterator<Item = GroupId>, pending: bool) {
         for group in groups {
             self.elections.entry(group).or_default().permit_pending = pending;
         }
     }
 
-    /// A permit was applied. `over`: by the log nobody leads the partition any more. Returns the failover that it belongs to.
+    /// Records an applied permit, and returns the failover that it belongs to. `leaderless` is true if the directory
+    /// shows no leader for the partition.
     pub fn on_permit_applied(
         &mut self,
         permit: &Permit,
@@ -162,13 +163,13 @@ impl Arbiter {
         now: BootTime,
     ) -> Option<Suspicion> {
         let election = self.elections.entry(permit.group).or_default();
-        // Its predecessor ran out without a leader, if it had the time to win.
+        // The previous candidate has failed if it had enough time to win.
         if let Some(last) =
             election.last_permit.filter(|last| now >= last.election_deadline && last.epoch < permit.epoch)
         {
             election.failed_candidates.insert(last.candidate, now);
         }
-        // Voters need not wait for the silence of a leader that the permit itself shows to be over.
+        // Voters need not wait for silence if the permit proves that the old leader has ended.
         let old_leader = election.suspicion.and_then(|s| s.old_leader);
         let old_leader_ended = leaderless
             && old_leader
@@ -190,11 +191,11 @@ impl Arbiter {
         election.suspicion
     }
 
-    /// Looks at one partition; returns a permit to propose, if one is due.
+    /// Checks one partition, and returns a permit to propose if one is due.
     pub fn examine(&mut self, inputs: &DecisionInputs<'_>, partition: &Partition) -> Option<Permit> {
         let election = self.elections.entry(partition.group).or_default();
         if election.permit_pending {
-            // A decision is on its way: an older report that still shows the old leader must not undo its reason.
+            // A permit is in flight. An older report that still shows the old leader must not clear the suspicion.
             return None;
         }
         let health = election.assess(inputs, partition);
@@ -221,7 +222,7 @@ impl Arbiter {
             LeaderHealth::Leaderless { cause, old_leader: was, since } => {
                 let first = Suspicion { cause, old_leader: was, last_healthy: since, detected_at: now };
                 let known = election.suspicion.get_or_insert(first);
-                // A fact is worth more than a guess; the beginning stays.
+                // Proof of an exit replaces a suspected cause. The start time is kept.
                 if cause == Cause::ExitNotice {
                     known.cause = cause;
                 }
@@ -241,18 +242,20 @@ impl Arbiter {
         let failed = |replica| election.failed_candidates.get(&replica).copied();
         let refused = |replica: ReplicaId| rejecting_voters.contains(&replica);
         let longest = all_replica_recovery(inputs, partition).filter(|permit| due || refused(permit.candidate));
-        // Whoever refused for its longer log goes first, also if it is being drained: the others cannot win without it.
+        // A voter that refused because its log is longer goes first, even if it is draining. The others cannot win
+        // without its vote.
         let permit = longest
             .or_else(|| choose_including_leaving(inputs, partition, failed, |replica, _| refused(replica)))
             .or_else(|| due.then(|| choose_candidate(inputs, partition, failed, |_, _| true)).flatten())?;
-        // Nobody but a node that is being drained is left: it gives the leadership up again, at once perhaps.
+        // A draining candidate may step down again immediately, so rate-limit its permits.
         let draining =
             partition.node_of(permit.candidate).is_some_and(|node| inputs.view.is_draining(inputs.directory, node));
         let backoff_elapsed = election.last_issued_at.is_none_or(|at| now >= at + PERMIT_BACKOFF[0]);
         (!draining || backoff_elapsed).then_some(permit)
     }
 
-    /// Partitions that a node's death leaves without a leader, with a permit for each: one record for all of them.
+    /// The partitions that lose their leader by a node's death, each with a permit if there is a candidate. The caller
+    /// logs them all in one command.
     pub fn examine_death(
         &mut self,
         inputs: &DecisionInputs<'_>,
@@ -293,8 +296,8 @@ impl Arbiter {
             .collect()
     }
 
-    /// B2: for so long nobody could be elected, because too few logs may vote and not all of them are there. From
-    /// [`NEEDS_OPERATOR_AFTER`] on it is an operator's affair.
+    /// How long neither an election nor all-replica recovery has been possible (protocol B2). After
+    /// [`NEEDS_OPERATOR_AFTER`], the partition needs an operator.
     #[must_use]
     pub fn stuck_for(&self, group: GroupId, now: BootTime) -> Option<Duration> {
         self.elections.get(&group).and_then(|w| w.stuck_since).map(|since| now.since(since))
@@ -306,7 +309,7 @@ impl Arbiter {
         self.elections.get(&group).and_then(|w| w.suspicion)
     }
 
-    /// Partitions for which a permit was issued although their leader goes on; each is told once.
+    /// Takes the partitions whose leader continues although a permit was issued. Each is returned once.
     pub fn take_withdrawn(&mut self) -> BTreeSet<GroupId> {
         std::mem::take(&mut self.withdrawn)
     }
@@ -362,7 +365,7 @@ impl ElectionState {
         assess(inputs, partition, |_| since)
     }
 
-    /// A brand-new topic: a majority of its replicas report, its preferred leader among them or waited for.
+    /// Whether a new partition can elect: a majority reports, and the preferred leader reports or has timed out.
     fn new_topic_ready(&mut self, inputs: &DecisionInputs<'_>, partition: &Partition) -> bool {
         let reporting =
             inputs.view.count_reporting(inputs.directory, partition, inputs.timing.max_report_age, inputs.now);
@@ -377,9 +380,9 @@ impl ElectionState {
         preferred || inputs.now.since(since) >= PREFERRED_LEADER_TIMEOUT
     }
 
-    /// P2: voters that refused the permit's holder for its shorter log, if it cannot win without them, or had the time to
-    /// and did not. Positions are known as of the last reports, so a leader that dies between two sends leaves one follower
-    /// ahead of the one that looked best. The holder comes last from now on, and nobody waits for its permit to run out.
+    /// P2: the voters that refused the permit's holder for its shorter log, if it cannot win without them or has run
+    /// out of time. Reports can be stale, so another follower may be ahead of the one that looked best. The holder is
+    /// demoted, and the next permit is issued without waiting.
     fn rejecting_voters(&mut self, inputs: &DecisionInputs<'_>, partition: &Partition) -> Vec<ReplicaId> {
         let Some(last) = self.last_permit else { return Vec::new() };
         let voters =

@@ -9,14 +9,14 @@ use super::handoff::serving_leader;
 use super::health::{DecisionInputs, Leader};
 use crate::directory::{Node, Partition};
 
-/// Why a replica counts as lost. The texts are the reason of its repair.
+/// Why a replica counts as lost. The `Display` text is stored as the reason of the repair task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LossReason {
-    /// Its node came up with an empty disk, or an operator gave it up.
+    /// Its node started with an empty disk, or an operator abandoned the replica.
     DiskReplaced,
-    /// It set itself aside: its data cannot be trusted (M3).
+    /// It is quarantined, because its data cannot be trusted (protocol M3).
     Quarantined,
-    /// Its log may have lost entries, and under the present leader that cannot be mended (B2).
+    /// Its log may have lost entries, which the current leader cannot restore (B2).
     SuspectLog,
     /// Its node is gone, or does not report it.
     Unreachable,
@@ -26,29 +26,29 @@ impl fmt::Display for LossReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::DiskReplaced => "its disk was replaced",
-            Self::Quarantined => "its data are damaged",
+            Self::Quarantined => "its data is damaged",
             Self::SuspectLog => "its log is suspect",
             Self::Unreachable => "its node is gone",
         })
     }
 }
 
-/// What the observer leader is to do about a change that is under way.
+/// The observer leader's next step in a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeStep {
-    /// Nothing now, and what is waited for.
+    /// Wait. The text names what the change is waiting for.
     Wait(&'static str),
-    /// The learner is promoted.
+    /// Promote the learner.
     Promote,
-    /// The change is given up, and why.
+    /// Cancel the change for the given reason.
     Cancel(&'static str),
-    /// The leader's membership is as wanted.
+    /// Finish the change, because the leader reports the intended membership.
     Finish,
-    /// The leader is the one to be removed: it hands over first (M4), to one of these nodes.
+    /// Hand off to one of these nodes first, because the leader is the replica to be removed (protocol M4).
     HandOff(Vec<NodeId>),
 }
 
-/// Its latest report, if it is fresh and its node is heard.
+/// The replica's latest report, if it is fresh and its node is connected.
 fn fresh_report<'a>(
     inputs: &DecisionInputs<'a>,
     partition: &Partition,
@@ -62,14 +62,14 @@ fn fresh_report<'a>(
     (reachable && recent).then_some(&latest.report)
 }
 
-/// It takes part, its log counts, and its disk takes writes.
+/// Whether the replica reports, has a trusted log, and has a working disk.
 fn is_healthy(inputs: &DecisionInputs<'_>, partition: &Partition, replica: ReplicaId, node: NodeId) -> bool {
     let is_usable = |r: &ReplicaReport| r.role != Role::Quarantined && !r.suspect_log;
     let disk = inputs.view.node(node).is_some_and(|view| view.disk_healthy(inputs.timing));
     disk && fresh_report(inputs, partition, replica, node).is_some_and(is_usable)
 }
 
-/// Why a member is not what it ought to be; `None` if it is, or if this observer alone does not hear of it.
+/// Why a member counts as lost. `None` if it is healthy, or if only this observer has no contact with it.
 #[must_use]
 pub fn loss_reason(
     inputs: &DecisionInputs<'_>,
@@ -92,17 +92,18 @@ pub fn loss_reason(
     }
 }
 
-/// M4: a leader serves that is not this replica, and all others are healthy (or given up: B2).
+/// Checks that `replica` may be removed (protocol M4), and returns the leader. A leader must serve, and all other
+/// members must be healthy or abandoned by break-glass (B2).
 ///
 /// # Errors
-/// What stands against it.
+/// The reason why the replica may not be removed.
 pub fn check_removable(
     inputs: &DecisionInputs<'_>,
     partition: &Partition,
     replica: ReplicaId,
 ) -> Result<Leader, String> {
     let Some(leader) = serving_leader(inputs, partition) else {
-        return Err("no leader serves".to_owned());
+        return Err("the partition has no serving leader".to_owned());
     };
     let abandoned = |other: &ReplicaId| partition.sole_survivor.is_some() && partition.lost.contains(other);
     let mut others = partition.replicas.iter().filter(|(other, _)| *other != replica && !abandoned(other));
@@ -112,8 +113,8 @@ pub fn check_removable(
     }
 }
 
-/// Where the replacement of a member goes (M2): the same node if its disk is healthy, else a usable node in a fault
-/// domain of its own, the one with the fewest replicas. None on which it is `too_full` for this partition.
+/// Chooses the node for a replacement (protocol M2). It is the same node if that is healthy, or else the usable node
+/// with the fewest replicas in a separate fault domain. Nodes for which `lacks_space` is true are excluded.
 #[must_use]
 pub fn place_replacement(
     inputs: &DecisionInputs<'_>,
@@ -141,7 +142,7 @@ pub fn place_replacement(
     usable.into_iter().filter(fits).min_by_key(load)
 }
 
-/// The next step of a change. `away`: the learner has been lost for too long.
+/// The next step of a change. `learner_lost` is true if the learner has been lost for too long.
 #[must_use]
 pub fn next_step(
     inputs: &DecisionInputs<'_>,
@@ -150,13 +151,13 @@ pub fn next_step(
     learner_lost: bool,
 ) -> ChangeStep {
     let Some(leader) = serving_leader(inputs, partition) else {
-        // There may be none until the old replica is back. The next one removes a learner that no change names.
+        // There may be no leader until the old replica is back. The next leader removes a learner that no change names.
         let abandoned = change.phase == ChangePhase::Cancel;
-        return if abandoned { ChangeStep::Finish } else { ChangeStep::Wait("a leader that serves") };
+        return if abandoned { ChangeStep::Finish } else { ChangeStep::Wait("a serving leader") };
     };
     let report = fresh_report(inputs, partition, leader.replica, leader.node).and_then(|report| report.change.as_ref());
     let Some(report) = report.filter(|r| (r.task, r.phase) == (change.task, change.phase)) else {
-        return ChangeStep::Wait("the leader to hear of the change");
+        return ChangeStep::Wait("the leader to receive the change");
     };
     match change.phase {
         ChangePhase::Learn if learner_lost => ChangeStep::Cancel("the new replica is lost"),

@@ -17,22 +17,22 @@ use crate::timing::Timing;
 /// is back within 100 ms.
 pub const DISCONNECT_GRACE: Duration = Duration::from_millis(200);
 
-/// Another observer's table counts only if it came within this many arbiter ticks.
+/// Another observer's gossip counts only if it arrived within this many arbiter ticks.
 const GOSSIP_MAX_AGE_ROUNDS: u32 = 5;
 
 /// A report with its time of receipt.
 #[derive(Clone, Debug)]
 pub struct ReceivedReport {
-    /// What the node said.
+    /// The replica's report.
     pub report: ReplicaReport,
-    /// When it came.
+    /// When it arrived.
     pub received_at: BootTime,
     /// When the node sent it, on the node's own clock.
     pub sent_at: BootTime,
 }
 
 impl ReceivedReport {
-    /// The node says that nothing changed but the rest of its lease.
+    /// Applies a delta heartbeat that omits this report: only the remaining lease has changed.
     fn refresh(&mut self, now: BootTime, sent: BootTime) {
         let lease = &mut self.report.lease_remaining;
         *lease = lease.saturating_sub(sent.since(self.sent_at));
@@ -45,27 +45,27 @@ impl ReceivedReport {
 pub struct NodeView {
     /// Its open session here.
     pub session: Option<Ticket>,
-    /// Incarnation that was heard last.
+    /// The incarnation that made contact last.
     pub incarnation: Incarnation,
-    /// Last sign of life.
+    /// Time of the last contact.
     pub last_contact: BootTime,
-    /// Since when its session is broken.
+    /// When its session broke.
     pub disconnected_at: Option<BootTime>,
-    /// Age of its oldest flush in flight, by the last beat (B4).
+    /// Age of its oldest flush in flight, according to the last heartbeat (protocol B4).
     pub wal_age: Duration,
     /// No append or flush error.
     pub disk_ok: bool,
     /// It is being drained.
     pub draining: bool,
-    /// Room on its disks (B5).
+    /// Free space on its disks (B5).
     pub disk_space: DiskSpace,
-    /// Free bytes where its records and keys lie; 0 = not known.
+    /// Free bytes on the disk that holds its records and keys; 0 if unknown.
     pub free_bytes: u64,
-    /// Idempotency keys that the node remembers at most; 0 = not known.
+    /// The maximum number of idempotency keys that the node stores; 0 if unknown.
     pub max_keys: u64,
-    /// So many of the keys that its topics promise are on its disk already.
+    /// How many of the keys that its topics guarantee are already on its disk.
     pub reserved_keys_stored: u64,
-    /// Snapshots that come in, with the bytes that are there.
+    /// Snapshots that it is receiving, with the bytes received so far.
     pub incoming_snapshots: Vec<(GroupId, u64)>,
     /// Peers whose links it has found to be slow (S4).
     pub degraded_peers: Vec<NodeId>,
@@ -75,12 +75,12 @@ pub struct NodeView {
     pub duplicate_process: Option<(String, BootTime)>,
     /// Its replicas.
     pub reports: BTreeMap<GroupId, ReceivedReport>,
-    /// What earlier processes of it reported as flushed, where this one has not reported as much yet (B2).
+    /// Flushed positions reported by earlier incarnations, which this one has not reached yet (B2).
     pub earlier_flushed: BTreeMap<GroupId, FlushedPosition>,
 }
 
 impl NodeView {
-    /// What is left to the next process of this node, of groups that are still there.
+    /// The flushed positions to carry over to the node's next incarnation, for the groups that still exist.
     fn into_flushed_positions(mut self, there: impl Fn(GroupId) -> bool) -> BTreeMap<GroupId, FlushedPosition> {
         for (group, latest) in &self.reports {
             let reported = flushed(&latest.report);
@@ -91,28 +91,28 @@ impl NodeView {
         self.earlier_flushed
     }
 
-    /// Its disk takes writes in time.
+    /// Whether its disk completes writes in time.
     #[must_use]
     pub fn disk_healthy(&self, timing: &Timing) -> bool {
         self.disk_ok && self.wal_age <= timing.wal_stall
     }
 }
 
-/// Another observer's table.
+/// Another observer's latest gossip.
 #[derive(Clone, Debug)]
 struct PeerGossip {
     info: ObserverInfo,
     received: BootTime,
     /// When the two observers last heard each other again after a silence.
     reconnected_at: Option<BootTime>,
-    /// The process that it heard last, and how long ago.
+    /// For each node, the incarnation that the peer last heard from, and how long ago.
     nodes: BTreeMap<NodeId, (Incarnation, Duration)>,
 }
 
-/// Longer than that apart two observers do not notice a death.
+/// Two observers notice the same death at most this far apart.
 const DETECTION_SKEW: Duration = Duration::from_millis(500);
 
-/// What one observer has heard.
+/// The reports and gossip that one observer has received.
 #[derive(Clone, Debug)]
 pub struct ClusterView {
     started: BootTime,
@@ -122,20 +122,20 @@ pub struct ClusterView {
     max_gossip_age: Duration,
     nodes: BTreeMap<NodeId, NodeView>,
     gossip: BTreeMap<NodeId, PeerGossip>,
-    /// The newest process of each node that any observer heard, and since when it has not said hello to this one.
+    /// The newest incarnation of each node that a peer has seen, and since when this observer has had no hello from it.
     awaiting_hello: BTreeMap<NodeId, (Incarnation, BootTime)>,
     /// When each partition was last known to be served.
     last_served: BTreeMap<GroupId, BootTime>,
-    /// Leaderships that ended because a flush hung: in which term, and since when (B4).
+    /// Leaderships that ended because a flush hung: the term, and the start of the stall (B4).
     flush_stalls: BTreeMap<GroupId, (Term, BootTime)>,
-    /// When each node was last seen at fault: silent, dead, its disk failing or slow (H1). A clean start is no fault.
+    /// When each node last had a fault: silence, death, or a failing or slow disk (H1). A clean start is not a fault.
     faults: BTreeMap<NodeId, BootTime>,
-    /// How each node's newest death is known, for people. Of deaths that this observer applied itself.
+    /// The proof of each node's newest death, for display. It covers only deaths that this observer applied.
     deaths: BTreeMap<NodeId, (Incarnation, String)>,
 }
 
 impl ClusterView {
-    /// Nothing heard yet. `observers` counts all of them, this one included.
+    /// Creates an empty view. `observers` is the number of observers, including this one.
     #[must_use]
     pub fn new(observers: usize, timing: &Timing, now: BootTime) -> Self {
         Self {
@@ -165,12 +165,12 @@ impl ClusterView {
         self.nodes.values().flat_map(|node| node.reports.values()).map(|latest| &latest.report)
     }
 
-    /// Observers that were heard, with how long ago; this one is not among them.
+    /// The other observers that have sent gossip, each with the age of its latest message.
     pub fn observers(&self, now: BootTime) -> impl Iterator<Item = (&ObserverInfo, Duration)> {
         self.gossip.values().map(move |t| (&t.info, now.since(t.received)))
     }
 
-    /// A session opened and said who it is. `there`: which partitions are not deleted.
+    /// Records a node's new session. `there` tells whether a partition still exists.
     pub fn session_opened(
         &mut self,
         (node, incarnation): (NodeId, Incarnation),
@@ -182,7 +182,7 @@ impl ClusterView {
         if view.incarnation != incarnation {
             let noticed = self.deaths.get(&node).is_some_and(|(dead, _)| *dead >= view.incarnation);
             if view.incarnation != Incarnation::ZERO && !view.draining && !noticed {
-                // H1: the last process went without a word, and its supervisor with it.
+                // H1: the previous process ended without an exit notice, so its supervisor failed too.
                 let fault = self.faults.entry(node).or_default();
                 *fault = view.last_contact.max(*fault);
             }
@@ -198,12 +198,12 @@ impl ClusterView {
         view.last_contact = now;
     }
 
-    /// A process of this node said hello: it reaches this observer, whether it is taken in or turned away.
+    /// Records that a process of this node reached this observer, whether it was accepted or refused.
     pub fn record_hello(&mut self, node: NodeId, now: BootTime) {
         self.awaiting_hello.entry(node).and_modify(|(_, since)| *since = now);
     }
 
-    /// A session broke.
+    /// Records that a session broke.
     pub fn session_closed(&mut self, node: NodeId, session: Ticket, now: BootTime) {
         if let Some(view) = self.nodes.get_mut(&node).filter(|view| view.session == Some(session)) {
             view.session = None;
@@ -211,7 +211,7 @@ impl ClusterView {
         }
     }
 
-    /// A beat came. Returns the groups about which it says something new that elections depend on.
+    /// Records a heartbeat. Returns the groups for which it changes something that elections depend on.
     pub fn on_heartbeat(&mut self, node: NodeId, heartbeat: Heartbeat, now: BootTime) -> Vec<GroupId> {
         let view = self.nodes.entry(node).or_default();
         let silent = view.session.is_some() && now.since(view.last_contact) >= self.suspect_after;
@@ -268,7 +268,7 @@ impl ClusterView {
         changed
     }
 
-    /// S4: `reporter` is heard here, and says that its link to `node` is slow.
+    /// Whether `reporter` is connected and reports a slow link to `node` (protocol S4).
     #[must_use]
     pub fn reports_degraded(&self, reporter: NodeId, node: NodeId, now: BootTime) -> bool {
         let is_fresh = |view: &NodeView| view.session.is_some() && now.since(view.last_contact) < self.suspect_after;
@@ -288,41 +288,42 @@ impl ClusterView {
         }
     }
 
-    /// The node was found at fault.
+    /// Records a fault of the node.
     pub fn record_fault(&mut self, node: NodeId, now: BootTime) {
         self.faults.insert(node, now);
     }
 
-    /// A death is in the log.
+    /// Records a death that was applied from the log.
     pub fn record_death(&mut self, node: NodeId, incarnation: Incarnation, how: &str) {
         self.deaths.insert(node, (incarnation, how.to_owned()));
     }
 
-    /// How the death of this incarnation is known: `exit notice, status 74`; empty if this observer did not see it logged.
+    /// The proof of this incarnation's death, such as `exit notice, status 74`. Empty if this observer did not apply
+    /// it.
     #[must_use]
     pub fn death_cause(&self, node: NodeId, incarnation: Incarnation) -> &str {
         self.deaths.get(&node).filter(|(dead, _)| *dead == incarnation).map_or("", |(_, how)| how)
     }
 
-    /// How long ago the node was last seen at fault; `None` = never, as far as this observer knows.
+    /// Time since the node's last fault; `None` if this observer knows of none.
     #[must_use]
     pub fn since_fault(&self, node: NodeId, now: BootTime) -> Option<Duration> {
         self.faults.get(&node).map(|at| now.since(*at))
     }
 
-    /// It has room for what a leader writes (B5).
+    /// Whether the node has enough disk space to lead (protocol B5).
     #[must_use]
     pub fn has_disk_space(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_none_or(|view| view.disk_space == DiskSpace::Sufficient)
     }
 
-    /// An operator drains it, or it is closing.
+    /// Whether an operator has drained the node, or it is shutting down.
     #[must_use]
     pub fn is_draining(&self, directory: &Directory, node: NodeId) -> bool {
         directory.node(node).is_some_and(|n| n.draining) || self.nodes.get(&node).is_some_and(|v| v.draining)
     }
 
-    /// Another observer's table came.
+    /// Records another observer's gossip.
     pub fn on_gossip(&mut self, peer: LastHeard, now: BootTime) {
         for (node, incarnation, _) in &peer.nodes {
             if self.awaiting_hello.get(node).is_none_or(|(known, _)| known < incarnation) {
@@ -344,7 +345,8 @@ impl ClusterView {
         );
     }
 
-    /// This observer's own table. A session that is broken for longer than [`DISCONNECT_GRACE`] reads as missed heartbeats.
+    /// Time since the last contact with each node, for gossip. A session that has been broken for [`DISCONNECT_GRACE`]
+    /// counts as missed heartbeats.
     #[must_use]
     pub fn contact_ages(&self, directory: &Directory, now: BootTime) -> Vec<(NodeId, Incarnation, Duration)> {
         let known = directory.nodes().keys();
@@ -367,7 +369,7 @@ impl ClusterView {
         }
     }
 
-    /// How long nothing was heard here of a node, whatever the state of its session.
+    /// Time since this observer's last contact with a node, whatever the state of its session.
     #[must_use]
     pub fn silent_for(&self, node: NodeId, now: BootTime) -> Duration {
         now.since(self.nodes.get(&node).map_or(self.started, |view| view.last_contact))
@@ -389,9 +391,10 @@ impl ClusterView {
         mine + others.count() > self.observers / 2
     }
 
-    /// Whether more data nodes are heard by another observer alone (`Greater`) or by this one alone. Processes count that are
-    /// registered and not known to be dead, and their successors, which only a leader that they reach can register. Two observers
-    /// notice a death nearly at once, so one that is silent here for half a second longer than there is alive, and out of reach.
+    /// Compares how many data nodes reach only `other` with how many reach only this observer. `Greater` favours
+    /// `other`. Registered live processes count, and so do their successors, which can register only with a leader that
+    /// they reach. Two observers notice a death almost simultaneously, so a node that is silent for 500 ms longer at
+    /// one of them is alive but unreachable.
     #[must_use]
     pub fn compare_reachability(&self, directory: &Directory, other: NodeId, now: BootTime) -> Ordering {
         let Some(peer) = self.gossip.get(&other).filter(|peer| now.since(peer.received) <= self.max_gossip_age) else {
@@ -416,9 +419,9 @@ impl ClusterView {
         theirs.cmp(&mine)
     }
 
-    /// Where a failover begins: when the node's session here broke, or its last heartbeat. A process that ends breaks its
-    /// session at once. A host that falls silent is found out by the keep-alive, a second and more after its last sign:
-    /// then the break says nothing about when it stopped.
+    /// The start of a failover: when the node's session broke, or else its last heartbeat. An exiting process breaks
+    /// its session immediately. A silent host is detected by the keep-alive a second or more later, so a late break
+    /// does not tell when the host stopped.
     #[must_use]
     pub fn failure_time(&self, node: NodeId, now: BootTime) -> BootTime {
         let last_contact = self.nodes.get(&node).map_or(self.started, |view| {
@@ -434,14 +437,14 @@ impl ClusterView {
         self.last_served.get(&group).copied()
     }
 
-    /// A leader gave up because a flush has hung since `since`.
+    /// Records that a leader stepped down because a flush has hung since `since`.
     pub fn record_flush_stall(&mut self, group: GroupId, term: Term, since: BootTime) {
         if self.flush_stalls.get(&group).is_none_or(|(known, _)| *known < term) {
             self.flush_stalls.insert(group, (term, since));
         }
     }
 
-    /// Since when a flush of the leader of this term hung, if it gave up for that.
+    /// The start of the stall, if the leader of this term stepped down because a flush hung.
     #[must_use]
     pub fn flush_stalled_since(&self, group: GroupId, term: Term) -> Option<BootTime> {
         self.flush_stalls.get(&group).filter(|(of, _)| *of == term).map(|(_, since)| *since)
@@ -453,8 +456,8 @@ impl ClusterView {
         directory.nodes().keys().copied().filter(|node| self.is_suspect(*node, now)).collect()
     }
 
-    /// The report of a replica's registered, live process. A node that hosts another replica of the group by now says
-    /// nothing of this one.
+    /// The replica's latest report from its node's registered, live process. `None` if the node now hosts another
+    /// replica of the group.
     #[must_use]
     pub fn report(
         &self,
@@ -468,7 +471,7 @@ impl ClusterView {
         view.reports.get(&group).filter(|latest| latest.report.replica == replica)
     }
 
-    /// How far the replica's log on `node` was flushed by the last word of it: of this process, or of an earlier one that had more.
+    /// The highest flushed position that `node` reported for the replica, in this incarnation or an earlier one.
     #[must_use]
     pub fn flushed(&self, group: GroupId, replica: ReplicaId, node: NodeId) -> Option<FlushedPosition> {
         let view = self.nodes.get(&node)?;
@@ -476,7 +479,7 @@ impl ClusterView {
         now.into_iter().chain(view.earlier_flushed.get(&group).copied()).filter(|known| known.replica == replica).max()
     }
 
-    /// Nodes that may get new replicas: registered, alive, heard, with a session here and a healthy disk.
+    /// Nodes that may get new replicas: live, connected, not draining, and with a healthy disk that has space.
     pub fn placement_candidates<'a>(
         &'a self,
         directory: &'a Directory,
@@ -491,7 +494,7 @@ impl ClusterView {
         })
     }
 
-    /// Replicas whose process reports and may vote.
+    /// Counts the replicas that have a trusted log and a report no older than `age`.
     #[must_use]
     pub fn count_reporting(&self, directory: &Directory, partition: &Partition, age: Duration, now: BootTime) -> usize {
         let reports = |(replica, node): &&(ReplicaId, NodeId)| {
@@ -502,7 +505,7 @@ impl ClusterView {
     }
 }
 
-/// Replica ids are never used again: a later one of the group on the same node is greater, whatever its log.
+/// Replica IDs are never reused, so a later replica on the same node compares greater, whatever its log.
 fn flushed(report: &ReplicaReport) -> FlushedPosition {
     FlushedPosition { replica: report.replica, term: report.last_term, index: report.last_index }
 }

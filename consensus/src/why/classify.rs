@@ -1,4 +1,4 @@
-//! Classifies the [`Facts`] of a partition as one [`State`].
+//! Classifies the [`Facts`] of a partition as one [`Diagnosis`].
 
 use std::time::Duration;
 

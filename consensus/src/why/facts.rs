@@ -8,95 +8,95 @@ use quorate_proto::ids::{TaskId, Term};
 
 use crate::arbiter::Cause;
 
-/// Everything that an explanation rests on.
+/// All inputs of an explanation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
     /// `topic/number`.
     pub partition: String,
-    /// The observers, as the one that was asked sees them.
+    /// The observers, as seen by the responding one.
     pub observers: ObserverFacts,
-    /// What the arbiter makes of the partition.
+    /// The arbiter's assessment of the partition.
     pub health: HealthFacts,
-    /// The leader of the greatest term that says so itself.
+    /// The replica with the highest term that reports itself as leader.
     pub leader: Option<LeaderFacts>,
-    /// So many of the replicas elect: one, after an operator gave the others up (B2).
+    /// The number of votes that elect a leader. It is 1 for a sole survivor (protocol B2).
     pub majority: usize,
     /// All replicas, in the directory's order.
     pub replicas: Vec<ReplicaFacts>,
-    /// The newest permit, while it can still elect.
+    /// The newest permit, while it is usable.
     pub permit: Option<PermitFacts>,
-    /// A planned handoff under way.
+    /// The planned handoff in progress.
     pub handoff: Option<HandoffFacts>,
-    /// A change of members under way.
+    /// The membership change in progress.
     pub change: Option<ChangeFacts>,
-    /// B2: too few logs may vote, but all are reported, so that the longest may be elected.
+    /// Too few logs are trusted, but all are reported, so all-replica recovery is possible (B2).
     pub all_replicas_report: bool,
-    /// B2: for how long too few logs may vote and not all are there; known to the observer leader.
+    /// How long no election has been possible (B2). Only the observer leader knows this.
     pub stuck_for: Option<Duration>,
-    /// Its leader is to leave its node, and this is why no other one takes it, a sentence for each.
+    /// If the leader must leave its node and cannot, the reason why each other node cannot take over.
     pub handoff_blockers: Vec<String>,
-    /// Where an operator placed the leader, if it is not there.
+    /// The node to which the leader is pinned, if the leader is not there.
     pub pinned_elsewhere: Option<String>,
-    /// When the partition was last known to be served, how long ago.
+    /// Time since the partition was last known to be served.
     pub last_served: Option<Duration>,
-    /// The protocol's bounds that words name.
+    /// The protocol's timeouts.
     pub timeouts: Timeouts,
 }
 
 /// Durations that appear in explanations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
-    /// F + D: voters wait until the old leader was silent for so long (V1b).
+    /// F + D: how long the old leader must be silent before voters vote (V1b).
     pub silence: Duration,
-    /// A lease.
+    /// The duration of a lease.
     pub lease: Duration,
-    /// Data node → observers: how old a healthy node's last word may be.
+    /// The interval between node heartbeats.
     pub heartbeat: Duration,
-    /// B2: the rest of the replicas has so long to come back before a person is needed.
+    /// How long the missing replicas have to return before the partition needs an operator (B2).
     pub needs_operator_after: Duration,
 }
 
 /// The observers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObserverFacts {
-    /// The one that was asked.
+    /// The name of the responding observer.
     pub responder: String,
-    /// It leads and has applied everything: what it says is the decision itself, not hearsay.
+    /// The responder leads and has applied its whole log, so its answer is authoritative.
     pub is_leader: bool,
-    /// The one that leads, if known.
+    /// The observer leader, if known.
     pub leader: Option<String>,
-    /// How many there are.
+    /// The number of observers.
     pub total: usize,
-    /// Those that the asked one does not hear.
+    /// The observers that the responder has no contact with.
     pub unreachable: Vec<String>,
-    /// Those that do not vote, because they may have forgotten what they flushed (B2), and why.
+    /// The observers that do not vote because they may have lost flushed entries (B2), with the reason.
     pub untrusted_logs: Vec<(String, LogIntegrity)>,
-    /// What the asked one waits for, if it is one of them.
+    /// What the responder waits for, if its own log is untrusted.
     pub waits_for: Option<String>,
-    /// Those whose log is damaged, and grows (B6).
+    /// The observers whose WAL is damaged and can no longer be compacted (B6).
     pub damaged_logs: Vec<String>,
-    /// Nodes that keep a newer directory than the observers have: it must be rebuilt (M5).
+    /// The data nodes that store a newer directory than the observers have (M5).
     pub nodes_ahead: Vec<String>,
     /// The observers' own directory is empty, not merely older.
     pub directory_empty: bool,
 }
 
 impl ObserverFacts {
-    /// Their directory is gone, and data nodes keep it: until it is rebuilt nothing is served (M5). One that does not lead says so only if
-    /// nobody is heard who may remember it.
+    /// Whether the directory is lost and must be rebuilt from the data nodes (protocol M5). A follower reports this
+    /// only if no reachable observer may still have the directory.
     #[must_use]
     pub fn lost_directory(&self) -> bool {
         let remember = self.total > self.untrusted_logs.len() + self.unreachable.len();
         self.directory_empty && !self.nodes_ahead.is_empty() && (self.is_leader || !remember)
     }
 
-    /// A majority of them elects, permits and grants leases.
+    /// Whether the observers have a leader, and so can issue permits and leases.
     #[must_use]
     pub fn have_majority(&self) -> bool {
         self.is_leader || self.leader.is_some()
     }
 
-    /// So many forgot that the others are no majority: waiting may not help.
+    /// Whether the observers with a trusted log are too few for a majority. Waiting may not help then.
     #[must_use]
     pub fn lacks_trusted_majority(&self) -> bool {
         (self.total - self.untrusted_logs.len().min(self.total)) * 2 <= self.total
@@ -106,59 +106,59 @@ impl ObserverFacts {
 /// The arbiter's view of a partition (`arbiter::LeaderHealth`, with names).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HealthFacts {
-    /// A leader is in order, or has just been elected.
+    /// The leader is healthy, or has just been elected.
     Healthy,
-    /// The holder of the lease was not heard here, and nothing says that it is gone.
+    /// This observer has no report from the lease holder, and no evidence that it has failed.
     Unknown {
-        /// It.
+        /// The lease holder's node.
         holder: String,
     },
     /// Never had a leader.
     New,
     /// Needs a leader.
     Leaderless {
-        /// Why.
+        /// The cause of the failover.
         cause: Cause,
-        /// Who led, if known.
+        /// The old leader's node, if known.
         old_leader: Option<String>,
-        /// Last sign that the old leader was in order, how long ago.
+        /// Time since the old leader was last known to be healthy.
         since: Duration,
     },
 }
 
-/// A leader by its own report.
+/// A leader, as described by its own report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderFacts {
     /// Its node.
     pub node: String,
     /// Its term.
     pub term: Term,
-    /// F1 holds by its last report.
+    /// It may serve (protocol F1), according to its last report.
     pub serving: bool,
-    /// Rest of the lease that it counts itself.
+    /// The time left on its lease, by its own clock.
     pub lease_remaining: Duration,
-    /// It serves although it has no lease: the topic goes on without observers (`observer_loss = "read_index"`).
+    /// It serves without a lease, which `observer_loss = "read_index"` allows.
     pub without_lease: bool,
     /// The directory's newest lease is its own.
     pub holds_newest_lease: bool,
-    /// Idempotency keys younger than promised are forgotten.
+    /// Its key window is shorter than promised.
     pub key_window_shortened: bool,
-    /// What it refuses because its log is behind.
+    /// The priorities that it refuses because its log is behind.
     pub overload: OverloadLevel,
     /// It refused a publish for overload within the last 3 s.
     pub shedding: bool,
     /// Its current stall, or else its last one.
     pub stall: Option<StallFacts>,
-    /// Cluster time leapt: nothing of it ages (W5).
+    /// Expiry is paused after a clock jump (W5).
     pub expiry_paused: bool,
-    /// How long it leads; `at least` if the observer does not know the beginning.
+    /// How long it has been the leader.
     pub since: Option<(Duration, Precision)>,
 }
 
 /// A period in which publishes waited and the leader acknowledged none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StallFacts {
-    /// Why.
+    /// The cause of the stall.
     pub cause: StallCause,
     /// How long it has lasted.
     pub duration: Duration,
@@ -170,7 +170,7 @@ pub struct StallFacts {
 const RECENT_STALL: Duration = Duration::from_secs(3);
 
 impl LeaderFacts {
-    /// The stall that lasts now.
+    /// The stall in progress.
     pub(super) fn current_stall(&self) -> Option<StallFacts> {
         self.stall.filter(|stall| stall.ended.is_none())
     }
@@ -186,12 +186,12 @@ impl LeaderFacts {
     }
 }
 
-/// A duration whose beginning is not known.
+/// How precisely a duration is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precision {
-    /// It is the beginning.
+    /// The start is known.
     Exact,
-    /// It may be longer.
+    /// The duration may be longer.
     LowerBound,
 }
 
@@ -204,34 +204,34 @@ pub struct ReplicaFacts {
     pub process: ProcessState,
     /// The node's disk.
     pub disk: DiskState,
-    /// Room on the node's disks (B5).
+    /// Free space on the node's disks (protocol B5).
     pub disk_space: DiskSpace,
     /// Its peers report that the node's network links are slow (S4).
     pub slow_links: bool,
-    /// Its node came up with an empty disk: nothing is hosted under its id any more (M1).
+    /// The replica is lost, because its node started with an empty disk (M1).
     pub lost: bool,
-    /// An operator drains the node.
+    /// An operator has drained the node.
     pub draining: bool,
-    /// The node is closing by itself, or by a signal.
+    /// The node is shutting down.
     pub shutting_down: bool,
     /// Its report, if it is fresh enough to decide on.
     pub report: Option<ReportFacts>,
 }
 
-/// What a replica says of itself.
+/// A replica's own report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReportFacts {
-    /// It calls itself leader.
+    /// It reports itself as leader.
     pub is_leader: bool,
     /// It campaigns.
     pub is_candidate: bool,
-    /// Set aside (M3).
+    /// It is quarantined (protocol M3).
     pub quarantined: bool,
     /// Its log may have lost flushed entries (B2).
     pub suspect_log: bool,
-    /// It hears a majority of the replicas' nodes.
+    /// It has contact with a majority of the replicas' nodes.
     pub has_quorum_contact: bool,
-    /// It has not heard its leader for more than F.
+    /// It has not heard from its leader for longer than the fence window.
     pub leader_silent: bool,
     /// Entries behind the leader, as the leader counts them.
     pub lag: Option<u64>,
@@ -240,30 +240,30 @@ pub struct ReportFacts {
 /// A node's process as the observers know it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProcessState {
-    /// Heard, with a session.
+    /// The node has a session and sends heartbeats.
     Up,
     /// A majority of the observers missed three heartbeats, or its session is broken.
     Silent {
-        /// For how long.
+        /// Time since the last contact.
         duration: Duration,
     },
-    /// It runs with an empty disk, and is not taken in: the one that it had may be needed.
+    /// The node has an empty disk and is refused registration, because its old disk may still be needed.
     EmptyDisk,
     /// It has no session with this observer.
     Disconnected,
     /// Known to be dead (S2).
     Dead {
-        /// How the directory learned it: `exit notice, status 74`.
+        /// The proof of the death, such as `exit notice, status 74`.
         cause: String,
     },
 }
 
-/// A node's disk by its last heartbeat.
+/// A node's disk, according to its last heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskState {
-    /// Takes writes.
+    /// Writes succeed.
     Healthy,
-    /// Its log is damaged (B6); or an append or flush failed (B3), and the process ends in a moment.
+    /// The WAL is damaged (protocol B6), or a write failed and the process is about to exit (B3).
     Failed,
     /// The oldest flush in flight is too old (B4).
     Stalled(Duration),
@@ -272,11 +272,12 @@ pub enum DiskState {
 /// Exit status of a node whose disk cannot be trusted (B3).
 const WAL_FAILED_STATUS: &str = "status 74";
 
-/// Ends of a process after which its supervisor does not start it again: by order, B3, refused for good, wrong configuration.
+/// Exits after which the supervisor does not restart the node: a clean stop, a disk error (B3), a permanent refusal by
+/// the observers, and an invalid configuration.
 const NO_RESTART_STATUSES: [&str; 4] = ["status 0", WAL_FAILED_STATUS, "status 77", "status 78"];
 
 impl ReplicaFacts {
-    /// What keeps it from being a full member, the gravest first.
+    /// The replica's most serious problem, if it has any.
     #[must_use]
     pub fn problem(&self) -> Option<ReplicaProblem> {
         if self.lost {
@@ -287,7 +288,7 @@ impl ReplicaFacts {
                 return Some(ReplicaProblem::WalFailed)
             }
             ProcessState::Dead { cause: how } => return Some(ReplicaProblem::Dead(how.clone())),
-            // Its beats wait for the flush, too.
+            // Heartbeats wait for the flush too, so the stall explains the silence.
             ProcessState::Silent { .. } if matches!(self.disk, DiskState::Stalled(_)) => {}
             ProcessState::Silent { duration } => return Some(ReplicaProblem::Silent(*duration)),
             ProcessState::EmptyDisk => return Some(ReplicaProblem::EmptyDisk),
@@ -311,14 +312,14 @@ impl ReplicaFacts {
             .or(self.slow_links.then_some(ReplicaProblem::SlowLinks))
     }
 
-    /// Its process ended, and its supervisor starts it again.
+    /// Whether the process has exited and its supervisor will restart it.
     #[must_use]
     pub fn will_restart(&self) -> bool {
-        // How it ended may be known to no observer any more: then nothing is promised.
+        // Promise no restart if the exit status is unknown.
         matches!(&self.process, ProcessState::Dead { cause: how } if !how.is_empty() && !NO_RESTART_STATUSES.iter().any(|end| how.ends_with(end)))
     }
 
-    /// It can take part in an election as a voter whose word counts (V1d).
+    /// Whether the replica can vote in an election (protocol V1d).
     #[must_use]
     pub fn can_vote(&self) -> bool {
         matches!(
@@ -328,7 +329,7 @@ impl ReplicaFacts {
     }
 }
 
-/// A follower of a busy partition is some entries behind in any report; beyond this it lags.
+/// A follower that is more entries behind than this is lagging. Under load, every report shows some lag.
 pub const MAX_HEALTHY_LAG: u64 = 5_000;
 
 /// What is wrong with a replica.
@@ -336,13 +337,13 @@ pub const MAX_HEALTHY_LAG: u64 = 5_000;
 pub enum ReplicaProblem {
     /// Its disk was replaced by an empty one.
     Lost,
-    /// Its disk is empty: perhaps the one that it had is only not mounted.
+    /// Its node has an empty disk. The original disk may just be unmounted.
     EmptyDisk,
     /// The process is dead.
     Dead(String),
     /// The process ended because its disk cannot be trusted (B3).
     WalFailed,
-    /// The observers do not hear the node.
+    /// The observers receive no heartbeats from the node.
     Silent(Duration),
     /// This observer has no session with it.
     Disconnected,
@@ -350,9 +351,9 @@ pub enum ReplicaProblem {
     DiskFailed,
     /// Flushes hang.
     DiskStalled(Duration),
-    /// The node is heard, this replica is not reported.
+    /// The node is up but does not report this replica.
     NoReport,
-    /// Set aside.
+    /// The replica is quarantined.
     Quarantined,
     /// Its log may have lost flushed entries.
     SuspectLog,
@@ -364,12 +365,12 @@ pub enum ReplicaProblem {
     SlowLinks,
 }
 
-/// A permit that may still elect.
+/// A permit that is still usable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PermitFacts {
     /// Node of its candidate.
     pub candidate: String,
-    /// Issued so long ago.
+    /// Time since it was issued.
     pub age: Duration,
     /// The log shows every earlier leader released or dead: voters need not wait for silence (V1c).
     pub old_leaders_ended: bool,
@@ -378,26 +379,26 @@ pub struct PermitFacts {
 /// A planned handoff (H1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandoffFacts {
-    /// From this node …
+    /// The old leader's node.
     pub from: String,
-    /// … to this one.
+    /// The target node.
     pub to: String,
-    /// Begun so long ago.
+    /// Time since the handoff started.
     pub age: Duration,
     /// The old leader has released its term.
     pub released: bool,
 }
 
-/// A change of members (M1).
+/// A membership change (protocol M1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeFacts {
     /// Its task.
     pub task: TaskId,
-    /// Node of the replica that goes.
+    /// The node of the replica that is removed.
     pub from: String,
-    /// Node of the new one.
+    /// The node of the new replica.
     pub to: String,
-    /// How far it is.
+    /// The current phase.
     pub phase: ChangePhase,
     /// What its next step waits for, if the observer knows.
     pub waits_for: Option<String>,

@@ -1,7 +1,7 @@
 //! `quorate why`: explains a partition's state, what it waits for, what happens next, and what an operator must do.
 //!
 //! ```text
-//!  observer core ──► Facts ── classify ──► State ── render ──► Explanation (with remarks about the replicas)
+//! observer core ──► Facts ── classify ──► Diagnosis ── render ──► Explanation (with remarks about the replicas)
 //! ```
 //! It is a pure function from [`Facts`] to [`Explanation`]. A follower's explanation is not authoritative and says so.
 //! It is still the only one available while the observers have no majority.
@@ -24,39 +24,39 @@ pub use facts::{
 pub use remarks::{observer_remarks, Remark};
 pub use state::{Diagnosis, Runbook};
 
-/// The answer.
+/// The answer of `quorate why` for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
     /// `topic/number`.
     pub partition: String,
-    /// What it is doing.
+    /// The partition's state.
     pub state: Diagnosis,
-    /// What ended the last leader, while there is no new one.
+    /// The cause of the failover in progress, if any.
     pub cause: Option<Cause>,
-    /// The node that serves.
+    /// The node of the serving leader.
     pub leader: Option<String>,
-    /// For how long it has been served, or not served; `None` = not known.
+    /// How long the partition has been available or unavailable; `None` if unknown.
     pub since: Option<Duration>,
-    /// One sentence: what is so, and since when.
+    /// A summary of the situation.
     pub what: String,
-    /// Who waits for what.
+    /// What the partition is waiting for.
     pub waits_for: String,
-    /// What happens next, by itself.
+    /// What happens next without intervention.
     pub next: String,
-    /// What the reader must do.
+    /// What the operator must do.
     pub action: String,
-    /// The page to follow.
+    /// The runbook to follow.
     pub runbook: Option<Runbook>,
-    /// What else an operator should know: replicas that are not in order, drains, pins.
+    /// Additional findings, such as unhealthy replicas, drains and pins.
     pub remarks: Vec<Remark>,
 }
 
-/// Says what the partition is doing.
+/// Explains the state of a partition.
 #[must_use]
 pub fn explain(facts: &Facts) -> Explanation {
     let state = state_of(facts);
     let cause = match &facts.health {
-        // One observer alone cannot tell why: to it, everything may be silent.
+        // Without a majority the cause is unknown, because an isolated observer sees every node as silent.
         HealthFacts::Leaderless { cause, .. } if !state.is_serving() && facts.observers.have_majority() => Some(*cause),
         _ => None,
     };

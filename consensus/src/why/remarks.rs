@@ -6,14 +6,14 @@ use quorate_proto::time::human_duration;
 use super::facts::{ChangeFacts, Facts, ObserverFacts, ProcessState, ReplicaProblem};
 use super::state::Runbook;
 
-/// One more sentence, with the page that belongs to it.
+/// An additional finding, with its runbook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remark {
-    /// The sentence.
+    /// The finding, in lower case and without a final period.
     pub text: String,
-    /// The page to follow, if something is to be done.
+    /// The runbook to follow, if action is needed.
     pub runbook: Option<Runbook>,
-    /// It says why a leader cannot leave the node that it is to leave.
+    /// The remark explains why a leader cannot be moved off its node.
     pub cannot_leave: bool,
 }
 
@@ -53,40 +53,39 @@ pub(super) fn remarks(facts: &Facts) -> Vec<Remark> {
         })
         .collect();
     if facts.leader.as_ref().is_some_and(|leader| leader.key_window_shortened) {
-        let text = "it forgets idempotency keys younger than 24 h, because there are too many of them";
+        let text = "idempotency keys expire before 24 h, because there are too many of them";
         all.push(Remark::with_runbook(text.to_owned(), Runbook::KeyWindowShortened));
     }
     if let Some(overload) =
         facts.leader.as_ref().map(|leader| leader.overload).filter(|overload| *overload > OverloadLevel::None)
     {
-        let text = format!("its log is behind: {} is refused until it has caught up", overload.shed_priorities());
+        let text = format!("the leader's log is behind: {} is refused until it catches up", overload.shed_priorities());
         all.push(Remark::with_runbook(text, Runbook::LogBehind));
     }
     if facts.leader.as_ref().is_some_and(|leader| leader.expiry_paused) {
-        let text =
-            "cluster time leapt: nothing of it is deleted, and no idempotency key expires, until somebody has looked";
+        let text = "cluster time jumped: retention and key expiry are paused until an operator accepts the new time";
         all.push(Remark::with_runbook(text.to_owned(), Runbook::ClockJump));
     }
     let draining = facts.replicas.iter().filter(|replica| replica.draining);
     all.extend(draining.map(|replica| {
         let node = &replica.node;
-        Remark::plain(format!("{node} is being drained: it is handed no leader; `quorate node undrain {node}` ends it"))
+        Remark::plain(format!("{node} is being drained: it gets no leaders until `quorate node undrain {node}`"))
     }));
-    // One that is dead has closed.
+    // A dead node has finished shutting down.
     let closing = facts.replicas.iter().filter(|replica| replica.shutting_down && replica.process == ProcessState::Up);
-    all.extend(closing.map(|replica| {
-        Remark::plain(format!("{} is closing: it hands its leaders over and is handed none", replica.node))
-    }));
+    all.extend(
+        closing.map(|replica| Remark::plain(format!("{} is shutting down and handing off its leaders", replica.node))),
+    );
     if !facts.handoff_blockers.is_empty() {
         let why = facts.handoff_blockers.join("; ");
-        let text = format!("its leader is to leave its node, and nobody can take it: {why}");
+        let text = format!("the leader must leave its node, but no replica can take over: {why}");
         all.push(Remark { cannot_leave: true, ..Remark::plain(text) });
     }
     all.extend(facts.change.as_ref().map(change));
     if let Some(place) = &facts.pinned_elsewhere {
         let text = format!(
-            "its leader is pinned to {place} and moves there as soon as {place} can take it; `quorate leader unpin {}` \
-             leaves the place to the cluster",
+            "the leader is pinned to {place} and moves there as soon as {place} is eligible; `quorate leader unpin {}` \
+             removes the pin",
             facts.partition
         );
         all.push(Remark::plain(text));
@@ -99,7 +98,7 @@ fn change(change: &ChangeFacts) -> Remark {
     let phase = match phase {
         ChangePhase::Learn => "learning",
         ChangePhase::Promote => "being promoted",
-        ChangePhase::Cancel => "given up",
+        ChangePhase::Cancel => "being cancelled",
     };
     let waits = waits_for.as_ref().map(|what| format!(", waits for {what}")).unwrap_or_default();
     let task = task.get();
@@ -108,27 +107,25 @@ fn change(change: &ChangeFacts) -> Remark {
     ))
 }
 
-/// What is not in order with the observers, and whether the answer is hearsay.
+/// Remarks about the observers' problems, and about whether the answer is authoritative.
 #[must_use]
 pub fn observer_remarks(observers: &ObserverFacts) -> Vec<Remark> {
     let mut all = Vec::new();
     if !observers.unreachable.is_empty() {
-        let text = format!("{} does not hear {}", observers.responder, observers.unreachable.join(" and "));
+        let text = format!("{} cannot reach {}", observers.responder, observers.unreachable.join(" and "));
         all.push(Remark::with_runbook(text, Runbook::ObserversLost));
     }
     if observers.directory_empty && !observers.nodes_ahead.is_empty() && !observers.lost_directory() {
-        all.push(Remark::plain(format!("{} has not caught up with the directory yet: ask again", observers.responder)));
+        all.push(Remark::plain(format!("{} has not caught up with the directory yet: try again", observers.responder)));
     } else if !observers.nodes_ahead.is_empty() {
         let by = observers.nodes_ahead.join(" and ");
         let text = if observers.directory_empty {
             format!(
-                "the observers lost their directory, {by} keep it: nothing is served until it is rebuilt, \
-                 `quorate observer rebuild --from-nodes`"
+                "the observers lost their directory; there are copies on {by}; nothing is served until you run `quorate observer rebuild --from-nodes`"
             )
         } else {
             format!(
-                "the observers have an old copy of their directory, {by} keep a newer one: these nodes are not taken in \
-                 until the observers have it too; start an observer that has, or set the old copies aside and rebuild it"
+                "the observers have an old copy of their directory; there is a newer one on {by}, so these nodes cannot register; start an observer that has the newer one, or move the old copies aside and rebuild it"
             )
         };
         all.push(Remark::with_runbook(text, Runbook::ObserversRebuild));
@@ -143,49 +140,49 @@ pub fn observer_remarks(observers: &ObserverFacts) -> Vec<Remark> {
             Some(what) if *name == observers.responder => format!("; {what}"),
             _ => String::new(),
         };
-        let text = format!("{name} does not vote until it has caught up, {why}{rejoins}");
+        let text = format!("{name} does not vote until it has caught up, because {why}{rejoins}");
         let runbook =
             if observers.lacks_trusted_majority() { Runbook::ObserversRebuild } else { Runbook::ObserversLost };
         all.push(Remark::with_runbook(text, runbook));
     }
     for name in &observers.damaged_logs {
         let text = format!(
-            "the write-ahead log of {name} is damaged: it decides as before, and its log grows until it begins anew"
+            "the write-ahead log of {name} is damaged: the observer still works, but its log grows until you reset it"
         );
         all.push(Remark::with_runbook(text, Runbook::ObserversLost));
     }
     if !observers.is_leader {
-        let text = format!("{} does not lead the observers: this is what it heard itself", observers.responder);
+        let text = format!("{} does not lead the observers, so this answer is not authoritative", observers.responder);
         all.push(Remark::plain(text));
     }
     all
 }
 
-/// What is wrong with a replica, in words.
+/// Describes a replica's problem.
 fn describe(node: &str, problem: &ReplicaProblem) -> String {
     match problem {
         ReplicaProblem::Lost => {
-            let next = "a new one takes its place after 30 s, once all others are healthy and one of them leads";
+            let next = "it is replaced after 30 s, once the others are healthy and have a leader";
             format!("the replica on {node} is lost with its disk; {next}")
         }
         ReplicaProblem::EmptyDisk => {
-            format!("{node} runs with an empty disk and is not taken in: is the one that it had mounted?")
+            format!("{node} has an empty disk and cannot register: check that its data disk is mounted")
         }
         ReplicaProblem::Dead(how) if how.is_empty() => format!("{node} is down: its process is dead"),
         ReplicaProblem::Dead(how) => format!("{node} is down: its process is dead ({how})"),
         ReplicaProblem::WalFailed => {
-            format!("{node} is down: it left with status 74, its disk cannot be trusted, and is not started again")
+            format!("{node} is down: it exited with status 74 after a disk error, and is not restarted")
         }
-        ReplicaProblem::Silent(duration) => format!("{node} is silent: not heard for {}", human_duration(*duration)),
+        ReplicaProblem::Silent(duration) => format!("{node} is silent: no heartbeat for {}", human_duration(*duration)),
         ReplicaProblem::Disconnected => format!("{node} has no session with this observer"),
         ReplicaProblem::DiskFailed => {
-            format!("the write-ahead log of {node} is damaged: the node leads nothing until it is started again")
+            format!("the write-ahead log of {node} is damaged: the node cannot lead until it is restarted")
         }
         ReplicaProblem::DiskStalled(age) => {
-            format!("the disk of {node} hangs: a flush is {} old", human_duration(*age))
+            format!("the disk of {node} is stalled: a flush has been pending for {}", human_duration(*age))
         }
-        ReplicaProblem::NoReport => format!("{node} is up and does not report its replica"),
-        ReplicaProblem::Quarantined => format!("the replica on {node} is set aside: its data cannot be trusted"),
+        ReplicaProblem::NoReport => format!("{node} is up but does not report its replica"),
+        ReplicaProblem::Quarantined => format!("the replica on {node} is quarantined: its data cannot be trusted"),
         ReplicaProblem::SuspectLog => {
             format!("the log on {node} may have lost flushed records: it does not vote until it has caught up")
         }

@@ -18,7 +18,8 @@ pub(super) struct ExplanationText {
 }
 
 /// The advice for transient states. The cluster recovers within 15 s from every fault that leaves a majority.
-const WAIT_ADVICE: &str = "Clients are affected. Ask again in 15 s, and follow the runbook if it has not recovered.";
+const WAIT_ADVICE: &str =
+    "Clients are affected. Run this again in 15 s, and follow the runbook if it has not recovered.";
 
 pub(super) fn render(facts: &Facts, state: Diagnosis) -> ExplanationText {
     match state {
@@ -46,38 +47,38 @@ fn text(what: String, waits_for: &str, next: &str, action: &str) -> ExplanationT
 }
 
 fn leader(facts: &Facts) -> &str {
-    facts.leader.as_ref().map_or("nobody", |leader| leader.node.as_str())
+    facts.leader.as_ref().map_or("no replica", |leader| leader.node.as_str())
 }
 
-/// `It has been served for 3.2 s`.
+/// `Available for 3.2 s`.
 fn served(facts: &Facts) -> String {
     match facts.leader.as_ref().and_then(|leader| leader.since) {
-        Some((duration, Precision::Exact)) => format!("It has been served for {}", human_duration(duration)),
+        Some((duration, Precision::Exact)) => format!("Available for {}", human_duration(duration)),
         Some((duration, Precision::LowerBound)) => {
-            format!("It has been served for at least {}", human_duration(duration))
+            format!("Available for at least {}", human_duration(duration))
         }
-        None => "It is served".to_owned(),
+        None => "Available".to_owned(),
     }
 }
 
 fn serving(facts: &Facts, state: Diagnosis) -> ExplanationText {
     let term = facts.leader.as_ref().map_or_else(String::new, |leader| format!(" in {}", leader.term));
-    let what = format!("{}, led by {}{term}.", served(facts), leader(facts));
+    let what = format!("{}. The leader is {}{term}.", served(facts), leader(facts));
     if state == Diagnosis::Serving {
-        return text(what, "Nobody waits.", "The leader renews its lease every 5 s.", "Nothing.");
+        return text(what, "No request is blocked.", "The leader renews its lease every 5 s.", "Nothing.");
     }
     let voters = facts.replicas.iter().filter(|replica| replica.can_vote()).count();
     let (total, majority) = (facts.replicas.len(), facts.majority);
     let spare = voters.saturating_sub(majority);
     let what = if voters == total {
-        format!("{what} {total} of {total} replicas count.")
+        format!("{what} {total} of {total} replicas can vote.")
     } else if voters < majority {
         let within = human_duration(facts.timeouts.silence);
-        format!("{what} {voters} of {total} replicas count, {majority} are needed: it stops within {within}.")
+        format!("{what} {voters} of {total} replicas can vote, but {majority} are needed. It stops within {within}.")
     } else if spare == 0 {
-        format!("{what} {voters} of {total} replicas count: the loss of one more stops it.")
+        format!("{what} {voters} of {total} replicas can vote. One more failure stops the partition.")
     } else {
-        format!("{what} {voters} of {total} replicas count: it bears the loss of {spare} more.")
+        format!("{what} {voters} of {total} replicas can vote. The partition tolerates the loss of {spare} more.")
     };
     let is_dead = |replica: &&ReplicaFacts| {
         matches!(replica.problem(), Some(ReplicaProblem::WalFailed | ReplicaProblem::Dead(_)))
@@ -85,14 +86,13 @@ fn serving(facts: &Facts, state: Diagnosis) -> ExplanationText {
     let mut dead = facts.replicas.iter().filter(is_dead).peekable();
     text(
         what,
-        "Publishes are accepted. Full redundancy waits for the replicas named below.",
+        "Publishes are accepted. Redundancy is reduced until the replicas named below recover.",
         if dead.peek().is_none() {
-            "It catches up by itself once it can."
+            "Each replica catches up automatically once its problem is fixed."
         } else if dead.all(ReplicaFacts::will_restart) {
-            "A node whose process died is started again by its supervisor and catches up by itself."
+            "A crashed node is restarted by its supervisor and catches up automatically."
         } else {
-            "A node that was stopped, or that left with status 74, 77 or 78, is started by nobody but you; then it catches up by \
-             itself."
+            "A node that was stopped, or that exited with status 74, 77 or 78, must be started manually. It then catches up automatically."
         },
         "If a replica is still named here after a minute, follow its runbook.",
     )
@@ -102,15 +102,15 @@ fn slow(facts: &Facts) -> ExplanationText {
     let node = leader(facts);
     let what = match facts.leader.as_ref().and_then(LeaderFacts::recent_stall) {
         Some(stall) => {
-            format!("{node} leads it, and has just acknowledged nothing for {}.", human_duration(stall.duration))
+            format!("The leader, {node}, has just recovered from a stall of {}.", human_duration(stall.duration))
         }
-        None => format!("{node} leads it, and refuses some publishes because it is overloaded."),
+        None => format!("The leader, {node}, is overloaded and refuses some publishes."),
     };
     text(
         what,
         "Clients see high latency, and retry the publishes that are refused.",
-        "It recovers when the load falls or the disks and links are fast again.",
-        "Find the slow disk, the slow link or the excess load with the runbook.",
+        "The partition recovers when the load falls or the disks and links are fast again.",
+        "Follow the runbook to find the slow disk, the slow link or the excess load.",
     )
 }
 
@@ -123,11 +123,11 @@ fn stalled(facts: &Facts) -> ExplanationText {
         StallCause::StorageFull => "Publishes were refused while disks were full, and wait for their retry.",
     };
     text(
-        format!("{} leads it, and has acknowledged no publish for {}.", leader(facts), human_duration(stall.duration)),
+        format!("The leader, {}, has acknowledged no publish for {}.", leader(facts), human_duration(stall.duration)),
         waits_for,
         "If the leader's own links or disk are the cause, another replica takes over within seconds. If the cause is \
          shared, the leader stays.",
-        "Find the slow disk, the slow link or the excess load with the runbook.",
+        "Follow the runbook to find the slow disk, the slow link or the excess load.",
     )
 }
 
@@ -135,7 +135,7 @@ fn storage_full(facts: &Facts) -> ExplanationText {
     let full = facts.replicas.iter().filter(|replica| replica.disk_space != DiskSpace::Sufficient);
     let full: Vec<&str> = full.map(|replica| replica.node.as_str()).collect();
     text(
-        format!("{} leads it and refuses every publish. Disk space is low on {}.", leader(facts), full.join(", ")),
+        format!("The leader, {}, refuses every publish. Disk space is low on {}.", leader(facts), full.join(", ")),
         "Publishes are refused with STORAGE_FULL until there is free space. Reads are served.",
         "The leader moves if another replica has free space.",
         "Free disk space on these nodes, or shorten the retention of a topic.",
@@ -147,25 +147,24 @@ fn serving_without_observers(facts: &Facts) -> ExplanationText {
     if facts.leader.as_ref().is_some_and(|leader| leader.without_lease) {
         return text(
             format!(
-                "It is served, led by {}, without a lease: the observers have no majority, and this topic goes on without them \
+                "The observers have no majority. The leader, {}, keeps serving without a lease \
                  (`observer_loss = \"read_index\"`).",
                 leader(facts)
             ),
-            "Clients wait for nothing.",
-            "It goes on as long as this leader lives; no other one can be elected before a majority of the observers is back.",
-            "Start the observers that are down, at once.",
+            "No request is blocked.",
+            "If this leader fails, the partition stops until a majority of the observers is back.",
+            "Start the missing observers immediately.",
         );
     }
     let what = format!(
-        "It is served, led by {}, but the observers have no majority: nobody can renew its lease, which lasts {left} more.",
+        "The observers have no majority. The leader, {}, still serves, but its lease expires in {left}.",
         leader(facts)
     );
     text(
         what,
         "The leader waits for a majority of the observers to renew its lease.",
-        "When the lease ends the partition stops, unless a majority of the observers is back before \
-         (`observer_loss = \"read_index\"`: it goes on, and no new leader can be elected).",
-        "Start the observers that are down, at once.",
+        "The partition stops when the lease expires, unless a majority of the observers returns first. With `observer_loss = \"read_index\"` it keeps serving, but cannot fail over.",
+        "Start the missing observers immediately.",
     )
 }
 
@@ -173,24 +172,24 @@ fn observers_lost(facts: &Facts) -> ExplanationText {
     let since = not_served(facts);
     let unreachable = &facts.observers.unreachable;
     let missing = if unreachable.is_empty() {
-        "they hear each other and are electing a leader".to_owned()
+        "they are connected and are electing a leader".to_owned()
     } else {
-        format!("{} does not hear {}", facts.observers.responder, unreachable.join(" and "))
+        format!("{} cannot reach {}", facts.observers.responder, unreachable.join(" and "))
     };
     let what = format!("{since}: the observers have no majority ({missing}).");
     text(
         what,
-        "The partition waits for a permit or a lease, which only a majority of the observers gives.",
-        "They elect a leader among themselves within a second of a majority being back; then the partition serves.",
-        "Start the observers that are down.",
+        "The partition waits for a permit or a lease, which only a majority of the observers can grant.",
+        "The observers elect a leader within a second once a majority is back. The partition then recovers.",
+        "Start the missing observers.",
     )
 }
 
-/// `It has not been served for 3.2 s`.
+/// `Unavailable for 3.2 s`.
 fn not_served(facts: &Facts) -> String {
     match classify::state_duration(facts, Diagnosis::Leaderless) {
-        Some(duration) => format!("It has not been served for {}", human_duration(duration)),
-        None => "It is not served".to_owned(),
+        Some(duration) => format!("Unavailable for {}", human_duration(duration)),
+        None => "Unavailable".to_owned(),
     }
 }
 
@@ -199,16 +198,16 @@ fn handoff(facts: &Facts, state: Diagnosis) -> ExplanationText {
     let (from, to, age) = (&handoff.from, &handoff.to, human_duration(handoff.age));
     if state == Diagnosis::HandingOver {
         return text(
-            format!("It is served; its leader moves from {from} to {to} on purpose, begun {age} ago."),
+            format!("Available. A planned handoff from {from} to {to} started {age} ago."),
             &format!("{from} waits until its last entries are committed and {to} has them all."),
-            &format!("{from} releases its term and {to} takes over, or after 1 s {from} goes on."),
-            "Nothing: clients wait for some milliseconds, and no request fails.",
+            &format!("{from} releases its term and {to} takes over. If that takes over 1 s, {from} stays the leader."),
+            "Nothing. Clients wait a few milliseconds, and no request fails.",
         );
     }
     text(
-        format!("{}: {from} released its term in a planned handoff to {to}, begun {age} ago.", not_served(facts)),
+        format!("{}: {from} released its term in a planned handoff to {to} that started {age} ago.", not_served(facts)),
         &format!("{to} waits for the votes of a majority."),
-        &format!("{to} serves as soon as it has them; if it does not come, any replica is permitted."),
+        &format!("{to} serves as soon as it wins. If it fails, the observers choose another candidate."),
         WAIT_ADVICE,
     )
 }
@@ -216,15 +215,14 @@ fn handoff(facts: &Facts, state: Diagnosis) -> ExplanationText {
 fn elected(facts: &Facts) -> ExplanationText {
     let leased = facts.leader.as_ref().is_some_and(|leader| leader.holds_newest_lease);
     let waits = if leased {
-        "It has its lease and waits for its own first entry of the term to be committed by a majority."
+        "The leader has its lease, and waits for the first entry of its term to commit."
     } else {
-        "It waits for its own first entry of the term to be committed by a majority, and for its first lease."
+        "The leader waits for its first lease, and for the first entry of its term to commit."
     };
     text(
-        format!("{}: {} is elected and, by its last report, does not serve yet.", not_served(facts), leader(facts)),
+        format!("{}: {} was elected, but has not reported that it serves yet.", not_served(facts), leader(facts)),
         waits,
-        "It serves when it has both, usually within some milliseconds; without a lease for 1 s it resigns, and another \
-         one is permitted.",
+        "This usually takes a few milliseconds. If the leader gets no lease within 1 s, it resigns and the observers choose another candidate.",
         WAIT_ADVICE,
     )
 }
@@ -233,9 +231,9 @@ fn new(facts: &Facts) -> ExplanationText {
     let reporting = facts.replicas.iter().filter(|replica| replica.can_vote()).count();
     let (total, majority) = (facts.replicas.len(), facts.majority);
     text(
-        "It is new and never had a leader.".to_owned(),
-        &format!("It waits for {majority} of {total} replicas to report; {reporting} do."),
-        "Then the first of them is permitted to campaign.",
+        "The partition is new and has no leader yet.".to_owned(),
+        &format!("{majority} of {total} replicas must report to the observers. Reporting now: {reporting}."),
+        "The observers then permit one of them to campaign.",
         WAIT_ADVICE,
     )
 }
@@ -247,11 +245,10 @@ fn lease_holder_unreachable(facts: &Facts) -> ExplanationText {
     };
     let lease = human_duration(facts.timeouts.lease);
     text(
-        format!("It is not known whether it serves: {holder} holds the lease and is not heard by this observer."),
-        &format!("The observers wait for a word of {holder}, or for the end of its lease."),
+        format!("Availability is unknown: {holder} holds the lease, but this observer has no contact with it."),
+        &format!("The observers wait for a report from {holder}, or for its lease to expire."),
         &format!(
-            "A leader that reports is left alone. One that is silent for three heartbeats, or whose lease of {lease} ran \
-             out, is replaced."
+            "The leader stays if it reports. It is replaced if it misses three heartbeats, or if its lease of {lease} expires."
         ),
         WAIT_ADVICE,
     )
@@ -262,27 +259,26 @@ fn failover_reason(facts: &Facts) -> String {
     let HealthFacts::Leaderless { cause, old_leader: was, .. } = &facts.health else {
         return "no leader is known".to_owned();
     };
-    let who = was.as_deref().unwrap_or("the leader");
+    let leader = was.as_ref().map_or_else(|| "the leader".to_owned(), |node| format!("the leader {node}"));
     match cause {
-        Cause::ExitNotice => format!("the process of {who}, which led, is dead"),
-        Cause::Silence => format!("{who}, which led, is silent: a majority of the observers missed three heartbeats"),
-        Cause::Unheard => format!("{who} leads and is not heard by a majority of its replicas"),
-        Cause::FenceLost => format!("{who} leads and does not hear a majority of its replicas"),
-        Cause::LeaseLapsed => format!("the lease of {who} ran out: it did not renew it with proof of a durable write"),
-        Cause::Disk => format!("the disk of {who}, which led, failed or hangs"),
-        Cause::Handoff => format!("{who} handed over on purpose"),
-        Cause::SlowLinks => format!("{who}, which led, has slow network links"),
-        Cause::Released => format!("{who}, which led, gave its term up"),
-        Cause::NoLeader => "none of its replicas says that it leads".to_owned(),
+        Cause::ExitNotice => format!("the process of {leader} exited"),
+        Cause::Silence => format!("{leader} is silent (a majority of the observers missed three heartbeats)"),
+        Cause::Unheard => format!("a majority of the replicas receives nothing from {leader}"),
+        Cause::FenceLost => format!("{leader} lost contact with a majority of the replicas"),
+        Cause::LeaseLapsed => format!("the lease of {leader} expired (renewal needs the observers and a working disk)"),
+        Cause::Disk => format!("the disk of {leader} failed or stalled"),
+        Cause::Handoff => format!("{leader} stepped down in a planned handoff"),
+        Cause::SlowLinks => format!("{leader} has slow network links"),
+        Cause::Released => format!("{leader} stepped down"),
+        Cause::NoLeader => "no replica reports itself as leader".to_owned(),
     }
 }
 
 fn leaderless(facts: &Facts) -> ExplanationText {
     text(
         format!("{}: {}.", not_served(facts), failover_reason(facts)),
-        "It waits for the observers to permit a replica.",
-        "The observer leader looks at it every 100 ms and permits the replica with the newest log; at most 2 s pass \
-         between two permits.",
+        "The partition waits for the observers to choose a candidate.",
+        "The observer leader checks every 100 ms and permits the most up-to-date replica to campaign. It retries at least every 2 s.",
         WAIT_ADVICE,
     )
 }
@@ -291,18 +287,17 @@ fn electing(facts: &Facts) -> ExplanationText {
     let Some(permit) = &facts.permit else { return leaderless(facts) };
     let (candidate, age) = (&permit.candidate, human_duration(permit.age));
     let waits = if permit.old_leaders_ended || old_leader_ended(facts) {
-        format!("{candidate}, permitted {age} ago, waits for the votes of a majority.")
+        format!("{candidate} got a permit {age} ago and waits for a majority of the votes.")
     } else {
         format!(
-            "{candidate}, permitted {age} ago, waits for the votes of a majority, and the voters until they have not \
-             heard the old leader for {}.",
+            "{candidate} got a permit {age} ago and waits for a majority of the votes. Voters wait until the old leader has been silent for {}.",
             human_duration(facts.timeouts.silence)
         )
     };
     text(
         format!("{}: {}.", not_served(facts), failover_reason(facts)),
         &waits,
-        &format!("{candidate} serves when it has won; if it does not win, another replica is permitted within 2 s."),
+        &format!("{candidate} serves once it wins. Otherwise another replica gets a permit within 2 s."),
         WAIT_ADVICE,
     )
 }
@@ -322,14 +317,14 @@ fn no_candidate(facts: &Facts) -> ExplanationText {
     let stale_leaders = facts.replicas.iter().filter(|replica| replica.report.is_some_and(|report| report.is_leader));
     let stale_leaders: Vec<&str> = stale_leaders.map(|replica| replica.node.as_str()).collect();
     let waits = if stale_leaders.is_empty() {
-        "The observers wait for a replica that follows, with a fresh report and a healthy disk.".to_owned()
+        "The observers wait for a follower with a fresh report and a healthy disk.".to_owned()
     } else {
-        format!("The observers wait for {} to resign, which still calls itself leader.", stale_leaders.join(" and "))
+        format!("The observers wait for {} to step down as leader.", stale_leaders.join(" and "))
     };
     text(
-        format!("{}: {}; no replica can be permitted.", not_served(facts), failover_reason(facts)),
+        format!("{}: {}. No replica is eligible to campaign.", not_served(facts), failover_reason(facts)),
         &waits,
-        "A leader that is fenced or has no lease resigns within 1.5 s; then a replica is permitted at once.",
+        "A leader that is fenced or has no lease resigns within 1.5 s. The election then starts immediately.",
         WAIT_ADVICE,
     )
 }
@@ -338,44 +333,44 @@ fn no_majority(facts: &Facts, state: Diagnosis) -> ExplanationText {
     let (total, majority) = (facts.replicas.len(), facts.majority);
     let voters = facts.replicas.iter().filter(|replica| replica.can_vote()).count();
     let missing = missing_voters(facts);
-    let what =
-        format!("{}: {voters} of {total} replicas count, {majority} are needed; not {missing}.", not_served(facts));
+    let what = format!(
+        "{}: {voters} of {total} replicas can vote, but {majority} are needed. Missing: {missing}.",
+        not_served(facts)
+    );
     match state {
         Diagnosis::NoMajority => text(
             what,
-            "It waits for one more of its replicas.",
-            "Supervisors start dead nodes again by themselves, at most 30 s apart, but none that was stopped or left with status \
-             74, 77 or 78. A leader is elected as soon as a majority is back.",
+            "The partition waits for a majority of its replicas.",
+            "Supervisors restart a crashed node within 30 s, but not one that was stopped or that exited with status 74, 77 or 78. A leader is elected as soon as a majority is back.",
             if classify::recovery_overdue(facts) {
-                "Start the nodes that are down, or let them be reached again. If they are gone for good, with their disks: \
-                 docs/runbooks/needs-operator.md; the last resort is `quorate partition break-glass`."
+                "Start the missing nodes, or restore their network. If their disks are permanently lost, follow docs/runbooks/needs-operator.md. The last resort is `quorate partition break-glass`."
             } else {
-                "Start the nodes that are down, or let them be reached again."
+                "Start the missing nodes, or restore their network."
             },
         ),
         Diagnosis::AllReplicaRecovery => {
-            let candidate = facts.permit.as_ref().map_or("the replica with the longest log", |p| p.candidate.as_str());
+            let candidate = facts.permit.as_ref().map_or("the most up-to-date replica", |p| p.candidate.as_str());
             text(
-                format!("{what} All their logs are there, and the longest holds all that was committed."),
-                &format!("It waits for {candidate} to be elected."),
-                "The others catch up from it, and count again.",
+                format!("{what} All logs are present, and the most up-to-date one has every committed record."),
+                &format!("The partition waits for {candidate} to be elected."),
+                "The other replicas catch up from the new leader, and can then vote again.",
                 WAIT_ADVICE,
             )
         }
         Diagnosis::SuspectLogs => text(
             what,
-            "It waits for a replica whose log is sound: one that may have lost records must not help to elect.",
-            "When such a replica is back it is elected, the suspect ones catch up from it, and count again.",
+            "The partition waits for a replica with a trusted log. A replica that may have lost records must not vote.",
+            "When that replica returns, a leader is elected. The suspect replicas catch up and can then vote again.",
             &format!(
-                "Start the nodes that are down. If none is, or they do not come back within {}, a person is needed.",
+                "Start the nodes that are down. If no election is possible within {}, the partition needs an operator.",
                 human_duration(facts.timeouts.needs_operator_after)
             ),
         ),
         _ => text(
             what,
-            "It waits for a person: a replica with a sound log must come back, with its own disk.",
-            "Nothing by itself. No record is lost by waiting.",
-            "Bring a node with a sound log back. Wipe nothing: the logs that are left are all there is. The last resort is \
+            "The partition waits for an operator to bring back a replica with a trusted log, on its original disk.",
+            "Nothing happens automatically. Waiting loses no records.",
+            "Start a node that has a trusted log. Do not wipe any disk: the remaining logs are the only copies. The last resort is \
              `quorate partition break-glass`.",
         ),
     }

@@ -5,51 +5,51 @@ use std::fmt;
 use super::facts::ReplicaProblem;
 use crate::arbiter::Cause;
 
-/// What a partition is doing. The texts are part of the JSON output.
+/// The state of a partition. The `Display` texts are part of the JSON output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Diagnosis {
-    /// Served, all replicas in order.
+    /// Available, and all replicas are healthy.
     Serving,
-    /// Served, a replica is not in order.
+    /// Available, but a replica is unhealthy.
     ServingDegraded,
-    /// Served, but publishes are refused for overload, or have just stalled.
+    /// Available, but publishes are refused for overload or have just stalled.
     Slow,
     /// Publishes wait, and the leader acknowledges none.
     Stalled,
     /// The leader refuses every publish, because its disk or those of a majority of the replicas are full.
     StorageFull,
-    /// Served under leases that nobody can renew.
+    /// Available, but the observers have no majority and cannot renew the lease.
     ServingWithoutObservers,
-    /// Served; the leader is being moved on purpose.
+    /// Available, with a planned handoff in progress.
     HandingOver,
-    /// The old leader has released, the new one does not serve yet.
+    /// The old leader has released its term, and the new one does not serve yet.
     HandoffReleased,
     /// A leader is elected and does not serve yet.
     Elected,
     /// A new partition that has no leader yet.
     New,
-    /// The holder of the lease is not heard by this observer, and nothing says that it is gone.
+    /// This observer has no contact with the lease holder, and no evidence that it has failed.
     LeaseHolderUnreachable,
     /// The leader is lost; a permit is due.
     Leaderless,
     /// A replica is permitted to campaign.
     Electing,
-    /// A majority could vote, but nobody may be permitted.
+    /// A majority could vote, but no replica is eligible for a permit.
     NoCandidate,
     /// Too few replicas are up.
     NoMajority,
-    /// Too few of the replicas that are up have a log that may vote.
+    /// Too few of the running replicas have a trusted log.
     SuspectLogs,
-    /// Too few logs may vote, but all of them are there: the longest is elected (B2).
+    /// Too few logs are trusted, but all are reported, so the most up-to-date one is elected (protocol B2).
     AllReplicaRecovery,
-    /// The same as suspect logs, and the rest did not come back: a person must decide (B2).
+    /// Too few logs are trusted and the missing replicas have not returned, so an operator must decide (B2).
     NeedsOperator,
     /// The observers have no majority.
     ObserversWithoutMajority,
 }
 
 impl Diagnosis {
-    /// All of them.
+    /// Every state.
     pub const ALL: [Self; 19] = [
         Self::Serving,
         Self::ServingDegraded,
@@ -72,7 +72,7 @@ impl Diagnosis {
         Self::ObserversWithoutMajority,
     ];
 
-    /// Publishes are answered in this state.
+    /// Whether publishes are acknowledged in this state.
     #[must_use]
     pub fn is_serving(self) -> bool {
         matches!(
@@ -81,12 +81,12 @@ impl Diagnosis {
         )
     }
 
-    /// The page for an operator, where the state calls for one.
+    /// The runbook for this state, if it needs one.
     #[must_use]
     pub fn runbook(self, cause: Option<Cause>) -> Option<Runbook> {
         match self {
             Self::Serving | Self::HandingOver => None,
-            // Its remarks name the page of each replica's ailment.
+            // Each remark names the runbook for its replica's problem.
             Self::ServingDegraded => None,
             Self::Slow | Self::Stalled => Some(Runbook::LogBehind),
             Self::StorageFull => Some(Runbook::DiskFull),
@@ -132,21 +132,21 @@ impl fmt::Display for Diagnosis {
 pub enum Runbook {
     /// A partition without a serving leader.
     NoLeader,
-    /// The observers have no majority; leases end.
+    /// The observers have no majority, so leases expire.
     ObserversLost,
-    /// A replica whose log is suspect, or that was set aside.
+    /// A replica is quarantined or has a suspect log.
     ReplicaSuspect,
-    /// A node left with status 74.
+    /// A node exited with status 74.
     WalPoisoned,
     /// Flushes hang.
     WalStalled,
-    /// A node is dead, silent or starts again and again.
+    /// A node is dead, silent or in a crash loop.
     NodeDead,
     /// A replica is far behind.
     ReplicaLagging,
-    /// Cluster time leapt.
+    /// Cluster time jumped.
     ClockJump,
-    /// Idempotency keys are forgotten early.
+    /// Idempotency keys expire early.
     KeyWindowShortened,
     /// A leader's log is behind.
     LogBehind,
@@ -154,7 +154,7 @@ pub enum Runbook {
     DiskFull,
     /// Fewer than a majority of the logs can be trusted.
     NeedsOperator,
-    /// A majority of the observers lost their memory.
+    /// A majority of the observers lost their logs.
     ObserversRebuild,
     /// A node's network links are slow.
     SlowLinks,
@@ -163,7 +163,7 @@ pub enum Runbook {
 }
 
 impl Runbook {
-    /// All of them.
+    /// Every runbook.
     pub const ALL: [Self; 15] = [
         Self::NoLeader,
         Self::ObserversLost,
@@ -182,7 +182,7 @@ impl Runbook {
         Self::ConnectionLimit,
     ];
 
-    /// The file, from the root of the documentation.
+    /// The file's path from the root of the repository.
     #[must_use]
     pub fn path(self) -> &'static str {
         match self {
@@ -212,7 +212,7 @@ impl fmt::Display for Runbook {
 }
 
 impl ReplicaProblem {
-    /// The page that heals it.
+    /// The runbook for this problem.
     #[must_use]
     pub fn runbook(&self) -> Runbook {
         match self {

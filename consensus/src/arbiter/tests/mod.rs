@@ -1,4 +1,4 @@
-//! S1 and P2, fact by fact.
+//! Tests of failure detection (protocol S1) and of the choice of candidates (P2).
 
 mod reachability;
 
@@ -26,7 +26,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Three nodes with a session and a follower's report each; the partition was permitted once.
+    /// Three connected nodes that each report a follower.
     fn new() -> Self {
         let mut directory = Directory::default();
         directory.apply_test_topic(GROUP, PartitionNo(0));
@@ -73,10 +73,10 @@ impl Fixture {
         }
     }
 
-    /// `failed`: one after the other.
+    /// The node that would get the permit. `failed` lists the failed candidates, oldest failure first.
     fn choice(&self, failed: &[u64]) -> Option<u64> {
         let failed: Vec<ReplicaId> = failed.iter().map(|n| self.replica(*n)).collect();
-        let partition = self.directory.partition(GROUP).expect("there");
+        let partition = self.directory.partition(GROUP).expect("exists");
         let permit = choose_candidate(
             &self.inputs(),
             partition,
@@ -97,11 +97,11 @@ impl Fixture {
         }
     }
 
-    /// A permit and a lease of this node are on record.
+    /// Records a permit and a lease for this node in the directory.
     fn grant_lease(&mut self, node: u64, term: Term) {
         let replica = self.replica(node);
         let permit =
-            choose_candidate(&self.inputs(), self.directory.partition(GROUP).expect("there"), |_| None, |_, _| true);
+            choose_candidate(&self.inputs(), self.directory.partition(GROUP).expect("exists"), |_| None, |_, _| true);
         let permit = Permit { candidate: replica, ..permit.expect("three candidates") };
         let lease = crate::directory::Lease { replica, term, epoch: PermitEpoch(1), incarnation: Incarnation(1) };
         for kind in [
@@ -110,13 +110,13 @@ impl Fixture {
         ] {
             let index = self.directory.applied().0.next();
             let command = DirectoryCommand { at: LogTime(1), operation: quorate_proto::ids::OperationId::NONE, kind };
-            self.directory.apply(index, Term(1), command).result.expect("taken");
+            self.directory.apply(index, Term(1), command).result.expect("applied");
         }
     }
 
     fn health(&self) -> LeaderHealth {
         let now = self.now;
-        assess(&self.inputs(), self.directory.partition(GROUP).expect("there"), |_| now)
+        assess(&self.inputs(), self.directory.partition(GROUP).expect("exists"), |_| now)
     }
 
     fn cause(&self) -> Option<Cause> {
@@ -138,7 +138,7 @@ impl Fixture {
 #[test]
 fn candidates_are_ordered_by_quorum_term_failure_index_and_place() {
     let mut fixture = Fixture::new();
-    let preferred = fixture.directory.partition(GROUP).expect("there").replicas[0].1.get();
+    let preferred = fixture.directory.partition(GROUP).expect("exists").replicas[0].1.get();
     assert_eq!(fixture.choice(&[]), Some(preferred), "all equal: the preferred one");
     fixture.report(3, |r| r.last_index = LogIndex(11));
     assert_eq!(fixture.choice(&[]), Some(3), "longer log");
@@ -154,16 +154,16 @@ fn candidates_are_ordered_by_quorum_term_failure_index_and_place() {
         r.last_term = Term(4);
         r.has_quorum_contact = false;
     });
-    assert_ne!(fixture.choice(&[]), Some(2), "one that hears no quorum comes last");
+    assert_ne!(fixture.choice(&[]), Some(2), "a replica without quorum contact ranks last");
 }
 
 #[test]
-fn while_members_change_who_alone_hears_a_quorum_is_not_preferred_to_the_longest_log() {
+fn the_longest_log_outranks_quorum_contact_in_a_joint_configuration() {
     let mut fixture = Fixture::new();
     let apply = |fixture: &mut Fixture, kind| {
         let index = fixture.directory.applied().0.next();
         let command = DirectoryCommand { at: LogTime(1), operation: quorate_proto::ids::OperationId::NONE, kind };
-        fixture.directory.apply(index, Term(1), command).result.expect("taken");
+        fixture.directory.apply(index, Term(1), command).result.expect("applied");
     };
     let (group, remove) = (GROUP, fixture.replica(1));
     apply(&mut fixture, CommandKind::BeginChange { group, remove, node: NodeId(1), reason: "a test".to_owned() });
@@ -196,9 +196,9 @@ fn stale_suspect_or_damaged_replicas_are_no_candidates() {
     assert_eq!(fixture.choice(&[]), None, "its disk fails");
 }
 
-/// B2: a process that finds less than an earlier one reported does not make the observers forget it.
+/// B2: the observers keep the earlier position when a restarted node reports a shorter log.
 #[test]
-fn what_a_node_had_flushed_is_known_until_it_has_as_much_again() {
+fn a_flushed_position_is_kept_until_the_restarted_node_reaches_it() {
     let mut fixture = Fixture::new();
     let reach =
         |fixture: &Fixture| fixture.view.flushed(GROUP, fixture.replica(1), NodeId(1)).expect("reported").index.get();
@@ -215,7 +215,7 @@ fn what_a_node_had_flushed_is_known_until_it_has_as_much_again() {
     assert_eq!(reach(&fixture), 10, "over several starts");
     fixture.report(1, |r| r.last_index = LogIndex(12));
     fixture.report(1, |r| r.last_index = LogIndex(11));
-    assert_eq!(reach(&fixture), 11, "a leader may cut off what a living process has");
+    assert_eq!(reach(&fixture), 11, "a leader may truncate the log of a running process");
     restart(&mut fixture, 4, false);
     assert_eq!(fixture.view.flushed(GROUP, fixture.replica(1), NodeId(1)), None, "the partition is deleted");
 }
@@ -255,11 +255,11 @@ fn each_cause_of_suspicion_counts_by_itself() {
     fixture.make_leader(2);
     let draining = Heartbeat { disk_ok: true, draining: true, partial: true, ..Heartbeat::default() };
     fixture.view.on_heartbeat(NodeId(2), draining, fixture.now);
-    assert_eq!(fixture.cause(), None, "it goes on until it has handed over");
+    assert_eq!(fixture.cause(), None, "a draining leader stays healthy until it hands off");
 }
 
 #[test]
-fn a_node_is_suspect_when_a_majority_of_all_observers_missed_three_beats() {
+fn a_node_is_suspected_when_most_observers_miss_three_heartbeats() {
     let mut fixture = Fixture::new();
     fixture.make_leader(2);
     fixture.now += MS(1_600);
@@ -271,13 +271,13 @@ fn a_node_is_suspect_when_a_majority_of_all_observers_missed_three_beats() {
     fixture.receive_gossip(102, &[(2, 1_499)]);
     assert!(!fixture.view.is_suspect(NodeId(2), fixture.now), "not yet");
     fixture.now += MS(1);
-    assert!(fixture.view.is_suspect(NodeId(2), fixture.now), "a table ages with its reader's clock");
+    assert!(fixture.view.is_suspect(NodeId(2), fixture.now), "gossip ages by the receiver's clock");
     fixture.now += MS(10_000);
-    assert!(!fixture.view.is_suspect(NodeId(2), fixture.now), "an old table says nothing");
+    assert!(!fixture.view.is_suspect(NodeId(2), fixture.now), "stale gossip is ignored");
 }
 
 #[test]
-fn an_observer_that_was_cut_off_does_not_count_until_the_nodes_could_reconnect() {
+fn a_reconnected_observer_does_not_count_until_nodes_can_reconnect() {
     let mut fixture = Fixture::new();
     fixture.receive_gossip(102, &[(2, 0)]);
     for _ in 0..100 {
@@ -296,7 +296,7 @@ fn an_observer_that_was_cut_off_does_not_count_until_the_nodes_could_reconnect()
 }
 
 #[test]
-fn a_lease_holder_that_this_observer_has_not_heard_yet_is_waited_for() {
+fn the_arbiter_waits_for_a_lease_holder_that_has_not_reported() {
     let mut fixture = Fixture::new();
     fixture.grant_lease(2, Term(4));
     fixture.view = ClusterView::new(3, &fixture.timing, fixture.now);
@@ -310,7 +310,7 @@ fn a_lease_holder_that_this_observer_has_not_heard_yet_is_waited_for() {
 }
 
 #[test]
-fn permits_for_one_partition_are_paced_and_reset_by_events() {
+fn permits_for_one_partition_back_off_until_an_event() {
     let mut fixture = Fixture::new();
     let mut arbiter = Arbiter::default();
     let mut issued = Vec::new();
@@ -322,7 +322,7 @@ fn permits_for_one_partition_are_paced_and_reset_by_events() {
                 fixture.report(node, |_| {});
             }
             let permit = {
-                let partition = fixture.directory.partition(GROUP).expect("there");
+                let partition = fixture.directory.partition(GROUP).expect("exists");
                 arbiter.examine(&fixture.inputs(), partition)
             };
             if let Some(permit) = permit {
@@ -330,7 +330,7 @@ fn permits_for_one_partition_are_paced_and_reset_by_events() {
                 let kind = CommandKind::IssuePermits { death: None, permits: vec![permit] };
                 let command =
                     DirectoryCommand { at: LogTime(1), operation: quorate_proto::ids::OperationId::NONE, kind };
-                fixture.directory.apply(index, Term(1), command).result.expect("taken");
+                fixture.directory.apply(index, Term(1), command).result.expect("applied");
                 let newest = fixture.directory.partition(GROUP).and_then(|p| p.newest_permit.clone()).expect("issued");
                 arbiter.on_permit_applied(&newest, true, &fixture.timing, fixture.now);
                 issued.push(fixture.now.since(start));
@@ -346,11 +346,11 @@ fn permits_for_one_partition_are_paced_and_reset_by_events() {
     run(&mut arbiter, &mut fixture, &mut issued, 10_000);
     assert!(issued.len() > before, "an event brings the next one within 500 ms of the last");
     let candidates: BTreeSet<u64> = (1..=3).collect();
-    assert!(candidates.contains(&fixture.choice(&[]).expect("there")));
+    assert!(candidates.contains(&fixture.choice(&[]).expect("exists")));
 }
 
 #[test]
-fn a_decision_on_its_way_is_not_undone_by_an_older_report() {
+fn an_older_report_does_not_undo_a_pending_permit() {
     let mut fixture = Fixture::new();
     fixture.make_leader(2);
     let mut arbiter = Arbiter::default();
@@ -358,13 +358,13 @@ fn a_decision_on_its_way_is_not_undone_by_an_older_report() {
     assert!(matches!(hit.as_slice(), [(GROUP, Some(_))]), "{hit:?}");
     arbiter.set_pending([GROUP], true);
     // The death is not applied yet, so the last report of the dead leader still counts as a leader's.
-    let partition = fixture.directory.partition(GROUP).expect("there");
+    let partition = fixture.directory.partition(GROUP).expect("exists");
     assert_eq!(arbiter.examine(&fixture.inputs(), partition), None);
     assert_eq!(arbiter.suspicion(GROUP).map(|s| s.cause), Some(Cause::ExitNotice));
 }
 
 #[test]
-fn a_partition_without_leader_has_been_without_since_it_was_last_served() {
+fn last_served_is_the_time_at_which_serving_ended() {
     let mut fixture = Fixture::new();
     fixture.make_leader(2);
     let served = fixture.now;
@@ -394,12 +394,12 @@ fn a_hanging_flush_is_the_cause_also_before_the_release_is_logged() {
 
 /// The next permit, if one is due, applied to the directory.
 fn issue(fixture: &mut Fixture, arbiter: &mut Arbiter) -> Option<Permit> {
-    let permit = arbiter.examine(&fixture.inputs(), fixture.directory.partition(GROUP).expect("there"))?;
+    let permit = arbiter.examine(&fixture.inputs(), fixture.directory.partition(GROUP).expect("exists"))?;
     arbiter.on_permit_applied(&permit, true, &fixture.timing, fixture.now);
     let kind = CommandKind::IssuePermits { death: None, permits: vec![permit.clone()] };
     let command = DirectoryCommand { at: LogTime(1), operation: quorate_proto::ids::OperationId::NONE, kind };
     let index = fixture.directory.applied().0.next();
-    fixture.directory.apply(index, Term(1), command).result.expect("taken");
+    fixture.directory.apply(index, Term(1), command).result.expect("applied");
     Some(permit)
 }
 
@@ -408,7 +408,7 @@ fn node_of(fixture: &Fixture, permit: &Permit) -> u64 {
 }
 
 #[test]
-fn a_holder_that_has_no_majority_without_a_voter_with_a_longer_log_is_replaced_at_once_and_only_once() {
+fn a_candidate_blocked_by_a_longer_log_is_replaced_immediately_once() {
     let mut fixture = Fixture::new();
     let mut arbiter = Arbiter::default();
     let first = issue(&mut fixture, &mut arbiter).expect("a first permit");
@@ -446,19 +446,19 @@ fn a_draining_voter_leads_if_its_log_is_the_longest() {
     });
     fixture.now += MS(500);
     let second = issue(&mut fixture, &mut arbiter).expect("the next permit is due");
-    assert_eq!(node_of(&fixture, &second), other, "nobody else can win");
+    assert_eq!(node_of(&fixture, &second), other, "no other replica can win");
 }
 
 #[test]
-fn of_those_that_failed_the_one_that_failed_longest_ago_comes_next() {
+fn the_candidate_that_failed_longest_ago_is_retried_first() {
     let mut fixture = Fixture::new();
     fixture.report(2, |r| r.last_index = LogIndex(11));
-    assert_eq!(fixture.choice(&[3, 1, 2]), Some(3), "the longest log may belong to one that reaches nobody");
+    assert_eq!(fixture.choice(&[3, 1, 2]), Some(3), "the replica with the longest log may be isolated");
     assert_eq!(fixture.choice(&[2, 3, 1]), Some(2));
 }
 
 #[test]
-fn a_death_makes_no_better_permit_than_one_that_rests_on_the_leaders_release() {
+fn a_death_needs_no_new_permit_after_the_leaders_release() {
     let mut fixture = Fixture::new();
     fixture.grant_lease(1, Term(3));
     let leader = fixture.replica(1);
@@ -466,7 +466,7 @@ fn a_death_makes_no_better_permit_than_one_that_rests_on_the_leaders_release() {
         let mut arbiter = Arbiter::default();
         fixture.make_leader(1);
         fixture.report(1, |r| (r.role, r.fence_lost) = (Role::Leader, true));
-        let partition = fixture.directory.partition(GROUP).expect("there");
+        let partition = fixture.directory.partition(GROUP).expect("exists");
         let mut permit = arbiter.examine(&fixture.inputs(), partition).expect("it lost its fence");
         if released {
             permit.evidence.push(LeadershipEnd::Released { replica: leader, term: Term(3) });
@@ -485,32 +485,32 @@ fn draining_nodes_do_not_pass_a_partition_around() {
         fixture.view.on_heartbeat(NodeId(node), draining.clone(), fixture.now);
     }
     let mut arbiter = Arbiter::default();
-    let first = arbiter.examine(&fixture.inputs(), fixture.directory.partition(GROUP).expect("there"));
-    arbiter.on_permit_applied(&first.expect("somebody must lead"), true, &fixture.timing, fixture.now);
+    let first = arbiter.examine(&fixture.inputs(), fixture.directory.partition(GROUP).expect("exists"));
+    arbiter.on_permit_applied(&first.expect("a candidate despite the drains"), true, &fixture.timing, fixture.now);
     arbiter.mark_urgent(GROUP);
     fixture.now += MS(10);
-    let partition = fixture.directory.partition(GROUP).expect("there");
+    let partition = fixture.directory.partition(GROUP).expect("exists");
     assert_eq!(arbiter.examine(&fixture.inputs(), partition), None, "it would be released again at once");
     fixture.now += MS(490);
-    let partition = fixture.directory.partition(GROUP).expect("there");
+    let partition = fixture.directory.partition(GROUP).expect("exists");
     assert!(arbiter.examine(&fixture.inputs(), partition).is_some());
 }
 
 #[test]
-fn a_node_with_little_room_gets_no_leaders_and_gives_its_own_away() {
+fn a_node_low_on_disk_space_ranks_lower_as_a_candidate() {
     let mut fixture = Fixture::new();
-    let preferred = fixture.directory.partition(GROUP).expect("there").replicas[0].1.get();
+    let preferred = fixture.directory.partition(GROUP).expect("exists").replicas[0].1.get();
     let scarce = |fixture: &mut Fixture, node: u64| {
         let heartbeat = Heartbeat { disk_ok: true, disk_space: DiskSpace::Low, partial: true, ..Heartbeat::default() };
         fixture.view.on_heartbeat(NodeId(node), heartbeat, fixture.now);
     };
     scarce(&mut fixture, preferred);
-    let other = fixture.choice(&[]).expect("somebody");
+    let other = fixture.choice(&[]).expect("a candidate");
     assert_ne!(other, preferred);
     let third = (1..=3).find(|node| ![preferred, other].contains(node)).expect("three nodes");
     scarce(&mut fixture, other);
     assert_eq!(fixture.choice(&[]), Some(third), "even if its log is a little shorter");
     assert_ne!(fixture.choice(&[third]), Some(third), "but not for ever, if it cannot win");
     scarce(&mut fixture, third);
-    assert_eq!(fixture.choice(&[]), Some(preferred), "with little room everywhere somebody leads all the same");
+    assert_eq!(fixture.choice(&[]), Some(preferred), "a leader is chosen even if all disks are low");
 }

@@ -1,11 +1,11 @@
-//! Which observer do more data nodes reach?
+//! Tests of the comparison of two observers by the data nodes that reach them.
 
 use std::cmp::Ordering;
 
 use super::*;
 
 #[test]
-fn only_processes_that_another_observer_hears_and_that_never_come_here_are_out_of_reach() {
+fn a_node_is_unreachable_only_if_another_observer_still_hears_it() {
     let mut fixture = Fixture::new();
     let compare = |fixture: &Fixture| fixture.view.compare_reachability(&fixture.directory, NodeId(102), fixture.now);
     let heard = |fixture: &mut Fixture, ages: &[(u64, u64)]| {
@@ -18,8 +18,8 @@ fn only_processes_that_another_observer_hears_and_that_never_come_here_are_out_o
     heard(&mut fixture, &[(1, 100), (2, 2_100), (3, 2_100)]);
     assert_eq!(compare(&fixture), Ordering::Greater, "node 1");
     heard(&mut fixture, &[(1, 2_200), (2, 2_200), (3, 2_200)]);
-    assert_eq!(compare(&fixture), Ordering::Equal, "nobody hears them: they are dead");
-    // The leader turned another process of node 1 away, and the other observer heard it.
+    assert_eq!(compare(&fixture), Ordering::Equal, "no observer has contact, so the nodes are dead");
+    // The leader refused a new process of node 1, and the other observer has contact with that process.
     let nodes = vec![(NodeId(1), Incarnation(2), MS(10)), (NodeId(2), Incarnation::ZERO, MS(10))];
     let observer = ObserverInfo { node: NodeId(102), ..ObserverInfo::default() };
     let table = LastHeard { observer, wall: LogTime(1), steady_time: LogTime(1), nodes, rejoin: RejoinInfo::default() };

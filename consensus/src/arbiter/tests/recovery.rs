@@ -1,4 +1,4 @@
-//! B2: too few logs may vote.
+//! Tests of recovery when too few logs are trusted (protocol B2).
 
 use quorate_proto::control::{ChangePhase, PermitKind};
 
@@ -8,36 +8,36 @@ impl Fixture {
     fn command(&mut self, kind: CommandKind) {
         let command = DirectoryCommand { at: LogTime(1), operation: quorate_proto::ids::OperationId::NONE, kind };
         let index = self.directory.applied().0.next();
-        self.directory.apply(index, Term(1), command).result.expect("taken");
+        self.directory.apply(index, Term(1), command).result.expect("applied");
     }
 
-    /// An arbiter that permitted somebody once.
+    /// An arbiter that has issued one permit.
     fn arbiter(&mut self) -> Arbiter {
         let mut arbiter = Arbiter::default();
-        let partition = self.directory.partition(GROUP).expect("there");
+        let partition = self.directory.partition(GROUP).expect("exists");
         let first = arbiter.examine(&self.inputs(), partition).expect("a first permit");
         self.command(CommandKind::IssuePermits { death: None, permits: vec![first] });
         arbiter
     }
 
-    /// For how long nobody can be elected (B2), after another look.
+    /// Examines the partition again, and returns how long no election has been possible (B2).
     fn stuck(&self, arbiter: &mut Arbiter) -> Option<Duration> {
-        let _ = arbiter.examine(&self.inputs(), self.directory.partition(GROUP).expect("there"));
+        let _ = arbiter.examine(&self.inputs(), self.directory.partition(GROUP).expect("exists"));
         arbiter.stuck_for(GROUP, self.now)
     }
 
     fn recovery_permit(&self) -> Option<(u64, PermitKind)> {
-        let partition = self.directory.partition(GROUP).expect("there");
+        let partition = self.directory.partition(GROUP).expect("exists");
         let permit = all_replica_recovery(&self.inputs(), partition)?;
         Some((partition.node_of(permit.candidate).map(NodeId::get)?, permit.kind))
     }
 }
 
 #[test]
-fn when_too_few_logs_may_vote_the_longest_of_all_three_is_permitted() {
+fn all_replica_recovery_permits_the_most_up_to_date_log() {
     let mut fixture = Fixture::new();
     fixture.report(1, |r| r.suspect_log = true);
-    assert_eq!(fixture.recovery_permit(), None, "two sound logs elect by themselves");
+    assert_eq!(fixture.recovery_permit(), None, "two trusted logs elect by themselves");
     fixture.report(2, |r| {
         r.suspect_log = true;
         r.last_index = LogIndex(12);
@@ -52,7 +52,7 @@ fn when_too_few_logs_may_vote_the_longest_of_all_three_is_permitted() {
 }
 
 #[test]
-fn full_attendance_wants_all_three_logs_fresh_and_whole() {
+fn all_replica_recovery_needs_fresh_reports_of_all_logs() {
     let two_suspect = || {
         let mut fixture = Fixture::new();
         fixture.report(1, |r| r.suspect_log = true);
@@ -62,23 +62,23 @@ fn full_attendance_wants_all_three_logs_fresh_and_whole() {
     };
     let mut fixture = two_suspect();
     fixture.report(3, |r| r.role = Role::Quarantined);
-    assert_eq!(fixture.recovery_permit(), None, "one log is set aside");
+    assert_eq!(fixture.recovery_permit(), None, "one replica is quarantined");
     let mut fixture = two_suspect();
     fixture.view.session_closed(NodeId(3), Ticket(3), fixture.now);
     assert_eq!(fixture.recovery_permit(), None, "one node is away");
     let mut fixture = two_suspect();
     fixture.now = fixture.now + fixture.timing.max_report_age + MS(1);
-    assert_eq!(fixture.recovery_permit(), None, "old reports say nothing of the logs of now");
+    assert_eq!(fixture.recovery_permit(), None, "the reports are stale");
 }
 
 #[test]
-fn what_no_attendance_can_mend_is_stuck_until_all_logs_are_there() {
+fn a_partition_is_stuck_until_the_missing_log_returns() {
     let mut fixture = Fixture::new();
     let mut arbiter = fixture.arbiter();
-    assert_eq!(fixture.stuck(&mut arbiter), None, "three sound logs");
+    assert_eq!(fixture.stuck(&mut arbiter), None, "three trusted logs");
     fixture.view.session_closed(NodeId(3), Ticket(3), fixture.now);
     fixture.report(1, |r| r.suspect_log = true);
-    assert_eq!(fixture.stuck(&mut arbiter), Some(Duration::ZERO), "one sound log of three, and one is away");
+    assert_eq!(fixture.stuck(&mut arbiter), Some(Duration::ZERO), "one trusted log of three, and one is away");
     fixture.now += MS(300);
     assert_eq!(fixture.stuck(&mut arbiter), Some(MS(300)));
     fixture.view.session_opened((NodeId(3), Incarnation(1)), Ticket(33), fixture.now, |_| true);
@@ -89,7 +89,7 @@ fn what_no_attendance_can_mend_is_stuck_until_all_logs_are_there() {
 }
 
 #[test]
-fn a_member_lost_while_another_one_is_replaced_in_place_is_missed_until_the_new_one_votes() {
+fn a_loss_during_replacement_blocks_elections_until_the_learner_is_promoted() {
     let mut fixture = Fixture::new();
     let mut arbiter = fixture.arbiter();
     let remove = fixture.replica(3);
@@ -101,7 +101,7 @@ fn a_member_lost_while_another_one_is_replaced_in_place_is_missed_until_the_new_
     taken(&mut fixture, true);
     assert_eq!(fixture.stuck(&mut arbiter), None, "the two others elect");
     fixture.report(1, |r| r.suspect_log = true);
-    assert_eq!(fixture.stuck(&mut arbiter), Some(Duration::ZERO), "a learner elects nobody");
+    assert_eq!(fixture.stuck(&mut arbiter), Some(Duration::ZERO), "a learner does not vote");
     taken(&mut fixture, false);
     assert_eq!(fixture.stuck(&mut arbiter), None);
 }

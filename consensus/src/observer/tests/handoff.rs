@@ -81,7 +81,7 @@ fn a_replica_that_is_being_replaced_is_not_a_handoff_target() {
     let ticket = cluster.send_admin(&handoff(to, false));
     let refusal = refused(&cluster, ticket);
     assert_eq!(refusal.reason, Reason::RefusedUnsafe);
-    assert!(refusal.message.contains("about to take the place"), "{refusal}");
+    assert!(refusal.message.contains("about to be replaced"), "{refusal}");
 }
 
 #[test]

@@ -42,9 +42,9 @@ fn a_silent_leader_is_explained_from_the_suspicion_to_the_successor() {
     }
     let electing = &seen[&Diagnosis::Electing];
     assert_eq!(electing.cause, Some(crate::arbiter::Cause::Silence));
-    assert!(electing.what.contains(&format!("n{}, which led, is silent", old.get())), "{electing:?}");
+    assert!(electing.what.contains(&format!("the leader n{} is silent", old.get())), "{electing:?}");
     assert!(electing.since.is_some_and(|span| span >= MS(1_400)), "{electing:?}");
-    assert!(electing.waits_for.contains("have not heard the old leader"), "{electing:?}");
+    assert!(electing.waits_for.contains("the old leader has been silent"), "{electing:?}");
     cluster.nodes.values_mut().for_each(|node| node.campaigns = true);
     cluster.run_until("a successor", |w| w.all_led() && led_by(w, group()) != old);
     cluster.run(MS(600));
@@ -103,7 +103,7 @@ fn an_isolated_observer_reports_its_isolation_and_what_it_still_hears() {
     cluster.run(Duration::from_secs(4));
     let said = cluster.cores[&all[0]].explain(group(), cluster.now).expect("known");
     assert_eq!(said.state, Diagnosis::ObserversWithoutMajority, "{said:?}");
-    assert!(said.what.contains("does not hear observer 102 and observer 103"), "{}", said.what);
+    assert!(said.what.contains("cannot reach observer 102 and observer 103"), "{}", said.what);
     let silent = format!("n{} is silent", old.get());
     assert!(said.remarks.iter().any(|remark| remark.text.contains(&silent)), "{:?}", said.remarks);
 }

@@ -1,4 +1,4 @@
-//! Every state, with its words.
+//! Tests of the classification and the text of every state.
 
 mod remarks;
 
@@ -37,7 +37,7 @@ fn replica(node: u64) -> ReplicaFacts {
     }
 }
 
-/// Served by node-1 for a minute, everything in order, told by the observer leader.
+/// A healthy partition that node-1 has served for a minute, as seen by the observer leader.
 fn healthy() -> Facts {
     let mut facts = Facts {
         partition: "default/orders/0".to_owned(),
@@ -93,7 +93,7 @@ fn report(facts: &mut Facts, place: usize, change: impl FnOnce(&mut ReportFacts)
     change(facts.replicas[place].report.as_mut().expect("it reports"));
 }
 
-/// node-1, which led, is gone for this reason.
+/// A partition that lost its leader, node-1, for this cause.
 fn lost(cause: Cause) -> Facts {
     let was = Some("node-1".to_owned());
     let mut facts = Facts {
@@ -109,7 +109,7 @@ fn lost(cause: Cause) -> Facts {
     facts
 }
 
-/// Facts of each state.
+/// Facts that lead to the given state.
 fn example(state: Diagnosis) -> Facts {
     let mut facts = match state {
         Diagnosis::Leaderless | Diagnosis::Electing | Diagnosis::NoCandidate => lost(Cause::Silence),
@@ -178,7 +178,7 @@ fn example(state: Diagnosis) -> Facts {
 }
 
 #[test]
-fn every_state_is_reached_and_says_all_four_parts() {
+fn every_state_is_reachable_and_has_all_four_parts() {
     for state in Diagnosis::ALL {
         let facts = example(state);
         let said = explain(&facts);
@@ -192,17 +192,17 @@ fn every_state_is_reached_and_says_all_four_parts() {
 }
 
 #[test]
-fn no_state_in_which_clients_suffer_says_that_there_is_nothing_to_do() {
+fn every_state_that_affects_clients_asks_for_action() {
     for state in Diagnosis::ALL.into_iter().filter(|state| !state.is_serving() || *state == Diagnosis::Slow) {
         assert!(!explain(&example(state)).action.starts_with("Nothing"), "{state}");
     }
 }
 
 #[test]
-fn a_leader_refuses_everything_if_its_own_disk_or_a_majority_of_the_disks_is_full() {
-    let state = |rooms: [DiskSpace; 3]| {
+fn storage_is_full_if_the_leader_or_a_majority_lacks_space() {
+    let state = |levels: [DiskSpace; 3]| {
         let mut facts = healthy();
-        facts.replicas.iter_mut().zip(rooms).for_each(|(replica, room)| replica.disk_space = room);
+        facts.replicas.iter_mut().zip(levels).for_each(|(replica, level)| replica.disk_space = level);
         explain(&facts).state
     };
     assert_eq!(state([DiskSpace::Low, DiskSpace::Sufficient, DiskSpace::Sufficient]), Diagnosis::StorageFull);
@@ -211,7 +211,7 @@ fn a_leader_refuses_everything_if_its_own_disk_or_a_majority_of_the_disks_is_ful
 }
 
 #[test]
-fn a_state_that_is_not_in_order_names_a_page() {
+fn every_unhealthy_state_names_a_runbook() {
     for state in Diagnosis::ALL {
         let causes = CAUSES.into_iter().map(Some).chain([None]);
         let named: Vec<Runbook> = causes.filter_map(|cause| state.runbook(cause)).collect();
@@ -224,7 +224,7 @@ fn a_state_that_is_not_in_order_names_a_page() {
 }
 
 #[test]
-fn only_a_process_that_somebody_starts_again_is_said_to_come_back() {
+fn a_restart_is_promised_only_if_the_supervisor_will_do_it() {
     let next = |ends: [&str; 2]| {
         let mut facts = healthy();
         for (place, how) in ends.into_iter().enumerate() {
@@ -232,18 +232,18 @@ fn only_a_process_that_somebody_starts_again_is_said_to_come_back() {
         }
         explain(&facts).next
     };
-    assert!(next(["exit notice, status -9"; 2]).contains("started again by its supervisor"));
+    assert!(next(["exit notice, status -9"; 2]).contains("restarted by its supervisor"));
     for end in
         ["exit notice, status 0", "exit notice, status 74", "exit notice, status 77", "exit notice, status 78", ""]
     {
-        assert!(next(["exit notice, status -9", end]).contains("by nobody but you"), "{end}");
+        assert!(next(["exit notice, status -9", end]).contains("must be started manually"), "{end}");
     }
 }
 
 #[test]
-fn a_healthy_partition_says_since_when_and_by_whom() {
+fn a_healthy_partition_reports_its_leader_and_uptime() {
     let said = explain(&healthy());
-    assert_eq!(said.what, "It has been served for 60 s, led by node-1 in term 7.");
+    assert_eq!(said.what, "Available for 60 s. The leader is node-1 in term 7.");
     assert_eq!((said.action.as_str(), said.runbook, said.remarks), ("Nothing.", None, Vec::new()));
     let mut facts = healthy();
     facts.leader.as_mut().expect("led").since = Some((MS(2_500), Precision::LowerBound));
@@ -251,37 +251,36 @@ fn a_healthy_partition_says_since_when_and_by_whom() {
 }
 
 #[test]
-fn a_degraded_partition_says_what_the_next_loss_does_and_what_is_wrong_with_which_replica() {
+fn a_degraded_partition_reports_its_remaining_redundancy_and_unhealthy_replicas() {
     let said = explain(&example(Diagnosis::ServingDegraded));
-    assert!(said.what.ends_with("2 of 3 replicas count: the loss of one more stops it."), "{}", said.what);
+    assert!(said.what.ends_with("2 of 3 replicas can vote. One more failure stops the partition."), "{}", said.what);
     let [remark] = said.remarks.as_slice() else { panic!("one remark: {:?}", said.remarks) };
-    assert_eq!(remark.text, "node-3 is silent: not heard for 4.0 s");
+    assert_eq!(remark.text, "node-3 is silent: no heartbeat for 4.0 s");
     assert_eq!(remark.runbook, Some(Runbook::NodeDead));
     let mut last = example(Diagnosis::ServingDegraded);
     last.replicas[1].process = ProcessState::Disconnected;
-    assert!(explain(&last).what.ends_with("1 of 3 replicas count, 2 are needed: it stops within 1.4 s."));
+    assert!(explain(&last).what.ends_with("1 of 3 replicas can vote, but 2 are needed. It stops within 1.4 s."));
     let mut lagging = healthy();
     report(&mut lagging, 1, |report| report.lag = Some(80_000));
     let said = explain(&lagging);
     assert_eq!(said.state, Diagnosis::ServingDegraded);
-    assert!(said.what.ends_with("3 of 3 replicas count."), "{}", said.what);
+    assert!(said.what.ends_with("3 of 3 replicas can vote."), "{}", said.what);
     assert!(said.remarks[0].text.contains("80000 entries behind"), "{:?}", said.remarks);
     assert_eq!(said.remarks[0].runbook, Some(Runbook::ReplicaLagging));
 }
 
 #[test]
-fn without_observers_it_says_when_the_partition_stops_and_then_that_it_did() {
+fn losing_the_observers_reports_the_remaining_lease_and_then_the_outage() {
     let said = explain(&example(Diagnosis::ServingWithoutObservers));
-    assert!(said.what.contains("6.2 s more") && said.action.contains("at once"), "{said:?}");
+    assert!(said.what.contains("expires in 6.2 s") && said.action.contains("immediately"), "{said:?}");
     let said = explain(&example(Diagnosis::ObserversWithoutMajority));
-    let what =
-        "It has not been served for 9.0 s: the observers have no majority (observer-1 does not hear observer-2 and \
+    let what = "Unavailable for 9.0 s: the observers have no majority (observer-1 cannot reach observer-2 and \
                 observer-3).";
     assert_eq!(said.what, what);
     assert_eq!(said.runbook, Some(Runbook::ObserversLost));
-    assert_eq!(said.cause, None, "to one that is alone, everything may be silent");
+    assert_eq!(said.cause, None, "an isolated observer cannot know the cause");
     let remarks = observer_remarks(&example(Diagnosis::ObserversWithoutMajority).observers);
-    assert_eq!(remarks[0].text, "observer-1 does not hear observer-2 and observer-3");
+    assert_eq!(remarks[0].text, "observer-1 cannot reach observer-2 and observer-3");
     assert_eq!(remarks[0].runbook, Some(Runbook::ObserversLost));
     assert!(remarks[1].text.contains("does not lead the observers"), "{remarks:?}");
     assert!(observer_remarks(&healthy().observers).is_empty());
@@ -293,7 +292,7 @@ fn each_cause_has_its_own_sentence() {
     for cause in CAUSES {
         let said = explain(&lost(cause));
         assert_eq!((said.state, said.cause), (Diagnosis::Leaderless, Some(cause)));
-        assert!(said.what.starts_with("It has not been served for 3.2 s: "), "{}", said.what);
+        assert!(said.what.starts_with("Unavailable for 3.2 s: "), "{}", said.what);
         assert!(cause == Cause::NoLeader || said.what.contains("node-1"), "{}", said.what);
         all.insert(said.what);
     }
@@ -302,7 +301,7 @@ fn each_cause_has_its_own_sentence() {
 }
 
 #[test]
-fn the_loss_counts_from_its_own_sign_unless_the_partition_was_not_served_before() {
+fn an_outage_counts_from_the_failure_unless_it_began_earlier() {
     let mut facts = lost(Cause::ExitNotice);
     facts.health = HealthFacts::Leaderless { cause: Cause::ExitNotice, old_leader: None, since: MS(30) };
     facts.last_served = Some(MS(470));
@@ -318,24 +317,23 @@ fn the_loss_counts_from_its_own_sign_unless_the_partition_was_not_served_before(
 fn an_election_says_what_the_voters_wait_for() {
     let said = explain(&example(Diagnosis::Electing));
     let waits =
-        "node-2, permitted 40 ms ago, waits for the votes of a majority, and the voters until they have not heard \
-                 the old leader for 1.4 s.";
+        "node-2 got a permit 40 ms ago and waits for a majority of the votes. Voters wait until the old leader has been silent for 1.4 s.";
     assert_eq!(said.waits_for, waits);
     let mut clear = lost(Cause::ExitNotice);
     clear.permit = Some(PermitFacts { candidate: "node-2".to_owned(), age: MS(4), old_leaders_ended: false });
-    assert!(!explain(&clear).waits_for.contains("old leader"), "a fact ended it");
+    assert!(!explain(&clear).waits_for.contains("old leader"), "the old leader's exit is proven");
 }
 
 #[test]
-fn an_elected_leader_says_which_of_two_things_it_lacks() {
+fn an_elected_leader_reports_whether_it_has_a_lease() {
     let mut facts = example(Diagnosis::Elected);
     assert!(explain(&facts).waits_for.contains("first lease"));
     facts.leader.as_mut().expect("elected").holds_newest_lease = true;
-    assert!(explain(&facts).waits_for.starts_with("It has its lease"));
+    assert!(explain(&facts).waits_for.starts_with("The leader has its lease"));
 }
 
 #[test]
-fn a_handoff_says_from_where_to_where() {
+fn a_handoff_names_its_source_and_target() {
     let said = explain(&example(Diagnosis::HandingOver));
     assert!(said.what.contains("from node-1 to node-2") && said.leader.as_deref() == Some("node-1"), "{said:?}");
     let said = explain(&example(Diagnosis::HandoffReleased));
@@ -343,14 +341,14 @@ fn a_handoff_says_from_where_to_where() {
 }
 
 #[test]
-fn a_new_partition_counts_who_reports() {
+fn a_new_partition_counts_its_reporting_replicas() {
     let said = explain(&example(Diagnosis::New));
-    assert_eq!(said.waits_for, "It waits for 2 of 3 replicas to report; 2 do.");
+    assert_eq!(said.waits_for, "2 of 3 replicas must report to the observers. Reporting now: 2.");
     assert_eq!(said.since, None);
 }
 
 #[test]
-fn a_holder_that_is_not_heard_is_named() {
+fn an_unreachable_lease_holder_is_named() {
     let said = explain(&example(Diagnosis::LeaseHolderUnreachable));
     assert!(said.what.contains("node-1 holds the lease") && said.next.contains("8.0 s"), "{said:?}");
     // Its last report says that it serves, but its connection is gone and nobody knows why yet.
@@ -362,46 +360,46 @@ fn a_holder_that_is_not_heard_is_named() {
 }
 
 #[test]
-fn a_leader_that_does_not_resign_is_what_the_observers_wait_for() {
+fn the_observers_wait_for_a_stale_leader_to_step_down() {
     let mut facts = example(Diagnosis::NoCandidate);
-    assert!(explain(&facts).waits_for.contains("node-1 and node-2 and node-3 to resign"));
+    assert!(explain(&facts).waits_for.contains("node-1 and node-2 and node-3 to step down"));
     (0..3).for_each(|place| facts.replicas[place].report = None);
-    assert_eq!(explain(&facts).state, Diagnosis::NoMajority, "who does not report does not count");
+    assert_eq!(explain(&facts).state, Diagnosis::NoMajority, "a replica without a report cannot vote");
 }
 
 #[test]
 fn too_few_replicas_are_counted_and_named() {
     let said = explain(&example(Diagnosis::NoMajority));
-    let what = "It has not been served for 3.2 s: 1 of 3 replicas count, 2 are needed; not node-1 and node-2.";
+    let what = "Unavailable for 3.2 s: 1 of 3 replicas can vote, but 2 are needed. Missing: node-1 and node-2.";
     assert_eq!(said.what, what);
     let remarks: Vec<&str> = said.remarks.iter().map(|remark| remark.text.as_str()).collect();
     let dead = "node-1 is down: its process is dead (exit notice, status -9)";
-    assert_eq!(remarks, [dead, "node-2 is silent: not heard for 4.0 s"]);
+    assert_eq!(remarks, [dead, "node-2 is silent: no heartbeat for 4.0 s"]);
     assert_eq!(said.runbook, Some(Runbook::NodeDead));
     assert!(!said.action.contains("break-glass"), "{said:?}");
     let mut facts = example(Diagnosis::NoMajority);
     facts.stuck_for = Some(facts.timeouts.needs_operator_after);
     let said = explain(&facts);
     assert_eq!(said.state, Diagnosis::NoMajority);
-    assert!(said.action.contains("gone for good") && said.action.contains("break-glass"), "{said:?}");
+    assert!(said.action.contains("permanently lost") && said.action.contains("break-glass"), "{said:?}");
 }
 
 #[test]
-fn suspect_logs_wait_for_a_sound_one_and_after_fifteen_seconds_for_a_person() {
+fn suspect_logs_wait_for_a_trusted_log_and_then_for_an_operator() {
     let said = explain(&example(Diagnosis::SuspectLogs));
-    assert!(said.waits_for.contains("whose log is sound"), "{said:?}");
+    assert!(said.waits_for.contains("with a trusted log"), "{said:?}");
     assert_eq!(said.runbook, Some(Runbook::ReplicaSuspect));
     let said = explain(&example(Diagnosis::NeedsOperator));
-    assert!(said.waits_for.contains("a person") && said.action.contains("Wipe nothing"), "{said:?}");
+    assert!(said.waits_for.contains("an operator") && said.action.contains("Do not wipe"), "{said:?}");
     assert_eq!(said.runbook, Some(Runbook::NeedsOperator));
 }
 
 #[test]
-fn when_all_logs_are_there_the_longest_is_elected() {
+fn all_replica_recovery_names_its_candidate() {
     let mut facts = example(Diagnosis::AllReplicaRecovery);
     let said = explain(&facts);
-    assert!(said.what.contains("1 of 3 replicas count") && said.what.contains("All their logs are there"), "{said:?}");
+    assert!(said.what.contains("1 of 3 replicas can vote") && said.what.contains("All logs are present"), "{said:?}");
     assert_eq!(said.runbook, Some(Runbook::ReplicaSuspect));
     facts.permit = Some(PermitFacts { candidate: "node-3".to_owned(), age: MS(4), old_leaders_ended: true });
-    assert_eq!(explain(&facts).waits_for, "It waits for node-3 to be elected.");
+    assert_eq!(explain(&facts).waits_for, "The partition waits for node-3 to be elected.");
 }

@@ -1,10 +1,10 @@
-//! What is said beside a state: of replicas, observers and the partition, each with its page.
+//! Tests of the remarks about replicas, observers and the partition, and of their runbooks.
 
 use quorate_proto::ids::TaskId;
 
 use super::*;
 
-/// What is changed, words that must be said, page that must be named.
+/// A fault to inject, the expected text and the expected runbook.
 type Case = (fn(&mut ReplicaFacts), &'static str, Runbook);
 
 const PROBLEMS: [Case; 12] = [
@@ -18,16 +18,16 @@ const PROBLEMS: [Case; 12] = [
     (|r| r.process = ProcessState::Dead { cause: String::new() }, "its process is dead", Runbook::NodeDead),
     (|r| r.process = ProcessState::Disconnected, "no session", Runbook::NodeDead),
     (|r| r.disk = DiskState::Failed, "is damaged", Runbook::ReplicaSuspect),
-    (|r| r.disk = DiskState::Stalled(MS(1_800)), "1.8 s old", Runbook::WalStalled),
+    (|r| r.disk = DiskState::Stalled(MS(1_800)), "pending for 1.8 s", Runbook::WalStalled),
     (|r| r.disk_space = DiskSpace::Low, "nearly full", Runbook::DiskFull),
     (|r| r.report = None, "does not report", Runbook::NodeDead),
-    (|r| r.report.as_mut().expect("reports").quarantined = true, "set aside", Runbook::ReplicaSuspect),
+    (|r| r.report.as_mut().expect("reports").quarantined = true, "quarantined", Runbook::ReplicaSuspect),
     (|r| r.report.as_mut().expect("reports").suspect_log = true, "does not vote", Runbook::ReplicaSuspect),
     (|r| r.report.as_mut().expect("reports").lag = Some(9_000), "9000 entries", Runbook::ReplicaLagging),
 ];
 
 #[test]
-fn a_disk_that_is_nearly_full_is_named_with_its_page_and_its_replica_still_counts() {
+fn a_nearly_full_disk_is_reported_and_its_replica_still_votes() {
     let mut facts = healthy();
     facts.replicas[1].disk_space = DiskSpace::Low;
     let said = explain(&facts);
@@ -39,7 +39,7 @@ fn a_disk_that_is_nearly_full_is_named_with_its_page_and_its_replica_still_count
 }
 
 #[test]
-fn a_key_window_that_is_too_short_is_named_with_its_page() {
+fn a_shortened_key_window_names_its_runbook() {
     let mut facts = healthy();
     facts.leader.as_mut().expect("led").key_window_shortened = true;
     let said = explain(&facts);
@@ -48,7 +48,7 @@ fn a_key_window_that_is_too_short_is_named_with_its_page() {
 }
 
 #[test]
-fn a_partition_that_does_not_age_says_why() {
+fn paused_expiry_names_the_clock_jump_runbook() {
     let mut facts = healthy();
     facts.leader.as_mut().expect("led").expiry_paused = true;
     let said = explain(&facts);
@@ -57,7 +57,7 @@ fn a_partition_that_does_not_age_says_why() {
 }
 
 #[test]
-fn a_node_that_a_hanging_flush_silenced_has_a_hanging_disk() {
+fn silence_during_a_hung_flush_is_reported_as_a_stalled_disk() {
     let mut facts = healthy();
     facts.replicas[1].process = ProcessState::Silent { duration: MS(2_000) };
     facts.replicas[1].disk = DiskState::Stalled(MS(3_100));
@@ -75,14 +75,14 @@ fn a_leader_whose_log_is_behind_says_what_it_refuses() {
 }
 
 #[test]
-fn observers_that_forgot_are_named_with_the_page_that_helps() {
+fn untrusted_observer_logs_name_the_matching_runbook() {
     let mut observers = healthy().observers;
     observers.untrusted_logs = vec![("observer-1".to_owned(), LogIntegrity::Empty)];
     observers.waits_for = Some("observer 3 has not answered".to_owned());
     let remarks = observer_remarks(&observers);
     assert_eq!(
         remarks[0].text,
-        "observer-1 does not vote until it has caught up, its disk is empty; observer 3 has not answered"
+        "observer-1 does not vote until it has caught up, because its disk is empty; observer 3 has not answered"
     );
     assert_eq!(remarks[0].runbook, Some(Runbook::ObserversLost));
     observers.untrusted_logs.push(("observer-2".to_owned(), LogIntegrity::Suspect));
@@ -92,7 +92,7 @@ fn observers_that_forgot_are_named_with_the_page_that_helps() {
 }
 
 #[test]
-fn an_observer_whose_log_is_damaged_is_named_with_its_page() {
+fn an_observer_whose_log_is_damaged_names_its_runbook() {
     let observers = ObserverFacts { damaged_logs: vec!["observer-2".to_owned()], ..healthy().observers };
     let remarks = observer_remarks(&observers);
     assert!(remarks[0].text.contains("observer-2 is damaged"), "{remarks:?}");
@@ -100,7 +100,7 @@ fn an_observer_whose_log_is_damaged_is_named_with_its_page() {
 }
 
 #[test]
-fn every_page_belongs_to_some_answer() {
+fn every_runbook_is_named_by_some_explanation() {
     let leader: [fn(&mut LeaderFacts); 3] =
         [|l| l.key_window_shortened = true, |l| l.overload = OverloadLevel::Low, |l| l.expiry_paused = true];
     let flagged = leader.map(|change| {
@@ -128,7 +128,7 @@ fn every_page_belongs_to_some_answer() {
 }
 
 #[test]
-fn each_ailment_is_named_with_its_page() {
+fn each_replica_problem_names_its_runbook() {
     for (change, words, page) in PROBLEMS {
         let mut facts = healthy();
         change(&mut facts.replicas[1]);
@@ -140,7 +140,7 @@ fn each_ailment_is_named_with_its_page() {
 }
 
 #[test]
-fn drains_and_pins_are_remarked_without_alarm() {
+fn drains_and_pins_are_reported_without_a_runbook() {
     let mut facts = healthy();
     facts.replicas[2].draining = true;
     facts.pinned_elsewhere = Some("node-2".to_owned());
@@ -156,12 +156,15 @@ fn an_old_directory_is_not_called_a_lost_one() {
     let mut observers = healthy().observers;
     observers.nodes_ahead = vec!["node-1".to_owned(), "node-2".to_owned()];
     let old = observer_remarks(&observers);
-    assert!(old[0].text.contains("an old copy of their directory, node-1 and node-2 keep a newer one"), "{old:?}");
+    assert!(
+        old[0].text.contains("an old copy of their directory; there is a newer one on node-1 and node-2"),
+        "{old:?}"
+    );
     observers.directory_empty = true;
     let lost = observer_remarks(&observers);
     assert!(lost[0].text.contains("lost their directory") && lost[0].text.contains("--from-nodes"), "{lost:?}");
     assert_eq!((old[0].runbook, lost[0].runbook), (Some(Runbook::ObserversRebuild), Some(Runbook::ObserversRebuild)));
-    // Just started: its log has the directory, and nobody has said yet that it is committed.
+    // A follower that has just started has the directory in its log, but does not know yet that it is committed.
     observers.is_leader = false;
     let early = observer_remarks(&observers);
     assert!(
@@ -171,7 +174,7 @@ fn an_old_directory_is_not_called_a_lost_one() {
 }
 
 #[test]
-fn a_change_of_members_is_remarked_with_what_it_waits_for() {
+fn a_membership_change_reports_what_it_waits_for() {
     let mut facts = healthy();
     let (from, to) = ("node-2".to_owned(), "node-4".to_owned());
     let waits_for = Some("the learner to catch up".to_owned());
